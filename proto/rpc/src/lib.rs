@@ -24,7 +24,6 @@ mod serve;
 mod stream;
 mod tcp;
 mod tls;
-mod train;
 mod transport;
 mod udp;
 mod unix;

@@ -1,6 +1,8 @@
 //! What QUIC runs on: UDP sockets, which wake nobody who does not wait (`readiness.rs`), and tokio's tasks and timers, where
 //! a connection sends when everybody else has had his turn, and then as much as it can at once (`train.rs`).
 
+mod train;
+
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
@@ -13,7 +15,7 @@ use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 
 use crate::readiness::{Readable, Room, readable};
-use crate::train::Train;
+use train::Train;
 
 /// For one endpoint.
 #[derive(Default, Debug)]
