@@ -13,7 +13,16 @@ type Package = (&'static str, &'static [&'static str]);
 
 /// To build and to mount.
 const NEEDED: [Package; 5] = [
-    ("libclang-dev", &["/usr/lib/llvm-14/lib", "/usr/lib/llvm-15/lib", "/usr/lib/llvm-16/lib", "/usr/lib/llvm-19/lib"]),
+    // The very library that bindgen loads: other packages leave a `libclang-cpp` there, which is of no use to it.
+    (
+        "libclang-dev",
+        &[
+            "/usr/lib/llvm-14/lib/libclang.so",
+            "/usr/lib/llvm-15/lib/libclang.so",
+            "/usr/lib/llvm-16/lib/libclang.so",
+            "/usr/lib/llvm-19/lib/libclang.so",
+        ],
+    ),
     ("g++", &["/usr/bin/g++"]),
     ("make", &["/usr/bin/make"]),
     ("fuse3", &["/usr/bin/fusermount3", "/bin/fusermount3"]),
@@ -106,11 +115,5 @@ fn install_packages(missing: &[&str]) -> Result<()> {
 }
 
 fn is_there(signs: &[&str]) -> bool {
-    signs.iter().any(|sign| match sign.strip_suffix("/lib") {
-        // A folder of LLVM counts only with the library that bindgen loads.
-        Some(_) => std::fs::read_dir(sign).is_ok_and(|mut entries| {
-            entries.any(|entry| entry.is_ok_and(|entry| entry.file_name().to_string_lossy().starts_with("libclang")))
-        }),
-        None => Path::new(sign).exists(),
-    })
+    signs.iter().any(|sign| Path::new(sign).exists())
 }
