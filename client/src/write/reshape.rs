@@ -80,7 +80,9 @@ impl Client {
                 return Ok(shared);
             }
             // What is copied byte by byte would make a hole real.
-            let data = self.seek_data(&from.file, source_offset).await?.unwrap_or(end);
+            let data = self.seek_data(&from.file, source_offset).await?;
+            // Not `end`: it may have been heard only now that somebody has cut the file.
+            let data = data.unwrap_or_else(|| from.file.inner.lock().merged_attr().size_bytes);
             let hole = data.saturating_sub(source_offset).min(left);
             if hole > 0 {
                 self.fallocate(caller, to, offset, hole, Fallocate { zero: true, keep_size: false }).await?;

@@ -323,3 +323,18 @@ async fn holes_are_known_to_whoever_may_only_write() {
     assert_eq!(file.seek_data(20).await.unwrap(), None);
     assert_eq!(file.read(0, 5).await.unwrap_err().kind, ErrorKind::InvalidArgument);
 }
+
+#[tokio::test]
+async fn what_another_client_has_cut_off_is_not_copied_as_a_hole() {
+    let cluster = Cluster::start(3).await;
+    let (dfs, other) = (cluster.client().await, cluster.client().await);
+    let theirs = create(&other, "source").await;
+    // More than an open tells of, so that where they are is asked later.
+    let len = scattered(&theirs, 2 * RANGE_EXTENTS_MAX).await.len() as u64;
+    theirs.set_size(len + (1 << 20)).await.unwrap();
+    let source = dfs.open(&ROOT, theirs.inode(), OpenMode::READ).await.unwrap();
+    theirs.set_size(0).await.unwrap();
+    let copy = create(&dfs, "copy").await;
+    assert_eq!(copy.copy_from(&ROOT, &source, len, 0, 1 << 20).await.unwrap(), 0);
+    assert_eq!(copy.attr().size_bytes, 0);
+}
