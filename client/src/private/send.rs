@@ -163,14 +163,16 @@ impl Client {
         self.share_directories(session, directories);
     }
 
-    /// Stores, in the background, everything that was done so far, and tells the leader, who has asked for it under this
+    /// Stores and syncs, in the background, everything that was done so far, and tells the leader, who has asked for it under this
     /// number.
     pub(crate) fn store_all_soon(self: &Arc<Self>, session: SessionId, number: u64) {
         let (client, stopped) = (self.clone(), self.stopped.clone());
         let store = async move {
             let deadline = Deadline::after(client.options.op_deadline);
             let last = client.private.state.read().last();
-            if !client.store_files(client.writes.dirty_files(), deadline).await {
+            if !client.store_files(client.writes.dirty_files(), deadline).await
+                || !client.sync_open_chunks(deadline).await
+            {
                 return;
             }
             let told = async {

@@ -329,6 +329,15 @@ impl Client {
         join_all(files.iter().map(|file| self.flush(file, deadline))).await.into_iter().collect()
     }
 
+    /// Has all synced that datanodes have acknowledged, of whatever file. `false` if a chunk has failed or the time has passed.
+    pub(crate) async fn sync_open_chunks(&self, deadline: Deadline) -> bool {
+        let writers = self.writes.open_writers();
+        let written = writers.iter().filter(|writer| writer.acked() > 0);
+        let synced =
+            deadline.bound("datanodes are syncing", join_all(written.map(|writer| writer.sync(writer.acked()))));
+        synced.await.is_ok_and(|each| !each.contains(&false))
+    }
+
     /// Stores everything and ends the append streams. What is on datanodes and committed by then needs no
     /// more of them: the end of the session seals their chunks. Returns the first error that lost bytes.
     pub async fn drain_writes(self: &Arc<Self>) -> Result<()> {

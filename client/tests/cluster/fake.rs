@@ -201,7 +201,7 @@ impl Handler for Seat {
         let recalls = watches.then(|| self.namenode.recalls.lock().take()).flatten();
         if let Some(recalls) = recalls {
             // Until the client goes.
-            let _ = recall(recalls, &mut send, &mut recv).await;
+            let _ = recall(&self.namenode, recalls, &mut send, &mut recv).await;
             return;
         }
         match self.namenode.answer(peer, request) {
@@ -213,6 +213,7 @@ impl Handler for Seat {
 }
 
 async fn recall(
+    namenode: &Namenode,
     mut recalls: UnboundedReceiver<InodeId>,
     send: &mut SendStream,
     recv: &mut RecvStream,
@@ -221,7 +222,8 @@ async fn recall(
     let mut number = 0;
     while let Some(directory) = recalls.recv().await {
         number += 1;
-        send.send(&Revocation { number, inodes: Vec::new(), recalled: vec![directory], store: 0 }).await?;
+        let store = namenode.wants_stored.load(Ordering::SeqCst).into();
+        send.send(&Revocation { number, inodes: Vec::new(), recalled: vec![directory], store }).await?;
         recv.recv::<RevocationDone>().await?;
     }
     Ok(())
@@ -272,6 +274,8 @@ pub struct Namenode {
     pub believed_ms: AtomicU32,
     /// Messages about files that were closed.
     pub closed: AtomicU32,
+    /// With a recall the session is asked to store everything, as for a snapshot. Until it says that it has.
+    pub wants_stored: AtomicBool,
     pub group: Mutex<Group>,
     /// Directories that somebody else wants to see: of the next session that asks to be told of changes.
     recalls: Mutex<Option<UnboundedReceiver<InodeId>>>,
@@ -307,6 +311,7 @@ impl Namenode {
             believed_ms: AtomicU32::new(0),
             closed: AtomicU32::new(0),
             group: Mutex::new(Group { leader: 1, silent: None, elect_when_asked: None }),
+            wants_stored: AtomicBool::new(false),
             recalls: Mutex::default(),
             held: Mutex::default(),
             held_while_serving: Mutex::default(),
@@ -471,6 +476,10 @@ impl Namenode {
             MetaRequest::Closed { session, inodes } => {
                 self.leave(session, inodes)?;
                 self.closed.fetch_add(1, Ordering::SeqCst);
+                MetaReply::Done
+            }
+            MetaRequest::Stored { .. } => {
+                self.wants_stored.store(false, Ordering::SeqCst);
                 MetaReply::Done
             }
             MetaRequest::ReportBad { chunk, node, .. } => {

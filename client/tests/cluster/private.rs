@@ -254,3 +254,23 @@ async fn a_change_of_a_file_without_a_name_is_sent_before_the_file_is_gone() {
     other.resolve(&ROOT, "/own/after").await.unwrap();
     other.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn what_is_stored_for_a_snapshot_is_on_disks() {
+    let cluster = Cluster::start(3).await;
+    let recall = cluster.namenode.recalls();
+    let dfs = cluster.client_with(behind()).await;
+    let directory = private_directory(&dfs).await;
+    let file = crate::create(&dfs, "file").await;
+    file.write(0, pattern(1, 5000)).await.unwrap();
+    file.flush().await.unwrap();
+    cluster.namenode.wants_stored.store(true, Ordering::SeqCst);
+    recall.send(directory).unwrap();
+    let stored = async {
+        while cluster.namenode.wants_stored.load(Ordering::SeqCst) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(SOON, stored).await.unwrap();
+    assert!(cluster.is_synced(&cluster.namenode.extents(file.inode())[0]));
+}
