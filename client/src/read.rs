@@ -3,7 +3,6 @@
 
 pub(crate) mod atime;
 pub(crate) mod blocks;
-mod buffers;
 mod fetch;
 mod local;
 mod locate;

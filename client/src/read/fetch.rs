@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::data::{DataRequest, FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::msg::meta::{ChunkLocation, ReplicaAt};
 use dfs_proto::{Capability, ChunkId, Epoch, ErrorKind, Extent, FrameHeader, NodeId, Plane, Role, WireError};
+use dfs_rpc::buffers::Buffer;
 use dfs_rpc::{RecvStream, RpcError, Target};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -308,7 +309,7 @@ impl Client {
 /// Receives frames until the range is complete; what there is of it comes with the reason why it is not.
 async fn receive(mut recv: RecvStream, chunk: ChunkId, offset: u32, len: u32) -> Result<Bytes, (Bytes, Miss)> {
     // The first and the last frame may reach beyond the range.
-    let mut frames = BytesMut::with_capacity((len + 2 * FRAME_MAX) as usize);
+    let mut frames = Buffer::with_capacity((len + 2 * FRAME_MAX) as usize);
     let mut reached = None;
     let complete = loop {
         if reached.is_some_and(|reached| reached >= offset + len) {
@@ -320,10 +321,10 @@ async fn receive(mut recv: RecvStream, chunk: ChunkId, offset: u32, len: u32) ->
             Err(miss) => break Err(miss),
         }
     };
+    let frames = frames.freeze();
     // Every frame in it was verified, and they end where the last one does.
     let skip = reached.map_or(0, |reached| frames.len() - (reached - offset) as usize);
-    let range = frames.freeze();
-    let range = range.slice(skip..range.len().min(skip + len as usize));
+    let range = frames.slice(skip..frames.len().min(skip + len as usize));
     complete.map(|()| range.clone()).map_err(|miss| (range, miss))
 }
 
@@ -334,7 +335,7 @@ async fn receive_frame(
     chunk: ChunkId,
     offset: u32,
     reached: Option<u32>,
-    frames: &mut BytesMut,
+    frames: &mut Buffer,
 ) -> Result<Option<u32>, Miss> {
     let mut head = [0; FRAME_HEADER_LEN];
     if !within_progress(recv.read_exact_or_end(&mut head)).await? {
@@ -348,12 +349,12 @@ async fn receive_frame(
     if !follows {
         return Err(Miss::Bad(format!("the frame at {} does not follow", header.offset)));
     }
-    let start = frames.len();
-    let received = within_progress(recv.read_onto(frames, header.len as usize)).await;
-    if received.is_ok() && header.matches(chunk, &frames[start..]) {
+    let bytes = frames.grow(header.len as usize);
+    let received = within_progress(recv.read_exact(bytes)).await;
+    if received.is_ok() && header.matches(chunk, bytes) {
         return Ok(Some(header.end()));
     }
-    frames.truncate(start);
+    frames.shrink(header.len as usize);
     received?;
     Err(Miss::Bad(format!("the frame at {} does not match its digest", header.offset)))
 }

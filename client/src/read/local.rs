@@ -16,7 +16,7 @@ use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse};
 use dfs_proto::msg::meta::{ChunkLocation, ReplicaAt};
 use dfs_proto::{Capability, ChunkId, Extent, FrameHeader, NodeId, Plane, Role, WireError};
-use dfs_rpc::{LocalStream, RpcError, Target};
+use dfs_rpc::{LocalStream, RpcError, Target, buffers};
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, fadvise, fstat};
@@ -27,7 +27,6 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::client::Client;
-use crate::read::buffers;
 use crate::read::patience::Patience;
 use crate::read::turns::Turn;
 

@@ -12,14 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::FrameHeader;
+use dfs_rpc::buffers::{Buffer, PAGE};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-/// Offset, length and memory of a direct write are multiples of this: the page size, and no disk's sector is larger.
-const ALIGN: usize = 4096;
 /// Smaller writes gain nothing: the disk's answer takes longer than the copying.
 const BULK_MIN: usize = 256 << 10;
 /// Bytes of one call.
@@ -33,15 +32,11 @@ const SLOWEST: Duration = Duration::from_millis(100);
 const PROBATION: Duration = Duration::from_secs(10);
 /// The share of the newest piece in the average.
 const NEWEST: f64 = 1.0 / 32.0;
-/// Spare buffers kept: more are seldom in use at once.
-const SPARE_MAX: usize = 8;
 
 /// How the large writes of one volume go.
 #[derive(Default, Debug)]
 pub struct Bulk {
     pace: Mutex<BulkPace>,
-    /// Aligned where it matters, by whoever takes them.
-    spare: Mutex<Vec<Vec<u8>>>,
 }
 
 /// Decides by how long direct writes took.
@@ -94,22 +89,14 @@ impl BulkFile {
     /// small or not aligned, and what the page cache does better, is the caller's to write, from `offset` on.
     pub fn write(&self, frames: &[(FrameHeader, Bytes)], offset: u64) -> io::Result<bool> {
         let len: usize = frames.iter().map(|(_, bytes)| bytes.len()).sum();
-        let aligned = offset.is_multiple_of(ALIGN as u64) && len.is_multiple_of(ALIGN);
+        let aligned = offset.is_multiple_of(PAGE as u64) && len.is_multiple_of(PAGE);
         if len < BULK_MIN || !aligned || !self.is_direct() {
             return Ok(false);
         }
-        let is_aligned = |bytes: &Bytes| bytes.len().is_multiple_of(ALIGN) && bytes.as_ptr().align_offset(ALIGN) == 0;
-        if frames.iter().all(|(_, bytes)| is_aligned(bytes)) {
+        if lie_at_pages(frames) {
             return self.refusable(self.write_in_place(frames, offset));
         }
-        let mut buffer = self.bulk.spare.lock().pop().unwrap_or_else(|| vec![0; PIECE + ALIGN]);
-        let written = self.write_pieces(frames, offset, &mut buffer);
-        let mut spare = self.bulk.spare.lock();
-        if spare.len() < SPARE_MAX {
-            spare.push(buffer);
-        }
-        drop(spare);
-        self.refusable(written)
+        self.refusable(self.write_pieces(frames, offset))
     }
 
     /// Whether it was written, if the file system takes direct writes at all.
@@ -134,9 +121,9 @@ impl BulkFile {
         Ok(())
     }
 
-    fn write_pieces(&self, frames: &[(FrameHeader, Bytes)], mut offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let skip = buffer.as_ptr().align_offset(ALIGN);
-        let piece = &mut buffer[skip..][..PIECE];
+    fn write_pieces(&self, frames: &[(FrameHeader, Bytes)], mut offset: u64) -> io::Result<()> {
+        let mut buffer = Buffer::with_capacity(PIECE);
+        let piece = buffer.grow(PIECE);
         let mut filled = 0;
         let mut rest = frames.iter().map(|(_, bytes)| bytes.as_ref()).peekable();
         while let Some(mut bytes) = rest.next() {
@@ -159,6 +146,11 @@ impl BulkFile {
         self.bulk.pace.lock().took(piece.len(), started.elapsed(), Instant::now());
         Ok(())
     }
+}
+
+/// Whether a disk can take the bytes from where they are.
+fn lie_at_pages(frames: &[(FrameHeader, Bytes)]) -> bool {
+    frames.iter().all(|(_, bytes)| bytes.len().is_multiple_of(PAGE) && bytes.as_ptr().align_offset(PAGE) == 0)
 }
 
 /// Writes all slices one behind the other.
@@ -245,17 +237,17 @@ mod tests {
             frames.push(frame(end, len));
             end += len;
         }
-        assert_eq!(end % ALIGN, 0);
-        assert!(!file.write(&frames, 1).unwrap() && !file.write(&frames[1..], ALIGN as u64).unwrap());
+        assert_eq!(end % PAGE, 0);
+        assert!(!file.write(&frames, 1).unwrap() && !file.write(&frames[1..], PAGE as u64).unwrap());
         assert!(!file.write(&[frame(0, BULK_MIN / 2)], 0).unwrap());
         assert_eq!(std::fs::metadata(&path).unwrap().len(), 0);
 
-        assert!(file.write(&frames, ALIGN as u64).unwrap());
+        assert!(file.write(&frames, PAGE as u64).unwrap());
         let found = std::fs::read(&path).unwrap();
-        assert_eq!(found.len(), ALIGN + end);
-        assert!(found[ALIGN..].iter().enumerate().all(|(n, byte)| *byte == (n % 251) as u8));
+        assert_eq!(found.len(), PAGE + end);
+        assert!(found[PAGE..].iter().enumerate().all(|(n, byte)| *byte == (n % 251) as u8));
         bulk.pace.lock().cached_until = Some(Instant::now() + PROBATION);
-        assert!(!file.write(&frames, ALIGN as u64).unwrap());
+        assert!(!file.write(&frames, PAGE as u64).unwrap());
     }
 
     #[test]
@@ -265,15 +257,15 @@ mod tests {
         std::fs::write(&path, b"").unwrap();
         let bulk = Arc::new(Bulk::default());
         let Some(file) = bulk.open(&path) else { return };
-        let len = BULK_MIN + ALIGN;
-        let memory: Vec<u8> = (0..ALIGN + len).map(|n| (n % 251) as u8).collect();
-        let start = memory.as_ptr().align_offset(ALIGN);
+        let len = BULK_MIN + PAGE;
+        let memory: Vec<u8> = (0..PAGE + len).map(|n| (n % 251) as u8).collect();
+        let start = memory.as_ptr().align_offset(PAGE);
         let all = Bytes::from(memory).slice(start..start + len);
         let frame =
             |at: usize, end: usize| (FrameHeader::new(ChunkId(1), at as u32, &all[at..end]), all.slice(at..end));
-        let frames = [frame(0, ALIGN), frame(ALIGN, len)];
+        let frames = [frame(0, PAGE), frame(PAGE, len)];
         assert!(file.write(&frames, 0).unwrap());
         assert!(std::fs::read(&path).unwrap() == all);
-        assert!(bulk.spare.lock().is_empty(), "it was copied");
+        assert!(lie_at_pages(&frames) && !lie_at_pages(&[frame(1, PAGE + 1)]) && !lie_at_pages(&[frame(0, 7)]));
     }
 }

@@ -8,14 +8,11 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use dfs_proto::limits::CHUNK_MAX;
-use rustix::buffer::spare_capacity;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, fcntl_get_seals, memfd_create};
-use rustix::io::Errno;
+
+use crate::buffers;
 
 use crate::error::RpcError;
-
-/// Where read bytes begin in memory is a multiple of this, so that they can go on to a disk without a copy.
-const ALIGN: usize = 4096;
 
 /// Its length never changes, whoever has it.
 const FIXED: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW);
@@ -74,18 +71,15 @@ impl Ring {
 
     /// Reads `len` bytes from place `at` on, modulo the length, into one piece of memory that begins at a page.
     pub fn read(&self, at: u32, len: usize) -> io::Result<Bytes> {
-        let mut bytes = Vec::<u8>::with_capacity(len + ALIGN);
-        let start = bytes.as_ptr().align_offset(ALIGN);
-        bytes.resize(start, 0);
-        while bytes.len() < start + len {
-            let place = (u64::from(at) + (bytes.len() - start) as u64) % u64::from(self.len);
-            match rustix::io::pread(&self.file, spare_capacity(&mut bytes), place) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(_) | Err(Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
+        buffers::filled(len, |mut bytes| {
+            let mut place = at % self.len;
+            while !bytes.is_empty() {
+                let (now, later) = bytes.split_at_mut(bytes.len().min((self.len - place) as usize));
+                self.file.read_exact_at(now, u64::from(place))?;
+                (place, bytes) = (0, later);
             }
-        }
-        Ok(Bytes::from(bytes).slice(start..start + len))
+            Ok(())
+        })
     }
 }
 
@@ -94,16 +88,17 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
+    use crate::buffers::PAGE;
 
     #[test]
     fn what_goes_beyond_the_end_goes_on_at_the_start() {
-        let ring = Ring::new(3 * ALIGN as u32).unwrap();
-        let bytes: Vec<u8> = (0..2 * ALIGN + 5).map(|n| (n * n / 7) as u8).collect();
-        for at in [0, ALIGN as u32, 7 * ALIGN as u32 + 3] {
+        let ring = Ring::new(3 * PAGE as u32).unwrap();
+        let bytes: Vec<u8> = (0..2 * PAGE + 5).map(|n| (n * n / 7) as u8).collect();
+        for at in [0, PAGE as u32, 7 * PAGE as u32 + 3] {
             ring.write(at, &bytes).unwrap();
             let read = ring.read(at, bytes.len()).unwrap();
             assert!(read == bytes, "from {at} on");
-            assert_eq!(read.as_ptr().align_offset(ALIGN), 0);
+            assert_eq!(read.as_ptr().align_offset(PAGE), 0);
         }
     }
 

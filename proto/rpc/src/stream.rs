@@ -263,7 +263,7 @@ impl RecvStream {
     }
 
     /// Appends the next `len` bytes to `target`. If it fails, some of them may be there.
-    pub async fn read_onto(&mut self, target: &mut BytesMut, len: usize) -> Result<(), RpcError> {
+    async fn read_onto(&mut self, target: &mut BytesMut, len: usize) -> Result<(), RpcError> {
         let end = target.len() + len;
         while target.len() < end {
             let missing = end - target.len();

@@ -1,0 +1,145 @@
+//! Memory for the mebibytes in which files are streamed. A process keeps some for good, in huge pages where the kernel gives
+//! them: such a buffer is one piece to a disk and to the processor's address translation, and not 256.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use memmap2::{Advice, MmapMut};
+use parking_lot::Mutex;
+
+/// Bytes of a page of memory, and no disk's sector is larger: what goes past the page cache is aligned to this.
+pub const PAGE: usize = 4096;
+
+/// Bytes of a kept buffer: a mebibyte, and a frame at each end that reaches beyond it.
+const KEPT_LEN: usize = (1 << 20) + 2 * dfs_proto::limits::FRAME_MAX as usize;
+
+/// Kept buffers: 36 MiB, of which only those take memory that were needed at one time.
+const KEPT: usize = 32;
+
+/// Who wants less gets memory of his own: a long buffer with few bytes would be more than they are counted for.
+const LEN_MIN: usize = 512 << 10;
+
+/// The one that came back last is taken first.
+static SPARE: LazyLock<Mutex<Vec<&'static mut [u8]>>> = LazyLock::new(|| {
+    let Ok(memory) = MmapMut::map_anon(KEPT * KEPT_LEN) else { return Mutex::default() };
+    // Small pages do as well, more slowly.
+    let _ = memory.advise(Advice::HugePage);
+    Mutex::new(Box::leak(Box::new(memory)).chunks_mut(KEPT_LEN).collect())
+});
+
+/// Bytes that begin with a page. One of the kept buffers if one is spare and fits, else memory of its own.
+pub struct Buffer {
+    memory: Memory,
+    len: usize,
+    capacity: usize,
+}
+
+enum Memory {
+    Kept(&'static mut [u8]),
+    /// With how many bytes lie in front of its first page.
+    Own(Vec<u8>, usize),
+}
+
+impl Buffer {
+    /// An empty one that can grow to so many bytes.
+    pub fn with_capacity(capacity: usize) -> Buffer {
+        let kept = if (LEN_MIN..=KEPT_LEN).contains(&capacity) { SPARE.lock().pop() } else { None };
+        let memory = kept.map(Memory::Kept).unwrap_or_else(|| {
+            let mut bytes = Vec::<u8>::with_capacity(capacity + PAGE);
+            let start = bytes.as_ptr().align_offset(PAGE);
+            bytes.resize(start, 0);
+            Memory::Own(bytes, start)
+        });
+        Buffer { memory, len: 0, capacity }
+    }
+
+    /// `more` bytes at its end, all of which have to be written before they are shown: what was there belongs to others.
+    ///
+    /// # Panics
+    /// Beyond its capacity.
+    pub fn grow(&mut self, more: usize) -> &mut [u8] {
+        let before = self.len;
+        self.len += more;
+        assert!(self.len <= self.capacity, "{} bytes in a buffer for {}", self.len, self.capacity);
+        match &mut self.memory {
+            Memory::Kept(bytes) => &mut bytes[before..self.len],
+            Memory::Own(bytes, start) => {
+                bytes.resize(*start + self.len, 0);
+                &mut bytes[*start + before..]
+            }
+        }
+    }
+
+    /// Takes `less` bytes off its end.
+    pub fn shrink(&mut self, less: usize) {
+        self.len = self.len.saturating_sub(less);
+    }
+
+    /// It is spare again when nobody has any part of these any more.
+    pub fn freeze(self) -> Bytes {
+        Bytes::from_owner(self)
+    }
+}
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        match &self.memory {
+            Memory::Kept(bytes) => &bytes[..self.len],
+            Memory::Own(bytes, start) => &bytes[*start..][..self.len],
+        }
+    }
+}
+
+impl Drop for Buffer {
+    fn drop(&mut self) {
+        if let Memory::Kept(bytes) = &mut self.memory {
+            SPARE.lock().push(std::mem::take(bytes));
+        }
+    }
+}
+
+/// A buffer of `len` bytes, all of which `fill` has to write.
+pub fn filled<E>(len: usize, fill: impl FnOnce(&mut [u8]) -> Result<(), E>) -> Result<Bytes, E> {
+    let mut buffer = Buffer::with_capacity(len);
+    fill(buffer.grow(len))?;
+    Ok(buffer.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_it_has_grown_by_is_shown() {
+        for capacity in [9, KEPT_LEN, KEPT_LEN + 1] {
+            let mut buffer = Buffer::with_capacity(capacity);
+            buffer.grow(2).fill(1);
+            buffer.grow(7).fill(2);
+            buffer.shrink(6);
+            buffer.grow(1).fill(3);
+            assert_eq!(buffer.freeze()[..], [1, 1, 2, 3]);
+        }
+    }
+
+    #[test]
+    fn nobody_gets_a_buffer_that_somebody_still_reads() {
+        let of = |byte: u8, len| {
+            let fill = |bytes: &mut [u8]| {
+                bytes.fill(byte);
+                Ok::<(), ()>(())
+            };
+            filled(len, fill).unwrap()
+        };
+        let mut read = Vec::new();
+        for byte in 0..=120 {
+            let bytes = of(byte, LEN_MIN - 3 + usize::from(byte) % 7);
+            assert_eq!(bytes.as_ptr().align_offset(PAGE), 0);
+            read.push((byte, bytes.slice(..1)));
+            if byte % 3 == 0 {
+                read.swap_remove(0);
+            }
+        }
+        assert!(read.iter().all(|(byte, bytes)| bytes[..] == [*byte]));
+        assert!(filled(3, |_| Err(())).is_err());
+    }
+}
