@@ -12,6 +12,7 @@ mod append;
 mod bulk;
 mod chunk_file;
 mod chunks;
+mod cold;
 mod copy;
 mod error;
 mod format;

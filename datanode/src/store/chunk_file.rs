@@ -17,6 +17,7 @@ use rustix::io::Errno;
 
 use super::ahead::Zeros;
 use super::bulk::{Bulk, BulkFile, write_all_vectored_at};
+use super::cold::{self, COLD_MIN};
 use super::format::{self, ENTRY_LEN, Header, HeaderFault, SLOTS_LEN, data_offset, entry_offset};
 
 /// Bytes read at once by whoever goes through a chunk: large enough to hide the cost of a call, small
@@ -36,6 +37,8 @@ pub struct ChunkFile {
     past_cache: AtomicU64,
     /// Up to here the file was filled with zeros.
     zeros_end: AtomicU64,
+    /// Large reads may go past the page cache.
+    is_streamed: bool,
     chunk: ChunkId,
 }
 
@@ -88,8 +91,20 @@ impl ChunkFile {
         Ok(ChunkFile::new(File::open(path)?, chunk))
     }
 
+    /// For the one reader of a piece of a stream (`cold`).
+    pub fn streamed(self) -> ChunkFile {
+        ChunkFile { is_streamed: true, ..self }
+    }
+
     fn new(file: File, chunk: ChunkId) -> ChunkFile {
-        ChunkFile { file, bulk: None, past_cache: AtomicU64::new(0), zeros_end: AtomicU64::new(0), chunk }
+        ChunkFile {
+            file,
+            bulk: None,
+            past_cache: AtomicU64::new(0),
+            zeros_end: AtomicU64::new(0),
+            is_streamed: false,
+            chunk,
+        }
     }
 
     pub fn read_header(&self) -> io::Result<Result<Header, HeaderFault>> {
@@ -266,8 +281,12 @@ impl ChunkFile {
             batch.frames.push(frame);
         }
         if let Some(head) = batch.frames.first() {
-            let data = self.read_at(data_offset(head.offset), bytes as usize);
-            batch.data = data.map_err(|e| ended_early(e, first))?.into();
+            let (offset, len) = (data_offset(head.offset), bytes as usize);
+            let cold = if self.is_streamed && bytes >= COLD_MIN { cold::read(&self.file, offset, len)? } else { None };
+            batch.data = match cold {
+                Some(data) => data,
+                None => self.read_at(offset, len).map_err(|e| ended_early(e, first))?.into(),
+            };
         }
         Ok(batch)
     }

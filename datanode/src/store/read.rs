@@ -47,6 +47,8 @@ impl Store {
             io::ErrorKind::NotFound => StoreError::Damaged { chunk, reason: "its file is gone".into() },
             _ => StoreError::Io { what: "opening", source },
         })?;
+        // Who wants more than a batch goes through the file, and the kernel reads ahead for him.
+        let file = if replica.state == State::Sealed && len <= BATCH_BYTES { file.streamed() } else { file };
         let next =
             file.find_frame(offset, replica.frames, replica.len).map_err(|fault| StoreError::damaged(chunk, &fault))?;
         Ok(Reader { chunk, file, replica, next, reached: 0, end })

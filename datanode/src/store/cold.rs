@@ -1,0 +1,82 @@
+//! Large reads past the page cache (`O_DIRECT`), the first time that a range is asked for. Most of what is streamed is read once,
+//! and to find, clear and fill pages for it takes a processor longer than to encrypt it. What is asked for again goes through the
+//! cache and stays there, as in 2Q (Johnson and Shasha, VLDB 1994).
+//!
+//! The cache itself remembers what was asked for: a look at one page of a range has the kernel fetch that page, and the next
+//! look finds it. So a range is forgotten when the kernel needs the room, and one that is in the cache anyway is read from there.
+
+use std::fs::File;
+use std::io::{self, IoSliceMut};
+
+use bytes::Bytes;
+use dfs_rpc::buffers::{self, PAGE};
+use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
+use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
+
+/// Less is not what streams ask for, and its neighbours may be wanted next.
+pub const COLD_MIN: u32 = 512 << 10;
+
+/// The `len` bytes at `offset` of a file that nobody else has open through this descriptor, which reads nothing ahead from here on.
+/// `None`: they are for an ordinary read, which also tells what is wrong if something is.
+pub fn read(file: &File, offset: u64, len: usize) -> io::Result<Option<Bytes>> {
+    // The pages behind a range would else say that the next one was asked for, which mostly is another node's to serve.
+    fadvise(file, 0, None, Advice::Random)?;
+    // The frames at its ends may have been read with its neighbours.
+    let middle = offset + len as u64 / 2;
+    let is_cold = preadv2(file, &mut [IoSliceMut::new(&mut [0])], middle, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN);
+    if is_cold { read_direct(file, offset, len) } else { Ok(None) }
+}
+
+fn read_direct(file: &File, offset: u64, len: usize) -> io::Result<Option<Bytes>> {
+    if fcntl_setfl(file, OFlags::DIRECT).is_err() {
+        return Ok(None);
+    }
+    let skip = offset as usize % PAGE;
+    let pages = buffers::filled((skip + len).next_multiple_of(PAGE), |pages| {
+        // The file may end within the last page.
+        pread(file, pages, offset - skip as u64).ok().filter(|read| *read >= skip + len).map(drop).ok_or(())
+    });
+    fcntl_setfl(file, OFlags::empty())?;
+    Ok(pages.ok().map(|pages| pages.slice(skip..skip + len)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::unix::fs::FileExt;
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    const RANGE: usize = COLD_MIN as usize;
+
+    /// On the disk of this program, and not in its cache: the folder for temporary files may be memory.
+    fn on_disk(len: usize) -> (File, Vec<u8>) {
+        let bytes: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
+        let mut file = tempfile::tempfile_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
+        file.write_all(&bytes).unwrap();
+        file.sync_all().unwrap();
+        fadvise(&file, 0, None, Advice::DontNeed).unwrap();
+        (file, bytes)
+    }
+
+    #[test]
+    fn ranges_need_not_begin_or_end_with_a_page_and_none_reaches_beyond_the_file() {
+        let (file, bytes) = on_disk(2 * RANGE + 100);
+        for (offset, len) in [(0, RANGE), (4095, RANGE + 2), (RANGE + 1, RANGE + 99)] {
+            assert!(read_direct(&file, offset as u64, len).unwrap().unwrap() == bytes[offset..][..len], "{offset}");
+        }
+        assert!(read_direct(&file, RANGE as u64, RANGE + 101).unwrap().is_none());
+        file.read_exact_at(&mut [0; 3], 1).expect("it is an ordinary file again");
+    }
+
+    #[test]
+    fn what_is_asked_for_again_is_left_to_the_cache() {
+        let (file, bytes) = on_disk(RANGE);
+        let end = Instant::now() + Duration::from_secs(60);
+        // Until the disk has brought that page.
+        while let Some(read) = read(&file, 0, RANGE).unwrap() {
+            assert!(read == bytes && Instant::now() < end);
+        }
+    }
+}
