@@ -93,6 +93,9 @@ pub(crate) struct Reads {
     local: Local,
     /// Bytes that may be read ahead.
     ahead: Arc<Semaphore>,
+    /// Of the reads that are slow although their bytes keep coming, one at a time asks another replica as well. Where all are so
+    /// it is this machine's link, which would else have to carry everything three times.
+    racing: Semaphore,
     /// Files whose atime the namenode is to be told. Taken while a file's `inner` is held, never the other way round.
     noted: Mutex<HashMap<InodeId, Arc<FileState>>>,
     telling: AtomicBool,
@@ -105,6 +108,7 @@ impl Reads {
             ends: Mutex::default(),
             local: Local::default(),
             ahead: Arc::new(Semaphore::new(options.readahead_max_bytes.min(Semaphore::MAX_PERMITS))),
+            racing: Semaphore::new(1),
             noted: Mutex::default(),
             telling: AtomicBool::new(false),
         }

@@ -1,6 +1,7 @@
 //! Verified bytes of one chunk from whichever replica has them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -186,12 +187,13 @@ impl Client {
         };
         let is_here = |ip| self.data.endpoint().is_own(ip);
         let mut candidates = self.nodes.order(chunk, extent.chunk_offset, &location.replicas, is_here).into_iter();
+        let (flows, mut racing) = (AtomicBool::new(false), None);
         let mut asked = FuturesUnordered::new();
         // A replica that has not delivered everything by then gets company; the first to finish wins.
         let (patience, started) = (self.nodes.patience(), Instant::now());
-        let ask = |replica| self.ask_replica(replica, chunk, extent, capability.clone(), None);
+        let ask = |replica| self.ask_replica(replica, chunk, extent, capability.clone(), None, &flows);
         let first = candidates.next();
-        asked.extend(first.map(|replica| self.ask_replica(replica, chunk, extent, capability.clone(), turn)));
+        asked.extend(first.map(|replica| self.ask_replica(replica, chunk, extent, capability.clone(), turn, &flows)));
         loop {
             let wait = if candidates.len() > 0 { deadline.cap(patience) } else { deadline.cap(Duration::MAX / 4) };
             tokio::select! {
@@ -217,6 +219,10 @@ impl Client {
                         round.cut_short = true;
                         round.last = "the deadline passed while it was read".into();
                         return Err(round);
+                    }
+                    if flows.swap(false, Ordering::Relaxed) {
+                        let Ok(permit) = self.reads.racing.try_acquire() else { continue };
+                        racing.replace(permit);
                     }
                     asked.extend(candidates.next().map(ask));
                 }
@@ -249,6 +255,7 @@ impl Client {
         }
     }
 
+    /// `flows` is set whenever a frame has come over the network.
     async fn ask_replica(
         &self,
         replica: ReplicaAt,
@@ -256,6 +263,7 @@ impl Client {
         extent: &Extent,
         capability: Capability,
         turn: Option<Turn>,
+        flows: &AtomicBool,
     ) -> (ReplicaAt, Result<Bytes, (Bytes, Miss)>) {
         let _reading = self.nodes.reading(replica.node);
         if let Some(file) = self.local_file(&replica, chunk, extent.chunk_end(), &capability).await {
@@ -299,7 +307,7 @@ impl Client {
             Ok(recv)
         });
         let outcome = match started.await {
-            Ok(recv) => receive(recv, chunk, extent.chunk_offset, extent.len).await,
+            Ok(recv) => receive(recv, chunk, extent.chunk_offset, extent.len, flows).await,
             Err(error) => Err((Bytes::new(), error.into())),
         };
         (replica, outcome)
@@ -307,7 +315,13 @@ impl Client {
 }
 
 /// Receives frames until the range is complete; what there is of it comes with the reason why it is not.
-async fn receive(mut recv: RecvStream, chunk: ChunkId, offset: u32, len: u32) -> Result<Bytes, (Bytes, Miss)> {
+async fn receive(
+    mut recv: RecvStream,
+    chunk: ChunkId,
+    offset: u32,
+    len: u32,
+    flows: &AtomicBool,
+) -> Result<Bytes, (Bytes, Miss)> {
     // The first and the last frame may reach beyond the range.
     let mut frames = Buffer::with_capacity((len + 2 * FRAME_MAX) as usize);
     let mut reached = None;
@@ -320,6 +334,7 @@ async fn receive(mut recv: RecvStream, chunk: ChunkId, offset: u32, len: u32) ->
             Ok(None) => break Err(Miss::Bad(format!("it ends before {}", offset + len))),
             Err(miss) => break Err(miss),
         }
+        flows.store(true, Ordering::Relaxed);
     };
     let frames = frames.freeze();
     // Every frame in it was verified, and they end where the last one does.
