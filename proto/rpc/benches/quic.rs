@@ -14,8 +14,9 @@ use quinn::{ClientConfig, Connection, Endpoint, EndpointConfig, ServerConfig, Tr
 use rustls::RootCertStore;
 use rustls_pki_types::PrivateKeyDer;
 
-/// What a packet has of bytes on an ordinary network, and on one with jumbo frames.
-const PACKETS: [u16; 2] = [1452, 6500];
+/// Bytes of a packet that fits a datagram of an ordinary network, of one that fits a jumbo frame, and of the longest. That is cut
+/// into fragments only where loopback is narrow: `unshare -n sh -c 'ip link set lo up mtu 1500 && cargo bench -p dfs-rpc'`.
+const PACKETS: [u16; 3] = [1452, 6500, dfs_rpc::PACKET_MAX];
 
 const BYTES: usize = 64 << 20;
 const PIECE: usize = 256 << 10;
@@ -23,20 +24,20 @@ const PIECE: usize = 256 << 10;
 /// Kernel buffers of a socket: with the usual ones packets are lost.
 const SOCKET_BUFFER: usize = 4 << 20;
 
-fn endpoint(packet: u16, server: Option<ServerConfig>) -> Endpoint {
+fn endpoint(server: Option<ServerConfig>) -> Endpoint {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::DGRAM, None).unwrap();
     socket.set_recv_buffer_size(SOCKET_BUFFER).unwrap();
     socket.set_send_buffer_size(SOCKET_BUFFER).unwrap();
     socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
     let mut config = EndpointConfig::default();
-    config.max_udp_payload_size(packet).unwrap();
+    config.grease_quic_bit(false).max_udp_payload_size(dfs_rpc::PACKET_MAX).unwrap();
     Endpoint::new(config, server, socket.into(), dfs_rpc::surroundings()).unwrap()
 }
 
 fn transport(packet: u16) -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     let window = VarInt::from_u32(16 << 20);
-    config.initial_mtu(packet).min_mtu(packet).mtu_discovery_config(None);
+    config.initial_mtu(packet).mtu_discovery_config(None);
     config.stream_receive_window(window).receive_window(window).send_window(window.into_inner());
     Arc::new(config)
 }
@@ -60,7 +61,7 @@ async fn connect(packet: u16) -> (Endpoint, Connection) {
     let (server_tls, client_tls) = tls();
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server_tls).unwrap()));
     config.transport_config(transport(packet));
-    let server = endpoint(packet, Some(config));
+    let server = endpoint(Some(config));
     let addr = server.local_addr().unwrap();
     tokio::spawn(async move {
         let connection = server.accept().await.unwrap().await.unwrap();
@@ -74,7 +75,7 @@ async fn connect(packet: u16) -> (Endpoint, Connection) {
 
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(client_tls).unwrap()));
     config.transport_config(transport(packet));
-    let client = endpoint(packet, None);
+    let client = endpoint(None);
     let connection = client.connect_with(config, addr, "server").unwrap().await.unwrap();
     (client, connection)
 }

@@ -1,29 +1,58 @@
-//! A window that losses do not close.
+//! A window that losses do not close, and packets that they make short.
 
 use std::any::Any;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics};
 use quinn_proto::RttEstimator;
 
-/// Datagrams that may always be under way. CUBIC takes every loss for a full queue and halves its way down to two: with
-/// one packet of twenty lost at random a stream stands still most of the time, though nothing is crowded. So many are
-/// at most 46 KiB on a network, which even a slow link's queue holds, and still fill a gigabit at 0.3 ms.
-const FLOOR_DATAGRAMS: u64 = 32;
+use crate::udp;
+
+/// What may always be under way. CUBIC takes every loss for a full queue and halves its way down to two packets: with one of
+/// twenty lost at random a stream stands still most of the time, though nothing is crowded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Floor {
+    Packets(u64),
+    Bytes(u64),
+}
+
+impl Floor {
+    /// For packets of one datagram: 46 KiB on Ethernet, which even a slow link's queue holds, and which still fill a gigabit
+    /// at 0.3 ms.
+    pub const OF_WHOLE: Floor = Floor::Packets(32);
+
+    /// As much for packets that may be cut into fragments: three of the longest.
+    pub const OF_LONG: Floor = Floor::Bytes(48 << 10);
+}
+
+/// For so long after a loss that has brought the window down to its floor no packet is cut into fragments. The network is the
+/// limit then and not the processors, and each datagram that it drops would take ten others along (Romanow and Floyd, "Dynamics
+/// of TCP Traffic over ATM Networks", 1994).
+const CROWDED: Duration = Duration::from_secs(10);
 
 /// Controllers of another kind, with a floor under their window.
-pub(crate) struct FlooredConfig<C>(pub Arc<C>);
+pub(crate) struct FlooredConfig<C>(pub Arc<C>, pub Floor);
 
 impl<C: ControllerFactory + Send + Sync + 'static> ControllerFactory for FlooredConfig<C> {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        Box::new(Floored { inner: self.0.clone().build(now, current_mtu), mtu: current_mtu })
+        Box::new(Floored { inner: self.0.clone().build(now, current_mtu), floor: self.1, mtu: current_mtu })
     }
 }
 
 struct Floored {
     inner: Box<dyn Controller>,
+    floor: Floor,
     mtu: u16,
+}
+
+impl Floored {
+    fn floor_bytes(&self) -> u64 {
+        match self.floor {
+            Floor::Packets(packets) => packets * u64::from(self.mtu),
+            Floor::Bytes(bytes) => bytes,
+        }
+    }
 }
 
 impl Controller for Floored {
@@ -41,6 +70,9 @@ impl Controller for Floored {
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent_congestion: bool, lost_bytes: u64) {
         self.inner.on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
+        if matches!(self.floor, Floor::Bytes(floor) if self.inner.window() < floor) {
+            udp::cut_nothing_until(now + CROWDED);
+        }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
@@ -49,7 +81,7 @@ impl Controller for Floored {
     }
 
     fn window(&self) -> u64 {
-        self.inner.window().max(FLOOR_DATAGRAMS * u64::from(self.mtu))
+        self.inner.window().max(self.floor_bytes())
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -59,7 +91,7 @@ impl Controller for Floored {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Floored { inner: self.inner.clone_box(), mtu: self.mtu })
+        Box::new(Floored { inner: self.inner.clone_box(), ..*self })
     }
 
     fn initial_window(&self) -> u64 {
@@ -81,10 +113,10 @@ mod tests {
         let (start, mtu) = (Instant::now(), 1400);
         let config = Arc::new(CubicConfig::default());
         let mut plain = config.clone().build(start, mtu);
-        let mut floored = Arc::new(FlooredConfig(config)).build(start, mtu);
+        let mut floored = Arc::new(FlooredConfig(config, Floor::OF_WHOLE)).build(start, mtu);
         assert_eq!(floored.initial_window(), plain.initial_window());
-        let floor = FLOOR_DATAGRAMS * u64::from(mtu);
-        let ms = std::time::Duration::from_millis;
+        let floor = 32 * u64::from(mtu);
+        let ms = Duration::from_millis;
         for round in 1..50u32 {
             for controller in [&mut plain, &mut floored] {
                 controller.on_congestion_event(start + ms(10) * round, start + ms(10) * round - ms(1), true, 1400);
@@ -93,6 +125,6 @@ mod tests {
         }
         assert!(plain.window() < floor);
         floored.on_mtu_update(6500);
-        assert_eq!(floored.window(), FLOOR_DATAGRAMS * 6500);
+        assert_eq!(floored.window(), 32 * 6500);
     }
 }

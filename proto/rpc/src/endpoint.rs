@@ -11,7 +11,7 @@ use crate::network::Network;
 use crate::stream::{RecvStream, SendStream};
 use crate::tcp::Way;
 use crate::tls::Tls;
-use crate::{memory, near, quic};
+use crate::{memory, quic, route};
 
 /// A handshake that takes longer is given up, by either side.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
@@ -118,7 +118,7 @@ impl Endpoint {
     /// Whether an address is one of this machine.
     pub fn is_own(&self, ip: IpAddr) -> bool {
         match &self.inner {
-            Inner::Quic(_) => near::is_own(ip),
+            Inner::Quic(_) => route::is_own(ip),
             Inner::Memory(endpoint) => endpoint.local_addr().ip() == ip,
         }
     }

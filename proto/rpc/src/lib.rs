@@ -20,6 +20,7 @@ mod pool;
 mod quic;
 mod readiness;
 mod ring;
+mod route;
 mod runs;
 mod serve;
 mod stream;
@@ -44,6 +45,8 @@ pub use serve::{Handler, serve};
 pub use stream::{RecvStream, SendStream, framed};
 pub use tcp::{BulkIncoming, BulkLine, BulkListener, BulkStreams, Ticket};
 pub use tls::{Tls, TlsFiles};
+#[doc(hidden)]
+pub use udp::fragment::PACKET_MAX;
 pub use virtual_time::{OtherThread, VirtualTime};
 
 /// What our endpoints run on, for the benchmark, which looks at QUIC by itself.

@@ -1,8 +1,7 @@
 //! The way to a node of this machine. What does not leave the machine need not be encrypted, cut into datagrams and
 //! acknowledged: it goes through a Unix socket, which QUIC has told of. PROTOCOL.md, section 1.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use crate::error::RpcError;
 use crate::local::LocalStream;
 use crate::moment::Moment;
 use crate::ring::Ring;
+use crate::route::is_own;
 use crate::stream::{RecvStream, SendStream};
 
 /// For all of it. A node that does not open its door by then is reached as others are.
@@ -37,21 +37,6 @@ impl Near {
     pub fn is_local(&self, peer: IpAddr) -> bool {
         *self.is_own.get_or_init(|| is_own(peer))
     }
-}
-
-/// Whether an address is one of this machine: then the kernel would send from it to it. Nothing is sent.
-pub(crate) fn is_own(ip: IpAddr) -> bool {
-    let ip = ip.to_canonical();
-    let source = || -> io::Result<IpAddr> {
-        let any = match ip {
-            IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-            IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-        };
-        let socket = UdpSocket::bind((any, 0))?;
-        socket.connect((ip, 1))?;
-        Ok(socket.local_addr()?.ip())
-    };
-    ip.is_loopback() || source().is_ok_and(|source| source == ip)
 }
 
 impl Connection {

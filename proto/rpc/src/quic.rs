@@ -12,8 +12,9 @@ use rustls_pki_types::CertificateDer;
 use crate::endpoint::{HANDSHAKE_DEADLINE, INCOMING_MAX, Target};
 use crate::error::RpcError;
 use crate::tls::{Tls, identity_of};
-use crate::transport::{UDP_PAYLOAD_MAX, bind, client_transport, server_transport};
+use crate::transport::{bind, client_transport, server_transport};
 use crate::udp::Surroundings;
+use crate::udp::fragment::PACKET_MAX;
 
 /// Bytes buffered for handshakes that wait to be accepted: strangers get no more.
 const INCOMING_BYTES_MAX: u64 = 16 << 20;
@@ -28,21 +29,25 @@ const FAREWELL_OF_DIALLERS: Duration = Duration::from_millis(10);
 pub(crate) struct Endpoint {
     inner: quinn::Endpoint,
     farewell: Duration,
+    /// For who accepts: what all attempts have in common, and the planes.
+    server: Option<Arc<(quinn::ServerConfig, Vec<Plane>)>>,
     clients: Arc<[(Plane, Arc<QuicClientConfig>)]>,
 }
 
 impl Endpoint {
     /// An endpoint at `addr` that accepts the given planes, if any.
     pub fn new(tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<Endpoint, RpcError> {
-        let server = if planes.is_empty() { None } else { Some(server_config(tls, addr, planes)?) };
+        let server = if planes.is_empty() { None } else { Some(server_config(tls, planes)?) };
         let socket = bind(addr)?;
         // The reset key outlives the process, so that a restarted node ends its old connections at
         // once instead of leaving its peers to time out.
         let reset_key =
             ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &tls.derive_secret("dfs 2026 quic stateless reset"));
         let mut config = EndpointConfig::new(Arc::new(reset_key));
-        config.max_udp_payload_size(UDP_PAYLOAD_MAX).map_err(|e| RpcError::Tls(e.to_string()))?;
-        let inner = quinn::Endpoint::new(config, server, socket, Arc::new(Surroundings::default()))
+        // The bit that peers could else set at random tells packets from fragments.
+        config.grease_quic_bit(false);
+        config.max_udp_payload_size(PACKET_MAX).map_err(|e| RpcError::Tls(e.to_string()))?;
+        let inner = quinn::Endpoint::new(config, server.clone(), socket, Arc::new(Surroundings::default()))
             .map_err(|e| RpcError::Io { what: format!("cannot use UDP {addr}"), reason: e.to_string() })?;
         let clients = Plane::ALL
             .into_iter()
@@ -53,7 +58,8 @@ impl Endpoint {
             })
             .collect::<Result<_, RpcError>>()?;
         let farewell = if planes.is_empty() { FAREWELL_OF_DIALLERS } else { FAREWELL };
-        Ok(Endpoint { inner, farewell, clients })
+        let server = server.map(|config| Arc::new((config, planes.to_vec())));
+        Ok(Endpoint { inner, farewell, server, clients })
     }
 
     pub fn local_addr(&self) -> Result<SocketAddr, RpcError> {
@@ -91,7 +97,10 @@ impl Endpoint {
     ) -> Result<(quinn::Connection, Option<PeerIdentity>, Option<Plane>), RpcError> {
         let addr = incoming.remote_address();
         let unreachable = |reason: String| RpcError::Unreachable { addr, reason };
-        let connecting = incoming.accept()?;
+        let (config, planes) = self.server.as_deref().ok_or_else(|| unreachable("nothing is accepted here".into()))?;
+        let mut config = config.clone();
+        config.transport_config(server_transport(planes, addr.ip()));
+        let connecting = incoming.accept_with(Arc::new(config))?;
         let inner = tokio::time::timeout(HANDSHAKE_DEADLINE, connecting)
             .await
             .map_err(|_| unreachable("handshake not finished in time".into()))?
@@ -120,13 +129,9 @@ impl Endpoint {
     }
 }
 
-fn server_config(tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<quinn::ServerConfig, RpcError> {
+fn server_config(tls: &Tls, planes: &[Plane]) -> Result<quinn::ServerConfig, RpcError> {
     let crypto = QuicServerConfig::try_from(tls.server_config(planes)?).map_err(|e| RpcError::Tls(e.to_string()))?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
-    server
-        .transport_config(server_transport(addr.ip(), planes))
-        .migration(false)
-        .max_incoming(INCOMING_MAX)
-        .incoming_buffer_size_total(INCOMING_BYTES_MAX);
+    server.migration(false).max_incoming(INCOMING_MAX).incoming_buffer_size_total(INCOMING_BYTES_MAX);
     Ok(server)
 }

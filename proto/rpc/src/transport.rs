@@ -8,13 +8,21 @@ use dfs_proto::Plane;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
 use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use rustix::net::sockopt::{set_socket_recv_buffer_size_force, set_socket_send_buffer_size_force};
 
-use crate::congestion::FlooredConfig;
+use crate::congestion::{Floor, FlooredConfig};
 use crate::error::RpcError;
+use crate::route;
+use crate::udp::fragment::{self, PACKET_MAX};
 
-/// The largest UDP payload we send or accept. Cost is per packet, so large is fast; but ten of them
-/// (one segmentation batch) must fit the kernel's 65,507 bytes, or sends are dropped in silence.
-pub(crate) const UDP_PAYLOAD_MAX: u16 = 6500;
+/// Bytes of the longest packet on connections that cut none into fragments. Cost is per packet, so long is fast; ten of these
+/// are a train.
+const WHOLE_PACKET_MAX: u16 = 6500;
+
+/// A connection whose long packets have stopped arriving goes back to 1,200 bytes. So soon it finds out what does arrive, and so
+/// often after that whether long ones do again.
+const SEARCH_SOON: Duration = Duration::from_millis(100);
+const SEARCH_EVERY: Duration = Duration::from_secs(30);
 
 /// Bytes a peer may have under way on one stream and on one connection. Enough for a 10 Gbit/s link at
 /// 10 ms; memory is at most this per connection.
@@ -34,10 +42,13 @@ pub(crate) const STREAMS_MAX: u32 = 256;
 
 /// Packets received before an acknowledgement is sent for its own sake, and how long they wait for one. What answers a
 /// request carries it otherwise: a packet for nothing but that costs both sides as much as one with a message. Fewer
-/// than half of what a sender may always have under way (`FLOOR_DATAGRAMS`): one whose window was cut down by losses
+/// than half of what a sender may always have under way (`Floor`): one whose window was cut down by losses
 /// does not wait for the time to pass, even if an acknowledgement is lost.
 const ACK_EVERY: u32 = 14;
 const ACK_DELAY: Duration = Duration::from_millis(5);
+
+/// The same where packets may be long: the third one is acknowledged at once, and so many may always be under way.
+const ACK_EVERY_OF_LONG: u32 = 2;
 
 /// Kernel buffers of a socket; the default of 208 KiB drops packets even on loopback.
 const SOCKET_BUFFER: usize = 4 << 20;
@@ -55,11 +66,11 @@ pub(crate) fn client_idle(plane: Plane) -> Duration {
 }
 
 pub(crate) fn client_transport(plane: Plane, peer: IpAddr) -> Arc<TransportConfig> {
-    Arc::new(transport(client_idle(plane), peer.is_loopback()))
+    Arc::new(transport(client_idle(plane), &[plane], peer))
 }
 
-pub(crate) fn server_transport(bind: IpAddr, planes: &[Plane]) -> Arc<TransportConfig> {
-    let mut config = transport(Duration::from_secs(10), bind.is_loopback());
+pub(crate) fn server_transport(planes: &[Plane], peer: IpAddr) -> Arc<TransportConfig> {
+    let mut config = transport(Duration::from_secs(10), planes, peer);
     if planes == [Plane::Meta] {
         config
             .stream_receive_window(VarInt::from_u32(REQUEST_WINDOW))
@@ -68,16 +79,9 @@ pub(crate) fn server_transport(bind: IpAddr, planes: &[Plane]) -> Arc<TransportC
     Arc::new(config)
 }
 
-fn transport(idle: Duration, loopback: bool) -> TransportConfig {
-    let mut discovery = MtuDiscoveryConfig::default();
-    discovery.upper_bound(UDP_PAYLOAD_MAX);
-    let mut cubic = CubicConfig::default();
-    cubic.initial_window(INITIAL_WINDOW);
-    let mut acks = AckFrequencyConfig::default();
-    acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY)).max_ack_delay(Some(ACK_DELAY));
+fn transport(idle: Duration, planes: &[Plane], peer: IpAddr) -> TransportConfig {
     let mut config = TransportConfig::default();
     config
-        .ack_frequency_config(Some(acks))
         .max_idle_timeout(Some(IdleTimeout::try_from(idle).expect("seconds fit a varint")))
         .keep_alive_interval(Some(Duration::from_secs(1)))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
@@ -85,23 +89,49 @@ fn transport(idle: Duration, loopback: bool) -> TransportConfig {
         .send_window(u64::from(CONNECTION_WINDOW))
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
-        .datagram_receive_buffer_size(None)
-        .mtu_discovery_config(Some(discovery))
-        .congestion_controller_factory(Arc::new(FlooredConfig(Arc::new(cubic))));
-    if loopback {
-        // The path is known to carry it: no probing, and a burst of loss does not shrink it.
-        config.initial_mtu(UDP_PAYLOAD_MAX).min_mtu(UDP_PAYLOAD_MAX).initial_rtt(Duration::from_millis(1));
-    }
+        .datagram_receive_buffer_size(None);
+    size_packets(&mut config, planes, peer);
     config
 }
 
-/// A bound UDP socket with buffers as large as the kernel allows (`net.core.rmem_max`).
+/// Bulk bytes between machines go in long packets, which are cut into fragments. Requests and Raft's messages gain little by
+/// that, and should not be lost more often than a datagram is.
+fn size_packets(config: &mut TransportConfig, planes: &[Plane], peer: IpAddr) {
+    let mut discovery = MtuDiscoveryConfig::default();
+    let (ack_every, floor) = if planes == [Plane::Data] && !peer.is_loopback() {
+        discovery.upper_bound(PACKET_MAX).black_hole_cooldown(SEARCH_SOON).interval(SEARCH_EVERY);
+        (ACK_EVERY_OF_LONG, Floor::OF_LONG)
+    } else {
+        let whole = fragment::datagram_len(route::datagram_max(peer));
+        discovery.upper_bound(whole.min(WHOLE_PACKET_MAX.into()) as u16);
+        (ACK_EVERY, Floor::OF_WHOLE)
+    };
+    if peer.is_loopback() {
+        // The path is known to carry it: no probing, and a burst of loss does not shrink it.
+        config.initial_mtu(WHOLE_PACKET_MAX).min_mtu(WHOLE_PACKET_MAX).initial_rtt(Duration::from_millis(1));
+    }
+    let mut cubic = CubicConfig::default();
+    cubic.initial_window(INITIAL_WINDOW);
+    let mut acks = AckFrequencyConfig::default();
+    acks.ack_eliciting_threshold(VarInt::from_u32(ack_every)).max_ack_delay(Some(ACK_DELAY));
+    config
+        .mtu_discovery_config(Some(discovery))
+        .ack_frequency_config(Some(acks))
+        .congestion_controller_factory(Arc::new(FlooredConfig(Arc::new(cubic), floor)));
+}
+
+/// A bound UDP socket with buffers as large as the kernel allows: for others than root that is `net.core.rmem_max` and
+/// `wmem_max`, which many systems leave at 208 KiB.
 pub(crate) fn bind(addr: SocketAddr) -> Result<UdpSocket, RpcError> {
     let failed = |e: std::io::Error| RpcError::Io { what: format!("cannot bind UDP {addr}"), reason: e.to_string() };
     let domain = if addr.is_ipv4() { socket2::Domain::IPV4 } else { socket2::Domain::IPV6 };
     let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, Some(socket2::Protocol::UDP)).map_err(failed)?;
-    socket.set_recv_buffer_size(SOCKET_BUFFER).map_err(failed)?;
-    socket.set_send_buffer_size(SOCKET_BUFFER).map_err(failed)?;
+    set_socket_recv_buffer_size_force(&socket, SOCKET_BUFFER)
+        .or_else(|_| socket.set_recv_buffer_size(SOCKET_BUFFER))
+        .map_err(failed)?;
+    set_socket_send_buffer_size_force(&socket, SOCKET_BUFFER)
+        .or_else(|_| socket.set_send_buffer_size(SOCKET_BUFFER))
+        .map_err(failed)?;
     socket.bind(&addr.into()).map_err(failed)?;
     Ok(socket.into())
 }

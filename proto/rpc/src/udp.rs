@@ -1,6 +1,10 @@
 //! What QUIC runs on: UDP sockets, which wake nobody who does not wait (`readiness.rs`), and tokio's tasks and timers, where
-//! a connection sends when everybody else has had his turn, and then as much as it can at once (`train.rs`).
+//! a connection sends when everybody else has had his turn, and then as much as it can at once. Between quinn's packets and the
+//! kernel's datagrams stand an `outbox` for each connection and an `inbox` for each socket.
 
+pub(crate) mod fragment;
+mod inbox;
+mod outbox;
 mod train;
 
 use std::io::{self, ErrorKind, IoSliceMut};
@@ -11,11 +15,22 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 
 use crate::readiness::{Readable, Room, readable};
-use train::Train;
+use crate::route;
+use fragment::PACKET_MAX;
+use inbox::{Inbox, TRAIN_BYTES_MAX};
+use outbox::{Outbox, Wire};
+use train::Head;
+
+/// Has the connection whose task is running keep to packets that fit a datagram. quinn cannot be told so; but longer ones are
+/// dropped from now on, which to it is a path that has become narrower, and after four round trips it has adapted.
+pub(crate) fn cut_nothing_until(until: Instant) {
+    Outbox::running(|outbox| outbox.cut_nothing_until(until));
+}
 
 /// For one endpoint.
 #[derive(Default, Debug)]
@@ -40,10 +55,7 @@ impl Runtime for Surroundings {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        socket.set_nonblocking(true)?;
-        let state = UdpSocketState::new((&socket).into())?;
-        let arrived = readable(&socket)?;
-        let socket = Arc::new(Socket { arrived, inner: socket, state, is_full: AtomicBool::new(false) });
+        let socket = Arc::new(Socket::new(socket)?);
         self.socket.set(socket.clone()).map_err(|_| io::Error::other("an endpoint keeps its socket"))?;
         Ok(socket)
     }
@@ -60,14 +72,14 @@ struct Driver {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
     has_given_way: bool,
     socket: Arc<Socket>,
-    train: Train,
-    /// For the train, if the socket has not taken it.
+    outbox: Outbox,
+    /// For what the socket has not taken.
     room: Room,
 }
 
 impl Driver {
     fn new(future: Pin<Box<dyn Future<Output = ()> + Send>>, socket: Arc<Socket>) -> Driver {
-        Driver { future, has_given_way: false, socket, train: Train::default(), room: Room::default() }
+        Driver { future, has_given_way: false, socket, outbox: Outbox::new(), room: Room::default() }
     }
 }
 
@@ -75,7 +87,7 @@ impl Future for Driver {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Driver { future, has_given_way, socket, train, room } = &mut *self;
+        let Driver { future, has_given_way, socket, outbox, room } = &mut *self;
         *has_given_way = !*has_given_way;
         if *has_given_way {
             // Who wakes himself goes to the end of the queue.
@@ -83,13 +95,13 @@ impl Future for Driver {
             return Poll::Pending;
         }
         let ended = loop {
-            let before = train.segments();
-            let polled = train.while_running(|| future.as_mut().poll(context));
-            if polled.is_ready() || !train.wants_more(train.segments().saturating_sub(before)) {
+            let before = outbox.segments();
+            let polled = outbox.while_running(|| future.as_mut().poll(context));
+            if polled.is_ready() || !outbox.wants_more(outbox.segments().saturating_sub(before)) {
                 break polled;
             }
         };
-        if socket.depart(train).is_ok() {
+        if outbox.flush(&**socket).is_ok() {
             *room = Room::default();
         } else if ended.is_pending() && socket.poll_room(room, context).is_ready() {
             context.waker().wake_by_ref();
@@ -104,17 +116,17 @@ struct Socket {
     state: UdpSocketState,
     /// Says when there is something to receive.
     arrived: Readable,
+    /// Only the endpoint's task takes it.
+    inbox: Mutex<Inbox>,
     /// It has just refused to take more, and nobody has looked since.
     is_full: AtomicBool,
 }
 
 impl Socket {
-    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = self.state.send((&self.inner).into(), transmit);
-        if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
-            self.is_full.store(true, Ordering::Relaxed);
-        }
-        sent
+    fn new(inner: UdpSocket) -> io::Result<Socket> {
+        inner.set_nonblocking(true)?;
+        let (state, arrived) = (UdpSocketState::new((&inner).into())?, readable(&inner)?);
+        Ok(Socket { inner, state, arrived, inbox: Mutex::new(Inbox::new()), is_full: AtomicBool::new(false) })
     }
 
     /// To be asked when it has taken nothing. It may take something when this is ready.
@@ -122,14 +134,23 @@ impl Socket {
         self.is_full.store(false, Ordering::Relaxed);
         room.poll(&self.inner, context)
     }
+}
 
-    /// Sends what has been gathered. It stays if there is no room for it.
-    fn depart(&self, train: &mut Train) -> io::Result<()> {
-        if let Some(transmit) = train.transmit() {
-            self.send(&transmit)?;
-            train.clear();
+impl Wire for Socket {
+    fn send(&self, train: &Transmit<'_>) -> io::Result<()> {
+        let sent = self.state.send((&self.inner).into(), train);
+        if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
+            self.is_full.store(true, Ordering::Relaxed);
         }
-        Ok(())
+        sent
+    }
+
+    fn segments_max(&self) -> usize {
+        self.state.max_gso_segments()
+    }
+
+    fn datagram_max(&self, head: &Head) -> usize {
+        route::datagram_max(head.destination.ip())
     }
 }
 
@@ -139,18 +160,8 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let segments_max = self.state.max_gso_segments();
-        let taken = Train::running(|train| {
-            let follows = train.takes(transmit, segments_max);
-            if !follows {
-                self.depart(train)?;
-            }
-            Ok::<_, io::Error>(follows || train.takes(transmit, segments_max))
-        });
-        match taken.transpose()? {
-            Some(true) => Ok(()),
-            _ => self.send(transmit),
-        }
+        // What the endpoint itself answers to strangers is short.
+        Outbox::running(|outbox| outbox.take(transmit, self)).unwrap_or_else(|| self.send(transmit))
     }
 
     fn poll_recv(
@@ -159,13 +170,19 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        loop {
+        let mut inbox = self.inbox.lock();
+        while inbox.is_empty() {
             ready!(self.arrived.poll_read_ready(context))?;
             // Whatever else is wrong with one datagram, the next may be right.
-            if let Ok(received) = self.arrived.try_io(|| self.state.recv((&self.inner).into(), buffers, meta)) {
-                return Poll::Ready(Ok(received));
-            }
+            let _ =
+                inbox.fill(|rooms, meta| self.arrived.try_io(|| self.state.recv((&self.inner).into(), rooms, meta)));
         }
+        // Fragments that complete nothing count as an empty packet: quinn pauses by the number of packets, and would never in a
+        // flood of those.
+        meta[0] = RecvMeta::default();
+        let taken =
+            buffers.iter_mut().zip(meta).map_while(|(room, meta)| inbox.take(room).map(|packets| *meta = packets));
+        Poll::Ready(Ok(taken.count().max(1)))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -176,8 +193,9 @@ impl AsyncUdpSocket for Socket {
         self.state.max_gso_segments()
     }
 
+    /// quinn makes each of its buffers for so many of the longest packets.
     fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments()
+        TRAIN_BYTES_MAX.div_ceil(PACKET_MAX.into())
     }
 
     fn may_fragment(&self) -> bool {
@@ -206,8 +224,6 @@ impl UdpPoller for Sender {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
-
-    use parking_lot::Mutex;
 
     use super::*;
 
@@ -266,7 +282,7 @@ mod tests {
         let destination = peer.local_addr().unwrap();
         let contents = [7; 10 * 1000];
         let transmit = Transmit { destination, ecn: None, contents: &contents, segment_size: Some(1000), src_ip: None };
-        assert!(driver.train.takes(&transmit, 64));
+        driver.outbox.take(&transmit, &**socket).unwrap();
         let mut context = Context::from_waker(std::task::Waker::noop());
         assert!(socket.poll_room(&mut driver.room, &mut context).is_pending());
         for _ in 0..2 {
@@ -280,11 +296,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_fragment_that_completes_nothing_counts_as_work() {
+        let socket = open(&Surroundings::default());
+        let first = fragment::cut(&[7; 2000], 0, 1472).next().unwrap();
+        let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
+        stranger.send_to(&[&first.header, first.bytes].concat(), socket.local_addr().unwrap()).unwrap();
+        let (mut buffer, mut meta) = (vec![0; 1 << 16], [RecvMeta { len: 9, ..RecvMeta::default() }]);
+        let mut buffers = [IoSliceMut::new(&mut buffer)];
+        assert_eq!(poll_fn(|context| socket.poll_recv(context, &mut buffers, &mut meta)).await.unwrap(), 1);
+        assert_eq!(meta[0].len, 0);
+    }
+
+    #[tokio::test]
     async fn room_is_waited_for_when_there_was_none() {
-        let inner = UdpSocket::bind("127.0.0.1:0").unwrap();
-        inner.set_nonblocking(true).unwrap();
-        let (state, arrived) = (UdpSocketState::new((&inner).into()).unwrap(), readable(&inner).unwrap());
-        let socket = Arc::new(Socket { inner, state, arrived, is_full: AtomicBool::new(false) });
+        let socket = Arc::new(Socket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap());
         let mut sender = Sender { socket: socket.clone(), room: Room::default() };
         let mut context = Context::from_waker(std::task::Waker::noop());
         assert!(Pin::new(&mut sender).poll_writable(&mut context).is_ready());

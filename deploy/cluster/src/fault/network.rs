@@ -34,11 +34,13 @@ struct Place {
 /// The last byte of namenodes' addresses begins here, as `dfs up --netns` gives them out.
 const NAMENODES: usize = 10;
 
-/// A set of senders that are not heard, and a share of packets that are lost.
+/// A set of senders that are not heard, a counter of fragments, and a share of packets that are lost.
 const TABLE: &str = "add table inet torture; \
      add set inet torture unheard { type ipv4_addr; }; \
      add chain inet torture arriving { type filter hook input priority 0; policy accept; }; \
      add rule inet torture arriving ip saddr @unheard drop; \
+     add counter inet torture fragments; \
+     add rule inet torture arriving meta l4proto udp @th,64,8 0x1f counter name fragments; \
      add chain inet torture losing { type filter hook input priority 1; policy accept; }";
 
 impl Network {
@@ -131,23 +133,55 @@ impl Network {
     /// So many of a hundred packets that arrive at any of them are lost.
     pub fn lose(&self, percent: u64) -> Result<Fault<'_>> {
         ensure!(percent <= 100, "{percent} of a hundred");
-        let fault = Fault::new(format!("{percent} % of packets lost"), move || {
-            self.places.values().try_for_each(|place| self.nft(place, "flush chain inet torture losing"))
-        });
-        let rule =
-            format!("add rule inet torture losing meta l4proto {{ tcp, udp }} numgen random mod 100 < {percent} drop");
-        self.places.values().try_for_each(|place| self.nft(place, &rule))?;
-        Ok(fault)
+        let which = format!("meta l4proto {{ tcp, udp }} numgen random mod 100 < {percent}");
+        self.drop_everywhere(&format!("{percent} % of packets lost"), &which)
     }
 
     /// Nothing of TCP arrives anywhere, as behind a firewall that knows of QUIC only.
     pub fn drop_tcp(&self) -> Result<Fault<'_>> {
-        let fault = Fault::new("no TCP", move || {
+        self.drop_everywhere("no TCP", "meta l4proto tcp")
+    }
+
+    /// No datagram of more than so many bytes arrives anywhere, as through a tunnel of which no route knows.
+    pub fn narrow(&self, bytes: u32) -> Result<Fault<'_>> {
+        self.drop_everywhere(&format!("datagrams of {bytes} bytes at most"), &format!("udp length > {bytes}"))
+    }
+
+    /// The link to a node's machine carries so many megabits a second, behind a queue of 256 KiB.
+    pub fn throttle(&self, node: &str, megabits: u32) -> Result<Fault<'_>> {
+        let (outer, rate) = (format!("d{:04x}-{node}", self.number), format!("{megabits}mbit"));
+        self.launcher.run(&[
+            "tc", "qdisc", "add", "dev", &outer, "root", "tbf", "rate", &rate, "burst", "32k", "limit", "256k",
+        ])?;
+        Ok(Fault::new(format!("{rate} to {node}"), move || {
+            self.launcher.run(&["tc", "qdisc", "delete", "dev", &outer, "root"])
+        }))
+    }
+
+    fn drop_everywhere(&self, what: &str, which: &str) -> Result<Fault<'_>> {
+        let fault = Fault::new(what, move || {
             self.places.values().try_for_each(|place| self.nft(place, "flush chain inet torture losing"))
         });
-        let rule = "add rule inet torture losing meta l4proto tcp drop";
-        self.places.values().try_for_each(|place| self.nft(place, rule))?;
+        let rule = format!("add rule inet torture losing {which} drop");
+        self.places.values().try_for_each(|place| self.nft(place, &rule))?;
         Ok(fault)
+    }
+
+    /// From here on datagrams that were sent together travel one by one, as on a wire. Virtual devices keep them together, and
+    /// they would be lost together.
+    pub fn part_trains(&self) -> Result<()> {
+        self.places
+            .values()
+            .try_for_each(|place| self.ip(&format!("-n {} link set eth0 gso_max_segs 1", place.namespace)))
+    }
+
+    /// Bytes that have arrived at a node's machine as fragments of long packets (PROTOCOL.md, section 1.1), also if they were
+    /// dropped there.
+    pub fn fragment_bytes(&self, node: &str) -> Result<u64> {
+        let mut nft = self.beside(node, Path::new("/usr/sbin/nft"))?;
+        let output = nft.args(["--json", "list counter inet torture fragments"]).output()?;
+        let shown: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{node}: {output:?}"))?;
+        shown["nftables"][1]["counter"]["bytes"].as_u64().with_context(|| format!("{node} has no counter: {shown}"))
     }
 
     /// Segments of TCP and datagrams of UDP that a node's machine has sent. Those that were sent together count once

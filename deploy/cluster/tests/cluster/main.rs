@@ -6,6 +6,7 @@ mod command_line;
 mod disks;
 mod faults;
 mod fixtures;
+mod links;
 mod machines;
 mod memory;
 mod mounting;

@@ -25,7 +25,7 @@ fn bulk_bytes_take_tcp_and_quic_where_a_firewall_drops_that() {
     let fault = network.drop_tcp().unwrap();
     let (_, datagrams) = write_and_read(&bed, &network, "quic");
     fault.undo().unwrap();
-    // Forty at once count as one.
+    // Forty-four at once count as one.
     assert!(datagrams > least / 50, "{datagrams} datagrams");
 }
 

@@ -1,5 +1,5 @@
-//! Packet trains: datagrams of one connection that follow each other leave in one call. quinn hands out ten at a time, and
-//! the kernel takes more than four times as many for hardly more than it wants for ten.
+//! Trains: datagrams of one connection that follow each other leave in one call. quinn hands out ten packets at a time; the kernel
+//! takes 64 KiB for hardly more than it wants for ten short ones, and no more than that of long ones.
 
 use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
@@ -9,108 +9,70 @@ use quinn::udp::{EcnCodepoint, Transmit};
 /// The most that a UDP datagram over IPv4 has room for, which goes for all that is handed to the kernel at once.
 const BYTES_MAX: usize = 65_507;
 
-/// What quinn hands out at once. Fewer are all that a connection may send, and nothing is gained by waiting for others.
-const MANY: usize = 10;
-
-/// After so many quinn pauses, so that others have a turn.
-const UNTIL_A_PAUSE: usize = 2 * MANY;
-
 /// Datagrams to one peer, all of one size but the last, which may be shorter.
-#[derive(Debug, Default)]
-pub(crate) struct Train {
+#[derive(Debug)]
+pub(super) struct Train {
+    head: Head,
+    segment_size: usize,
+    segments: usize,
     bytes: Vec<u8>,
-    head: Option<Head>,
 }
 
 /// What all datagrams of a train have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Head {
-    destination: SocketAddr,
-    src_ip: Option<IpAddr>,
-    ecn: Option<EcnCodepoint>,
-    segment_size: usize,
+pub(super) struct Head {
+    pub destination: SocketAddr,
+    pub src_ip: Option<IpAddr>,
+    pub ecn: Option<EcnCodepoint>,
 }
 
 impl Train {
-    /// How many datagrams have been taken.
+    /// One that begins with the datagram of these parts.
+    pub fn new(head: Head, parts: &[&[u8]]) -> Train {
+        let mut bytes = SPARE.take();
+        parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        Train { head, segment_size: bytes.len(), segments: 1, bytes }
+    }
+
     pub fn segments(&self) -> usize {
-        self.head.map_or(0, |head| self.bytes.len().div_ceil(head.segment_size))
+        self.segments
     }
 
-    /// Whether a connection of whose datagrams `gathered` were just taken may have more of them, and they may have room.
-    pub fn wants_more(&self, gathered: usize) -> bool {
-        gathered >= UNTIL_A_PAUSE && self.head.is_some_and(|head| self.has_room_for(gathered * head.segment_size))
+    /// Whether so many datagrams more could follow.
+    pub fn has_room_for(&self, segments: usize) -> bool {
+        self.bytes.len() == self.segments * self.segment_size
+            && self.bytes.len() + segments * self.segment_size <= BYTES_MAX
     }
 
-    fn has_room_for(&self, len: usize) -> bool {
-        self.bytes.len() + len <= BYTES_MAX
-    }
-
-    /// Takes `transmit` if it can follow what was taken, with at most `segments_max` datagrams in all; or, as the first one, if
-    /// it holds many and another like it would have room.
-    pub fn takes(&mut self, transmit: &Transmit<'_>, segments_max: usize) -> bool {
-        let len = transmit.contents.len();
-        let segment_size = match (self.head, transmit.segment_size) {
-            (_, Some(size)) => size,
-            (Some(head), None) if len <= head.segment_size => head.segment_size,
-            (_, None) => return false,
-        };
-        let head = Head { destination: transmit.destination, src_ip: transmit.src_ip, ecn: transmit.ecn, segment_size };
-        let fits = match self.head {
-            None => len >= MANY * segment_size && self.has_room_for(2 * len),
-            Some(first) => first == head && self.bytes.len().is_multiple_of(segment_size),
-        };
-        let segments = (self.bytes.len() + len).div_ceil(segment_size);
-        if !fits || segments > segments_max || !self.has_room_for(len) {
-            return false;
+    /// Takes the datagram of these parts if it can follow, with at most `segments_max` in all.
+    pub fn takes(&mut self, head: Head, parts: &[&[u8]], segments_max: usize) -> bool {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        let fits =
+            head == self.head && len <= self.segment_size && self.segments < segments_max && self.has_room_for(1);
+        if fits {
+            parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
+            self.segments += 1;
         }
-        if self.head.replace(head).is_none() {
-            self.bytes = SPARE.take();
-        }
-        self.bytes.extend_from_slice(transmit.contents);
-        true
+        fits
     }
 
     /// All that has been taken, to be sent in one call.
-    pub fn transmit(&self) -> Option<Transmit<'_>> {
-        let Head { destination, src_ip, ecn, segment_size } = self.head?;
-        Some(Transmit { destination, ecn, contents: &self.bytes, segment_size: Some(segment_size), src_ip })
+    pub fn transmit(&self) -> Transmit<'_> {
+        let Head { destination, src_ip, ecn } = self.head;
+        let segment_size = (self.segments > 1).then_some(self.segment_size);
+        Transmit { destination, ecn, contents: &self.bytes, segment_size, src_ip }
     }
+}
 
-    pub fn clear(&mut self) {
-        self.head = None;
+impl Drop for Train {
+    fn drop(&mut self) {
         self.bytes.clear();
-        SPARE.set(std::mem::take(&mut self.bytes));
-    }
-
-    /// Runs `send`, with this train as that of the running thread.
-    pub fn while_running<T>(&mut self, send: impl FnOnce() -> T) -> T {
-        /// Takes it back, also if `send` panics.
-        struct Running<'a>(&'a mut Train);
-        impl Drop for Running<'_> {
-            fn drop(&mut self) {
-                *self.0 = RUNNING.take().unwrap_or_default();
-            }
-        }
-        RUNNING.set(Some(std::mem::take(self)));
-        let _running = Running(self);
-        send()
-    }
-
-    /// Runs `load` with the train of the running thread, if it has one.
-    pub fn running<T>(load: impl FnOnce(&mut Train) -> T) -> Option<T> {
-        let mut train = RUNNING.take()?;
-        let outcome = load(&mut train);
-        RUNNING.set(Some(train));
-        Some(outcome)
+        // A thread that ends needs none.
+        let _ = SPARE.try_with(|spare| spare.set(std::mem::take(&mut self.bytes)));
     }
 }
 
 thread_local! {
-    /// quinn's sockets are not told on whose behalf they send. But each connection is driven by a task of its own, and a
-    /// task does not leave its thread while it runs.
-    static RUNNING: Cell<Option<Train>> = const { Cell::new(None) };
-
     /// Memory for the next train, so that it is a thread's and not a connection's.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
@@ -119,61 +81,29 @@ thread_local! {
 mod tests {
     use super::*;
 
-    fn transmit(contents: &[u8], segment_size: Option<usize>) -> Transmit<'_> {
-        let destination = SocketAddr::from(([127, 0, 0, 1], 9));
-        Transmit { destination, ecn: None, contents, segment_size, src_ip: None }
+    fn to(port: u16) -> Head {
+        Head { destination: SocketAddr::from(([127, 0, 0, 1], port)), src_ip: None, ecn: None }
     }
 
     #[test]
-    fn takes_what_follows_many_until_one_is_shorter() {
-        let (mut train, bytes) = (Train::default(), [7; 12_000]);
-        assert!(!train.takes(&transmit(&bytes[..1200], None), 64), "a single one need not wait");
-        assert!(!train.takes(&transmit(&bytes[..3600], Some(1200)), 64), "nor do a few");
-        assert!(train.takes(&transmit(&bytes, Some(1200)), 64));
-        assert!(!train.takes(&transmit(&bytes, Some(1000)), 64), "of another size");
-        assert!(!train.takes(&transmit(&bytes[..1300], None), 64), "a longer one");
-        let elsewhere = Transmit { destination: SocketAddr::from(([127, 0, 0, 2], 9)), ..transmit(&bytes, Some(1200)) };
-        assert!(!train.takes(&elsewhere, 64));
-        assert!(train.takes(&transmit(&bytes[..2400], Some(1200)), 64));
-        assert!(train.takes(&transmit(&bytes[..100], None), 64));
-        assert!(!train.takes(&transmit(&bytes[..100], None), 64), "behind a shorter one");
-        let whole = train.transmit().unwrap();
-        assert_eq!((whole.contents.len(), whole.segment_size), (14_500, Some(1200)));
-        train.clear();
-        assert!(train.transmit().is_none());
+    fn takes_what_follows_until_one_is_shorter() {
+        let mut train = Train::new(to(9), &[&[7; 1000], &[7; 200]]);
+        assert!(!train.takes(to(9), &[&[7; 1300]], 64), "a longer one");
+        assert!(!train.takes(to(10), &[&[7; 1200]], 64), "one for somebody else");
+        assert!(train.takes(to(9), &[&[7; 1200]], 64));
+        assert!(train.takes(to(9), &[&[7; 100]], 64));
+        assert!(!train.takes(to(9), &[&[7; 100]], 64), "behind a shorter one");
+        assert_eq!((train.transmit().contents.len(), train.transmit().segment_size), (2500, Some(1200)));
     }
 
     #[test]
     fn is_no_longer_than_the_kernel_takes() {
-        let (mut train, bytes) = (Train::default(), [7; 14_520]);
-        assert_eq!((0..9).filter(|_| train.takes(&transmit(&bytes, Some(1452)), 64)).count(), 4);
-        assert_eq!(train.segments(), 40);
-        train.clear();
-        assert!(!train.takes(&transmit(&bytes, Some(1452)), 1), "the kernel takes one at a time");
-        assert_eq!((0..9).filter(|_| train.takes(&transmit(&bytes[..2000], Some(200)), 64)).count(), 6);
-        train.clear();
-        assert!(!train.takes(&transmit(&[7; 65_000], Some(6500)), 64), "another one would have no room");
-    }
-
-    #[test]
-    fn more_is_wanted_where_quinn_has_paused() {
-        let (mut train, bytes) = (Train::default(), [7; 14_520]);
-        let mut take = || {
-            let taken = (0..2).all(|_| train.takes(&transmit(&bytes, Some(1452)), 64));
-            (taken, train.segments(), train.wants_more(19), train.wants_more(20))
+        let longest = |len, segments_max| {
+            let datagram = vec![7; len];
+            let mut train = Train::new(to(9), &[&datagram]);
+            while train.takes(to(9), &[&datagram], segments_max) {}
+            train.segments()
         };
-        assert_eq!([take(), take()], [(true, 20, false, true), (true, 40, false, false)]);
-    }
-
-    #[test]
-    fn belongs_to_who_runs() {
-        assert!(Train::running(|_| ()).is_none());
-        let (mut train, bytes) = (Train::default(), [7; 12_000]);
-        let taken = train.while_running(|| Train::running(|train| train.takes(&transmit(&bytes, Some(1200)), 64)));
-        assert_eq!((taken, train.segments()), (Some(true), 10));
-        assert!(Train::running(|_| ()).is_none());
-        let panics = std::panic::AssertUnwindSafe(|| train.while_running(|| panic!("on purpose")));
-        assert!(std::panic::catch_unwind(panics).is_err());
-        assert!(Train::running(|_| ()).is_none() && train.segments() == 10);
+        assert_eq!([longest(1472, 64), longest(6500, 64), longest(200, 64), longest(1472, 1)], [44, 10, 64, 1]);
     }
 }

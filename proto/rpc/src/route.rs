@@ -1,0 +1,39 @@
+//! What the kernel knows of the way to an address. Nothing is sent to find it out.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+
+use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
+
+/// Bytes of a datagram that every path carries on which QUIC runs at all (RFC 9000, section 14).
+pub(crate) const DATAGRAM_MIN: usize = 1200;
+
+/// Bytes of the headers of IP and UDP.
+const HEADERS_V4: usize = 28;
+const HEADERS_V6: usize = 48;
+
+/// Whether an address is one of this machine: then the kernel would send to it from that very address.
+pub(crate) fn is_own(ip: IpAddr) -> bool {
+    let ip = ip.to_canonical();
+    ip.is_loopback() || aimed_at(ip).and_then(|socket| socket.local_addr()).is_ok_and(|source| source.ip() == ip)
+}
+
+/// Bytes that a datagram to `ip` may have, at least [`DATAGRAM_MIN`]. A link further on may carry fewer.
+pub(crate) fn datagram_max(ip: IpAddr) -> usize {
+    let ip = ip.to_canonical();
+    let known = aimed_at(ip).and_then(|socket| match ip {
+        IpAddr::V4(_) => Ok((ip_mtu(&socket)? as usize).saturating_sub(HEADERS_V4)),
+        IpAddr::V6(_) => Ok((ipv6_mtu(&socket)? as usize).saturating_sub(HEADERS_V6)),
+    });
+    known.unwrap_or_default().max(DATAGRAM_MIN)
+}
+
+fn aimed_at(ip: IpAddr) -> io::Result<UdpSocket> {
+    let any = match ip {
+        IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect((ip, 1))?;
+    Ok(socket)
+}
