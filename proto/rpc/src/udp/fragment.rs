@@ -93,6 +93,44 @@ pub(super) fn cut(packet: &[u8], number: u32, datagram_len: usize) -> impl Itera
     })
 }
 
+/// Packets of `stride` bytes each and `len` together, which were made of `taken` bytes of datagrams.
+pub(super) struct Joined {
+    pub len: usize,
+    pub stride: usize,
+    pub taken: usize,
+}
+
+/// Puts packets of one length together as long as these datagrams are all their fragments in order, as they mostly are: that
+/// spares them the way through a [`Reassembly`]. `room` has as many bytes as the datagrams.
+pub(super) fn join<'a>(mut datagrams: impl Iterator<Item = &'a [u8]>, room: &mut [u8]) -> Option<Joined> {
+    let (stride, taken) = join_one(&mut datagrams, room)?;
+    let mut joined = Joined { len: stride, stride, taken };
+    while let Some((len, taken)) = join_one(&mut datagrams, &mut room[joined.len..])
+        && len == stride
+    {
+        joined.len += len;
+        joined.taken += taken;
+    }
+    Some(joined)
+}
+
+/// Returns the bytes of the packet, and those of its datagrams.
+fn join_one<'a>(datagrams: impl Iterator<Item = &'a [u8]>, room: &mut [u8]) -> Option<(usize, usize)> {
+    let (mut first, mut len, mut taken) = (None, 0, 0);
+    for (expected, datagram) in datagrams.enumerate() {
+        let (cut, index, bytes) = Cut::parse(datagram)?;
+        if index != expected || *first.get_or_insert(cut) != cut {
+            return None;
+        }
+        room[len..][..bytes.len()].copy_from_slice(bytes);
+        (len, taken) = (len + bytes.len(), taken + datagram.len());
+        if len == usize::from(cut.len) {
+            return Some((len, taken));
+        }
+    }
+    None
+}
+
 /// The packets of which some fragments have arrived at one socket.
 #[derive(Default)]
 pub(super) struct Reassembly {

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use quinn::udp::RecvMeta;
 
-use super::fragment::{Reassembly, is_fragment};
+use super::fragment::{Joined, Reassembly, is_fragment, join};
 
 /// The most that the kernel makes one train of.
 pub(super) const TRAIN_BYTES_MAX: usize = 1 << 16;
@@ -50,19 +50,26 @@ impl Inbox {
             let rest = &self.bytes[self.left.start * TRAIN_BYTES_MAX..][self.taken..train.len];
             // The kernel joins datagrams by their sender and length, whatever is in them.
             let datagrams = rest.chunks(train.stride.max(1));
-            let whole: usize = datagrams.take_while(|datagram| !is_fragment(datagram)).map(<[u8]>::len).sum();
-            let next = &rest[..if whole > 0 { whole } else { rest.len().min(train.stride) }];
-            self.taken += next.len();
+            let plain = datagrams.clone().take_while(|datagram| !is_fragment(datagram)).map(<[u8]>::len).sum();
+            let (taken, packets) = if plain > 0 {
+                room[..plain].copy_from_slice(&rest[..plain]);
+                (plain, Some(RecvMeta { len: plain, ..train }))
+            } else if let Some(Joined { len, stride, taken }) = join(datagrams, room) {
+                (taken, Some(RecvMeta { len, stride, ..train }))
+            } else {
+                let fragment = &rest[..rest.len().min(train.stride)];
+                let completed = self.reassembly.add(train.addr, train.ecn, fragment).map(|(packet, ecn)| {
+                    room[..packet.len()].copy_from_slice(packet);
+                    RecvMeta { len: packet.len(), stride: packet.len(), ecn, ..train }
+                });
+                (fragment.len(), completed)
+            };
+            self.taken += taken;
             if self.taken == train.len {
                 (self.left.start, self.taken) = (self.left.start + 1, 0);
             }
-            if whole > 0 {
-                room[..whole].copy_from_slice(next);
-                return Some(RecvMeta { len: whole, ..train });
-            }
-            if let Some((packet, ecn)) = self.reassembly.add(train.addr, train.ecn, next) {
-                room[..packet.len()].copy_from_slice(packet);
-                return Some(RecvMeta { len: packet.len(), stride: packet.len(), ecn, ..train });
+            if packets.is_some() {
+                return packets;
             }
         }
         None
@@ -95,6 +102,20 @@ mod tests {
             packets.extend(room[..meta.len].chunks(meta.stride).map(<[u8]>::to_vec));
         }
         packets
+    }
+
+    #[test]
+    fn of_a_train_that_lacks_a_datagram_the_other_packets_come() {
+        let sent: Vec<_> = (1..).zip([2, 2, 3, 3, 2]).map(|(byte, parts)| vec![byte; parts * 1462]).collect();
+        let fragments = (0..).zip(&sent).flat_map(|(number, packet)| cut(packet, number, 1472));
+        let wire: Vec<_> = fragments.map(|part| [&part.header, part.bytes].concat()).collect();
+        assert!(packets(&mut Inbox::new(), &[&wire.concat()]) == sent);
+        // Two in a row may leave the front of one packet and the back of the next.
+        for lost in (0..wire.len() - 1).flat_map(|at| [at..at + 1, at..at + 2]) {
+            let (mut wire, mut expected) = (wire.clone(), sent.clone());
+            wire.drain(lost.clone()).for_each(|fragment| expected.retain(|packet| packet.last() != fragment.last()));
+            assert!(packets(&mut Inbox::new(), &[&wire.concat()]) == expected, "{lost:?}");
+        }
     }
 
     #[test]
