@@ -27,8 +27,7 @@ const END: [u8; HEADER] = [0; HEADER];
 /// Pieces of one system call; the kernel takes 1024.
 const PIECES_MAX: usize = 512;
 
-/// Read at once where nobody has said how much is wanted: messages, and the headers between bulk bytes. These are read
-/// to where they belong, without a copy.
+/// Read at once where nobody has said how much is wanted: messages, and the headers between bulk bytes.
 const READ_AHEAD: usize = 4 << 10;
 
 /// Read at once where frame follows frame: a call for each header and one for each frame cost more than copying them.
@@ -284,7 +283,7 @@ impl RecvStream {
             return Ok(0);
         }
         if self.ahead.is_empty() {
-            self.receive(READ_AHEAD).await?;
+            self.receive(if buf.len() > READ_AHEAD { FRAMES_AHEAD } else { READ_AHEAD }).await?;
         }
         let len = buf.len().min(self.run).min(self.ahead.len());
         self.ahead.copy_to_slice(&mut buf[..len]);
