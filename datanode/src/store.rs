@@ -12,7 +12,6 @@ mod append;
 mod bulk;
 mod chunk_file;
 mod chunks;
-mod cold;
 mod copy;
 mod error;
 mod format;

@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::{ChunkId, FrameHeader};
+use dfs_rpc::cold::{self, COLD_MIN};
 use rustix::buffer::spare_capacity;
 use rustix::fs::Advice;
 use rustix::io::Errno;
 
 use super::ahead::Zeros;
 use super::bulk::{Bulk, BulkFile, write_all_vectored_at};
-use super::cold::{self, COLD_MIN};
 use super::format::{self, ENTRY_LEN, Header, HeaderFault, SLOTS_LEN, data_offset, entry_offset};
 
 /// Bytes read at once by whoever goes through a chunk: large enough to hide the cost of a call, small

@@ -6,6 +6,7 @@
 
 pub mod buffers;
 mod call;
+pub mod cold;
 mod congestion;
 mod endpoint;
 mod error;

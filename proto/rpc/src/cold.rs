@@ -1,5 +1,5 @@
 //! Large reads past the page cache (`O_DIRECT`), the first time that a range is asked for. Most of what is streamed is read once,
-//! and to find, clear and fill pages for it takes a processor longer than to encrypt it. What is asked for again goes through the
+//! and to find, clear and fill pages for it is work that a processor does for nothing. What is asked for again goes through the
 //! cache and stays there, as in 2Q (Johnson and Shasha, VLDB 1994).
 //!
 //! The cache itself remembers what was asked for: a look at one page of a range has the kernel fetch that page, and the next
@@ -9,9 +9,10 @@ use std::fs::File;
 use std::io::{self, IoSliceMut};
 
 use bytes::Bytes;
-use dfs_rpc::buffers::{self, PAGE};
 use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
+
+use crate::buffers::{self, PAGE};
 
 /// Less is not what streams ask for, and its neighbours may be wanted next.
 pub const COLD_MIN: u32 = 512 << 10;
