@@ -8,6 +8,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, IoSliceMut};
+use std::os::fd::AsRawFd;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse};
 use dfs_proto::msg::meta::{ChunkLocation, ReplicaAt};
 use dfs_proto::{Capability, ChunkId, Extent, FrameHeader, NodeId, Plane, Role, WireError};
+use dfs_rpc::cold::{self, COLD_MIN};
 use dfs_rpc::{LocalStream, RpcError, Target, buffers};
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
@@ -203,14 +205,25 @@ impl ChunkFile {
         };
         let (place, total) = self.place_of(wanted);
         let read = match turn {
-            Some(turn) => {
+            Some(turn) => self.read_cold(place, total).map(Ok).unwrap_or_else(|| {
                 turn.wait();
-                buffers::filled(total, |bytes| read_once(&self.file, place, bytes))
-            }
+                let read = buffers::filled(total, |bytes| read_once(&self.file, place, bytes));
+                drop(turn);
+                read
+            }),
             None => read_at(&self.file, place, total).map(Bytes::from),
         };
         let bytes = read.map_err(|e| (Bytes::new(), e.to_string()))?;
         self.verified(wanted, bytes, offset, len)
+    }
+
+    /// Straight from the disk, which takes a descriptor of its own. Only root and the datanode's user can be sure to get one.
+    fn read_cold(&self, place: u64, len: usize) -> Option<Bytes> {
+        if len < COLD_MIN as usize {
+            return None;
+        }
+        let own = File::open(format!("/proc/self/fd/{}", self.file.as_raw_fd())).ok()?;
+        cold::read(&own, place, len).ok()?
     }
 
     /// Whether the datanode has deleted it meanwhile, and cut it off.
