@@ -30,7 +30,7 @@ pub struct Wishes {
     /// Where each machine is going to have this program; default /usr/local/bin/dfs; `add` goes by what `new` was given
     #[arg(long, value_name = "FILE", value_parser = absolute)]
     pub program: Option<PathBuf>,
-    /// Datanodes offer other machines TCP beside QUIC for bulk bytes: as safe, and faster; takes a TCP port. Those of `add` do
+    /// Datanodes offer other machines TCP beside QUIC for bulk bytes: as safe, and faster on some networks; takes a TCP port. Those of `add` do
     /// if those of `new` did
     #[arg(long)]
     pub bulk_tcp: bool,
