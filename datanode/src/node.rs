@@ -26,8 +26,11 @@ use crate::store::Store;
 /// those wait for other nodes, and two nodes that wait for each other's memory would wait for ever.
 const READ_MEMORY_BYTES: usize = 256 << 20;
 
-/// Append streams at once. Each holds up to `serve::append::WINDOW_BYTES`, and one file handle.
+/// Append streams at once. Each holds the bytes of its window (`serve/window.rs`), and one file handle.
 const APPEND_STREAMS_MAX: usize = 256;
+
+/// Bytes that their windows may borrow, all together.
+const APPEND_SPARE_BYTES: usize = 64 << 20;
 
 pub struct Node {
     pub config: Config,
@@ -43,6 +46,7 @@ pub struct Node {
     pub scrub: Wish,
     pub read_memory: Semaphore,
     pub append_streams: Semaphore,
+    pub append_spare: Arc<Semaphore>,
     /// For clients on this machine.
     pub door: Door,
     /// The namenodes, as far as they are known.
@@ -78,6 +82,7 @@ impl Node {
             outcomes: Outcomes::default(),
             read_memory: Semaphore::new(READ_MEMORY_BYTES),
             append_streams: Semaphore::new(APPEND_STREAMS_MAX),
+            append_spare: Arc::new(Semaphore::new(APPEND_SPARE_BYTES)),
             door: Door::new(),
             scanned: watch::channel(false).0,
             leaving: CancellationToken::new(),

@@ -1,13 +1,16 @@
 //! The data plane: reads and append streams.
 
 mod append;
+mod backlog;
 pub mod door;
 mod downstream;
+mod intake;
 pub mod local;
 mod manage;
 mod read;
 pub mod tcp;
 mod turn;
+mod window;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -141,6 +141,63 @@ async fn a_frame_that_does_not_match_ends_the_stream_and_is_not_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_node_of_a_chain_keeps_a_wrong_frame_of_a_long_stream() {
+    let rig = Rig::start(3).await;
+    let good = frames(CHUNK, &[FRAME_MAX; 192]);
+    let mut sent = good.clone();
+    sent[100].1 = vec![0; FRAME_MAX as usize].into();
+    let mut stream = rig.append(CHUNK, &[1, 2, 3]).await;
+    assert_eq!(stream.event().await, AppendEvent::Ready);
+    stream.send_frames(&sent[..64]).await;
+    stream.until_written(64 * FRAME_MAX).await;
+    stream.try_send_frames(&sent[64..]).await;
+    let (node, error) = stream.until_failed().await;
+    assert_eq!((node, error.kind), (NodeId(1), ErrorKind::Malformed), "the first that had it is named");
+    for node in 1..=3 {
+        let kept = rig.read(node, CHUNK, FIRST, 0, 192 * FRAME_MAX).await.unwrap();
+        assert!(kept.len() >= 64 && good[..100].starts_with(&kept), "node {node} has {} frames", kept.len());
+    }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_the_next_node_does_not_acknowledge_is_verified_here() {
+    let rig = Rig::start(1).await;
+    let mut chain = rig.replicas(&[1]);
+    chain.push(rig.start_silent(9));
+    let mut sent = frames(CHUNK, &[FRAME_MAX; 60]);
+    sent[20].1 = vec![0; FRAME_MAX as usize].into();
+    let mut stream = rig.append_to(CHUNK, chain, rig.capability(CHUNK, Access::Append)).await;
+    assert_eq!(stream.event().await, AppendEvent::Ready);
+    stream.try_send_frames(&sent).await;
+    let (node, error) = stream.until_failed().await;
+    assert_eq!((node, error.kind), (NodeId(1), ErrorKind::Malformed));
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_an_item_that_comes_slowly_frames_are_acknowledged_before_its_end() {
+    let rig = Rig::start(2).await;
+    let frames = frames(CHUNK, &[10; 200]);
+    let headers: Vec<_> = frames.iter().map(|(header, _)| *header).collect();
+    let mut stream = rig.append(CHUNK, &[1, 2]).await;
+    assert_eq!(stream.event().await, AppendEvent::Ready);
+    stream.send_raw(append_item::announce(append_item::FRAMES, &headers).into()).await;
+    let (last, others) = frames.split_last().unwrap();
+    for (_, bytes) in others {
+        // The pace of the link.
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        stream.send_raw(bytes.clone()).await;
+    }
+    stream.until_written(1990).await;
+    stream.send_raw(last.1.clone()).await;
+    stream.send_sync().await;
+    stream.until_synced(2000).await;
+    assert_eq!(rig.read(2, CHUNK, FIRST, 0, 2000).await.unwrap(), frames);
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_holder_of_a_valid_capability_gets_in() {
     let rig = Rig::start(1).await;
     rig.write_chunk(CHUNK, &[1], &frames(CHUNK, &[1000])).await;
@@ -181,9 +238,12 @@ async fn garbage_on_the_port_and_on_streams_does_no_harm() {
         let mut answer = [0];
         assert!(recv.read_exact(&mut answer).await.is_err());
     }
-    // Within an append stream: no such item, and a frame header with a hostile length.
-    let header = FrameHeader { offset: 0, len: FRAME_MAX + 1, digest: [0; 32] }.to_bytes();
-    for (number, bytes) in [vec![9], [&[append_item::FRAME][..], &header].concat()].into_iter().enumerate() {
+    // Within an append stream: no such item, a frame header with a hostile length, and an item that is too long.
+    let item = |number, len| {
+        let headers: Vec<_> = (0..number).map(|n| FrameHeader { offset: n * len, len, digest: [0; 32] }).collect();
+        append_item::announce(append_item::FRAMES, &headers)
+    };
+    for (number, bytes) in [vec![9], item(1, FRAME_MAX + 1), item(17, FRAME_MAX)].into_iter().enumerate() {
         let mut stream = rig.append(ChunkId(500 + number as u64), &[1]).await;
         assert_eq!(stream.event().await, AppendEvent::Ready);
         stream.send_raw(bytes.into()).await;
@@ -368,7 +428,7 @@ async fn before_a_leader_is_heard_of_requests_are_put_off() {
 async fn a_long_stream_goes_through_a_chain_in_bounded_memory() {
     let rig = Rig::start(2).await;
     // More than the windows of both nodes together.
-    let frames = frames(CHUNK, &[FRAME_MAX; 320]);
+    let frames = frames(CHUNK, &[FRAME_MAX; 640]);
     let len = frames.last().unwrap().0.end();
     let mut stream = rig.append(CHUNK, &[1, 2]).await;
     assert_eq!(stream.event().await, AppendEvent::Ready);

@@ -83,7 +83,7 @@ impl Plane {
             // 13: administrators revoke keys, and ask who the clients are.
             Plane::Meta => b"dfs-meta/16",
             Plane::Raft => b"dfs-raft/1",
-            Plane::Data => b"dfs-data/4",
+            Plane::Data => b"dfs-data/5",
         }
     }
 }

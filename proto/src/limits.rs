@@ -15,10 +15,10 @@ pub const RESERVE_SHARE: u64 = 20;
 /// A frame's bytes: the unit of verification. One 64 KiB hash costs about 14 us, one read of it 7 us.
 pub const FRAME_MAX: u32 = 64 << 10;
 
-/// Frames that are announced at once, with their bytes in a ring. Together they have at most
-/// `RING_BYTES_MAX` bytes, which is what a datanode takes in and writes in one go.
-pub const RING_FRAMES_MAX: u32 = 256;
-pub const RING_BYTES_MAX: u32 = 1 << 20;
+/// Frames of one item on an append stream. Together they have at most
+/// `ITEM_BYTES_MAX` bytes, which is what a datanode takes in and passes on in one go.
+pub const ITEM_FRAMES_MAX: u32 = 256;
+pub const ITEM_BYTES_MAX: u32 = 1 << 20;
 
 /// Frames in one chunk: what the index region of a chunk file holds (see `datanode/FORMAT.md`).
 /// With 4 KiB appends a chunk is full of bytes and of frames at the same time.

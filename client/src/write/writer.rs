@@ -21,9 +21,9 @@ use crate::write::append::{AppendState, PieceId, Settled};
 use crate::write::frames::{self, Frames};
 use crate::write::state::UploadId;
 
-/// Bytes placed in one chunk and not acknowledged. Several round trips at full speed; it also bounds the
-/// lanes' queues, as every piece counts for at least `PIECE_COST_MIN`.
-pub(super) const WINDOW: usize = 8 << 20;
+/// Bytes placed in one chunk and not acknowledged. Enough for each node of a chain to have a long write under way and
+/// the next one here; it also bounds the lanes' queues, as every piece counts for at least `PIECE_COST_MIN`.
+pub(super) const WINDOW: usize = 16 << 20;
 const PIECE_COST_MIN: usize = 4 << 10;
 
 /// A lane that owes bytes and shows no progress for so long has failed. A chain gets more for each of
@@ -132,7 +132,7 @@ const SYNC: Bytes = Bytes::from_static(&[append_item::SYNC]);
 
 enum LaneItem {
     /// With a sync behind them or without.
-    Frames(Frames, bool),
+    Frames(Arc<Frames>, bool),
     Sync,
     Finish,
 }
@@ -212,7 +212,7 @@ impl ChunkWriter {
             (at, if piece.sync { state.append.want_sync(end) } else { Vec::new() })
         };
         // At most 1 MiB, a quarter of a millisecond: not worth another thread.
-        let frames = frames::cut(self.chunk(), at, piece.runs);
+        let frames = Arc::new(frames::cut(self.chunk(), at, piece.runs));
         for (number, lane) in self.lanes.iter().enumerate() {
             // Fails only if the lane has ended, and then the piece has been settled as failed.
             let _ = lane.queue.send(LaneItem::Frames(frames.clone(), sync.contains(&number)));
@@ -477,12 +477,12 @@ async fn send_items(
             LaneItem::Frames(frames, sync) => {
                 let written = writer.state.lock().append.written(lane);
                 let announced = send.ring().and_then(|ring| frames::leave(ring, &frames, written));
-                let mut records = announced.map_or_else(|| frames::records(&frames), |items| vec![items]);
+                let mut parts = announced.unwrap_or_else(|| frames::items(&frames));
                 if sync {
                     // In one go with the bytes: a node that finds both writes and syncs without a wait in between.
-                    records.push(SYNC);
+                    parts.push(SYNC);
                 }
-                send.send_raw_all(&mut records).await?;
+                send.send_raw_all(&mut parts).await?;
             }
             LaneItem::Sync => send.send_raw(SYNC).await?,
             LaneItem::Finish => {

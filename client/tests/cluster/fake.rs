@@ -611,17 +611,23 @@ impl Datanode {
         let mut synced = 0;
         let mut written = 0u32;
         let mut item = [0];
-        while recv.read_exact_or_end(&mut item).await? {
+        let mut announced = std::collections::VecDeque::new();
+        while !announced.is_empty() || recv.read_exact_or_end(&mut item).await? {
             match item[0] {
                 append_item::SYNC => {
                     synced = written;
                     let mut replicas = self.replicas.lock();
                     nodes.iter().for_each(|node| replicas.get_mut(&(*node, chunk)).unwrap().synced = synced);
                 }
-                append_item::FRAME => {
-                    let mut head = [0; FRAME_HEADER_LEN];
-                    recv.read_exact(&mut head).await?;
-                    let header = FrameHeader::from_bytes(&head).unwrap();
+                append_item::FRAMES => {
+                    if announced.is_empty() {
+                        let mut number = [0; 4];
+                        recv.read_exact(&mut number).await?;
+                        let mut heads = vec![[0; FRAME_HEADER_LEN]; u32::from_le_bytes(number) as usize];
+                        recv.read_exact(heads.as_flattened_mut()).await?;
+                        announced.extend(heads);
+                    }
+                    let header = FrameHeader::from_bytes(&announced.pop_front().unwrap()).unwrap();
                     assert_eq!(header.offset, written, "frames follow each other");
                     let mut bytes = vec![0; header.len as usize];
                     recv.read_exact(&mut bytes).await?;

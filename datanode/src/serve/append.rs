@@ -11,39 +11,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use dfs_proto::limits::{REPLICATION_MAX, RING_BYTES_MAX, RING_FRAMES_MAX};
-use dfs_proto::msg::data::{AppendEvent, FRAME_HEADER_LEN, append_item};
+use dfs_proto::limits::REPLICATION_MAX;
+use dfs_proto::msg::data::AppendEvent;
 use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, FrameHeader, NodeId, PeerIdentity, WireError};
+use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, NodeId, PeerIdentity, WireError};
 use dfs_rpc::{RecvStream, RpcError, SendStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tracing::{debug, info};
 
+use super::backlog::{Backlog, Job};
 use super::downstream::Downstream;
+use super::intake::{Frames, Intake, Item};
 use super::turn::in_one_turn;
+use super::window::{WINDOW_FRAMES, Window};
 use crate::node::Node;
 use crate::store::{OpenChunk, StoreError, SyncPace};
 
-/// Bytes of a stream that may be in this node's memory.
-pub const WINDOW_BYTES: u32 = 4 << 20;
+/// Items in each queue. Syncs count as well, and make the sender wait when the queue is full of them.
+const QUEUE_ITEMS: usize = WINDOW_FRAMES;
 
-/// What the smallest frame takes of the window: bounds the number of frames in memory too.
-const FRAME_CHARGE_MIN: u32 = 4 << 10;
-
-/// Items in each queue: as many of the smallest frames as the window has room for. Syncs count as well,
-/// and make the sender wait when the queue is full of them.
-const QUEUE_ITEMS: usize = (WINDOW_BYTES / FRAME_CHARGE_MIN) as usize;
-
-/// Frames written by one call: as much as keeps a disk thread busy for about a millisecond.
-const WRITE_BYTES: usize = 1 << 20;
-
-/// A writer that sends nothing for so long has to seal the chunk and open another. As long as a capability lives.
-const IDLE_DEADLINE: Duration = Duration::from_secs(600);
-
-/// From the first byte of an item to its last.
-const ITEM_DEADLINE: Duration = Duration::from_secs(30);
+/// How long after their arrival frames may wait for the next node to verify them (`backlog`).
+const VOUCH_PATIENCE: Duration = Duration::from_millis(250);
 
 /// For opening the chunk, and for a batch of frames, on this node's disk. The chain allows its nodes more the more
 /// of them lie behind, so that the one nearest to the trouble speaks up first and names it.
@@ -51,6 +41,10 @@ pub const WRITE_DEADLINE: Duration = Duration::from_secs(4);
 
 /// Bytes that are synced in so long need not be acknowledged before.
 const QUICK: Duration = Duration::from_millis(200);
+
+/// A disk that takes so many bytes a second of a stream gets long jobs. The page cache does not count: it is quick until it
+/// is full.
+const QUICK_DISK_RATE: f64 = 20e6;
 
 /// As `WRITE_DEADLINE`, where the disk has to sync.
 pub const SYNC_DEADLINE: Duration = Duration::from_secs(10);
@@ -72,23 +66,6 @@ pub struct Request {
 pub struct Failure {
     pub node: NodeId,
     pub error: WireError,
-}
-
-/// One item on its way through this node.
-#[derive(Clone)]
-pub enum Item {
-    Frame {
-        header: FrameHeader,
-        bytes: Bytes,
-        /// Gives the window back when the last of the two queues is done with the frame.
-        _room: Arc<OwnedSemaphorePermit>,
-    },
-    /// Frames in a row whose bytes were in the stream's ring, and go on that way to a next node that has it too.
-    Ringed {
-        frames: Arc<[(FrameHeader, Bytes)]>,
-        _room: Arc<OwnedSemaphorePermit>,
-    },
-    Sync,
 }
 
 pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, request: Request, mut send: SendStream, recv: RecvStream) {
@@ -142,13 +119,14 @@ async fn pump(
     let (to_disk, for_disk) = mpsc::channel(QUEUE_ITEMS);
     let (to_chain, for_chain) = mpsc::channel(QUEUE_ITEMS);
     let to_chain = downstream.is_some().then_some(to_chain);
+    let is_vouched_for = downstream.as_ref().is_some_and(Downstream::vouches);
     let chain = async {
         match downstream {
             Some(downstream) => downstream.run(for_chain, &progress).await,
             None => Ok(()),
         }
     };
-    let disk = write_local(node, &local, for_disk, &progress);
+    let disk = write_local(node, &local, for_disk, &progress, is_vouched_for);
     let work = async { tokio::try_join!(intake(node, recv, to_disk, to_chain), disk, chain) };
     tokio::pin!(work);
     let mut told = (0, 0, 0);
@@ -188,9 +166,21 @@ pub struct Progress {
     pub behind_written: AtomicU32,
     pub behind_synced: AtomicU32,
     pub moved: Notify,
+    pub behind_moved: Notify,
 }
 
 impl Progress {
+    /// Up to where the next node has acknowledged, once it has had its time for `wanted`.
+    async fn verified_behind(&self, wanted: Option<&Frames>) -> u32 {
+        let verified = || self.behind_written.load(Ordering::Acquire);
+        while let Some(frames) = wanted
+            && verified() < frames.end()
+            && tokio::time::timeout_at(frames.arrived + VOUCH_PATIENCE, self.behind_moved.notified()).await.is_ok()
+        {
+        }
+        verified()
+    }
+
     /// Bytes written and bytes synced on this node and every one behind it, as far as they are not late, and the syncs
     /// answered.
     fn holds(&self, open: &OpenChunk) -> (u32, u32, u32) {
@@ -221,80 +211,19 @@ async fn open_local(node: &Arc<Node>, request: &Request) -> Result<Local, Failur
 /// Takes items off the wire and puts each into both queues.
 async fn intake(
     node: &Arc<Node>,
-    mut recv: RecvStream,
+    recv: RecvStream,
     to_disk: mpsc::Sender<Item>,
     to_chain: Option<mpsc::Sender<Item>>,
 ) -> Result<(), Failure> {
-    let here = |error| Failure { node: node.id(), error };
-    let window = Arc::new(Semaphore::new(WINDOW_BYTES as usize));
-    let mut kind = [0];
-    loop {
-        let more = tokio::time::timeout(IDLE_DEADLINE, recv.read_exact_or_end(&mut kind)).await;
-        let more = more.map_err(|_| here(WireError::new(ErrorKind::Timeout, "the writer was idle for too long")))?;
-        if !more.map_err(|error| here(error.to_wire()))? {
-            return Ok(());
-        }
-        let item = match kind[0] {
-            append_item::FRAME => {
-                let frame = tokio::time::timeout(ITEM_DEADLINE, receive_frame(&mut recv, &window)).await;
-                let late = || RpcError::Timeout(ITEM_DEADLINE.as_millis());
-                frame.unwrap_or_else(|_| Err(late())).map_err(|error| here(error.to_wire()))?
-            }
-            append_item::RING => {
-                let frames = tokio::time::timeout(ITEM_DEADLINE, receive_ringed(&mut recv, &window)).await;
-                let late = || RpcError::Timeout(ITEM_DEADLINE.as_millis());
-                frames.unwrap_or_else(|_| Err(late())).map_err(|error| here(error.to_wire()))?
-            }
-            append_item::SYNC => Item::Sync,
-            other => return Err(here(WireError::new(ErrorKind::Malformed, format!("no append item: {other}")))),
-        };
+    let mut intake = Intake::new(recv, Window::new(node.append_spare.clone()));
+    while let Some(item) = intake.next().await.map_err(|error| Failure { node: node.id(), error })? {
         // A queue that is closed belongs to a part that has failed and says why itself.
         if let Some(to_chain) = &to_chain {
             let _ = to_chain.send(item.clone()).await;
         }
         let _ = to_disk.send(item).await;
     }
-}
-
-async fn receive_frame(recv: &mut RecvStream, window: &Arc<Semaphore>) -> Result<Item, RpcError> {
-    let mut header = [0; FRAME_HEADER_LEN];
-    recv.read_exact(&mut header).await?;
-    let header = FrameHeader::from_bytes(&header).ok_or_else(|| RpcError::Malformed("frame header".into()))?;
-    let room = window.clone().acquire_many_owned(header.len.max(FRAME_CHARGE_MIN)).await;
-    let room = room.map_err(|error| RpcError::Closed(error.to_string()))?;
-    let bytes = recv.read_whole(header.len as usize).await?;
-    Ok(Item::Frame { header, bytes, _room: Arc::new(room) })
-}
-
-/// Takes in frames whose bytes the writer has left in the ring. They are copied before anything is concluded from them, so
-/// that nothing depends on its leaving them alone.
-async fn receive_ringed(recv: &mut RecvStream, window: &Arc<Semaphore>) -> Result<Item, RpcError> {
-    let malformed = |what: &str| RpcError::Malformed(what.into());
-    let ring = recv.ring().cloned().ok_or_else(|| malformed("frames in a ring, and the stream has none"))?;
-    let mut number = [0; 4];
-    recv.read_exact(&mut number).await?;
-    let number = u32::from_le_bytes(number);
-    if !(1..=RING_FRAMES_MAX).contains(&number) {
-        return Err(malformed("no such number of frames can be in one item"));
-    }
-    let mut headers = vec![0; number as usize * FRAME_HEADER_LEN];
-    recv.read_exact(&mut headers).await?;
-    let headers: Option<Vec<FrameHeader>> =
-        headers.as_chunks::<FRAME_HEADER_LEN>().0.iter().map(FrameHeader::from_bytes).collect();
-    let headers = headers.ok_or_else(|| malformed("frame header"))?;
-    let (start, end) = (headers[0].offset, headers[headers.len() - 1].end());
-    let follow = headers.windows(2).all(|pair| pair[0].end() == pair[1].offset);
-    if !follow || end - start > RING_BYTES_MAX.min(ring.len()) {
-        return Err(malformed("frames in a ring that do not follow each other, or are too many"));
-    }
-    let room = window.clone().acquire_many_owned((end - start).max(number * FRAME_CHARGE_MIN)).await;
-    let room = room.map_err(|error| RpcError::Closed(error.to_string()))?;
-    // A quarter of a millisecond at most: not worth another thread.
-    let bytes = ring.read(start, (end - start) as usize);
-    let bytes = bytes.map_err(|error| RpcError::Io { what: "ring".into(), reason: error.to_string() })?;
-    let cut = |frame: &FrameHeader| bytes.slice((frame.offset - start) as usize..(frame.end() - start) as usize);
-    let frames = headers.iter().map(|frame| (*frame, cut(frame))).collect();
-    Ok(Item::Ringed { frames, _room: Arc::new(room) })
+    Ok(())
 }
 
 /// Verifies and writes what is queued, as much at once as is there, and syncs once for all syncs in it. A sync behind
@@ -304,37 +233,36 @@ async fn write_local(
     local: &Local,
     mut queue: mpsc::Receiver<Item>,
     progress: &Progress,
+    is_vouched_for: bool,
 ) -> Result<(), Failure> {
     let mut early: Option<JoinHandle<()>> = None;
-    while let Some(first) = queue.recv().await {
-        let (mut frames, mut rooms, mut bytes_taken, mut syncs) = (Vec::new(), Vec::new(), 0, 0);
-        let mut next = Some(first);
-        while let Some(item) = next {
-            match item {
-                Item::Frame { header, bytes, _room } => {
-                    bytes_taken += bytes.len();
-                    frames.push((header, bytes));
-                    rooms.push(_room);
-                }
-                Item::Ringed { frames: ringed, _room } => {
-                    bytes_taken += ringed.iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
-                    frames.extend_from_slice(&ringed);
-                    rooms.push(_room);
-                }
-                Item::Sync => syncs += 1,
-            }
-            next = if bytes_taken < WRITE_BYTES { queue.try_recv().ok() } else { None };
+    let (mut backlog, mut is_disk_quick) = (Backlog::default(), false);
+    loop {
+        if backlog.len() == 0 {
+            let Some(item) = queue.recv().await else { break };
+            backlog.push(item);
         }
-        if !frames.is_empty() {
+        while backlog.len() < QUEUE_ITEMS
+            && let Ok(item) = queue.try_recv()
+        {
+            backlog.push(item);
+        }
+        let verified = if is_vouched_for { progress.verified_behind(backlog.unhurried()).await } else { 0 };
+        let Job { frames: items, syncs } = backlog.next_job(verified, is_disk_quick);
+        if !items.is_empty() {
+            let frames: Vec<_> = items.iter().flat_map(|item| item.iter()).collect();
+            let (began, past_cache) = (Instant::now(), local.0.past_cache());
             let (open, sync) = (local.0.clone(), syncs > 0 && !local.0.is_late());
             let (wrote, written) = oneshot::channel();
             let work = node.store.blocking(move |store| {
-                let end = store.append(&open, &frames)?;
+                let end = store.append(&open, &frames, verified)?;
                 // Nobody listens if it is quick.
                 let _ = wrote.send(end);
                 if sync { store.sync_open(&open).map(|_| end) } else { Ok(end) }
             });
             let end = in_two_steps(node.id(), work, written, progress).await?;
+            is_disk_quick =
+                (local.0.past_cache() - past_cache) as f64 > QUICK_DISK_RATE * began.elapsed().as_secs_f64();
             progress.written.store(end, Ordering::Release);
             if local.0.is_due_early() && early.as_ref().is_none_or(JoinHandle::is_finished) {
                 let (store, open) = (node.store.clone(), local.0.clone());
@@ -345,7 +273,7 @@ async fn write_local(
             let open = local.0.clone();
             disk(node.id(), SYNC_DEADLINE, node.store.blocking(move |store| store.sync_open(&open))).await?;
         }
-        drop(rooms);
+        drop(items);
         progress.syncs.fetch_add(syncs, Ordering::AcqRel);
         progress.moved.notify_one();
     }
@@ -431,7 +359,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_disk_that_does_not_write_in_time_is_not_waited_for_as_if_it_synced() {
         let (_wrote, written) = oneshot::channel();
-        let started = tokio::time::Instant::now();
+        let started = Instant::now();
         let failed = in_two_steps(HERE, std::future::pending(), written, &Progress::default()).await;
         assert_eq!(failed.map_err(|failure| failure.error.kind).unwrap_err(), ErrorKind::Timeout);
         assert_eq!(started.elapsed(), WRITE_DEADLINE);

@@ -1,18 +1,22 @@
 //! The rest of the chain, as seen from one node in it.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, append_item};
-use dfs_proto::{ErrorKind, FrameHeader, NodeId, WireError};
+use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
 use dfs_rpc::{RecvStream, Ring, RpcError, SendStream};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::append::{Failure, Item, Progress, Request, SYNC_DEADLINE, WRITE_DEADLINE};
+use super::append::{Failure, Progress, Request, SYNC_DEADLINE, WRITE_DEADLINE};
+use super::intake::{Frames, Item};
 use crate::node::{Node, data_target};
+use crate::store::StoreError;
 
 /// What each node of the chain is allowed on top of the one behind it.
 const HOP_DEADLINE: Duration = Duration::from_secs(1);
@@ -26,12 +30,15 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// After sending failed: for the event that tells why, which is on its way against the stream.
 const REASON_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Items passed on by one call.
+/// With so many items, or so many bytes, no more is passed on by the same call and within its deadline.
 const FORWARD_ITEMS: usize = 32;
+const FORWARD_BYTES: usize = 512 << 10;
 
 const ENDED_EARLY: &str = "the stream ended before everything was acknowledged";
 
 pub struct Downstream {
+    chunk: ChunkId,
+    here: NodeId,
     /// The next node; failures without a better name are its.
     next: NodeId,
     send: SendStream,
@@ -45,6 +52,30 @@ pub struct Downstream {
 struct Owed {
     written: AtomicU32,
     synced: AtomicU32,
+    /// Those that are gone have been written here, and so were right.
+    frames: Mutex<VecDeque<Weak<Frames>>>,
+}
+
+impl Owed {
+    fn add(&self, frames: &Arc<Frames>) {
+        self.written.store(frames.end(), Ordering::Release);
+        let mut all = self.frames.lock();
+        while all.pop_front_if(|oldest| oldest.strong_count() == 0).is_some() {}
+        all.push_back(Arc::downgrade(frames));
+    }
+
+    /// Wrong bytes are on the account of the first node that had them, and this one may not have looked yet. To do so takes
+    /// some milliseconds, once in a stream's life.
+    fn blame(&self, failure: Failure, chunk: ChunkId, here: NodeId) -> Failure {
+        if failure.error.kind != ErrorKind::Malformed {
+            return failure;
+        }
+        let wrong_in = |frames: Arc<Frames>| frames.iter().find(|(header, bytes)| !header.matches(chunk, bytes));
+        let Some((header, _)) = self.frames.lock().iter().filter_map(Weak::upgrade).find_map(wrong_in) else {
+            return failure;
+        };
+        Failure { node: here, error: StoreError::WrongDigest { chunk, offset: header.offset }.to_wire() }
+    }
 }
 
 impl Downstream {
@@ -76,7 +107,9 @@ impl Downstream {
             .await
             .unwrap_or_else(|_| Err(RpcError::Timeout(deadline.as_millis())));
         match opened {
-            Ok((send, recv, AppendEvent::Ready)) => Ok(Some(Downstream { next: next.node, send, recv, allowance })),
+            Ok((send, recv, AppendEvent::Ready)) => {
+                Ok(Some(Downstream { chunk: request.chunk, here: node.id(), next: next.node, send, recv, allowance }))
+            }
             Ok((_, _, AppendEvent::Failed { node, error })) => Err(Failure { node, error }),
             Ok((_, _, AppendEvent::Ack { .. })) => {
                 Err(Failure { node: next.node, error: WireError::new(ErrorKind::Malformed, "acknowledged too early") })
@@ -92,9 +125,14 @@ impl Downstream {
         }
     }
 
+    /// Whether the next node gets all bytes from this one, so that what it acknowledges is right here as well.
+    pub fn vouches(&self) -> bool {
+        self.send.ring().is_none()
+    }
+
     /// Passes on what is queued and takes in the answers, until both have ended.
     pub async fn run(self, queue: mpsc::Receiver<Item>, progress: &Progress) -> Result<(), Failure> {
-        let Downstream { next, send, recv, allowance } = self;
+        let Downstream { chunk, here, next, send, recv, allowance } = self;
         let owed = Owed::default();
         tokio::try_join!(
             async {
@@ -104,7 +142,8 @@ impl Downstream {
                 Err(Failure { node: next, error: error.to_wire() })
             },
             acks(next, recv, &owed, progress, allowance),
-        )?;
+        )
+        .map_err(|failure| owed.blame(failure, chunk, here))?;
         if progress.behind_written.load(Ordering::Acquire) < owed.written.load(Ordering::Acquire) {
             return Err(Failure { node: next, error: WireError::new(ErrorKind::Unavailable, ENDED_EARLY) });
         }
@@ -119,26 +158,27 @@ async fn forward(
     allowance: Duration,
 ) -> Result<(), RpcError> {
     let mut items = Vec::with_capacity(FORWARD_ITEMS);
-    while queue.recv_many(&mut items, FORWARD_ITEMS).await > 0 {
-        let mut pieces = Vec::with_capacity(2 * items.len());
-        for item in &items {
-            match item {
-                Item::Frame { header, bytes, .. } => {
-                    pieces.extend(record(header, bytes));
-                    owed.written.store(header.end(), Ordering::Release);
-                }
-                Item::Ringed { frames, .. } => {
-                    match send.ring() {
-                        Some(_) => pieces.push(append_item::in_ring(frames.iter().map(|(header, _)| *header)).into()),
-                        None => pieces.extend(frames.iter().flat_map(|(header, bytes)| record(header, bytes))),
+    while let Some(first) = queue.recv().await {
+        let (mut pieces, mut next) = (Vec::new(), Some(first));
+        while let Some(item) = next {
+            match &item {
+                Item::Frames(frames) => {
+                    if frames.is_in_ring && send.ring().is_some() {
+                        pieces.push(append_item::announce(append_item::RING, &frames.headers).into());
+                    } else {
+                        pieces.push(append_item::announce(append_item::FRAMES, &frames.headers).into());
+                        pieces.push(frames.bytes.clone());
                     }
-                    owed.written.store(frames.last().map_or(0, |(header, _)| header.end()), Ordering::Release);
+                    owed.add(frames);
                 }
                 Item::Sync => {
                     pieces.push(Bytes::from_static(&[append_item::SYNC]));
                     owed.synced.store(owed.written.load(Ordering::Acquire), Ordering::Release);
                 }
             }
+            items.push(item);
+            let has_room = items.len() < FORWARD_ITEMS && pieces.iter().map(Bytes::len).sum::<usize>() < FORWARD_BYTES;
+            next = if has_room { queue.try_recv().ok() } else { None };
         }
         let deadline = SYNC_DEADLINE + allowance;
         tokio::time::timeout(deadline, send.send_raw_all(&mut pieces))
@@ -149,10 +189,6 @@ async fn forward(
     }
     send.finish();
     Ok(())
-}
-
-fn record(header: &FrameHeader, bytes: &Bytes) -> [Bytes; 2] {
-    [Bytes::copy_from_slice(&append_item::frame(header)), bytes.clone()]
 }
 
 /// Takes in what the chain acknowledges, and fails when it owes an answer for too long.
@@ -191,6 +227,7 @@ async fn acks(
                 progress.behind_written.store(written, Ordering::Release);
                 progress.behind_synced.store(synced, Ordering::Release);
                 progress.moved.notify_one();
+                progress.behind_moved.notify_one();
             }
             Some(AppendEvent::Failed { node, error }) => return Err(Failure { node, error }),
             Some(AppendEvent::Ready) => return Err(failed(ErrorKind::Malformed, "ready twice")),

@@ -122,11 +122,12 @@ impl Store {
         Ok(open)
     }
 
-    /// Verifies frames and appends them; the chunk's new length. All of them or none.
-    pub fn append(&self, open: &OpenChunk, frames: &[(FrameHeader, Bytes)]) -> Result<u32, StoreError> {
+    /// Verifies frames and appends them; the chunk's new length. All of them or none. Those that end within the
+    /// chunk's first `verified` bytes are known to be right.
+    pub fn append(&self, open: &OpenChunk, frames: &[(FrameHeader, Bytes)], verified: u32) -> Result<u32, StoreError> {
         let chunk = open.chunk;
         for (frame, bytes) in frames {
-            if !frame.matches(chunk, bytes) {
+            if frame.end() > verified && !frame.matches(chunk, bytes) {
                 return Err(StoreError::WrongDigest { chunk, offset: frame.offset });
             }
         }
@@ -240,7 +241,12 @@ impl OpenChunk {
 
     /// Whether it is time to sync, though nobody has asked.
     pub fn is_due_early(&self) -> bool {
-        self.file.past_cache() >= EARLY_BYTES
+        self.file.unsynced_past_cache() >= EARLY_BYTES
+    }
+
+    /// Bytes that were written past the page cache.
+    pub fn past_cache(&self) -> u64 {
+        self.file.past_cache()
     }
 
     /// Whether the writer does not wait for syncs here.

@@ -33,8 +33,9 @@ pub struct ChunkFile {
     file: File,
     /// Where what is large goes past the page cache.
     bulk: Option<BulkFile>,
-    /// Bytes that went past it since the last sync began.
+    /// Bytes that went past it, and how many had when the last sync began.
     past_cache: AtomicU64,
+    synced_past_cache: AtomicU64,
     /// Up to here the file was filled with zeros.
     zeros_end: AtomicU64,
     /// Large reads may go past the page cache.
@@ -101,6 +102,7 @@ impl ChunkFile {
             file,
             bulk: None,
             past_cache: AtomicU64::new(0),
+            synced_past_cache: AtomicU64::new(0),
             zeros_end: AtomicU64::new(0),
             is_streamed: false,
             chunk,
@@ -185,14 +187,19 @@ impl ChunkFile {
         Ok(most)
     }
 
-    /// Bytes written past the page cache that may be in the disk's own.
+    /// Bytes written past the page cache.
     pub fn past_cache(&self) -> u64 {
         self.past_cache.load(Ordering::Relaxed)
     }
 
+    /// Those of them that may be in the disk's own cache.
+    pub fn unsynced_past_cache(&self) -> u64 {
+        self.past_cache().saturating_sub(self.synced_past_cache.load(Ordering::Relaxed))
+    }
+
     /// Forces data, index and header to disk.
     pub fn sync(&self) -> io::Result<()> {
-        self.past_cache.store(0, Ordering::Relaxed);
+        self.synced_past_cache.store(self.past_cache(), Ordering::Relaxed);
         self.file.sync_data()
     }
 

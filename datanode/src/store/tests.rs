@@ -108,7 +108,7 @@ fn verify(store: &Store, chunk: ChunkId) -> Result<Verdict, StoreError> {
 
 fn sealed(store: &Store, frames: &[(FrameHeader, Bytes)]) {
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, frames).unwrap();
+    store.append(&open, frames, 0).unwrap();
     assert_eq!(store.seal(CHUNK, SECOND, end(frames)).unwrap(), Sealed::Now);
 }
 
@@ -124,7 +124,7 @@ fn large_and_small_writes_of_one_chunk_are_read_back_also_after_a_crash() {
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
     let mut done = 0;
     for write in writes {
-        store.append(&open, &all[done..done + write.len()]).unwrap();
+        store.append(&open, &all[done..done + write.len()], 0).unwrap();
         done += write.len();
         assert_eq!(read_all(&store, CHUNK).unwrap(), all[..done]);
     }
@@ -151,14 +151,14 @@ fn a_chunk_that_is_synced_a_little_at_a_time_does_not_grow_each_time() {
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
     let mut sizes = Vec::new();
     for frame in &all[..60] {
-        store.append(&open, std::slice::from_ref(frame)).unwrap();
+        store.append(&open, std::slice::from_ref(frame), 0).unwrap();
         store.sync_open(&open).unwrap();
         sizes.push(fs::metadata(rig.file(CHUNK)).unwrap().len());
     }
     sizes.dedup();
     assert_eq!(sizes.len(), 5, "{sizes:?}");
     assert_eq!(read_all(&store, CHUNK).unwrap(), all[..60]);
-    store.append(&open, &all[60..]).unwrap();
+    store.append(&open, &all[60..], 0).unwrap();
     assert_eq!(read_all(&store, CHUNK).unwrap(), all);
     drop((open, store));
     let store = rig.open();
@@ -178,10 +178,10 @@ fn a_large_write_that_begins_where_zeros_are_goes_through_the_page_cache() {
         let all = frames(chunk, &[&vec![4096; small][..], &[FRAME_MAX; 24]].concat());
         let open = store.create(chunk, FIRST, SyncPace::Prompt).unwrap();
         for frame in &all[..small] {
-            store.append(&open, std::slice::from_ref(frame)).unwrap();
+            store.append(&open, std::slice::from_ref(frame), 0).unwrap();
             store.sync_open(&open).unwrap();
         }
-        store.append(&open, &all[small..]).unwrap();
+        store.append(&open, &all[small..], 0).unwrap();
         is_cached(&File::open(rig.file(chunk)).unwrap(), data_offset(all[small].0.offset))
     };
     match cached(1) {
@@ -198,7 +198,7 @@ fn only_what_went_past_the_page_cache_is_synced_before_anybody_asks() {
     let appended = |chunk: ChunkId, at_once: usize| {
         let open = store.create(chunk, FIRST, SyncPace::Prompt).unwrap();
         for frames in frames(chunk, &vec![FRAME_MAX; (17 << 20) / FRAME_MAX as usize]).chunks(at_once) {
-            store.append(&open, frames).unwrap();
+            store.append(&open, frames, 0).unwrap();
         }
         open
     };
@@ -220,7 +220,7 @@ fn what_was_appended_is_read_back_in_any_range() {
     let frames = frames(CHUNK, &[FRAME_MAX, 5, FRAME_MAX, 4096, 1, FRAME_MAX]);
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
     for pair in frames.chunks(2) {
-        store.append(&open, pair).unwrap();
+        store.append(&open, pair, 0).unwrap();
     }
     assert_eq!(read_all(&store, CHUNK).unwrap(), frames);
     for (frame, bytes) in &frames {
@@ -237,11 +237,11 @@ fn frames_that_are_wrong_or_do_not_follow_are_refused_and_leave_nothing() {
     let store = rig.open();
     let frames = frames(CHUNK, &[100, 200]);
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    assert!(matches!(store.append(&open, &frames[1..]), Err(StoreError::NotContiguous { .. })));
+    assert!(matches!(store.append(&open, &frames[1..], 0), Err(StoreError::NotContiguous { .. })));
     let wrong = [(frames[0].0, Bytes::from(vec![9; 100]))];
-    assert!(matches!(store.append(&open, &wrong), Err(StoreError::WrongDigest { offset: 0, .. })));
-    store.append(&open, &frames).unwrap();
-    assert!(matches!(store.append(&open, &frames), Err(StoreError::NotContiguous { .. })));
+    assert!(matches!(store.append(&open, &wrong, 0), Err(StoreError::WrongDigest { offset: 0, .. })));
+    store.append(&open, &frames, 0).unwrap();
+    assert!(matches!(store.append(&open, &frames, 0), Err(StoreError::NotContiguous { .. })));
     assert_eq!(store.get(CHUNK).unwrap().len, 300);
 }
 
@@ -251,8 +251,8 @@ fn a_chunk_takes_no_more_frames_than_its_index_has_entries() {
     let store = rig.open();
     let frames = frames(CHUNK, &vec![1; CHUNK_FRAMES_MAX as usize + 1]);
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, &frames[..CHUNK_FRAMES_MAX as usize]).unwrap();
-    assert!(matches!(store.append(&open, &frames[CHUNK_FRAMES_MAX as usize..]), Err(StoreError::Full(_))));
+    store.append(&open, &frames[..CHUNK_FRAMES_MAX as usize], 0).unwrap();
+    assert!(matches!(store.append(&open, &frames[CHUNK_FRAMES_MAX as usize..], 0), Err(StoreError::Full(_))));
     assert_eq!(verify(&store, CHUNK).unwrap(), Verdict::Whole { epoch: FIRST, len: CHUNK_FRAMES_MAX });
 }
 
@@ -263,7 +263,7 @@ fn a_chunk_has_one_append_stream_in_its_life() {
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
     assert!(matches!(store.create(CHUNK, SECOND, SyncPace::Prompt), Err(StoreError::AlreadyHere(_))));
     open.end_of_stream();
-    assert!(matches!(store.append(&open, &frames(CHUNK, &[10])), Err(StoreError::NotOpen(_))));
+    assert!(matches!(store.append(&open, &frames(CHUNK, &[10]), 0), Err(StoreError::NotOpen(_))));
     drop((open, store));
     assert!(matches!(rig.open().create(CHUNK, SECOND, SyncPace::Prompt), Err(StoreError::AlreadyHere(_))));
 }
@@ -282,11 +282,11 @@ fn a_seal_cuts_the_tail_takes_the_epoch_and_survives() {
     let store = rig.open();
     let frames = frames(CHUNK, &[FRAME_MAX, 500, 700]);
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, &frames).unwrap();
+    store.append(&open, &frames, 0).unwrap();
     let len = end(&frames[..2]);
     assert_eq!(store.seal(CHUNK, SECOND, len).unwrap(), Sealed::Now);
     assert_eq!(store.seal(CHUNK, SECOND, len).unwrap(), Sealed::Before);
-    assert!(matches!(store.append(&open, &frames[..1]), Err(StoreError::NotOpen(_))));
+    assert!(matches!(store.append(&open, &frames[..1], 0), Err(StoreError::NotOpen(_))));
     drop((open, store));
     let store = rig.open();
     assert_eq!(fs::metadata(rig.file(CHUNK)).unwrap().len(), data_offset(len));
@@ -324,7 +324,7 @@ fn an_outdated_seal_does_not_stop_a_writer() {
     let store = rig.open();
     let open = store.create(CHUNK, SECOND, SyncPace::Prompt).unwrap();
     assert_eq!(store.seal(CHUNK, FIRST, 0).unwrap(), Sealed::Outdated);
-    store.append(&open, &frames(CHUNK, &[10])).unwrap();
+    store.append(&open, &frames(CHUNK, &[10]), 0).unwrap();
 }
 
 #[test]
@@ -332,7 +332,7 @@ fn an_open_replica_serves_committed_bytes_before_its_seal_order_arrives() {
     let rig = Rig::with_volumes(1);
     let store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, &frames(CHUNK, &[100])).unwrap();
+    store.append(&open, &frames(CHUNK, &[100]), 0).unwrap();
     assert!(store.reader(CHUNK, SECOND, 0, 100).is_ok());
     let front = store.reader(CHUNK, SECOND, 0, 101).unwrap().next_batch().unwrap().unwrap();
     assert_eq!(front.frames.last().unwrap().end(), 100);
@@ -344,7 +344,7 @@ fn a_seal_within_a_frame_is_refused() {
     let rig = Rig::with_volumes(1);
     let store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, &frames(CHUNK, &[100, 100])).unwrap();
+    store.append(&open, &frames(CHUNK, &[100, 100]), 0).unwrap();
     assert!(matches!(store.seal(CHUNK, SECOND, 150), Err(StoreError::Damaged { .. })));
 }
 
@@ -376,10 +376,10 @@ fn damage_in_an_open_chunk_does_not_hide_what_was_appended_while_it_was_looked_f
     let store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
     let frames = frames(CHUNK, &[100, 100, 100, 100]);
-    store.append(&open, &frames[..2]).unwrap();
+    store.append(&open, &frames[..2], 0).unwrap();
     rig.flip(CHUNK, data_offset(100));
     let mut verification = store.begin_verification(CHUNK).unwrap();
-    store.append(&open, &frames[2..]).unwrap();
+    store.append(&open, &frames[2..], 0).unwrap();
     store.sync_open(&open).unwrap();
     while store.step_verification(&mut verification) {}
     assert!(matches!(store.end_verification(verification), Verdict::Damaged { epoch: FIRST, .. }));
@@ -428,12 +428,12 @@ fn a_failed_sync_latches_the_volume_for_good() {
     let store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
     let frames = frames(CHUNK, &[100, 100]);
-    store.append(&open, &frames[..1]).unwrap();
+    store.append(&open, &frames[..1], 0).unwrap();
     store.faults.plan(Access::Sync, Errno::IO);
     assert!(matches!(store.sync_open(&open), Err(StoreError::VolumeFailed { .. })));
     assert_eq!(open.synced(), 0);
     assert!(matches!(store.sync_open(&open), Err(StoreError::VolumeFailed { .. })));
-    assert!(matches!(store.append(&open, &frames[1..]), Err(StoreError::VolumeFailed { .. })));
+    assert!(matches!(store.append(&open, &frames[1..], 0), Err(StoreError::VolumeFailed { .. })));
     assert!(store.unsealed(10).is_empty());
     assert!(store.volume_status()[0].failed.as_ref().is_some_and(|reason| reason.contains("sync")));
     assert_eq!(read_all(&store, CHUNK).unwrap(), frames[..1]);
@@ -448,7 +448,7 @@ async fn a_late_replica_is_synced_when_its_volume_is_quiet() {
     let store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Late).unwrap();
     assert!(!store.rests(CHUNK), "there is nothing to sync");
-    store.append(&open, &frames(CHUNK, &[100])).unwrap();
+    store.append(&open, &frames(CHUNK, &[100]), 0).unwrap();
     store.sync_due();
     assert!(store.rests(CHUNK) && open.synced() == 0);
     tokio::time::advance(Duration::from_secs(1)).await;
@@ -457,7 +457,7 @@ async fn a_late_replica_is_synced_when_its_volume_is_quiet() {
     assert_eq!(open.synced(), 100);
 
     let prompt = store.create(ChunkId(2), FIRST, SyncPace::Prompt).unwrap();
-    store.append(&prompt, &frames(ChunkId(2), &[100])).unwrap();
+    store.append(&prompt, &frames(ChunkId(2), &[100]), 0).unwrap();
     store.sync_due();
     assert_eq!(prompt.synced(), 100, "who is asked to sync never rests");
 }
@@ -468,10 +468,10 @@ fn a_failed_write_latches_the_volume_and_the_others_go_on() {
     let store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
     store.faults.plan(Access::Write, Errno::IO);
-    assert!(matches!(store.append(&open, &frames(CHUNK, &[100])), Err(StoreError::VolumeFailed { .. })));
+    assert!(matches!(store.append(&open, &frames(CHUNK, &[100]), 0), Err(StoreError::VolumeFailed { .. })));
     assert_eq!(store.usable_volumes().len(), 1);
     let open = store.create(ChunkId(2), FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, &frames(ChunkId(2), &[100])).unwrap();
+    store.append(&open, &frames(ChunkId(2), &[100]), 0).unwrap();
     assert_eq!(store.sync_open(&open).unwrap(), 100);
 }
 
@@ -481,9 +481,9 @@ fn a_full_disk_fails_the_append_and_not_the_volume() {
     let store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
     let frames = frames(CHUNK, &[100, 100]);
-    store.append(&open, &frames[..1]).unwrap();
+    store.append(&open, &frames[..1], 0).unwrap();
     store.faults.plan(Access::Write, Errno::NOSPC);
-    assert!(matches!(store.append(&open, &frames[1..]), Err(StoreError::NoSpace)));
+    assert!(matches!(store.append(&open, &frames[1..], 0), Err(StoreError::NoSpace)));
     assert_eq!(store.usable_volumes(), [0]);
     assert_eq!(store.seal(CHUNK, SECOND, 100).unwrap(), Sealed::Now);
 }
@@ -496,7 +496,7 @@ fn every_disk_error_during_a_seal_leaves_a_replica_that_can_still_be_sealed() {
         let store = rig.open();
         let frames = frames(CHUNK, &[100, 200]);
         let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-        store.append(&open, &frames).unwrap();
+        store.append(&open, &frames, 0).unwrap();
         store.faults.plan_after(access, passed, Errno::IO);
         assert!(matches!(store.seal(CHUNK, SECOND, 100), Err(StoreError::VolumeFailed { .. })), "{access:?} {passed}");
         drop((open, store));
@@ -632,7 +632,7 @@ fn a_copy_replaces_an_older_replica_and_never_a_newer_one() {
     let store = rig.open();
     let frames = frames(CHUNK, &[500, 700]);
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, &frames[..1]).unwrap();
+    store.append(&open, &frames[..1], 0).unwrap();
     let copy = |epoch| {
         let mut incoming = store.begin_copy(CHUNK, epoch, 1200).unwrap();
         store.copy_frames(&mut incoming, &frames).unwrap();
@@ -640,7 +640,7 @@ fn a_copy_replaces_an_older_replica_and_never_a_newer_one() {
     };
     copy(SECOND).unwrap();
     assert_eq!(read_all(&store, CHUNK).unwrap(), frames);
-    assert!(matches!(store.append(&open, &frames[1..]), Err(StoreError::NotOpen(_))));
+    assert!(matches!(store.append(&open, &frames[1..], 0), Err(StoreError::NotOpen(_))));
     assert!(matches!(copy(FIRST), Err(StoreError::StaleEpoch { .. })));
     assert_eq!(store.get(CHUNK).unwrap().epoch, SECOND);
 }

@@ -50,7 +50,7 @@ async fn a_stream_within_the_machine_is_one_of_the_data_plane() {
     send.send(&append(Access::Append)).await.unwrap();
     assert_eq!(recv.recv::<AppendEvent>().await.unwrap(), AppendEvent::Ready);
     for (header, bytes) in &frames {
-        let head = [&[append_item::FRAME][..], &header.to_bytes()].concat();
+        let head = append_item::announce(append_item::FRAMES, &[*header]);
         send.send_raw_all(&mut [head.into(), bytes.clone()]).await.unwrap();
     }
     send.send_raw(Bytes::from_static(&[append_item::SYNC])).await.unwrap();
@@ -101,13 +101,14 @@ async fn what_is_left_in_a_ring_goes_down_a_chain_like_what_is_sent() {
         if number % 4 == 3 {
             // Both ways may take turns.
             for (header, bytes) in part {
-                let head = Bytes::copy_from_slice(&append_item::frame(header));
+                let head = append_item::announce(append_item::FRAMES, &[*header]).into();
                 send.send_raw_all(&mut [head, bytes.clone()]).await.unwrap();
             }
         } else {
             let ring = send.ring().unwrap();
             part.iter().for_each(|(header, bytes)| ring.write(header.offset, bytes).unwrap());
-            send.send_raw(append_item::in_ring(part.iter().map(|(header, _)| *header)).into()).await.unwrap();
+            let headers: Vec<_> = part.iter().map(|(header, _)| *header).collect();
+            send.send_raw(append_item::announce(append_item::RING, &headers).into()).await.unwrap();
         }
         let end = part.last().unwrap().0.end();
         while !matches!(recv.recv().await.unwrap(), AppendEvent::Ack { written, .. } if written == end) {}
@@ -123,7 +124,7 @@ async fn a_ring_that_does_not_hold_what_is_announced_ends_the_stream() {
     let rig = Rig::start(1).await;
     // What is in a new ring.
     let frame = |offset, len| FrameHeader::new(ChunkId(100), offset, &vec![0; len]);
-    let announced = |headers: &[FrameHeader]| append_item::in_ring(headers.iter().copied());
+    let announced = |headers: &[FrameHeader]| append_item::announce(append_item::RING, headers);
     let number = |number: u32| [&[append_item::RING][..], &number.to_le_bytes()].concat();
     let (mut send, mut recv) = append_by_ring(&rig, ChunkId(100), &[1], 4096).await;
     send.send_raw(announced(&[frame(0, 4000), frame(4000, 96)]).into()).await.unwrap();

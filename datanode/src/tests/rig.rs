@@ -382,7 +382,7 @@ impl AppendStream {
 
     pub async fn send_frames(&mut self, frames: &[(FrameHeader, Bytes)]) {
         for (header, bytes) in frames {
-            let head = [&[append_item::FRAME][..], &header.to_bytes()].concat();
+            let head = append_item::announce(append_item::FRAMES, &[*header]);
             self.send.send_raw_all(&mut [head.into(), bytes.clone()]).await.unwrap();
         }
     }
@@ -390,7 +390,7 @@ impl AppendStream {
     /// As `send_frames`, to a stream that may fail meanwhile.
     pub async fn try_send_frames(&mut self, frames: &[(FrameHeader, Bytes)]) {
         for (header, bytes) in frames {
-            let head = [&[append_item::FRAME][..], &header.to_bytes()].concat();
+            let head = append_item::announce(append_item::FRAMES, &[*header]);
             let _ = self.send.send_raw_all(&mut [head.into(), bytes.clone()]).await;
         }
     }

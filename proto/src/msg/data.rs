@@ -160,40 +160,34 @@ pub struct ReadReply {
 pub mod append_item {
     use super::FRAME_HEADER_LEN;
     use crate::chunk::FrameHeader;
-    use crate::limits::{RING_BYTES_MAX, RING_FRAMES_MAX};
+    use crate::limits::{ITEM_BYTES_MAX, ITEM_FRAMES_MAX};
 
-    /// A frame record follows. Frames follow each other without a gap.
-    pub const FRAME: u8 = 1;
+    /// Frames follow: their number in four little-endian bytes, 1 to `limits::ITEM_FRAMES_MAX`, so many headers, and then
+    /// the bytes of them all. The frames of a stream follow each other without a gap.
+    pub const FRAMES: u8 = 1;
     /// Sync everything before this to disk, then acknowledge with `synced` moved on. For a late node there is nothing
     /// to do.
     pub const SYNC: u8 = 2;
-    /// Frames follow whose bytes are in the stream's ring: their number in four little-endian bytes, 1 to
-    /// `limits::RING_FRAMES_MAX`, and so many headers. Byte `n` of the chunk is at place `n` of the ring, modulo its
-    /// length, until it is acknowledged as written.
+    /// As `FRAMES`, without the bytes: byte `n` of the chunk is at place `n` of the stream's ring, modulo its length, until
+    /// it is acknowledged as written.
     pub const RING: u8 = 3;
 
-    /// The item up to the frame's bytes.
-    pub fn frame(header: &FrameHeader) -> [u8; 1 + FRAME_HEADER_LEN] {
-        let mut item = [FRAME; 1 + FRAME_HEADER_LEN];
-        item[1..].copy_from_slice(&header.to_bytes());
+    /// An item of the kind `FRAMES` or `RING`, up to the frames' bytes.
+    pub fn announce(kind: u8, frames: &[FrameHeader]) -> Vec<u8> {
+        let mut item = Vec::with_capacity(5 + frames.len() * FRAME_HEADER_LEN);
+        item.push(kind);
+        item.extend_from_slice(&(frames.len() as u32).to_le_bytes());
+        frames.iter().for_each(|frame| item.extend_from_slice(&frame.to_bytes()));
         item
     }
 
-    /// Items for frames that follow each other and whose bytes are in the ring: as few as the limits allow.
-    pub fn in_ring(frames: impl IntoIterator<Item = FrameHeader>) -> Vec<u8> {
-        let mut items = Vec::new();
-        let (mut number_at, mut number, mut len) = (0, 0, 0);
-        for frame in frames {
-            if number == 0 || number == RING_FRAMES_MAX || len + frame.len > RING_BYTES_MAX {
-                items.push(RING);
-                (number_at, number, len) = (items.len(), 0, 0);
-                items.extend_from_slice(&[0; 4]);
-            }
-            items.extend_from_slice(&frame.to_bytes());
-            (number, len) = (number + 1, len + frame.len);
-            items[number_at..][..4].copy_from_slice(&u32::to_le_bytes(number));
-        }
-        items
+    /// Frames that follow each other, as they go into items: into as few as the limits allow.
+    pub fn split(mut frames: &[FrameHeader]) -> impl Iterator<Item = &[FrameHeader]> {
+        std::iter::from_fn(move || {
+            let start = frames.first()?.offset;
+            let fit = frames.partition_point(|frame| frame.end() - start <= ITEM_BYTES_MAX);
+            frames.split_off(..fit.clamp(1, ITEM_FRAMES_MAX as usize))
+        })
     }
 }
 
@@ -241,25 +235,26 @@ impl FrameHeader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::RING_FRAMES_MAX;
+    use crate::limits::ITEM_FRAMES_MAX;
 
     #[test]
-    fn frames_in_a_ring_are_announced_within_the_limits() {
+    fn an_item_begins_as_the_protocol_says() {
+        let item = append_item::announce(append_item::FRAMES, &[FrameHeader { offset: 8, len: 9, digest: [3; 32] }]);
+        assert_eq!(item, [&[1, 1, 0, 0, 0, 8, 0, 0, 0, 9, 0, 0, 0][..], &[3; 32]].concat());
+    }
+
+    #[test]
+    fn frames_go_into_items_within_the_limits() {
         let numbers = |lens: &[u32]| {
-            let frame = |len| FrameHeader { offset: 0, len, digest: [3; 32] };
-            let items = append_item::in_ring(lens.iter().map(|len| frame(*len)));
-            let (mut at, mut numbers) = (0, Vec::new());
-            while at < items.len() {
-                assert_eq!(items[at], append_item::RING);
-                let number = u32::from_le_bytes(items[at + 1..at + 5].try_into().unwrap());
-                at += 5 + number as usize * FRAME_HEADER_LEN;
-                numbers.push(number);
-            }
-            assert_eq!(at, items.len());
-            numbers
+            let frame = |end: &mut u32, &len| {
+                *end += len;
+                Some(FrameHeader { offset: *end - len, len, digest: [3; 32] })
+            };
+            let frames: Vec<_> = lens.iter().scan(7, frame).collect();
+            append_item::split(&frames).map(|item| item.len() as u32).collect::<Vec<_>>()
         };
         assert_eq!(numbers(&[]), []);
-        assert_eq!(numbers(&[1; RING_FRAMES_MAX as usize + 2]), [RING_FRAMES_MAX, 2]);
+        assert_eq!(numbers(&[1; ITEM_FRAMES_MAX as usize + 2]), [ITEM_FRAMES_MAX, 2]);
         assert_eq!(numbers(&[FRAME_MAX; 17]), [16, 1]);
         assert_eq!(numbers(&[1, FRAME_MAX, FRAME_MAX]), [3]);
     }

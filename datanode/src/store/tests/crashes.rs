@@ -7,9 +7,9 @@ fn a_replica_shorter_than_its_seal_order_is_short_and_stays_so() {
     let rig = Rig::with_volumes(1);
     let mut store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, &frames(CHUNK, &[100])).unwrap();
+    store.append(&open, &frames(CHUNK, &[100]), 0).unwrap();
     assert!(matches!(store.seal(CHUNK, SECOND, 101), Err(StoreError::Short { .. })));
-    assert!(matches!(store.append(&open, &frames(CHUNK, &[100])), Err(StoreError::NotOpen(_))));
+    assert!(matches!(store.append(&open, &frames(CHUNK, &[100]), 0), Err(StoreError::NotOpen(_))));
     drop(open);
     for _ in 0..2 {
         for _ in 0..2 {
@@ -30,7 +30,7 @@ fn a_short_replica_is_sealed_where_the_chunk_ends_from_then_on() {
         let mut store = rig.open();
         let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
         let frames = frames(CHUNK, &[100, 200]);
-        store.append(&open, &frames).unwrap();
+        store.append(&open, &frames, 0).unwrap();
         assert!(matches!(store.seal(CHUNK, SECOND, 900), Err(StoreError::Short { .. })));
         drop(open);
         if restart {
@@ -54,7 +54,7 @@ fn a_replica_condemned_for_its_length_alone_can_be_sealed_at_a_shorter_one() {
     let rig = Rig::with_volumes(1);
     let store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, &frames(CHUNK, &[100, 200])).unwrap();
+    store.append(&open, &frames(CHUNK, &[100, 200]), 0).unwrap();
     let replica = store.get(CHUNK).unwrap();
     assert!(store.found_damaged(CHUNK, &replica, 300, "300 of 900 bytes are here"));
     drop((open, store));
@@ -72,7 +72,7 @@ fn damage_in_the_middle_of_an_open_replica_is_not_taken_for_its_end() {
         let store = rig.open();
         let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
         let frames = frames(CHUNK, &[100, 200, 300]);
-        store.append(&open, &frames).unwrap();
+        store.append(&open, &frames, 0).unwrap();
         store.sync_open(&open).unwrap();
         drop((open, store));
         rig.flip(CHUNK, at);
@@ -105,9 +105,9 @@ fn a_hole_in_what_was_never_synced_is_an_end_whatever_the_disk_kept_behind_it() 
             let store = rig.open();
             let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
             let frames = frames(CHUNK, &[100, 200, 300, 400]);
-            store.append(&open, &frames[..synced]).unwrap();
+            store.append(&open, &frames[..synced], 0).unwrap();
             store.sync_open(&open).unwrap();
-            store.append(&open, &frames[synced..]).unwrap();
+            store.append(&open, &frames[synced..], 0).unwrap();
             drop((open, store));
             let at = frames[harmed].0.offset;
             rig.flip(CHUNK, if in_index { entry_offset(harmed as u32) } else { data_offset(at) });
@@ -197,10 +197,10 @@ proptest! {
         let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
         // With a sync each, zeros come to lie behind the end.
         for frames in all[..synced].chunks(if in_steps { 1 } else { synced.max(1) }) {
-            store.append(&open, frames).unwrap();
+            store.append(&open, frames, 0).unwrap();
             prop_assert_eq!(store.sync_open(&open).unwrap(), end(frames));
         }
-        store.append(&open, &all[synced..]).unwrap();
+        store.append(&open, &all[synced..], 0).unwrap();
         drop((open, store));
 
         let safe = end(&all[..synced]);
@@ -243,7 +243,7 @@ proptest! {
         let len = end(&all);
         let store = rig.open();
         let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-        store.append(&open, &all).unwrap();
+        store.append(&open, &all, 0).unwrap();
         store.sync_open(&open).unwrap();
         if seal {
             store.seal(CHUNK, SECOND, len).unwrap();
@@ -280,7 +280,7 @@ fn an_open_chunk_cut_at_every_boundary_keeps_the_frames_before_it() {
     let all = frames(CHUNK, &[300, 4096, 1, FRAME_MAX]);
     let store = rig.open();
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-    store.append(&open, &all).unwrap();
+    store.append(&open, &all, 0).unwrap();
     drop((open, store));
     let file = OpenOptions::new().write(true).open(rig.file(CHUNK)).unwrap();
     for whole in (0..all.len()).rev() {

@@ -18,7 +18,7 @@ fn append(store: &Store, open: &OpenChunk, notes: &[Note]) -> Vec<u32> {
         bytes.resize(bytes.len() + note.bytes() as usize, 7);
         for piece in bytes.chunks(30) {
             let frame = (FrameHeader::new(CHUNK, at, piece), Bytes::copy_from_slice(piece));
-            at = store.append(open, &[frame]).unwrap();
+            at = store.append(open, &[frame], 0).unwrap();
         }
     }
     places
@@ -42,7 +42,7 @@ fn notes_are_told_and_nothing_is_appended_behind_them() {
         if let Some(open) = open.take() {
             let len = store.get(CHUNK).unwrap().len;
             let frame = (FrameHeader::new(CHUNK, len, b"late"), Bytes::from_static(b"late"));
-            assert!(matches!(store.append(&open, &[frame]), Err(StoreError::NotOpen(_))));
+            assert!(matches!(store.append(&open, &[frame], 0), Err(StoreError::NotOpen(_))));
         }
         drop(store);
         store = rig.open();

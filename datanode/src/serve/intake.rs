@@ -1,0 +1,156 @@
+//! Takes the items of an append stream off the wire (PROTOCOL.md, section 4), as far as its window has room for them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_proto::limits::{ITEM_BYTES_MAX, ITEM_FRAMES_MAX};
+use dfs_proto::msg::data::{FRAME_HEADER_LEN, append_item};
+use dfs_proto::{ErrorKind, FrameHeader, WireError};
+use dfs_rpc::buffers::Buffer;
+use dfs_rpc::{RecvStream, RpcError};
+use tokio::time::{Instant, timeout};
+
+use super::window::{Room, Window};
+
+/// A writer that sends nothing for so long has to seal the chunk and open another. As long as a capability lives.
+const IDLE_DEADLINE: Duration = Duration::from_secs(600);
+
+/// For each part of an item that has begun.
+const ITEM_DEADLINE: Duration = Duration::from_secs(30);
+
+/// Of an item whose bytes take longer, the frames go on as they come: a writer behind a slow link has to see progress.
+const GATHER: Duration = Duration::from_millis(250);
+
+/// One item on its way through this node.
+#[derive(Clone)]
+pub enum Item {
+    Frames(Arc<Frames>),
+    Sync,
+}
+
+/// One or more frames that follow each other. Nothing of them is verified.
+pub struct Frames {
+    pub headers: Vec<FrameHeader>,
+    pub bytes: Bytes,
+    /// The bytes are a copy of what is in the stream's ring, where a next node that has it too gets its own.
+    pub is_in_ring: bool,
+    pub arrived: Instant,
+    _room: Room,
+}
+
+impl Frames {
+    /// Where they end in the chunk.
+    pub fn end(&self) -> u32 {
+        self.headers.last().map_or(0, FrameHeader::end)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (FrameHeader, Bytes)> {
+        let mut rest = self.bytes.clone();
+        self.headers.iter().map(move |header| (*header, rest.split_to(header.len as usize)))
+    }
+
+    #[cfg(test)]
+    pub fn of_zeros(offset: u32, len: u32) -> Frames {
+        let (headers, bytes) = (vec![FrameHeader { offset, len, digest: [0; 32] }], vec![0; len as usize].into());
+        let _room = Room::default();
+        Frames { headers, bytes, is_in_ring: false, arrived: Instant::now(), _room }
+    }
+}
+
+pub struct Intake {
+    recv: RecvStream,
+    window: Window,
+    /// What is left of a slow item.
+    announced: std::vec::IntoIter<FrameHeader>,
+}
+
+impl Intake {
+    pub fn new(recv: RecvStream, window: Window) -> Intake {
+        Intake { recv, window, announced: Vec::new().into_iter() }
+    }
+
+    /// The next item, or the next part of a slow one; `None` at the end of the stream. Cannot be broken off and taken up
+    /// again.
+    pub async fn next(&mut self) -> Result<Option<Item>, WireError> {
+        let (headers, is_in_ring) = match self.announced.next() {
+            Some(header) => (vec![header], false),
+            None => match self.kind().await? {
+                None => return Ok(None),
+                Some(append_item::SYNC) => return Ok(Some(Item::Sync)),
+                Some(append_item::FRAMES) => (in_time(self.headers()).await?, false),
+                Some(append_item::RING) => (in_time(self.headers()).await?, true),
+                Some(other) => return Err(WireError::new(ErrorKind::Malformed, format!("no append item: {other}"))),
+            },
+        };
+        let _room = self.window.take(headers.len() as u32, len_of(&headers)).await;
+        let (bytes, headers) = match is_in_ring {
+            true => (self.in_ring(&headers).map_err(|error| error.to_wire())?, headers),
+            false => in_time(self.sent(headers)).await?,
+        };
+        Ok(Some(Item::Frames(Arc::new(Frames { headers, bytes, is_in_ring, arrived: Instant::now(), _room }))))
+    }
+
+    async fn kind(&mut self) -> Result<Option<u8>, WireError> {
+        let mut kind = [0];
+        let more = timeout(IDLE_DEADLINE, self.recv.read_exact_or_end(&mut kind)).await;
+        let more = more.map_err(|_| WireError::new(ErrorKind::Timeout, "the writer was idle for too long"))?;
+        Ok(more.map_err(|error| error.to_wire())?.then_some(kind[0]))
+    }
+
+    async fn headers(&mut self) -> Result<Vec<FrameHeader>, RpcError> {
+        let mut number = [0; 4];
+        self.recv.read_exact(&mut number).await?;
+        let number = u32::from_le_bytes(number);
+        if !(1..=ITEM_FRAMES_MAX).contains(&number) {
+            return Err(malformed("no such number of frames can be in one item"));
+        }
+        let mut headers = vec![0; number as usize * FRAME_HEADER_LEN];
+        self.recv.read_exact(&mut headers).await?;
+        let headers: Option<Vec<FrameHeader>> =
+            headers.as_chunks::<FRAME_HEADER_LEN>().0.iter().map(FrameHeader::from_bytes).collect();
+        let headers = headers.ok_or_else(|| malformed("frame header"))?;
+        if headers.windows(2).any(|pair| pair[0].end() != pair[1].offset) || len_of(&headers) > ITEM_BYTES_MAX {
+            return Err(malformed("frames of an item that do not follow each other, or are too many"));
+        }
+        Ok(headers)
+    }
+
+    /// Receives the bytes of these frames, or of the first of them, to where a disk can take them from.
+    async fn sent(&mut self, mut headers: Vec<FrameHeader>) -> Result<(Bytes, Vec<FrameHeader>), RpcError> {
+        let (mut buffer, began) = (Buffer::with_capacity(len_of(&headers) as usize), Instant::now());
+        for here in 0..headers.len() {
+            if here > 0 && began.elapsed() > GATHER {
+                self.announced = headers.split_off(here).into_iter();
+                break;
+            }
+            self.recv.read_exact(buffer.grow(headers[here].len as usize)).await?;
+        }
+        Ok((buffer.freeze(), headers))
+    }
+
+    /// Takes in frames whose bytes the writer has left in the ring. They are copied before anything is concluded from them, so
+    /// that nothing depends on its leaving them alone.
+    fn in_ring(&self, headers: &[FrameHeader]) -> Result<Bytes, RpcError> {
+        let ring = self.recv.ring().ok_or_else(|| malformed("frames in a ring, and the stream has none"))?;
+        if len_of(headers) > ring.len() {
+            return Err(malformed("more frames in a ring than it has room for"));
+        }
+        // A quarter of a millisecond at most: not worth another thread.
+        let bytes = ring.read(headers[0].offset, len_of(headers) as usize);
+        bytes.map_err(|error| RpcError::Io { what: "ring".into(), reason: error.to_string() })
+    }
+}
+
+fn len_of(headers: &[FrameHeader]) -> u32 {
+    headers.iter().map(|header| header.len).sum()
+}
+
+fn malformed(what: &str) -> RpcError {
+    RpcError::Malformed(what.into())
+}
+
+async fn in_time<T>(work: impl Future<Output = Result<T, RpcError>>) -> Result<T, WireError> {
+    let late = Err(RpcError::Timeout(ITEM_DEADLINE.as_millis()));
+    timeout(ITEM_DEADLINE, work).await.unwrap_or(late).map_err(|error| error.to_wire())
+}
