@@ -7,6 +7,7 @@ mod fetch;
 mod local;
 mod locate;
 pub(crate) mod map;
+mod neighbours;
 mod patience;
 mod seek;
 mod turns;
@@ -32,6 +33,7 @@ use crate::open::{FileState, Handle};
 use crate::read::blocks::BLOCK;
 use crate::read::fetch::Moved;
 use crate::read::local::Local;
+use crate::read::neighbours::Neighbours;
 use crate::read::turns::Turn;
 
 /// Locations remembered; when there are more all are forgotten and asked again. About 20 MiB.
@@ -91,6 +93,7 @@ pub(crate) struct Reads {
     /// never comes back, so nothing here is ever out of date in a way that matters.
     ends: Mutex<HashMap<ChunkId, u32>>,
     local: Local,
+    neighbours: Mutex<Neighbours>,
     /// Bytes that may be read ahead.
     ahead: Arc<Semaphore>,
     /// Of the reads that are slow although their bytes keep coming, one at a time asks another replica as well. Where all are so
@@ -107,6 +110,7 @@ impl Reads {
             locations: Mutex::default(),
             ends: Mutex::default(),
             local: Local::default(),
+            neighbours: Mutex::default(),
             ahead: Arc::new(Semaphore::new(options.readahead_max_bytes.min(Semaphore::MAX_PERMITS))),
             racing: Semaphore::new(1),
             noted: Mutex::default(),

@@ -903,6 +903,33 @@ async fn small_reads_here_and_there_fetch_no_more_than_they_want_and_nothing_twi
 }
 
 #[tokio::test]
+async fn small_files_come_with_their_neighbours_and_damage_to_one_is_not_the_others() {
+    let cluster = Cluster::start(3).await;
+    let dfs = cluster.client().await;
+    let (files, len) = (120, 5000);
+    for number in 0..files {
+        dfs.write_file(&ROOT, &format!("/{number}"), pattern(number, len)).await.unwrap();
+    }
+    let unreadable = async || {
+        let (other, mut unreadable) = (cluster.client().await, Vec::new());
+        for number in 0..files {
+            match other.read_file(&ROOT, &format!("/{number}")).await {
+                Ok(bytes) => assert!(bytes == pattern(number, len), "{number}"),
+                Err(error) => unreadable.push((number, error.kind)),
+            }
+        }
+        unreadable
+    };
+    assert_eq!(unreadable().await, []);
+    // Where one datanode is slow another is asked for the same.
+    let asked: BTreeSet<_> = cluster.datanodes.iter().flat_map(|node| node.reads.lock().clone()).collect();
+    assert!(asked.len() < 40, "{asked:?}");
+
+    cluster.datanodes.iter().for_each(|node| node.faults.lock().corrupt_at = vec![70 * len as u32]);
+    assert_eq!(unreadable().await, [(70, ErrorKind::Corrupt)]);
+}
+
+#[tokio::test]
 async fn what_lies_in_front_of_damage_and_behind_it_can_be_read() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;

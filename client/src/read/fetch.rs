@@ -67,7 +67,7 @@ impl From<RpcError> for Miss {
 }
 
 /// A round over all replicas in which none delivered everything.
-struct Round {
+pub(super) struct Round {
     all_bad: bool,
     outdated: bool,
     /// The deadline came before all had answered.
@@ -94,6 +94,11 @@ impl Client {
         let mut parts: Vec<Bytes> = Vec::new();
         // With whether it is the namenode's latest word.
         let mut known = self.reads.location(chunk).map(|location| (location, false));
+        if let Some((location, _)) = &known
+            && let Some(bytes) = self.read_with_neighbours(file, location, extent, deadline).await
+        {
+            return Ok(Front::all(bytes));
+        }
         let mut pause = PAUSE_MIN;
         let mut bad_rounds = 0;
         // Of the last round in which every replica had its say.
@@ -160,7 +165,7 @@ impl Client {
         Ok(Front { bytes, rest })
     }
 
-    async fn fetch_from_any(
+    pub(super) async fn fetch_from_any(
         self: &Arc<Self>,
         location: &ChunkLocation,
         extent: &Extent,

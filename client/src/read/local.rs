@@ -69,6 +69,14 @@ pub(crate) struct Local {
     patience: Patience,
 }
 
+impl Local {
+    /// Whether a file of the chunk is open here.
+    pub fn has(&self, location: &ChunkLocation) -> bool {
+        let files = self.files.lock();
+        location.replicas.iter().any(|replica| files.open.contains_key(&(location.chunk, replica.node)))
+    }
+}
+
 /// The way to one datanode.
 #[derive(Default)]
 struct Door {
