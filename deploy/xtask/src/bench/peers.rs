@@ -20,6 +20,9 @@ pub struct Options {
     /// Rounds; the median of each row counts
     #[arg(long, default_value_t = 3)]
     rounds: usize,
+    /// Measure the mount with -o dirsync in the first round only: it takes as long as all others together
+    #[arg(long)]
+    dirsync_once: bool,
     /// Size of the sequential file, in MiB
     #[arg(long, default_value_t = 1024)]
     large_mib: u64,
@@ -69,6 +72,9 @@ pub fn run(options: &Options) -> Result<()> {
     for round in 1..=options.rounds {
         // Each side alone on the machine: an idle cluster beside it would cost it time.
         for (side, measured) in &mut rounds {
+            if *side == DIRSYNC && options.dirsync_once && round > 1 {
+                continue;
+            }
             eprintln!("round {round} of {}: {side}", options.rounds);
             let home = dir.join(format!("{side}-{round}"));
             let mount = dir.join(format!("{side}-mount"));
@@ -121,7 +127,8 @@ pub fn run(options: &Options) -> Result<()> {
         println!("MooseFS told to sync each change of its master, and each chunk that it closes");
     }
     println!("median of {} rounds; MB/s in the sequential rows, operations a second in the others;", options.rounds);
-    println!("dirsync: mounted with -o dirsync; x: so many times MooseFS\n");
+    let once = if options.dirsync_once { ", one round" } else { "" };
+    println!("dirsync: mounted with -o dirsync{once}; x: so many times MooseFS\n");
     println!("{:<31} {:>7} {:>5} {:>7} {:>5} {:>8} {:>8}", "row", "dfs", "x", "dirsync", "x", "MooseFS", "disk");
     for (((row, synced), peer), floor) in usual.0.iter().zip(&synced.0).zip(&theirs.0).zip(&below.0) {
         let (ratio, ratio_synced) = (row.value / peer.value, synced.value / peer.value);

@@ -20,6 +20,10 @@ const SYNCED_OPS: u64 = 1000;
 /// Workers of the rows that do many things at once.
 const WORKERS: u64 = 8;
 
+/// Until a mount has stored what it writes behind. FUSE does not tell it of `sync`, and before that time small files would be read
+/// out of its memory, however cold the kernel's caches are.
+const WRITTEN_BEHIND: Duration = Duration::from_secs(3);
+
 /// What to measure, and with how much.
 #[derive(Clone, Debug)]
 pub struct Sizes {
@@ -139,6 +143,7 @@ impl Rows {
         self.rate("create + write 4 KiB + close", count, Unit::PerSecond, || {
             (0..count).try_for_each(|n| Ok(fs::write(path(n), &piece)?))
         })?;
+        std::thread::sleep(WRITTEN_BEHIND);
         drop_caches();
         self.rate("stat, cold", count, Unit::PerSecond, || {
             (0..count).try_for_each(|n| Ok(fs::metadata(path(n)).map(|_| ())?))
@@ -178,6 +183,7 @@ impl Rows {
         self.rate("8 at once: create + write 4 KiB", total, Unit::PerSecond, || {
             all(&|path| Ok(fs::write(path, &piece)?))
         })?;
+        std::thread::sleep(WRITTEN_BEHIND);
         drop_caches();
         self.rate("8 at once: stat, cold", total, Unit::PerSecond, || all(&|path| Ok(fs::metadata(path).map(drop)?)))?;
         drop_caches();
@@ -205,6 +211,7 @@ impl Rows {
         self.rate("cp -r, files", tree.files, Unit::PerSecond, || {
             quiet(Command::new("cp").arg("-r").arg(&tree.folder).arg(&copy))
         })?;
+        std::thread::sleep(WRITTEN_BEHIND);
         drop_caches();
         self.rate("grep -r, cold, files", tree.files, Unit::PerSecond, || {
             quiet(Command::new("grep").args(["-r", "no such line anywhere"]).arg(&copy))
