@@ -39,6 +39,9 @@ pub fn run(options: &Options) -> Result<()> {
     steps.step("unit and property tests", || {
         must(cargo(["test", "--release", "--workspace"]).args(["--exclude", "dfs-cluster"]))
     })?;
+    steps.step("micro-benchmarks, each once", || {
+        must(&mut cargo(["test", "--release", "--workspace", "--bench", "*"]))
+    })?;
     if !options.quick {
         steps.step("cluster tests", || {
             let package = workspace().join("deploy/cluster");

@@ -6,9 +6,11 @@ use std::hint::black_box;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
+use quinn::congestion::CubicConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Connection, Endpoint, EndpointConfig, ServerConfig, TransportConfig, VarInt};
 use rustls::RootCertStore;
@@ -39,6 +41,10 @@ fn transport(packet: u16) -> Arc<TransportConfig> {
     let window = VarInt::from_u32(16 << 20);
     config.initial_mtu(packet).mtu_discovery_config(None);
     config.stream_receive_window(window).receive_window(window).send_window(window.into_inner());
+    // quinn's own first window is smaller than the longest packet, and nothing would ever be sent.
+    let mut cubic = CubicConfig::default();
+    cubic.initial_window(10 * u64::from(packet));
+    config.congestion_controller_factory(Arc::new(cubic));
     Arc::new(config)
 }
 
@@ -76,7 +82,8 @@ async fn connect(packet: u16) -> (Endpoint, Connection) {
     let mut config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(client_tls).unwrap()));
     config.transport_config(transport(packet));
     let client = endpoint(None);
-    let connection = client.connect_with(config, addr, "server").unwrap().await.unwrap();
+    let connecting = client.connect_with(config, addr, "server").unwrap();
+    let connection = tokio::time::timeout(Duration::from_secs(30), connecting).await.expect("no handshake").unwrap();
     (client, connection)
 }
 
