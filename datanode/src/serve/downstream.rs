@@ -157,13 +157,13 @@ async fn forward(
     owed: &Owed,
     allowance: Duration,
 ) -> Result<(), RpcError> {
-    let mut items = Vec::with_capacity(FORWARD_ITEMS);
-    while let Some(first) = queue.recv().await {
-        let (mut pieces, mut next) = (Vec::new(), Some(first));
-        while let Some(item) = next {
-            match &item {
+    let shares_ring = send.ring().is_some();
+    while let Some(items) = next_batch(&mut queue, shares_ring).await {
+        let mut pieces = Vec::new();
+        for item in &items {
+            match item {
                 Item::Frames(frames) => {
-                    if frames.is_in_ring && send.ring().is_some() {
+                    if frames.is_in_ring && shares_ring {
                         pieces.push(append_item::announce(append_item::RING, &frames.headers).into());
                     } else {
                         pieces.push(append_item::announce(append_item::FRAMES, &frames.headers).into());
@@ -176,19 +176,32 @@ async fn forward(
                     owed.synced.store(owed.written.load(Ordering::Acquire), Ordering::Release);
                 }
             }
-            items.push(item);
-            let has_room = items.len() < FORWARD_ITEMS && pieces.iter().map(Bytes::len).sum::<usize>() < FORWARD_BYTES;
-            next = if has_room { queue.try_recv().ok() } else { None };
         }
         let deadline = SYNC_DEADLINE + allowance;
         tokio::time::timeout(deadline, send.send_raw_all(&mut pieces))
             .await
             .unwrap_or(Err(RpcError::Timeout(deadline.as_millis())))?;
         // Only here do the frames give back their part of the window.
-        items.clear();
+        drop(items);
     }
     send.finish();
     Ok(())
+}
+
+/// Waits for an item, and takes along those behind it that one call has room for.
+async fn next_batch(queue: &mut mpsc::Receiver<Item>, shares_ring: bool) -> Option<Vec<Item>> {
+    let bytes = |item: &Item| match item {
+        Item::Frames(frames) if !(frames.is_in_ring && shares_ring) => frames.bytes.len(),
+        _ => 0,
+    };
+    let mut items = vec![queue.recv().await?];
+    while items.len() < FORWARD_ITEMS
+        && items.iter().map(bytes).sum::<usize>() < FORWARD_BYTES
+        && let Ok(item) = queue.try_recv()
+    {
+        items.push(item);
+    }
+    Some(items)
 }
 
 /// Takes in what the chain acknowledges, and fails when it owes an answer for too long.
@@ -242,4 +255,23 @@ async fn acks(
 async fn receive(mut recv: RecvStream) -> (RecvStream, Result<Option<AppendEvent>, RpcError>) {
     let event = recv.recv_optional().await;
     (recv, event)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn one_deadline_is_not_for_more_than_a_slow_link_carries() {
+        let (to_chain, mut queue) = mpsc::channel(64);
+        for len in [1 << 20, 300 << 10, 300 << 10].into_iter().chain([9; 40]) {
+            assert!(to_chain.try_send(Item::Frames(Arc::new(Frames::of_zeros(0, len)))).is_ok());
+        }
+        drop(to_chain);
+        let mut batches = Vec::new();
+        while let Some(items) = next_batch(&mut queue, false).await {
+            batches.push(items.len());
+        }
+        assert_eq!(batches, [1, 2, 32, 8]);
+    }
 }

@@ -119,6 +119,46 @@ async fn what_is_left_in_a_ring_goes_down_a_chain_like_what_is_sent() {
     rig.stop().await;
 }
 
+/// Each node takes a copy of its own out of the ring, so that what the second has acknowledged says nothing of the
+/// first's. Which of them meets the wrong byte is chance: hence the many chunks.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_node_keeps_a_wrong_frame_of_a_ring_that_changes_while_they_read_it() {
+    let (rig, len) = (Rig::start(2).await, 48 * FRAME_MAX);
+    for chunk in (100..148).map(ChunkId) {
+        let frames = frames(chunk, &[FRAME_MAX; 48]);
+        let (mut send, mut recv) = append_by_ring(&rig, chunk, &[1, 2], len).await;
+        let (ring, right) = (send.ring().unwrap().clone(), frames[0].1[0]);
+        frames.iter().for_each(|(header, bytes)| ring.write(header.offset, bytes).unwrap());
+        let (flickers, wanted) = tokio::sync::oneshot::channel::<()>();
+        let flickering = tokio::task::spawn_blocking(move || {
+            for byte in [!right, right].into_iter().cycle().take_while(|_| !flickers.is_closed()) {
+                ring.write(0, &[byte]).unwrap();
+                std::thread::yield_now();
+            }
+        });
+        let headers: Vec<_> = frames.iter().map(|(header, _)| *header).collect();
+        let items = headers.chunks(16).flat_map(|headers| append_item::announce(append_item::RING, headers));
+        send.send_raw(items.collect()).await.unwrap();
+        let is_stored = loop {
+            match within(recv.recv()).await.unwrap() {
+                AppendEvent::Ack { written, .. } if written < len => {}
+                AppendEvent::Ack { .. } => break true,
+                AppendEvent::Failed { error, .. } if error.kind == ErrorKind::Malformed => break false,
+                other => panic!("{other:?}"),
+            }
+        };
+        drop(wanted);
+        flickering.await.unwrap();
+        for node in [1, 2] {
+            match rig.read(node, chunk, FIRST, 0, FRAME_MAX).await {
+                Ok(kept) => assert!(frames.starts_with(&kept), "node {node} has kept a wrong frame"),
+                Err(nothing) => assert_eq!((nothing.kind(), is_stored), (ErrorKind::BadReplica, false)),
+            }
+        }
+    }
+    rig.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ring_that_does_not_hold_what_is_announced_ends_the_stream() {
     let rig = Rig::start(1).await;
