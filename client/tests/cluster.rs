@@ -930,6 +930,23 @@ async fn small_files_come_with_their_neighbours_and_damage_to_one_is_not_the_oth
 }
 
 #[tokio::test]
+async fn neighbours_that_do_not_come_leave_time_for_the_file_itself() {
+    let cluster = Cluster::start(3).await;
+    let (dfs, len) = (cluster.client().await, 5000);
+    for number in 0..50 {
+        dfs.write_file(&ROOT, &format!("/{number}"), pattern(number, len)).await.unwrap();
+    }
+    cluster.datanodes.iter().for_each(|node| node.faults.lock().read_byte_takes = Duration::from_micros(25));
+    // Forty times what one file takes, and too little for all of them.
+    let other = cluster.client_with(Options { op_deadline: Duration::from_secs(5), ..Options::default() }).await;
+    for number in 0..4 {
+        assert!(other.read_file(&ROOT, &format!("/{number}")).await.unwrap() == pattern(number, len));
+    }
+    let asked = cluster.datanodes.iter().flat_map(|node| node.reads.lock().clone());
+    assert_eq!(asked.map(|(_, _, len)| len as usize).max(), Some(50 * len), "the neighbours were asked for");
+}
+
+#[tokio::test]
 async fn what_lies_in_front_of_damage_and_behind_it_can_be_read() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;

@@ -577,6 +577,8 @@ pub struct Faults {
     pub corrupt_at: Vec<u32>,
     /// Reads are never answered.
     pub silent_reads: bool,
+    /// A read is answered after so long for each of its bytes.
+    pub read_byte_takes: Duration,
 }
 
 pub struct Datanode {
@@ -668,6 +670,9 @@ impl Datanode {
         let faults = self.faults.lock().clone();
         if faults.silent_reads {
             return std::future::pending().await;
+        }
+        if !faults.read_byte_takes.is_zero() {
+            tokio::time::sleep(faults.read_byte_takes * len).await;
         }
         let Some(replica) = self.replicas.lock().get(&(self.id, chunk)).cloned() else {
             let error = WireError::new(ErrorKind::BadReplica, "not here");
