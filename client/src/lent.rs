@@ -35,6 +35,14 @@ const LATE: Duration = Duration::from_millis(200);
 /// believes a name that others see changed.
 const NAME_MARGIN: Duration = Duration::from_millis(120);
 
+/// A program that works through a large directory comes back to a name later than one in a small one. So a name of a
+/// private directory is lent until so long after the one before: with more than 500 a second the term grows, and with
+/// fewer it shrinks to the usual one.
+const BUSY_STEP: Duration = Duration::from_millis(2);
+
+/// Up to here it grows. Whoever looks first into such a directory from elsewhere, or moves a name out, waits for that.
+const BUSY_TERM_MAX: Duration = Duration::from_millis(500);
+
 /// Inodes lent at one time; more are not lent.
 const LENT_MAX: usize = 64 << 10;
 
@@ -118,6 +126,12 @@ impl Lent {
     pub fn lend_private_name(&self, parent: InodeId, now: Moment, believed: Moment, at_most: Duration) -> Duration {
         let Some((time, end)) = self.term(now, believed, at_most, MARGIN) else { return Duration::ZERO };
         if note(&mut self.names.lock(), parent, now, end) { time } else { Duration::ZERO }
+    }
+
+    /// For how long the next name in a private directory is worth lending: at least for the usual term.
+    fn busy_term(&self, parent: InodeId, now: Moment, usual: Duration) -> Duration {
+        let left = self.private_names_until(&[parent]).map_or(Duration::ZERO, |until| until.since(now + LATE));
+        (left + BUSY_STEP).min(BUSY_TERM_MAX).max(usual)
     }
 
     /// A name was moved from one private directory to another, and the kernel believes it there for as long.
@@ -218,17 +232,17 @@ impl Lent {
         wait_until(self.private_names_until(inodes)).await;
     }
 
-    /// As `take_back`, of everything.
+    /// As `take_back`, of everything but names in private directories: those rest on the session's lease, and not on
+    /// what a leader has said.
     pub async fn take_all_back(self: &Arc<Self>) {
         let now = Moment::now();
         let lent: Vec<(InodeId, Moment)> = {
             let attributes = self.attributes.lock();
             attributes.until.iter().map(|(inode, until)| (*inode, *until)).filter(|(_, until)| *until > now).collect()
         };
-        let names = self.names.lock().values().copied().max();
-        let others = self.walked.lock().last().max(self.listed.lock().last());
+        let names = self.walked.lock().last().max(self.listed.lock().last());
         self.end(lent).await;
-        wait_until(names.max(others)).await;
+        wait_until(names).await;
     }
 
     async fn end(self: &Arc<Self>, lent: Vec<(InodeId, Moment)>) {
@@ -284,19 +298,20 @@ impl Client {
         }
     }
 
-    fn lend_name(self: &Arc<Self>, parent: InodeId, name: &Name, attr: &Attr, at_most: Duration) -> Duration {
-        if let Some(lent) = self.lend_private_name(parent, name, attr, at_most) {
-            return lent;
+    fn lend_name(self: &Arc<Self>, parent: InodeId, name: &Name, attr: &Attr, usual: Duration) -> Duration {
+        let lent = &self.watch.lent;
+        if let Some(term) = self.lend_private_name(parent, name, attr, lent.busy_term(parent, Moment::now(), usual)) {
+            return term;
         }
-        let (now, lent) = (Moment::now(), &self.watch.lent);
+        let now = Moment::now();
         lent.listed.lock().looked_up(now);
         if attr.kind != FileKind::Directory {
             return Duration::ZERO;
         }
         let mut ends_soon = false;
         let lend = |believed: Moment| {
-            ends_soon = believed.since(now) < NAME_MARGIN + at_most;
-            lent.lend_walked((parent, name), attr.inode, now, believed, at_most)
+            ends_soon = believed.since(now) < NAME_MARGIN + usual;
+            lent.lend_walked((parent, name), attr.inode, now, believed, usual)
         };
         let lends = self.watch.while_named((parent, name), attr.inode, now, lend).unwrap_or_default();
         if ends_soon && lent.walked.lock().is_walked(attr.inode, now) {
@@ -365,12 +380,13 @@ impl Dfs {
     }
 
     /// As `lend`, that the name, which was just looked up, leads to this inode; only in private directories, and of
-    /// directories that are looked up all the time.
-    pub fn lend_name(&self, parent: InodeId, name: &Name, attr: &Attr, at_most: Duration) -> Duration {
-        self.client.lend_name(parent, name, attr, at_most)
+    /// directories that are looked up all the time. No longer than `usual`, but up to half a second in a private
+    /// directory of which hundreds of names have just been lent.
+    pub fn lend_name(&self, parent: InodeId, name: &Name, attr: &Attr, usual: Duration) -> Duration {
+        self.client.lend_name(parent, name, attr, usual)
     }
 
-    /// As `lend_name`, of a name that was listed; only in private directories, and to programs that look at what they
+    /// As `lend`, of a name that was listed; only in private directories, and to programs that look at what they
     /// list.
     pub fn lend_listed_name(&self, parent: InodeId, name: &Name, attr: &Attr, at_most: Duration) -> Duration {
         self.client.lend_listed_name(parent, name, attr, at_most)
@@ -507,7 +523,26 @@ mod tests {
         assert!(Moment::now().since(now) >= TTL);
         assert!(lent.take_back_with_names(&[DIR]).now_or_never().is_some(), "it is over");
         lent.lend_private_name(DIR, Moment::now(), Moment::now() + LONG, TTL);
-        assert!(lent.take_all_back().now_or_never().is_none());
+        assert!(lent.take_all_back().now_or_never().is_some(), "a new leader is not kept waiting");
+    }
+
+    #[test]
+    fn names_are_lent_for_longer_only_while_their_directory_is_busy() {
+        let (lent, mut now) = (lent(true).0, Moment::now());
+        let mut term_after = |directory, names, micros_apart| {
+            let mut term = Duration::ZERO;
+            for _ in 0..names {
+                now = now + Duration::from_micros(micros_apart);
+                term = lent.lend_private_name(directory, now, now + LONG, lent.busy_term(directory, now, TTL));
+                assert_eq!(lent.private_names_until(&[directory]), Some(now + term + LATE), "it is waited for");
+            }
+            term.as_millis()
+        };
+        assert_eq!(term_after(DIR, 5000, 2000), 100);
+        assert_eq!(term_after(DIR, 50, 1000), 150);
+        assert_eq!(term_after(DIR, 5000, 100), 500);
+        assert_eq!(term_after(InodeId(4), 1, 0), 100);
+        assert_eq!(term_after(DIR, 5, 100_000), 100);
     }
 
     #[tokio::test]

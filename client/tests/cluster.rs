@@ -123,6 +123,21 @@ async fn private_file(dfs: &Dfs, mode: u16) -> InodeId {
 }
 
 #[tokio::test]
+async fn a_name_that_was_lent_for_longer_is_not_moved_out_before_that_is_over() {
+    let cluster = Cluster::start(3).await;
+    let dfs = cluster.client_with(behind()).await;
+    dfs.set_take_back(Box::new(|_| true));
+    private_file(&dfs, 0o644).await;
+    let directory = dfs.lookup(&ROOT, InodeId::ROOT, &name("own")).await.unwrap().inode;
+    let attr = dfs.lookup(&ROOT, directory, &name("file")).await.unwrap();
+    let lend = |_| (Instant::now(), dfs.lend_name(directory, &name("file"), &attr, Duration::from_millis(100)));
+    let (lent, term) = (0..10_000).map(lend).max_by_key(|(_, term)| *term).unwrap();
+    assert_eq!(term, Duration::from_millis(500));
+    dfs.rename(&ROOT, directory, &name("file"), InodeId::ROOT, &name("out"), RenameMode::Replace).await.unwrap();
+    assert!(lent.elapsed() >= term, "the kernel still believes it");
+}
+
+#[tokio::test]
 async fn a_directory_is_removed_or_renamed_while_the_kernel_believes_the_names_in_it() {
     const LONG: Duration = Duration::from_secs(3600);
     let cluster = Cluster::start_with_lease(3, LONG).await;

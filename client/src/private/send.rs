@@ -221,11 +221,14 @@ impl Client {
 
     async fn share_now(self: &Arc<Self>, session: SessionId, recalled: Recalled) -> Result<()> {
         debug!(%session, directories = recalled.directories.len(), "sharing directories");
+        // The namenodes can catch up while the kernel is waited for.
+        self.private.tell_soon();
         // Changes by others are not told of before this session has asked again.
-        match &recalled.files {
-            Some(files) => self.watch.lent.take_back_with_names(&[&recalled.directories[..], files].concat()).await,
-            None => self.watch.lent.take_all_back().await,
+        if recalled.files.is_none() {
+            self.watch.lent.take_all_back().await;
         }
+        let files = recalled.files.as_deref().unwrap_or_default();
+        self.watch.lent.take_back_with_names(&[&recalled.directories[..], files].concat()).await;
         // Until it is done, or the session is over: what was taken out of the copy is not found there again.
         loop {
             let Some(current) = self.sessions.current().filter(|current| current.id() == session) else {

@@ -9,9 +9,10 @@ use dfs_proto::{Attr, InodeId};
 use super::Fs;
 use super::names::parse;
 
-/// At most so long. The kernel checks permissions in each directory of a path right after it has looked that up, and
-/// would ask for the attributes a second time. Whoever changes an inode of which a kernel may not have heard yet, or
-/// looks first into a private directory, waits a little longer than this.
+/// At most so long, but for names in a busy private directory (`Dfs::lend_name`). The kernel checks permissions in each
+/// directory of a path right after it has looked that up, and would ask for the attributes a second time. Whoever
+/// changes an inode of which a kernel may not have heard yet, or looks first into a private directory, waits a little
+/// longer than the kernel may believe.
 const TTL: Duration = Duration::from_millis(100);
 
 impl Fs {

@@ -77,6 +77,19 @@ fn another_mount_that_looks_all_the_time_sees_each_change_and_never_half_of_one(
 }
 
 #[test]
+fn names_of_a_busy_directory_are_forgotten_before_another_mount_changes_them() {
+    let promise = "A namespace operation that has returned is seen by every other mount at its next look-up.";
+    let Some((first, second)) = on_two_mounts(promise) else { return };
+    let (here, there) = (first.path().join("busy"), second.join("busy"));
+    fs::create_dir(&here).unwrap();
+    for number in 0..500 {
+        fs::create_dir(here.join(number.to_string())).unwrap();
+    }
+    fs::rename(there.join("499"), there.join("moved")).unwrap();
+    assert!(!here.join("499").exists() && here.join("moved").exists());
+}
+
+#[test]
 fn what_is_moved_in_and_out_goes_on_from_where_it_was() {
     let Some((first, second)) = on_two_mounts(WHOLE) else { return };
     let at = |name: &str| first.path().join(name);
