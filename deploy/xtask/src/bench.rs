@@ -99,7 +99,7 @@ fn run_own(options: &OwnOptions) -> Result<()> {
     let layout = Layout { mounts: vec![mount.clone()], mount_options, ..Layout::default() };
     let cluster = Cluster::up(&program, &dir.join("data"), layout)?;
 
-    let sizes = Sizes { large_bytes: options.large_mib << 20, files: options.files, tree: None };
+    let sizes = Sizes { only: Vec::new(), large_bytes: options.large_mib << 20, files: options.files, tree: None };
     let raw = Rows::measure(&disk, &sizes)?;
     let mounted = Rows::measure(&mount, &sizes)?;
     let cli = command_line(&cluster, &disk, options)?;

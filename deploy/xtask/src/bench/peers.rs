@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::Place;
 use super::moosefs::{MooseFs, Setup};
-use super::rows::{Rows, Sizes, SourceTree};
+use super::rows::{Part, Rows, Sizes, SourceTree};
 use crate::demo::Input;
 use crate::prerequisites;
 
@@ -23,6 +23,12 @@ pub struct Options {
     /// Measure the mount with -o dirsync in the first round only: it takes as long as all others together
     #[arg(long)]
     dirsync_once: bool,
+    /// Another dfs program, to be measured in place of the mount with -o dirsync: the one before a change
+    #[arg(long, value_name = "FILE", conflicts_with = "dirsync_once")]
+    before: Option<PathBuf>,
+    /// Only these rows
+    #[arg(long, value_name = "PARTS", value_delimiter = ',')]
+    only: Vec<Part>,
     /// Size of the sequential file, in MiB
     #[arg(long, default_value_t = 1024)]
     large_mib: u64,
@@ -46,9 +52,8 @@ pub struct Options {
     save: Option<PathBuf>,
 }
 
-/// What is measured in turn: this project by a mount as it is by default and by one that commits names before it
-/// answers, the other file system, and the disk below all of them.
-const SIDES: [&str; 4] = ["dfs", DIRSYNC, "moosefs", "disk"];
+/// The side of `--before`.
+const BEFORE: &str = "before";
 
 /// Of an ordinary network.
 const MTU: u32 = 1500;
@@ -66,9 +71,14 @@ pub fn run(options: &Options) -> Result<()> {
     fs::create_dir(&disk)?;
     let input = Input::collect(&dir.join("input"), SOURCE_FILES, 1)?;
     let tree = SourceTree::of(&input.tree_root, input.tree.files.len() as u64)?;
-    let sizes = Sizes { large_bytes: options.large_mib << 20, files: options.files, tree: Some(tree) };
+    let only = options.only.clone();
+    let sizes = Sizes { only, large_bytes: options.large_mib << 20, files: options.files, tree: Some(tree) };
 
-    let mut rounds = SIDES.map(|side| (side, Vec::new()));
+    // This project by a mount as it is by default, and by one that commits names before it answers or as it was before; the
+    // other file system; and the disk below all of them.
+    let before = options.before.as_deref().map(|before| crate::run::program(Some(before))).transpose()?;
+    let second = if before.is_some() { BEFORE } else { DIRSYNC };
+    let mut rounds = ["dfs", second, "moosefs", "disk"].map(|side| (side, Vec::new()));
     for round in 1..=options.rounds {
         // Each side alone on the machine: an idle cluster beside it would cost it time.
         for (side, measured) in &mut rounds {
@@ -78,24 +88,16 @@ pub fn run(options: &Options) -> Result<()> {
             eprintln!("round {round} of {}: {side}", options.rounds);
             let home = dir.join(format!("{side}-{round}"));
             let mount = dir.join(format!("{side}-mount"));
-            measured.push(match *side {
-                "dfs" | DIRSYNC => {
-                    let mount_options = if *side == "dfs" { Vec::new() } else { vec![(*side).to_owned()] };
-                    let mounts = vec![mount.clone()];
-                    let extra = if options.remote { vec!["--netns".to_owned()] } else { Vec::new() };
-                    let layout = Layout { datanodes: 3, mounts, mount_options, extra, ..Layout::default() };
-                    let cluster = Cluster::up(&program, &home, layout).context("start the cluster")?;
-                    if options.remote && options.mtu != MTU {
-                        fault::network::set_mtu(&cluster, options.mtu)?;
-                    }
-                    if options.tcp {
-                        cluster.offer_bulk_tcp()?;
-                    }
-                    let rows = Rows::measure(&mount, &sizes)?;
-                    cluster.down()?;
-                    rows
-                }
-                "moosefs" => {
+            let ours = |program: &Path, mount_options| {
+                let cluster = start(options, program, &home, &mount, mount_options)?;
+                let rows = Rows::measure(&mount, &sizes)?;
+                cluster.down().map(|_| rows)
+            };
+            measured.push(match (*side, &before) {
+                ("dfs", _) => ours(&program, Vec::new())?,
+                (DIRSYNC, _) => ours(&program, vec![DIRSYNC.to_owned()])?,
+                (BEFORE, Some(before)) => ours(before, Vec::new())?,
+                ("moosefs", _) => {
                     let apart = options.remote.then_some(options.mtu);
                     let setup = Setup { chunk_servers: 3, apart, synced: options.synced };
                     let _moosefs = MooseFs::start(&home, &mount, setup)?;
@@ -112,11 +114,27 @@ pub fn run(options: &Options) -> Result<()> {
             save(file, options, &rounds)?;
         }
     }
+    print(options, &rounds);
+    Ok(fs::remove_dir_all(&dir)?)
+}
 
-    let [usual, synced, theirs, below] = rounds.each_ref().map(|(_, rounds)| Rows::median(rounds));
+fn start(options: &Options, program: &Path, home: &Path, mount: &Path, mount_options: Vec<String>) -> Result<Cluster> {
+    let extra = if options.remote { vec!["--netns".to_owned()] } else { Vec::new() };
+    let layout = Layout { datanodes: 3, mounts: vec![mount.to_owned()], mount_options, extra, ..Layout::default() };
+    let cluster = Cluster::up(program, home, layout).context("start the cluster")?;
+    if options.remote && options.mtu != MTU {
+        fault::network::set_mtu(&cluster, options.mtu)?;
+    }
+    if options.tcp {
+        cluster.offer_bulk_tcp()?;
+    }
+    Ok(cluster)
+}
+
+fn print(options: &Options, rounds: &[(&str, Vec<Rows>); 4]) {
     println!("\n3 servers of each kind, 3 copies, client and servers on one machine of {} cores", cores());
     if options.remote {
-        println!("each in a network of its own behind a bridge, so that the client reads over the network;");
+        println!("each in a network of its own behind a bridge, so that the client reads over it;");
         println!(
             "packets of {} bytes; bulk bytes of dfs over {}",
             options.mtu,
@@ -126,18 +144,28 @@ pub fn run(options: &Options) -> Result<()> {
     if options.synced {
         println!("MooseFS told to sync each change of its master, and each chunk that it closes");
     }
-    println!("median of {} rounds; MB/s in the sequential rows, operations a second in the others;", options.rounds);
-    let once = if options.dirsync_once { ", one round" } else { "" };
-    println!("dirsync: mounted with -o dirsync{once}; x: so many times MooseFS\n");
-    println!("{:<31} {:>7} {:>5} {:>7} {:>5} {:>8} {:>8}", "row", "dfs", "x", "dirsync", "x", "MooseFS", "disk");
-    for (((row, synced), peer), floor) in usual.0.iter().zip(&synced.0).zip(&theirs.0).zip(&below.0) {
-        let (ratio, ratio_synced) = (row.value / peer.value, synced.value / peer.value);
+    println!("median of {} rounds; MB/s in sequential rows, else operations a second;", options.rounds);
+    println!("x: so many times MooseFS, and in the worst and the best round;");
+    match (&options.before, options.dirsync_once) {
+        (Some(_), _) => println!("before: the other program\n"),
+        (None, true) => println!("dirsync: mounted with -o dirsync, one round\n"),
+        (None, false) => println!("dirsync: mounted with -o dirsync\n"),
+    }
+    let [(_, our_rounds), (second, _), (_, their_rounds), _] = rounds;
+    let [ours, others, theirs, below] = rounds.each_ref().map(|(_, rounds)| Rows::median(rounds).0);
+    println!(
+        "{:<31} {:>6} {:>5} {:>9} {second:>7} {:>4} {:>7} {:>6}",
+        "row", "dfs", "x", "rounds", "x", "MooseFS", "disk"
+    );
+    for (number, row) in ours.iter().enumerate() {
+        let [ours, other, peer, floor] = [&ours, &others, &theirs, &below].map(|rows| rows[number].value);
+        let (low, high) = Rows::spread(our_rounds, their_rounds, number);
+        let (ratio, spread, other_ratio) = (ours / peer, format!("{low:.1}-{high:.1}"), other / peer);
         println!(
-            "{:<31} {:>7.0} {ratio:>5.2} {:>7.0} {ratio_synced:>5.2} {:>8.0} {:>8.0}",
-            row.name, row.value, synced.value, peer.value, floor.value
+            "{:<31} {ours:>6.0} {ratio:>5.2} {spread:>9} {other:>7.0} {other_ratio:>4.2} {peer:>7.0} {floor:>6.0}",
+            row.name
         );
     }
-    Ok(fs::remove_dir_all(&dir)?)
 }
 
 fn save(file: &Path, options: &Options, rounds: &[(&str, Vec<Rows>)]) -> Result<()> {

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 use serde_json::{Value, json};
 
 /// One piece of a sequential transfer.
@@ -24,9 +25,26 @@ const WORKERS: u64 = 8;
 /// out of its memory, however cold the kernel's caches are.
 const WRITTEN_BEHIND: Duration = Duration::from_secs(3);
 
+/// Rows that belong together, because one works on what the other has left. All are measured in this order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+pub enum Part {
+    /// Large files, sequential and at random
+    Large,
+    /// Small writes with an fsync each
+    Synced,
+    /// Small files and names, one after the other
+    Small,
+    /// The same by eight at once
+    AtOnce,
+    /// cp, grep, tar, rm and git on source code
+    Trees,
+}
+
 /// What to measure, and with how much.
 #[derive(Clone, Debug)]
 pub struct Sizes {
+    /// All if there is none.
+    pub only: Vec<Part>,
     /// Of the sequential file.
     pub large_bytes: u64,
     /// Files of 4 KiB.
@@ -77,16 +95,19 @@ impl Row {
 pub struct Rows(pub Vec<Row>);
 
 impl Rows {
-    /// Everything, below a fresh folder in `dir`, which is gone afterwards.
+    /// The parts that are wanted, below a fresh folder in `dir`, which is gone afterwards.
     pub fn measure(dir: &Path, sizes: &Sizes) -> Result<Rows> {
         let dir = dir.join("rows");
         fs::create_dir(&dir)?;
         let mut rows = Rows::default();
-        rows.large(&dir, sizes.large_bytes)?;
-        rows.small(&dir, sizes.files)?;
-        rows.many_at_once(&dir, sizes.files)?;
-        if let Some(tree) = &sizes.tree {
-            rows.trees(&dir, tree)?;
+        for part in Part::value_variants().iter().filter(|part| sizes.only.is_empty() || sizes.only.contains(part)) {
+            match part {
+                Part::Large => rows.large(&dir, sizes.large_bytes),
+                Part::Synced => rows.synced(&dir),
+                Part::Small => rows.small(&dir, sizes.files),
+                Part::AtOnce => rows.many_at_once(&dir, sizes.files),
+                Part::Trees => sizes.tree.as_ref().map_or(Ok(()), |tree| rows.trees(&dir, tree)),
+            }?;
         }
         fs::remove_dir_all(&dir)?;
         Ok(rows)
@@ -124,7 +145,11 @@ impl Rows {
         self.rate("2 sequential readers, cold", bytes, Unit::MbPerSecond, || {
             at_once(2, |worker| read_through(&paths[worker as usize], half))
         })?;
-        paths.iter().try_for_each(fs::remove_file)?;
+        Ok(paths.iter().try_for_each(fs::remove_file)?)
+    }
+
+    fn synced(&mut self, dir: &Path) -> Result<()> {
+        let piece = patterned(4096);
         self.rate("write 4 KiB + fsync each", SYNCED_OPS, Unit::PerSecond, || {
             let file = File::create(dir.join("synced"))?;
             for n in 0..SYNCED_OPS {
@@ -258,6 +283,12 @@ impl Rows {
         };
         Rows(first.iter().enumerate().map(median).collect())
     }
+
+    /// The lowest and the highest ratio that a row had between two sides in one and the same round.
+    pub fn spread(ours: &[Rows], theirs: &[Rows], row: usize) -> (f64, f64) {
+        let ratios = ours.iter().zip(theirs).map(|(ours, theirs)| ours.0[row].value / theirs.0[row].value);
+        ratios.fold((f64::INFINITY, 0.0), |(low, high), ratio| (low.min(ratio), high.max(ratio)))
+    }
 }
 
 impl SourceTree {
@@ -342,12 +373,19 @@ pub fn drop_caches() {
 mod tests {
     use super::*;
 
+    fn round(a: f64, b: f64) -> Rows {
+        let row = |name, value| Row { name, value, unit: Unit::PerSecond };
+        Rows(vec![row("a", a), row("b", b)])
+    }
+
+    #[test]
+    fn the_spread_is_of_ratios_within_a_round() {
+        let (ours, theirs) = ([round(1.0, 6.0), round(1.0, 20.0)], [round(1.0, 2.0), round(1.0, 10.0)]);
+        assert_eq!(Rows::spread(&ours, &theirs, 1), (2.0, 3.0));
+    }
+
     #[test]
     fn the_median_is_taken_row_by_row() {
-        let round = |a: f64, b: f64| {
-            let row = |name, value| Row { name, value, unit: Unit::PerSecond };
-            Rows(vec![row("a", a), row("b", b)])
-        };
         let median = Rows::median(&[round(3.0, 10.0), round(1.0, 30.0), round(2.0, 20.0)]);
         assert_eq!(median.0.iter().map(|row| row.value).collect::<Vec<_>>(), [2.0, 20.0]);
     }
