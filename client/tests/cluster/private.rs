@@ -1,7 +1,7 @@
 //! What is left of private directories when their client dies, and what its programs are told.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dfs_client::{Dfs, Error, MakeOptions, OpenMode, Options, Result};
@@ -273,4 +273,29 @@ async fn what_is_stored_for_a_snapshot_is_on_disks() {
     };
     tokio::time::timeout(SOON, stored).await.unwrap();
     assert!(cluster.is_synced(&cluster.namenode.extents(file.inode())[0]));
+}
+
+#[tokio::test]
+async fn a_directory_is_shared_when_the_kernel_has_forgotten_its_names_however_often_it_is_asked_for() {
+    // Longer than the leader waits before he asks again.
+    const TERM: Duration = Duration::from_secs(2);
+    let cluster = Cluster::start(3).await;
+    let recall = cluster.namenode.recalls();
+    let dfs = cluster.client_with(behind()).await;
+    dfs.set_take_back(Box::new(|_| true));
+    let directory = private_directory(&dfs).await;
+    write(&dfs, directory, "file", &pattern(1, 100)).await.unwrap();
+    dfs.sync_names().await.unwrap();
+    let attr = dfs.lookup(&ROOT, directory, &name("file")).await.unwrap();
+    let (lent, term) = (Instant::now(), dfs.lend_name(directory, &name("file"), &attr, TERM));
+    assert_eq!(term, TERM);
+    let shared = async {
+        while cluster.namenode.is_private(directory) {
+            recall.send(directory).unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(SOON, shared).await.expect("it stays private");
+    assert!(lent.elapsed() >= term, "the kernel still believes the name");
+    dfs.shutdown().await.unwrap();
 }
