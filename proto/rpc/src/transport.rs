@@ -50,8 +50,10 @@ const ACK_DELAY: Duration = Duration::from_millis(5);
 /// The same where packets may be long: the third one is acknowledged at once, and so many may always be under way.
 const ACK_EVERY_OF_LONG: u32 = 2;
 
-/// Kernel buffers of a socket; the default of 208 KiB drops packets even on loopback.
-const SOCKET_BUFFER: usize = 4 << 20;
+/// Kernel buffers of a socket; the default of 208 KiB drops packets even on loopback. What arrives may be all that a stream has
+/// under way, while this process waits for a processor: dropped, it would be sent again, and taken for a crowded network.
+const SEND_BUFFER: usize = 4 << 20;
+const RECEIVE_BUFFER: usize = STREAM_WINDOW as usize;
 
 /// How long a connection may be silent: the shorter time of the two sides is valid, which is that of the one who
 /// dialled.
@@ -126,12 +128,32 @@ pub(crate) fn bind(addr: SocketAddr) -> Result<UdpSocket, RpcError> {
     let failed = |e: std::io::Error| RpcError::Io { what: format!("cannot bind UDP {addr}"), reason: e.to_string() };
     let domain = if addr.is_ipv4() { socket2::Domain::IPV4 } else { socket2::Domain::IPV6 };
     let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, Some(socket2::Protocol::UDP)).map_err(failed)?;
-    set_socket_recv_buffer_size_force(&socket, SOCKET_BUFFER)
-        .or_else(|_| socket.set_recv_buffer_size(SOCKET_BUFFER))
+    set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER)
+        .or_else(|_| socket.set_recv_buffer_size(RECEIVE_BUFFER))
         .map_err(failed)?;
-    set_socket_send_buffer_size_force(&socket, SOCKET_BUFFER)
-        .or_else(|_| socket.set_send_buffer_size(SOCKET_BUFFER))
+    set_socket_send_buffer_size_force(&socket, SEND_BUFFER)
+        .or_else(|_| socket.set_send_buffer_size(SEND_BUFFER))
         .map_err(failed)?;
     socket.bind(&addr.into()).map_err(failed)?;
     Ok(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_of_a_streams_window_is_dropped_while_nobody_receives() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("not tried: others get no more than net.core.rmem_max");
+        }
+        let [near, far] = [(); 2].map(|()| bind(([127, 0, 0, 1], 0).into()).unwrap());
+        let mut datagram = vec![7; 4 * usize::from(PACKET_MAX)];
+        let datagrams = STREAM_WINDOW as usize / datagram.len();
+        for _ in 0..datagrams {
+            near.send_to(&datagram, far.local_addr().unwrap()).unwrap();
+        }
+        far.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        assert_eq!((0..datagrams).take_while(|_| far.recv(&mut datagram).is_ok()).count(), datagrams);
+    }
 }
