@@ -1,8 +1,8 @@
 //! Open files: one `FileState` per inode, shared by all handles of this client.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::msg::meta::{Answer, Op, OpenedFile, Query};
@@ -87,6 +87,8 @@ pub(crate) struct Inner {
     pub stored_version: u64,
     /// What notes promised is to be committed as soon as it can be: the file's journal ends.
     pub journal_ends: bool,
+    /// The journal of the last promise.
+    pub promised_by: Weak<ChunkWriter>,
     /// Another client has the file for itself: until then it is not committed again.
     pub commit_after: Option<Instant>,
     /// Another client waits for the end of the journal.
@@ -405,6 +407,7 @@ impl FileState {
                 read_note: None,
                 stored_version: 0,
                 journal_ends: false,
+                promised_by: Weak::new(),
                 commit_after: None,
                 recalled: false,
                 unsynced: HashMap::new(),

@@ -6,6 +6,9 @@
 //! what follows is written elsewhere (seal and switch). With fan-out, the other lanes finish what they were
 //! given: nothing has to be sent again as long as enough of them are left. A chain breaks as a whole, and
 //! what it had not acknowledged is sent again.
+//!
+//! In a journal, bytes are *promised* as soon as enough lanes have synced them, while the others *trail*
+//! (`namenode/CONSISTENCY.md`, section 4.1).
 
 use std::collections::VecDeque;
 
@@ -33,6 +36,8 @@ pub(crate) struct AppendState {
     last_piece: u64,
     /// Where the last acknowledged piece ends.
     acked: u32,
+    /// Where the last promise ends, and the replicas that counted when it was made.
+    promised: (u32, Vec<NodeId>),
     closing: bool,
     end: Option<End>,
 }
@@ -48,6 +53,8 @@ struct LaneState {
     /// Up to here it has been asked to sync.
     sync_wanted: u32,
     failed: bool,
+    /// Nothing more comes of it: it has failed, be it after the chunk's end, or was given up.
+    silent: bool,
 }
 
 /// How the chunk ended.
@@ -73,7 +80,7 @@ impl AppendState {
         let counted = lanes.concat();
         let new = |nodes: Vec<NodeId>| {
             let prompt = nodes.len().min(required);
-            LaneState { nodes, prompt, written: 0, synced: 0, sync_wanted: 0, failed: false }
+            LaneState { nodes, prompt, written: 0, synced: 0, sync_wanted: 0, failed: false, silent: false }
         };
         AppendState {
             order: (0..lanes.len()).collect(),
@@ -85,6 +92,7 @@ impl AppendState {
             pieces: VecDeque::new(),
             last_piece: 0,
             acked: 0,
+            promised: (0, Vec::new()),
             closing: false,
             end: None,
         }
@@ -123,6 +131,7 @@ impl AppendState {
     /// A lane failed, by the fault of `node`.
     pub fn handle_failure(&mut self, lane: usize, node: NodeId) -> Settled {
         let mut settled = Settled::default();
+        self.lanes[lane].silent = true;
         if self.end.is_some() || self.lanes[lane].failed {
             return settled;
         }
@@ -152,6 +161,7 @@ impl AppendState {
     /// Ends the chunk although no lane failed: nobody may append any more. Nothing of it counts but what
     /// is committed.
     pub fn abandon(&mut self) -> Settled {
+        self.lanes.iter_mut().for_each(|lane| lane.silent = true);
         if let Some(end) = &mut self.end {
             // Already settled; but what it holds can no longer be committed.
             let ended = !end.lost;
@@ -210,6 +220,40 @@ impl AppendState {
         replicas.sum::<usize>() >= self.required
     }
 
+    /// Whether lanes that are not asked to sync may trail. Not where one copy is enough: the death of one node would take
+    /// what was promised.
+    pub fn may_trail(&self) -> bool {
+        self.required > 1
+    }
+
+    /// Whether everything up to `end`, which is where a piece ends, can be promised.
+    pub fn can_promise(&self, end: u32) -> bool {
+        self.is_synced(end) && (self.may_trail() || self.acked >= end)
+    }
+
+    /// Promises it if that can be done. Not while a commit is under way, which has looked whether a lane trails.
+    pub fn promise(&mut self, end: u32) -> bool {
+        let can = self.can_promise(end);
+        if can {
+            self.promised.0 = end;
+            self.promised.1.clone_from(&self.counted);
+        }
+        can
+    }
+
+    /// Whether a lane that still works lacks something that was promised. Until it has that, nothing is to be committed,
+    /// and the lane goes on even if the chunk has ended.
+    pub fn trails(&self) -> bool {
+        self.lanes.iter().any(|lane| !lane.silent && lane.written < self.promised.0)
+    }
+
+    /// The length that a commit may name once no lane trails, and its replicas: what all of these have acknowledged. But
+    /// if too many failed before they all had what was promised, it is that, on all who may have it: some may be short.
+    pub fn committable(&self) -> (u32, &[NodeId]) {
+        let (promised, replicas) = &self.promised;
+        if *promised > self.acked { (*promised, replicas) } else { (self.acked, &self.counted) }
+    }
+
     /// How many nodes of a lane sync when they are asked to.
     pub fn prompt(&self, lane: usize) -> usize {
         self.lanes[lane].prompt
@@ -231,6 +275,12 @@ impl AppendState {
         self.acked
     }
 
+    /// Whether a lane may end without having failed: it owes nothing and will get nothing.
+    pub fn is_over(&self, lane: usize) -> bool {
+        let (bytes, sync) = self.owes(lane);
+        !bytes && (self.end.is_some() || self.closing && !sync)
+    }
+
     pub fn is_closing(&self) -> bool {
         self.closing
     }
@@ -241,11 +291,6 @@ impl AppendState {
 
     pub fn is_idle(&self) -> bool {
         self.pieces.is_empty()
-    }
-
-    /// The replicas that count.
-    pub fn counted(&self) -> &[NodeId] {
-        &self.counted
     }
 
     /// Takes out the pieces that every lane has, and ends the chunk once it is closed and all of it is synced.
@@ -332,14 +377,14 @@ mod tests {
         assert_eq!(state.handle_ack(2, 100, 100).acked, [first]);
         let settled = state.handle_failure(2, C);
         assert_eq!(settled, Settled { acked: vec![second], closed: true, ..Settled::default() });
-        assert_eq!((state.acked(), state.counted()), (200, &[A, B][..]));
+        assert_eq!(state.committable(), (200, &[A, B][..]));
         assert!(state.place([1]).is_none() && !state.close());
         assert_eq!(state.handle_failure(2, C), Settled::default(), "a lane fails once");
         assert!(!state.is_synced(100), "what the failed one has synced does not count");
         assert_eq!(state.handle_ack(0, 300, 300), Settled::default());
         assert_eq!(state.handle_ack(1, 300, 0).acked, [third]);
         assert!(state.handle_ack(1, 300, 300).ended && state.is_synced(300));
-        assert_eq!((state.end(), state.counted()), (Some(&End { lost: false }), &[A, B][..]));
+        assert_eq!((state.end(), state.committable().1), (Some(&End { lost: false }), &[A, B][..]));
     }
 
     #[test]
@@ -361,13 +406,13 @@ mod tests {
         let settled = state.handle_failure(1, B);
         assert_eq!(settled, Settled { ended: true, ..Settled::default() });
         assert!(state.end().unwrap().lost);
-        assert_eq!((state.acked(), state.counted()), (100, &[A, B][..]));
+        assert_eq!(state.committable(), (100, &[A, B][..]));
 
         let mut state = AppendState::new(vec![vec![A], vec![B]], 2);
         let (piece, _) = state.place([100]).unwrap();
         state.handle_ack(0, 100, 0);
         assert_eq!(state.handle_failure(1, B).failed, [piece]);
-        assert_eq!((state.acked(), state.counted()), (0, &[A, B][..]));
+        assert_eq!(state.committable(), (0, &[A, B][..]));
     }
 
     #[test]
@@ -377,7 +422,7 @@ mod tests {
         state.handle_ack(0, 100, 100);
         assert!(state.is_synced(100) && state.prompt(0) == 1);
         state.handle_failure(0, A);
-        assert_eq!((state.end(), state.counted()), (Some(&End { lost: true }), &[A, B][..]));
+        assert_eq!((state.end(), state.committable().1), (Some(&End { lost: true }), &[A, B][..]));
     }
 
     #[test]
@@ -387,7 +432,7 @@ mod tests {
         let (second, _) = state.place([100]).unwrap();
         assert_eq!(state.handle_ack(0, 100, 0).acked, [first]);
         assert_eq!(state.handle_failure(0, B).failed, [second]);
-        assert_eq!((state.end(), state.counted()), (Some(&End { lost: false }), &[A, C][..]));
+        assert_eq!((state.end(), state.committable().1), (Some(&End { lost: false }), &[A, C][..]));
     }
 
     #[test]
@@ -436,6 +481,59 @@ mod tests {
         assert_eq!(state.want_sync(200), [0, 1]);
     }
 
+    /// A and B have synced 100 bytes, and C has not heard of them.
+    fn promised() -> AppendState {
+        let mut state = fan();
+        state.place([100]).unwrap();
+        state.handle_ack(0, 100, 100);
+        state.handle_ack(1, 100, 0);
+        assert!(!state.promise(100) && !state.trails());
+        state.handle_ack(1, 100, 100);
+        assert!(state.promise(100) && state.trails());
+        state
+    }
+
+    #[test]
+    fn a_lane_trails_until_it_has_what_was_promised_or_fails() {
+        let mut state = promised();
+        state.handle_ack(2, 100, 0);
+        assert_eq!((state.trails(), state.committable()), (false, (100, &[A, B, C][..])));
+        let mut state = promised();
+        state.handle_failure(2, C);
+        assert_eq!((state.trails(), state.committable()), (false, (100, &[A, B][..])));
+        let mut state = promised();
+        state.abandon();
+        assert!(!state.trails());
+    }
+
+    #[test]
+    fn who_has_synced_a_promise_is_named_until_enough_others_have_it() {
+        let mut state = promised();
+        state.handle_failure(0, A);
+        assert!(state.trails());
+        state.handle_ack(2, 100, 0);
+        assert_eq!((state.trails(), state.committable()), (false, (100, &[B, C][..])));
+
+        for catches_up in [true, false] {
+            let mut state = promised();
+            state.handle_failure(0, A);
+            assert!(state.handle_failure(1, B).ended && state.trails(), "C may become the only one that lives");
+            assert!(!state.is_over(2), "if it ends now it has failed, or it would be waited for without end");
+            let _ = if catches_up { state.handle_ack(2, 100, 0) } else { state.handle_failure(2, C) };
+            assert_eq!((state.trails(), state.committable()), (false, (100, &[A, B, C][..])));
+        }
+    }
+
+    #[test]
+    fn where_one_copy_is_enough_nothing_is_promised_that_one_node_alone_has() {
+        let mut state = AppendState::new(vec![vec![A], vec![B]], 1);
+        state.place([100]).unwrap();
+        state.handle_ack(0, 100, 100);
+        assert!(!state.promise(100));
+        state.handle_ack(1, 100, 0);
+        assert!(state.promise(100));
+    }
+
     #[test]
     fn a_closed_chunk_ends_once_all_of_it_is_synced() {
         let mut state = fan();
@@ -451,7 +549,7 @@ mod tests {
         assert!(!state.handle_ack(1, 100, 100).ended);
         assert!(state.is_synced(100), "two of three are enough");
         assert!(state.handle_ack(2, 100, 100).ended);
-        assert_eq!((state.end(), state.counted()), (Some(&End { lost: false }), &[A, B, C][..]));
+        assert_eq!((state.end(), state.committable().1), (Some(&End { lost: false }), &[A, B, C][..]));
     }
 
     #[test]

@@ -304,7 +304,7 @@ impl Client {
         let Some(busy) = self.private.committing(file.inode) else { return };
         let (grant, extents, mtime) = {
             let mut inner = file.inner.lock();
-            if !wanted(&mut inner) {
+            if !wanted(&mut inner) || inner.promise_trails() {
                 return;
             }
             match inner.grant(true, session.id()) {

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, Note, SessionId};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
@@ -23,7 +22,7 @@ use crate::open::FileState;
 use crate::session::Session;
 use crate::write::state::{Noting, UploadId};
 use crate::write::upload::ON_BEHALF_OF_GRANTS;
-use crate::write::writer::{ChunkWriter, Owner, Piece, Shape};
+use crate::write::writer::{ChunkWriter, Shape};
 
 /// Files with a journal at one time: each has append streams of its own.
 const JOURNALS_MAX: usize = 16;
@@ -84,35 +83,27 @@ impl Client {
         let (noting, version, mtime) = {
             let mut inner = file.inner.lock();
             // What the clock has committed since the last sync is on no disk yet, perhaps.
-            let synced = |(of, end): &(Arc<ChunkWriter>, u32)| of.chunk() == writer.chunk() || of.is_synced(*end);
-            if !inner.unsynced.values().all(synced) {
+            let synced = inner.unsynced.values().all(|(of, end)| of.is_synced(*end));
+            // Behind ever new notes a commit would wait for ever for the replicas that trail.
+            if !synced || inner.wants_commit() {
                 return Ok(false);
             }
             (inner.writes.begin_note(writer.chunk()), inner.stored_version, inner.writes.mtime())
         };
         match noting {
-            Noting::Commit => return Ok(false),
-            Noting::Nothing => {}
+            Noting::Commit => Ok(false),
+            Noting::Nothing => Ok(true),
             Noting::Note { id, ranges, bytes } => {
                 let note = Note { version, mtime: mtime.unwrap_or_else(now), ranges };
-                if !self.put_note(file, &writer, id, &note, bytes).await {
-                    return Ok(false);
-                }
-                journal.notes += 1;
+                let put = self.put_note(file, &writer, id, &note, bytes);
+                let promised = deadline.bound("datanodes sync to disk", put).await?;
+                journal.notes += u32::from(promised);
+                Ok(promised)
             }
         }
-        let end = writer.acked();
-        if !deadline.bound("datanodes sync to disk", writer.sync(end)).await? {
-            file.inner.lock().writes.handle_lost(writer.chunk());
-            return Ok(false);
-        }
-        let mut inner = file.inner.lock();
-        inner.writes.handle_notes_synced();
-        inner.unsynced.remove(&writer.chunk());
-        Ok(true)
     }
 
-    /// Whether the note and its bytes are in the journal, and the next commit takes them in.
+    /// Whether the note and its bytes are synced in the journal, and the next commit takes them in.
     async fn put_note(
         self: &Arc<Self>,
         file: &Arc<FileState>,
@@ -121,25 +112,26 @@ impl Client {
         note: &Note,
         mut bytes: Vec<Bytes>,
     ) -> bool {
-        // Whatever becomes of it, also if nobody waits any more: what is not in the journal is stored like other bytes.
+        // Whatever becomes of it, also if nobody waits any more: what is not promised is stored like other bytes.
         let _settled = Settled { client: self, file, id };
         let Ok(head) = note.encode() else { return false };
-        let head_len = head.len() as u32;
+        let (head_len, len) = (head.len() as u32, bytes.iter().map(Bytes::len).sum::<usize>() as u32);
         bytes.insert(0, head.into());
-        let (owner, stored) = oneshot::channel();
-        let piece = Piece { owner: Owner::Direct(owner), runs: vec![bytes], sync: true };
-        if writer.append(piece).await.is_err() {
+        let Some(stored) = writer.append_note(bytes).await else {
             self.end_journal_soon(file);
             return false;
-        }
-        let Ok(stored) = stored.await else { return false };
-        let (noted, commit) = {
-            let mut inner = file.inner.lock();
-            let noted = inner.writes.handle_noted(id, writer.chunk(), stored.at + head_len);
-            inner.note_unsynced(writer, writer.acked());
-            (noted, inner.wants_commit())
         };
-        if commit {
+        let end = stored.at + head_len + len;
+        if !writer.sync_note(end).await {
+            return false;
+        }
+        let mut inner = file.inner.lock();
+        // A commit that has begun meanwhile has made it void.
+        let noted = inner.writes.is_noting(id)
+            && writer.promise(end)
+            && inner.writes.handle_noted(id, writer.chunk(), stored.at + head_len);
+        inner.promised_by = Arc::downgrade(writer);
+        if inner.wants_commit() {
             self.commit_soon();
         }
         noted

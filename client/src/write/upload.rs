@@ -57,6 +57,11 @@ impl Inner {
         self.commit_after.is_some_and(|after| Instant::now() < after)
     }
 
+    /// Whether a replica of the journal has yet to get what the next commit would take in.
+    pub(super) fn promise_trails(&self) -> bool {
+        self.writes.has_promises() && self.promised_by.upgrade().is_some_and(|journal| journal.holds_up_commit())
+    }
+
     /// The chunk has bytes of this file up to `end` that may not be synced.
     pub(crate) fn note_unsynced(&mut self, writer: &Arc<ChunkWriter>, end: u32) {
         // A file that is appended to for days has had many.

@@ -37,6 +37,10 @@ const PROGRESS_SYNC: Duration = Duration::from_secs(30);
 /// Disks that take longer to sync are helped by the others.
 const SYNC_PATIENCE: Duration = Duration::from_millis(20);
 
+/// How long a journal's notes wait for each other on their way to a node that is not asked to sync. Together they cost both
+/// ends hardly more than one does.
+const TRAIL: Duration = Duration::from_millis(10);
+
 /// A lane of a node that has just failed another lane gets no more than this, for bytes or a sync.
 const PROGRESS_SUSPECT: Duration = Duration::from_secs(3);
 
@@ -59,6 +63,8 @@ pub(crate) enum Owner {
     File(Arc<FileState>, UploadId),
     /// Hears where the piece is; the sender is dropped if the piece failed.
     Direct(oneshot::Sender<Stored>),
+    /// Nobody: its writer asks for a promise.
+    Note,
 }
 
 /// A piece that is stored. The chunk is not sealed while this lives, so that it can be committed.
@@ -104,6 +110,8 @@ struct State {
     committed: u32,
     /// Acknowledged pieces whose owners have not heard of it yet: not the time to seal.
     untold: usize,
+    /// A commit waits for lanes that trail.
+    commit_waits: bool,
     last_used: Instant,
 }
 
@@ -126,15 +134,43 @@ struct LaneHandle {
     queue: mpsc::UnboundedSender<LaneItem>,
     /// The lane owes something from here on.
     owing: Notify,
+    /// What is in the queue is not to wait for more.
+    hurry: Notify,
+}
+
+impl LaneHandle {
+    /// A lane that has ended does not hear it, and its pieces have been settled.
+    fn send(&self, item: LaneItem) {
+        let may_wait = item.may_wait();
+        let _ = self.queue.send(item);
+        self.owing.notify_one();
+        if !may_wait {
+            self.hurry.notify_one();
+        }
+    }
 }
 
 const SYNC: Bytes = Bytes::from_static(&[append_item::SYNC]);
 
 enum LaneItem {
-    /// With a sync behind them or without.
-    Frames(Arc<Frames>, bool),
+    Frames(Arc<Frames>, Urgency),
     Sync,
     Finish,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Urgency {
+    /// With a sync behind them.
+    Synced,
+    Now,
+    /// After `TRAIL`, or with the next item that cannot wait.
+    Trailing,
+}
+
+impl LaneItem {
+    fn may_wait(&self) -> bool {
+        matches!(self, LaneItem::Frames(_, Urgency::Trailing))
+    }
 }
 
 /// Why a lane ended, and whose fault it is.
@@ -161,7 +197,7 @@ impl ChunkWriter {
         let (lanes, queues): (Vec<_>, Vec<_>) = routes
             .iter()
             .map(|_| mpsc::unbounded_channel())
-            .map(|(queue, items)| (LaneHandle { queue, owing: Notify::new() }, items))
+            .map(|(queue, items)| (LaneHandle { queue, owing: Notify::new(), hurry: Notify::new() }, items))
             .unzip();
         let writer = Arc::new(ChunkWriter {
             location,
@@ -171,6 +207,7 @@ impl ChunkWriter {
                 owners: HashMap::new(),
                 committed: 0,
                 untold: 0,
+                commit_waits: false,
                 last_used: Instant::now(),
             }),
             order: tokio::sync::Mutex::new(()),
@@ -193,6 +230,19 @@ impl ChunkWriter {
     /// Queues a piece behind those before it. Waits while the window is full. Gives the piece back if the chunk does
     /// not take it: it is full, closed or has failed.
     pub async fn append(&self, piece: Piece) -> Result<(), Piece> {
+        self.place(piece).await.map(drop)
+    }
+
+    /// As `append`, of a journal's note and its bytes, which are then to be promised. `None` if the chunk does not take them.
+    pub async fn append_note(self: &Arc<Self>, bytes: Vec<Bytes>) -> Option<Stored> {
+        self.state.lock().untold += 1;
+        let mut stored = Stored { writer: self.clone(), at: 0 };
+        stored.at = self.place(Piece { owner: Owner::Note, runs: vec![bytes], sync: true }).await.ok()?;
+        Some(stored)
+    }
+
+    /// Returns where the piece starts in the chunk.
+    async fn place(&self, piece: Piece) -> Result<u32, Piece> {
         let lens: Vec<usize> = piece.runs.iter().map(|run| run.iter().map(Bytes::len).sum()).collect();
         let len: usize = lens.iter().sum();
         let cost = len.clamp(PIECE_COST_MIN, WINDOW) as u32;
@@ -201,24 +251,25 @@ impl ChunkWriter {
             return Err(piece);
         };
         let _order = self.order.lock().await;
-        let (at, sync) = {
+        let (at, sync, others) = {
             let mut state = self.state.lock();
             let Some((id, at)) = state.append.place(lens.iter().map(|&len| len as u32)) else {
                 return Err(piece);
             };
             state.last_used = Instant::now();
+            let trails = matches!(piece.owner, Owner::Note) && state.append.may_trail();
             state.owners.insert(id, Placed { owner: piece.owner, at, len: len as u32, _window: permit });
             let end = at + len as u32;
-            (at, if piece.sync { state.append.want_sync(end) } else { Vec::new() })
+            let sync = if piece.sync { state.append.want_sync(end) } else { Vec::new() };
+            (at, sync, if trails { Urgency::Trailing } else { Urgency::Now })
         };
         // At most 1 MiB, a quarter of a millisecond: not worth another thread.
         let frames = Arc::new(frames::cut(self.chunk(), at, piece.runs));
         for (number, lane) in self.lanes.iter().enumerate() {
-            // Fails only if the lane has ended, and then the piece has been settled as failed.
-            let _ = lane.queue.send(LaneItem::Frames(frames.clone(), sync.contains(&number)));
-            lane.owing.notify_one();
+            let urgency = if sync.contains(&number) { Urgency::Synced } else { others };
+            lane.send(LaneItem::Frames(frames.clone(), urgency));
         }
-        Ok(())
+        Ok(at)
     }
 
     /// Takes no more pieces; what is placed is finished and synced, then the chunk is sealed.
@@ -234,9 +285,8 @@ impl ChunkWriter {
     fn finish_lanes(&self) {
         self.window.close();
         for lane in &self.lanes {
-            let _ = lane.queue.send(LaneItem::Sync);
-            let _ = lane.queue.send(LaneItem::Finish);
-            lane.owing.notify_one();
+            lane.send(LaneItem::Sync);
+            lane.send(LaneItem::Finish);
         }
     }
 
@@ -248,6 +298,30 @@ impl ChunkWriter {
     /// Waits until enough replicas have synced everything up to `end`. `false` if that cannot be told any
     /// more, because the chunk failed.
     pub async fn sync(&self, end: u32) -> bool {
+        self.sync_until(end, |append| append.is_synced(end)).await
+    }
+
+    /// As `sync`, until a note that ends at `end` can be promised.
+    pub async fn sync_note(&self, end: u32) -> bool {
+        self.sync_until(end, |append| append.can_promise(end)).await
+    }
+
+    /// From here on every commit of the chunk names that note. `false` if a node that had synced it has failed since.
+    pub fn promise(&self, end: u32) -> bool {
+        self.state.lock().append.promise(end)
+    }
+
+    /// Whether a commit has to wait, as a lane lacks what was promised. It is sent then, and the committer hears of any progress.
+    pub fn holds_up_commit(&self) -> bool {
+        let mut state = self.state.lock();
+        state.commit_waits = state.append.trails();
+        if state.commit_waits {
+            self.lanes.iter().for_each(|lane| lane.hurry.notify_one());
+        }
+        state.commit_waits
+    }
+
+    async fn sync_until(&self, end: u32, done: impl Fn(&AppendState) -> bool) -> bool {
         let late = Instant::now() + SYNC_PATIENCE;
         loop {
             let progress = self.progress.notified();
@@ -255,7 +329,7 @@ impl ChunkWriter {
             progress.as_mut().enable();
             let ask = {
                 let mut state = self.state.lock();
-                if state.append.is_synced(end) {
+                if done(&state.append) {
                     return true;
                 }
                 if state.append.end().is_some() {
@@ -264,8 +338,7 @@ impl ChunkWriter {
                 if Instant::now() < late { state.append.want_sync(end) } else { state.append.want_sync_of_all(end) }
             };
             for lane in ask {
-                let _ = self.lanes[lane].queue.send(LaneItem::Sync);
-                self.lanes[lane].owing.notify_one();
+                self.lanes[lane].send(LaneItem::Sync);
             }
             if Instant::now() < late {
                 let _ = tokio::time::timeout_at(late, progress).await;
@@ -296,12 +369,6 @@ impl ChunkWriter {
         state.append.is_closing() || state.append.end().is_some()
     }
 
-    /// Whether a lane may end: it owes nothing and will get nothing.
-    fn is_over(&self, lane: usize) -> bool {
-        let state = self.state.lock();
-        state.append.end().is_some() || (state.append.is_closing() && state.append.owes(lane) == (false, false))
-    }
-
     /// Too few replicas are left for what is not committed.
     pub fn is_lost(&self) -> bool {
         self.state.lock().append.end().is_some_and(|end| end.lost)
@@ -319,9 +386,9 @@ impl ChunkWriter {
         let state = self.state.lock();
         // A lost chunk is sealed where it was committed last: then all its replicas had everything.
         let lost = state.append.end().is_some_and(|end| end.lost);
-        let len = if lost && !used { state.committed } else { state.append.acked() };
-        let len = len.max(state.committed);
-        let replicas = state.append.counted().to_vec();
+        let (len, replicas) = state.append.committable();
+        let len = if lost && !used { state.committed } else { len.max(state.committed) };
+        let replicas = replicas.to_vec();
         ChunkCommit { chunk: self.chunk(), epoch: self.location.epoch, len, replicas, seal }
     }
 
@@ -349,14 +416,15 @@ impl ChunkWriter {
     }
 
     async fn handle_failure(self: &Arc<Self>, client: &Arc<Client>, lane: usize, failure: LaneFailure) {
-        let settled = {
+        let (had_ended, settled) = {
             let mut state = self.state.lock();
-            if state.append.end().is_some() {
-                return;
-            }
+            let had_ended = state.append.end().is_some();
             let settled = state.append.handle_failure(lane, failure.node);
-            state.note(settled)
+            (had_ended, state.note(settled))
         };
+        if had_ended {
+            return self.settle(client, settled);
+        }
         client.nodes.suspect(failure.node);
         warn!(
             chunk = %self.chunk(),
@@ -377,8 +445,11 @@ impl ChunkWriter {
     fn settle(self: &Arc<Self>, client: &Arc<Client>, settled: Settled) {
         if settled.ended {
             self.window.close();
-            // The lanes of a chunk that ended well end by themselves.
-            if !self.state.lock().append.is_closing() || !settled.failed.is_empty() || self.is_lost() {
+            let append = &self.state.lock().append;
+            let ended_well =
+                append.is_closing() && settled.failed.is_empty() && append.end().is_some_and(|end| !end.lost);
+            // Those lanes end by themselves, and so do those that trail: theirs may be the last copy of a promise.
+            if !ended_well && !append.trails() {
                 self.stop.cancel();
             }
         }
@@ -391,6 +462,7 @@ impl ChunkWriter {
                 }
                 // Comes back and is dropped if the receiver gave up waiting.
                 Owner::Direct(reply) => drop(reply.send(Stored { writer: self.clone(), at: placed.at })),
+                Owner::Note => self.state.lock().untold -= 1,
             }
         }
         if settled.ended {
@@ -400,8 +472,11 @@ impl ChunkWriter {
             let Some(placed) = self.state.lock().owners.remove(&id) else { continue };
             match placed.owner {
                 Owner::File(file, upload) => client.upload_failed(&file, upload),
-                Owner::Direct(reply) => drop(reply),
+                Owner::Direct(_) | Owner::Note => {}
             }
+        }
+        if std::mem::take(&mut self.state.lock().commit_waits) {
+            client.commit_soon();
         }
         self.progress.notify_waiters();
     }
@@ -472,23 +547,36 @@ async fn send_items(
     mut send: SendStream,
     mut items: mpsc::UnboundedReceiver<LaneItem>,
 ) -> Result<(), RpcError> {
-    while let Some(item) = items.recv().await {
-        match item {
-            LaneItem::Frames(frames, sync) => {
-                let written = writer.state.lock().append.written(lane);
-                let announced = send.ring().and_then(|ring| frames::leave(ring, &frames, written));
-                let mut parts = announced.unwrap_or_else(|| frames::items(&frames));
-                if sync {
+    let mut parts = Vec::new();
+    while let Some(first) = items.recv().await {
+        // What has waited for each other goes in one piece.
+        let mut others = 0;
+        if first.may_wait() {
+            let _ = tokio::time::timeout(TRAIL, writer.lanes[lane].hurry.notified()).await;
+            others = items.len();
+        }
+        let mut finished = false;
+        for item in std::iter::once(first).chain(std::iter::from_fn(|| items.try_recv().ok()).take(others)) {
+            match item {
+                LaneItem::Frames(frames, urgency) => {
+                    let written = writer.state.lock().append.written(lane);
+                    let announced = send.ring().and_then(|ring| frames::leave(ring, &frames, written));
+                    parts.extend(announced.unwrap_or_else(|| frames::items(&frames)));
                     // In one go with the bytes: a node that finds both writes and syncs without a wait in between.
-                    parts.push(SYNC);
+                    parts.extend((urgency == Urgency::Synced).then_some(SYNC));
                 }
-                send.send_raw_all(&mut parts).await?;
+                LaneItem::Sync => parts.push(SYNC),
+                LaneItem::Finish => {
+                    finished = true;
+                    break;
+                }
             }
-            LaneItem::Sync => send.send_raw(SYNC).await?,
-            LaneItem::Finish => {
-                send.finish();
-                break;
-            }
+        }
+        send.send_raw_all(&mut parts).await?;
+        parts.clear();
+        if finished {
+            send.finish();
+            break;
         }
     }
     Ok(())
@@ -538,7 +626,7 @@ async fn receive_events(
                     Ok(Some(AppendEvent::Failed { node, error })) => {
                         return Err(LaneFailure { node, reason: error.to_string() });
                     }
-                    Ok(None) if writer.is_over(lane) => return Ok(()),
+                    Ok(None) if writer.state.lock().append.is_over(lane) => return Ok(()),
                     Ok(None) => {
                         return Err(LaneFailure { node: head, reason: "append stream ended early".into() });
                     }

@@ -76,6 +76,7 @@ impl Cluster {
                 id: NodeId(id),
                 replicas: replicas.clone(),
                 faults: Mutex::default(),
+                appends: tokio::sync::RwLock::new(()),
                 reads: Mutex::default(),
             });
             tokio::spawn(dfs_rpc::serve(endpoint, node.clone(), stop.clone(), Duration::ZERO));
@@ -585,11 +586,18 @@ pub struct Datanode {
     pub id: NodeId,
     replicas: Replicas,
     pub faults: Mutex<Faults>,
+    /// While it is held, frames that arrive wait.
+    pub appends: tokio::sync::RwLock<()>,
     /// Reads that it was asked for: chunk, offset and length.
     pub reads: Mutex<Vec<(ChunkId, u32, u32)>>,
 }
 
 impl Datanode {
+    pub fn has(&self, extent: &Extent) -> bool {
+        let replicas = self.replicas.lock();
+        replicas.get(&(self.id, extent.chunk)).is_some_and(|replica| replica.bytes.len() as u32 >= extent.chunk_end())
+    }
+
     pub fn holds(&self) -> BTreeSet<ChunkId> {
         self.replicas.lock().keys().filter(|(node, _)| *node == self.id).map(|(_, chunk)| *chunk).collect()
     }
@@ -634,6 +642,7 @@ impl Datanode {
                     let mut bytes = vec![0; header.len as usize];
                     recv.read_exact(&mut bytes).await?;
                     assert!(header.matches(chunk, &bytes));
+                    drop(self.appends.read().await);
                     let takes = self.faults.lock().append_takes;
                     tokio::time::sleep(takes).await;
                     written += header.len;

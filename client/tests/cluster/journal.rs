@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use dfs_client::{Dfs, File};
-use dfs_proto::{Caller, InodeId, SessionId};
+use dfs_proto::{Caller, Extent, InodeId, SessionId};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::fake::{Cluster, Faults};
-use super::{behind, create, pattern};
+use super::{behind, create, pattern, read_elsewhere};
 
 /// Syncs small writes until the file has a journal. The session of its client.
 async fn sync_until_journaled(cluster: &Cluster, file: &File) -> SessionId {
@@ -60,6 +60,64 @@ async fn a_sync_waits_for_no_commit_and_what_it_promised_outlives_the_client() {
     let found = left_by(&cluster, dfs, session, inode).await;
     drop(held);
     assert!(found == expected);
+}
+
+fn extent_at(cluster: &Cluster, file: &File, offset: u64) -> Extent {
+    let extents = cluster.namenode.extents(file.inode());
+    extents.iter().find_map(|extent| extent.clip(offset, u64::MAX)).expect("it is committed")
+}
+
+#[tokio::test]
+async fn a_sync_waits_for_any_two_replicas_and_a_commit_for_all() {
+    let cluster = Cluster::start(3).await;
+    let dfs = cluster.client_with(behind()).await;
+    for node in &cluster.datanodes {
+        let file = create(&dfs, &format!("log{}", node.id)).await;
+        sync_until_journaled(&cluster, &file).await;
+        let held = node.appends.write().await;
+        file.write(5000, pattern(1, 50)).await.unwrap();
+        file.sync().await.unwrap();
+        assert!(tokio::time::timeout(Duration::from_millis(200), file.flush()).await.is_err(), "{} lacks it", node.id);
+        drop(held);
+        file.flush().await.unwrap();
+        let extent = extent_at(&cluster, &file, 5000);
+        assert!(node.has(&extent) && cluster.is_synced(&extent));
+        assert_eq!(cluster.namenode.chunk(file.inode(), extent.chunk).1.len(), 3, "nobody was given up");
+    }
+    dfs.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_promise_reaches_the_last_replica_when_the_others_fail_right_behind_it() {
+    for survivor in 0..3 {
+        let cluster = Cluster::start(3).await;
+        let dfs = cluster.client_with(behind()).await;
+        let file = create(&dfs, "log").await;
+        sync_until_journaled(&cluster, &file).await;
+        file.write(5000, pattern(1, 50)).await.unwrap();
+        file.sync().await.unwrap();
+        let survivor = &cluster.datanodes[survivor];
+        for node in cluster.datanodes.iter().filter(|node| node.id != survivor.id) {
+            node.faults.lock().fail_append_at = Some(0);
+        }
+        let held = survivor.appends.write().await;
+        file.write(6000, pattern(2, 50)).await.unwrap();
+        let released = async {
+            // Ends the journal, for which what it has promised is committed.
+            let _ = tokio::time::timeout(Duration::from_millis(200), file.set_size(6050)).await;
+            let committed = cluster.namenode.extents(file.inode());
+            let promised = committed.iter().find(|extent| extent.file_offset == 5000);
+            assert!(promised.is_none_or(|extent| survivor.has(extent)), "committed before {} has it", survivor.id);
+            drop(held);
+        };
+        tokio::join!(file.sync(), released).0.unwrap();
+        file.flush().await.unwrap();
+        let extent = extent_at(&cluster, &file, 5000);
+        assert!(survivor.has(&extent) && cluster.namenode.chunk(file.inode(), extent.chunk).1.contains(&survivor.id));
+        drop(file);
+        dfs.shutdown().await.unwrap();
+        assert!(read_elsewhere(&cluster, "/log").await[5000..5050] == pattern(1, 50));
+    }
 }
 
 #[tokio::test]

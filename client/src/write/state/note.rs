@@ -31,8 +31,6 @@ pub(crate) struct Promises {
     ranges: usize,
     /// Everything up to here had been written when the oldest was made.
     pub(super) since: u64,
-    /// The last one is not known to be synced: it promises nothing yet.
-    unsynced: bool,
 }
 
 impl Promises {
@@ -107,7 +105,12 @@ impl WriteState {
         Noting::Note { id, ranges: noted, bytes }
     }
 
-    /// The note and its bytes, which begin at `at`, are on every live replica of the journal. `false` if a commit has begun
+    /// Whether this note is on its way, and no commit has begun since it was made.
+    pub fn is_noting(&self, id: UploadId) -> bool {
+        self.noting.is_some_and(|(noting, _)| noting == id)
+    }
+
+    /// The note and its bytes, which begin at `at`, are synced on enough replicas of the journal. `false` if a commit has begun
     /// since it was made, which makes it void: then the bytes are due again.
     pub fn handle_noted(&mut self, id: UploadId, journal: ChunkId, at: u32) -> bool {
         let Some((_, mark)) = self.noting.take_if(|(noting, _)| *noting == id) else {
@@ -120,7 +123,6 @@ impl WriteState {
             self.promises.since = mark.0;
         }
         self.promises.ranges += ranges.len();
-        self.promises.unsynced = true;
         let mut chunk_offset = at;
         for (start, end) in ranges {
             let len = (end - start) as u32;
@@ -130,20 +132,12 @@ impl WriteState {
         true
     }
 
-    /// All notes are synced.
-    pub fn handle_notes_synced(&mut self) {
-        self.promises.unsynced = false;
-        if let Some(commit) = &mut self.commit {
-            commit.promises.unsynced = false;
-        }
-    }
-
     /// The session is over, and the namenodes put into the file what was promised. Whether that is all that there was;
     /// otherwise bytes are lost.
     pub fn is_promised(&self) -> bool {
         let promises = self.commit.as_ref().map_or(&self.promises, |commit| &commit.promises);
         let journal = promises.extents.iter().next().map(|extent| extent.chunk);
         let promised = |place: Place| matches!(place, Place::Acked { chunk, .. } if Some(chunk) == journal);
-        !promises.unsynced && self.segments.values().all(|segment| promised(segment.place))
+        self.segments.values().all(|segment| promised(segment.place))
     }
 }

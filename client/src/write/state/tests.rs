@@ -326,7 +326,7 @@ fn a_note_that_a_commit_has_overtaken_promises_nothing() {
     state.write(20, filled(1, 10), NOW);
     let (second, ..) = note(&mut state);
     assert_eq!(state.take_commit(10).len(), 1);
-    assert!(!state.handle_noted(second, JOURNAL, 10));
+    assert!(!state.is_noting(second) && !state.handle_noted(second, JOURNAL, 10));
     state.handle_committed();
     assert_eq!(state.next_upload().unwrap().runs, [[filled(1, 10)]], "its bytes are stored like others");
 }
@@ -347,23 +347,16 @@ fn what_a_lost_journal_promised_is_committed_from_there() {
 
 #[test]
 fn what_was_synced_is_promised_while_it_is_committed() {
-    for commit_first in [false, true] {
-        let mut state = WriteState::default();
-        state.write(0, filled(1, 10), NOW);
-        let (id, ..) = note(&mut state);
-        state.handle_noted(id, JOURNAL, 0);
-        assert!(!state.is_promised());
-        if commit_first {
-            state.take_commit(10);
-        }
-        state.handle_notes_synced();
-        if !commit_first {
-            state.take_commit(10);
-        }
-        assert!(state.is_promised());
-        state.handle_refused();
-        assert!(state.is_promised());
-    }
+    let mut state = WriteState::default();
+    state.write(0, filled(1, 10), NOW);
+    let (id, ..) = note(&mut state);
+    assert!(!state.is_promised());
+    state.handle_noted(id, JOURNAL, 0);
+    assert!(state.is_promised());
+    state.take_commit(10);
+    assert!(state.is_promised());
+    state.handle_refused();
+    assert!(state.is_promised());
 }
 
 #[test]
