@@ -13,7 +13,7 @@ pub struct Options {
     /// A dfs program that is built already
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// The name of the new folder in deploy/fixtures: a date, so that names are in the order of time
+    /// The name of the new folder in deploy/testbed/fixtures: a date, so that names are in the order of time
     #[arg(long)]
     name: String,
 }

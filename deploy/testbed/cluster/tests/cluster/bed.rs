@@ -46,7 +46,7 @@ pub fn program() -> PathBuf {
         .expect("run these tests by `cargo xtask test`, or set DFS_TEST_PROGRAM to the dfs program")
 }
 
-const SEMANTICS: &str = include_str!("../../../../fuse/SEMANTICS.md");
+const SEMANTICS: &str = include_str!("../../../../../fuse/SEMANTICS.md");
 
 /// Fails unless the mount's promises contain this: what a test proves of them stays in both places.
 pub fn promised(quote: &str) {

@@ -44,7 +44,7 @@ pub fn run(options: &Options) -> Result<()> {
     })?;
     if !options.quick {
         steps.step("cluster tests", || {
-            let package = workspace().join("deploy/cluster");
+            let package = workspace().join("deploy/testbed/cluster");
             built_tests(&package)?.iter().try_for_each(|tests| {
                 let mut tests = Command::new(tests);
                 // One cluster at a time: eight processes each are enough for two cores.

@@ -1,4 +1,4 @@
-//! Data folders that were written by the program as it was at some time, kept in `deploy/fixtures`. Whatever is
+//! Data folders that were written by the program as it was at some time, kept in `deploy/testbed/fixtures`. Whatever is
 //! changed on disk or in a message later, they must open, and hold what their lists say.
 //!
 //! A fixture is a folder of `dfs up` after an orderly `dfs down`, packed, and a list of what must be found in it. What

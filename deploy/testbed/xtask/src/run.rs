@@ -33,7 +33,7 @@ pub fn cargo<const N: usize>(args: [&str; N]) -> Command {
 pub fn workspace() -> PathBuf {
     // As cargo says now, and not when this was compiled: checkouts that share a target folder share compiled crates.
     let here = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-    Path::new(&here).ancestors().nth(2).expect("xtask is two folders below the workspace").to_owned()
+    Path::new(&here).ancestors().nth(3).expect("xtask is three folders below the workspace").to_owned()
 }
 
 /// Where the one binary is: `ready` if given, otherwise it is built.
