@@ -33,7 +33,7 @@ pub fn prepare(config: &Config) -> anyhow::Result<()> {
 /// Fails if the configuration, the certificate or the folders do not fit together, if the port is taken,
 /// or if a part of the node ends that should not.
 pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    // A trait object, so that it is compiled here: ARCHITECTURE.md, "Decisions".
+    // A trait object, so that it is compiled here: docs/decisions.md, "Build".
     Box::pin(live(config, shutdown))
 }
 

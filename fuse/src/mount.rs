@@ -86,7 +86,7 @@ impl MountOptions {
 ///
 /// Fails if the mount point cannot be used, or if bytes that had been written could not be stored in the end.
 pub fn run(dfs: Dfs, options: MountOptions, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    // A trait object, so that it is compiled here: ARCHITECTURE.md, "Decisions".
+    // A trait object, so that it is compiled here: docs/decisions.md, "Build".
     Box::pin(live(dfs, options, shutdown))
 }
 

@@ -35,7 +35,7 @@ const EVENTS: usize = 16_384;
 /// When it cannot start (configuration, certificate, data folder, port, damaged store), or when its
 /// store fails while it runs: it must then not go on.
 pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    // A trait object, so that it is compiled here: ARCHITECTURE.md, "Decisions".
+    // A trait object, so that it is compiled here: docs/decisions.md, "Build".
     Box::pin(live(config, shutdown))
 }
 

@@ -1,5 +1,5 @@
 //! `cargo xtask torture`: provokes the faults of real machines on a local cluster, and checks that nothing that was
-//! promised is lost. The cells are those of the matrix in deploy/testbed/cluster/README.md.
+//! promised is lost. The cells are those of the matrix in docs/testing.md.
 
 mod cells;
 mod plan;

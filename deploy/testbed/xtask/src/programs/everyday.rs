@@ -70,10 +70,10 @@ pub fn git(place: &Place) -> Result<String> {
     git(&["fsck", "--full"])?;
     let commits: usize = git(&["rev-list", "--count", "HEAD"])?.trim().parse()?;
     fs::write(place.dir.join("clone/README.md"), b"changed\n")?;
-    git(&["mv", "CONTRIBUTING.md", "HELPING.md"])?;
+    git(&["mv", "Cargo.lock", "moved.lock"])?;
     git(&["commit", "--quiet", "--all", "--message", "a change"])?;
     git(&["checkout", "--quiet", "-b", "side", "HEAD~1"])?;
-    ensure!(!place.dir.join("clone/HELPING.md").exists(), "a file of the other branch is there");
+    ensure!(!place.dir.join("clone/moved.lock").exists(), "a file of the other branch is there");
     git(&["checkout", "--quiet", "-"])?;
     git(&["gc", "--quiet"])?;
     git(&["fsck", "--full"])?;
