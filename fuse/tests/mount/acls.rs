@@ -106,8 +106,7 @@ fn only_the_owner_changes_a_list() {
 
 #[test]
 fn new_files_get_the_default_acl_in_place_of_the_umask() {
-    let Some(dir) = on_mount_as_root("What is made in a directory with a default ACL gets that in place of the umask.")
-    else {
+    let Some(dir) = on_mount_as_root("A file created in a directory with a default ACL inherits that ACL") else {
         return;
     };
     let at = |name: &str| dir.path().join(name);
@@ -144,8 +143,8 @@ fn a_list_of_the_largest_size_fits_and_no_longer_one() {
 #[test]
 fn permissions_changed_on_one_mount_decide_on_the_other() {
     let Some((dir, other)) = on_two_mounts(
-        "A change of permissions on one mount, by `chmod` or of an ACL, decides on every other mount from the next call on \
-         that asks for permission.",
+        "A change of permissions on one mount, by `chmod` or of an ACL, applies on every other mount from the \
+         next call that checks permissions.",
     ) else {
         return;
     };

@@ -200,8 +200,8 @@ fn read(file: &File) -> [u8; 5] {
 
 #[test]
 fn what_was_written_under_an_exclusive_lock_is_there_when_that_has_become_a_shared_one() {
-    let quote = "What was written under an exclusive lock is also there for those who get a shared one beside its holder, \
-        once he has made his a shared one.";
+    let quote = "If the holder of an exclusive lock downgrades it, other processes that then get a shared lock read \
+        everything that was written under the exclusive lock.";
     let Some((dir, other)) = on_two_mounts(quote) else { return };
     let (here, there) = fresh(dir.path(), &other, "whole");
     flock(&here, FlockOperation::LockExclusive).unwrap();
@@ -248,7 +248,7 @@ fn what_was_written_beside_the_descriptor_that_has_the_lock_is_there_for_the_nex
 #[test]
 fn a_number_that_two_mounts_count_up_under_a_lock_loses_nothing() {
     let Some((dir, other)) = on_two_mounts(
-        "Whoever gets a lock reads everything that was written to the file before its last holder gave it up.",
+        "A process that gets a lock reads everything that was written to the file before the previous holder released it.",
     ) else {
         return;
     };

@@ -14,7 +14,7 @@ const NEXT_LOOKUP: &str = "A namespace operation that has returned is seen by ev
 const CLOSE_TO_OPEN: &str = "Files are close-to-open consistent between mounts: a file opened after another mount has \
     closed it shows that mount's bytes.";
 const LOCKED: &str =
-    "Whoever gets a lock reads everything that was written to the file before its last holder gave it up.";
+    "A process that gets a lock reads everything that was written to the file before the previous holder released it.";
 
 #[test]
 fn namespace_changes_show_at_the_next_look_up() {

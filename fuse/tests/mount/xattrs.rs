@@ -152,9 +152,9 @@ fn other_namespaces_are_refused() {
 #[test]
 fn each_namespace_has_its_rules() {
     let Some(dir) = on_mount_as_root(
-        "`user` attributes are for files and directories, read by who may read the file and written by who may write it, \
-         in a sticky directory only by its owner. `trusted` attributes exist for root only. `security` attributes are read \
-         by everybody and written by root.",
+        "`user` attributes are for files and directories, and need read permission to read and write permission \
+         to write; on a sticky directory only the owner may write them. `trusted` attributes exist for root \
+         only. `security` attributes are readable by all users and writable by root.",
     ) else {
         return;
     };

@@ -168,9 +168,7 @@ fn a_subdir_is_all_that_its_mount_shows() {
 
 #[test]
 fn squashed_users_are_somebody_else_to_the_cluster() {
-    promised(
-        "`root_squash` makes root, and the group of root, another user to the cluster; `all_squash` makes everybody so",
-    );
+    promised("`root_squash` maps root and root's group to an anonymous user and group; `all_squash` maps all users");
     if !is_root() {
         return;
     }

@@ -50,7 +50,7 @@ fn a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended(
 #[test]
 fn what_a_killed_mount_has_synced_is_there_when_its_lease_has_ended_and_its_locks_are_free() {
     promised("What was synced is seen by every other mount that opens the file or asks for its attributes after that");
-    promised("that look may wait until its lease is over and some datanodes have told what they have");
+    promised("the call may wait until that mount's lease has expired and enough datanodes have reported");
     let dir = TempDir::new().unwrap();
     let mounts = vec![dir.path().join("mnt1"), dir.path().join("mnt2")];
     // As they are by default: with `dirsync` no file gets a journal.
@@ -136,12 +136,12 @@ fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
         "Through each descriptor of a file that has lost bytes the next `write`, `fsync` or `close` fails with `EIO`;",
     );
     promised(
-        "A write that fails after the system call has returned is reported to every descriptor that the file was open by \
-         then.",
+        "A write that fails after the system call has returned is reported to every descriptor that had the \
+         file open at that time.",
     );
     promised(
-        "`fsync` fails once, whatever was reported before it; until it has, each `close` fails, of copies of the \
-         descriptor too.",
+        "`fsync` fails once, even if another call has already reported the error. Until then every `close` \
+         fails, including `close` of a duplicated descriptor.",
     );
     promised("All other descriptors go on, and so does whatever is opened from then on.");
     promised(

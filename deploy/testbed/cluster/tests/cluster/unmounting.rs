@@ -129,7 +129,7 @@ fn sigterm_detaches_a_mount_in_use_and_flushes_what_was_written() {
 #[test]
 fn sigkill_ends_every_call_and_the_folder_can_be_mounted_again_at_once() {
     promised("a new `dfs mount` on the same directory works at once.");
-    promised("nobody waits for that one's locks and files any more.");
+    promised("so other clients no longer wait for its locks and files.");
     let bed = Bed::start(1, 3, &[]);
     let mounted = Mount::point(&bed, "killed");
     let pid = mount(&bed, &mounted);
