@@ -9,21 +9,21 @@ use crate::verbs::Verb;
 
 const EXAMPLES: &str = "\
 Examples:
-  dfs up --mount ./mnt               a cluster of 3 namenodes and 4 datanodes on this machine
-  dfs put -f report.pdf src/ /docs   copy files and trees in
-  dfs ls -lh /docs                   list
-  dfs get /docs/src ./copy           copy out
-  dfs status                         health, and what to do about it
-  dfs down                           stop it; `dfs up` brings the data back
-  dfs cluster new 10.0.0.1 10.0.0.2  a cluster of several machines
+  dfs up --mount ./mnt               start a local cluster and mount it
+  dfs put -f report.pdf src/ /docs   copy files and directories in
+  dfs ls -lh /docs                   list a directory
+  dfs get /docs/src ./copy           copy a directory out
+  dfs status                         show health and suggested fixes
+  dfs down                           stop the local cluster and keep its data
+  dfs cluster new 10.0.0.1 10.0.0.2  set up a cluster on several machines
 ";
 
-/// A distributed file system: mount it, or use it by these commands.
+/// A distributed file system that you can mount or use through these commands
 #[derive(Parser, Debug)]
 #[command(name = "dfs", version, before_help = EXAMPLES, disable_help_flag = true, max_term_width = 100)]
-#[command(
-    after_help = "Exit codes: 0 done, 1 failed, 2 usage, 3 not found, 4 permission, 5 try again, 6 corrupt, 130 interrupted"
-)]
+#[command(after_help = "\
+Exit codes: 0 success, 1 failure, 2 usage error, 3 not found,
+4 permission denied, 5 temporary failure, 6 corrupt data, 130 interrupted")]
 pub struct Cli {
     #[command(flatten)]
     pub global: Global,
@@ -32,26 +32,27 @@ pub struct Cli {
 }
 
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Everywhere")]
+#[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// The cluster file, as `dfs up` and `dfs cluster` write it
+    /// Cluster file, written by `dfs up` or `dfs cluster`
     #[arg(long, global = true, env = "DFS_CLUSTER", value_name = "FILE", default_value = "./dfs-data/cluster.toml")]
     pub cluster: PathBuf,
-    /// One JSON object, or one per line where the answer is a stream
+    /// Print one JSON object, or one per line for a stream of results
     #[arg(long, global = true)]
     pub json: bool,
-    /// Say nothing but errors
+    /// Suppress progress, notes and warnings; errors are still printed
     #[arg(short, long, global = true)]
     pub quiet: bool,
-    /// Say more
+    /// Print more detail
     #[arg(short, long, global = true)]
     pub verbose: bool,
+    /// When to colour the output
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     pub color: Color,
-    /// What to log, for developers: `debug`, `dfs_client=trace,warn`
+    /// Log filter, such as `debug` or `dfs_client=trace,warn`
     #[arg(long, global = true, env = "DFS_LOG", value_name = "FILTER")]
     pub log: Option<String>,
-    /// This text
+    /// Print help
     #[arg(long, global = true, action = ArgAction::Help)]
     help: Option<bool>,
 }

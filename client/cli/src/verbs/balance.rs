@@ -11,22 +11,22 @@ use crate::error::{Exit, Failure, Result};
 use crate::units;
 use crate::verbs::status::{self, NodeNames, duty_name, liveness_name};
 
-/// How full the datanodes are, and what is moved between them
+/// Show or configure the balancing of disk usage across datanodes
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
-  dfs balance                    how full they are, what is moved, and what would be
-  dfs balance --threshold 10     they may differ by 10 points of a hundred
-  dfs balance off                move nothing, until `dfs balance on`
-  dfs balance on --wait          stay until they are even")]
+  dfs balance                  show disk usage, and active and planned moves
+  dfs balance --threshold 10   allow a difference of 10 percentage points
+  dfs balance off              pause balancing until `dfs balance on`
+  dfs balance on --wait        resume, and wait until the cluster is balanced")]
 pub struct Args {
-    /// Whether the namenodes move chunks from full datanodes to empty ones, as they do by themselves
+    /// Turn automatic balancing on or off; when it is on, the leader moves chunks from fuller to emptier datanodes
     #[arg(value_enum)]
     switch: Option<Switch>,
-    /// Points of a hundred by which one datanode may be fuller than another; 5 in a new cluster
+    /// Largest allowed difference in disk usage between datanodes, in percentage points; 5 in a new cluster
     #[arg(long, value_name = "POINTS", value_parser = clap::value_parser!(u8).range(1..=i64::from(BALANCE_POINTS_MAX)))]
     threshold: Option<u8>,
-    /// Stay until nothing is left to be moved, and show how far it is
+    /// Show progress and wait until no chunks are left to move
     #[arg(long)]
     wait: bool,
 }

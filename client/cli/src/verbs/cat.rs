@@ -7,7 +7,7 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::transfer::{READ_BYTES, read_ahead};
 
-/// Print files
+/// Print the contents of files
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs cat /logs/today\n  dfs cat /a /b | sha256sum")]
 pub struct Args {

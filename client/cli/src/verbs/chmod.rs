@@ -9,14 +9,14 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::users;
 
-/// Set permissions
+/// Change permissions
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs chmod 640 /docs/report.pdf\n  dfs chmod -R u+rwX,go-w /docs")]
 pub struct Args {
-    /// Also everything below
+    /// Change directories and their contents recursively
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// Octal, or as in u=rwX,go-w
+    /// Octal mode such as 640, or symbolic mode such as u=rwX,go-w
     mode: ModeChange,
     #[arg(required = true)]
     paths: Vec<DfsPath>,

@@ -5,16 +5,16 @@ use crate::error::Result;
 use crate::path::DfsPath;
 use crate::users::parse_owner;
 
-/// Set owner and group
+/// Change owner and group
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "Examples:\n  dfs chown ana /docs/report.pdf\n  dfs chown -R ana:staff /docs\n  dfs chown :staff /docs"
 )]
 pub struct Args {
-    /// Also everything below
+    /// Change directories and their contents recursively
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// OWNER, OWNER:GROUP or :GROUP; names of this machine, or numbers
+    /// OWNER, OWNER:GROUP or :GROUP, as numeric IDs or as names known on this machine
     owner: String,
     #[arg(required = true)]
     paths: Vec<DfsPath>,

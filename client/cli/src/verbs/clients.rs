@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::units;
 
-/// Who has the cluster mounted, or a command running
+/// List client sessions: mounts and running commands
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs clients\n  dfs --json clients")]
 pub struct Args {}

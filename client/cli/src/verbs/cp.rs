@@ -5,23 +5,23 @@ use crate::error::{Failure, Result, Tally};
 use crate::path::DfsPath;
 use crate::transfer::{ClusterNode, ClusterTree, CopyOptions, Meta, Operand, copy};
 
-/// Copy within the cluster
+/// Copy files and directories within the cluster
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs cp /a.txt /b.txt\n  dfs cp -R -p /src /backup")]
 pub struct Args {
-    /// Replace existing files
+    /// Overwrite existing files
     #[arg(short = 'f', long)]
     force: bool,
-    /// Directories with all that is in them
+    /// Copy directories recursively
     #[arg(short = 'R', short_alias = 'r', long)]
     recursive: bool,
-    /// Keep times, owner and permission bits
+    /// Preserve timestamps, ownership and permissions
     #[arg(short = 'p', long)]
     preserve: bool,
-    /// Files copied at once; a large one counts for four
+    /// Number of files to copy in parallel; a file of 1 MiB or more counts as four
     #[arg(short = 't', long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: u16,
-    /// SOURCE... DESTINATION
+    /// One or more sources, followed by the destination
     #[arg(required = true, num_args = 2.., value_names = ["SOURCE", "DESTINATION"])]
     paths: Vec<DfsPath>,
 }

@@ -11,21 +11,21 @@ use crate::error::{Exit, Failure, Result, Tally};
 use crate::output::Tone;
 use crate::role;
 
-/// Serve as a datanode, say what datanodes are for, or check a chunk file
+/// Run a datanode, manage datanodes, or verify chunk files
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
   dfs datanode --config /etc/dfs/datanode.toml
   dfs datanode list
-  dfs datanode add                             one more on this machine; full ones give it their share
-  dfs datanode decommission dn3 --dry-run      what would be moved, and where it cannot
-  dfs datanode decommission dn3 --wait         move its chunks elsewhere, then be done
-  dfs datanode maintenance dn3 --for 30m       it may be down that long
-  dfs datanode remove dn3                      its number is never used again
+  dfs datanode add                          add a datanode to a local cluster
+  dfs datanode decommission dn3 --dry-run   show what would move and what cannot
+  dfs datanode decommission dn3 --wait      move its chunks to other datanodes
+  dfs datanode maintenance dn3 --for 30m    allow 30 minutes of downtime
+  dfs datanode remove dn3                   remove it permanently
   dfs datanode verify dfs-data/dn1/data/volume1/chunks/*/*")]
 #[command(subcommand_negates_reqs = true, args_conflicts_with_subcommands = true)]
 pub struct Args {
-    /// Serve in the foreground until SIGTERM or Ctrl-C
+    /// Run a datanode with this configuration file, in the foreground, until SIGTERM or Ctrl-C
     #[arg(long, value_name = "FILE", required = true)]
     config: Option<PathBuf>,
     #[command(subcommand)]
@@ -34,25 +34,26 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Task {
-    /// Read chunk files and verify every frame, without a running node
+    /// Verify the checksums of local chunk files; needs no running datanode
     Verify {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Every datanode: how alive it is, what it is for, what it holds
+    /// List the datanodes with their liveness, admin state and disk usage
     List,
-    /// Make and start one more in the folder of `dfs up`
+    /// Create and start a datanode in a local cluster (one created by `dfs up`)
     Add(add::Args),
-    /// Copy its chunks to other nodes until none needs it
+    /// Copy a datanode's chunks to other datanodes so that it can be removed
     Decommission(duty::Decommission),
-    /// Put it back in service, whatever it was taken out for
+    /// Return a datanode to service from maintenance or decommissioning
     Recommission {
+        /// Datanode name or ID
         #[arg(value_name = "NODE")]
         node: String,
     },
-    /// Let it be away for a while without being repaired for
+    /// Allow a datanode to go offline temporarily without re-replication
     Maintenance(duty::Maintenance),
-    /// Strike it from the cluster, once it is decommissioned or dead
+    /// Permanently remove a decommissioned or dead datanode; its ID is never reused
     Remove(duty::Remove),
 }
 

@@ -4,11 +4,11 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::units;
 
-/// Room in the cluster, after replication
+/// Show capacity and free space, adjusted for replication
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs df -h")]
 pub struct Args {
-    /// Sizes in KiB, MiB, GiB
+    /// Print sizes in KiB, MiB or GiB
     #[arg(short = 'h', long)]
     human_readable: bool,
 }

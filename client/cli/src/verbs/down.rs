@@ -14,11 +14,11 @@ use crate::local::settings::Settings;
 use crate::local::{images, scaffold};
 use crate::units;
 
-/// Stop a cluster that `dfs up` started; its data stays
+/// Stop a cluster started by `dfs up`, and keep its data
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs down\n  dfs down --dir /tmp/try")]
 pub struct Args {
-    /// The folder that `dfs up` made; default ./dfs-data
+    /// Directory of the local cluster; default: the directory of the cluster file (./dfs-data)
     #[arg(long)]
     dir: Option<PathBuf>,
 }

@@ -9,14 +9,14 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::units;
 
-/// Bytes below directories: of the files, and of all their copies
+/// Show the space that directories use, before and after replication
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs du -sh /docs\n  dfs du -h /")]
 pub struct Args {
-    /// Only the sum of each operand
+    /// Print only a total for each path
     #[arg(short = 's', long)]
     summarize: bool,
-    /// Sizes in KiB, MiB, GiB
+    /// Print sizes in KiB, MiB or GiB
     #[arg(short = 'h', long)]
     human_readable: bool,
     #[arg(default_value = "/")]

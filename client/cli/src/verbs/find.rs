@@ -19,16 +19,16 @@ use crate::remote::{Remote, Visit};
 pub struct Args {
     #[arg(default_value = "/")]
     paths: Vec<DfsPath>,
-    /// The last name matches this pattern: * ? [a-z] [!a]
+    /// Match the base name against a glob pattern, which may use `*`, `?`, `[a-z]` and `[!a]`
     #[arg(long, value_name = "PATTERN")]
     name: Option<OsString>,
-    /// f file, d directory, l symlink, p fifo, s socket, c and b devices
+    /// Match the type: f file, d directory, l symlink, p FIFO, s socket, c character device, b block device
     #[arg(long = "type", value_name = "LETTER", value_parser = parse_kind)]
     kind: Option<FileKind>,
-    /// Bytes: +N more than, -N less than, N exactly; K, M, G are understood
+    /// Match the size in bytes: +N more than N, -N less than N, N exactly; accepts the suffixes K, M and G
     #[arg(long, allow_hyphen_values = true)]
     size: Option<SizeTest>,
-    /// Go down so many levels
+    /// Descend at most this many directory levels
     #[arg(long, value_name = "LEVELS")]
     maxdepth: Option<usize>,
 }

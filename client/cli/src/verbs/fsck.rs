@@ -11,14 +11,14 @@ use crate::units;
 use crate::verbs::info::Verified;
 use crate::verbs::status::NodeNames;
 
-/// Check that everything adds up and every chunk has its copies
+/// Check metadata consistency and the replication of every chunk
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs fsck\n  dfs fsck /docs --files --locations")]
 pub struct Args {
-    /// Name each file
+    /// List each file checked
     #[arg(long)]
     files: bool,
-    /// Name each file's chunks and where their replicas are
+    /// List each file's chunks and the locations of their replicas
     #[arg(long)]
     locations: bool,
     #[arg(default_value = "/")]

@@ -8,25 +8,26 @@ use crate::error::{Failure, Result, Tally};
 use crate::path::DfsPath;
 use crate::transfer::{ClusterNode, ClusterTree, CopyOptions, LocalTree, Meta, Operand, copy};
 
-/// Copy files and trees out of the cluster
+/// Copy files and directories from the cluster to the local file system
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "Examples:\n  dfs get /docs/report.pdf\n  dfs get -f /docs ./copy\n  dfs get /src.tar - | tar x"
 )]
 pub struct Args {
-    /// Replace existing files
+    /// Overwrite existing files
     #[arg(short = 'f', long)]
     force: bool,
-    /// Keep times, owner and permission bits
+    /// Preserve timestamps, ownership and permissions
     #[arg(short = 'p', long)]
     preserve: bool,
-    /// Trees are copied whole in any case; accepted for habit
+    /// Ignored; directories are always copied recursively
     #[arg(short = 'r', short_alias = 'R', long, hide = true)]
     recursive: bool,
-    /// Files copied at once; a large one counts for four
+    /// Number of files to copy in parallel; a file of 1 MiB or more counts as four
     #[arg(short = 't', long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: u16,
-    /// PATH... [LOCAL]; the last one is local unless it is the only one; `-` is standard output
+    /// Cluster paths, followed by the local destination (`-` for standard output); a single path is copied to the
+    /// current directory
     #[arg(required = true, num_args = 1.., value_names = ["PATH"])]
     paths: Vec<OsString>,
 }

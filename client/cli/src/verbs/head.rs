@@ -5,14 +5,14 @@ use crate::remote::Remote;
 use crate::transfer::{READ_BYTES, read_ahead};
 use crate::units::parse_size;
 
-/// Print the start of files
+/// Print the first lines or bytes of files
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs head /logs/today\n  dfs head -c 1M /data/a.bin > start.bin")]
 pub struct Args {
-    /// Lines
+    /// Number of lines to print
     #[arg(short = 'n', long, default_value_t = 10, conflicts_with = "bytes")]
     lines: u64,
-    /// Bytes instead of lines; K, M, G are understood
+    /// Print this many bytes instead of lines; accepts the suffixes K, M and G
     #[arg(short = 'c', long, value_parser = parse_size)]
     bytes: Option<u64>,
     #[arg(required = true)]

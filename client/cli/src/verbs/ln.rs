@@ -10,14 +10,14 @@ use crate::error::{Failure, Result};
 use crate::path::{DfsPath, parse_name};
 use crate::transfer::temporary_name;
 
-/// Give a file another name, or make a symbolic link
+/// Create a hard link or a symbolic link
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs ln /data/a.bin /data/b.bin\n  dfs ln -s ../shared/a.bin /data/link")]
 pub struct Args {
-    /// A symbolic link, which holds TARGET as it is typed
+    /// Create a symbolic link that stores TARGET exactly as given
     #[arg(short = 's', long)]
     symbolic: bool,
-    /// Replace an existing LINK that is no directory
+    /// Replace LINK if it exists and is not a directory
     #[arg(short = 'f', long)]
     force: bool,
     target: OsString,

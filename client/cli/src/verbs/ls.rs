@@ -15,31 +15,31 @@ use crate::users;
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs ls -lh /docs\n  dfs ls -lRt /docs\n  dfs --json ls /docs")]
 pub struct Args {
-    /// Type, permissions, links, copies, owner, group, size, time
+    /// Use the long format: type, permissions, link count, replication factor, owner, group, size and time
     #[arg(short = 'l')]
     long: bool,
-    /// Everything below, too
+    /// List subdirectories recursively
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// Sizes in KiB, MiB, GiB
+    /// Print sizes in KiB, MiB or GiB
     #[arg(short = 'h', long)]
     human_readable: bool,
-    /// Directories themselves, not what is in them
+    /// List directories themselves, not their contents
     #[arg(short = 'd', long)]
     directory: bool,
-    /// Newest first
+    /// Sort by modification time, newest first
     #[arg(short = 't', overrides_with = "by_size")]
     by_time: bool,
-    /// Largest first
+    /// Sort by size, largest first
     #[arg(short = 'S')]
     by_size: bool,
-    /// The other way round
+    /// Reverse the sort order
     #[arg(short = 'r', long)]
     reverse: bool,
-    /// One name per line (always so in a pipe)
+    /// Print one name per line (the default when the output is not a terminal)
     #[arg(short = '1')]
     one_per_line: bool,
-    /// Names that start with a dot, too
+    /// Include names that start with a dot
     #[arg(short = 'a', long)]
     all: bool,
     #[arg(default_value = "/")]

@@ -8,11 +8,11 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::users;
 
-/// Make directories
+/// Create directories
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs mkdir /docs\n  dfs mkdir -p /docs/2026/11")]
 pub struct Args {
-    /// Also those above that are missing; no error if it exists
+    /// Create missing parent directories, and succeed if the directory already exists
     #[arg(short = 'p', long)]
     parents: bool,
     #[arg(required = true)]

@@ -12,10 +12,10 @@ use crate::remote::Remote;
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs mv /a.txt /b.txt\n  dfs mv /a /b /directory\n  dfs mv -n /a.txt /b.txt")]
 pub struct Args {
-    /// Never replace an existing file
+    /// Do not overwrite existing files
     #[arg(short = 'n', long)]
     no_clobber: bool,
-    /// SOURCE... DESTINATION
+    /// One or more sources, followed by the destination
     #[arg(required = true, num_args = 2.., value_names = ["SOURCE", "DESTINATION"])]
     paths: Vec<DfsPath>,
 }

@@ -13,14 +13,14 @@ use crate::role;
 
 pub use group::object as group_object;
 
-/// Serve as a namenode, or ask about the namenodes
+/// Run a namenode, or inspect and manage the namenodes' Raft group
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "Examples:\n  dfs namenode --config /etc/dfs/namenode.toml\n  dfs namenode list\n  dfs namenode add\n  dfs namenode replace nn2\n  dfs namenode transfer-leader nn3"
 )]
 #[command(subcommand_negates_reqs = true, args_conflicts_with_subcommands = true)]
 pub struct Args {
-    /// Serve in the foreground until SIGTERM or Ctrl-C
+    /// Run a namenode with this configuration file, in the foreground, until SIGTERM or Ctrl-C
     #[arg(long, value_name = "FILE", required = true)]
     config: Option<PathBuf>,
     #[command(subcommand)]
@@ -29,65 +29,66 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Question {
-    /// Print the name and the number of the namenode that leads
+    /// Print the name and ID of the leader
     Leader,
-    /// Make the leader write its state down and purge its log
+    /// Make the leader checkpoint its state and purge its Raft log
     PurgeLog,
-    /// Show the namenodes: who votes, who leads, who answers
+    /// List the namenodes with their Raft roles and reachability
     List,
-    /// Add a namenode while the others serve
+    /// Add a namenode without stopping the cluster
     #[command(before_help = "Examples:\n  dfs namenode add\n  dfs namenode add nn4 10.0.0.4:8020 10.0.0.4:8030 --id 4")]
     Add {
-        /// Default: the next one of the local cluster
+        /// Name of the new namenode; default: the next name in the local cluster
         name: Option<String>,
         #[command(flatten)]
         newcomer: group::Newcomer,
     },
-    /// Remove a namenode for good; its number is not used again
+    /// Permanently remove a namenode; its ID is never reused
     Remove {
-        /// Name or number
+        /// Namenode name or ID
         name: String,
     },
-    /// Put a new namenode in the place of one that is lost
+    /// Replace a lost namenode with a new one
     #[command(
         before_help = "Examples:\n  dfs namenode replace nn2\n  dfs namenode replace nn2 nn4 10.0.0.4:8020 10.0.0.4:8030 --id 4"
     )]
     Replace {
-        /// Name or number
+        /// Name or ID of the namenode to replace
         old: String,
-        /// Default: the next one of the local cluster
+        /// Name of the new namenode; default: the next name in the local cluster
         new: Option<String>,
         #[command(flatten)]
         newcomer: group::Newcomer,
     },
-    /// Go on with this one namenode when a majority of them has lost its disks for good
+    /// Recover from one surviving namenode after a majority have permanently lost their disks
     #[command(
         before_help = "\
 Examples:
   dfs namenode recover /var/lib/dfs/nn1/namenode.toml
   dfs namenode recover /var/lib/dfs/nn1/namenode.toml --others-are-lost",
         after_help = "\
-On the machine of the namenode that is left, while it is stopped. All others are given up for ever and must not be started
-again. What they had and this one had not is lost: what was done in the last moments, if anything."
+Stop the surviving namenode and run this command on its machine. Recovery
+permanently removes all other namenodes: never start them again. Any recent
+changes that the survivor had not received are lost."
     )]
     Recover {
-        /// Its configuration
+        /// Configuration file of the surviving namenode
         #[arg(value_name = "FILE")]
         config: PathBuf,
-        /// Do it; without this it is only said what would be done
+        /// Perform the recovery; without this flag, only print the plan
         #[arg(long)]
         others_are_lost: bool,
     },
-    /// Show the hash of each namenode's state at one log entry; exit code 6 if they differ
+    /// Compare the namenodes' state hashes at one Raft log index; exit with code 6 if they differ
     #[command(before_help = "Examples:\n  dfs namenode hash\n  dfs --json namenode hash --index 4711")]
     Hash {
-        /// At this entry, if it is among the last that were checked; default: have one checked now
+        /// Log index of one of the last 16 state checks; default: run a new check
         #[arg(long, value_name = "N")]
         index: Option<u64>,
     },
-    /// Have another namenode lead: the one that is named, or the one whose log is the most complete
+    /// Transfer leadership to another namenode
     TransferLeader {
-        /// Name or number
+        /// Name or ID of the new leader; default: the namenode with the most complete log
         to: Option<String>,
     },
 }

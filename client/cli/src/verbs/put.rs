@@ -9,25 +9,25 @@ use crate::error::{Failure, Result, Tally};
 use crate::path::{DfsPath, local_name};
 use crate::transfer::{ClusterTree, CopyOptions, LocalTree, Meta, Operand, Progress, StdinReader, Target, copy, pour};
 
-/// Copy files and trees into the cluster
+/// Copy local files and directories into the cluster
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "Examples:\n  dfs put report.pdf src/ /docs\n  dfs put -f -p report.pdf /docs/latest.pdf\n  tar c src | dfs put - /src.tar"
 )]
 pub struct Args {
-    /// Replace existing files
+    /// Overwrite existing files
     #[arg(short = 'f', long)]
     force: bool,
-    /// Keep times, owner and permission bits
+    /// Preserve timestamps, ownership and permissions
     #[arg(short = 'p', long)]
     preserve: bool,
-    /// Trees are copied whole in any case; accepted for habit
+    /// Ignored; directories are always copied recursively
     #[arg(short = 'r', short_alias = 'R', long, hide = true)]
     recursive: bool,
-    /// Files copied at once; a large one counts for four
+    /// Number of files to copy in parallel; a file of 1 MiB or more counts as four
     #[arg(short = 't', long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: u16,
-    /// LOCAL... DESTINATION; `-` is standard input
+    /// One or more local sources (`-` for standard input), followed by the destination in the cluster
     #[arg(required = true, num_args = 2.., value_names = ["LOCAL", "DESTINATION"])]
     paths: Vec<OsString>,
 }

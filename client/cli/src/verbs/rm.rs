@@ -9,14 +9,14 @@ use crate::error::{Failure, Result, Tally};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 
-/// Remove files, and with -r whole trees
+/// Remove files, or directory trees with -r
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs rm /docs/old.pdf\n  dfs rm -r /docs/2019")]
 pub struct Args {
-    /// Directories with all that is in them
+    /// Remove directories and their contents recursively
     #[arg(short = 'r', visible_short_alias = 'R', long)]
     recursive: bool,
-    /// No error for what does not exist
+    /// Ignore paths that do not exist
     #[arg(short = 'f', long)]
     force: bool,
     #[arg(required = true)]

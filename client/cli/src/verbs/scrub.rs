@@ -11,21 +11,21 @@ use crate::error::{Exit, Failure, Result};
 use crate::units;
 use crate::verbs::status::{self, NodeNames, ago_s, datanode_object};
 
-/// Show when replicas were last verified, or verify them now
+/// Show when replica checksums were last verified, or verify them now
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
-  dfs scrub                     how far the datanodes are
-  dfs scrub --now --wait        read and verify every replica there is
-  dfs scrub --now dn2")]
+  dfs scrub                show each datanode's scrub progress
+  dfs scrub --now --wait   read and verify every replica
+  dfs scrub --now dn2      start a scrub on one datanode")]
 pub struct Args {
-    /// Verify everything ahead of its turn
+    /// Start verifying all replicas now, ahead of schedule
     #[arg(long)]
     now: bool,
-    /// Stay until it is done, and show how far it is
+    /// Show progress and wait until the scrub is complete
     #[arg(long, requires = "now")]
     wait: bool,
-    /// All that are live, if none is named
+    /// Datanode names or IDs; default: all live datanodes
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 }

@@ -9,16 +9,17 @@ use crate::error::{Failure, Result, Tally};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 
-/// Set how many copies there are of each chunk of files
+/// Set the replication factor of files
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs setrep 2 /data/a.bin\n  dfs setrep -R 3 /docs --wait")]
 pub struct Args {
-    /// Also everything below directories (always so, as in Hadoop)
+    /// Ignored; directories are always processed recursively, as in Hadoop
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// Wait until the copies exist
+    /// Wait until the replicas exist
     #[arg(short = 'w', long)]
     wait: bool,
+    /// Number of replicas of each chunk
     #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICATION_MAX)))]
     copies: u8,
     #[arg(required = true)]

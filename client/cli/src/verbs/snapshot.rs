@@ -7,16 +7,16 @@ use crate::error::{Failure, Result};
 use crate::output::put_bytes;
 use crate::units;
 
-/// Keep the whole tree as it is now, to look at and copy from later
+/// List, create or remove read-only snapshots of the whole file system
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
-  dfs snapshot                             what snapshots there are, and what they cost
-  dfs snapshot create before-upgrade       a moment's work, however much there is
-  ls /mnt/dfs/.snapshots/before-upgrade    on a mount; no listing shows .snapshots itself
-  dfs cp -r /.snapshots/before-upgrade/doc /doc-as-it-was
+  dfs snapshot                            list snapshots and the space they hold
+  dfs snapshot create before-upgrade      take a snapshot; no data is copied
+  ls /mnt/dfs/.snapshots/before-upgrade   browse it (listings hide .snapshots)
+  dfs cp -r /.snapshots/before-upgrade/doc /doc-restored
   dfs snapshot remove before-upgrade
-  dfs snapshot create hourly --keep 24     for a timer: hourly-TIME, 24 of them")]
+  dfs snapshot create hourly --keep 24    create hourly-TIME; keep the newest 24")]
 pub struct Args {
     #[command(subcommand)]
     task: Option<Task>,
@@ -24,16 +24,16 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Task {
-    /// Take one, with everything in it that any client has done until now
+    /// Create a snapshot that includes the changes made so far by all clients
     Create {
-        /// Default: the time
+        /// Snapshot name; default: the current time in UTC
         #[arg(value_parser = parse_name)]
         name: Option<Name>,
-        /// Put the time behind the name, and remove the oldest of those named so until there are no more than N
+        /// Append the current time to the name, and keep only the newest N snapshots named this way
         #[arg(long, value_name = "N", requires = "name", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
     },
-    /// Remove snapshots; what only they had goes for good
+    /// Remove snapshots, and permanently delete the data that only they refer to
     Remove {
         #[arg(required = true, value_parser = parse_name)]
         names: Vec<Name>,

@@ -10,7 +10,7 @@ use crate::units;
 use crate::users;
 use crate::verbs::ls::{kind_letter, kind_name};
 
-/// Everything about files: size, times, owner, permissions
+/// Show file attributes, including size, timestamps, owner and permissions
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs stat /docs/report.pdf\n  dfs --json stat /docs | jq .size_bytes")]
 pub struct Args {

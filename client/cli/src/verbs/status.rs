@@ -20,14 +20,14 @@ use crate::units;
 use crate::verbs::balance;
 use crate::verbs::namenode::group_object;
 
-/// Health of the cluster, and what to do about it
+/// Show cluster health, with a suggested fix for each problem
 #[derive(clap::Args, Debug)]
-#[command(before_help = "Examples:\n  dfs status\n  dfs status --watch\n  dfs status --check || page-somebody")]
+#[command(before_help = "Examples:\n  dfs status\n  dfs status --watch\n  dfs status --check || send-alert")]
 pub struct Args {
-    /// Again every second, until Ctrl-C
+    /// Refresh every second until Ctrl-C
     #[arg(long)]
     watch: bool,
-    /// Exit code 1 unless it is HEALTH_OK
+    /// Exit with code 1 unless the health is HEALTH_OK
     #[arg(long)]
     check: bool,
 }

@@ -8,19 +8,19 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::units::parse_size;
 
-/// Print the end of a file, and follow it as it grows
+/// Print the last lines or bytes of a file, and optionally follow it
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "Examples:\n  dfs tail /logs/today\n  dfs tail -n 100 -f /logs/today\n  dfs tail -c 1K /data/a.bin"
 )]
 pub struct Args {
-    /// Lines
+    /// Number of lines to print
     #[arg(short = 'n', long, default_value_t = 10, conflicts_with = "bytes")]
     lines: u64,
-    /// Bytes instead of lines; K, M, G are understood
+    /// Print this many bytes instead of lines; accepts the suffixes K, M and G
     #[arg(short = 'c', long, value_parser = parse_size)]
     bytes: Option<u64>,
-    /// Go on with what is appended, until Ctrl-C
+    /// Keep printing data as it is appended, until Ctrl-C
     #[arg(short = 'f', long)]
     follow: bool,
     path: DfsPath,

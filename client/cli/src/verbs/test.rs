@@ -4,30 +4,30 @@ use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::path::DfsPath;
 
-/// Answer a question about a path by the exit code: 0 yes, 1 no
+/// Test a condition on a path; exit with code 0 if it is true and 1 if it is false
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs test -e /done && echo done\n  dfs test -d /docs || dfs mkdir /docs")]
 #[command(group = clap::ArgGroup::new("question").required(true))]
 pub struct Args {
-    /// It exists
+    /// True if the path exists
     #[arg(short = 'e', group = "question")]
     exists: bool,
-    /// It is a directory
+    /// True if the path is a directory
     #[arg(short = 'd', group = "question")]
     directory: bool,
-    /// It is a regular file
+    /// True if the path is a regular file
     #[arg(short = 'f', group = "question")]
     file: bool,
-    /// It is not empty
+    /// True if the size is greater than zero
     #[arg(short = 's', group = "question")]
     size: bool,
-    /// It may be written
+    /// True if the caller has write permission
     #[arg(short = 'w', group = "question")]
     writable: bool,
-    /// It may be read
+    /// True if the caller has read permission
     #[arg(short = 'r', group = "question")]
     readable: bool,
-    /// It is empty
+    /// True if the size is zero
     #[arg(short = 'z', group = "question")]
     zero: bool,
     path: DfsPath,

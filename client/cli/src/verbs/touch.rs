@@ -8,11 +8,11 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::users;
 
-/// Make empty files, or set the times of existing ones to now
+/// Create empty files, or set the timestamps of existing files to the current time
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs touch /done\n  dfs touch -c /maybe")]
 pub struct Args {
-    /// Make nothing
+    /// Do not create missing files
     #[arg(short = 'c', long)]
     no_create: bool,
     #[arg(required = true)]

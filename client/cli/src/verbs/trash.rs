@@ -19,17 +19,19 @@ use crate::remote::Remote;
 use crate::verbs::{rm, status};
 use crate::{units, users};
 
-/// Get back what was removed, and say how long that is possible
+/// List and restore removed files, or configure how long the trash keeps them
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
-  dfs trash                          how long things are kept, and how much there is
-  dfs trash list /docs               what was removed from /docs
-  dfs trash restore /docs/2019       put it back where it was, with all that was in it
-  dfs trash restore /docs            /docs is still there: what it lost last, and in the hour before
+  dfs trash                      show the retention period and the trash size
+  dfs trash list /docs           list what was removed from /docs
+  dfs trash restore /docs/2019   restore a removed directory and its contents
+  dfs trash restore /docs        if /docs still exists, restore the entry last
+                                 removed from it and any from the hour before
   dfs trash restore /a.txt --to /b.txt
-  dfs trash keep 7d                  keep what is removed for a week; 0 keeps nothing, and empties it
-  dfs trash empty                    what is in it goes for good, now")]
+  dfs trash keep 7d              keep removed files for a week
+  dfs trash keep 0               disable and empty the trash
+  dfs trash empty                permanently delete the contents of the trash")]
 pub struct Args {
     #[command(subcommand)]
     task: Option<Task>,
@@ -37,23 +39,23 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Task {
-    /// What was removed from a directory, the newest last; not from directories in it that are still there
+    /// List what was removed from a directory, oldest first; subdirectories that still exist are not searched
     List {
         #[arg(default_value = "/")]
         directory: DfsPath,
     },
-    /// Put things back where they were
+    /// Restore removed files and directories to their original paths
     Restore(restore::Args),
-    /// Say how long what is removed is kept
+    /// Set how long the trash keeps removed files
     Keep {
-        /// 7d, 12h, 90m; 0 for not at all, which also empties the trash
+        /// Retention period, such as 7d, 12h or 90m; 0 disables and empties the trash
         #[arg(value_parser = parse_time)]
         time: Duration,
-        /// What is younger than this when it is removed goes at once: programs make and remove files all the time
+        /// Files younger than this bypass the trash, so that temporary files do not fill it
         #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "10s")]
         min_age: Duration,
     },
-    /// Remove all that is in it for good; of other users only as root
+    /// Permanently delete your files in the trash, or every user's if run as root
     Empty,
 }
 

@@ -6,11 +6,11 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::units::parse_size;
 
-/// Set the size of files: what is cut is gone, what is added reads as zeros
+/// Shrink or extend files to a given size; an extended range reads as zeros
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs truncate -s 0 /logs/today\n  dfs truncate -s 10G /sparse")]
 pub struct Args {
-    /// K, M, G, T are understood
+    /// New size in bytes; accepts the suffixes K, M, G and T
     #[arg(short = 's', long, value_parser = parse_size)]
     size: u64,
     #[arg(required = true)]

@@ -11,18 +11,18 @@ use crate::local::mounts::{self, Unmount};
 /// How long a mount may take to store what is left: longer than its own deadline, unless that was made long.
 const STORE_WAIT: Duration = Duration::from_secs(60);
 
-/// Unmount directories, when all that was written there is stored
+/// Flush pending writes to the cluster and unmount
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs umount /mnt\n  dfs umount --lazy /mnt")]
 pub struct Args {
-    /// Even if programs use it: they keep what they have open, and what is not stored yet is left to the mount's
-    /// process
+    /// Detach the mount even if it is in use; open files stay usable, and the mount process flushes pending writes in
+    /// the background
     #[arg(short = 'l', long)]
     lazy: bool,
-    /// Even if the cluster does not answer: calls that are under way fail
+    /// Unmount even if the cluster is unreachable; calls in progress fail, and pending writes may be lost
     #[arg(short = 'f', long, conflicts_with = "lazy")]
     force: bool,
-    /// Store everything, and leave it mounted
+    /// Flush pending writes without unmounting
     #[arg(long, conflicts_with_all = ["lazy", "force"])]
     keep: bool,
     #[arg(required = true)]

@@ -19,37 +19,37 @@ use crate::local::{images, mounts, namenodes, scaffold};
 use crate::units;
 use crate::verbs::mount::options::MountWishes;
 
-/// Start a cluster on this machine, or start again what does not run of it
+/// Start a local cluster on this machine, or restart its stopped processes
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "Examples:\n  dfs up\n  dfs up --mount ./mnt\n  dfs up --mount ./mnt -o dirsync\n  dfs up --dir /tmp/try --namenodes 1 --datanodes 3\n  sudo dfs up --fs xfs:400M\n  sudo dfs up --netns"
 )]
 pub struct Args {
-    /// 1, 3 or 5; default 3. More than there are: the rest is added
+    /// Number of namenodes: 1, 3 or 5; default 3; a higher number adds namenodes to an existing cluster
     #[arg(long, value_name = "N")]
     namenodes: Option<usize>,
-    /// Default 4
+    /// Number of datanodes; default 4
     #[arg(long, value_name = "N")]
     datanodes: Option<usize>,
-    /// Copies of each chunk; default 3
+    /// Number of replicas of each chunk; default 3
     #[arg(long, value_name = "N")]
     replication: Option<u8>,
-    /// Where everything is kept; default ./dfs-data
+    /// Directory for the cluster's data, configuration and logs; default: that of the cluster file (./dfs-data)
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Also mount it here; may be given several times
+    /// Also mount the cluster on this directory; can be repeated
     #[arg(long, value_name = "DIR")]
     mount: Vec<PathBuf>,
-    /// Options of the mounts that this adds, as `dfs mount -o` takes them
+    /// Options for the mounts that this command adds, as for `dfs mount -o`
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
-    /// A file system of its own for each node, as xfs:400M or ext4:400M; needs root
+    /// Give each node its own file system image, such as xfs:400M or ext4:400M; requires root
     #[arg(long, value_name = "KIND:SIZE")]
     fs: Option<Filesystem>,
-    /// A network namespace with an address of its own for each process, so that links can be cut; needs root
+    /// Run each process in its own network namespace with its own address, to test network partitions; requires root
     #[arg(long, conflicts_with = "base_port")]
     netns: bool,
-    /// First of the UDP ports: namenodes from N, their Raft from N+10, datanodes from N+20
+    /// First UDP port; namenode ports start at N, Raft ports at N+10 and datanode ports at N+20
     #[arg(long, value_name = "N")]
     base_port: Option<u16>,
 }

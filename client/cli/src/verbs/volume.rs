@@ -13,14 +13,14 @@ use crate::error::{Failure, Result};
 use crate::units;
 use crate::verbs::status::{self, NodeNames};
 
-/// The disks of datanodes: which there are, add, empty and replace them
+/// List, add, drain or replace the volumes (disks) of datanodes
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
   dfs volume list
-  dfs volume add dn1 /mnt/disk2          take an empty folder into use
-  dfs volume drain dn1 /mnt/disk1        move what is on it elsewhere
-  dfs volume replace dn1 /mnt/disk1      a new disk is mounted where one failed")]
+  dfs volume add dn1 /mnt/disk2       use an empty directory as a new volume
+  dfs volume drain dn1 /mnt/disk1     move its chunks away and stop using it
+  dfs volume replace dn1 /mnt/disk1   use a new disk in place of a failed one")]
 pub struct Args {
     #[command(subcommand)]
     task: Task,
@@ -28,24 +28,26 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Task {
-    /// Every volume, its room, and what is wrong with it
+    /// List volumes with their free space and any errors
     List {
+        /// Datanode name or ID; default: all datanodes
         #[arg(value_name = "NODE")]
         node: Option<String>,
     },
-    /// Take a folder on the node's machine into use; also one that failed and is in order again
+    /// Add a directory as a volume, or return a failed volume to service after repair
     Add(Where),
-    /// Move its chunks to other volumes, or nodes, then take it out of use; `add` stops that
+    /// Move a volume's chunks to other volumes or datanodes, then stop using it; `add` cancels the drain
     Drain(Where),
-    /// Use the new, empty disk that is mounted where one failed
+    /// Replace a failed volume with a new, empty disk mounted at the same path
     Replace(Where),
 }
 
 #[derive(clap::Args, Debug)]
 struct Where {
+    /// Datanode name or ID
     #[arg(value_name = "NODE")]
     node: String,
-    /// Absolute, on the node's machine
+    /// Absolute path of the volume on the datanode's machine
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }

@@ -8,11 +8,11 @@ use crate::error::{Exit, Failure, Result};
 use crate::units;
 use crate::verbs::status::{NodeNames, Settling, ask, left_to_do};
 
-/// Wait until every chunk has its copies and all nodes agree
+/// Wait until every chunk is fully replicated and all nodes are in sync
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs wait-healthy --timeout 60 && echo 'safe to stop the next node'")]
 pub struct Args {
-    /// Seconds; exit code 5 if it takes longer
+    /// Timeout in seconds; exit with code 5 if it expires
     #[arg(long, value_name = "S", default_value_t = 60)]
     timeout: u64,
 }

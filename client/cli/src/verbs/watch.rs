@@ -11,13 +11,13 @@ use crate::output::Tone;
 use crate::units;
 use crate::verbs::status::{NodeNames, Settling, ask, left_to_do, repair_object};
 
-/// Watch the cluster repair itself, a line a second
+/// Print the progress of re-replication, one line per second
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "Examples:\n  dfs watch\n  dfs watch --until-healthy\n  dfs --json watch | jq .chunks.under_replicated"
 )]
 pub struct Args {
-    /// End when nothing is left to repair
+    /// Exit when nothing is left to repair
     #[arg(long)]
     until_healthy: bool,
 }

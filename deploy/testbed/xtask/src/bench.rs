@@ -31,23 +31,23 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum With {
-    /// Compares with MooseFS (Debian's packages, goal 3) and with the disk, row by row
+    /// Compare dfs with MooseFS (Debian's packages, 3 replicas) and the local disk on each workload
     Peers(peers::Options),
-    /// Kills one of four data servers here and in MooseFS, and waits for the copies
+    /// Kill one of four data servers and measure the re-replication time, in dfs and in MooseFS
     Heal(heal::Options),
-    /// Kills the leading namenode under a working mount, and measures how long that stands still
+    /// Kill the leader while a mount is in use, and measure how long the mount stalls
     Leader(leader::Options),
-    /// Measures one group of namenodes: creates, stats, memory for each file, restart
+    /// Measure the namenodes: create and stat throughput, memory per file and restart time
     Group(group::Options),
 }
 
 /// With what and where a benchmark runs.
 #[derive(clap::Args)]
 struct Place {
-    /// A dfs program that is built already
+    /// Use this dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Where all data goes; the disk that is measured
+    /// Directory for all benchmark data; it selects the disk to measure
     #[arg(long, default_value = "dfs-bench")]
     dir: PathBuf,
 }
@@ -66,16 +66,16 @@ impl Place {
 struct OwnOptions {
     #[command(flatten)]
     place: Place,
-    /// Options of the mount
+    /// Mount options
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     mount_options: Vec<String>,
     /// Size of the sequential file, in MiB
     #[arg(long, default_value_t = 1024)]
     large_mib: u64,
-    /// Files of 4 KiB to create, stat, list and read
+    /// Number of 4 KiB files to create, stat, list and read
     #[arg(long, default_value_t = 1000)]
     files: u64,
-    /// Also print the rows as one JSON object
+    /// Also print the results as one JSON object
     #[arg(long)]
     json: bool,
 }

@@ -16,16 +16,16 @@ pub use input::Input;
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// A dfs program that is built already
+    /// Use this dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// End after the summary instead of leaving the cluster running
+    /// Exit after the summary instead of leaving the cluster running
     #[arg(long)]
     once: bool,
-    /// Where the demo keeps its cluster, its mount and its input; made new each time
+    /// Directory for the demo's cluster, mount and input; recreated on each run
     #[arg(long, default_value = "dfs-demo")]
     dir: PathBuf,
-    /// Files of the source tree to copy in, at least
+    /// Minimum number of source files to copy in
     #[arg(long, default_value_t = 3000)]
     files: usize,
     /// Size of the large file, in MiB

@@ -10,10 +10,10 @@ use crate::run::program;
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// A dfs program that is built already
+    /// Use this dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// The name of the new folder in deploy/testbed/fixtures: a date, so that names are in the order of time
+    /// Name of the new directory in deploy/testbed/fixtures; use a date, so that names sort chronologically
     #[arg(long)]
     name: String,
 }

@@ -13,7 +13,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", about = "Build, show, test and measure dfs")]
+#[command(name = "cargo xtask", about = "Build, demonstrate, test and benchmark dfs")]
 struct Args {
     #[command(subcommand)]
     task: Task,
@@ -21,19 +21,19 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Plays the main job on a local cluster: copy in, kill nodes, watch it heal, carry on
+    /// Run a demo on a local cluster: copy files in, kill nodes and watch the cluster recover
     Demo(demo::Options),
-    /// Everything: format, lints, unit, property, cluster and mount tests
+    /// Check formatting and lints, and run the unit, property, cluster and mount tests
     Test(test::Options),
-    /// Runs git, sqlite, rsync, fio, pjdfstest, fsx and others on a mount
+    /// Run git, sqlite, rsync, fio, pjdfstest, fsx and other programs on a mount
     Programs(programs::Options),
-    /// Kills, cuts off, fills and damages a local cluster, and checks that nothing promised is lost
+    /// Inject crashes, partitions, full disks and corruption into a local cluster, and check its guarantees
     Torture(torture::Options),
-    /// Keeps a data folder as the program writes it today, which later ones must open
+    /// Save a data directory in the current format, as a fixture that later versions must be able to open
     Fixture(fixture::Options),
-    /// Formats the code and applies the lints' own suggestions
+    /// Apply clippy's suggested fixes and format the code
     Fix,
-    /// Measures mount and command line beside the raw disk
+    /// Benchmark the mount and the command line against the local disk
     Bench(bench::Options),
 }
 

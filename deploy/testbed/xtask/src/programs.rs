@@ -24,19 +24,19 @@ pub use python::PYTHON;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
-    /// A dfs program that is built already
+    /// Use this dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Options of the mount, besides those that it has anyway
+    /// Additional mount options
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     mount_options: Vec<String>,
-    /// Run only these, by their names; may be given several times
+    /// Run only the named program; can be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Operations of fsx for each of its seeds
+    /// Number of fsx operations per seed
     #[arg(long, value_name = "N", default_value_t = suites::FSX_OPERATIONS)]
     fsx_operations: u64,
-    /// Kill the datanodes in turn while fsx runs, one every 5 s, and start them again
+    /// While fsx runs, kill and restart the datanodes in turn, one every 5 s
     #[arg(long)]
     kill_datanodes: bool,
 }

@@ -12,7 +12,7 @@ use crate::{prerequisites, programs, torture};
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// Leave out the tests that start clusters and mounts
+    /// Skip the tests that start clusters and mounts
     #[arg(long)]
     quick: bool,
 }

@@ -18,7 +18,7 @@ use crate::verbs::up::start_member;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Names go with numbers: the next one, or one that is there already and only has to be started
+    /// Name of the next datanode in sequence (the default), or of an existing datanode to start
     #[arg(value_name = "NODE")]
     name: Option<String>,
 }

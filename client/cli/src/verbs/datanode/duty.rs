@@ -15,33 +15,36 @@ use crate::verbs::status::{self, NodeNames, duty_name};
 
 #[derive(clap::Args, Debug)]
 pub struct Decommission {
+    /// Datanode name or ID
     #[arg(value_name = "NODE")]
     node: String,
-    /// Only say what would be moved, and what cannot be
+    /// Only report what would be moved and what cannot be moved
     #[arg(long)]
     dry_run: bool,
-    /// Stop it, and put the node back in service
+    /// Cancel decommissioning and return the datanode to service
     #[arg(long, conflicts_with = "dry_run")]
     cancel: bool,
-    /// Stay until it is done, and show how far it is
+    /// Show progress and wait until decommissioning is complete
     #[arg(long, conflicts_with_all = ["dry_run", "cancel"])]
     wait: bool,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct Maintenance {
+    /// Datanode name or ID
     #[arg(value_name = "NODE")]
     node: String,
-    /// 30m, 2h, 1day; at most 7days
+    /// Length of the maintenance window, such as 30m, 2h or 1day; at most 7days
     #[arg(long = "for", value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
     time: Duration,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct Remove {
+    /// Datanode name or ID
     #[arg(value_name = "NODE")]
     node: String,
-    /// Only say what would be lost
+    /// Only report what would be lost
     #[arg(long)]
     dry_run: bool,
 }

@@ -17,10 +17,11 @@ use crate::units;
 /// The namenode that is to come. Without addresses it is made and started on this machine, in the folder of `dfs up`.
 #[derive(clap::Args, Debug)]
 pub struct Newcomer {
-    /// Where its meta plane and its Raft plane are reached, if it runs elsewhere already
+    /// Client address and Raft address of a new namenode that is already running; if omitted, the namenode is created
+    /// and started in the local cluster of `dfs up`
     #[arg(num_args = 2, value_names = ["ADDR", "RAFT_ADDR"], requires = "id")]
     addrs: Vec<SocketAddr>,
-    /// The number in its certificate
+    /// Node ID in the new namenode's certificate
     #[arg(long, value_name = "N", requires = "addrs")]
     id: Option<u64>,
 }

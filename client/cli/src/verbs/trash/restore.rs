@@ -22,13 +22,14 @@ const TOGETHER_S: i64 = 3600;
 pub struct Args {
     #[arg(required = true)]
     paths: Vec<DfsPath>,
-    /// Put it there instead: a path that nothing has yet
+    /// Restore to this path instead; it must not exist
     #[arg(long, value_name = "PATH")]
     to: Option<DfsPath>,
-    /// Not the last thing of that name, but the one so many before
+    /// Restore an older version of the path: 0 is the one removed last, 1 the one before it, and so on
     #[arg(long, value_name = "N", default_value_t = 0)]
     before: usize,
-    /// With directories, also what was removed from them more than an hour earlier
+    /// For a directory, restore everything removed from it, not only what was removed within an hour of the last
+    /// removal
     #[arg(long)]
     all: bool,
 }

@@ -20,19 +20,19 @@ use crate::prerequisites;
 pub struct Options {
     #[command(flatten)]
     place: Place,
-    /// Clients, each with connections and a session of its own
+    /// Number of clients, each with its own connections and session
     #[arg(long, default_value_t = 8)]
     clients: usize,
-    /// Requests that each client has under way at a time, where each is waited for
+    /// Concurrent requests per client in the synchronous workloads
     #[arg(long, default_value_t = 16)]
     at_once: usize,
-    /// Seconds for each of the rows where each request is waited for
+    /// Duration of each synchronous workload, in seconds
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Files to make, without content; memory and restart are measured with all of them
+    /// Number of empty files to create before measuring memory use and restart time
     #[arg(long, default_value_t = 1_000_000)]
     files: u64,
-    /// Also write what was measured to this file, as JSON
+    /// Also write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 }

@@ -17,10 +17,10 @@ use crate::prerequisites;
 pub struct Options {
     #[command(flatten)]
     place: Place,
-    /// What is stored, in MiB
+    /// Amount of data to store, in MiB
     #[arg(long, default_value_t = 1024)]
     mib: u64,
-    /// Give up after so many seconds
+    /// Timeout in seconds
     #[arg(long, default_value_t = 1800)]
     deadline: u64,
 }

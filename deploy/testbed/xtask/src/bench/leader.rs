@@ -17,7 +17,7 @@ use crate::prerequisites;
 pub struct Options {
     #[command(flatten)]
     place: Place,
-    /// How often the leader is killed
+    /// Number of times to kill the leader
     #[arg(long, default_value_t = 9)]
     deaths: usize,
 }

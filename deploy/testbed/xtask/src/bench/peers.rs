@@ -17,37 +17,37 @@ use crate::prerequisites;
 pub struct Options {
     #[command(flatten)]
     place: Place,
-    /// Rounds; the median of each row counts
+    /// Number of rounds; each workload reports its median
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Measure the mount with -o dirsync in the first round only: it takes as long as all others together
+    /// Measure the -o dirsync mount in the first round only; it takes as long as all the others together
     #[arg(long)]
     dirsync_once: bool,
-    /// Another dfs program, to be measured in place of the mount with -o dirsync: the one before a change
+    /// Measure this baseline dfs binary in place of the -o dirsync mount, for a before/after comparison
     #[arg(long, value_name = "FILE", conflicts_with = "dirsync_once")]
     before: Option<PathBuf>,
-    /// Only these rows
+    /// Run only these groups of workloads
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     only: Vec<Part>,
     /// Size of the sequential file, in MiB
     #[arg(long, default_value_t = 1024)]
     large_mib: u64,
-    /// Files of 4 KiB
+    /// Number of 4 KiB files
     #[arg(long, default_value_t = 2000)]
     files: u64,
-    /// Everybody in a network of his own behind a bridge, the client too: nothing is read past the servers
+    /// Run each server and the client in its own network namespace on a bridge, so that all reads cross the network
     #[arg(long)]
     remote: bool,
-    /// With --remote: bytes that a packet may have; 9000 are jumbo frames
+    /// With --remote: MTU in bytes; use 9000 for jumbo frames
     #[arg(long, value_name = "BYTES", default_value_t = MTU, requires = "remote")]
     mtu: u32,
-    /// With --remote: our datanodes offer TCP for bulk bytes (`bulk_tcp` in their configuration)
+    /// With --remote: let the dfs datanodes transfer bulk data over TCP (`bulk_tcp` in their configuration)
     #[arg(long, requires = "remote")]
     tcp: bool,
-    /// Tell MooseFS to sync as much as it can: its master each change, its chunk servers a chunk that they close
+    /// Make MooseFS sync as often as it can: the master after each change, chunk servers when they close a chunk
     #[arg(long)]
     synced: bool,
-    /// Also write the rows of every round to this file, as JSON
+    /// Also write the results of every round to this file as JSON
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 }

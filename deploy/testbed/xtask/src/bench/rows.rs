@@ -28,15 +28,15 @@ const WRITTEN_BEHIND: Duration = Duration::from_secs(3);
 /// Rows that belong together, because one works on what the other has left. All are measured in this order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Part {
-    /// Large files, sequential and at random
+    /// Sequential and random I/O on large files
     Large,
-    /// Small writes with an fsync each
+    /// Small writes, each followed by fsync
     Synced,
-    /// Small files and names, one after the other
+    /// Small-file and metadata operations, one at a time
     Small,
-    /// The same by eight at once
+    /// Small-file and metadata operations, eight in parallel
     AtOnce,
-    /// cp, grep, tar, rm and git on source code
+    /// cp, grep, tar, rm and git on a source tree
     Trees,
 }
 
