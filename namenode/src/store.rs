@@ -20,6 +20,7 @@ pub mod log;
 pub mod log_writer;
 pub mod reserve;
 pub mod state;
+mod wal;
 
 /// RocksDB or the file system failed.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +49,7 @@ impl StoreError {
     pub fn is_damage(&self) -> bool {
         match self {
             StoreError::Damaged(_) => true,
-            StoreError::Db { source, .. } => !self.is_no_space() && !source.as_ref().contains("Permission denied"),
+            StoreError::Db { source, .. } => is_damage_text(source.as_ref()),
             StoreError::Io { .. } | StoreError::Newer { .. } => false,
         }
     }
@@ -62,6 +63,25 @@ impl StoreError {
             StoreError::Damaged(_) | StoreError::Newer { .. } => false,
         }
     }
+}
+
+/// Whether an error of RocksDB means damage. It has one kind for all system errors, so the text decides.
+fn is_damage_text(text: &str) -> bool {
+    const NOT_DAMAGE: [&str; 10] = [
+        "No space left on device",
+        "Disk quota exceeded",
+        "Permission denied",
+        "Operation not permitted",
+        "Read-only file system",
+        "Too many open files",
+        "Cannot allocate memory",
+        // The database is in use.
+        "While lock file",
+        "lock hold by current process",
+        // A newer program has added tables.
+        "Column families not opened",
+    ];
+    !NOT_DAMAGE.iter().any(|sign| text.contains(sign))
 }
 
 /// For `map_err`: says what was being done.
@@ -81,8 +101,8 @@ fn options() -> rocksdb::Options {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_paranoid_checks(true);
-    // What a crash leaves half written at the end of a log was never acknowledged. Anything else that does not read
-    // well is damage: by RocksDB's default it would be dropped, with all that follows it, and nobody told.
+    // RocksDB's default silently drops a damaged record and all that follow it. This mode refuses them, and also most
+    // torn tails, which `wal` therefore removes first.
     options.set_wal_recovery_mode(rocksdb::DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_max_background_jobs(2);
     options.set_keep_log_file_num(2);
@@ -100,5 +120,19 @@ mod tests {
         assert!(of(std::io::ErrorKind::StorageFull).is_no_space());
         assert!(!of(std::io::ErrorKind::Other).is_no_space());
         assert!(!StoreError::Damaged("a row is cut off".into()).is_no_space());
+    }
+
+    #[test]
+    fn limits_of_the_machine_and_tables_of_a_newer_program_are_not_damage() {
+        for errno in [rustix::io::Errno::MFILE, rustix::io::Errno::DQUOT, rustix::io::Errno::ROFS] {
+            assert!(!is_damage_text(&format!("IO error: While open a file: {}", std::io::Error::from(errno))));
+        }
+        assert!(is_damage_text("Corruption: checksum mismatch"));
+        let dir = tempfile::tempdir().unwrap();
+        let newer = rocksdb::DB::open_cf(&options(), dir.path(), ["newer"]).unwrap();
+        let is_damage = || log::LogDb::open(dir.path()).err().unwrap().is_damage();
+        assert!(!is_damage(), "in use");
+        drop(newer);
+        assert!(!is_damage(), "an unknown table");
     }
 }

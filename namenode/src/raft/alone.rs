@@ -72,7 +72,7 @@ pub fn go_alone(own: u64, member: &Member, data_dir: &Path) -> Result<(), StoreE
     for entry in &entries {
         changes.push(LogChange::Append { index: entry.log_id.index, entry: encode(entry)? });
     }
-    log.write(&changes, true)
+    log.write(&changes)
 }
 
 struct Seen {

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use rocksdb::{DB, Direction, IteratorMode, ReadOptions, WriteBatch, WriteOptions};
 
-use super::{StoreError, db, options};
+use super::{StoreError, db, options, wal};
 
 /// Entry keys: this byte, then the index, big-endian, so that keys sort as indexes do.
 const ENTRY: u8 = b'e';
@@ -59,15 +59,17 @@ pub struct LogDb {
 }
 
 impl LogDb {
+    /// The caller holds the lock of the data folder.
     pub fn open(path: &Path) -> Result<LogDb, StoreError> {
+        wal::trim_torn_tail(path)?;
         let mut options = options();
         options.set_write_buffer_size(64 << 20);
         Ok(LogDb { db: DB::open(&options, path).map_err(db("cannot open the log"))? })
     }
 
-    /// Does the changes in their order, all or none of them. With `sync` they are on the disk when this
-    /// returns; RocksDB does not sync unless it is told to.
-    pub fn write(&self, changes: &[LogChange], sync: bool) -> Result<(), StoreError> {
+    /// Does the changes in their order, all or none of them. They are on the disk when this returns: `wal` relies
+    /// on there being at most one unsynced record.
+    pub fn write(&self, changes: &[LogChange]) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         for change in changes {
             match change {
@@ -81,7 +83,7 @@ impl LogDb {
             }
         }
         let mut write = WriteOptions::default();
-        write.set_sync(sync);
+        write.set_sync(true);
         self.db.write_opt(batch, &write).map_err(db("cannot write the log"))
     }
 
@@ -152,10 +154,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         {
             let log = LogDb::open(dir.path()).unwrap();
-            log.write(&(1..=300).map(append).collect::<Vec<_>>(), true).unwrap();
-            log.write(&[LogChange::Mark(Mark::Vote, b"me".to_vec())], true).unwrap();
-            log.write(&[LogChange::Truncate { from: 257 }], true).unwrap();
-            log.write(&[LogChange::Purge { to: 250 }, LogChange::Mark(Mark::Purged, b"250".to_vec())], true).unwrap();
+            log.write(&(1..=300).map(append).collect::<Vec<_>>()).unwrap();
+            log.write(&[LogChange::Mark(Mark::Vote, b"me".to_vec())]).unwrap();
+            log.write(&[LogChange::Truncate { from: 257 }]).unwrap();
+            log.write(&[LogChange::Purge { to: 250 }, LogChange::Mark(Mark::Purged, b"250".to_vec())]).unwrap();
         }
         let log = LogDb::open(dir.path()).unwrap();
         assert_eq!(indexes(&log), (251..=256).collect::<Vec<_>>());
@@ -169,7 +171,7 @@ mod tests {
     fn a_write_after_a_truncation_in_the_same_batch_stays() {
         let dir = tempfile::tempdir().unwrap();
         let log = LogDb::open(dir.path()).unwrap();
-        log.write(&[append(1), append(2), LogChange::Truncate { from: 2 }, append(2)], true).unwrap();
+        log.write(&[append(1), append(2), LogChange::Truncate { from: 2 }, append(2)]).unwrap();
         assert_eq!(indexes(&log), [1, 2]);
     }
 
@@ -177,7 +179,7 @@ mod tests {
     fn a_byte_limit_still_gives_one_entry() {
         let dir = tempfile::tempdir().unwrap();
         let log = LogDb::open(dir.path()).unwrap();
-        log.write(&(1..=9).map(append).collect::<Vec<_>>(), true).unwrap();
+        log.write(&(1..=9).map(append).collect::<Vec<_>>()).unwrap();
         assert_eq!(log.entries(3, 9, 1).unwrap().len(), 1);
         assert_eq!(log.entries(3, 9, 24).unwrap().len(), 3);
         assert_eq!(log.entries(3, 5, usize::MAX).unwrap().len(), 2);

@@ -25,7 +25,7 @@ pub type Done = Box<dyn FnOnce(Result<(), String>) + Send>;
 
 struct Job {
     changes: Vec<LogChange>,
-    /// `None`: need not be on the disk soon; rides along with the next synced write.
+    /// `None`: no caller waits for these changes.
     done: Option<(Done, OtherThread)>,
 }
 
@@ -140,7 +140,7 @@ fn write_all(log: &LogDb, mut queue: mpsc::Receiver<Job>, fail: &FailStop, busy:
                 next = queue.try_recv().ok();
             }
         }
-        let written = busy.during(|| log.write(&changes, !waiting.is_empty()));
+        let written = busy.during(|| log.write(&changes));
         let result = written.map_err(|error| error.to_string());
         for (done, _thread) in waiting {
             done(result.clone());

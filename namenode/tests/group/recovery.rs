@@ -1,6 +1,7 @@
 //! CONSISTENCY.md, section 11.6: one namenode goes on alone when the others are lost for good.
 
 use std::fs;
+use std::io::Write;
 
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
 use dfs_proto::{ErrorKind, Role};
@@ -45,4 +46,31 @@ fn the_last_of_three_goes_on_with_everything_and_gets_new_company() {
         assert_eq!(group.admin().group(GroupRequest::Add(group.addr(new))), Ok(GroupReply::Changed));
     }
     assert_eq!(group.admin().voters(), [1, 4, 5]);
+}
+
+/// Appends a record with a wrong checksum to the newest write-ahead log of a namenode's Raft log.
+fn tear_log(group: &Group, index: usize) {
+    let files = fs::read_dir(group.data_dir(index).join("log")).unwrap().map(|entry| entry.unwrap().path());
+    let newest = files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).max().unwrap();
+    let torn = [&[0x11, 0x22, 0x33, 0x44, 0x40, 0, 1][..], &[0; 64]].concat();
+    fs::OpenOptions::new().append(true).open(newest).unwrap().write_all(&torn).unwrap();
+}
+
+#[test]
+fn namenodes_start_and_recover_when_every_log_has_a_torn_tail() {
+    let mut group = Group::formed(3, |_| {});
+    let session = group.client(Role::Client, 100).open_session();
+    group.client(Role::Client, 100).mutate(request(session.session, 1), mkdir("kept")).unwrap();
+    (0..3).for_each(|index| group.kill(index));
+    (0..3).for_each(|index| tear_log(&group, index));
+    (0..3).for_each(|index| group.restart(index));
+    assert_eq!(group.client(Role::Client, 100).names(session), ["kept"]);
+
+    let survivor = group.admin().leader();
+    (0..3).for_each(|index| group.kill(index));
+    tear_log(&group, survivor);
+    dfs_namenode::recover(group.config(survivor)).unwrap();
+    group.restart(survivor);
+    let client = group.client(Role::Client, 100);
+    assert_eq!(client.names(client.open_session()), ["kept"]);
 }
