@@ -1,23 +1,29 @@
 //! Room that is kept for the day when the disk is full.
 //!
-//! A namenode that cannot write its log ends, and files can only be deleted while it runs. So it holds a file of its
-//! own that it gives up when room is short; from then on it refuses what makes the state grow, and goes on with all
-//! else. When there is room again it takes the file back. Nobody has to start anything.
+//! A namenode that cannot write its log ends, and files can only be deleted while it runs. So it refuses what makes
+//! the state grow while RocksDB still has space for a flush, and goes on with all else. It also holds a reserve file,
+//! which it releases when the disk is all but full and takes back when there is space again.
 
-use std::fs::{self, OpenOptions};
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::NamenodeDisk;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::io::Errno;
 use tracing::{error, info};
 
 /// Some minutes of deleting, snapshots put off.
 const RESERVE_BYTES: u64 = 32 << 20;
 /// Of a small disk no more than this part.
 const PART_OF_DISK: u64 = 16;
+/// Free space for flushing the memtables of the state (128 MiB) and of the log (64 MiB): a failed flush ends the
+/// process. It is less than what a datanode on the same disk leaves free.
+const HEADROOM_BYTES: u64 = 192 << 20;
+/// On a small disk the headroom is at most this fraction.
+const HEADROOM_PART_OF_DISK: u64 = 5;
 
 #[derive(Debug)]
 pub struct Reserve {
@@ -40,6 +46,12 @@ fn decide(free: u64, held: bool, size: u64) -> Step {
         false if free >= 2 * size => Step::Take,
         _ => Step::Nothing,
     }
+}
+
+/// Whether growth is refused. A shortage ends only with an eighth of the headroom to spare, so that it does not flap.
+fn lacks_headroom(free: u64, total: u64, was_short: bool) -> bool {
+    let headroom = HEADROOM_BYTES.min(total / HEADROOM_PART_OF_DISK);
+    free < headroom + if was_short { headroom / 8 } else { 0 }
 }
 
 impl Reserve {
@@ -67,33 +79,37 @@ impl Reserve {
 
     /// Sees how much room there is. To be called again and again, more often than a disk fills.
     pub fn look(&self) -> io::Result<()> {
-        let path = self.dir.join("reserve");
         let stat = statvfs(&self.dir)?;
-        let size = RESERVE_BYTES.min(stat.f_blocks.saturating_mul(stat.f_frsize) / PART_OF_DISK);
-        let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-        let step = decide(free, path.exists(), size);
-        match step {
-            Step::GiveUp => {
-                fs::remove_file(&path)?;
-                error!(free, "this namenode's disk is nearly full: nothing new is made until there is room");
+        self.adjust(stat.f_bavail.saturating_mul(stat.f_frsize), stat.f_blocks.saturating_mul(stat.f_frsize), allocate)
+    }
+
+    fn adjust(&self, free: u64, total: u64, allocate: impl Fn(&File, u64) -> io::Result<()>) -> io::Result<()> {
+        // First, so that it does not depend on whether the reserve can be taken.
+        let short = lacks_headroom(free, total, self.is_short());
+        match (self.short.swap(short, Ordering::Relaxed), short) {
+            (false, true) => {
+                error!(free, "this namenode's disk is nearly full: nothing new is made until there is room")
             }
-            Step::Take => {
-                let taken = OpenOptions::new().create(true).truncate(true).write(true).open(&path).and_then(|file| {
-                    fallocate(&file, FallocateFlags::empty(), 0, size)?;
-                    Ok(())
-                });
-                // Somebody else was quicker, or this file system keeps nothing ready: better no reserve than half of
-                // one.
-                taken.inspect_err(|_| _ = fs::remove_file(&path))?;
-                if self.is_short() {
-                    info!(free, "this namenode's disk has room again");
-                }
-            }
-            Step::Nothing => {}
+            (true, false) => info!(free, "this namenode's disk has room again"),
+            _ => {}
         }
-        // Without a reserve room is short only where there is little of it.
-        self.short.store(!path.exists() && free < 2 * size, Ordering::Relaxed);
-        Ok(())
+        let (path, size) = (self.dir.join("reserve"), RESERVE_BYTES.min(total / PART_OF_DISK));
+        match decide(free, path.exists(), size) {
+            Step::GiveUp => fs::remove_file(&path),
+            // A partial file would count as the whole reserve.
+            Step::Take => {
+                File::create(&path).and_then(|file| allocate(&file, size)).inspect_err(|_| _ = fs::remove_file(&path))
+            }
+            Step::Nothing => Ok(()),
+        }
+    }
+}
+
+fn allocate(mut file: &File, size: u64) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::empty(), 0, size) {
+        // ext3, NFSv3 and older ZFS.
+        Err(Errno::OPNOTSUPP) => io::copy(&mut io::repeat(0).take(size), &mut file).and_then(|_| file.sync_all()),
+        result => Ok(result?),
     }
 }
 
@@ -120,5 +136,24 @@ mod tests {
         reserve.look().unwrap();
         assert!(dir.path().join("reserve").metadata().unwrap().len() >= 1 << 20);
         assert!(!reserve.is_short());
+    }
+
+    #[test]
+    fn a_shortage_ends_even_if_the_reserve_cannot_be_allocated() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = Reserve::of(dir.path());
+        let unsupported = |_: &File, _: u64| Err(io::Error::from(Errno::OPNOTSUPP));
+        reserve.adjust(40 << 20, 10 << 30, unsupported).unwrap();
+        assert!(reserve.is_short());
+        assert!(reserve.adjust(5 << 30, 10 << 30, unsupported).is_err());
+        assert!(!reserve.is_short() && !dir.path().join("reserve").exists());
+    }
+
+    #[test]
+    fn growth_is_refused_while_a_flush_still_fits() {
+        assert!(lacks_headroom(150 << 20, 1 << 30, false));
+        assert!(!lacks_headroom(200 << 20, 1 << 40, false) && lacks_headroom(200 << 20, 1 << 40, true));
+        assert!(!lacks_headroom(256 << 20, 1 << 40, true), "what a full datanode leaves");
+        assert!(!lacks_headroom(100 << 20, 400 << 20, true), "a small disk");
     }
 }
