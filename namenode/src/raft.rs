@@ -22,6 +22,8 @@ mod membership;
 mod network;
 mod node;
 mod presence;
+mod prevote;
+mod retention;
 mod snapshot;
 mod snapshot_transfer;
 mod state_machine;

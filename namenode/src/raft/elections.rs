@@ -7,7 +7,7 @@
 //! id, refuse each other. When leaders are lost one after the other, that adds up to many seconds. So
 //! each node also counts by itself how long it has heard from no leader, with a new draw each time, and
 //! stands when it should; unless it knows that its log is the shorter one, because then it would only
-//! be in the way.
+//! be in the way. It asks the other voters first: see `prevote`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,12 +15,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::Rng;
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
 use tokio::time::Instant;
 use tracing::info;
 
+use super::links::Links;
 use super::log_store::Disk;
 use super::node::Standing;
+use super::prevote;
 use super::types::{LogId, Raft, Vote, VoteResponse};
 
 /// How often the time is looked at.
@@ -42,6 +44,8 @@ pub struct Ear {
     heard: Arc<Mutex<Heard>>,
     /// Set once: a leader has been heard since this node was started.
     any: Arc<watch::Sender<bool>>,
+    /// Shared by the appends that Raft is handling, exclusive while an election is triggered.
+    turn: Arc<RwLock<()>>,
 }
 
 struct Heard {
@@ -52,12 +56,15 @@ struct Heard {
     promised_until: Instant,
     /// Somebody has a longer log than this node, which cannot win.
     behind: bool,
+    /// When an append was last accepted.
+    appended: Option<Instant>,
 }
 
 impl Ear {
     pub fn new(timeouts: Timeouts, now: Instant) -> Ear {
-        let heard = Heard { timeouts, stand_at: now, promised_until: now, behind: false };
-        let ear = Ear { heard: Arc::new(Mutex::new(heard)), any: Arc::new(watch::channel(false).0) };
+        let heard = Heard { timeouts, stand_at: now, promised_until: now, behind: false, appended: None };
+        let ear =
+            Ear { heard: Arc::new(Mutex::new(heard)), any: Arc::new(watch::channel(false).0), turn: Arc::default() };
         ear.put_off(now);
         ear
     }
@@ -66,6 +73,39 @@ impl Ear {
     pub fn leader(&self, now: Instant) {
         self.any.send_if_modified(|any| !std::mem::replace(any, true));
         self.put_off(now);
+    }
+
+    /// Has Raft handle an append. No election starts between the moment at which Raft accepts it and the moment at
+    /// which the promise is noted here: the leader takes its lease from the answer.
+    pub async fn append<T>(&self, append: impl Future<Output = T>, is_accepted: impl FnOnce(&T) -> bool) -> T {
+        let _turn = self.turn.read().await;
+        let answer = append.await;
+        if is_accepted(&answer) {
+            let now = Instant::now();
+            self.heard.lock().appended = Some(now);
+            self.leader(now);
+        }
+        answer
+    }
+
+    /// Runs `elect`, unless a leader may count on this node. Raft itself does not check that.
+    pub async fn stand<T>(&self, elect: impl Future<Output = T>) -> Option<T> {
+        let _turn = self.turn.try_write().ok()?;
+        if self.is_promised(Instant::now()) { None } else { Some(elect.await) }
+    }
+
+    /// Whether Raft would refuse a vote because it has accepted an append recently.
+    pub fn follows_a_leader(&self, now: Instant) -> bool {
+        let heard = self.heard.lock();
+        heard.appended.is_some_and(|appended| now < appended + heard.timeouts.max)
+    }
+
+    /// A voter has objected to an election: this node asks again soon.
+    fn objection(&self, now: Instant) {
+        let mut heard = self.heard.lock();
+        if now >= heard.promised_until {
+            heard.stand_at = now + draw(AGAIN);
+        }
     }
 
     /// Does what a leader has asked for. Raft hears nobody meanwhile, and the leader is there.
@@ -144,7 +184,8 @@ fn draw(range: Range<Duration>) -> Duration {
 }
 
 /// Runs until Raft ends.
-pub async fn run(raft: Raft, ear: Ear, disk: Disk, mut standing: watch::Receiver<Standing>) {
+pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut standing: watch::Receiver<Standing>) {
+    let patience = ear.heard.lock().timeouts.min;
     loop {
         tokio::time::sleep(TICK).await;
         if standing.has_changed().is_err() {
@@ -157,13 +198,25 @@ pub async fn run(raft: Raft, ear: Ear, disk: Disk, mut standing: watch::Receiver
             (current.leads(), alone, current.node)
         };
         ear.disk_was_busy(disk.busy(), Instant::now());
-        // openraft's own timer has not heard either what was said while Raft waited for the disk.
-        raft.runtime_config().elect(alone || !ear.is_promised(Instant::now()));
+        // openraft's own timer has no pre-vote, so it runs only where this one does not.
+        let behind = ear.heard.lock().behind;
+        raft.runtime_config().elect(alone || (behind && !ear.is_promised(Instant::now())));
         if leads || alone {
             ear.put_off(Instant::now());
         } else if ear.is_due(Instant::now()) {
-            info!(node, "no leader is heard: this namenode stands");
-            if raft.trigger().elect().await.is_err() {
+            let before = standing.borrow().clone();
+            let allowed = prevote::allows_election(&links, &before, disk.now().last, patience).await;
+            if standing.borrow().term != before.term {
+                // Another election has started meanwhile.
+                continue;
+            }
+            let elect = async {
+                info!(node, "no leader is heard: this namenode stands");
+                raft.trigger().elect().await
+            };
+            if !allowed {
+                ear.objection(Instant::now());
+            } else if let Some(Err(_)) = ear.stand(elect).await {
                 return;
             }
         }
@@ -247,5 +300,18 @@ mod tests {
         assert!(!ear.is_due(start + 100 * MAX));
         ear.leader(start + 100 * MAX);
         assert!(ear.is_due(start + 103 * MAX));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_election_starts_while_an_append_is_handled_or_after_it_was_accepted() {
+        let ear = Ear::new(TIMEOUTS, Instant::now());
+        for accepted in [false, true] {
+            tokio::time::sleep(2 * MAX).await;
+            let during = ear.append(ear.stand(async {}), |_| accepted).await;
+            assert_eq!(during, None);
+            assert_eq!(ear.stand(async {}).await.is_none(), accepted);
+            assert_eq!(ear.follows_a_leader(Instant::now()), accepted);
+        }
+        assert!(!ear.follows_a_leader(Instant::now() + MAX));
     }
 }

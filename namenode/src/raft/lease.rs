@@ -28,6 +28,8 @@ struct Votes {
     highest: Option<Vote>,
     /// When the last request that a peer accepted under `highest` was sent.
     accepted: BTreeMap<u64, Moment>,
+    /// No lease of this node, under any vote, lasts beyond this.
+    ends: Option<Moment>,
 }
 
 impl Lease {
@@ -43,8 +45,9 @@ impl Lease {
             return;
         }
         if votes.highest != Some(vote) {
-            *votes = Votes { highest: Some(vote), accepted: BTreeMap::new() };
+            *votes = Votes { highest: Some(vote), accepted: BTreeMap::new(), ends: votes.ends };
         }
+        votes.ends = votes.ends.max(Some(sent + self.duration));
         let latest = votes.accepted.entry(peer).or_insert(sent);
         *latest = sent.max(*latest);
     }
@@ -54,8 +57,14 @@ impl Lease {
     pub fn granted(&self, vote: Vote) {
         let mut votes = self.votes.lock();
         if votes.highest.is_none_or(|highest| highest < vote) {
-            *votes = Votes { highest: Some(vote), accepted: BTreeMap::new() };
+            *votes = Votes { highest: Some(vote), accepted: BTreeMap::new(), ends: votes.ends };
         }
+    }
+
+    /// For how long from `now` on clients may still trust their caches under a lease that this node had. A vote for
+    /// another node must not leave before that.
+    pub fn outstanding(&self, now: Moment) -> Duration {
+        self.votes.lock().ends.map_or(Duration::ZERO, |ends| ends.since(now))
     }
 
     /// For how long from `now` on nobody but node `me`, leading in `term`, can have been elected; zero if
@@ -149,5 +158,18 @@ mod tests {
         lease.accepted(vote(5, 1), 4, at(0));
         assert!(holds(&lease, 1, 5, &joint, at(1)));
         assert!(!holds(&lease, 1, 5, &[], at(1)));
+    }
+
+    #[test]
+    fn a_lease_stays_outstanding_after_the_leader_has_voted_for_another_node() {
+        let lease = Lease::new(PROMISE);
+        assert_eq!(lease.outstanding(at(0)), Duration::ZERO);
+        lease.accepted(vote(5, 1), 2, at(0));
+        let given = lease.remaining(1, 5, &three(), at(100));
+        lease.granted(Vote::new(6, 3));
+        lease.accepted(vote(5, 1), 2, at(50));
+        lease.granted(Vote::new(7, 2));
+        assert_eq!(lease.outstanding(at(100)), given);
+        assert_eq!(lease.outstanding(at(500)), Duration::ZERO);
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_proto::codec;
@@ -73,15 +74,21 @@ impl Durable {
 pub struct Disk {
     durable: Arc<watch::Sender<Durable>>,
     busy: Busy,
+    appended: Arc<AtomicU64>,
 }
 
 impl Disk {
     fn new(busy: Busy) -> Disk {
-        Disk { durable: Arc::new(watch::channel(Durable::default()).0), busy }
+        Disk { durable: Arc::new(watch::channel(Durable::default()).0), busy, appended: Arc::default() }
     }
 
     pub fn now(&self) -> Durable {
         *self.durable.borrow()
+    }
+
+    /// Bytes of the entries appended since the start.
+    pub fn appended(&self) -> u64 {
+        self.appended.load(Ordering::Relaxed)
     }
 
     /// How long it has been at one write.
@@ -236,14 +243,15 @@ impl LogStore {
 
     /// Whether these are entries that this node makes itself, as the leader that its vote on the disk says it is.
     /// Nobody else can send entries of that leader, and whoever leads later has another vote.
+    ///
+    /// False until an entry of its term is on the disk. Otherwise `Durable::certain` could name an entry of an older
+    /// term, which a majority of copies does not commit (figure 8 of the Raft paper).
     fn leads(&self, entries: &[Entry]) -> bool {
-        let Some(vote) = self.durable().vote.filter(Vote::is_committed) else { return false };
+        let durable = self.durable();
+        let Some(vote) = durable.vote.filter(Vote::is_committed) else { return false };
         let leader = vote.leader_id();
-        let own = |entry: &Entry| {
-            let by = entry.log_id.leader_id;
-            by.term == leader.term && by.node_id == leader.node_id
-        };
-        leader.node_id == self.me && entries.iter().all(own)
+        let own = |id: LogId| id.leader_id.term == leader.term && id.leader_id.node_id == leader.node_id;
+        leader.node_id == self.me && durable.last.is_some_and(own) && entries.iter().all(|entry| own(entry.log_id))
     }
 
     /// What this node remembers of the others.
@@ -379,6 +387,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let bytes = encode(&entry)?;
             last = Some(entry.log_id);
             let size = bytes.len();
+            self.disk.appended.fetch_add(size as u64, Ordering::Relaxed);
             changes.push(LogChange::Append { index: entry.log_id.index, entry: bytes });
             self.recent.lock().push(entry, size);
         }
@@ -547,5 +556,20 @@ mod tests {
             // What it tells others of its disk is what it promised.
             assert_eq!(log.durable().vote, Some(saved));
         }
+    }
+
+    #[tokio::test]
+    async fn the_first_entry_of_a_term_counts_only_when_it_is_on_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open(&dir);
+        log.blocking_append([entry(id(2, ME, 0))]).await.unwrap();
+        log.save_vote(&Vote::new_committed(4, ME)).await.unwrap();
+        let (disk, busy) = (log.disk(), hold(&log).await);
+        let mut appended = Box::pin(log.blocking_append([entry(id(4, ME, 1))]));
+        assert!(appended.as_mut().now_or_never().is_none());
+        assert_eq!(disk.now().ahead, None);
+        drop(busy);
+        tokio::time::timeout(DEADLINE, appended).await.unwrap().unwrap();
+        assert_eq!(disk.now().last, Some(id(4, ME, 1)));
     }
 }

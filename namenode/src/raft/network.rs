@@ -1,5 +1,6 @@
 //! Raft's calls over the Raft plane, both sides.
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -54,6 +55,10 @@ pub enum RaftRequest {
     Stand {
         term: u64,
     },
+    /// The sender, whose log ends at `last`, asks whether it should start an election.
+    PreVote {
+        last: Option<LogId>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -63,6 +68,7 @@ pub enum RaftReply {
     Snapshot(SnapshotResponse),
     Presence(Box<(Presence, Opinion)>),
     Standing,
+    PreVote { agreed: bool },
 }
 
 /// One request to the node, on the connection there is.
@@ -93,15 +99,14 @@ pub struct Network {
     lease: Lease,
     gate: Gate,
     disk: Disk,
-    /// For how long after an append a follower need not hear that nothing new is there.
-    rides: Duration,
+    heartbeat: Duration,
     /// Before this node has been recognised it sends nothing. Set once, when Raft has been made.
     presences: Arc<OnceLock<Presences>>,
 }
 
 impl Network {
-    pub fn new(links: Links, ear: Ear, lease: Lease, gate: Gate, disk: Disk, rides: Duration) -> Network {
-        Network { links, ear, lease, gate, disk, rides, presences: Arc::default() }
+    pub fn new(links: Links, ear: Ear, lease: Lease, gate: Gate, disk: Disk, heartbeat: Duration) -> Network {
+        Network { links, ear, lease, gate, disk, heartbeat, presences: Arc::default() }
     }
 
     pub fn presences(&self) -> Arc<OnceLock<Presences>> {
@@ -202,6 +207,16 @@ impl Peer {
         }
     }
 
+    /// Sends heartbeats until it is dropped. openraft sends none to a follower while a snapshot is in flight.
+    async fn keep_alive(&mut self, vote: Vote) -> Infallible {
+        loop {
+            let empty = AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            // The transfer itself finds out if the follower is gone or has a higher vote.
+            let _ = self.append_entries(empty, RPCOption::new(REQUEST_DEADLINE)).await;
+            tokio::time::sleep(self.network.heartbeat).await;
+        }
+    }
+
     fn odd_reply(&self) -> NetworkError {
         NetworkError::from(AnyError::error(format!("namenode {} answered something else", self.target)))
     }
@@ -221,7 +236,9 @@ impl RaftNetwork<TypeConfig> for Peer {
             return Err(unreachable("this namenode's disk hangs").into());
         }
         let (vote, sent) = (rpc.vote, Moment::now());
-        if self.accepted.is_some_and(|accepted| accepted.covers(&rpc, sent, self.network.rides)) {
+        // For how long after an append a follower need not hear that nothing new is there.
+        let rides = self.network.heartbeat / 4;
+        if self.accepted.is_some_and(|accepted| accepted.covers(&rpc, sent, rides)) {
             return Ok(AppendResponse::Success);
         }
         let certain = self.network.disk.now().certain(rpc.leader_commit);
@@ -267,12 +284,14 @@ impl RaftNetwork<TypeConfig> for Peer {
         let Some(connection) = self.link.as_ref().and_then(|link| link.connection()) else {
             return Err(unreachable(format!("no connection to namenode {}", self.target)).into());
         };
+        let peer = self.target;
         tokio::select! {
             closed = cancel => Err(closed.into()),
+            never = self.keep_alive(vote) => match never {},
             sent = snapshot_transfer::send(&connection, vote, &snapshot) => match sent {
                 Ok(response) => Ok(response),
                 Err(error) => {
-                    warn!(peer = self.target, %error, "sending a snapshot failed");
+                    warn!(peer, %error, "sending a snapshot failed");
                     Err(unreachable(error).into())
                 }
             },
@@ -289,6 +308,7 @@ pub struct RaftServer {
     raft: Raft,
     ear: Ear,
     lease: Lease,
+    disk: Disk,
     presences: Presences,
     standing: watch::Receiver<Standing>,
     /// Until then no vote is granted: what this node promised a leader before it was restarted is forgotten.
@@ -302,11 +322,12 @@ impl RaftServer {
         raft: Raft,
         ear: Ear,
         lease: Lease,
+        disk: Disk,
         presences: Presences,
         standing: watch::Receiver<Standing>,
         silent_until: Instant,
     ) -> RaftServer {
-        RaftServer { raft, ear, lease, presences, standing, silent_until, receiving: tokio::sync::Mutex::new(()) }
+        RaftServer { raft, ear, lease, disk, presences, standing, silent_until, receiving: tokio::sync::Mutex::new(()) }
     }
 
     async fn answer(&self, peer: u64, recv: &mut RecvStream) -> Result<RaftReply, WireError> {
@@ -332,15 +353,26 @@ impl RaftServer {
                     return Err(failed("this namenode does not follow you, or has just started".into()));
                 }
                 info!(term, from = peer, "asked to take over the lead");
-                self.raft.trigger().elect().await.map_err(|e| failed(e.to_string()))?;
-                Ok(RaftReply::Standing)
+                match self.ear.stand(async { self.raft.trigger().elect().await }).await {
+                    Some(triggered) => triggered.map(|()| RaftReply::Standing).map_err(|e| failed(e.to_string())),
+                    None => Err(failed("the leader's lease has not run out yet".into())),
+                }
+            }
+            RaftRequest::PreVote { last } => {
+                let has_lease = {
+                    let standing = self.standing.borrow();
+                    let lease = self.lease.remaining(standing.node, standing.term, &standing.voters, Moment::now());
+                    standing.leads() && !lease.is_zero()
+                };
+                let has_leader = has_lease || self.ear.follows_a_leader(Instant::now());
+                Ok(RaftReply::PreVote { agreed: !has_leader && last >= self.disk.now().last })
             }
             RaftRequest::Append(rpc) => {
-                let response = self.raft.append_entries(rpc).await.map_err(|e| failed(e.to_string()))?;
-                if !matches!(response, AppendResponse::HigherVote(_)) {
-                    self.ear.leader(Instant::now());
-                }
-                Ok(RaftReply::Append(response))
+                let is_accepted = |answer: &Result<AppendResponse, RaftError<u64>>| {
+                    !matches!(answer, Err(_) | Ok(AppendResponse::HigherVote(_)))
+                };
+                let answer = self.ear.append(self.raft.append_entries(rpc), is_accepted).await;
+                Ok(RaftReply::Append(answer.map_err(|e| failed(e.to_string()))?))
             }
             RaftRequest::Vote(rpc) => {
                 if Instant::now() < self.silent_until {
@@ -351,12 +383,16 @@ impl RaftServer {
                 if response.is_granted_to(&candidate) {
                     self.lease.granted(candidate);
                     self.ear.election(Instant::now());
+                    let outstanding = self.lease.outstanding(Moment::now());
+                    if !outstanding.is_zero() {
+                        tokio::time::sleep(outstanding).await;
+                    }
                 }
                 Ok(RaftReply::Vote(response))
             }
             RaftRequest::Snapshot(offer) => {
                 let _one = self.receiving.try_lock().map_err(|_| failed("already receiving a snapshot".into()))?;
-                let (vote, snapshot) = snapshot_transfer::receive(&self.raft, offer, recv).await?;
+                let (vote, snapshot) = self.ear.at_work(snapshot_transfer::receive(&self.raft, offer, recv)).await?;
                 let installed = self.ear.at_work(self.raft.install_full_snapshot(vote, snapshot)).await;
                 let response = installed.map_err(|e| failed(e.to_string()))?;
                 Ok(RaftReply::Snapshot(response))

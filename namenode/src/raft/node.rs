@@ -25,6 +25,7 @@ use super::links::Links;
 use super::log_store::{Disk, LogStore};
 use super::network::{Network, RaftServer};
 use super::presence::{Own, Presences};
+use super::retention::Retention;
 use super::snapshot::Snapshots;
 use super::state_machine::StateMachine;
 use super::types::{Member, Metrics, Raft};
@@ -189,8 +190,8 @@ impl Consensus {
         let ear = Ear::new(timeouts, Instant::now());
         let lease = Lease::new(timeouts.max);
         let gate = Gate::default();
-        let rides = Duration::from_millis(options.heartbeat_interval_ms) / 4;
-        let network = Network::new(links.clone(), ear.clone(), lease.clone(), gate.clone(), disk.clone(), rides);
+        let network =
+            Network::new(links.clone(), ear.clone(), lease.clone(), gate.clone(), disk.clone(), timeouts.heartbeat);
         let door = network.presences();
         let raft = Raft::new(options.node, Arc::new(config), network, log.clone(), machine)
             .await
@@ -207,9 +208,21 @@ impl Consensus {
             let raft = trigger.clone();
             async move { raft.trigger().snapshot().await }
         };
-        let entries = options.snapshot_log_entries;
-        let (standing, applied_term) = follow(raft.metrics(), &presences, &ear, entries, take_snapshot, fail);
-        tokio::spawn(take_part(raft.clone(), presences.clone(), silent_until, ear.clone(), disk, standing.clone()));
+        let mut retention = Retention::new(options.snapshot_log_entries, options.log_keep_entries, data_dir.to_owned());
+        let (written, peers) = (disk.clone(), presences.clone());
+        let is_due = move |standing: &Standing| {
+            retention.is_snapshot_due(standing, written.appended(), |node| peers.said(node).is_some())
+        };
+        let (standing, applied_term) = follow(raft.metrics(), &presences, &ear, is_due, take_snapshot, fail);
+        tokio::spawn(take_part(
+            raft.clone(),
+            presences.clone(),
+            silent_until,
+            ear.clone(),
+            disk.clone(),
+            links.clone(),
+            standing.clone(),
+        ));
         tokio::spawn(follow_members(links.clone(), standing.clone()));
         tokio::spawn(presences.clone().run(links.clone()));
         let batcher = Batcher::start(raft.clone(), clock.clone(), applied_term);
@@ -230,7 +243,7 @@ impl Consensus {
             standing: standing.clone(),
             raft: raft.clone(),
         };
-        Ok((consensus, RaftServer::new(raft, ear, lease, presences, standing, silent_until)))
+        Ok((consensus, RaftServer::new(raft, ear, lease, disk, presences, standing, silent_until)))
     }
 
     /// Stamps the time, replicates, applies, and returns what applying answered. `kept` is dropped when the command
@@ -273,6 +286,11 @@ impl Consensus {
     /// The leader's clock.
     pub fn now(&self) -> Timestamp {
         self.clock.now()
+    }
+
+    /// The clock behind `now`.
+    pub fn clock(&self) -> &Clock {
+        &self.clock
     }
 
     /// Whether another namenode answers.
@@ -348,11 +366,12 @@ async fn take_part(
     silent_until: Instant,
     ear: Ear,
     disk: Disk,
+    links: Links,
     standing: watch::Receiver<Standing>,
 ) {
     presences.recognised().await;
     tokio::time::sleep_until(silent_until).await;
-    elections::run(raft, ear, disk, standing).await;
+    elections::run(raft, ear, disk, links, standing).await;
 }
 
 /// Keeps links to where the membership says that the others are.
@@ -385,8 +404,6 @@ fn config(options: &Options) -> anyhow::Result<Config> {
         install_snapshot_timeout: 60_000,
         // A payload is bounded by bytes as well: see `LogStore::limited_get_log_entries`.
         max_payload_entries: 1024,
-        // A follower that is so far behind gets a snapshot even if the log would still reach.
-        replication_lag_threshold: options.snapshot_log_entries.saturating_mul(10),
         // `follow` triggers them.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: options.log_keep_entries,
@@ -396,13 +413,13 @@ fn config(options: &Options) -> anyhow::Result<Config> {
     config.validate().context("raft settings")
 }
 
-/// Turns openraft's metrics into our standing and the term of what was applied last, takes a snapshot when enough has
-/// been applied, and latches when Raft has died. Ends with Raft.
+/// Turns openraft's metrics into our standing and the term of what was applied last, takes a snapshot when one is
+/// due, and latches when Raft has died. Ends with Raft.
 fn follow<S, F>(
     mut metrics: watch::Receiver<Metrics>,
     presences: &Presences,
     ear: &Ear,
-    snapshot_log_entries: u64,
+    mut is_snapshot_due: impl FnMut(&Standing) -> bool + Send + 'static,
     take_snapshot: S,
     fail: FailStop,
 ) -> (watch::Receiver<Standing>, watch::Receiver<u64>)
@@ -416,8 +433,6 @@ where
     tokio::spawn(async move {
         // Its sender lives in `ear`: it does not end before Raft's metrics do.
         let mut any_leader = ear.any_leader();
-        // The index that the last trigger was for: metrics come often, and building takes a while.
-        let mut triggered = 0;
         loop {
             // Cloned out at once: holding the borrow blocks Raft.
             let current = metrics.borrow_and_update().clone();
@@ -431,9 +446,7 @@ where
                 sender.send_replace(Standing { leader: None, ..standing });
                 return;
             }
-            let behind = standing.applied_index.saturating_sub(standing.snapshot_index.max(triggered));
-            if behind >= snapshot_log_entries {
-                triggered = standing.applied_index;
+            if is_snapshot_due(&standing) {
                 info!(applied = standing.applied_index, "taking a snapshot");
                 if let Err(error) = take_snapshot().await {
                     warn!(%error, "no snapshot was taken");
@@ -497,7 +510,7 @@ mod tests {
         let presences = Presences::new(own, log, state, metrics.clone(), fail.clone()).unwrap();
         let second = Duration::from_secs(1);
         let ear = Ear::new(Timeouts { heartbeat: second, min: second, max: 2 * second }, Instant::now());
-        let (standing, _) = follow(metrics, &presences, &ear, 1, || async { Ok(()) }, fail.clone());
+        let (standing, _) = follow(metrics, &presences, &ear, |_| false, || async { Ok(()) }, fail.clone());
         // What a panic takes along; whoever ends in order leaves a last word.
         drop(raft);
         let reason = tokio::time::timeout(PROPOSE_DEADLINE, fail.failed()).await.unwrap();

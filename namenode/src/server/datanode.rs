@@ -65,6 +65,7 @@ async fn heartbeat_came(
         return Err(WireError::new(ErrorKind::Forbidden, duty::removed(node)));
     }
     let now = Instant::now();
+    namenode.consensus.clock().witness(node, heartbeat.now);
     let before = namenode.liveness(node);
     if namenode.nodes.heard(node, &heartbeat, now, received) {
         info!(%node, "datanode started anew");

@@ -268,16 +268,18 @@ impl StateStore {
     }
 
     /// Puts the state of a checkpoint in the place of this one. Readers that have begun go on with the
-    /// old one. After a crash in the middle, one or the other is there.
+    /// old one. After a crash in the middle, one or the other is there. Only the state machine calls this, so
+    /// no write runs meanwhile.
     pub fn replace_with(&self, checkpoint: &Path) -> Result<(), StoreError> {
-        let mut live = self.live.write();
         let number = 1 + numbers(&self.dir)?.into_iter().max().unwrap_or(0);
         let path = path_of(&self.dir, number);
         clone_database(checkpoint, &path)?;
         let generation = Generation::open(&path)?;
         sync_dir(&self.dir)?;
         write_durably(&self.dir.join(LIVE), number.to_string().as_bytes())?;
-        std::mem::replace(&mut *live, Arc::new(generation)).folder.doom();
+        // Opening and closing a large database takes long, and readers on the runtime's threads wait for this lock.
+        let old = std::mem::replace(&mut *self.live.write(), Arc::new(generation));
+        old.folder.doom();
         Ok(())
     }
 }

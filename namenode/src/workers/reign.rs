@@ -13,9 +13,12 @@ use crate::namenode::Namenode;
 
 /// How soon a beginning that failed is tried again.
 const RETRY: Duration = Duration::from_millis(50);
+/// How long after its start a namenode waits for a datanode to confirm its clock.
+const CLOCK_WAIT: Duration = Duration::from_secs(5);
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut standing = namenode.consensus.watch();
+    let clock_deadline = Instant::now() + CLOCK_WAIT;
     loop {
         let current = standing.borrow_and_update().clone();
         let reigning = namenode.reign.term();
@@ -25,7 +28,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             namenode.watches.clear();
         }
         if elected {
-            match begin(&namenode, current.term).await {
+            match begin(&namenode, current.term, clock_deadline).await {
                 Ok(true) => info!(term = current.term, "this namenode leads"),
                 Ok(false) => {}
                 Err(error) => warn!(term = current.term, %error, "not ready to lead yet"),
@@ -42,14 +45,22 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 }
 
 /// Gets ready to lead: applies what was committed before, puts the newest rules in force, gives each session a full lease,
-/// and forgets what belonged to an earlier reign. Returns false if there is no cluster yet, or the term has passed.
-async fn begin(namenode: &Arc<Namenode>, term: u64) -> Result<bool, WireError> {
+/// and forgets what belonged to an earlier reign. Returns false if there is no cluster yet, the clock awaits
+/// confirmation, or the term has passed.
+async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> Result<bool, WireError> {
     namenode.consensus.read_barrier().await?;
     let (config, sessions, revoked) =
         namenode.read(|view| Ok((rows::config(view)?, rows::sessions(view)?, rows::revoked(view)?)))?;
     let Some(config) = config else {
         return Ok(false);
     };
+    // A long downtime and a clock that is far ahead look the same until a datanode reports its time.
+    if Instant::now() < clock_deadline
+        && namenode.consensus.clock().is_unconfirmed()
+        && !namenode.read(|view| namenode.datanodes(view))?.is_empty()
+    {
+        return Ok(false);
+    }
     if namenode.read(rows::rules)? < rules::NEWEST {
         namenode.propose(Body::SetRules(rules::NEWEST)).await?;
         info!(rules = rules::NEWEST, "commands are applied by new rules from here on");

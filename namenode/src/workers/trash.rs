@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use dfs_meta::trash::{self, Reached};
 use dfs_meta::{Body, rows};
-use dfs_proto::WireError;
+use dfs_proto::{Timestamp, WireError};
+use dfs_rpc::Moment;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -15,15 +16,40 @@ use crate::namenode::Namenode;
 
 /// Time between two passes: what room the last one has made shows after that.
 const TICK: Duration = Duration::from_secs(30);
+/// The clocks have jumped if they gain more than this between two passes.
+const JUMP_S: i64 = 60;
+/// A jump ahead that lasts this long was a correction.
+const JUMP_ACCEPTED: Duration = Duration::from_secs(24 * 3600);
+
+/// The time by which the trash expires. Removal is final, so it ignores a jump ahead even if all clocks make it.
+struct Expiry {
+    trusted: Timestamp,
+    at: Moment,
+}
+
+impl Expiry {
+    fn now(&mut self, clocks: Timestamp, at: Moment) -> Timestamp {
+        let elapsed = at.since(self.at);
+        let expected = self.trusted.secs.saturating_add_unsigned(elapsed.as_secs());
+        if clocks.secs.saturating_sub(expected) > JUMP_S && elapsed < JUMP_ACCEPTED {
+            return Timestamp { secs: expected, nanos: 0 };
+        }
+        *self = Expiry { trusted: clocks, at };
+        clocks
+    }
+}
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     // Passes one after the other that found room scarce. Each has things kept for half as long as the one before.
     let mut scarce = 0;
+    let clock = namenode.consensus.clock();
+    let mut expiry = Expiry { trusted: clock.agreed(), at: Moment::now() };
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(TICK) => {}
         }
+        let now = expiry.now(clock.agreed(), Moment::now());
         if namenode.leading().is_err() {
             scarce = 0;
             continue;
@@ -33,7 +59,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             _ => scarce = 0,
         }
         namenode.trash_is_short.store(scarce > 0, Ordering::Relaxed);
-        if let Err(error) = pass(&namenode, scarce, &shutdown).await {
+        if let Err(error) = pass(&namenode, now, scarce, &shutdown).await {
             warn!(%error, "the trash is emptied later");
         }
     }
@@ -49,8 +75,12 @@ fn is_room_scarce(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
 }
 
 /// Everything that is due now.
-async fn pass(namenode: &Arc<Namenode>, halved: u32, shutdown: &CancellationToken) -> Result<(), WireError> {
-    let now = namenode.consensus.now();
+async fn pass(
+    namenode: &Arc<Namenode>,
+    now: Timestamp,
+    halved: u32,
+    shutdown: &CancellationToken,
+) -> Result<(), WireError> {
     let Some(row) = namenode.read(rows::trash)?.filter(|row| row.directory.is_some()) else { return Ok(()) };
     let kept_s = row.wanted.keep_s >> halved;
     let (mut reached, mut last) = (Reached::default(), Vec::new());
@@ -68,4 +98,22 @@ async fn pass(namenode: &Arc<Namenode>, halved: u32, shutdown: &CancellationToke
         last = entries;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jump_ahead_expires_nothing_unless_it_lasts_a_day() {
+        const DAY: i64 = 86_400;
+        let at = |secs: i64| Moment::from_boot(Duration::from_secs(secs as u64));
+        let mut expiry = Expiry { trusted: Timestamp { secs: 1000, nanos: 0 }, at: at(0) };
+        let mut now = |secs, elapsed| expiry.now(Timestamp { secs, nanos: 0 }, at(elapsed)).secs;
+        assert_eq!(now(1030, 30), 1030);
+        assert_eq!(now(1060 + 3 * DAY, 60), 1060);
+        assert_eq!(now(1090, 90), 1090);
+        assert_eq!(now(1120 + 3 * DAY, 120), 1120);
+        assert_eq!(now(1120 + 4 * DAY, 120 + DAY), 1120 + 4 * DAY);
+    }
 }

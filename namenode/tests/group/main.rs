@@ -1,6 +1,7 @@
 //! Namenodes as a group: elections, retries, snapshots, roles, datanodes.
 
 mod balance;
+mod catching_up;
 mod compaction;
 mod datanodes;
 mod identity;
