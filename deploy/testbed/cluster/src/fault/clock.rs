@@ -50,9 +50,18 @@ fn shared_memory() -> BTreeSet<PathBuf> {
     entries.map(|entry| entry.path()).filter(ours).collect()
 }
 
+/// Compiles the library that lets a program with jemalloc run under libfaketime. Its source says why it is needed.
+fn build_shim(dir: &Path) -> Result<PathBuf> {
+    let (source, library) = (dir.join("jemalloc_shim.c"), dir.join("jemalloc_shim.so"));
+    fs::write(&source, include_str!("jemalloc_shim.c")).with_context(|| source.display().to_string())?;
+    tool(Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).arg(&library).arg(&source).arg("-ldl"))?;
+    Ok(library)
+}
+
 /// Nodes and mounts whose wall clocks can be set.
 pub struct Clocks {
-    library: &'static str,
+    /// The value of `LD_PRELOAD`.
+    preload: String,
     /// The file with its offset, for each of them.
     offsets: BTreeMap<String, PathBuf>,
 }
@@ -66,7 +75,7 @@ impl Clocks {
             .find(|path| Path::new(path).exists())
             .context("libfaketime is missing: apt-get install faketime")?;
         let offsets = names.iter().map(|name| (name.clone(), dir.join(format!("{name}.clock")))).collect();
-        let clocks = Clocks { library, offsets };
+        let clocks = Clocks { preload: format!("{}:{library}", build_shim(dir)?.display()), offsets };
         names.iter().try_for_each(|name| cluster.kill(name))?;
         for name in names {
             clocks.set(name, 0)?;
@@ -139,7 +148,7 @@ impl Clocks {
                 command
             }
         };
-        command.env("LD_PRELOAD", self.library).env("FAKETIME_TIMESTAMP_FILE", self.file(name)?);
+        command.env("LD_PRELOAD", &self.preload).env("FAKETIME_TIMESTAMP_FILE", self.file(name)?);
         command.env("FAKETIME_NO_CACHE", "1").env("DONT_FAKE_MONOTONIC", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         tool(&mut command)?;
         let loaded = || {
