@@ -52,12 +52,14 @@ const BACKGROUND_MAX: u16 = 64;
 /// Asked of the kernel as far as it knows them. What is left out is left out on purpose: the writeback cache, because
 /// the kernel would own size and mtime of files that others write; SETXATTR_EXT, on which this fuser version stops a
 /// session thread.
-const CAPABILITIES: [InitFlags; 13] = [
+const CAPABILITIES: [InitFlags; 14] = [
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_DO_READDIRPLUS,
     InitFlags::FUSE_READDIRPLUS_AUTO,
     InitFlags::FUSE_ASYNC_DIO,
+    // The kernel looks up `.` and `..` to resolve file handles of inodes that it has dropped.
+    InitFlags::FUSE_EXPORT_SUPPORT,
     // Targets of symlinks never change.
     InitFlags::FUSE_CACHE_SYMLINKS,
     // One request for open and truncate, so that the truncation has the right of the open.
@@ -92,12 +94,11 @@ impl Adapter {
 
     /// Who asks, as far as this mount says it to the cluster.
     fn requester(&self, request: &Request) -> Requester {
-        let who = Requester { uid: request.uid(), gid: request.gid(), thread: request.pid(), squashed: false };
-        self.fs.squash.apply(who)
+        self.fs.squash.apply(Requester::new(request.uid(), request.gid(), request.pid()))
     }
 
     /// The kernel's number of an inode is the cluster's, but for the top of the mount: that is always 1 to the kernel.
-    /// In the other direction nothing needs to be turned round: no name below the top leads to it.
+    /// In the other direction only `.` and `..` lead to the top; see [`linked`].
     fn inode(&self, number: INodeNo) -> InodeId {
         if number == INodeNo::ROOT { self.fs.root } else { InodeId(number.0) }
     }
@@ -142,12 +143,30 @@ impl Filesystem for Adapter {
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let span = span!("lookup", request, parent);
+        if name == "." {
+            return self.start(
+                span,
+                |fs| async move { fs.lookup_by_number(parent).await },
+                linked(self.fs.clone(), reply),
+            );
+        }
+        if name == ".." {
+            return self.start(
+                span,
+                |fs| async move { fs.lookup_parent(parent).await },
+                linked(self.fs.clone(), reply),
+            );
+        }
         let answer = entry(self.fs.clone(), parent, &name, reply);
         self.start(span, |fs| async move { fs.lookup(who, parent, &name).await }, answer);
     }
 
-    /// Inode numbers are the cluster's and are never used again, so there is no reference to give back.
-    fn forget(&self, _: &Request, _: INodeNo, _: u64) {}
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        // The kernel holds the top of the mount without a lookup.
+        if ino != INodeNo::ROOT {
+            self.fs.known.forget(self.inode(ino), lookups);
+        }
+    }
 
     fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let (who, inode) = (self.requester(request), self.inode(ino));
@@ -256,7 +275,7 @@ impl Filesystem for Adapter {
         let (who, inode, parent, name) =
             (self.requester(request), self.inode(ino), self.inode(newparent), newname.to_owned());
         let span = span!("link", request, inode);
-        self.start(span, |fs| async move { fs.link(who, inode, parent, &name).await }, linked(reply));
+        self.start(span, |fs| async move { fs.link(who, inode, parent, &name).await }, linked(self.fs.clone(), reply));
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {

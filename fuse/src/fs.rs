@@ -1,8 +1,7 @@
 //! The operations of the mount, over [`dfs_client::Dfs`].
 //!
 //! One method for each thing that the kernel asks, in terms of inodes, names and handles; `fuser` is unknown
-//! here. There is no table of inodes: their numbers are the cluster's and never used again, so the kernel's
-//! references need no counting.
+//! here. Inode numbers are the cluster's and are never used again.
 
 pub mod admission;
 mod attributes;
@@ -12,10 +11,12 @@ pub mod errno;
 pub mod file;
 pub mod file_ranges;
 pub mod handles;
+mod known;
 mod lending;
 pub mod locks;
 mod names;
 mod open_inodes;
+mod rights;
 mod targets;
 mod xattrs;
 
@@ -27,6 +28,7 @@ use caller::Squash;
 use dfs_client::Dfs;
 use dfs_proto::InodeId;
 use handles::Handles;
+use known::KnownInodes;
 use locks::Locks;
 use open_inodes::OpenInodes;
 use targets::Targets;
@@ -37,6 +39,7 @@ pub struct Fs {
     /// The directory that is the top of the mount.
     pub root: InodeId,
     pub squash: Squash,
+    pub known: KnownInodes,
     handles: Handles,
     open_inodes: Arc<OpenInodes>,
     locks: Locks,
@@ -50,6 +53,6 @@ impl Fs {
         let open_inodes = Arc::new(OpenInodes::default());
         let admission = Admission::new(deadline);
         let (handles, locks, targets) = (Handles::new(), Locks::new(deadline), Targets::default());
-        Fs { dfs, root, squash, handles, open_inodes, locks, targets, admission }
+        Fs { dfs, root, squash, known: KnownInodes::default(), handles, open_inodes, locks, targets, admission }
     }
 }

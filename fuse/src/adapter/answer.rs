@@ -7,7 +7,7 @@ use std::time::Duration;
 use dfs_proto::msg::meta::{LockClaim, StatFs};
 use dfs_proto::{Attr, InodeId};
 use fuser::{
-    FopenFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    FopenFlags, INodeNo, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
     ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
 
@@ -30,6 +30,7 @@ pub fn entry(
     let name = name.to_owned();
     move |result| match result {
         Ok(attr) => {
+            fs.known.told(&attr, 1);
             let (name, attributes) = (fs.name_ttl(parent, &name, &attr), fs.attr_ttl(&attr));
             let attr = file_attr(&attr);
             reply.entry_with_ttls(&attributes, &name, &attr, generation(&attr));
@@ -40,10 +41,15 @@ pub fn entry(
 
 /// As `entry`, of an inode that the kernel may have known before. It takes this answer for newer than whatever it was
 /// told meanwhile, unlike any other answer, so nothing can be lent with it.
-pub fn linked(reply: ReplyEntry) -> impl FnOnce(Result<Attr, Errno>) {
-    |result| match result {
+pub fn linked(fs: Arc<Fs>, reply: ReplyEntry) -> impl FnOnce(Result<Attr, Errno>) {
+    move |result| match result {
         Ok(attr) => {
-            let attr = file_attr(&attr);
+            fs.known.told(&attr, 1);
+            let is_top = attr.inode == fs.root;
+            let mut attr = file_attr(&attr);
+            if is_top {
+                attr.ino = INodeNo::ROOT;
+            }
             reply.entry(&TTL, &attr, generation(&attr));
         }
         Err(error) => reply.error(errno(error)),
@@ -52,7 +58,10 @@ pub fn linked(reply: ReplyEntry) -> impl FnOnce(Result<Attr, Errno>) {
 
 pub fn attr(fs: Arc<Fs>, reply: ReplyAttr) -> impl FnOnce(Result<Attr, Errno>) {
     move |result| match result {
-        Ok(attr) => reply.attr(&fs.attr_ttl(&attr), &file_attr(&attr)),
+        Ok(attr) => {
+            fs.known.told(&attr, 0);
+            reply.attr(&fs.attr_ttl(&attr), &file_attr(&attr));
+        }
         Err(error) => reply.error(errno(error)),
     }
 }
@@ -97,6 +106,7 @@ pub fn created(fs: Arc<Fs>, reply: ReplyCreate) -> impl FnOnce(Result<(Attr, Ope
         Ok((attr, opened)) => {
             let flags = open_flags(&opened);
             let handle = handle_out(fs.admit(opened));
+            fs.known.told(&attr, 1);
             let attr = file_attr(&attr);
             reply.created(&TTL, &attr, generation(&attr), handle, flags);
         }
@@ -160,10 +170,16 @@ pub fn directory_plus(
                 let name = convert::os_str(&entry.name);
                 let attr = convert::listed_attr(&entry);
                 // One time for both.
-                let ttl =
-                    entry.attr.map_or(TTL, |attr| fs.listed_name_ttl(directory, name, &attr).min(fs.attr_ttl(&attr)));
+                let ttl = entry
+                    .attr
+                    .as_ref()
+                    .map_or(TTL, |attr| fs.listed_name_ttl(directory, name, attr).min(fs.attr_ttl(attr)));
                 if reply.add(node(entry.inode), entry.position, name, &ttl, &attr, generation(&attr)) {
                     break;
+                }
+                // `.` and `..` have no attributes, and the kernel takes no reference for them.
+                if let Some(attr) = &entry.attr {
+                    fs.known.told(attr, 1);
                 }
             }
             reply.ok();

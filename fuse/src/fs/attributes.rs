@@ -1,22 +1,31 @@
 //! Attributes of inodes and of the whole file system.
 
+use dfs_client::{Error, File};
 use dfs_proto::msg::meta::StatFs;
-use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr};
 
 use super::Fs;
 use super::caller::Requester;
 use super::errno::Errno;
 use super::handles::HandleId;
+use super::rights::{is_refusal, owner_of};
 
 const SET_USER_ID: u16 = 0o4000;
-const SET_GROUP_ID: u16 = 0o2000;
-const SUID_SGID: u16 = SET_USER_ID | SET_GROUP_ID;
+pub(super) const SET_GROUP_ID: u16 = 0o2000;
+pub(super) const SUID_SGID: u16 = SET_USER_ID | SET_GROUP_ID;
 const GROUP_EXECUTE: u16 = 0o0010;
+
+/// One bit of an access mask: write.
+const WRITE: u8 = 2;
 
 impl Fs {
     /// With the size and times that this mount's own writes give it, whether or not they are committed.
     pub async fn getattr(&self, who: Requester, inode: InodeId) -> Result<Attr, Errno> {
-        Ok(self.dfs.getattr(&who.caller(), inode).await?)
+        match self.dfs.getattr(&who.caller(), inode).await {
+            // A program may still be in a removed directory, or have it open.
+            Err(error) if error.kind == ErrorKind::Stale => self.known.removed_directory(inode).ok_or(Errno::STALE),
+            attr => Ok(attr?),
+        }
     }
 
     /// `handle` is the open file by which the caller asks (ftruncate): its right to change the size is that of
@@ -33,15 +42,61 @@ impl Fs {
             self.open_inodes.changed(inode);
         }
         let by = file.as_deref().map(|file| file.client_file());
-        match self.dfs.setattr(&who.caller(), inode, set.clone(), by).await {
-            Err(error) if error.kind == ErrorKind::NotPermitted => {
-                let attr = self.dfs.getattr(&Caller::ROOT, inode).await?;
-                if !drops_privilege(&attr, &set) {
-                    return Err(error.into());
-                }
-                Ok(self.dfs.setattr(&Caller::ROOT, inode, set, None).await?)
+        let mut caller = who.caller();
+        // The kernel has removed set-group-id from the mode unless the caller may set it. The namenode would remove it
+        // silently for a group or capability that it does not know of.
+        if set.mode.is_some_and(|mode| mode & SET_GROUP_ID != 0)
+            && set.gid.is_none()
+            && let Some(attr) = self.checked_by_kernel(who, inode).await?
+        {
+            caller.gid = attr.gid;
+        }
+        let attr = match self.dfs.setattr(&caller, inode, set.clone(), by).await {
+            Err(error) if is_refusal(&error) => Box::pin(self.setattr_refused(who, inode, &set, by, error)).await?,
+            other => other?,
+        };
+        if set.uid.is_some() || set.gid.is_some() {
+            self.known.owner_set(&attr);
+        }
+        Ok(attr)
+    }
+
+    /// Repeats a change that the namenode has refused, if the caller has a right to it that only the kernel knows of.
+    async fn setattr_refused(
+        &self,
+        who: Requester,
+        inode: InodeId,
+        set: &SetAttr,
+        by: Option<&File>,
+        refusal: Error,
+    ) -> Result<Attr, Errno> {
+        if let Some(attr) = self.checked_by_kernel(who, inode).await? {
+            if set.size_bytes.is_some() {
+                // A truncation by root would keep them.
+                self.drop_privilege(who, &attr).await?;
             }
-            other => Ok(other?),
+            let needs_root = set.uid.is_some() || set.gid.is_some() || set.size_bytes.is_some();
+            let caller = if needs_root { Caller::ROOT } else { owner_of(&attr) };
+            return Ok(self.dfs.setattr(&caller, inode, set.clone(), by).await?);
+        }
+        let attr = self.dfs.getattr(&Caller::ROOT, inode).await?;
+        let is_for_write = drops_privilege(&attr, set) && self.open_inodes.is_writable(inode);
+        if !is_for_write || !self.may_drop_privilege(who, &attr).await? {
+            return Err(refusal.into());
+        }
+        Ok(self.dfs.setattr(&Caller::ROOT, inode, set.clone(), None).await?)
+    }
+
+    /// Whether a request to remove set-id bits or a file capability may be the kernel's own, made before the caller
+    /// changes the file. The kernel refuses such a request from a program unless the caller is squashed, so a squashed
+    /// caller must be able to change the file.
+    pub(super) async fn may_drop_privilege(&self, who: Requester, attr: &Attr) -> Result<bool, Errno> {
+        if !who.squashed || who.uid == attr.uid {
+            return Ok(true);
+        }
+        match self.dfs.access(&who.caller(), attr.inode, WRITE).await {
+            Err(error) if is_refusal(&error) => Ok(false),
+            allowed => Ok(allowed.map(|()| true)?),
         }
     }
 
@@ -64,7 +119,10 @@ impl Fs {
     }
 
     pub async fn access(&self, who: Requester, inode: InodeId, mask: u8) -> Result<(), Errno> {
-        Ok(self.dfs.access(&who.caller(), inode, mask).await?)
+        match self.dfs.access(&who.caller(), inode, mask).await {
+            Err(error) => Err(self.in_directory(inode, error)),
+            Ok(()) => Ok(()),
+        }
     }
 
     pub async fn statfs(&self) -> Result<StatFs, Errno> {
@@ -79,22 +137,21 @@ fn privilege(mode: u16) -> u16 {
     mode & SET_USER_ID | group
 }
 
-/// Whether a change of mode only takes set-id bits away. When somebody writes to a file that carries them, the
-/// kernel clears them in that writer's name, who need not be the owner. A `chmod` by another than the owner does not
-/// get here: the kernel refuses it (default_permissions). Even if it did, nothing could be gained by it.
+/// Whether a change of mode only takes set-id bits away from a regular file. Before Linux 5.11 the kernel clears them
+/// this way at a write, in the name of the writer, who need not be the owner.
 fn drops_privilege(attr: &Attr, set: &SetAttr) -> bool {
     let Some(mode) = set.mode else { return false };
-    let only_mode = *set == SetAttr { mode: set.mode, ..SetAttr::default() };
+    let only_mode = attr.kind == FileKind::File && *set == SetAttr { mode: set.mode, ..SetAttr::default() };
     only_mode && mode != attr.mode && mode | SUID_SGID == attr.mode | SUID_SGID && mode & !attr.mode == 0
 }
 
 #[cfg(test)]
-mod tests {
-    use dfs_proto::{FileKind, Timestamp, XattrKinds};
+pub(super) mod tests {
+    use dfs_proto::{Timestamp, XattrKinds};
 
     use super::*;
 
-    fn attr(mode: u16) -> Attr {
+    pub fn attr(mode: u16) -> Attr {
         let epoch = Timestamp::default();
         Attr {
             inode: InodeId(9),
@@ -124,6 +181,7 @@ mod tests {
     fn clearing_set_id_bits_is_told_from_other_changes_of_mode() {
         assert!(drops_privilege(&attr(0o6755), &mode(0o0755)));
         assert!(drops_privilege(&attr(0o4777), &mode(0o0777)));
+        assert!(!drops_privilege(&Attr { kind: FileKind::Directory, ..attr(0o2775) }, &mode(0o0775)));
         assert!(!drops_privilege(&attr(0o0755), &mode(0o0755)));
         assert!(!drops_privilege(&attr(0o0755), &mode(0o4755)));
         assert!(!drops_privilege(&attr(0o4755), &mode(0o2755)));

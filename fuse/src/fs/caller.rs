@@ -1,11 +1,12 @@
 //! On whose behalf a request is made.
 
 use std::fs;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use dfs_proto::Caller;
 use dfs_proto::limits::GROUPS_MAX;
-use dfs_proto::msg::meta::LockSpace;
+use dfs_proto::msg::meta::{LockRange, LockSpace};
 
 /// What the kernel says about who makes a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,7 +49,23 @@ impl Squash {
     }
 }
 
+/// Whether `/proc` numbers processes as the kernel's requests do. It does not when the mount has a pid namespace of its
+/// own and the `/proc` of another: a caller's number would then lead to an unrelated process.
+static PROC_MATCHES: LazyLock<bool> = LazyLock::new(|| {
+    fs::read_link("/proc/self").is_ok_and(|own| own.to_str() == Some(std::process::id().to_string().as_str()))
+});
+
 impl Requester {
+    pub fn new(uid: u32, gid: u32, thread: u32) -> Requester {
+        Requester { uid, gid, thread: if *PROC_MATCHES { thread } else { 0 }, squashed: false }
+    }
+
+    /// Whether the kernel may grant the caller more than the namenode grants to [`Requester::caller`].
+    pub fn may_have_more_rights(self) -> bool {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.thread));
+        !status.is_ok_and(|status| is_ordinary_user(&status, self.uid))
+    }
+
     /// Adds the supplementary groups, which FUSE does not pass on.
     ///
     /// They are read anew each time, about 20 us: a thread that gives up groups must lose them at once,
@@ -75,11 +92,13 @@ pub enum LockCall {
 }
 
 impl LockCall {
-    /// A call that is not known is taken for `fcntl`: a lock of the whole file excludes the same either way.
-    pub fn space(self) -> LockSpace {
+    /// The spaces in which the call locks or unlocks `range`. An unknown call for the whole file may be either kind, so
+    /// it must exclude both. Only `fcntl` can name a part of a file.
+    pub fn spaces(self, range: LockRange) -> &'static [LockSpace] {
         match self {
-            LockCall::File => LockSpace::Whole,
-            LockCall::Process | LockCall::Description | LockCall::Unknown => LockSpace::Range,
+            LockCall::File => &[LockSpace::Whole],
+            LockCall::Unknown if range == LockRange::ALL => &[LockSpace::Whole, LockSpace::Range],
+            LockCall::Process | LockCall::Description | LockCall::Unknown => &[LockSpace::Range],
         }
     }
 }
@@ -138,6 +157,16 @@ fn parse_interrupted(status: &str) -> bool {
     let mask = |name: &str| field(name).and_then(|mask| u64::from_str_radix(mask, 16).ok()).unwrap_or(0);
     let shared = if field("Threads:") == Some("1") { mask("ShdPnd:") } else { 0 };
     (mask("SigPnd:") | shared) & !mask("SigBlk:") != 0
+}
+
+/// Whether a thread acts as `uid`, has no capabilities, and has no more groups than a `Caller` holds. A request under
+/// another uid comes from kernel code with credentials of its own, such as overlayfs.
+fn is_ordinary_user(status: &str, uid: u32) -> bool {
+    let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+    let file_system_uid = field("Uid:").split_ascii_whitespace().nth(3).and_then(|uid| uid.parse::<u32>().ok());
+    file_system_uid == Some(uid)
+        && u64::from_str_radix(field("CapEff:").trim(), 16) == Ok(0)
+        && field("Groups:").split_ascii_whitespace().count() <= GROUPS_MAX
 }
 
 /// No groups where they cannot be read: that refuses too much rather than too little.
@@ -207,6 +236,26 @@ mod tests {
         assert_eq!(call(libc::SYS_fcntl, libc::F_DUPFD), LockCall::Unknown);
         assert_eq!(parse_lock_call("-1 0x7ffe 0x7f\n"), LockCall::Unknown);
         assert_eq!(parse_lock_call(""), LockCall::Unknown);
+    }
+
+    #[test]
+    fn an_unknown_call_for_the_whole_file_locks_in_both_spaces() {
+        assert_eq!(LockCall::Unknown.spaces(LockRange::ALL), [LockSpace::Whole, LockSpace::Range]);
+        assert_eq!(LockCall::Unknown.spaces(LockRange { first: 0, last: 9 }), [LockSpace::Range]);
+        assert_eq!(LockCall::Process.spaces(LockRange::ALL), [LockSpace::Range]);
+        assert_eq!(LockCall::File.spaces(LockRange::ALL), [LockSpace::Whole]);
+    }
+
+    #[test]
+    fn capabilities_extra_groups_and_borrowed_credentials_are_not_ordinary() {
+        let status = |capabilities: u64, groups: usize| {
+            format!("Uid:\t5\t5\t5\t7\nGroups:\t{}\nCapEff:\t{capabilities:016x}\n", "9 ".repeat(groups))
+        };
+        assert!(is_ordinary_user(&status(0, GROUPS_MAX), 7));
+        assert!(!is_ordinary_user(&status(4, 0), 7));
+        assert!(!is_ordinary_user(&status(0, GROUPS_MAX + 1), 7));
+        assert!(!is_ordinary_user(&status(0, 0), 5));
+        assert!(Requester::new(7, 7, 0).may_have_more_rights());
     }
 
     #[test]

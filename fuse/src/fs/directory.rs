@@ -89,10 +89,18 @@ impl Fs {
         attrs: bool,
     ) -> Result<Vec<Listed>, Errno> {
         let directory = self.handles.directory(handle)?;
-        let caller = who.caller();
+        let mut caller = who.caller();
         let mut behind = position;
         loop {
-            let page = self.page_behind(&directory, &caller, behind, attrs).await?;
+            let page = match self.page_behind(&directory, &caller, behind, attrs).await {
+                Err(Errno::ACCESS) if caller.uid != 0 && self.kernel_decides(who) => {
+                    caller = Caller::ROOT;
+                    continue;
+                }
+                // The directory was removed.
+                Err(Errno::STALE) if directory.inode.snapshot().is_none() => return Ok(Vec::new()),
+                page => page?,
+            };
             // What lies above the top of the mount is not shown, not even as a number.
             let parent = if directory.inode == self.root { self.root } else { page.content.parent };
             let mut listed = dots(directory.inode, parent, behind);

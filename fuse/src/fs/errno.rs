@@ -10,6 +10,9 @@ pub struct Errno(pub i32);
 
 impl Errno {
     pub const BAD_HANDLE: Errno = Errno(libc::EBADF);
+    pub const ACCESS: Errno = Errno(libc::EACCES);
+    pub const NOT_FOUND: Errno = Errno(libc::ENOENT);
+    pub const STALE: Errno = Errno(libc::ESTALE);
     pub const INVALID: Errno = Errno(libc::EINVAL);
     /// An offset behind the end, or without data behind it.
     pub const NO_SUCH_PLACE: Errno = Errno(libc::ENXIO);

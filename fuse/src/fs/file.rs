@@ -60,13 +60,14 @@ pub enum Place {
 impl Fs {
     /// `flags` are those of open(2). Truncates if they say so.
     pub async fn open(&self, who: Requester, inode: InodeId, flags: i32) -> Result<Opened, Errno> {
-        let caller = who.caller();
         let file = if flags & OPEN_TO_EXECUTE != 0 {
             // A program that may be run need not be readable.
-            self.dfs.access(&caller, inode, EXECUTE).await?;
+            self.permitted(who, move |caller: Caller| async move { self.dfs.access(&caller, inode, EXECUTE).await })
+                .await?;
             self.dfs.open(&Caller::ROOT, inode, OpenMode::READ).await?
         } else {
-            self.dfs.open(&caller, inode, open_mode(flags)?).await?
+            let mode = open_mode(flags)?;
+            self.permitted(who, move |caller: Caller| async move { self.dfs.open(&caller, inode, mode).await }).await?
         };
         self.finish_open(who, file, flags, true).await
     }
@@ -85,14 +86,15 @@ impl Fs {
         let exclusive = flags & libc::O_EXCL != 0;
         let (mode, umask) = ((mode & MODE_MASK) as u16, (umask & MODE_MASK) as u16);
         let options = MakeOptions { exclusive, open: Some(open_mode(flags)?), replication: None, umask };
-        let made = self.dfs.make(&who.caller(), parent, &name, NewNode::File, mode, options).await?;
+        let made = self.make_permitted(who, (parent, &name), NewNode::File, mode, options).await?;
         let file = match made.file {
             Some(file) => file,
             // Found rather than made, and without a grant: open it as any other.
             None => self.dfs.open(&who.caller(), made.attr.inode, open_mode(flags)?).await?,
         };
         let opened = self.finish_open(who, file, flags, !made.created).await?;
-        Ok((opened.file.file.attr(), opened))
+        // A new file may have been given to its owner after it was opened.
+        Ok((if made.created { made.attr } else { opened.file.file.attr() }, opened))
     }
 
     async fn finish_open(&self, who: Requester, file: File, flags: i32, may_truncate: bool) -> Result<Opened, Errno> {

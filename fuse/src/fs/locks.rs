@@ -70,6 +70,17 @@ struct Owner {
     handles: BTreeSet<u64>,
     /// Some lock was had, or perhaps had.
     holds: bool,
+    /// The mode of a `flock` lock that was taken, together with an `fcntl` lock, for a call of unknown kind.
+    assumed: Option<LockMode>,
+}
+
+/// The result of asking for all claims of a request.
+enum Attempt {
+    /// `here`: the cluster was not asked.
+    Taken {
+        here: bool,
+    },
+    Blocked(LockClaim),
 }
 
 /// The end of a handle with locks: until it is dropped, requests for locks on the inode wait.
@@ -110,7 +121,8 @@ impl Locks {
     fn note(&self, inode: InodeId, owner: LockOwner, handle: HandleId, session: SessionId) {
         let mut owners = self.owners.lock();
         let of_inode = owners.entry(inode).or_default();
-        let noted = of_inode.entry(owner).or_insert(Owner { session, handles: BTreeSet::new(), holds: false });
+        let noted =
+            of_inode.entry(owner).or_insert(Owner { session, handles: BTreeSet::new(), holds: false, assumed: None });
         noted.handles.insert(handle.0);
         self.locked.store(owners.len(), Ordering::Release);
     }
@@ -119,6 +131,16 @@ impl Locks {
         if let Some(noted) = self.owners.lock().get_mut(&inode).and_then(|owners| owners.get_mut(&owner)) {
             noted.holds = true;
         }
+    }
+
+    fn assume(&self, inode: InodeId, claim: LockClaim) {
+        if let Some(noted) = self.owners.lock().get_mut(&inode).and_then(|owners| owners.get_mut(&claim.owner)) {
+            noted.assumed = Some(claim.mode);
+        }
+    }
+
+    fn assumed(&self, inode: InodeId, number: u64) -> Option<LockMode> {
+        self.owner(inode, LockOwner { space: LockSpace::Whole, number })?.assumed
     }
 
     fn forget(&self, inode: InodeId, owner: LockOwner) {
@@ -194,11 +216,21 @@ impl Fs {
     pub async fn set_lock(&self, who: Requester, handle: HandleId, request: LockRequest) -> Result<(), Errno> {
         let open = self.handles.file(handle)?;
         let inode = open.client_file().inode();
+        let call = self.lock_call(who, inode, request).await;
+        let Some(mode) = request.mode else { return self.unlock(&open, call, request).await };
+        let (claims, session) = self.claims(inode, call, request, mode).await?;
+        match self.take_all(handle, &open, session, &claims).await? {
+            Attempt::Taken { .. } => Ok(()),
+            Attempt::Blocked(_) => Err(Errno::WOULD_BLOCK),
+        }
+    }
+
+    /// The kind of a request, once the locks of closed files are gone. An owner that has locked in both spaces goes on
+    /// doing so even if its call can be seen this time, or one half of its lock would be left behind.
+    async fn lock_call(&self, who: Requester, inode: InodeId, request: LockRequest) -> LockCall {
         let call = who.lock_call().await;
         self.locks.wait_for_ends(inode).await;
-        let Some(mode) = request.mode else { return self.unlock(&open, call, request).await };
-        let (claim, session) = self.claim(inode, call, request, mode).await?;
-        self.take(handle, &open, session, claim).await.map(drop)
+        if self.locks.assumed(inode, request.number).is_some() { LockCall::Unknown } else { call }
     }
 
     /// Locks, and waits until it can: first come first served. Ends early if the caller is killed or
@@ -209,10 +241,11 @@ impl Fs {
         let _place = self.locks.waiting.try_acquire().map_err(|_| Errno::NO_LOCKS)?;
         let open = self.handles.file(handle)?;
         let inode = open.client_file().inode();
-        let call = who.lock_call().await;
-        self.locks.wait_for_ends(inode).await;
-        let (claim, session) = self.claim(inode, call, request, mode).await?;
-        if claim.owner.space == LockSpace::Whole && self.locks.owner(inode, claim.owner).is_some() {
+        let call = self.lock_call(who, inode, request).await;
+        let (claims, session) = self.claims(inode, call, request, mode).await?;
+        // The claim to wait for. No other is held meanwhile, which could close a circle of waiters.
+        let mut claim = claims[0];
+        if call == LockCall::File && self.locks.owner(inode, claim.owner).is_some() {
             // flock(2): a lock that is converted is given up first if the new one is not to be had at once.
             match self.take(handle, &open, session, claim).await {
                 Err(Errno::WOULD_BLOCK) => self.unlock(&open, call, LockRequest { mode: None, ..request }).await?,
@@ -233,40 +266,88 @@ impl Fs {
                 }
             };
             queued |= chance != Chance::Here;
-            if chance != Chance::NotYet {
-                match self.take(handle, &open, session, claim).await {
-                    Err(Errno::WOULD_BLOCK) => {}
-                    Ok(given_here) => {
-                        if queued && given_here {
-                            // The cluster does not know that the wait is over.
-                            self.dfs.stop_waiting(session, inode, claim);
-                        }
-                        return Ok(());
+            if chance == Chance::NotYet {
+                continue;
+            }
+            match self.take_all(handle, &open, session, &claims).await? {
+                Attempt::Blocked(blocked) if blocked == claim => {}
+                Attempt::Blocked(blocked) => {
+                    if queued {
+                        self.dfs.stop_waiting(session, inode, claim);
                     }
-                    Err(error) => return Err(error),
+                    (claim, queued) = (blocked, false);
+                }
+                Attempt::Taken { here } => {
+                    if queued && here {
+                        // The cluster does not know that the wait is over.
+                        self.dfs.stop_waiting(session, inode, claim);
+                    }
+                    return Ok(());
                 }
             }
         }
     }
 
-    /// The claim that a request stands for, and the session to make it in. Fails with ENOLCK if locks of
+    /// The one or two claims that a request stands for, and the session to make them in. Fails with ENOLCK if locks of
     /// this owner were lost: it believes to have them.
-    async fn claim(
+    async fn claims(
         &self,
         inode: InodeId,
         call: LockCall,
         request: LockRequest,
         mode: LockMode,
-    ) -> Result<(LockClaim, SessionId), Errno> {
-        let space = call.space();
-        let range = if space == LockSpace::Whole { LockRange::ALL } else { request.range };
-        let owner = LockOwner { space, number: request.number };
-        let session = match self.locks.owner(inode, owner) {
-            Some(noted) if self.dfs.holds_session(noted.session).await? => noted.session,
-            Some(_) => return Err(Errno::NO_LOCKS),
+    ) -> Result<(Vec<LockClaim>, SessionId), Errno> {
+        let (mut claims, mut session) = (Vec::new(), None);
+        for &space in call.spaces(request.range) {
+            let range = if space == LockSpace::Whole { LockRange::ALL } else { request.range };
+            let owner = LockOwner { space, number: request.number };
+            if let Some(noted) = self.locks.owner(inode, owner) {
+                if !self.dfs.holds_session(noted.session).await? {
+                    return Err(Errno::NO_LOCKS);
+                }
+                session = Some(noted.session);
+            }
+            claims.push(LockClaim { owner, range, mode, process: request.process });
+        }
+        let session = match session {
+            Some(session) => session,
             None => self.dfs.lock_session().await?,
         };
-        Ok((LockClaim { owner, range, mode, process: request.process }, session))
+        Ok((claims, session))
+    }
+
+    /// Takes all claims of a request or none. Of two, the `flock` claim comes first because only it can be undone: an
+    /// `fcntl` claim replaces ranges that are not recorded here.
+    async fn take_all(
+        &self,
+        handle: HandleId,
+        open: &OpenFile,
+        session: SessionId,
+        claims: &[LockClaim],
+    ) -> Result<Attempt, Errno> {
+        let (inode, first) = (open.client_file().inode(), claims[0]);
+        let before = claims.get(1).and_then(|_| self.locks.owner(inode, first.owner));
+        let here = match self.take(handle, open, session, first).await {
+            Err(Errno::WOULD_BLOCK) => return Ok(Attempt::Blocked(first)),
+            taken => taken?,
+        };
+        let Some(&second) = claims.get(1) else { return Ok(Attempt::Taken { here }) };
+        self.locks.assume(inode, first);
+        let error = match self.take(handle, open, session, second).await {
+            Ok(also_here) => return Ok(Attempt::Taken { here: here || also_here }),
+            Err(error) => error,
+        };
+        match before.map(|noted| noted.assumed) {
+            None => self.give_back(inode, first.owner, LockRange::ALL).await?,
+            Some(Some(LockMode::Shared)) => {
+                let shared = LockClaim { mode: LockMode::Shared, ..first };
+                self.take(handle, open, session, shared).await?;
+                self.locks.assume(inode, shared);
+            }
+            // The owner had a lock that was at least as strong, or of a mode that is not recorded. It keeps this one.
+            Some(_) => {}
+        }
+        if error == Errno::WOULD_BLOCK { Ok(Attempt::Blocked(second)) } else { Err(error) }
     }
 
     /// Says whether the cluster was not asked.
@@ -332,14 +413,9 @@ impl Fs {
 
     async fn unlock(&self, open: &OpenFile, call: LockCall, request: LockRequest) -> Result<(), Errno> {
         let inode = open.client_file().inode();
-        let spaces: &[LockSpace] = match call {
-            LockCall::File => &[LockSpace::Whole],
-            LockCall::Process | LockCall::Description => &[LockSpace::Range],
-            // It is one of the two; the other has nothing of this owner that should stay.
-            LockCall::Unknown => &[LockSpace::Whole, LockSpace::Range],
-        };
         let mut outcome = Ok(());
-        for space in spaces {
+        // In reverse: a waiter that is woken by the end of the first claim then finds the second one free.
+        for space in call.spaces(request.range).iter().rev() {
             let owner = LockOwner { space: *space, number: request.number };
             let range = if *space == LockSpace::Whole { LockRange::ALL } else { request.range };
             self.store_for_next(open, owner).await?;
@@ -377,12 +453,16 @@ impl Fs {
     /// A process closes a descriptor: POSIX takes all its `fcntl` locks of the file away.
     pub(super) async fn unlock_process(&self, open: &OpenFile, number: u64) -> Result<(), Errno> {
         let inode = open.client_file().inode();
-        let owner = LockOwner { space: LockSpace::Range, number };
-        if self.locks.owner(inode, owner).is_none() {
-            return Ok(());
+        let mut outcome = Ok(());
+        // A process has a `flock` lock only as half of a lock of unknown kind; real ones belong to open files.
+        for space in [LockSpace::Range, LockSpace::Whole] {
+            let owner = LockOwner { space, number };
+            if self.locks.owner(inode, owner).is_some() {
+                let stored = self.store_for_next(open, owner).await;
+                outcome = outcome.and(stored).and(self.give_back(inode, owner, LockRange::ALL).await);
+            }
         }
-        let stored = self.store_for_next(open, owner).await;
-        stored.and(self.give_back(inode, owner, LockRange::ALL).await)
+        outcome
     }
 
     /// Says that a handle ends; called at once, in the order in which the kernel sends its requests.
@@ -402,7 +482,10 @@ impl Fs {
     /// session takes what is left.
     pub(super) async fn unlock_handle(&self, handle: HandleId, open: &OpenFile) {
         let inode = open.client_file().inode();
-        for (owner, _) in self.locks.through(inode, handle) {
+        let mut owners = self.locks.through(inode, handle);
+        // `flock` locks last, as in `unlock`.
+        owners.sort_by_key(|(owner, _)| owner.space == LockSpace::Whole);
+        for (owner, _) in owners {
             if let Err(error) = self.store_for_next(open, owner).await {
                 tracing::warn!(%inode, ?error, "not stored before the locks of a closed file are given back");
             }

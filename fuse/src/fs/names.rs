@@ -3,9 +3,9 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-use dfs_client::MakeOptions;
+use dfs_client::{Error, MakeOptions};
 use dfs_proto::msg::meta::{NewNode, RenameMode};
-use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use super::Fs;
 use super::caller::Requester;
@@ -22,20 +22,51 @@ impl Fs {
     /// Of a symlink the target is read as well: the kernel asks for it next, by the symlink's number, and another mount
     /// may have put a new one in its place by then.
     pub async fn lookup(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
-        let (caller, name) = (who.caller(), parse(name)?);
-        let mut attr = self.dfs.lookup(&caller, parent, &name).await?;
+        let name = &parse(name)?;
+        let look_up = move |caller: Caller| async move { self.dfs.lookup(&caller, parent, name).await };
+        let failed = |error| self.in_directory(parent, error);
+        let mut attr = self.permitted(who, look_up).await.map_err(failed)?;
         for _ in 0..REPLACED_MAX {
             if attr.kind != FileKind::Symlink || self.targets.knows(attr.inode) {
                 break;
             }
-            match self.dfs.readlink(&caller, attr.inode).await {
+            match self.dfs.readlink(&who.caller(), attr.inode).await {
                 Ok(target) => self.targets.remember(attr.inode, &target),
-                Err(error) if error.kind == ErrorKind::Stale => attr = self.dfs.lookup(&caller, parent, &name).await?,
+                Err(error) if error.kind == ErrorKind::Stale => {
+                    attr = self.permitted(who, look_up).await.map_err(failed)?
+                }
                 // Whoever wants to know the target hears of it.
                 Err(_) => break,
             }
         }
         Ok(attr)
+    }
+
+    /// The inode that a file handle names, for a kernel that has dropped it from its cache.
+    pub async fn lookup_by_number(&self, inode: InodeId) -> Result<Attr, Errno> {
+        let attr = self.dfs.getattr(&Caller::ROOT, inode).await?;
+        if attr.nlink == 0 { Err(Errno::STALE) } else { Ok(attr) }
+    }
+
+    /// The parent of a directory that the kernel has found by its file handle.
+    pub async fn lookup_parent(&self, directory: InodeId) -> Result<Attr, Errno> {
+        if directory == self.root {
+            return self.lookup_by_number(directory).await;
+        }
+        let parent = self.dfs.read_dir(&Caller::ROOT, directory, 0, 1, false).await?.parent;
+        if parent == InodeId::ROOT && parent != self.root {
+            // The directory is outside of the mount's `subdir`.
+            return Err(Errno::STALE);
+        }
+        self.lookup_by_number(parent).await
+    }
+
+    /// The errno of an operation on a name in `directory`. A directory that no longer exists has no names and takes none.
+    pub(super) fn in_directory(&self, directory: InodeId, error: Error) -> Errno {
+        match error.kind {
+            ErrorKind::Stale if self.known.removed_directory(directory).is_some() => Errno::NOT_FOUND,
+            _ => error.into(),
+        }
     }
 
     pub async fn readlink(&self, who: Requester, inode: InodeId) -> Result<Vec<u8>, Errno> {
@@ -103,12 +134,20 @@ impl Fs {
         let umask = (umask & MODE_MASK) as u16;
         let options = MakeOptions { exclusive: true, umask, ..MakeOptions::default() };
         let mode = (mode & MODE_MASK) as u16;
-        let made = self.dfs.make(&who.caller(), parent, &parse(name)?, node, mode, options).await?;
-        Ok(made.attr)
+        Ok(self.make_permitted(who, (parent, &parse(name)?), node, mode, options).await?.attr)
     }
 
     pub async fn link(&self, who: Requester, inode: InodeId, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
-        Ok(self.dfs.link(&who.caller(), inode, parent, &parse(name)?).await?)
+        let name = &parse(name)?;
+        let link = move |caller: Caller| async move { self.dfs.link(&caller, inode, parent, name).await };
+        match self.permitted(who, link).await {
+            // If it is the file that is gone, ESTALE makes the kernel look its name up again.
+            Err(error) if error.kind == ErrorKind::Stale => match self.dfs.getattr(&Caller::ROOT, inode).await {
+                Ok(attr) if attr.nlink > 0 => Err(self.in_directory(parent, error)),
+                _ => Err(error.into()),
+            },
+            linked => Ok(linked?),
+        }
     }
 
     /// What was done to names is synced on a majority of namenodes, if it is not already.
@@ -122,13 +161,18 @@ impl Fs {
     }
 
     pub async fn unlink(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<(), Errno> {
-        let (caller, name) = (who.caller(), parse(name)?);
-        self.dfs.unlink(&caller, parent, &name).await?;
+        let name = &parse(name)?;
+        let unlink = move |caller: Caller| async move { self.dfs.unlink(&caller, parent, name).await };
+        self.permitted_to_remove(who, &[(parent, name)], unlink)
+            .await
+            .map_err(|error| self.in_directory(parent, error))?;
         Ok(())
     }
 
     pub async fn remove_directory(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<(), Errno> {
-        Ok(self.dfs.rmdir(&who.caller(), parent, &parse(name)?).await?)
+        let name = &parse(name)?;
+        let rmdir = move |caller: Caller| async move { self.dfs.rmdir(&caller, parent, name).await };
+        self.permitted_to_remove(who, &[(parent, name)], rmdir).await.map_err(|error| self.in_directory(parent, error))
     }
 
     /// `flags` are those of renameat2(2).
@@ -140,8 +184,10 @@ impl Fs {
         flags: u32,
     ) -> Result<(), Errno> {
         let mode = rename_mode(flags)?;
-        let (caller, from_name, to_name) = (who.caller(), parse(from.1)?, parse(to.1)?);
-        self.dfs.rename(&caller, from.0, &from_name, to.0, &to_name, mode).await?;
+        let (from, to) = ((from.0, &parse(from.1)?), (to.0, &parse(to.1)?));
+        let rename =
+            move |caller: Caller| async move { self.dfs.rename(&caller, from.0, from.1, to.0, to.1, mode).await };
+        self.permitted_to_remove(who, &[from, to], rename).await.map_err(|error| self.in_directory(to.0, error))?;
         Ok(())
     }
 }

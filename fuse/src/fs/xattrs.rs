@@ -3,12 +3,13 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-use dfs_proto::{Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
 
 use super::Fs;
 use super::admission::Payload;
 use super::caller::Requester;
 use super::errno::Errno;
+use super::rights::{is_refusal, owner_of};
 
 impl Fs {
     /// The kernel asks for ACLs at each permission check, and for the capability before it writes, programs for
@@ -20,7 +21,13 @@ impl Fs {
         if is_known && !self.kinds(inode).await?.contains(name.kind()) {
             return Err(Errno::NO_ATTRIBUTE);
         }
-        Ok(self.dfs.get_xattr(&who.caller(), inode, &name).await?)
+        let name = &name;
+        let get = move |caller: Caller| async move { self.dfs.get_xattr(&caller, inode, name).await };
+        // The namenode hides these from other users than root instead of refusing them.
+        if name.as_bytes().starts_with(b"trusted.") && self.kernel_decides(who) {
+            return Ok(get(Caller::ROOT).await?);
+        }
+        Ok(self.permitted(who, get).await?)
     }
 
     /// The names as listxattr(2) wants them: a NUL behind each.
@@ -44,17 +51,31 @@ impl Fs {
         let name = XattrName::new(name.as_bytes())?;
         let mode = xattr_mode(flags)?;
         let (value, _room) = value.into_parts();
-        self.dfs.set_xattr(&who.caller(), inode, &name, XattrValue::new(value)?, mode).await?;
+        let value = XattrValue::new(value)?;
+        match self.dfs.set_xattr(&who.caller(), inode, &name, value.clone(), mode).await {
+            Err(error) if is_refusal(&error) => {
+                let attr = self.checked_by_kernel(who, inode).await?.ok_or(error)?;
+                self.dfs.set_xattr(&entitled(&attr, &name), inode, &name, value, mode).await?
+            }
+            other => other?,
+        };
         Ok(())
     }
 
     pub async fn remove_xattr(&self, who: Requester, inode: InodeId, name: &OsStr) -> Result<(), Errno> {
         let name = XattrName::new(name.as_bytes())?;
         let removed = match self.dfs.remove_xattr(&who.caller(), inode, &name).await {
-            // Somebody writes to the file: the kernel takes the capability away in that writer's name. `removexattr` by
-            // the same user does not get here, because the kernel refuses it; nothing could be gained by it either.
+            // Before a write the kernel removes the capability in the writer's name.
             Err(error) if error.kind == ErrorKind::NotPermitted && name.kind() == XattrKinds::CAPABILITY => {
+                let attr = self.dfs.getattr(&Caller::ROOT, inode).await?;
+                if !self.may_drop_privilege(who, &attr).await? {
+                    return Err(error.into());
+                }
                 self.dfs.remove_xattr(&Caller::ROOT, inode, &name).await
+            }
+            Err(error) if is_refusal(&error) => {
+                let attr = self.checked_by_kernel(who, inode).await?.ok_or(error)?;
+                self.dfs.remove_xattr(&entitled(&attr, &name), inode, &name).await
             }
             other => other,
         };
@@ -63,8 +84,14 @@ impl Fs {
     }
 
     async fn kinds(&self, inode: InodeId) -> Result<XattrKinds, Errno> {
-        Ok(self.dfs.getattr(&Caller::ROOT, inode).await?.xattrs)
+        Ok(self.getattr(Requester::new(0, 0, 0), inode).await?.xattrs)
     }
+}
+
+/// A caller that the namenode allows to change the attribute `name`.
+fn entitled(attr: &Attr, name: &XattrName) -> Caller {
+    let is_acl = name.as_bytes().starts_with(b"system.");
+    if is_acl { owner_of(attr) } else { Caller::ROOT }
 }
 
 fn xattr_mode(flags: i32) -> Result<XattrMode, Errno> {

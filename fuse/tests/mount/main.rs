@@ -1,10 +1,11 @@
 //! Proves `SEMANTICS.md` on a mount.
 //!
-//! `DFS_TEST_MOUNT` names a mount to try them on, `DFS_TEST_MOUNT2` a second mount of the same cluster. Without the
-//! first nothing is tried, without the second only what one mount can show. Tests about permissions need root, and
+//! `DFS_TEST_MOUNT` names a mount to try them on, `DFS_TEST_MOUNT2` a second mount of the same cluster. A test
+//! fails if a mount that it needs is missing. Tests about permissions need root, and
 //! mounts made by root. Each test works in a directory of its own and leaves nothing behind.
 
 mod acls;
+mod by_number;
 mod content;
 mod directories;
 mod limits;
@@ -19,6 +20,7 @@ mod xattrs;
 
 use std::ffi::OsStr;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -29,24 +31,32 @@ const SEMANTICS: &str = include_str!("../../SEMANTICS.md");
 /// The ids of nobody and nogroup: anybody who owns nothing would do.
 const NOBODY: u32 = 65534;
 
-/// A fresh directory on the mount for a test that proves `quote`; `None` if there is no mount to try it on.
+/// The directory in an environment variable. Fails unless it is on a FUSE mount: a bare mount point would pass most tests.
+fn mount_named_by(variable: &str) -> PathBuf {
+    let Some(path) = std::env::var_os(variable).map(PathBuf::from) else {
+        panic!("{variable} is not set: run `cargo xtask test`, or set it to a dfs mount");
+    };
+    let found =
+        nix::sys::statfs::statfs(&path).unwrap_or_else(|error| panic!("{variable}={}: {error}", path.display()));
+    let is_fuse = found.filesystem_type() == nix::sys::statfs::FUSE_SUPER_MAGIC;
+    assert!(is_fuse, "{variable}={}: no dfs is mounted there", path.display());
+    path
+}
+
+/// A fresh directory on the mount for a test that proves `quote`.
 fn on_mount(quote: &str) -> Option<TempDir> {
     assert!(squeezed(SEMANTICS).contains(&squeezed(quote)), "SEMANTICS.md does not promise: {quote}");
-    let Some(mount) = std::env::var_os("DFS_TEST_MOUNT") else {
-        println!("skipped: DFS_TEST_MOUNT is not set");
-        return None;
-    };
+    let mount = mount_named_by("DFS_TEST_MOUNT");
     Some(tempfile::Builder::new().prefix("semantics-").tempdir_in(mount).expect("a directory on DFS_TEST_MOUNT"))
 }
 
 /// As `on_mount`, with the same directory as the second mount shows it.
 fn on_two_mounts(quote: &str) -> Option<(TempDir, PathBuf)> {
     let first = on_mount(quote)?;
-    let Some(mount) = std::env::var_os("DFS_TEST_MOUNT2") else {
-        println!("skipped: DFS_TEST_MOUNT2 is not set");
-        return None;
-    };
-    let second = Path::new(&mount).join(first.path().file_name().expect("a name"));
+    let mount = mount_named_by("DFS_TEST_MOUNT2");
+    let device = |path: &Path| std::fs::metadata(path).unwrap().dev();
+    assert_ne!(device(first.path()), device(&mount), "DFS_TEST_MOUNT and DFS_TEST_MOUNT2 name the same mount");
+    let second = mount.join(first.path().file_name().expect("a name"));
     Some((first, second))
 }
 

@@ -30,7 +30,9 @@ pub fn run(options: &Options) -> Result<()> {
     })?;
     steps.step("format", || must(&mut cargo(["fmt", "--all", "--check"])))?;
     steps.step("lints", || {
-        must(cargo(["clippy", "--release", "--workspace", "--all-targets"]).args(["--", "--deny", "warnings"]))
+        must(cargo(["clippy", "--release", "--workspace", "--all-targets"]).args(["--", "--deny", "warnings"]))?;
+        // `--all-targets` leaves out the mount tests, which run only when asked for by name.
+        must(cargo(["clippy", "--release", "--workspace", "--test", "mount"]).args(["--", "--deny", "warnings"]))
     })?;
     // All targets at once: built apart, program and tests would differ in the features of what they share,
     // and half of the packages would be compiled twice.

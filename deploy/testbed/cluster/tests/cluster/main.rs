@@ -3,6 +3,7 @@
 mod bad_input;
 mod bed;
 mod command_line;
+mod containers;
 mod disks;
 mod faults;
 mod fixtures;

@@ -8,11 +8,12 @@ use std::process::{Command, Output};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dfs_cluster::MountHelper;
+use dfs_cluster::{MountHelper, is_alive};
 use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::io::Errno;
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::bed::{Bed, program, promised};
+use crate::bed::{Bed, DEADLINE, program, promised};
 
 /// A mount in a folder of the bed; unmounted with it, also when the test fails.
 pub struct Mount(pub PathBuf);
@@ -59,6 +60,14 @@ pub fn expect_errno<T: std::fmt::Debug>(result: io::Result<T>, errno: Errno) {
     match result {
         Err(error) if error.raw_os_error() == Some(errno.raw_os_error()) => {}
         other => panic!("{errno:?} was expected, not {other:?}"),
+    }
+}
+
+pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
+    let end = Instant::now() + DEADLINE;
+    while !done() {
+        assert!(Instant::now() < end, "{what}: not within {DEADLINE:?}");
+        thread::sleep(Duration::from_millis(10));
     }
 }
 
@@ -215,12 +224,82 @@ fn squashed_users_are_somebody_else_to_the_cluster() {
     assert_eq!(fs::read_to_string(bed.mount().join("renamed")).unwrap(), "by-1000\nby-1001\n");
 }
 
+#[test]
+fn a_squashed_user_cannot_remove_set_id_bits_or_capabilities_of_others() {
+    if !is_root() {
+        return;
+    }
+    let bed = Bed::start(1, 3, &[]);
+    let (project, program) = (bed.mount().join("project"), bed.mount().join("program"));
+    fs::create_dir(&project).unwrap();
+    fs::write(&program, b"").unwrap();
+    set_mode(&project, 0o2777);
+    set_mode(&program, 0o4755);
+    // Version 2, with CAP_CHOWN permitted.
+    let capability: Vec<u8> = [0x0200_0000u32, 1, 0, 0, 0].into_iter().flat_map(u32::to_le_bytes).collect();
+    rustix::fs::setxattr(&program, "security.capability", &capability, rustix::fs::XattrFlags::empty()).unwrap();
+    for option in ["root_squash", "all_squash"] {
+        let squashed = Mount::point(&bed, option);
+        must(squashed.dfs(&bed, option));
+        for (name, mode) in [("project", 0o777), ("program", 0o755)] {
+            expect_errno(fs::set_permissions(squashed.path(name), fs::Permissions::from_mode(mode)), Errno::PERM);
+        }
+        assert_eq!(rustix::fs::removexattr(squashed.path("program"), "security.capability"), Err(Errno::PERM));
+    }
+    // A write still removes both.
+    set_mode(&program, 0o4777);
+    let squashed = Mount::point(&bed, "writes");
+    must(squashed.dfs(&bed, "all_squash"));
+    fs::write(squashed.path("program"), b"changed").unwrap();
+    assert_eq!(fs::metadata(&program).unwrap().mode() & 0o7777, 0o777);
+    assert_eq!(rustix::fs::getxattr(&program, "security.capability", &mut [0u8; 32]), Err(Errno::NODATA));
+}
+
+#[test]
+fn a_mount_waits_for_its_cluster_as_long_as_retry_and_bg_say() {
+    let bed = Bed::start(1, 3, &[]);
+    fs::write(bed.mount().join("file"), b"there").unwrap();
+    bed.cluster.stop("nn1").unwrap();
+    let [waits, background, stopped, gives_up] =
+        ["waits", "background", "stopped", "gives-up"].map(|name| Mount::point(&bed, name));
+    let pid_file = bed.dir.path().join("stopped.pid");
+    // Each attempt ends long before the cluster is back.
+    let start = |on: &Mount, options: &str| {
+        let mut command = bed.cluster.dfs(["mount", "-o", "deadline=1s", "-o", options, on.0.to_str().unwrap()]);
+        if on.0 == stopped.0 {
+            command.arg("--pid-file").arg(&pid_file);
+        }
+        command.spawn().unwrap()
+    };
+    let mut waiting = start(&waits, "retry=3");
+    let returning = [start(&background, "bg"), start(&stopped, "bg,hard")];
+
+    let refused = gives_up.dfs(&bed, "hard,retry=1s");
+    assert_eq!(refused.status.code(), Some(5), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("the cluster does not answer"), "{refused:?}");
+    for mut command in returning {
+        assert!(command.wait().unwrap().success());
+    }
+    assert_eq!((background.in_table(), waiting.try_wait().unwrap()), (None, None));
+    let pid = Pid::from_raw(fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap()).unwrap();
+    kill_process(pid, Signal::TERM).unwrap();
+    wait_until("SIGTERM ends the wait", || !is_alive(pid));
+
+    bed.cluster.start("nn1").unwrap();
+    assert!(waiting.wait().unwrap().success());
+    wait_until("the background mount appears", || background.in_table().is_some());
+    for mounted in [&waits, &background] {
+        assert_eq!(fs::read(mounted.path("file")).unwrap(), b"there");
+    }
+    assert_eq!((stopped.in_table(), gives_up.in_table()), (None, None));
+}
+
 fn as_user(id: u32, dir: &Path, script: &str) -> Output {
     let mut command = Command::new("setpriv");
     command.args([&format!("--reuid={id}"), &format!("--regid={id}"), "--clear-groups", "sh", "-c", script]);
     command.current_dir(dir).output().expect("setpriv of util-linux")
 }
 
-fn set_mode(path: &Path, mode: u32) {
+pub fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }

@@ -1,0 +1,109 @@
+//! The inodes that the kernel holds, and what it was last told about them.
+//!
+//! An entry lasts until the kernel has forgotten every lookup, so the kernel's inode cache bounds the table.
+
+use std::time::{Duration, Instant};
+
+use dashmap::DashMap;
+use dashmap::mapref::entry::Entry;
+use dfs_proto::{Attr, FileKind, InodeId};
+
+/// How long after the kernel has learned of a new owner a request may arrive that it checked against the former one.
+const IN_FLIGHT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub struct KnownInodes {
+    table: DashMap<InodeId, Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    lookups: u64,
+    /// User and group.
+    owner: (u32, u32),
+    /// The user that another mount took the inode from, and when the kernel was told.
+    former_owner: Option<Box<(u32, Instant)>>,
+    /// The attributes of a directory, which the cluster drops as soon as it is removed.
+    directory: Option<Box<Attr>>,
+}
+
+impl KnownInodes {
+    /// Records attributes before they are sent. `lookups` is 1 for a reply that gives the kernel a reference, else 0.
+    pub fn told(&self, attr: &Attr, lookups: u64) {
+        let owner = (attr.uid, attr.gid);
+        let mut known = self.table.entry(attr.inode).or_insert_with(|| Known { owner, ..Known::default() });
+        known.lookups += lookups;
+        if known.owner.0 != attr.uid {
+            known.former_owner = Some(Box::new((known.owner.0, Instant::now())));
+        }
+        known.owner = owner;
+        if attr.kind == FileKind::Directory {
+            known.directory = Some(Box::new(attr.clone()));
+        }
+    }
+
+    /// Records a `chown` on this mount. The kernel holds the inode's lock for it, so no other change was checked meanwhile.
+    pub fn owner_set(&self, attr: &Attr) {
+        if let Some(mut known) = self.table.get_mut(&attr.inode) {
+            (known.owner, known.former_owner) = ((attr.uid, attr.gid), None);
+        }
+    }
+
+    pub fn forget(&self, inode: InodeId, lookups: u64) {
+        if let Entry::Occupied(mut known) = self.table.entry(inode) {
+            let left = known.get().lookups.saturating_sub(lookups);
+            known.get_mut().lookups = left;
+            if left == 0 {
+                known.remove();
+            }
+        }
+    }
+
+    /// Whether the kernel has checked a request of the user `uid` against the owner in `attr`.
+    pub fn has_owner(&self, attr: &Attr, uid: u32, now: Instant) -> bool {
+        self.table.get(&attr.inode).is_some_and(|known| {
+            let just_lost = |former: &(u32, Instant)| former.0 == uid && now < former.1 + IN_FLIGHT;
+            known.owner == (attr.uid, attr.gid) && !known.former_owner.as_deref().is_some_and(just_lost)
+        })
+    }
+
+    /// The attributes of a directory that no longer exists; `None` for other kinds of inodes.
+    pub fn removed_directory(&self, inode: InodeId) -> Option<Attr> {
+        let last = self.table.get(&inode)?.directory.clone()?;
+        Some(Attr { nlink: 0, xattrs: dfs_proto::XattrKinds::NONE, ..*last })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::attributes::tests::attr;
+
+    #[test]
+    fn a_directory_is_known_until_its_last_lookup_is_forgotten() {
+        let (known, directory) = (KnownInodes::default(), Attr { kind: FileKind::Directory, ..attr(0o750) });
+        [1, 0, 1].into_iter().for_each(|lookups| known.told(&directory, lookups));
+        known.forget(directory.inode, 1);
+        assert_eq!(known.removed_directory(directory.inode), Some(Attr { nlink: 0, ..directory.clone() }));
+        known.forget(directory.inode, 1);
+        assert!(known.table.is_empty());
+        known.told(&attr(0o644), 1);
+        assert_eq!(known.removed_directory(directory.inode), None);
+    }
+
+    #[test]
+    fn a_check_against_a_former_owner_does_not_count() {
+        let (known, start) = (KnownInodes::default(), Instant::now());
+        let owned_by = |uid| Attr { uid, ..attr(0o644) };
+        known.told(&owned_by(5), 1);
+        assert!(known.has_owner(&owned_by(5), 7, start));
+        assert!(!known.has_owner(&owned_by(6), 7, start));
+        known.told(&owned_by(6), 0);
+        assert!(known.has_owner(&owned_by(6), 7, start));
+        assert!(!known.has_owner(&owned_by(6), 5, start));
+        assert!(known.has_owner(&owned_by(6), 5, Instant::now() + IN_FLIGHT));
+        known.owner_set(&owned_by(8));
+        known.told(&owned_by(8), 0);
+        assert!(known.has_owner(&owned_by(8), 6, start));
+    }
+}

@@ -1,0 +1,158 @@
+//! Rights that the kernel knows of and the namenode does not: capabilities, user namespaces, and groups that the mount
+//! cannot read from `/proc`.
+//!
+//! On a mount without squashing the kernel has checked every request (`default_permissions`). A request is first made
+//! as its caller. If the namenode refuses it and the caller may have such rights, it is repeated with enough privilege.
+//!
+//! The kernel refreshes attributes before it checks mode bits and ACLs, but not before it checks ownership. Requests that
+//! depend on ownership are therefore repeated only if the kernel knew the current owner.
+
+use std::future::Future;
+use std::time::Instant;
+
+use dfs_client::{Error, Made, MakeOptions};
+use dfs_proto::msg::meta::NewNode;
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SetAttr};
+
+use super::Fs;
+use super::attributes::{SET_GROUP_ID, SUID_SGID};
+use super::caller::{Requester, Squash};
+use super::errno::Errno;
+
+/// Write and search permission for the group.
+const GROUP_MAY_ADD: u16 = 0o030;
+
+const STICKY: u16 = 0o1000;
+
+pub(super) fn is_refusal(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::AccessDenied | ErrorKind::NotPermitted)
+}
+
+/// The owner of an inode as a caller. Unlike root, the namenode refuses it if the owner has changed since.
+pub(super) fn owner_of(attr: &Attr) -> Caller {
+    Caller { uid: attr.uid, gid: attr.gid, groups: Vec::new() }
+}
+
+impl Fs {
+    /// Whether the kernel's permission check overrules the namenode's for this caller.
+    pub(super) fn kernel_decides(&self, who: Requester) -> bool {
+        self.squash == Squash::Off && who.uid != 0 && who.may_have_more_rights()
+    }
+
+    /// The attributes of an inode, if the kernel decides for this caller and has checked it against the current owner.
+    pub(super) async fn checked_by_kernel(&self, who: Requester, inode: InodeId) -> Result<Option<Attr>, Error> {
+        if !self.kernel_decides(who) {
+            return Ok(None);
+        }
+        let attr = self.dfs.getattr(&Caller::ROOT, inode).await?;
+        Ok(self.known.has_owner(&attr, who.uid, Instant::now()).then_some(attr))
+    }
+
+    /// Runs an operation that mode bits and ACLs decide, and whose effect does not depend on its caller.
+    pub(super) async fn permitted<T, F>(&self, who: Requester, operation: impl Fn(Caller) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        match operation(who.caller()).await {
+            Err(error) if is_refusal(&error) && self.kernel_decides(who) => {}
+            done => return done,
+        }
+        operation(Caller::ROOT).await
+    }
+
+    /// As `permitted`, for an operation that removes or replaces `names`. In a sticky directory that depends on the owner
+    /// of the file, and another mount may have given the name to a different file since the kernel looked it up.
+    pub(super) async fn permitted_to_remove<T, F>(
+        &self,
+        who: Requester,
+        names: &[(InodeId, &Name)],
+        operation: impl Fn(Caller) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let refusal = match operation(who.caller()).await {
+            Err(error) if is_refusal(&error) && self.kernel_decides(who) => error,
+            done => return done,
+        };
+        for &(parent, name) in names {
+            if self.dfs.getattr(&Caller::ROOT, parent).await?.mode & STICKY == 0 {
+                continue;
+            }
+            match self.dfs.lookup(&Caller::ROOT, parent, name).await {
+                Ok(attr) if !self.known.has_owner(&attr, who.uid, Instant::now()) => return Err(refusal),
+                Err(error) if error.kind != ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        operation(Caller::ROOT).await
+    }
+
+    /// Creates an inode that belongs to the caller, whichever right allows that.
+    pub(super) async fn make_permitted(
+        &self,
+        who: Requester,
+        (parent, name): (InodeId, &Name),
+        node: NewNode,
+        mode: u16,
+        options: MakeOptions,
+    ) -> Result<Made, Errno> {
+        match self.dfs.make(&who.caller(), parent, name, node.clone(), mode, options).await {
+            Err(error) if is_refusal(&error) && self.kernel_decides(who) => {}
+            done => return done.map_err(|error| self.in_directory(parent, error)),
+        }
+        // The kernel has checked the directory, not a file that another mount has created under this name since. ESTALE
+        // makes it look the name up again and check that file.
+        let exclusive = MakeOptions { exclusive: true, ..options };
+        match Box::pin(self.make_privileged(who.caller(), (parent, name), node, mode, exclusive)).await {
+            Err(error) if error.kind == ErrorKind::Exists && !options.exclusive => Err(Errno::STALE),
+            done => done.map_err(|error| self.in_directory(parent, error)),
+        }
+    }
+
+    async fn make_privileged(
+        &self,
+        caller: Caller,
+        (parent, name): (InodeId, &Name),
+        node: NewNode,
+        mode: u16,
+        options: MakeOptions,
+    ) -> Result<Made, Error> {
+        let directory = self.dfs.getattr(&Caller::ROOT, parent).await?;
+        if directory.mode & GROUP_MAY_ADD == GROUP_MAY_ADD {
+            // The usual case, and a single step: the directory's group may create files in it.
+            let member = Caller { groups: vec![directory.gid], ..caller };
+            match self.dfs.make(&member, parent, name, node.clone(), mode, options).await {
+                Err(error) if is_refusal(&error) => {}
+                done => return done,
+            }
+        }
+        // The inode has no set-id bits while it belongs to root.
+        let root = Caller { gid: caller.gid, ..Caller::ROOT };
+        let made = self.dfs.make(&root, parent, name, node, mode & !SUID_SGID, options).await?;
+        let set = handed_over(&made.attr, &caller, mode);
+        let attr = self.dfs.setattr(&Caller::ROOT, made.attr.inode, set, None).await?;
+        Ok(Made { attr, ..made })
+    }
+}
+
+/// The change that gives an inode created by root to `caller`, with the set-id bits of `mode` that it may have.
+fn handed_over(made: &Attr, caller: &Caller, mode: u16) -> SetAttr {
+    let allowed = if caller.in_group(made.gid) { SUID_SGID } else { SUID_SGID & !SET_GROUP_ID };
+    let set_id = if made.kind == FileKind::Symlink { 0 } else { mode & allowed };
+    SetAttr { uid: Some(caller.uid), mode: (set_id != 0).then_some(made.mode | set_id), ..SetAttr::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::attributes::tests::attr;
+
+    #[test]
+    fn a_file_is_handed_over_with_set_group_id_only_for_a_group_of_the_caller() {
+        let (made, caller) = (Attr { gid: 50, ..attr(0o750) }, Caller { uid: 7, gid: 7, groups: Vec::new() });
+        assert_eq!(handed_over(&made, &caller, 0o777), SetAttr { uid: Some(7), ..SetAttr::default() });
+        assert_eq!(handed_over(&made, &caller, 0o6777).mode, Some(0o4750));
+        assert_eq!(handed_over(&made, &Caller { gid: 50, ..caller }, 0o6777).mode, Some(0o6750));
+    }
+}
