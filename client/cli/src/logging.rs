@@ -20,7 +20,12 @@ pub fn start(global: &Global, role: bool) -> Result {
         Color::Never => false,
         Color::Auto => io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none(),
     };
-    let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).with_ansi(colour);
+    // A failed write must not be reported on stderr: that panics when the terminal has closed, before a mount has stored.
+    let lines = tracing_subscriber::fmt()
+        .log_internal_errors(false)
+        .with_env_filter(filter)
+        .with_writer(io::stderr)
+        .with_ansi(colour);
     if role {
         lines.init()
     } else {

@@ -8,12 +8,31 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::{Exit, Failure, Result};
 
-/// Cancelled by the first SIGTERM or SIGINT; the second ends the process at once.
+/// Cancelled by SIGTERM, SIGINT or, unless the process was started under `nohup`, SIGHUP.
 pub fn stop_signal() -> Result<CancellationToken> {
+    stop_by_signals(!started_under_nohup())
+}
+
+/// As `stop_signal`, for a process that has left its terminal. A SIGHUP is then always a request to stop.
+pub fn detached_stop_signal() -> Result<CancellationToken> {
+    stop_by_signals(true)
+}
+
+/// The second SIGTERM or SIGINT ends the process at once. SIGHUP does not count towards that: at shutdown systemd sends
+/// it right after SIGTERM, and the two may be delivered in either order.
+fn stop_by_signals(on_hangup: bool) -> Result<CancellationToken> {
     let failed = |error| Failure::io("cannot listen for signals", &error);
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
     let stop = CancellationToken::new();
+    if on_hangup {
+        let (mut hangup, stop) = (signal(SignalKind::hangup()).map_err(failed)?, stop.clone());
+        tokio::spawn(async move {
+            hangup.recv().await;
+            stop.cancel();
+            tracing::info!(signal = "SIGHUP", "stopping");
+        });
+    }
     let first = stop.clone();
     tokio::spawn(async move {
         for last in [false, true] {
@@ -35,8 +54,7 @@ pub fn stop_signal() -> Result<CancellationToken> {
 /// Has the first Ctrl-C, SIGTERM or end of the terminal cancel a command, so that it can remove what it left half done.
 pub fn interrupt_by_signals(interrupt: &CancellationToken) -> Result {
     let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
-    // Whoever starts a command with `nohup` wants it to outlive the terminal.
-    if !ignores_hangup(&std::fs::read_to_string("/proc/self/status").unwrap_or_default()) {
+    if !started_under_nohup() {
         kinds.push(SignalKind::hangup());
     }
     let signals: std::io::Result<Vec<_>> = kinds.into_iter().map(signal).collect();
@@ -47,6 +65,11 @@ pub fn interrupt_by_signals(interrupt: &CancellationToken) -> Result {
         interrupt.cancel();
     });
     Ok(())
+}
+
+/// A process that was started with SIGHUP ignored is meant to outlive its terminal.
+fn started_under_nohup() -> bool {
+    ignores_hangup(&std::fs::read_to_string("/proc/self/status").unwrap_or_default())
 }
 
 /// By the process's `/proc/PID/status`, where SIGHUP, number 1, is the lowest bit.

@@ -1,5 +1,6 @@
 pub mod helper;
 pub mod options;
+mod wait;
 
 use std::fs;
 use std::io;
@@ -8,7 +9,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use dfs_client::{Dfs, Options};
+use dfs_client::Options;
+use rustix::process::{Pid, Signal, kill_process};
 
 use self::options::MountWishes;
 use crate::context::{Context, host_name, load_config};
@@ -28,11 +30,12 @@ use crate::role;
                   /tmp is if not root's."
 )]
 pub struct Args {
-    /// Stay in the foreground until SIGTERM, Ctrl-C or an unmount
+    /// Stay in the foreground until SIGTERM, SIGHUP, Ctrl-C or an unmount
     #[arg(short = 'f', long)]
     foreground: bool,
     /// ro, cluster=FILE, subdir=DIR, allow_other, root_squash, all_squash, anonuid=N, anongid=N, hard, soft,
-    /// noatime, dirsync, deadline=TIME, suid, dev, noexec, fsname=NAME, threads=N, remount; options that
+    /// noatime, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg (wait in the
+    /// background), suid, dev, noexec, fsname=NAME, threads=N, remount; options that
     /// fstab lines carry for others (noauto, nofail, _netdev, x-...) are accepted and ignored
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
@@ -45,8 +48,11 @@ pub struct Args {
     dir: PathBuf,
 }
 
-/// The cluster may be in an election, and the mount waits for it.
-const START_DEADLINE: Duration = Duration::from_secs(45);
+/// How long the mount's process may take to start and mount, on top of its wait for the cluster.
+const START_MARGIN: Duration = Duration::from_secs(45);
+
+/// How long the command waits with `bg`: long enough for an election, so that a running cluster is mounted on return.
+const FOREGROUND_WAIT: Duration = Duration::from_secs(5);
 
 const POLL: Duration = Duration::from_millis(20);
 
@@ -67,7 +73,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     // Before anything else: what is wrong with the cluster file is told here and not in a log.
     let config = load_config(&cluster)?;
     if !args.foreground {
-        return start_in_background(context, &args, &cluster).await;
+        return start_in_background(context, &args, &wishes, &cluster).await;
     }
     if args.detached {
         // Fails if we lead a process group already, and then nothing holds us to a terminal either.
@@ -75,7 +81,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         // So that whatever file system it was called in can be unmounted.
         std::env::set_current_dir("/").map_err(|error| Failure::local(Path::new("/"), &error))?;
     }
-    let stop = role::stop_signal()?;
+    let stop = if args.detached { role::detached_stop_signal()? } else { role::stop_signal()? };
     let options = Options {
         op_deadline: wishes.deadline.unwrap_or(Options::default().op_deadline),
         hard: wishes.hard,
@@ -87,17 +93,33 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         ..Options::default()
     };
     let mount_options = wishes.for_mount(&args.dir, &cluster, &options);
-    let dfs = Dfs::connect(&config, options).await?;
-    dfs.ready().await.map_err(|error| Failure::from(error).at("the cluster does not answer"))?;
-    if let Some(path) = &args.pid_file {
-        fs::write(path, format!("{}\n", std::process::id())).map_err(|error| Failure::local(path, &error))?;
+    let write_pid_file = || match &args.pid_file {
+        Some(path) => {
+            fs::write(path, format!("{}\n", std::process::id())).map_err(|error| Failure::local(path, &error))
+        }
+        None => Ok(()),
+    };
+    if wishes.background {
+        // The command may return before the cluster answers, and its caller must be able to end the wait.
+        write_pid_file()?;
     }
-    let served = dfs_fuse::run(dfs, mount_options, stop).await;
+    let connected = stop.run_until_cancelled(wishes.wait().connect(&config, &options)).await;
+    let served = match connected.unwrap_or_else(|| Err(Failure::interrupted())) {
+        Ok(dfs) => {
+            if !wishes.background {
+                write_pid_file()?;
+            }
+            let served = dfs_fuse::run(dfs, mount_options, stop).await;
+            served.map_err(|error| role::failed(&format!("the mount on {} ended", args.dir.display()), &error))
+        }
+        Err(failure) if wishes.background => Err(failure),
+        Err(failure) => return Err(failure),
+    };
     if let Some(path) = &args.pid_file {
         // Best effort: a file that stays names a process that is gone, which readers check.
         let _ = fs::remove_file(path);
     }
-    served.map_err(|error| role::failed(&format!("the mount on {} ended", args.dir.display()), &error))
+    served
 }
 
 /// Where the mounts of this user leave word of their sessions until the machine is started again.
@@ -119,7 +141,7 @@ fn absolute(path: &Path) -> Result<PathBuf> {
 }
 
 /// Starts the process that serves the mount and waits until the mount answers.
-async fn start_in_background(context: &Context, args: &Args, cluster: &Path) -> Result {
+async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishes, cluster: &Path) -> Result {
     let dir = mounts::resolve(&args.dir)
         .map_err(|failure| failure.hint(format!("make the mount point first: mkdir -p {}", args.dir.display())))?;
     if mounts::answers(&dir, Duration::from_secs(5)).await {
@@ -127,8 +149,9 @@ async fn start_in_background(context: &Context, args: &Args, cluster: &Path) -> 
             .hint(format!("dfs umount {}", dir.display())));
     }
     let (log_path, log) = make_log(&dir)?;
-    let mut child = spawn(context, args, cluster, &dir, log)?;
-    let deadline = Instant::now() + START_DEADLINE;
+    let mut starting = Starting { child: spawn(context, args, cluster, &dir, log)?, keep: false };
+    let (started, limit) = (Instant::now(), wishes.wait().limit().map(|wait| wait.saturating_add(START_MARGIN)));
+    let child = &mut starting.child;
     loop {
         if mounts::answers(&dir, Duration::from_secs(5)).await {
             context.out.note(format!(
@@ -137,10 +160,11 @@ async fn start_in_background(context: &Context, args: &Args, cluster: &Path) -> 
                 child.id(),
                 log_path.display()
             ));
+            starting.keep = true;
             return Ok(());
         }
         let ended = child.try_wait().map_err(|error| Failure::io("cannot watch the mount's process", &error))?;
-        if ended.is_some() || Instant::now() >= deadline {
+        if ended.is_some() || limit.is_some_and(|limit| started.elapsed() >= limit) {
             let failure = reason(&log_path, &dir, ended.and_then(|status| status.code()));
             if ended.is_none() {
                 // It would mount at some later time, when nobody expects it.
@@ -150,7 +174,32 @@ async fn start_in_background(context: &Context, args: &Args, cluster: &Path) -> 
             let _ = fs::remove_file(&log_path);
             return Err(failure);
         }
+        if wishes.background && started.elapsed() >= FOREGROUND_WAIT {
+            context.out.note(format!(
+                "{} is not mounted yet: process {} keeps waiting for the cluster, log {}",
+                dir.display(),
+                child.id(),
+                log_path.display()
+            ));
+            starting.keep = true;
+            return Ok(());
+        }
         tokio::time::sleep(POLL).await;
+    }
+}
+
+/// The mount's process while the command waits for it. An interrupted command stops it, or it would mount later.
+struct Starting {
+    child: Child,
+    keep: bool,
+}
+
+impl Drop for Starting {
+    fn drop(&mut self) {
+        if !self.keep && matches!(self.child.try_wait(), Ok(None)) {
+            // Not SIGKILL: the process may have mounted a moment ago.
+            let _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
+        }
     }
 }
 

@@ -7,12 +7,16 @@ use dfs_client::Options;
 use dfs_fuse::{Identity, MountOptions, Squash};
 use rustix::mount::MountFlags;
 
+use super::wait::Wait;
 use crate::error::{Failure, Result};
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct MountWishes {
     pub hard: bool,
     pub deadline: Option<Duration>,
+    /// `bg`: the command returns although the cluster has not answered, and the mount's process keeps trying.
+    pub background: bool,
+    retry: Option<Duration>,
     no_atime: bool,
     /// Names are committed before a call that changes them returns, in directories that this mount has made too.
     dirsync: bool,
@@ -77,7 +81,8 @@ const REMOUNT: [(&str, &str, MountFlags); 4] = [
 ];
 
 const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, dirsync, \
-    root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, suid, dev, noexec, fsname=NAME, threads=N, remount, and those of fstab that \
+    root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
+    suid, dev, noexec, fsname=NAME, threads=N, remount, and those of fstab that \
     are for others";
 
 impl MountWishes {
@@ -115,6 +120,9 @@ impl MountWishes {
             ("noexec", None) => self.noexec = true,
             ("hard", None) => self.hard = true,
             ("soft", None) => self.hard = false,
+            ("bg", None) => self.background = true,
+            ("fg", None) => self.background = false,
+            ("retry", Some(time)) => self.retry = Some(retry(option, time)?),
             ("writebehind" | "async", None) => self.dirsync = false,
             ("nowritebehind" | "dirsync" | "sync", None) => self.dirsync = true,
             ("noatime", None) => self.no_atime = true,
@@ -151,6 +159,11 @@ impl MountWishes {
     /// Whether new directories are private at first, and what is done in them is sent a moment later.
     pub fn write_behind(&self) -> bool {
         self.remember() && !self.dirsync && !self.read_only
+    }
+
+    /// How long the mount waits for the cluster before it gives up.
+    pub fn wait(&self) -> Wait {
+        Wait::of(self.retry, self.background, self.hard, self.deadline.unwrap_or(Options::default().op_deadline))
     }
 
     /// Whether reading sets atime.
@@ -225,6 +238,14 @@ fn deadline(option: &str, time: &str) -> Result<Duration> {
     let seconds = time.parse().ok().map(Duration::from_secs);
     let time = seconds.or_else(|| humantime::parse_duration(time).ok()).filter(|time| !time.is_zero());
     time.ok_or_else(|| Failure::usage(format!("-o {option} is not a time")).hint("for example deadline=30s"))
+}
+
+/// Minutes, as in nfs(5), or a time with a unit.
+fn retry(option: &str, time: &str) -> Result<Duration> {
+    let minutes = time.parse::<u32>().ok().map(|minutes| Duration::from_secs(u64::from(minutes) * 60));
+    minutes.or_else(|| humantime::parse_duration(time).ok()).ok_or_else(|| {
+        Failure::usage(format!("-o {option} is not a time")).hint("for example retry=5 (minutes) or retry=90s")
+    })
 }
 
 fn user_or_group(option: &str, id: &str) -> Result<u32> {
@@ -303,6 +324,26 @@ mod tests {
         assert_eq!(parse("deadline=90").unwrap().deadline, Some(Duration::from_secs(90)));
         assert_eq!(parse("deadline=1500ms").unwrap().deadline, Some(Duration::from_millis(1500)));
         assert!(parse("deadline=0").is_err());
+    }
+
+    #[test]
+    fn the_wait_for_the_cluster_follows_retry_bg_and_hard() {
+        let seconds = Duration::from_secs;
+        for (options, wait) in [
+            ("", Wait::Once(seconds(30))),
+            ("bg,fg,deadline=90", Wait::Once(seconds(90))),
+            ("bg,retry=0", Wait::Once(seconds(30))),
+            ("hard,retry=0", Wait::For(seconds(30))),
+            ("retry=2", Wait::For(seconds(120))),
+            ("hard,retry=90s", Wait::For(seconds(90))),
+            ("bg", Wait::For(seconds(600_000))),
+            ("hard", Wait::Forever),
+        ] {
+            assert_eq!(parse(options).unwrap().wait(), wait, "{options}");
+        }
+        for bad in ["retry", "retry=", "retry=-1", "retry=soon", "retry=99999999999999999999", "bg=1"] {
+            assert_eq!(parse(bad).unwrap_err().exit, crate::error::Exit::Usage, "{bad}");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::bed::{Bed, DEADLINE, program, promised};
-use crate::mounting::{Mount, expect_errno, is_root, must};
+use crate::mounting::{Mount, expect_errno, is_root, must, wait_until};
 
 /// Mounts, and returns the process that serves it.
 fn mount(bed: &Bed, on: &Mount) -> Pid {
@@ -124,6 +124,39 @@ fn sigterm_detaches_a_mount_in_use_and_flushes_what_was_written() {
     // The process may still be closing its end when this call is sent.
     expect_cut_off(&file.write_all(b"x").unwrap_err());
     assert_eq!(fs::read(bed.mount().join("file")).unwrap(), b"never closed");
+}
+
+#[test]
+fn sighup_stores_and_unmounts_alone_or_together_with_sigterm() {
+    let bed = Bed::start(1, 3, &[]);
+    let mounted = Mount::point(&bed, "hangup");
+    for signals in [&[Signal::HUP][..], &[Signal::TERM, Signal::HUP], &[Signal::HUP, Signal::TERM]] {
+        let pid = mount(&bed, &mounted);
+        require_stored(&bed, &mounted, pid, || {
+            signals.iter().for_each(|signal| kill_process(pid, *signal).unwrap());
+            wait_for_end(pid);
+        });
+        assert_eq!(mounted.in_table(), None, "{signals:?}");
+    }
+}
+
+#[test]
+fn a_foreground_mount_stores_and_unmounts_when_its_terminal_has_closed() {
+    let bed = Bed::start(1, 3, &[]);
+    let mounted = Mount::point(&bed, "terminal");
+    let mut command = Command::new("env");
+    command.arg("--default-signal=HUP").arg(program()).arg("--cluster").arg(bed.cluster.config());
+    let mut process = command.args(["mount", "-f"]).arg(&mounted.0).stderr(Stdio::piped()).spawn().unwrap();
+    wait_until("the mount appears", || mounted.in_table().is_some());
+    let pid = Pid::from_child(&process);
+    require_stored(&bed, &mounted, pid, || {
+        // From here on, every write to the log fails.
+        drop(process.stderr.take());
+        kill_process(pid, Signal::HUP).unwrap();
+        wait_for_end(pid);
+    });
+    assert!(process.wait().unwrap().success());
+    assert_eq!(mounted.in_table(), None);
 }
 
 #[test]
