@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dfs_proto::NodeId;
-use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
+use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, NamenodeStatus, Status};
 use dfs_proto::msg::group::{GroupStatus, MemberRole};
 
 use super::NodeNames;
@@ -30,6 +30,9 @@ const NAMENODE_FREE_MIN: u64 = 4 << 30;
 
 /// Entries that a follower may lack and still count as caught up: what is on its way under load.
 const LAG_MAX: u64 = 128;
+
+/// A follower that lacks more entries than this is far behind: a short stall under load does not explain it.
+const LAG_WARN: u64 = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Word {
@@ -128,6 +131,12 @@ impl Health {
         for node in status.namenodes.iter().filter(|node| !node.reachable) {
             let rest = if reachable == all / 2 + 1 { ", one more loss stops the cluster" } else { "" };
             self.warn(format!("{} does not answer{rest}", names.of(node.node)), names.start(node.node));
+        }
+        for node in status.namenodes.iter().filter(|node| node.reachable) {
+            if let Some(behind) = lag(status, node, LAG_WARN) {
+                let text = format!("{} is catching up, {} entries behind", names.of(node.node), units::count(behind));
+                self.warn(text, "dfs namenode list");
+            }
         }
     }
 
@@ -261,6 +270,15 @@ impl Health {
     }
 }
 
+/// How many entries a follower lacks, if that is more than `allowed` or it may need the leader's snapshot, which can be
+/// large however few entries it covers. Only the leader's status tells.
+fn lag(status: &Status, node: &NamenodeStatus, allowed: u64) -> Option<u64> {
+    let leader = status.namenodes.iter().find(|own| own.node == status.from && status.leader == Some(own.node))?;
+    let behind = leader.last_log_index.saturating_sub(node.matched_index.unwrap_or(0));
+    let is_far = node.matched_index.is_none_or(|index| index < leader.snapshot_index) || behind > allowed;
+    (node.node != leader.node && is_far).then_some(behind)
+}
+
 /// For how long the cluster has looked the same: the same leader, the same nodes alive. What is older
 /// proves nothing: a datanode that was killed a moment ago is taken for alive until it has been silent
 /// for some seconds, and a look at the chunks from before its death found them all well.
@@ -309,13 +327,11 @@ pub fn left_to_do(status: &Status, names: &NodeNames, settled: Duration) -> Vec<
         });
         return left;
     }
-    let log_end = status.namenodes.iter().find(|node| node.node == status.from).map_or(0, |node| node.last_log_index);
     for node in &status.namenodes {
         let name = names.of(node.node);
         if !node.reachable {
             left.push(format!("namenode {name} to answer"));
-        } else if node.node != status.from && node.matched_index.is_none_or(|index| index + LAG_MAX < log_end) {
-            let behind = node.matched_index.map_or(log_end, |index| log_end - index);
+        } else if let Some(behind) = lag(status, node, LAG_MAX) {
             left.push(format!("namenode {name} to catch up {behind} entries"));
         }
     }
@@ -642,5 +658,22 @@ mod tests {
             little(1).contains("snapshots keep up to 5.0 MiB that no file has: no `rm` gives it back -> dfs snapshot")
         );
         assert!(!little(0).contains("snapshots"));
+    }
+
+    #[test]
+    fn a_namenode_that_is_far_behind_or_needs_a_snapshot_warns() {
+        let with = |matched_index, snapshot_index| {
+            judged(|status| {
+                (status.namenodes[0].last_log_index, status.namenodes[0].snapshot_index) = (2000, snapshot_index);
+                status.namenodes[1].matched_index = Some(2000);
+                status.namenodes[2].matched_index = matched_index;
+            })
+        };
+        assert_eq!(with(Some(1990), 1000).0, Word::Ok);
+        assert_eq!(with(Some(500), 0).0, Word::Warn);
+        assert_eq!(with(None, 0).0, Word::Warn);
+        let (_, reasons, left) = with(Some(1990), 1995);
+        assert_eq!(reasons, "nn3 is catching up, 10 entries behind -> dfs namenode list");
+        assert_eq!(left, "namenode nn3 to catch up 10 entries");
     }
 }
