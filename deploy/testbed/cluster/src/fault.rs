@@ -8,6 +8,7 @@ pub mod disk;
 pub mod network;
 pub mod power;
 pub mod process;
+pub mod torn;
 
 use std::fmt;
 use std::process::{Command, Stdio};

@@ -40,9 +40,9 @@ impl Damage {
 }
 
 /// From datanode/FORMAT.md: where the index and the data of a chunk file begin, and how long an entry is.
-const INDEX_START: u64 = 4096;
-const ENTRY_BYTES: u64 = 64;
-const DATA_START: u64 = 1_052_672;
+pub(super) const INDEX_START: u64 = 4096;
+pub(super) const ENTRY_BYTES: u64 = 64;
+pub(super) const DATA_START: u64 = 1_052_672;
 
 const SECTOR: usize = 512;
 

@@ -49,6 +49,13 @@ pub fn cut<'a>(cluster: &'a Cluster, nodes: &[String]) -> Result<Fault<'a>> {
     Ok(fault)
 }
 
+/// Mounts a node's disk after a power cut without starting the node, with the options of its start script.
+pub fn mount(cluster: &Cluster, node: &str) -> Result<()> {
+    let folder = folder(cluster, node);
+    let folder = folder.to_str().context("the cluster's directory is not valid UTF-8")?;
+    cluster.launcher().run(&["mount", "-o", "loop,nosuid,nodev", &format!("{folder}.img"), folder])
+}
+
 /// Mounts what is not mounted and starts what does not run.
 fn restore(cluster: &Cluster, node: &str) -> Result<()> {
     cluster.start(node)

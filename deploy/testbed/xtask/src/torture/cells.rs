@@ -13,6 +13,7 @@ mod kills;
 mod network;
 mod power;
 mod space;
+mod torn;
 mod versions;
 
 use anyhow::Result;
@@ -31,7 +32,7 @@ pub struct Cell {
     pub run: fn(&mut Run) -> Result<()>,
 }
 
-pub const CELLS: [Cell; 26] = [
+pub const CELLS: [Cell; 27] = [
     Cell {
         name: "M1",
         text: "random kills",
@@ -79,6 +80,14 @@ pub const CELLS: [Cell; 26] = [
         rounds_at_random: 10,
         rounds_in_tests: None,
         run: power::of_some,
+    },
+    Cell {
+        name: "M5T",
+        text: "torn writes after a power cut or a kill",
+        rounds: 40,
+        rounds_at_random: 4,
+        rounds_in_tests: None,
+        run: torn::writes,
     },
     Cell {
         name: "M6",

@@ -43,6 +43,11 @@ pub enum Planned {
         nodes: Vec<String>,
         mounts: bool,
     },
+    /// These nodes lose power or are killed, and start with torn writes on their disks.
+    TornWrites {
+        nodes: Vec<String>,
+        power_cut: bool,
+    },
     /// Processes of different roles that die at calls of their own, while the cluster has something to do.
     Crashes {
         points: Vec<CrashPoint>,
@@ -210,6 +215,7 @@ pub enum Kind {
     /// And of the clients, every time.
     PowerCutsOfEverybody,
     PowerCuts,
+    TornWrites,
     CrashPoints,
     FailingSyncs,
     SlowSyncs,
@@ -250,6 +256,10 @@ fn draw(kind: Kind, turn: u64, shape: Shape, dice: &mut Dice) -> Turn {
         Kind::PowerCutsOfAll => Planned::PowerCut { nodes: shape.nodes(), mounts: turn % 2 == 1 },
         Kind::PowerCutsOfEverybody => Planned::PowerCut { nodes: shape.nodes(), mounts: true },
         Kind::PowerCuts => Planned::PowerCut { nodes: dice.some(&shape.nodes()), mounts: false },
+        Kind::TornWrites => {
+            let nodes = if turn % 4 < 2 { shape.nodes() } else { dice.some(&shape.nodes()) };
+            Planned::TornWrites { nodes, power_cut: matches!(turn % 4, 0 | 3) }
+        }
         Kind::CrashPoints => crashes(turn, shape, dice),
         Kind::FailingSyncs => {
             // Leader, follower and datanode in turn, each once and for ever.
@@ -420,6 +430,9 @@ impl fmt::Display for Planned {
                 let mounts = if *mounts { " and the mounts" } else { "" };
                 write!(f, "power cut {}{mounts}", nodes.join(" "))
             }
+            Planned::TornWrites { nodes, power_cut } => {
+                write!(f, "torn by {}: {}", if *power_cut { "a power cut" } else { "kill -9" }, nodes.join(" "))
+            }
             Planned::Crashes { points, during } => {
                 let at = |point: &CrashPoint| format!("{} {} {}", point.target, point.calls.name(), point.k);
                 let points: Vec<String> = points.iter().map(at).collect();
@@ -471,13 +484,14 @@ mod tests {
 
     const SHAPE: Shape = Shape { namenodes: 3, datanodes: 4 };
 
-    const KINDS: [Kind; 22] = [
+    const KINDS: [Kind; 23] = [
         Kind::Kills,
         Kind::LeaderKills,
         Kind::DatanodeKills,
         Kind::PowerCutsOfAll,
         Kind::PowerCutsOfEverybody,
         Kind::PowerCuts,
+        Kind::TornWrites,
         Kind::CrashPoints,
         Kind::FailingSyncs,
         Kind::SlowSyncs,
