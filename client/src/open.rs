@@ -3,7 +3,6 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use dfs_proto::msg::meta::{Answer, Op, OpenedFile, Query};
 use dfs_proto::{Attr, Caller, ChunkId, ErrorKind, Extent, Grant, InodeId, SessionId};
@@ -29,9 +28,6 @@ const CLOSED_MAX: usize = 1024;
 
 /// Closed files that are remembered longer, because nobody has been told yet that bytes of them were lost.
 const UNTOLD_MAX: usize = 16_384;
-
-/// Whatever became of a chunk, after so long its datanodes have synced what they have of it: they do so at its seal.
-const LEFT_KEPT: Duration = Duration::from_secs(120);
 
 /// What this client knows of one inode and has under way for it.
 pub(crate) struct FileState {
@@ -93,10 +89,8 @@ pub(crate) struct Inner {
     pub commit_after: Option<Instant>,
     /// Another client waits for the end of the journal.
     pub recalled: bool,
-    /// Chunks that hold bytes of this file up to an offset which may not be synced yet.
-    pub unsynced: HashMap<ChunkId, (Arc<ChunkWriter>, u32)>,
-    /// It had bytes when this client came to know it, perhaps again: some may be in `Files::left`.
-    pub may_have_left: bool,
+    /// The next commit waits until these chunks are synced up to these offsets.
+    pub awaits_sync: Vec<(ChunkId, u32)>,
 }
 
 /// A permission from an open: in whose name, and the namenode's proof.
@@ -172,15 +166,9 @@ impl Inner {
         permit.grant.clone().filter(|grant| grant.session == session)
     }
 
-    /// Lets this client itself read the file, for what it has to write again. Handles check their own mode.
+    /// Lets the client itself read the file's extents. Handles check their own mode.
     pub fn allow_own_reads(&mut self) {
         self.read.caller.get_or_insert(Caller::ROOT);
-    }
-
-    /// As `allow_own_reads`, for what it has to write again as well.
-    pub fn allow_own_access(&mut self) {
-        self.allow_own_reads();
-        self.write.caller.get_or_insert(Caller::ROOT);
     }
 
     /// The namenode takes the grants no longer: their key has been retired.
@@ -264,8 +252,6 @@ pub(crate) struct Files {
     table: Mutex<HashMap<InodeId, Arc<FileState>>>,
     /// Handles that are open.
     open: AtomicUsize,
-    /// Chunks with bytes of forgotten files which may not be synced yet, and since when they are here.
-    left: Mutex<HashMap<ChunkId, (Arc<ChunkWriter>, Instant)>>,
 }
 
 impl Files {
@@ -349,16 +335,8 @@ impl Files {
         }
     }
 
-    /// Writers of chunks in which forgotten files have bytes that may not be synced.
-    pub fn left_unsynced(&self) -> Vec<Arc<ChunkWriter>> {
-        self.left.lock().values().map(|(writer, _)| writer.clone()).collect()
-    }
-
     /// Forgets the closed files if there are too many.
     pub fn sweep(&self) {
-        let now = Instant::now();
-        let mut left = self.left.lock();
-        left.retain(|_, (writer, since)| !writer.is_synced(writer.acked()) && now.duration_since(*since) < LEFT_KEPT);
         let mut table = self.table.lock();
         if table.len() > self.open.load(Ordering::Relaxed) + CLOSED_MAX {
             let mut untold = 0;
@@ -366,10 +344,7 @@ impl Files {
                 let inner = file.inner.lock();
                 untold += usize::from(inner.failures.is_untold());
                 let has_to_tell = inner.failures.is_untold() && untold <= UNTOLD_MAX;
-                let stays = inner.handles > 0 || !inner.writes.is_empty() || has_to_tell;
-                let unsynced = inner.unsynced.values().filter(|(writer, end)| !stays && !writer.is_synced(*end));
-                left.extend(unsynced.map(|(writer, _)| (writer.chunk(), (writer.clone(), now))));
-                stays
+                inner.handles > 0 || !inner.writes.is_empty() || has_to_tell
             });
         }
     }
@@ -383,7 +358,6 @@ fn with_writes(attr: Attr, inner: &Inner) -> Attr {
 
 impl FileState {
     fn new(attr: Attr) -> FileState {
-        let may_have_left = attr.mapped_bytes > 0;
         FileState {
             inode: attr.inode,
             inner: Mutex::new(Inner {
@@ -410,8 +384,7 @@ impl FileState {
                 promised_by: Weak::new(),
                 commit_after: None,
                 recalled: false,
-                unsynced: HashMap::new(),
-                may_have_left,
+                awaits_sync: Vec::new(),
             }),
             progress: Notify::new(),
             resize: tokio::sync::RwLock::new(()),

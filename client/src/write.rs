@@ -6,6 +6,7 @@
 //! `journal` spares `fsync` the wait for a commit, and `reshape` changes ranges of a file without moving bytes.
 
 pub(crate) mod append;
+mod batch;
 mod commit;
 mod failing;
 pub(crate) mod file;
@@ -37,7 +38,7 @@ use crate::write::stock::Stock;
 use crate::write::writer::ChunkWriter;
 
 /// The write side of one client. None of its locks is held while another of them, or an `await`, is
-/// waited for; a file's `inner` may be held while `dirty` is taken, never the other way round.
+/// waited for; a file's `inner` may be held while `dirty` or `writers` is taken, never the other way round.
 pub(crate) struct Writes {
     /// Bytes that may still be taken into memory. Permits are forgotten by `write` and come back when
     /// the bytes are committed, replaced or dropped.
@@ -86,6 +87,10 @@ impl Writes {
     /// then.
     pub fn are_behind(&self) -> bool {
         self.late.load(Ordering::Relaxed) || self.stock.lacks_room()
+    }
+
+    fn writer(&self, chunk: ChunkId) -> Option<Arc<ChunkWriter>> {
+        self.writers.lock().get(&chunk).cloned()
     }
 
     fn open_writers(&self) -> Vec<Arc<ChunkWriter>> {

@@ -170,9 +170,7 @@ impl Client {
         let store = async move {
             let deadline = Deadline::after(client.options.op_deadline);
             let last = client.private.state.read().last();
-            if !client.store_files(client.writes.dirty_files(), deadline).await
-                || !client.sync_open_chunks(deadline).await
-            {
+            if !client.store_files(client.writes.dirty_files(), deadline).await {
                 return;
             }
             let told = async {

@@ -36,6 +36,8 @@ pub(crate) struct AppendState {
     last_piece: u64,
     /// Where the last acknowledged piece ends.
     acked: u32,
+    /// The most that enough replicas have synced at any time. No commit names more.
+    durable: u32,
     /// Where the last promise ends, and the replicas that counted when it was made.
     promised: (u32, Vec<NodeId>),
     closing: bool,
@@ -92,6 +94,7 @@ impl AppendState {
             pieces: VecDeque::new(),
             last_piece: 0,
             acked: 0,
+            durable: 0,
             promised: (0, Vec::new()),
             closing: false,
             end: None,
@@ -121,6 +124,7 @@ impl AppendState {
         let lane = &mut self.lanes[lane];
         lane.written = lane.written.max(written.min(next));
         lane.synced = lane.synced.max(synced.min(lane.written));
+        self.durable = self.durable.max(self.synced());
         let mut settled = Settled::default();
         if self.end.is_none() {
             self.progress(&mut settled);
@@ -218,6 +222,26 @@ impl AppendState {
     pub fn is_synced(&self, end: u32) -> bool {
         let replicas = self.lanes.iter().filter(|lane| !lane.failed && lane.synced >= end).map(|lane| lane.prompt);
         replicas.sum::<usize>() >= self.required
+    }
+
+    /// How far enough of the working replicas have synced.
+    fn synced(&self) -> u32 {
+        self.lanes.iter().map(|lane| lane.synced).filter(|&end| self.is_synced(end)).max().unwrap_or(0)
+    }
+
+    /// A new commit may put bytes up to this offset into files: a power cut cannot take them.
+    pub fn commit_limit(&self) -> u32 {
+        self.synced().max(self.promised.0)
+    }
+
+    /// The longest length that a commit may give the chunk. Unlike `commit_limit`, a failure does not lower it.
+    pub fn durable(&self) -> u32 {
+        self.durable
+    }
+
+    /// Whether the chunk has ended with acknowledged bytes that can never be committed. The client sends them again.
+    pub fn strands_bytes(&self) -> bool {
+        self.end.is_some_and(|end| end.lost || self.commit_limit() < self.acked)
     }
 
     /// Whether lanes that are not asked to sync may trail. Not where one copy is enough: the death of one node would take
@@ -479,6 +503,31 @@ mod tests {
         (0..3).for_each(|lane| drop(state.handle_ack(lane, 200, 100)));
         assert_eq!([state.owes(0), state.owes(2)], [(false, false); 2]);
         assert_eq!(state.want_sync(200), [0, 1]);
+    }
+
+    #[test]
+    fn only_bytes_that_enough_replicas_have_synced_may_be_committed() {
+        let mut state = fan();
+        assert!((0..2).all(|_| state.place([100]).is_some()));
+        (0..3).for_each(|lane| drop(state.handle_ack(lane, 200, 0)));
+        state.handle_ack(0, 200, 200);
+        assert_eq!((state.acked(), state.commit_limit(), state.durable()), (200, 0, 0));
+        state.handle_ack(1, 200, 100);
+        assert_eq!((state.commit_limit(), state.durable()), (100, 100));
+        state.handle_failure(1, B);
+        assert_eq!((state.commit_limit(), state.durable(), state.strands_bytes()), (0, 100, false));
+        state.handle_ack(2, 200, 200);
+        assert_eq!((state.commit_limit(), state.durable(), state.strands_bytes()), (200, 200, false));
+    }
+
+    #[test]
+    fn a_chain_that_fails_before_its_sync_strands_what_it_acknowledged() {
+        let mut state = chain();
+        state.place([100]).unwrap();
+        state.handle_ack(0, 100, 0);
+        assert!(!state.strands_bytes());
+        state.handle_failure(0, B);
+        assert_eq!((state.strands_bytes(), state.durable()), (true, 0));
     }
 
     /// A and B have synced 100 bytes, and C has not heard of them.

@@ -1,18 +1,20 @@
 //! Group commit: what many files have on datanodes becomes part of them by one operation at a time. What
 //! is acknowledged meanwhile goes into the next one.
 //!
+//! Bytes are synced before the commit that puts them into a file, so a power cut leaves the old bytes or the new ones.
+//!
 //! An operation is repeated under its request number until the namenode has answered. So there is never
 //! a commit of unknown outcome that could be carried out behind a later one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dfs_proto::limits::{COMMIT_CHUNKS_MAX, COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
-use dfs_proto::msg::meta::{FileCommit, Op, OpReply};
-use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, InodeId, Timestamp};
-use parking_lot::Mutex;
+use dfs_proto::limits::COMMIT_CHUNKS_MAX;
+use dfs_proto::msg::meta::{FileCommit, OpReply};
+use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, Grant, InodeId, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tracing::{Instrument, debug, info_span, warn};
@@ -23,6 +25,8 @@ use crate::error::{Error, Result, unexpected_answer};
 use crate::open::{FileState, Inner};
 use crate::private::Busy;
 use crate::session::{Session, session_lost};
+use crate::write::batch::{Batch, Entry, chunk_lens};
+use crate::write::state::Limits;
 use crate::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::write::writer::{ChunkWriter, Stored};
 
@@ -35,6 +39,9 @@ const SHARE_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct Committer {
     work: Arc<Notify>,
+    /// Held from the choice of what to commit until the answer is handled. Commits of one client must not overtake each
+    /// other: a later one may lengthen or seal a chunk that an earlier one names.
+    pub(super) turn: Arc<tokio::sync::Mutex<()>>,
     /// Bounded by the appending files: each has one at a time.
     appends: Mutex<VecDeque<Append>>,
 }
@@ -91,67 +98,6 @@ impl Committer {
     }
 }
 
-/// What one operation commits.
-#[derive(Default)]
-struct Batch {
-    entries: Vec<Entry>,
-    /// Chunks that the entries use.
-    used: BTreeMap<ChunkId, Arc<ChunkWriter>>,
-    seals: BTreeMap<ChunkId, Arc<ChunkWriter>>,
-}
-
-struct Entry {
-    file: Arc<FileState>,
-    commit: FileCommit,
-    /// `None` for what the file's write state has under way.
-    append: Option<Append>,
-    _busy: Busy,
-}
-
-impl Batch {
-    fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.seals.is_empty()
-    }
-
-    /// Extents that still fit.
-    fn room(&self) -> usize {
-        let extents: usize = self.entries.iter().map(|entry| entry.commit.extents.len()).sum();
-        // One file may add as many chunks as it has uploads under way, far fewer than the half left here.
-        if self.entries.len() == COMMIT_FILES_MAX || self.used.len() + self.seals.len() > COMMIT_CHUNKS_MAX / 2 {
-            0
-        } else {
-            COMMIT_EXTENTS_MAX - extents
-        }
-    }
-
-    fn op(&self) -> Op {
-        let used = self.used.iter().map(|(chunk, writer)| writer.chunk_commit(true, self.seals.contains_key(chunk)));
-        let only_sealed = self.seals.iter().filter(|(chunk, _)| !self.used.contains_key(chunk));
-        Op::Commit {
-            chunks: used.chain(only_sealed.map(|(_, writer)| writer.chunk_commit(false, true))).collect(),
-            files: self.entries.iter().map(|entry| entry.commit.clone()).collect(),
-        }
-    }
-
-    /// The same in two halves, if it can be halved. Chunks are sealed by the second.
-    fn halve(mut self) -> std::result::Result<(Batch, Batch), Batch> {
-        if self.entries.len() < 2 && (self.entries.is_empty() || self.seals.is_empty()) {
-            return Err(self);
-        }
-        let rest = if self.entries.len() < 2 { Vec::new() } else { self.entries.split_off(self.entries.len() / 2) };
-        let used_by = |entries: &[Entry]| {
-            let chunks = entries.iter().flat_map(|entry| &entry.commit.extents).map(|extent| extent.chunk);
-            chunks.filter_map(|chunk| self.used.get_key_value(&chunk)).map(|(&c, w)| (c, w.clone())).collect()
-        };
-        let first: BTreeMap<_, _> = used_by(&self.entries);
-        let second = used_by(&rest);
-        Ok((
-            Batch { entries: self.entries, used: first, seals: BTreeMap::new() },
-            Batch { entries: rest, used: second, seals: self.seals },
-        ))
-    }
-}
-
 impl Client {
     pub(crate) fn start_committer(self: &Arc<Self>) {
         let client: Weak<Client> = Arc::downgrade(self);
@@ -179,6 +125,7 @@ impl Client {
 
     /// Commits what there is. `false` if there was nothing.
     async fn commit_once(self: &Arc<Self>) -> bool {
+        let _turn = self.writes.committer.turn.lock().await;
         let Some(session) = self.sessions.current() else { return false };
         let batch = self.collect(&session);
         if batch.is_empty() {
@@ -287,8 +234,7 @@ impl Client {
         file: &Arc<FileState>,
         ended: &[Arc<ChunkWriter>],
     ) {
-        let room = batch.room();
-        if room == 0 {
+        if batch.room() == 0 {
             return;
         }
         let wanted = |inner: &mut Inner| {
@@ -302,40 +248,64 @@ impl Client {
         }
         // Tried again when the namenode knows the file as it is known here.
         let Some(busy) = self.private.committing(file.inode) else { return };
-        let (grant, extents, mtime) = {
-            let mut inner = file.inner.lock();
-            if !wanted(&mut inner) || inner.promise_trails() {
-                return;
+        let mut inner = file.inner.lock();
+        if !wanted(&mut inner) {
+            return;
+        }
+        let syncing = self.awaits_sync(&mut inner);
+        match inner.grant(true, session.id()) {
+            Some(_) if syncing => {}
+            Some(grant) => self.take_into(batch, file, inner, grant, busy),
+            None => {
+                drop(inner);
+                self.grant_again(file.clone());
             }
-            match inner.grant(true, session.id()) {
-                Some(grant) => (grant, inner.writes.take_commit(room), inner.writes.mtime()),
-                None => {
-                    drop(inner);
-                    return self.grant_again(file.clone());
-                }
-            }
+        }
+    }
+
+    /// Whether the file's next commit still waits for disks. It waits for the bytes that were acknowledged when it was
+    /// first wanted, so a writer that never pauses cannot delay it for ever.
+    fn awaits_sync(self: &Arc<Self>, inner: &mut Inner) -> bool {
+        if inner.awaits_sync.is_empty() {
+            inner.awaits_sync = inner.writes.acked_ends().into_iter().collect();
+        }
+        let waits = |&(chunk, end): &(ChunkId, u32)| {
+            self.writes.writer(chunk).is_some_and(|writer| writer.sync_for_commit(self, end))
         };
+        inner.awaits_sync.retain(waits);
+        !inner.awaits_sync.is_empty()
+    }
+
+    /// Adds the durable bytes of the file to the batch, as far as they fit. The caller holds `Committer::turn`.
+    pub(super) fn take_into(
+        self: &Arc<Self>,
+        batch: &mut Batch,
+        file: &Arc<FileState>,
+        mut inner: MutexGuard<'_, Inner>,
+        grant: Grant,
+        busy: Busy,
+    ) {
+        inner.awaits_sync.clear();
+        // A chunk without a writer was given up with its session: see below.
+        let durable = |chunk| self.writes.writer(chunk).map_or(u32::MAX, |writer| writer.commit_limit());
+        let limits = Limits { extents_max: batch.room(), size_bytes: inner.attr.size_bytes, durable };
+        let extents = if inner.promise_trails() { Vec::new() } else { inner.writes.take_commit(limits) };
+        let mtime = inner.writes.mtime();
+        // Before `busy` is dropped, which locks the private directories.
+        drop(inner);
         if extents.is_empty() {
             return;
         }
-        let mut missing = None;
-        {
-            let writers = self.writes.writers.lock();
-            for extent in &extents {
-                match writers.get(&extent.chunk) {
-                    Some(writer) => drop(batch.used.insert(extent.chunk, writer.clone())),
-                    None => missing = Some(extent.chunk),
-                }
-            }
-        }
-        if let Some(chunk) = missing {
-            // Given up with its session, while the bytes were acknowledged.
-            let mut inner = file.inner.lock();
-            inner.writes.handle_refused();
-            inner.writes.handle_taken(chunk);
-            drop(inner);
-            self.kick_uploader(file);
-            return;
+        let chunks: BTreeSet<ChunkId> = extents.iter().map(|extent| extent.chunk).collect();
+        for chunk in chunks {
+            let Some(writer) = self.writes.writer(chunk) else {
+                let mut inner = file.inner.lock();
+                inner.writes.handle_refused();
+                inner.writes.handle_taken(chunk);
+                drop(inner);
+                return self.kick_uploader(file);
+            };
+            batch.used.insert(chunk, writer);
         }
         let commit = FileCommit { inode: file.inode, grant, extents, mtime, append: false };
         batch.entries.push(Entry { file: file.clone(), commit, append: None, _busy: busy });
@@ -343,10 +313,7 @@ impl Client {
 
     async fn send(&self, session: &Arc<Session>, batch: &Batch) -> Result<Vec<Attr>> {
         let op = batch.op();
-        let lens: Vec<(ChunkId, u32)> = match &op {
-            Op::Commit { chunks, .. } => chunks.iter().map(|commit| (commit.chunk, commit.len)).collect(),
-            _ => Vec::new(),
-        };
+        let lens = chunk_lens(&op);
         let reply = tokio::select! {
             reply = self.mutate_in(session, &ON_BEHALF_OF_GRANTS, op, Deadline::NEVER) => reply?,
             () = self.stopped.cancelled() => {
@@ -357,15 +324,11 @@ impl Client {
         if files.len() != batch.entries.len() {
             return Err(unexpected_answer("Commit"));
         }
-        for (chunk, len) in lens {
-            if let Some(writer) = batch.used.get(&chunk).or_else(|| batch.seals.get(&chunk)) {
-                writer.handle_committed(len);
-            }
-        }
+        batch.handle_committed(&lens);
         Ok(files)
     }
 
-    fn committed(self: &Arc<Self>, batch: Batch, attrs: Vec<Attr>) {
+    pub(super) fn committed(self: &Arc<Self>, batch: Batch, attrs: Vec<Attr>) {
         let inodes: Vec<InodeId> = batch.entries.iter().map(|entry| entry.file.inode).collect();
         for (entry, attr) in batch.entries.into_iter().zip(attrs) {
             match entry.append {
@@ -393,7 +356,7 @@ impl Client {
             debug!(%chunk, "chunk sealed");
             self.reads.replicas_are(chunk, &writer.chunk_commit(false, true).replicas);
         }
-        // The time of change is another now.
+        // The number of blocks in use may be different now.
         self.watch.lent.take_back_soon(inodes);
     }
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::limits::FILE_MAX;
 use dfs_proto::msg::meta::{Op, OpReply, Query};
-use dfs_proto::{Attr, Caller, ChunkId, ErrorKind, Extent, SetAttr};
-use futures::future::join_all;
+use dfs_proto::{Attr, Caller, ErrorKind, Extent, SetAttr};
 use tokio::sync::oneshot;
 
 use crate::client::{Client, now};
@@ -17,9 +16,6 @@ use crate::open::{FileState, Inner};
 use crate::write::commit::Append;
 use crate::write::state::{Lane, Mark, STREAM_MIN, UPLOAD_MAX};
 use crate::write::writer::{Owner, Piece, Stored};
-
-/// How often a sync starts over because a chunk failed before it was synced.
-const SYNC_ROUNDS: usize = 8;
 
 /// How long a write waits at most so that bytes it would replace are stored, for which somebody else waits.
 const LET_THROUGH: Duration = Duration::from_secs(1);
@@ -67,7 +63,7 @@ impl Client {
         Ok(())
     }
 
-    /// Everything written so far is on enough datanodes and committed.
+    /// Everything written so far is synced on enough datanodes and committed.
     pub async fn flush(self: &Arc<Self>, file: &Arc<FileState>, deadline: Deadline) -> Result<()> {
         let (mark, failures) = self.force(file);
         file.inner.lock().commit_up_to(mark);
@@ -75,67 +71,21 @@ impl Client {
         self.wait(file, mark, failures, deadline, "the file's bytes are being stored", stored).await
     }
 
-    /// Everything written so far is synced to disk on enough datanodes, and cannot be lost. It is committed too, unless the
-    /// file has a journal: then that follows. Chunks are synced before what lies in them is
-    /// committed, as far as a flush or the clock has not committed it already.
+    /// Everything written so far survives a power cut, and so do the file's names. The bytes are committed too, unless the
+    /// file has a journal: then the commit follows later.
     pub async fn sync(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
-        self.remember_unsynced(file);
-        if self.sync_by_note(file).await? {
-            return self.told_of_all().await;
-        }
-        // The commit of a new file waits for its name to be there.
-        self.private.tell_soon();
-        let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
-        for _ in 0..SYNC_ROUNDS {
+        if !self.sync_by_note(file).await? {
+            // The commit of a new file waits until the namenode knows its name.
+            self.private.tell_soon();
+            let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
             let syncing = Syncing::start(file);
-            let (mark, failures) = self.force(file);
-            let uploaded = |inner: &Inner| inner.writes.is_uploaded(mark);
-            self.wait(file, mark, failures, self.deadline(), "the file's bytes are being sent", uploaded).await?;
+            self.flush(file, self.deadline()).await?;
             drop(syncing);
-            // However long that took: bytes have moved all the time.
-            let deadline = self.deadline();
-            let failed = self.sync_chunks(file, deadline).await?;
-            self.flush(file, deadline).await?;
-            // Mostly nothing is left to do. But if others write, what took the place of bytes that were to be synced is in the
-            // file now, and perhaps on no disk. What fails only here is for the next round, when it is committed.
-            let late = self.sync_chunks(file, self.deadline()).await?;
-            if failed.is_empty() && late.is_empty() {
-                if little {
-                    self.synced_by_commit(file).await;
-                }
-                // And its name.
-                return self.told_of_all().await;
-            }
-            // Committed, but nobody can say whether synced: the bytes are written once more. Where that fails too the
-            // next sync has to try again, unless they are gone for good: then all descriptors are told.
-            for chunk in failed {
-                match self.rewrite(file, chunk).await {
-                    Err(error) if error.kind == ErrorKind::Corrupt => file.inner.lock().failures.note(error),
-                    rewritten => rewritten?,
-                }
-                file.inner.lock().unsynced.remove(&chunk);
+            if little {
+                self.synced_by_commit(file).await;
             }
         }
-        Err(Error::new(ErrorKind::Unavailable, "datanodes failed again and again before the bytes were synced"))
-    }
-
-    /// Has datanodes sync all that the file has on them. Returns the chunks of which too few replicas could.
-    async fn sync_chunks(&self, file: &FileState, deadline: Deadline) -> Result<Vec<ChunkId>> {
-        let unsynced: Vec<_> = file.inner.lock().unsynced.values().cloned().collect();
-        let syncs = unsynced.iter().map(|(writer, end)| writer.sync(*end));
-        let synced = deadline.bound("datanodes sync to disk", join_all(syncs)).await?;
-        let mut failed = Vec::new();
-        let mut inner = file.inner.lock();
-        for ((writer, end), ok) in unsynced.iter().zip(synced) {
-            if !ok {
-                inner.writes.handle_lost(writer.chunk());
-                failed.push(writer.chunk());
-            } else if inner.unsynced.get(&writer.chunk()).is_some_and(|(_, now)| now <= end) {
-                // Bytes that came meanwhile wait for the next sync.
-                inner.unsynced.remove(&writer.chunk());
-            }
-        }
-        Ok(failed)
+        self.told_of_all().await
     }
 
     /// Appends at the end of the file, across all clients. Returns where.
@@ -233,7 +183,7 @@ impl Client {
     }
 
     /// Has everything sent that was written so far; and how often bytes were lost before that.
-    fn force(self: &Arc<Self>, file: &Arc<FileState>) -> (Mark, u64) {
+    pub(super) fn force(self: &Arc<Self>, file: &Arc<FileState>) -> (Mark, u64) {
         let (mark, failures) = {
             let mut inner = file.inner.lock();
             (inner.writes.force(), inner.failures.count())
@@ -245,7 +195,7 @@ impl Client {
     /// Waits until `done`, or until more bytes were lost than those `failures`. The deadline begins anew whenever fewer
     /// bytes up to the mark have still to be sent than ever before: over a slow link many of them take long, and
     /// nothing is wrong.
-    async fn wait(
+    pub(super) async fn wait(
         self: &Arc<Self>,
         file: &Arc<FileState>,
         mark: Mark,
@@ -312,7 +262,6 @@ impl Client {
                 chunk_offset: piece.at,
                 len: part.len() as u32,
             };
-            file.inner.lock().note_unsynced(&piece.writer, extent.chunk_end());
             done += part.len();
             extents.push(extent);
             stored.push(piece);
@@ -323,116 +272,21 @@ impl Client {
         deadline.bound("the append is committed", answer).await?.map_err(gone)?
     }
 
-    /// One piece onto datanodes, however many chunks fail under it.
+    /// Writes and syncs one piece, however many chunks fail under it.
     async fn store(self: &Arc<Self>, file: &Arc<FileState>, lane: Lane, part: &Bytes) -> Result<Stored> {
         let replication = file.inner.lock().attr.replication;
         let pack = self.writes.pack(replication);
         let slot = if lane == Lane::Stream { &file.stream } else { &*pack };
         loop {
             let (owner, stored) = oneshot::channel();
-            let piece = Piece { owner: Owner::Direct(owner), runs: vec![vec![part.clone()]], sync: false };
+            let piece = Piece { owner: Owner::Direct(owner), runs: vec![vec![part.clone()]], sync: true };
             slot.append(self, lane, replication, piece).await?;
-            if let Ok(stored) = stored.await {
+            if let Ok(stored) = stored.await
+                && stored.writer.sync(stored.at + part.len() as u32).await
+            {
                 return Ok(stored);
             }
         }
-    }
-
-    /// Writes again what the file has in `chunk`. Another client that overwrites the same bytes at this
-    /// very moment may lose to it, as it may to any write of ours.
-    async fn rewrite(self: &Arc<Self>, file: &Arc<FileState>, chunk: ChunkId) -> Result<()> {
-        let size = {
-            let mut inner = file.inner.lock();
-            inner.allow_own_access();
-            inner.attr.size_bytes
-        };
-        let (mut at, mut gone) = (0, Ok(()));
-        while at < size {
-            let (extents, known_to) = self.extents_from(file, at, size).await?;
-            for extent in extents.into_iter().filter(|extent| extent.chunk == chunk) {
-                let mut start = extent.file_offset;
-                while start < extent.file_end() {
-                    let end = extent.file_end().min(start + UPLOAD_MAX);
-                    match self.rewrite_piece(file, chunk, start, end).await {
-                        // What lies behind it may be whole.
-                        Err(error) if error.kind == ErrorKind::Corrupt => gone = Err(error),
-                        rewritten => rewritten?,
-                    }
-                    start = end;
-                }
-            }
-            at = known_to;
-        }
-        gone
-    }
-
-    async fn rewrite_piece(
-        self: &Arc<Self>,
-        file: &Arc<FileState>,
-        chunk: ChunkId,
-        mut start: u64,
-        end: u64,
-    ) -> Result<()> {
-        let deadline = self.deadline();
-        // What is cut or punched meanwhile must not come back.
-        let _shared = deadline.bound("a change of the file's size is under way", file.resize.read()).await?;
-        while start < end {
-            let extents = self.extents(file, start, end).await?;
-            let Some(extent) = extents.into_iter().find(|extent| extent.chunk == chunk) else { break };
-            let bytes = self.read_committed(file, extent.file_offset, extent.file_end()).await?.complete()?;
-            self.require_writable(file).await?;
-            self.reserve(bytes.len(), deadline).await?;
-            let taken = {
-                let mut inner = file.inner.lock();
-                let taken = inner.write_again(&extent, &bytes);
-                if !inner.writes.is_empty() {
-                    self.list_dirty(file, &mut inner);
-                }
-                taken
-            };
-            self.free(bytes.len() as u64 - taken.unwrap_or(0));
-            self.kick_uploader(file);
-            if taken.is_some() {
-                start = extent.file_end();
-            } else if deadline.passed() {
-                return Err(timed_out("writing bytes again that others change"));
-            }
-        }
-        Ok(())
-    }
-
-    /// Bytes that were written through handles which are closed, of a file that was forgotten since, are synced with it:
-    /// whatever it may be in. Where that cannot be done any more it is looked what the file has there.
-    pub(super) fn remember_unsynced(&self, file: &FileState) {
-        if !file.inner.lock().may_have_left {
-            return;
-        }
-        let left = self.files.left_unsynced();
-        let mut inner = file.inner.lock();
-        left.iter().for_each(|writer| inner.note_unsynced(writer, writer.acked()));
-        inner.may_have_left = false;
-    }
-}
-
-impl Inner {
-    /// Takes committed bytes, which were read from this extent, as written just now, but for those under newer ones. How
-    /// many; `None` if the file may have others there by now.
-    fn write_again(&mut self, extent: &Extent, bytes: &Bytes) -> Option<u64> {
-        let (start, end) = (extent.file_offset, extent.file_end());
-        if self.map.get(start, end)? != [*extent] {
-            return None;
-        }
-        // It is the same file as before.
-        let mtime = self.merged_attr().mtime;
-        let (mut at, mut taken) = (start, 0);
-        for (from, to) in self.writes.ranges(start, end).into_iter().chain([(end, end)]) {
-            if at < from {
-                self.writes.write(at, bytes.slice((at - start) as usize..(from - start) as usize), mtime);
-                taken += from - at;
-            }
-            at = to;
-        }
-        Some(taken)
     }
 }
 

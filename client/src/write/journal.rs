@@ -82,10 +82,8 @@ impl Client {
         let writer = journal.writer.clone();
         let (noting, version, mtime) = {
             let mut inner = file.inner.lock();
-            // What the clock has committed since the last sync is on no disk yet, perhaps.
-            let synced = inner.unsynced.values().all(|(of, end)| of.is_synced(*end));
             // Behind ever new notes a commit would wait for ever for the replicas that trail.
-            if !synced || inner.wants_commit() {
+            if inner.wants_commit() {
                 return Ok(false);
             }
             (inner.writes.begin_note(writer.chunk()), inner.stored_version, inner.writes.mtime())

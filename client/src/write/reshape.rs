@@ -111,8 +111,6 @@ impl Client {
                 self.flush(file, deadline).await?;
             }
         }
-        self.remember_unsynced(from);
-        self.note_unsynced_of(from, to);
         loop {
             let op = Op::CloneRange {
                 source: from.inode,
@@ -125,23 +123,8 @@ impl Client {
             };
             match self.ranged(caller, to, op).await {
                 Err(error) => open_again(error, &[from, to], deadline)?,
-                done => {
-                    // The source may have been written to until then.
-                    self.note_unsynced_of(from, to);
-                    return done;
-                }
+                done => return done,
             }
-        }
-    }
-
-    /// What a sync of the source would wait for, a sync of its copy has to.
-    fn note_unsynced_of(&self, from: &FileState, to: &FileState) {
-        let open = self.writes.open_writers().into_iter().map(|writer| (writer.acked(), writer));
-        let open: Vec<_> = open.map(|(end, writer)| (writer, end)).collect();
-        let unsynced: Vec<_> = from.inner.lock().unsynced.values().cloned().chain(open).collect();
-        let mut inner = to.inner.lock();
-        for (writer, end) in unsynced.into_iter().filter(|(writer, end)| !writer.is_synced(*end)) {
-            inner.note_unsynced(&writer, end);
         }
     }
 

@@ -9,11 +9,13 @@
 //!            ^          |          |           |
 //!            +--failure-+---lost---+           +-- refused: Acked again
 //! ```
+//! Acknowledged bytes are committed only after enough replicas have synced them.
 //! The bytes stay in memory all the way, so reads can overlay them and a failed chunk can be resent.
 //!
 //! Where the file has a journal, what an `fsync` waits for goes there behind a *note* (`note`), and is promised when it is
 //! synced. The next commit takes all promises in, those among them that newer bytes lie over too.
 
+mod commit;
 mod note;
 
 use std::collections::BTreeMap;
@@ -22,6 +24,7 @@ use bytes::Bytes;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::{ChunkId, Extent, Timestamp};
 
+pub(crate) use commit::Limits;
 pub(crate) use note::{Noting, Promises};
 
 use crate::ranges::RangeSet;
@@ -116,6 +119,8 @@ struct Segment {
     sequence: u64,
     /// How often that happened.
     heirs: u32,
+    /// Sequence number of the oldest uncommitted write to this range, including writes that it replaced.
+    first_write: u64,
     place: Place,
 }
 
@@ -155,16 +160,24 @@ impl WriteState {
         }
         let end = offset + bytes.len() as u64;
         let heir_of = self.awaited_in(offset, end);
+        let first_write = self.first_write_in(offset, end).unwrap_or(self.sequence + 1);
         let replaced = self.cut(offset, end);
         self.sequence += 1;
         self.mtime = Some(now);
         self.bytes += bytes.len() as u64;
         if let Some((sequence, heirs)) = heir_of {
-            let heir = Segment { data: Data::Shared(bytes), sequence, heirs: heirs + 1, place: Place::Dirty };
+            let heir =
+                Segment { data: Data::Shared(bytes), sequence, heirs: heirs + 1, first_write, place: Place::Dirty };
             self.segments.insert(offset, heir);
             self.due.insert(offset, end);
-        } else if !self.gather(offset, &bytes) {
-            let new = Segment { data: Data::Shared(bytes), sequence: self.sequence, heirs: 0, place: Place::Dirty };
+        } else if !self.gather(offset, &bytes, first_write) {
+            let new = Segment {
+                data: Data::Shared(bytes),
+                sequence: self.sequence,
+                heirs: 0,
+                first_write,
+                place: Place::Dirty,
+            };
             self.segments.insert(offset, new);
         }
         self.dirty.insert(offset, end);
@@ -445,93 +458,8 @@ impl WriteState {
         self.promises.are_in(chunk) || self.acked_bytes > 0 && self.segments.values().any(waits)
     }
 
-    /// Starts a commit of at most `extents_max` extents of what is acknowledged. Empty if nothing is, or
-    /// if a commit is under way.
-    pub fn take_commit(&mut self, extents_max: usize) -> Vec<Extent> {
-        let mut extents: Vec<Extent> = Vec::new();
-        let Some(extents_max) = self.promises.room_beside(extents_max) else { return extents };
-        if self.commit.is_some() || !self.has_committable() {
-            return extents;
-        }
-        let mut oldest = self.sequence;
-        for (&file_offset, segment) in &mut self.segments {
-            let len = segment.len() as u32;
-            let Place::Acked { chunk, at, committing } = &mut segment.place else { continue };
-            let extent = Extent { file_offset, chunk: *chunk, chunk_offset: *at, len };
-            if let Some(last) = extents.last_mut().filter(|last| last.continues_with(&extent)) {
-                last.len += len;
-            } else if extents.len() < extents_max {
-                extents.push(extent);
-            } else {
-                break;
-            }
-            *committing = true;
-            oldest = oldest.min(segment.sequence);
-            self.acked_bytes -= u64::from(len);
-        }
-        let promises = std::mem::take(&mut self.promises);
-        if !promises.is_empty() {
-            oldest = oldest.min(promises.since);
-        }
-        let extents = promises.under(extents);
-        if !extents.is_empty() {
-            self.commit = Some(Commit { extents: extents.clone(), oldest, promises });
-            self.noting = None;
-        }
-        extents
-    }
-
-    /// The commit is in the file. Returns the bytes set free and the extents that were committed.
-    pub fn handle_committed(&mut self) -> (u64, Vec<Extent>) {
-        let Some(commit) = self.commit.take() else { return (0, Vec::new()) };
-        let before = self.bytes;
-        self.segments.retain(|_, segment| {
-            let done = matches!(segment.place, Place::Acked { committing: true, .. });
-            if done {
-                self.bytes -= segment.len();
-            }
-            !done
-        });
-        (before - self.bytes, commit.extents)
-    }
-
-    /// The commit was refused: its bytes wait again. Where they were overwritten meanwhile, who waits for them waits for the
-    /// new ones.
-    pub fn handle_refused(&mut self) {
-        if let Some(commit) = self.commit.take() {
-            // What was promised is committed by the next one, also where newer bytes lie over it.
-            for extent in commit.extents.iter().filter(|extent| !commit.promises.are_in(extent.chunk)) {
-                self.inherit(extent.file_offset, extent.file_end(), commit.oldest);
-            }
-            // No note is made while a commit is under way.
-            self.promises = commit.promises;
-        }
-        for segment in self.segments.values_mut() {
-            let len = segment.len();
-            if let Place::Acked { committing: committing @ true, .. } = &mut segment.place {
-                *committing = false;
-                self.acked_bytes += len;
-            }
-        }
-    }
-
-    /// What was written in `[start, end)` while a commit was under way takes the place of what that had, as old as that.
-    fn inherit(&mut self, start: u64, end: u64, oldest: u64) {
-        let first = self.segments.range(..=start).next_back().map_or(start, |(&first, _)| first);
-        for (&at, segment) in self.segments.range_mut(first..end) {
-            let is_newer = !matches!(segment.place, Place::Acked { committing: true, .. }) && segment.sequence > oldest;
-            if at + segment.len() <= start || !is_newer {
-                continue;
-            }
-            (segment.sequence, segment.heirs) = (oldest, segment.heirs.max(1));
-            if segment.place == Place::Dirty {
-                self.due.insert(at, at + segment.len());
-            }
-        }
-    }
-
     /// Appends to the segment that ends at `offset`, if both are small.
-    fn gather(&mut self, offset: u64, bytes: &Bytes) -> bool {
+    fn gather(&mut self, offset: u64, bytes: &Bytes, first_write: u64) -> bool {
         if bytes.len() >= GATHER_MAX {
             return false;
         }
@@ -544,6 +472,7 @@ impl WriteState {
             return false;
         }
         last.data.extend(bytes);
+        last.first_write = last.first_write.min(first_write);
         true
     }
 
@@ -581,8 +510,8 @@ impl WriteState {
             // An upload knows where in the file its bytes are from.
             place @ (Place::Dirty | Place::Uploading(_)) => place,
         };
-        let (sequence, heirs) = (segment.sequence, segment.heirs);
-        self.segments.insert(at, Segment { data: Data::Shared(tail), sequence, heirs, place });
+        let tail = Segment { data: Data::Shared(tail), place, ..*segment };
+        self.segments.insert(at, tail);
     }
 
     fn make_due(&mut self, start: u64, end: u64, which: impl Fn(Place) -> bool) {

@@ -35,9 +35,6 @@ const COMMIT_BYTES: u64 = 64 << 20;
 /// other.
 const COMMIT_MARKS_MAX: usize = 16;
 
-/// Chunks of a file with unsynced bytes before it is looked which of them have been synced since.
-const UNSYNCED_MIN: usize = 16;
-
 /// Pause of an uploader that got no chunk.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -60,16 +57,6 @@ impl Inner {
     /// Whether a replica of the journal has yet to get what the next commit would take in.
     pub(super) fn promise_trails(&self) -> bool {
         self.writes.has_promises() && self.promised_by.upgrade().is_some_and(|journal| journal.holds_up_commit())
-    }
-
-    /// The chunk has bytes of this file up to `end` that may not be synced.
-    pub(crate) fn note_unsynced(&mut self, writer: &Arc<ChunkWriter>, end: u32) {
-        // A file that is appended to for days has had many.
-        if self.unsynced.len() >= UNSYNCED_MIN {
-            self.unsynced.retain(|_, (writer, end)| !writer.is_synced(*end));
-        }
-        let unsynced = self.unsynced.entry(writer.chunk()).or_insert_with(|| (writer.clone(), 0));
-        unsynced.1 = unsynced.1.max(end);
     }
 
     /// The session is over, and the namenodes put into the file what was promised. `false` if that is not all that there
@@ -180,6 +167,7 @@ impl Client {
         if inner.writes.is_empty() {
             inner.listed = false;
             inner.commit_marks.clear();
+            inner.awaits_sync.clear();
             inner.aged = None;
             self.writes.dirty.lock().remove(&file.inode);
         }
@@ -227,19 +215,11 @@ impl Client {
         }
     }
 
-    pub fn upload_acked(
-        self: &Arc<Self>,
-        file: &Arc<FileState>,
-        upload: UploadId,
-        writer: &Arc<ChunkWriter>,
-        at: u32,
-        len: u32,
-    ) {
+    pub fn upload_acked(self: &Arc<Self>, file: &Arc<FileState>, upload: UploadId, writer: &Arc<ChunkWriter>, at: u32) {
         let commit = {
             let mut inner = file.inner.lock();
             inner.writes.handle_ack(upload, writer.chunk(), at);
-            inner.note_unsynced(writer, at + len);
-            if writer.is_lost() {
+            if writer.strands_bytes() {
                 inner.writes.handle_lost(writer.chunk());
             }
             inner.wants_commit()
@@ -260,7 +240,7 @@ impl Client {
     pub fn chunk_ended(self: &Arc<Self>, writer: &Arc<ChunkWriter>) {
         let took = !writer.is_lost() || writer.acked() > 0;
         self.writes.failing.lock().ended(took, Instant::now());
-        if writer.is_lost() {
+        if writer.strands_bytes() {
             for file in self.writes.dirty_files() {
                 file.inner.lock().writes.handle_lost(writer.chunk());
                 self.kick_uploader(&file);
@@ -332,15 +312,6 @@ impl Client {
     pub async fn flush_all(self: &Arc<Self>, deadline: Deadline) -> Result<()> {
         let files = self.writes.dirty_files();
         join_all(files.iter().map(|file| self.flush(file, deadline))).await.into_iter().collect()
-    }
-
-    /// Has all synced that datanodes have acknowledged, of whatever file. `false` if a chunk has failed or the time has passed.
-    pub(crate) async fn sync_open_chunks(&self, deadline: Deadline) -> bool {
-        let writers = self.writes.open_writers();
-        let written = writers.iter().filter(|writer| writer.acked() > 0);
-        let synced =
-            deadline.bound("datanodes are syncing", join_all(written.map(|writer| writer.sync(writer.acked()))));
-        synced.await.is_ok_and(|each| !each.contains(&false))
     }
 
     /// Stores everything and ends the append streams. What is on datanodes and committed by then needs no

@@ -112,6 +112,8 @@ struct State {
     untold: usize,
     /// A commit waits for lanes that trail.
     commit_waits: bool,
+    /// A task of `sync_for_commit` is running.
+    syncs_for_commit: bool,
     last_used: Instant,
 }
 
@@ -125,7 +127,6 @@ impl State {
 struct Placed {
     owner: Owner,
     at: u32,
-    len: u32,
     _window: OwnedSemaphorePermit,
 }
 
@@ -208,6 +209,7 @@ impl ChunkWriter {
                 committed: 0,
                 untold: 0,
                 commit_waits: false,
+                syncs_for_commit: false,
                 last_used: Instant::now(),
             }),
             order: tokio::sync::Mutex::new(()),
@@ -258,7 +260,7 @@ impl ChunkWriter {
             };
             state.last_used = Instant::now();
             let trails = matches!(piece.owner, Owner::Note) && state.append.may_trail();
-            state.owners.insert(id, Placed { owner: piece.owner, at, len: len as u32, _window: permit });
+            state.owners.insert(id, Placed { owner: piece.owner, at, _window: permit });
             let end = at + len as u32;
             let sync = if piece.sync { state.append.want_sync(end) } else { Vec::new() };
             (at, sync, if trails { Urgency::Trailing } else { Urgency::Now })
@@ -299,6 +301,24 @@ impl ChunkWriter {
     /// more, because the chunk failed.
     pub async fn sync(&self, end: u32) -> bool {
         self.sync_until(end, |append| append.is_synced(end)).await
+    }
+
+    /// Whether a commit of bytes up to `end` has to wait for the disks. If so, this starts one sync for all files in the
+    /// chunk, and wakes the committer after it.
+    pub fn sync_for_commit(self: &Arc<Self>, client: &Arc<Client>, end: u32) -> bool {
+        let mut state = self.state.lock();
+        if state.append.commit_limit() >= end || state.append.end().is_some() {
+            return false;
+        }
+        if !std::mem::replace(&mut state.syncs_for_commit, true) {
+            let (writer, client) = (self.clone(), client.clone());
+            tokio::spawn(async move {
+                client.stopped.run_until_cancelled(writer.sync(writer.acked())).await;
+                writer.state.lock().syncs_for_commit = false;
+                client.commit_soon();
+            });
+        }
+        true
     }
 
     /// As `sync`, until a note that ends at `end` can be promised.
@@ -353,8 +373,14 @@ impl ChunkWriter {
         self.state.lock().append.acked()
     }
 
-    pub fn is_synced(&self, end: u32) -> bool {
-        self.state.lock().append.is_synced(end)
+    /// A commit may put bytes up to this offset into files.
+    pub fn commit_limit(&self) -> u32 {
+        self.state.lock().append.commit_limit()
+    }
+
+    /// Whether the chunk has ended with acknowledged bytes that the client has to send again.
+    pub fn strands_bytes(&self) -> bool {
+        self.state.lock().append.strands_bytes()
     }
 
     /// Nothing under way, nothing placed for `age`, and open.
@@ -387,7 +413,7 @@ impl ChunkWriter {
         // A lost chunk is sealed where it was committed last: then all its replicas had everything.
         let lost = state.append.end().is_some_and(|end| end.lost);
         let (len, replicas) = state.append.committable();
-        let len = if lost && !used { state.committed } else { len.max(state.committed) };
+        let len = if lost && !used { state.committed } else { len.min(state.append.durable()).max(state.committed) };
         let replicas = replicas.to_vec();
         ChunkCommit { chunk: self.chunk(), epoch: self.location.epoch, len, replicas, seal }
     }
@@ -457,7 +483,7 @@ impl ChunkWriter {
             let Some(placed) = self.state.lock().owners.remove(&id) else { continue };
             match placed.owner {
                 Owner::File(file, upload) => {
-                    client.upload_acked(&file, upload, self, placed.at, placed.len);
+                    client.upload_acked(&file, upload, self, placed.at);
                     self.state.lock().untold -= 1;
                 }
                 // Comes back and is dropped if the receiver gave up waiting.

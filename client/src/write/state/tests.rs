@@ -29,7 +29,7 @@ fn a_short_file_goes_to_the_pack_at_its_flush_and_not_before() {
     assert_eq!((upload.lane, upload.len()), (Lane::Pack, 4096));
     state.handle_ack(upload.id, ChunkId(7), 100);
     assert!(state.is_uploaded(mark) && !state.is_done(mark));
-    let extents = state.take_commit(10);
+    let extents = state.take_acked(10);
     assert_eq!(extents, [Extent { file_offset: 0, chunk: ChunkId(7), chunk_offset: 100, len: 4096 }]);
     assert_eq!(state.handle_committed().0, 4096);
     assert!(state.is_done(mark) && state.is_empty());
@@ -120,7 +120,7 @@ fn short_runs_go_together_and_long_ones_by_themselves() {
     assert_eq!(shapes, expected);
     state.handle_ack(uploads[0].id, ChunkId(7), 100);
     let at = |file_offset, chunk_offset| Extent { file_offset, chunk: ChunkId(7), chunk_offset, len: 4096 };
-    assert_eq!(state.take_commit(10), [at(0, 100), at(10_000, 4196)]);
+    assert_eq!(state.take_acked(10), [at(0, 100), at(10_000, 4196)]);
 }
 
 /// A chunk has room for so many frames, and an upload must fit into an empty one.
@@ -144,7 +144,7 @@ fn adjacent_uploads_are_committed_as_one_extent() {
         state.handle_ack(upload.id, ChunkId(1), at);
         at += upload.len();
     }
-    assert_eq!(state.take_commit(1), [Extent { file_offset: 0, chunk: ChunkId(1), chunk_offset: 0, len: 3 << 20 }]);
+    assert_eq!(state.take_acked(1), [Extent { file_offset: 0, chunk: ChunkId(1), chunk_offset: 0, len: 3 << 20 }]);
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn bytes_overwritten_while_under_way_are_not_committed() {
     assert_eq!(state.write(1000, filled(2, 1000), NOW), 1000);
     state.handle_ack(old.id, ChunkId(1), 50);
     assert_eq!(
-        state.take_commit(10),
+        state.take_acked(10),
         [
             Extent { file_offset: 0, chunk: ChunkId(1), chunk_offset: 50, len: 1000 },
             Extent { file_offset: 2000, chunk: ChunkId(1), chunk_offset: 2050, len: 1000 },
@@ -175,7 +175,7 @@ fn who_waits_for_bytes_that_are_overwritten_waits_for_the_new_ones() {
     let first = state.next_upload().unwrap();
     state.write(100, filled(2, 4096), NOW);
     state.handle_ack(first.id, ChunkId(7), 0);
-    assert_eq!(state.take_commit(10).len(), 1);
+    assert_eq!(state.take_acked(10).len(), 1);
     state.handle_committed();
     assert!(!state.is_done(mark) && state.has_due(), "most of it was never stored");
     assert_eq!(state.next_upload().map(|upload| upload.len()), Some(4096), "nobody has to ask again");
@@ -210,7 +210,7 @@ fn who_waits_for_bytes_that_are_overwritten_while_their_commit_is_refused_waits_
     let mark = state.force();
     let first = state.next_upload().unwrap();
     state.handle_ack(first.id, ChunkId(7), 0);
-    assert_eq!(state.take_commit(10).len(), 1);
+    assert_eq!(state.take_acked(10).len(), 1);
     state.write(0, filled(2, 4096), NOW);
     assert!(!state.has_due(), "the commit under way is enough");
     state.handle_refused();
@@ -257,11 +257,11 @@ fn a_lost_chunk_makes_its_uncommitted_bytes_due_again() {
     let first = state.next_upload().unwrap();
     state.handle_ack(first.id, ChunkId(1), 0);
     state.handle_lost(ChunkId(1));
-    assert!(!state.is_uploaded(mark) && state.take_commit(10).is_empty());
+    assert!(!state.is_uploaded(mark) && state.take_acked(10).is_empty());
     let again = state.next_upload().unwrap();
     assert_eq!(again.runs, [[filled(1, 1000)]]);
     state.handle_ack(first.id, ChunkId(1), 0);
-    assert!(state.take_commit(10).is_empty(), "a late acknowledgement counts for nothing");
+    assert!(state.take_acked(10).is_empty(), "a late acknowledgement counts for nothing");
 }
 
 #[test]
@@ -271,7 +271,7 @@ fn a_cut_waits_for_the_commit_under_way() {
     state.force();
     let upload = state.next_upload().unwrap();
     state.handle_ack(upload.id, ChunkId(1), 0);
-    state.take_commit(10);
+    state.take_acked(10);
     assert_eq!(state.truncate(0), 1000);
     let mark = state.force();
     assert!(!state.is_done(mark));
@@ -308,10 +308,10 @@ fn what_was_promised_is_committed_though_newer_bytes_lie_over_it() {
     assert!(matches!(state.begin_note(JOURNAL), Noting::Nothing));
     assert!(!state.is_done(mark) && state.waits_on(JOURNAL));
     state.write(90, filled(2, 20), NOW);
-    assert_eq!(state.take_commit(10), [Extent { file_offset: 100, chunk: JOURNAL, chunk_offset: 7, len: 50 }]);
+    assert_eq!(state.take_acked(10), [Extent { file_offset: 100, chunk: JOURNAL, chunk_offset: 7, len: 50 }]);
     assert!(matches!(state.begin_note(JOURNAL), Noting::Commit), "nobody knows what the version will be");
     state.handle_refused();
-    assert_eq!(state.take_commit(10).len(), 1);
+    assert_eq!(state.take_acked(10).len(), 1);
     state.handle_committed();
     assert!(state.is_done(mark) && !state.waits_on(JOURNAL) && !state.is_empty());
     note(&mut state);
@@ -325,7 +325,7 @@ fn a_note_that_a_commit_has_overtaken_promises_nothing() {
     assert!(state.handle_noted(first, JOURNAL, 0));
     state.write(20, filled(1, 10), NOW);
     let (second, ..) = note(&mut state);
-    assert_eq!(state.take_commit(10).len(), 1);
+    assert_eq!(state.take_acked(10).len(), 1);
     assert!(!state.is_noting(second) && !state.handle_noted(second, JOURNAL, 10));
     state.handle_committed();
     assert_eq!(state.next_upload().unwrap().runs, [[filled(1, 10)]], "its bytes are stored like others");
@@ -339,7 +339,7 @@ fn what_a_lost_journal_promised_is_committed_from_there() {
     state.handle_noted(id, JOURNAL, 0);
     state.handle_lost(JOURNAL);
     assert!(state.waits_on(JOURNAL) && !state.has_due());
-    assert_eq!(state.take_commit(10).len(), 1);
+    assert_eq!(state.take_acked(10).len(), 1);
     state.handle_refused();
     state.handle_taken(JOURNAL);
     assert!(!state.waits_on(JOURNAL) && !state.owes_promises() && state.has_due(), "it belongs to somebody else");
@@ -353,7 +353,7 @@ fn what_was_synced_is_promised_while_it_is_committed() {
     assert!(!state.is_promised());
     state.handle_noted(id, JOURNAL, 0);
     assert!(state.is_promised());
-    state.take_commit(10);
+    state.take_acked(10);
     assert!(state.is_promised());
     state.handle_refused();
     assert!(state.is_promised());
@@ -491,7 +491,7 @@ impl World {
             }
             Step::TakeCommit(max) => {
                 if self.state.commit.is_none() {
-                    self.sent = self.state.take_commit(max);
+                    self.sent = self.state.take_acked(max);
                 }
             }
             Step::Committed => self.committed(),
@@ -598,7 +598,7 @@ impl World {
                 let upload = self.uploads.remove(0);
                 self.ack(upload);
             }
-            self.sent = self.state.take_commit(if self.state.owes_promises() { 1000 } else { 2 });
+            self.sent = self.state.take_acked(if self.state.owes_promises() { 1000 } else { 2 });
         }
         self.committed();
     }
@@ -650,4 +650,51 @@ proptest! {
         prop_assert_eq!(world.held, 0);
         prop_assert!(same_bytes(&world.committed, &world.model));
     }
+}
+
+impl WriteState {
+    /// A commit within a file of the largest size, of chunks that are synced to their ends.
+    fn take_acked(&mut self, extents_max: usize) -> Vec<Extent> {
+        self.take_commit(Limits { extents_max, size_bytes: u64::MAX, durable: |_| u32::MAX })
+    }
+
+    /// Writes 100 bytes, and has the chunk with this number acknowledge them.
+    fn write_acked(&mut self, offset: u64, chunk: u64) {
+        self.write(offset, Bytes::from(vec![1; 100]), Timestamp::default());
+        self.make_all_due();
+        let upload = self.next_upload().unwrap();
+        self.handle_ack(upload.id, ChunkId(chunk), 0);
+    }
+
+    /// The file offsets of a commit for which only chunk 2 is synced.
+    fn take_second(&mut self, size_bytes: u64) -> Vec<u64> {
+        let durable = |chunk| if chunk == ChunkId(2) { 100 } else { 99 };
+        let extents = self.take_commit(Limits { extents_max: 10, size_bytes, durable });
+        extents.iter().map(|extent| extent.file_offset).collect()
+    }
+}
+
+#[test]
+fn a_commit_takes_only_synced_bytes() {
+    let mut state = WriteState::default();
+    state.write_acked(0, 1);
+    state.write_acked(100, 2);
+    assert_eq!(state.acked_ends(), BTreeMap::from([(ChunkId(1), 100), (ChunkId(2), 100)]));
+    assert_eq!(state.take_second(100), [100]);
+    assert!(!state.is_taken(state.mark()));
+}
+
+#[test]
+fn a_commit_does_not_extend_the_file_past_an_earlier_write_that_it_leaves_out() {
+    let mut state = WriteState::default();
+    state.write_acked(0, 1);
+    state.write_acked(100, 2);
+    assert!(state.take_second(0).is_empty());
+    state.write_acked(0, 3);
+    assert!(state.take_second(0).is_empty(), "the range was written before, and then written again");
+
+    let mut state = WriteState::default();
+    state.write_acked(100, 2);
+    state.write_acked(0, 1);
+    assert_eq!(state.take_second(0), [100], "the range was a hole when the file grew");
 }

@@ -1,0 +1,151 @@
+//! Which of a file's acknowledged bytes go into a commit, and what happens to them when the namenode answers.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::{ChunkId, Extent};
+
+use super::{Commit, Mark, Place, Segment, WriteState};
+
+/// What bounds one commit of one file.
+pub(crate) struct Limits<F> {
+    pub extents_max: usize,
+    /// The size of the file at the namenode.
+    pub size_bytes: u64,
+    /// The offset up to which the bytes of a chunk are durable.
+    pub durable: F,
+}
+
+impl Segment {
+    fn is_committing(&self) -> bool {
+        matches!(self.place, Place::Acked { committing: true, .. })
+    }
+}
+
+impl WriteState {
+    /// For each chunk with acknowledged bytes of the file, where the last of them ends.
+    pub fn acked_ends(&self) -> BTreeMap<ChunkId, u32> {
+        let mut ends = BTreeMap::new();
+        for segment in self.segments.values() {
+            if let Place::Acked { chunk, at, committing: false } = segment.place {
+                let end: &mut u32 = ends.entry(chunk).or_default();
+                *end = (*end).max(at + segment.len() as u32);
+            }
+        }
+        ends
+    }
+
+    /// Starts a commit of acknowledged, durable bytes. Empty if there are none, or if a commit is under way.
+    ///
+    /// The commit does not extend the file past an earlier write that it leaves out: after a crash, that write would read as
+    /// zeros.
+    pub fn take_commit(&mut self, limits: Limits<impl Fn(ChunkId) -> u32>) -> Vec<Extent> {
+        let mut extents: Vec<Extent> = Vec::new();
+        let Some(extents_max) = self.promises.room_beside(limits.extents_max) else { return extents };
+        if self.commit.is_some() || !self.has_committable() {
+            return extents;
+        }
+        let mut oldest = self.sequence;
+        // The earliest write that is left out and reaches past the end of the file.
+        let mut left_out = u64::MAX;
+        for (&file_offset, segment) in &mut self.segments {
+            let len = segment.len() as u32;
+            let (chunk, at) = match segment.place {
+                Place::Acked { chunk, at, .. }
+                    if segment.sequence < left_out && at + len <= (limits.durable)(chunk) =>
+                {
+                    (chunk, at)
+                }
+                _ => {
+                    if file_offset + segment.len() > limits.size_bytes {
+                        left_out = left_out.min(segment.first_write);
+                    }
+                    continue;
+                }
+            };
+            let extent = Extent { file_offset, chunk, chunk_offset: at, len };
+            if let Some(last) = extents.last_mut().filter(|last| last.continues_with(&extent)) {
+                last.len += len;
+            } else if extents.len() < extents_max {
+                extents.push(extent);
+            } else {
+                break;
+            }
+            segment.place = Place::Acked { chunk, at, committing: true };
+            oldest = oldest.min(segment.sequence);
+            self.acked_bytes -= u64::from(len);
+        }
+        let promises = std::mem::take(&mut self.promises);
+        if !promises.is_empty() {
+            oldest = oldest.min(promises.since);
+        }
+        let extents = promises.under(extents);
+        if !extents.is_empty() {
+            self.commit = Some(Commit { extents: extents.clone(), oldest, promises });
+            self.noting = None;
+        }
+        extents
+    }
+
+    /// Whether everything written up to the mark is committed, or is part of the commit under way.
+    pub fn is_taken(&self, mark: Mark) -> bool {
+        self.segments.values().all(|segment| segment.sequence > mark.0 || segment.is_committing())
+            && !self.promises.are_older_than(mark)
+    }
+
+    /// The oldest write in `[start, end)` that no commit has taken.
+    pub(super) fn first_write_in(&self, start: u64, end: u64) -> Option<u64> {
+        let before_end = self.segments.range(..end).rev();
+        let overlapping = before_end.take_while(|(at, segment)| **at + segment.len() > start);
+        overlapping.filter(|(_, segment)| !segment.is_committing()).map(|(_, segment)| segment.first_write).min()
+    }
+
+    /// The commit is in the file. Returns the bytes set free and the extents that were committed.
+    pub fn handle_committed(&mut self) -> (u64, Vec<Extent>) {
+        let Some(commit) = self.commit.take() else { return (0, Vec::new()) };
+        let before = self.bytes;
+        self.segments.retain(|_, segment| {
+            let done = matches!(segment.place, Place::Acked { committing: true, .. });
+            if done {
+                self.bytes -= segment.len();
+            }
+            !done
+        });
+        (before - self.bytes, commit.extents)
+    }
+
+    /// The commit was refused: its bytes wait again. If they were overwritten meanwhile, a caller that waits for them
+    /// waits for the new bytes.
+    pub fn handle_refused(&mut self) {
+        if let Some(commit) = self.commit.take() {
+            // What was promised is committed by the next one, also where newer bytes lie over it.
+            for extent in commit.extents.iter().filter(|extent| !commit.promises.are_in(extent.chunk)) {
+                self.inherit(extent.file_offset, extent.file_end(), commit.oldest);
+            }
+            // No note is made while a commit is under way.
+            self.promises = commit.promises;
+        }
+        for segment in self.segments.values_mut() {
+            let len = segment.len();
+            if let Place::Acked { committing: committing @ true, .. } = &mut segment.place {
+                *committing = false;
+                self.acked_bytes += len;
+            }
+        }
+    }
+
+    /// Writes to `[start, end)` during a refused commit replace its bytes, and count as old as those.
+    fn inherit(&mut self, start: u64, end: u64, oldest: u64) {
+        let first = self.segments.range(..=start).next_back().map_or(start, |(&first, _)| first);
+        for (&at, segment) in self.segments.range_mut(first..end) {
+            let is_newer = !matches!(segment.place, Place::Acked { committing: true, .. }) && segment.sequence > oldest;
+            if at + segment.len() <= start || !is_newer {
+                continue;
+            }
+            (segment.sequence, segment.heirs) = (oldest, segment.heirs.max(1));
+            segment.first_write = segment.first_write.min(oldest);
+            if segment.place == Place::Dirty {
+                self.due.insert(at, at + segment.len());
+            }
+        }
+    }
+}
