@@ -110,7 +110,7 @@ impl File {
         self.handle.client.append(&self.handle.file, bytes).instrument(span).await
     }
 
-    /// Everything written before is on `min_copies` datanodes and committed. Fails with bytes that were lost earlier,
+    /// Everything written before is synced on `min_copies` datanodes and committed. Fails with bytes that were lost earlier,
     /// until a `sync` has.
     pub async fn flush(&self) -> Result<()> {
         let flushed = self.flush_bytes().await;
@@ -118,9 +118,9 @@ impl File {
         flushed
     }
 
-    /// What `close` promises. Of a file that nobody else can see yet, an error of earlier bytes is told; the rest go on
-    /// their way with the clock, and whoever is the first to see the file waits for them. Of any other it is a `flush`,
-    /// and of one that has lost older bytes to these; and of all while the cluster does not take what it is sent.
+    /// What `close(2)` promises on a mount. In a private directory this returns at once, with any earlier write error: the
+    /// client commits the bytes later, but before or with any name that it changes afterwards. It is a `flush` elsewhere, after
+    /// a truncation, and while the cluster does not keep up.
     pub async fn settle(&self) -> Result<()> {
         let settled = self.store().await;
         self.handle.tell(|failures, heard| failures.tell_close(heard))?;
@@ -133,7 +133,8 @@ impl File {
         // What others do to such a file's bytes shows in its attributes, once they are there.
         let plain = |attr: &Attr| !attr.xattrs.contains(XattrKinds::CAPABILITY);
         let private = client.private.attr(file.inode).is_some_and(|attr| plain(&attr));
-        if private && !file.inner.lock().cut && !client.writes.are_behind() {
+        let cut = file.inner.lock().cut;
+        if private && !cut && !client.writes.are_behind() && client.close_privately(file) {
             return Ok(());
         }
         self.flush_bytes().await

@@ -244,7 +244,7 @@ impl Dfs {
                 self.client.lost_its_name(attr.inode).await;
             } else if let Some(file) = self.client.files.get(attr.inode) {
                 // Closed before its bytes were stored.
-                self.client.discard(&file);
+                self.client.discard_removed(&file);
             }
         }
         Ok(inode.map(|attr| self.client.merged(attr)))

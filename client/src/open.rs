@@ -89,6 +89,8 @@ pub(crate) struct Inner {
     pub commit_after: Option<Instant>,
     /// Another client waits for the end of the journal.
     pub recalled: bool,
+    /// The file has lost its last name, and keeps its uncommitted bytes only until its queued close is sent.
+    pub removed: bool,
     /// The next commit waits until these chunks are synced up to these offsets.
     pub awaits_sync: Vec<(ChunkId, u32)>,
 }
@@ -384,6 +386,7 @@ impl FileState {
                 promised_by: Weak::new(),
                 commit_after: None,
                 recalled: false,
+                removed: false,
                 awaits_sync: Vec::new(),
             }),
             progress: Notify::new(),
@@ -562,7 +565,7 @@ impl Client {
         };
         if !still_open {
             self.release(&file).await;
-            self.discard(&file);
+            self.discard_removed(&file);
         }
     }
 
@@ -578,7 +581,7 @@ impl Client {
                     return;
                 }
             }
-            self.discard(file);
+            self.discard_removed(file);
             file.stream.close().await;
             self.release(file).await;
             self.files.forget(file.inode);

@@ -3,6 +3,7 @@
 //! section 6.2, says why nobody can tell the difference.
 
 mod clock;
+mod closed;
 mod numbers;
 mod queue;
 mod send;
@@ -100,7 +101,7 @@ impl Private {
     /// things meanwhile.
     pub fn tell_soon(&self) {
         let state = self.state.read();
-        if state.sent() < state.last() {
+        if state.sent() < state.last_step() {
             self.work.notify_one();
         }
     }
@@ -224,7 +225,7 @@ impl Opens for Files {
 impl Client {
     /// Carries out a change if all that it touches is private, or waits until the namenode knows enough to do it.
     pub async fn change_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op) -> Result<Change> {
-        let deadline = self.deadline();
+        let mut deadline = self.deadline();
         self.require_lease(deadline).await?;
         loop {
             let progress = self.private.progress.notified();
@@ -235,16 +236,16 @@ impl Client {
             match decided {
                 Decided::Done(reply) => return Ok(Change::Done(reply)),
                 Decided::Refused(error) => return Err(error.into()),
-                Decided::Wait => {
-                    self.private.work.notify_one();
-                    deadline.bound("changes of names are being sent", progress).await?;
-                }
+                Decided::Wait => self.await_sender(&mut deadline, progress).await?,
                 Decided::Numbers => Box::pin(self.reserve_numbers(deadline)).await?,
                 Decided::Ask { after, busy, left, open } => {
                     let busy = Busy { private: self.private.clone(), inodes: busy };
                     // Others may be about to see and to change files, and this client has asked nobody to tell it.
                     // Names stay as they are until the directory is shared: nobody else comes to them before.
                     self.watch.lent.take_back(&left).await;
+                    // A change of a name must not overtake anything that the client did before it.
+                    let changes_names = !Touched::by_op(op).names.is_empty();
+                    let after = if changes_names { self.private.state.read().last() } else { after };
                     self.sent(after, deadline).await?;
                     let open = [&left[..], &open].concat();
                     if let Some(session) = self.sessions.current().filter(|_| !open.is_empty()) {
@@ -321,7 +322,7 @@ impl Client {
     pub async fn told_of_all(self: &Arc<Self>) -> Result<()> {
         let (last, mut heard) = {
             let state = self.private.state.read();
-            (state.last(), state.lost.heard())
+            (state.last_step(), state.lost.heard())
         };
         self.sent(last, self.deadline()).await?;
         self.private.state.write().lost.tell_sync(&mut heard).map_or(Ok(()), Err)

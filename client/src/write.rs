@@ -3,6 +3,7 @@
 //! `state` and `append` decide, one for a file and one for a chunk. The rest acts: `writer` drives a
 //! chunk's append streams, `frames` is what goes over them, `slot` finds a chunk for an upload, `upload` moves
 //! a file's bytes, `commit` makes them part of their files, and `file` is what an open file does with all of this.
+//! `joint` commits the bytes of closed files together with their names.
 //! `journal` spares `fsync` the wait for a commit, and `reshape` changes ranges of a file without moving bytes.
 
 pub(crate) mod append;
@@ -11,6 +12,7 @@ mod commit;
 mod failing;
 pub(crate) mod file;
 mod frames;
+pub(crate) mod joint;
 pub(crate) mod journal;
 mod reshape;
 pub(crate) mod slot;
@@ -21,7 +23,7 @@ pub(crate) mod writer;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use dfs_proto::{ChunkId, InodeId};
 use parking_lot::Mutex;
@@ -54,6 +56,7 @@ pub(crate) struct Writes {
     stock: Stock,
     /// Bytes have waited for longer than `upload::LATE`.
     late: AtomicBool,
+    uploads_acked: AtomicU64,
     failing: Mutex<Failing>,
     committer: Committer,
     rings: Rings,
@@ -72,6 +75,7 @@ impl Writes {
             packs: Mutex::default(),
             stock: Stock::default(),
             late: AtomicBool::new(false),
+            uploads_acked: AtomicU64::new(0),
             failing: Mutex::default(),
             committer: Committer::default(),
             rings: Rings::default(),
@@ -81,6 +85,15 @@ impl Writes {
 
     pub fn dirty_files(&self) -> Vec<Arc<FileState>> {
         self.dirty.lock().values().cloned().collect()
+    }
+
+    /// How many uploads the datanodes have acknowledged so far.
+    pub fn uploads_acked(&self) -> u64 {
+        self.uploads_acked.load(Ordering::Relaxed)
+    }
+
+    pub fn dirty_file(&self, inode: InodeId) -> Option<Arc<FileState>> {
+        self.dirty.lock().get(&inode).cloned()
     }
 
     /// Whether the cluster does not take what it is sent, or has not lately: whoever closes a file waits for its bytes

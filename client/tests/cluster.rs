@@ -1,5 +1,7 @@
 //! The client against a cluster in memory that follows the real rules and fails when told to.
 
+#[path = "cluster/crash.rs"]
+mod crash;
 #[path = "cluster/fake.rs"]
 mod fake;
 #[path = "cluster/journal.rs"]
@@ -527,7 +529,7 @@ async fn a_datanode_that_fails_in_the_middle_of_a_stream_is_replaced_unseen() {
 }
 
 #[tokio::test]
-async fn a_sync_covers_what_was_committed_into_a_chunk_that_failed_before_it_was_synced() {
+async fn bytes_of_a_chain_that_fails_before_its_sync_are_sent_again() {
     let cluster = Cluster::start(4).await;
     let dfs = cluster.client().await;
     let file = create_as(&dfs, "synced", OpenMode::WRITE).await;
@@ -777,41 +779,6 @@ async fn a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move() {
         assert!(begun.elapsed() > 2 * deadline, "{:?}", begun.elapsed());
         assert!(read_elsewhere(&cluster, &format!("/{name}")).await == bytes);
     }
-}
-
-/// As a package manager does it: all files are written first, and then each is opened again and synced.
-#[tokio::test]
-async fn a_sync_covers_what_was_written_through_a_descriptor_that_is_closed_and_forgotten() {
-    let cluster = Cluster::start(3).await;
-    let dfs = cluster.client().await;
-    let write = async |text: &str| {
-        let file = create_as(&dfs, text, OpenMode::WRITE).await;
-        file.write(0, pattern(1, 100)).await.unwrap();
-        let inode = file.inode();
-        file.close().await.unwrap();
-        inode
-    };
-    let first = write("first").await;
-    // More closed files than are remembered.
-    for number in 0..1100 {
-        create_as(&dfs, &format!("file {number}"), OpenMode::WRITE).await;
-    }
-    // The clock that stores what nobody flushes has them forgotten before.
-    let unflushed = create_as(&dfs, "unflushed", OpenMode::WRITE).await;
-    unflushed.write(0, pattern(1, 100)).await.unwrap();
-    let stored = async {
-        while cluster.namenode.attr(unflushed.inode()).size_bytes == 0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), stored).await.expect("the clock stands still");
-    let is_synced = || cluster.namenode.extents(first).iter().all(|extent| cluster.is_synced(extent));
-    assert!(!is_synced(), "nobody has asked for it");
-    let file = dfs.open(&ROOT, first, OpenMode::WRITE).await.unwrap();
-    file.sync().await.unwrap();
-    assert!(is_synced());
-    drop(file);
-    dfs.shutdown().await.unwrap();
 }
 
 /// Otherwise each fsync takes a round trip more than it need.

@@ -155,7 +155,7 @@ pub const NODE_NAME_MAX: usize = 64;
 /// Numbers of inodes that a session may reserve at a time, and have in reserve altogether.
 pub const RESERVE_MAX: u32 = 8192;
 
-/// Changes in one `Op::Sequence`, and directories and files in one `Op::Share`.
+/// Changes in one `Op::Sequence` (a `Commit` may follow them), and directories and files in one `Op::Share`.
 pub const SEQUENCE_MAX: usize = 1024;
 
 /// Pieces that one chunk is gathered from. As many half-dead frames as the worst chunk has.

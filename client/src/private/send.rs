@@ -4,14 +4,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::limits::{OPENS_PAGE_MAX, SEQUENCE_MAX};
-use dfs_proto::msg::meta::{MetaRequest, Op, OpReply, Step};
+use dfs_proto::msg::meta::{MetaRequest, Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
 use crate::client::Client;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result};
 use crate::leader::ATTEMPT;
 use crate::private::state::Recalled;
 
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 impl Client {
     /// Waits until the namenode has answered everything up to this position, or nothing more will be sent.
-    pub(super) async fn sent(self: &Arc<Self>, position: u64, deadline: Deadline) -> Result<()> {
+    pub(super) async fn sent(self: &Arc<Self>, position: u64, mut deadline: Deadline) -> Result<()> {
         loop {
             let progress = self.private.progress.notified();
             tokio::pin!(progress);
@@ -33,9 +33,21 @@ impl Client {
             if self.private.state.read().sent() >= position {
                 return Ok(());
             }
-            self.private.work.notify_one();
-            deadline.bound("changes of names are being sent", progress).await?;
+            self.await_sender(&mut deadline, progress).await?;
         }
+    }
+
+    /// Wakes the sending task and waits for its progress. Names wait behind the bytes of closed files, so the deadline starts
+    /// again while datanodes acknowledge uploads: a slow link is not a failure.
+    pub(super) async fn await_sender(&self, deadline: &mut Deadline, progress: impl Future<Output = ()>) -> Result<()> {
+        self.private.work.notify_one();
+        let uploads = self.writes.uploads_acked();
+        let waited = deadline.bound("changes of names are being sent", progress).await;
+        if self.writes.uploads_acked() == uploads {
+            return waited;
+        }
+        *deadline = deadline.renewed();
+        Ok(())
     }
 
     /// Starts the task that sends. Must be called within a tokio runtime.
@@ -57,10 +69,10 @@ impl Client {
             // Without the stream nobody can ask for a directory.
             self.watch.life(session.id());
         }
-        let Some(owner) = owner.filter(|_| !steps.is_empty()) else { return false };
+        let Some(owner) = owner.filter(|_| !steps.is_empty() || self.has_closes(sending)) else { return false };
         let count = steps.len();
-        match self.send_sequence(owner, steps).await {
-            Ok(()) => self.private.state.write().done(sending),
+        match self.send_sequence(owner, steps, sending).await {
+            Ok(()) => {}
             Err(failed) if failed.kind == ErrorKind::SessionExpired => {}
             // Refused as a whole by a namenode that may take it later: one without room, say.
             Err(failed) if failed.kind == ErrorKind::NoSpace || failed.kind.retryable() => {
@@ -107,18 +119,8 @@ impl Client {
             if self.files.is_open(inode) {
                 self.lost_its_name(inode).await;
             } else if let Some(file) = self.files.get(inode) {
-                self.discard(&file);
+                self.discard_removed(&file);
             }
-        }
-    }
-
-    async fn send_sequence(self: &Arc<Self>, owner: SessionId, steps: Vec<Step>) -> Result<()> {
-        match self.mutate_for_private(owner, Op::Sequence { steps }).await? {
-            OpReply::Sequence { grants } => {
-                grants.into_iter().for_each(|grant| self.granted(grant));
-                Ok(())
-            }
-            _ => Err(unexpected_answer("Sequence")),
         }
     }
 

@@ -1,5 +1,7 @@
 //! Which of two places decides about a request, and what the namenode has to know before it does. Does no IO.
 
+mod closes;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -116,7 +118,9 @@ pub(super) struct Recalled {
 /// What is being sent: the front of the queue as it was.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sending {
-    count: usize,
+    pub count: usize,
+    /// The closes up to this position go with the steps.
+    reach: u64,
     losses: u64,
 }
 
@@ -200,6 +204,10 @@ impl State {
 
     pub fn last(&self) -> u64 {
         self.queue.last()
+    }
+
+    pub fn last_step(&self) -> u64 {
+        self.queue.last_step()
     }
 
     pub fn sent(&self) -> u64 {
@@ -598,14 +606,14 @@ impl State {
     /// answered.
     pub fn next(&self, up_to: u64) -> (Vec<Step>, Sending) {
         let steps = self.queue.next(up_to);
-        let sending = Sending { count: steps.len(), losses: self.losses };
+        let sending = Sending { count: steps.len(), reach: self.queue.reach(steps.len(), up_to), losses: self.losses };
         (steps, sending)
     }
 
     /// The namenode has done this.
     pub fn done(&mut self, sending: Sending) {
         if sending.losses == self.losses {
-            self.drain(sending.count);
+            self.drain(sending.count, sending.reach);
         }
     }
 
@@ -623,8 +631,8 @@ impl State {
         }
     }
 
-    fn drain(&mut self, count: usize) {
-        self.queue.drain(count);
+    fn drain(&mut self, count: usize, reach: u64) {
+        self.queue.drain(count, reach);
         let sent = self.sent();
         self.touched.retain(|_, position| *position > sent);
         self.leaving.retain(|_, position| *position > sent);
@@ -643,7 +651,7 @@ impl State {
         self.replaced.clear();
         self.settling.clear();
         self.losses += 1;
-        self.drain(self.queue.len());
+        self.drain(self.queue.len(), u64::MAX);
     }
 
     fn damaged(&mut self, fault: &Fault) {

@@ -255,7 +255,14 @@ impl Client {
         let syncing = self.awaits_sync(&mut inner);
         match inner.grant(true, session.id()) {
             Some(_) if syncing => {}
-            Some(grant) => self.take_into(batch, file, inner, grant, busy),
+            Some(grant) => {
+                let entries = batch.entries.len();
+                self.take_into(batch, file, inner, grant, busy);
+                if batch.entries.len() == entries {
+                    // The bytes that were synced have been overwritten since. Their replacements need a sync of their own.
+                    self.awaits_sync(&mut file.inner.lock());
+                }
+            }
             None => {
                 drop(inner);
                 self.grant_again(file.clone());

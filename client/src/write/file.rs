@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::limits::FILE_MAX;
 use dfs_proto::msg::meta::{Op, OpReply, Query};
-use dfs_proto::{Attr, Caller, ErrorKind, Extent, SetAttr};
+use dfs_proto::{Attr, Caller, ErrorKind, Extent, SetAttr, Timestamp};
 use tokio::sync::oneshot;
 
 use crate::client::{Client, now};
@@ -48,7 +48,8 @@ impl Client {
             self.reserve(len, deadline).await?;
             let replaced = {
                 let mut inner = file.inner.lock();
-                let replaced = inner.writes.write(offset, part, now());
+                let time = inner.write_time();
+                let replaced = inner.writes.write(offset, part, time);
                 self.list_dirty(file, &mut inner);
                 replaced
             };
@@ -183,7 +184,7 @@ impl Client {
     }
 
     /// Has everything sent that was written so far; and how often bytes were lost before that.
-    pub(super) fn force(self: &Arc<Self>, file: &Arc<FileState>) -> (Mark, u64) {
+    pub(crate) fn force(self: &Arc<Self>, file: &Arc<FileState>) -> (Mark, u64) {
         let (mark, failures) = {
             let mut inner = file.inner.lock();
             (inner.writes.force(), inner.failures.count())
@@ -267,7 +268,8 @@ impl Client {
             stored.push(piece);
         }
         let (reply, answer) = oneshot::channel();
-        self.writes.committer.append(Append::new(file, extents, stored, now(), reply));
+        let time = file.inner.lock().write_time();
+        self.writes.committer.append(Append::new(file, extents, stored, time, reply));
         let gone = |_| Error::new(ErrorKind::Internal, "the client is shut down");
         deadline.bound("the append is committed", answer).await?.map_err(gone)?
     }
@@ -287,6 +289,19 @@ impl Client {
                 return Ok(stored);
             }
         }
+    }
+}
+
+impl Inner {
+    /// The time of a write that happens now. It becomes the file's ctime, which must advance even if this machine's clock is
+    /// behind the one that set it last.
+    fn write_time(&self) -> Timestamp {
+        let Timestamp { secs, nanos } = self.attr.ctime;
+        let next = match nanos {
+            999_999_999.. => Timestamp { secs: secs.saturating_add(1), nanos: 0 },
+            _ => Timestamp { secs, nanos: nanos + 1 },
+        };
+        now().max(next)
     }
 }
 

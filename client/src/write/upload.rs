@@ -216,6 +216,7 @@ impl Client {
     }
 
     pub fn upload_acked(self: &Arc<Self>, file: &Arc<FileState>, upload: UploadId, writer: &Arc<ChunkWriter>, at: u32) {
+        self.writes.uploads_acked.fetch_add(1, Ordering::Relaxed);
         let commit = {
             let mut inner = file.inner.lock();
             inner.writes.handle_ack(upload, writer.chunk(), at);

@@ -193,7 +193,11 @@ impl Handler for Seat {
         if matches!(request, MetaRequest::Mutate { op: Op::Sequence { .. }, .. }) {
             drop(self.namenode.sequences.read().await);
         }
-        if matches!(request, MetaRequest::Mutate { op: Op::Commit { .. }, .. }) {
+        if matches!(request, MetaRequest::Mutate { .. } | MetaRequest::WatchedMutate { .. }) {
+            // The state that a client leaves if it dies before this request.
+            self.namenode.crash_points.lock().iter_mut().for_each(|points| points.push(self.namenode.files()));
+        }
+        if matches!(&request, MetaRequest::Mutate { op, .. } if commits(op)) {
             self.namenode.commits_waiting.fetch_add(1, Ordering::SeqCst);
             drop(self.namenode.commits.read().await);
             self.namenode.commits_waiting.fetch_sub(1, Ordering::SeqCst);
@@ -289,6 +293,8 @@ pub struct Namenode {
     pub commits_waiting: AtomicU32,
     /// While it is held, changes of private directories that arrive wait.
     pub sequences: tokio::sync::RwLock<()>,
+    /// If it is `Some`, all files before each mutation.
+    pub crash_points: Mutex<Option<Vec<BTreeMap<String, Attr>>>>,
     /// No datanode has room for another chunk.
     pub full: AtomicBool,
     /// Mutations of this kind cannot be carried out now.
@@ -319,6 +325,7 @@ impl Namenode {
             commits: tokio::sync::RwLock::new(()),
             commits_waiting: AtomicU32::new(0),
             sequences: tokio::sync::RwLock::new(()),
+            crash_points: Mutex::default(),
             full: AtomicBool::new(false),
             unavailable: Mutex::default(),
             put_off: Mutex::default(),
@@ -328,6 +335,7 @@ impl Namenode {
         namenode
             .apply(Body::Genesis { cluster: CLUSTER, default_replication: 3, min_copies: 2, lease_ms, key })
             .unwrap();
+        namenode.apply(Body::SetRules(dfs_meta::rules::NEWEST)).unwrap();
         for &(node, addr) in addrs {
             namenode.apply(Body::PutDatanode { node, addr }).unwrap();
         }
@@ -336,6 +344,28 @@ impl Namenode {
 
     pub fn extents(&self, inode: InodeId) -> Vec<Extent> {
         query::file_info(&*self.rows.lock(), inode, &|_| Liveness::Live).unwrap().unwrap().extents
+    }
+
+    /// All that has a name in the rows, by path.
+    pub fn files(&self) -> BTreeMap<String, Attr> {
+        let (rows, mut files) = (self.rows.lock(), BTreeMap::new());
+        let asker = Asker { caller: &Caller::ROOT, session: SessionId(1), holder: NodeId(500), now: now() };
+        let mut pages = vec![(String::new(), InodeId::ROOT, 0)];
+        while let Some((path, inode, after)) = pages.pop() {
+            let query = Query::ReadDir { inode, after, limit: 100, attrs: true };
+            let answer = query::answer(&*rows, &asker, &query, &|_| Liveness::Live).unwrap();
+            let Ok(Answer::Page(page)) = answer else { panic!("{answer:?}") };
+            pages.extend(page.entries.last().map(|last| (path.clone(), inode, last.cookie)));
+            for entry in page.entries {
+                let path = format!("{path}/{}", String::from_utf8_lossy(entry.name.as_bytes()));
+                let attr = entry.attr.unwrap();
+                if attr.kind == dfs_proto::FileKind::Directory {
+                    pages.push((path.clone(), attr.inode, 0));
+                }
+                files.insert(path, attr);
+            }
+        }
+        files
     }
 
     /// Has the next session share the directories that are sent here.
@@ -537,6 +567,13 @@ impl Namenode {
         let (bad, good): (Vec<_>, Vec<_>) = self.nodes.iter().copied().partition(|node| avoid.contains(node));
         let nodes = good.into_iter().chain(bad).take(usize::from(*replication)).collect();
         vec![nodes; usize::from(*count)]
+    }
+}
+
+fn commits(op: &Op) -> bool {
+    match op {
+        Op::Sequence { steps } => steps.last().is_some_and(|step| commits(&step.op)),
+        op => matches!(op, Op::Commit { .. }),
     }
 }
 

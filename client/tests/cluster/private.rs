@@ -15,13 +15,13 @@ use crate::{ROOT, behind, name, pattern, read_elsewhere};
 /// Longer than anything takes that does not wait for what a test holds back.
 const SOON: Duration = Duration::from_secs(20);
 
-async fn private_directory(dfs: &Dfs) -> InodeId {
+pub async fn private_directory(dfs: &Dfs) -> InodeId {
     let options = MakeOptions::default();
     dfs.make(&ROOT, InodeId::ROOT, &name("own"), NewNode::Directory, 0o755, options).await.unwrap().attr.inode
 }
 
 /// As a program on a mount that opens the file with O_CREAT and O_TRUNC, writes, and closes it.
-async fn write(dfs: &Dfs, directory: InodeId, text: &str, bytes: &Bytes) -> Result<()> {
+pub async fn write(dfs: &Dfs, directory: InodeId, text: &str, bytes: &Bytes) -> Result<()> {
     let options = MakeOptions { open: Some(OpenMode::WRITE), ..MakeOptions::default() };
     let made = dfs.make(&ROOT, directory, &name(text), NewNode::File, 0o644, options).await?;
     let file = made.file.unwrap();
@@ -32,7 +32,7 @@ async fn write(dfs: &Dfs, directory: InodeId, text: &str, bytes: &Bytes) -> Resu
     file.settle().await
 }
 
-async fn rename(dfs: &Dfs, directory: InodeId, from: &str, to: &str) -> Result<()> {
+pub async fn rename(dfs: &Dfs, directory: InodeId, from: &str, to: &str) -> Result<()> {
     dfs.rename(&ROOT, directory, &name(from), directory, &name(to), RenameMode::Replace).await.map(|_| ())
 }
 

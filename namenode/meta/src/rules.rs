@@ -15,7 +15,9 @@ use crate::view::{Fault, View};
 /// 1: a replacing rename leaves the name its place in listings; a range that is cloned or punched takes the file's
 /// capabilities away, as writing does; a truncation in pieces leaves access control lists to the last piece; a chunk whose
 /// nodes have all been taken out of service is refused with `TooFewNodes`, after which a client asks for another one.
-pub const NEWEST: u32 = 1;
+///
+/// 2: a commit sets a file's ctime to the time of the write; a sequence may end with a commit.
+pub const NEWEST: u32 = 2;
 
 /// Whether the rules with this number, or later ones, are in force.
 pub(crate) fn hold(view: &dyn View, rules: u32) -> Result<bool, Fault> {

@@ -325,7 +325,8 @@ pub struct Step {
     /// The number of what it makes, one of those that the session has reserved.
     pub inode: Option<InodeId>,
     /// `MakeMasked`, `Open`, `Link`, `Unlink`, `Rmdir`, `Rename`, `SetAttr` without a size, `SetXattr`,
-    /// `RemoveXattr`, `Release` or `Passed`.
+    /// `RemoveXattr`, `Release` or `Passed`. The last step may be a `Commit`; its grants are not checked, because the
+    /// sequence may create its files.
     #[serde(deserialize_with = "op_of_step")]
     pub op: Op,
 }
@@ -500,6 +501,11 @@ pub enum OpReply {
     /// Of each file that was opened, in order.
     Sequence {
         grants: Vec<Grant>,
+    },
+    /// The reply to a sequence whose last step is a `Commit`: `Sequence` and `Committed` in one.
+    SequenceCommitted {
+        grants: Vec<Grant>,
+        files: Vec<Attr>,
     },
 }
 

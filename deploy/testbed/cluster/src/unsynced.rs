@@ -1,4 +1,4 @@
-//! Files that are written and closed and never synced: a power cut may take any of their bytes, but only for an error.
+//! Files that are written and closed and never synced: a power cut may take the last ones, but leaves the others whole.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -10,7 +10,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use rustix::io::Errno;
 
 use crate::dice::Dice;
 use crate::ledger::Names;
@@ -49,8 +48,6 @@ pub struct UnsyncedReport {
 pub struct UnsyncedFound {
     /// Bytes of files that were closed.
     pub bytes: u64,
-    /// Of them: those that are gone, each with an error.
-    pub lost: u64,
     /// Files that were closed and are not there, because their names were written behind.
     pub absent: u64,
     /// The longest read.
@@ -117,7 +114,9 @@ impl UnsyncedReport {
                     verdict.broken(Invariant::NamespaceSound, text);
                 }
                 Ok(file) => {
-                    let whole = closed && self.names == Names::Committed;
+                    // A name survives only with the bytes of all files that were closed before it.
+                    let followed = dir.join((number + 1).to_string()).exists();
+                    let whole = closed && (self.names == Names::Committed || followed);
                     check_file(&path, &file, &bytes, whole, &mut found, verdict);
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound && !closed => {}
@@ -155,9 +154,8 @@ fn check_file(path: &Path, file: &File, bytes: &[u8], whole: bool, found: &mut U
                 let text = format!("{} from byte {at}: other bytes than written, {zeros} zeros", path.display());
                 verdict.broken(Invariant::OnlyRightBytes, text);
             }
-            Err(error) if error.raw_os_error() == Some(Errno::IO.raw_os_error()) => found.lost += written.len() as u64,
             Err(error) => {
-                verdict.broken(Invariant::CallsEnd, format!("read {} at {at}: {error}", path.display()));
+                verdict.broken(Invariant::AcknowledgedSurvives, format!("read {} at {at}: {error}", path.display()));
             }
         }
     }
@@ -191,7 +189,7 @@ mod tests {
     #[test]
     fn what_is_there_as_written_is_fine_and_anything_else_is_not() {
         let (found, clean) = checked(|_| {});
-        assert!(clean && found.lost == 0 && found.bytes > 0);
+        assert!(clean && found.bytes > 0);
         let last = (FILES_KEPT + 3).to_string();
         assert!(!checked(|dir| fs::remove_file(dir.join(&last)).unwrap()).1);
         assert!(!checked(|dir| fs::write(dir.join(&last), b"").unwrap()).1);
@@ -202,6 +200,10 @@ mod tests {
         let (found, clean) = checked_where(behind, |dir| remove(&[end - 3, end - 2, end - 1], dir));
         assert!(clean && found.absent == 2, "the last was not closed: {found:?}");
         assert!(!checked_where(behind, |dir| remove(&[end - 3], dir)).1, "out of order");
+        assert!(
+            !checked_where(behind, |dir| fs::write(dir.join(&last), b"").unwrap()).1,
+            "empty, and a later name is there"
+        );
         let zeros = |dir: &Path| {
             let len = fs::metadata(dir.join(&last)).unwrap().len();
             fs::write(dir.join(&last), vec![0; len as usize]).unwrap();

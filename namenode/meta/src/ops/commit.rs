@@ -14,7 +14,7 @@ use crate::rows::{self, ChunkRow, ChunkState, Content, FileSpan, InodeRow, NodeC
 use crate::tx::{Failure, Tx, refuse};
 use crate::usage::{Usage, shifted};
 use crate::view::Fault;
-use crate::{chunks, extents, xattrs};
+use crate::{chunks, extents, rules, xattrs};
 
 pub(crate) fn apply(
     tx: &mut Tx<'_>,
@@ -146,9 +146,22 @@ fn change_file(
         xattrs::drop_capability(tx, inode, &mut row)?;
     }
     row.mtime = change.mtime.unwrap_or(row.mtime);
-    row.ctime = client.now;
+    row.ctime = if rules::hold(tx.view(), 2)? { ctime_after(row.ctime, change.mtime, client.now) } else { client.now };
     tx.put(InodeRow::key(inode), &row)?;
     Ok(())
+}
+
+/// A write time that is further ahead of the cluster's time comes from a wrong clock.
+const WRITE_AHEAD_MAX_MS: i64 = 60_000;
+
+/// The client has shown the time of the write as the file's ctime since the write returned, so the commit must not move it.
+/// Without a write time, the client has set the times since, and with them the ctime.
+fn ctime_after(ctime: Timestamp, written: Option<Timestamp>, now: Timestamp) -> Timestamp {
+    match written {
+        Some(written) if written.as_millis() > now.as_millis().saturating_add(WRITE_AHEAD_MAX_MS) => ctime.max(now),
+        Some(written) => ctime.max(written),
+        None => ctime,
+    }
 }
 
 /// The extents of one file in order, at their places in the file, found sound.

@@ -1,5 +1,7 @@
 //! Sequence: what a session has done in its private directories, in the order in which it did it. By then its programs
 //! have had their answers, so a step that is refused is a step that the session's copy of the rows has wrongly allowed.
+//!
+//! The last step may commit the bytes of files that were closed during the sequence, so that names never arrive without them.
 
 use dfs_proto::ErrorKind;
 use dfs_proto::limits::{GROUPS_MAX, SEQUENCE_MAX};
@@ -7,16 +9,18 @@ use dfs_proto::msg::meta::{Op, OpReply, Step};
 
 use crate::apply::{Client, perform};
 use crate::private::{self, Touched};
-use crate::rows;
 use crate::tx::{Failure, Tx, refuse};
+use crate::{rows, rules};
 
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Result<OpReply, Failure> {
-    if steps.len() > SEQUENCE_MAX {
+    let commits = matches!(steps.last(), Some(Step { op: Op::Commit { .. }, .. })) && rules::hold(tx.view(), 2)?;
+    let changes = steps.len() - usize::from(commits);
+    if changes > SEQUENCE_MAX {
         return Err(refuse(ErrorKind::Malformed, format!("more than {SEQUENCE_MAX} steps in one sequence")));
     }
     let mut grants = Vec::new();
-    for step in steps {
-        if !may_be_step(&step.op) || step.caller.groups.len() > GROUPS_MAX {
+    for (index, step) in steps.iter().enumerate() {
+        if index < changes && !may_be_step(&step.op) || step.caller.groups.len() > GROUPS_MAX {
             return Err(refuse(ErrorKind::Malformed, "this may not be part of a sequence"));
         }
         let touched = Touched::by_op(&step.op);
@@ -33,6 +37,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
             Client { session: client.session, caller: &step.caller, now: step.at, knowledge: None, chosen: step.inode };
         match perform(tx, &by, &step.op, &[]) {
             Ok(OpReply::Made { grant: Some(grant), .. } | OpReply::Opened { grant }) => grants.push(grant),
+            Ok(OpReply::Committed { files }) => return Ok(OpReply::SequenceCommitted { grants, files }),
             // It changes nothing, and whoever needs the proof asks for it again.
             Err(Failure::Refused(_)) if matches!(step.op, Op::Open { .. }) => {}
             done => drop(done?),

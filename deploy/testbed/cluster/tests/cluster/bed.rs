@@ -21,6 +21,15 @@ impl Bed {
     }
 
     pub fn start_with_mounts(namenodes: usize, datanodes: usize, mounts: usize, extra: &[&str]) -> Bed {
+        Bed::start_like(Layout::default(), namenodes, datanodes, mounts, extra)
+    }
+
+    /// With mounts that have no options, and so write names behind.
+    pub fn start_with_default_mounts(namenodes: usize, datanodes: usize, mounts: usize, extra: &[&str]) -> Bed {
+        Bed::start_like(Layout { mount_options: Vec::new(), ..Layout::default() }, namenodes, datanodes, mounts, extra)
+    }
+
+    fn start_like(base: Layout, namenodes: usize, datanodes: usize, mounts: usize, extra: &[&str]) -> Bed {
         let dir = TempDir::new().unwrap();
         let layout = Layout {
             namenodes,
@@ -28,7 +37,7 @@ impl Bed {
             replication: 3,
             mounts: (1..=mounts).map(|number| dir.path().join(format!("mnt{number}"))).collect(),
             extra: extra.iter().map(|arg| (*arg).to_owned()).collect(),
-            ..Layout::default()
+            ..base
         };
         let cluster = Cluster::up(&program(), &dir.path().join("data"), layout).unwrap();
         Bed { cluster, dir }

@@ -245,3 +245,14 @@ fn a_file_that_wants_more_copies_raises_its_chunks_target() {
     assert_eq!(chunk_row(&rig, chunk).unwrap().target, 4);
     assert_eq!(rows::attention(&rig.state, 9).unwrap(), [chunk]);
 }
+
+#[test]
+fn a_commit_sets_the_ctime_to_the_time_of_the_write_unless_that_clock_is_wrong() {
+    let at = |secs| Timestamp { secs, nanos: 0 };
+    let (ctime, now) = (at(100), at(110));
+    assert_eq!(ctime_after(ctime, Some(at(105)), now), at(105));
+    assert_eq!(ctime_after(ctime, Some(at(99)), now), ctime, "a later chmod has set it");
+    assert_eq!(ctime_after(ctime, None, now), ctime);
+    assert_eq!(ctime_after(ctime, Some(at(170)), now), at(170));
+    assert_eq!(ctime_after(ctime, Some(at(171)), now), now);
+}

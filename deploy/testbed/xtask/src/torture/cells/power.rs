@@ -35,10 +35,10 @@ fn cuts(run: &mut Run, kind: Kind) -> Result<()> {
     }
     run.done.figures.push(format!("serving at most {:.1} s after the restart", longest.as_secs_f64()));
     if unsynced.bytes > 0 {
-        let UnsyncedFound { bytes, lost, absent, longest } = unsynced;
+        let UnsyncedFound { bytes, absent, longest } = unsynced;
         let longest = longest.as_secs_f64();
-        let absent = if absent > 0 { format!(", and {absent} names") } else { String::new() };
-        let figure = format!("{lost} of {bytes} bytes never synced are lost{absent}; longest read {longest:.1} s");
+        let absent = if absent > 0 { format!(", {absent} files absent") } else { String::new() };
+        let figure = format!("{bytes} bytes written without fsync read back{absent}; longest read {longest:.1} s");
         run.done.figures.push(figure);
     }
     Ok(())
@@ -76,9 +76,8 @@ fn one_cut(run: &mut Run, bed: &Bed, number: u64, turn: &Turn, unsynced: &mut Un
             let folder = format!("{name}-unsynced");
             let found = loose.check(&bed.mounts[0].join(&folder), &mut run.verdict);
             let absent = if found.absent > 0 { format!(", {} files absent", found.absent) } else { String::new() };
-            run.say(number, "", format!("{} of {} bytes never synced are lost{absent}", found.lost, found.bytes));
+            run.say(number, "", format!("{} bytes written without fsync read back{absent}", found.bytes));
             unsynced.bytes += found.bytes;
-            unsynced.lost += found.lost;
             unsynced.absent += found.absent;
             unsynced.longest = unsynced.longest.max(found.longest);
             bed.clear(&folder)?;

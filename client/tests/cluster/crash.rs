@@ -1,0 +1,198 @@
+//! What a power cut or the death of a client leaves, at every point between two of its requests.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dfs_client::{Dfs, OpenMode};
+use dfs_proto::limits::{COMMIT_EXTENTS_MAX, SEQUENCE_MAX};
+use dfs_proto::{Attr, InodeId, SetAttr, SetTime, Timestamp};
+
+use crate::fake::Cluster;
+use crate::private::{private_directory, rename, write};
+use crate::{ROOT, behind, create, create_as, name, pattern, read_elsewhere};
+
+const LEN: u64 = 100;
+
+fn all_synced(cluster: &Cluster, inode: InodeId) -> bool {
+    let extents = cluster.namenode.extents(inode);
+    !extents.is_empty() && extents.iter().all(|extent| cluster.is_synced(extent))
+}
+
+#[tokio::test]
+async fn every_way_to_commit_bytes_syncs_them_first() {
+    let cluster = Cluster::start(3).await;
+    let dfs = cluster.client_with(behind()).await;
+    let file = create(&dfs, "overwritten").await;
+    for len in [400_000, 50_000, 300_000] {
+        file.write(0, pattern(1, len)).await.unwrap();
+        file.flush().await.unwrap();
+        assert!(all_synced(&cluster, file.inode()), "a flush of {len} bytes");
+    }
+    let log = create_as(&dfs, "log", OpenMode::APPEND).await;
+    for len in [100, 300_000] {
+        log.append(pattern(2, len)).await.unwrap();
+        assert!(all_synced(&cluster, log.inode()), "an append of {len} bytes");
+    }
+    let unflushed = create(&dfs, "unflushed").await;
+    unflushed.write(0, pattern(3, 100)).await.unwrap();
+    let committed = async {
+        while cluster.namenode.extents(unflushed.inode()).is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), committed).await.expect("write-back never ran");
+    assert!(all_synced(&cluster, unflushed.inode()), "write-back");
+    write(&dfs, private_directory(&dfs).await, "closed", &pattern(4, 100)).await.unwrap();
+    dfs.sync_names().await.unwrap();
+    assert!(all_synced(&cluster, cluster.namenode.files()["/own/closed"].inode), "a close in a private directory");
+}
+
+/// Runs a job in a private directory. Returns the files that the namenode had before each request, and at the end.
+async fn crash_points(job: impl AsyncFnOnce(&Dfs, InodeId)) -> Vec<BTreeMap<String, Attr>> {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let dfs = cluster.client_with(behind()).await;
+    let directory = private_directory(&dfs).await;
+    *cluster.namenode.crash_points.lock() = Some(Vec::new());
+    job(&dfs, directory).await;
+    dfs.sync_names().await.unwrap();
+    let mut points = cluster.namenode.crash_points.lock().take().unwrap();
+    points.push(cluster.namenode.files());
+    points
+}
+
+/// Checks that no file named `out…` lacks bytes at any point. Returns how many there are at the end.
+fn whole_outputs(points: &[BTreeMap<String, Attr>], len: u64) -> usize {
+    let mut count = 0;
+    for (point, files) in points.iter().enumerate() {
+        count = 0;
+        for (path, attr) in files.iter().filter(|(path, _)| path.starts_with("/own/out")) {
+            assert_eq!(attr.mapped_bytes, len, "{path} at crash point {point}");
+            count += 1;
+        }
+    }
+    count
+}
+
+async fn publish(dfs: &Dfs, directory: InodeId, number: usize) {
+    write(dfs, directory, "tmp", &pattern(1, LEN as usize)).await.unwrap();
+    rename(dfs, directory, "tmp", &format!("out{number}")).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_renamed_file_is_whole_at_every_crash_point_and_costs_no_request_of_its_own() {
+    let points = crash_points(async |dfs, directory| {
+        for number in 0..SEQUENCE_MAX {
+            publish(dfs, directory, number).await;
+        }
+    })
+    .await;
+    assert_eq!(whole_outputs(&points, LEN), SEQUENCE_MAX);
+    assert!(points.len() < SEQUENCE_MAX / 4, "{} requests", points.len());
+}
+
+#[tokio::test]
+async fn a_file_that_a_later_sequence_removes_is_whole_until_then() {
+    let points = crash_points(async |dfs, directory| {
+        for number in 0..SEQUENCE_MAX {
+            publish(dfs, directory, number).await;
+        }
+        for number in 1..SEQUENCE_MAX {
+            dfs.unlink(&ROOT, directory, &name(&format!("out{number}"))).await.unwrap();
+        }
+    })
+    .await;
+    assert_eq!(whole_outputs(&points, LEN), 1);
+}
+
+#[tokio::test]
+async fn a_marker_in_a_shared_directory_follows_the_bytes_of_files_closed_before_it() {
+    let points = crash_points(async |dfs, directory| {
+        write(dfs, directory, "part", &pattern(1, LEN as usize)).await.unwrap();
+        create(dfs, "_SUCCESS").await;
+    })
+    .await;
+    let marked = points.iter().filter(|files| files.contains_key("/_SUCCESS"));
+    let sizes: Vec<_> = marked.map(|files| files.get("/own/part").map(|attr| attr.size_bytes)).collect();
+    assert!(!sizes.is_empty() && sizes.iter().all(|size| *size == Some(LEN)), "{sizes:?}");
+}
+
+#[tokio::test]
+async fn a_rename_waits_for_a_file_with_more_extents_than_one_commit_takes() {
+    let extents = COMMIT_EXTENTS_MAX as u64 + 10;
+    let points = crash_points(async |dfs, directory| {
+        write(dfs, directory, "tmp", &pattern(1, 1)).await.unwrap();
+        let inode = dfs.lookup(&ROOT, directory, &name("tmp")).await.unwrap().inode;
+        let file = dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap();
+        for number in 1..extents {
+            file.write(2 * number, pattern(1, 1)).await.unwrap();
+        }
+        file.settle().await.unwrap();
+        rename(dfs, directory, "tmp", "out").await.unwrap();
+    })
+    .await;
+    assert_eq!(whole_outputs(&points, extents), 1);
+}
+
+#[tokio::test]
+async fn attributes_set_after_a_close_outlast_a_commit_that_is_sent_before_them() {
+    let mut shown = Vec::new();
+    let points = crash_points(async |dfs, directory| {
+        for text in ["set", "set and written"] {
+            write(dfs, directory, text, &pattern(1, LEN as usize)).await.unwrap();
+        }
+        for number in 0..SEQUENCE_MAX {
+            write(dfs, directory, &number.to_string(), &pattern(1, 0)).await.unwrap();
+        }
+        for text in ["set", "set and written"] {
+            let inode = dfs.lookup(&ROOT, directory, &name(text)).await.unwrap().inode;
+            let mtime = Some(SetTime::At(Timestamp { secs: 77, nanos: 0 }));
+            dfs.setattr(&ROOT, inode, SetAttr { mode: Some(0o600), mtime, ..SetAttr::default() }, None).await.unwrap();
+            if text == "set and written" {
+                let file = dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap();
+                file.write(LEN, pattern(2, 1)).await.unwrap();
+                file.settle().await.unwrap();
+            }
+            shown.push((text, dfs.getattr(&ROOT, inode).await.unwrap()));
+        }
+        dfs.sync_names().await.unwrap();
+        for (_, before) in &shown {
+            assert_eq!(visible(&dfs.getattr(&ROOT, before.inode).await.unwrap()), visible(before));
+        }
+    })
+    .await;
+    for (text, attr) in &shown {
+        assert_eq!(visible(&points.last().unwrap()[&format!("/own/{text}")]), visible(attr), "{text}");
+    }
+}
+
+fn visible(attr: &Attr) -> (u16, u64, Timestamp, Timestamp) {
+    (attr.mode, attr.size_bytes, attr.mtime, attr.ctime)
+}
+
+#[tokio::test]
+async fn a_commit_does_not_move_the_ctime() {
+    let cluster = Cluster::start(3).await;
+    let dfs = cluster.client().await;
+    let file = create(&dfs, "file").await;
+    let created = file.attr();
+    file.write(0, pattern(1, 100)).await.unwrap();
+    let written = file.attr();
+    file.flush().await.unwrap();
+    assert!(written.ctime > created.ctime);
+    assert_eq!(visible(&cluster.namenode.attr(file.inode())), visible(&written));
+}
+
+#[tokio::test]
+async fn names_go_ahead_if_datanodes_accept_nothing_and_the_bytes_follow() {
+    let cluster = Cluster::start(3).await;
+    let dfs =
+        cluster.client_with(dfs_client::Options { hard: true, op_deadline: Duration::from_secs(1), ..behind() }).await;
+    let directory = private_directory(&dfs).await;
+    cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = true);
+    write(&dfs, directory, "file", &pattern(1, 100)).await.unwrap();
+    dfs.sync_names().await.unwrap();
+    assert_eq!(cluster.namenode.files()["/own/file"].size_bytes, 0);
+    cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = false);
+    dfs.store_all().await.unwrap();
+    assert!(read_elsewhere(&cluster, "/own/file").await == pattern(1, 100));
+}
