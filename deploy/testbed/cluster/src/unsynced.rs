@@ -58,6 +58,8 @@ impl Unsynced {
     /// Below `dir`, with bytes that come from `seed`.
     pub fn start(dir: &Path, seed: u64, names: Names) -> Result<Unsynced> {
         fs::create_dir_all(dir)?;
+        // The directory must survive even if all names in it are lost.
+        File::open(dir)?.sync_all()?;
         let stop = Arc::new(AtomicBool::new(false));
         let (stopped, dir) = (stop.clone(), dir.to_owned());
         let writer = std::thread::spawn(move || {

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, bail};
-use dfs_cluster::{DIRSYNC, Dice, Verdict};
+use dfs_cluster::{Dice, Verdict};
 
 use crate::prerequisites;
 use crate::run::{cargo, must, program};
@@ -54,20 +54,14 @@ pub struct Options {
 }
 
 /// How the clusters are set up.
-#[derive(clap::Args, Clone)]
+#[derive(clap::Args, Clone, Default)]
 struct Setup {
-    /// Options of the mounts, `rw` for names that are written behind; M19 mounts as the old data says
-    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',', default_value = DIRSYNC)]
+    /// Mount options, for example `dirsync`; M19 uses the options stored in its fixture
+    #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     mount_options: Vec<String>,
     /// Datanodes offer TCP for bulk bytes, which is used in cells where machines are apart
     #[arg(long)]
     bulk_tcp: bool,
-}
-
-impl Default for Setup {
-    fn default() -> Setup {
-        Setup { mount_options: vec![DIRSYNC.to_owned()], bulk_tcp: false }
-    }
 }
 
 /// The arguments that say the same.
