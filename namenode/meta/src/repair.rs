@@ -27,10 +27,12 @@ pub mod balance;
 mod check;
 mod crowded;
 mod plan;
+mod survey;
 mod view;
 
 pub use check::check;
 pub use plan::plan;
+pub use survey::{Shortlist, survey};
 pub(crate) use view::count;
 pub use view::{Census, ChunkView, Flight, Known, NodeView, candidates, census};
 

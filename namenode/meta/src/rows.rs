@@ -57,8 +57,8 @@ use crate::view::{Fault, Table, View};
 
 pub use chunks::{
     AttentionRow, ChunkFileRow, ChunkRow, ChunkState, DatanodeRow, LostEndRow, NodeChunkRow, NodeDigestRow, attention,
-    chunk, chunk_files, chunks, datanode, datanodes, lost_end, lost_ends, node_chunks, node_chunks_of_shard,
-    node_digests,
+    attention_from, chunk, chunk_files, chunks, datanode, datanodes, lost_end, lost_ends, node_chunks,
+    node_chunks_of_shard, node_digests,
 };
 pub use cluster::{
     BalanceRow, CapabilityKeys, Config, NamenodeIdRow, NamenodeIds, RevokedRow, RulesRow, Totals, TrashRow, balance,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::repair::balance::{self, Found, Share};
-use dfs_meta::repair::{self, Census, ChunkView, CopyPlan, CutPlan, DropPlan, Known, Plan, Policy};
+use dfs_meta::repair::{self, Census, ChunkView, CopyPlan, CutPlan, DropPlan, Known, Plan, Policy, Shortlist};
 use dfs_meta::{Body, Fault, View, duty, rows};
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::msg::admin::{Balance, Liveness};
@@ -24,8 +24,10 @@ use crate::namenode::Namenode;
 const TICK: Duration = Duration::from_secs(1);
 /// Hints that come in a crowd share a pass.
 const PASS_EVERY: Duration = Duration::from_millis(100);
-/// Chunks that one pass looks at; the next pass sees the rest.
-const CANDIDATES_MAX: usize = 16_384;
+/// The size of the shortlist's queues; see [`repair::survey`].
+const SHORTLIST_LIMIT: usize = 16_384;
+/// A survey is followed by a pause of this many times its duration, in which passes work from its shortlist.
+const SURVEY_PAUSE_FACTOR: u32 = 4;
 /// How long a copy's capability is good for; longer than a copy may take.
 const CAPABILITY_SECS: i64 = 600;
 /// Counting all chunks takes at most one part in so many of this worker's time.
@@ -36,6 +38,7 @@ const CENSUS_EVERY: Duration = Duration::from_millis(200);
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut next_census = Instant::now();
     let mut next_pass = Instant::now();
+    let mut survey = None;
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -45,7 +48,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         namenode.notice_pause();
         next_pass = Instant::now() + TICK;
         if namenode.leading().is_ok() {
-            match pass(&namenode, &mut next_census).await {
+            match pass(&namenode, &mut next_census, &mut survey).await {
                 Ok(()) => next_pass = next_pass.min(next_census),
                 Err(error) => warn!(%error, "repair is delayed"),
             }
@@ -54,8 +57,15 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     }
 }
 
+/// The last survey of the backlog.
+struct Survey {
+    shortlist: Shortlist,
+    expires: Instant,
+}
+
 /// What one pass sees.
 struct Sight {
+    survey: Survey,
     chunks: Vec<ChunkView>,
     /// Of full nodes, or with copies that could be further apart; and none of `chunks`.
     movable: Vec<ChunkView>,
@@ -69,13 +79,18 @@ struct Sight {
     census: Option<(Census, Duration)>,
 }
 
-async fn pass(namenode: &Arc<Namenode>, next_census: &mut Instant) -> Result<(), WireError> {
+async fn pass(
+    namenode: &Arc<Namenode>,
+    next_census: &mut Instant,
+    last_survey: &mut Option<Survey>,
+) -> Result<(), WireError> {
     let started = Instant::now();
     let gone = |node| namenode.nodes.liveness(node, started) == Liveness::Dead;
     namenode.board.sweep(&gone, started);
     let (me, count) = (namenode.clone(), started >= *next_census);
-    let sight = namenode.read_long(move |view| look(&me, view, count)).await?;
-    let Some(Sight { chunks, movable, found, nodes, addrs, key, policy, balance, census }) = sight else {
+    let survey = last_survey.take().filter(|survey| started < survey.expires);
+    let sight = namenode.read_long(move |view| look(&me, view, count, survey)).await?;
+    let Some(Sight { survey, chunks, movable, found, nodes, addrs, key, policy, balance, census }) = sight else {
         *next_census = started + TICK;
         return Ok(());
     };
@@ -92,14 +107,15 @@ async fn pass(namenode: &Arc<Namenode>, next_census: &mut Instant) -> Result<(),
     let above = Share::from_points(balance.points);
     namenode.board.searched(balance::full_nodes(&nodes, above).len(), &found, moves > 0, Instant::now());
     namenode.board.balance(balance, balance::bytes_to_move(&nodes, above));
-    let queued = (plan.copies.len() - moves + plan.cuts.len() + plan.waits.len()) as u64;
+    let queued = (plan.copies.len() - moves + plan.cuts.len() + plan.waits.len()) as u64 + survey.shortlist.omitted;
+    *last_survey = Some(survey);
     namenode.board.pass_done(census.map(|(census, _)| census), plan.wait_summary(), queued, started);
     carry_out(namenode, plan, &addrs, &key).await
 }
 
 /// Collects what the planner needs; `None` before genesis, and while datanodes may be there that were not
 /// heard yet.
-fn look(namenode: &Namenode, view: &dyn View, count: bool) -> Result<Option<Sight>, Fault> {
+fn look(namenode: &Namenode, view: &dyn View, count: bool, survey: Option<Survey>) -> Result<Option<Sight>, Fault> {
     let (Some(config), Some(key)) = (rows::config(view)?, rows::capability_keys(view)?.0.pop()) else {
         return Ok(None);
     };
@@ -112,16 +128,44 @@ fn look(namenode: &Namenode, view: &dyn View, count: bool) -> Result<Option<Sigh
     let nodes = namenode.nodes.for_repair(&ids, &duties, Instant::now());
     let leaves = |node: &NodeId| duties.get(node).is_some_and(duty::leaves);
     let unwell = nodes.iter().filter(|view| view.liveness != Liveness::Live || leaves(&view.node));
-    let unwell: Vec<NodeId> = unwell.map(|view| view.node).collect();
-    let mut chunks = repair::candidates(view, &unwell, CANDIDATES_MAX)?;
-    let seen: BTreeSet<_> = chunks.iter().map(|chunk| chunk.chunk).collect();
-    let mut others = namenode.board.troubled_chunks();
-    others.extend(namenode.board.chunks_in_flight());
-    for chunk in others.difference(&seen) {
-        chunks.extend(ChunkView::load(view, *chunk)?);
-    }
+    let unwell: BTreeSet<NodeId> = unwell.map(|view| view.node).collect();
     let balance = rows::balance(view)?;
     let uneven_above = balance.on.then(|| Share::from_points(balance.points));
+    let policy = Policy { min_copies: config.min_copies, uneven_above, ..Policy::default() };
+    let live_nodes = nodes.iter().filter(|view| view.liveness == Liveness::Live);
+    let live_nodes: BTreeSet<NodeId> = live_nodes.map(|view| view.node).collect();
+    let live = |node| live_nodes.contains(&node);
+    let mut agreement = namenode.agreement(view);
+    let mut annotate = |chunk: &mut ChunkView| -> Result<(), Fault> {
+        namenode.board.annotate(chunk);
+        chunk.mark_leaving(&duties, &live);
+        // A lost replica counts until its shard has been compared, so it must not justify dropping another.
+        if chunk.replicas.len() > usize::from(chunk.target) {
+            let mut doubtful = Vec::new();
+            for node in &chunk.replicas {
+                if !agreement.holds(*node, digest_shard(chunk.chunk))? {
+                    doubtful.push(*node);
+                }
+            }
+            namenode.board.doubt(chunk, &|node| doubtful.contains(&node));
+        }
+        Ok(())
+    };
+    let survey = match survey {
+        Some(survey) => survey,
+        None => {
+            let begun = Instant::now();
+            let shortlist = repair::survey(view, &unwell, &nodes, &policy, SHORTLIST_LIMIT, &mut annotate)?;
+            Survey { shortlist, expires: Instant::now() + begun.elapsed() * SURVEY_PAUSE_FACTOR }
+        }
+    };
+    let mut wanted = namenode.board.troubled_chunks();
+    wanted.extend(namenode.board.chunks_in_flight());
+    wanted.extend(&survey.shortlist.chunks);
+    let mut chunks = Vec::new();
+    for chunk in wanted {
+        chunks.extend(ChunkView::load(view, chunk)?);
+    }
     let found = match uneven_above {
         Some(above) => balance::candidates(view, &nodes, above, &|node| namenode.board.search_from(node))?,
         None => Vec::new(),
@@ -134,23 +178,7 @@ fn look(namenode: &Namenode, view: &dyn View, count: bool) -> Result<Option<Sigh
             movable.extend(ChunkView::load(view, *chunk)?);
         }
     }
-    let live = |node| nodes.iter().any(|view| view.node == node && view.liveness == Liveness::Live);
-    for chunk in chunks.iter_mut().chain(&mut movable) {
-        namenode.board.annotate(chunk);
-        chunk.mark_leaving(&duties, &live);
-    }
-    // A replica that is not there any more counts until its shard was compared. Where one is to go, it makes up for none.
-    let mut agreement = namenode.agreement(view);
-    for chunk in chunks.iter_mut().filter(|chunk| chunk.replicas.len() > usize::from(chunk.target)) {
-        let shard = digest_shard(chunk.chunk);
-        let mut doubtful = Vec::new();
-        for node in &chunk.replicas {
-            if !agreement.holds(*node, shard)? {
-                doubtful.push(*node);
-            }
-        }
-        namenode.board.doubt(chunk, &|node| doubtful.contains(&node));
-    }
+    chunks.iter_mut().chain(&mut movable).try_for_each(annotate)?;
     let census = match count {
         true => {
             let begun = Instant::now();
@@ -160,8 +188,7 @@ fn look(namenode: &Namenode, view: &dyn View, count: bool) -> Result<Option<Sigh
         false => None,
     };
     let addrs = datanodes.into_iter().map(|(node, row)| (node, ReplicaAt { node, addr: row.addr })).collect();
-    let policy = Policy { min_copies: config.min_copies, uneven_above, ..Policy::default() };
-    Ok(Some(Sight { chunks, movable, found, nodes, addrs, key, policy, balance, census }))
+    Ok(Some(Sight { survey, chunks, movable, found, nodes, addrs, key, policy, balance, census }))
 }
 
 /// Has the other replicas of a damaged chunk read: only those that are well then make up for the damaged one. And those

@@ -1,5 +1,6 @@
 //! Namenodes as a group: elections, retries, snapshots, roles, datanodes.
 
+mod backlog;
 mod balance;
 mod catching_up;
 mod compaction;

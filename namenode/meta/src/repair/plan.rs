@@ -11,13 +11,13 @@ use crate::spread::Crowd;
 
 use super::{ChunkView, CopyPlan, CutPlan, DropPlan, NodeView, Plan, Policy, Reason, Risk, Wait};
 
-/// Plans one pass over `chunks` (see [`super::candidates`]), in which every chunk that has a copy under way must be,
+/// Plans one pass over `chunks` (see [`super::survey`]), in which every chunk that has a copy under way must be,
 /// and moves out of `movable` ([`super::balance::candidates`]), which are others. Ties are broken by ids, so the same
 /// arguments give the same plan.
 pub fn plan(chunks: &[ChunkView], movable: &[ChunkView], nodes: &[NodeView], policy: &Policy) -> Plan {
     let mut planner = Planner::new(chunks, nodes, policy);
     let mut jobs: Vec<Job<'_>> = chunks.iter().flat_map(|chunk| planner.jobs(chunk)).collect();
-    jobs.sort_by_key(|job| (job.risk, job.have, job.chunk.chunk));
+    jobs.sort_by_key(|job| (job.urgency(), job.chunk.chunk));
     for job in jobs {
         if let Err(reason) = planner.copy(&job) {
             planner.wait(job.chunk, reason);
@@ -35,8 +35,79 @@ pub fn plan(chunks: &[ChunkView], movable: &[ChunkView], nodes: &[NodeView], pol
 struct Job<'a> {
     chunk: &'a ChunkView,
     risk: Risk,
-    /// Copies there are, with those under way and those planned before this one.
+    /// Copies there are, with those that are to leave, those under way and those planned before this one.
     have: usize,
+}
+
+/// The order of copies, the most urgent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Urgency {
+    risk: Risk,
+    have: usize,
+    /// A chunk whose copies keep failing must not use up the budget of its equals.
+    failed_lately: bool,
+}
+
+impl Job<'_> {
+    fn urgency(&self) -> Urgency {
+        Urgency { risk: self.risk, have: self.have, failed_lately: !self.chunk.failed.is_empty() }
+    }
+}
+
+/// What the planner would do for a chunk if it had no other.
+pub(super) enum Need {
+    Copy {
+        urgency: Urgency,
+        sources: Vec<NodeId>,
+    },
+    /// Drop a replica, or cut the chunk.
+    Trim,
+    /// A replica must be verified before another is dropped.
+    Verify,
+    Wait,
+    Nothing,
+}
+
+/// Classifies chunks one at a time by the planner's rules, at a cost that does not grow with the number of nodes.
+pub(super) struct Triage<'a> {
+    planner: Planner<'a>,
+    /// The nodes that accept copies, the one that fits the longest chunk first.
+    targets: Vec<&'a NodeView>,
+}
+
+impl<'a> Triage<'a> {
+    pub(super) fn new(nodes: &'a [NodeView], policy: &'a Policy) -> Triage<'a> {
+        let mut targets: Vec<_> =
+            nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable).collect();
+        targets.sort_by_key(|node| Reverse(node.free_bytes.min(node.roomiest_bytes)));
+        Triage { planner: Planner::new(&[], nodes, policy), targets }
+    }
+
+    pub(super) fn need(&mut self, chunk: &ChunkView) -> Need {
+        let planner = &mut self.planner;
+        planner.plan = Plan::default();
+        planner.waiting.clear();
+        let jobs = planner.jobs(chunk);
+        let target = self.targets.iter().find(|node| !chunk.knows(node.node));
+        if let Some(job) = jobs.first()
+            && target.is_some_and(|node| planner.has_room(node, chunk.len))
+            && let Ok(sources) = planner.sources(chunk, true)
+        {
+            return Need::Copy { urgency: job.urgency(), sources };
+        }
+        planner.drop_bad(chunk);
+        planner.drop_superfluous(chunk);
+        let Plan { drops, cuts, waits, .. } = &planner.plan;
+        if !drops.is_empty() || !cuts.is_empty() {
+            Need::Trim
+        } else if !chunk.unproven.is_empty() {
+            Need::Verify
+        } else if !jobs.is_empty() || !waits.is_empty() {
+            Need::Wait
+        } else {
+            Need::Nothing
+        }
+    }
 }
 
 pub(super) struct Planner<'a> {
@@ -113,7 +184,7 @@ impl<'a> Planner<'a> {
             have if have < min_copies => Risk::BelowMinCopies,
             _ => Risk::BelowTarget,
         };
-        (have..target).map(|have| Job { chunk, risk: risk(have), have }).collect()
+        (have..target).map(|have| Job { chunk, risk: risk(have), have: have + going.len() }).collect()
     }
 
     /// Plans to end a chunk at its longest replica, all that can be asked being short; or says why that has to wait.

@@ -108,6 +108,14 @@ fn what_is_nearest_to_being_lost_goes_first() {
 }
 
 #[test]
+fn a_degraded_chunk_goes_before_a_decommissioned_replica_and_before_a_copy_that_has_failed() {
+    let draining = ChunkView { leaving: vec![NodeId(3)], ..chunk(1, &[1, 2, 3]) };
+    let failing = ChunkView { failed: vec![NodeId(4)], ..chunk(2, &[1, 2]) };
+    let plan = planned(&[draining, failing, chunk(3, &[1, 2])], &nodes(6, &[]));
+    assert_eq!(plan.copies.iter().map(|copy| copy.chunk.0).collect::<Vec<_>>(), [3, 2, 1]);
+}
+
+#[test]
 fn budgets_hold_and_one_copy_left_has_a_larger_one() {
     // Many chunks, one possible receiver.
     let many: Vec<_> = (0..20).map(|id| chunk(id, &[1, 2, 3])).collect();

@@ -246,6 +246,16 @@ pub fn attention(view: &dyn View, limit: usize) -> Result<Vec<ChunkId>, Fault> {
     Ok(numbers::<AttentionRow>(view, &[], 0, limit)?.into_iter().map(ChunkId).collect())
 }
 
+/// As [`attention`], from the id `first` on.
+pub fn attention_from(view: &dyn View, first: ChunkId, limit: usize) -> Result<Vec<ChunkId>, Fault> {
+    let mut found = Vec::new();
+    super::scan::<AttentionRow>(view, &first.0.to_be_bytes(), &super::prefix_end(&[]), &mut |key, _| {
+        found.push(number_at(Table::Attention, key, 0).map(ChunkId));
+        found.len() < limit
+    })?;
+    found.into_iter().take(limit).collect()
+}
+
 fn node_shard(node: NodeId, shard: usize) -> Vec<u8> {
     let mut key = node.0.to_be_bytes().to_vec();
     key.extend_from_slice(&(shard as u16).to_be_bytes());
