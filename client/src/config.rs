@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dfs_proto::limits::REPLICATION_MAX;
 use dfs_proto::{ClusterId, ErrorKind, NodeId};
+use dfs_rpc::address::require_resolved;
 use dfs_rpc::{Network, TlsFiles};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +31,7 @@ pub struct ClusterConfig {
 pub struct NodeAddr {
     pub id: NodeId,
     pub name: String,
+    #[serde(with = "dfs_rpc::address")]
     pub addr: SocketAddr,
 }
 
@@ -80,6 +82,9 @@ impl ClusterConfig {
         let toml: ClusterToml = toml::from_str(text).map_err(|e| invalid(e.to_string()))?;
         if toml.namenodes.is_empty() {
             return Err(invalid("it names no namenode".into()));
+        }
+        if toml.namenodes.iter().all(|node| require_resolved(node.addr).is_err()) {
+            require_resolved(toml.namenodes[0].addr).map_err(invalid)?;
         }
         if toml.replication == 0 || toml.replication > REPLICATION_MAX {
             return Err(invalid(format!(
@@ -227,5 +232,12 @@ mod tests {
         }
         let twice = format!("{GOOD}\n[[datanodes]]\nid = 1\nname = \"dn1\"\naddr = \"127.0.0.1:7002\"");
         assert!(ClusterConfig::parse(&twice, Path::new("")).unwrap_err().message.contains("id 1"));
+    }
+
+    #[test]
+    fn a_host_name_is_resolved_and_survives_saving() {
+        let config = ClusterConfig::parse(&GOOD.replace("127.0.0.1:7001", "localhost:7009"), Path::new("")).unwrap();
+        assert_eq!(config.namenodes[0].addr, "127.0.0.1:7009".parse().unwrap());
+        assert!(config.to_toml(Path::new("")).unwrap().contains("addr = \"localhost:7009\""));
     }
 }

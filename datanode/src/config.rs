@@ -8,6 +8,7 @@ use std::str::FromStr;
 use anyhow::{Context, ensure};
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
+use dfs_rpc::address::require_resolved;
 use dfs_rpc::{Network, TlsFiles};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -27,6 +28,7 @@ pub struct Config {
     #[serde(default)]
     pub volumes: Vec<PathBuf>,
     /// UDP address of the data plane.
+    #[serde(with = "dfs_rpc::address")]
     pub listen: SocketAddr,
     /// Offer clients and datanodes of other machines a TCP port beside the UDP port, for bulk bytes. It takes a third
     /// of the processor time that QUIC does.
@@ -34,6 +36,7 @@ pub struct Config {
     pub bulk_tcp: bool,
     /// What others dial, where it is not `listen`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "dfs_rpc::address::deserialize_optional")]
     pub advertise: Option<SocketAddr>,
     /// What fails together with this node: its rack, or the room, or whatever a switch or a power strip is called.
     /// Copies of a chunk go to different ones as far as there are any. Nodes without it are in one rack.
@@ -74,6 +77,7 @@ pub struct Config {
 pub struct NamenodeAddr {
     pub id: NodeId,
     pub name: String,
+    #[serde(with = "dfs_rpc::address")]
     pub addr: SocketAddr,
 }
 
@@ -158,6 +162,12 @@ impl Config {
             self.rack.len() <= NODE_NAME_MAX && !self.rack.contains(|c: char| c.is_control() || c.is_whitespace());
         ensure!(is_name, "rack must have at most {NODE_NAME_MAX} bytes, and no spaces");
         let reachable = self.advertise.unwrap_or(self.listen);
+        for addr in [self.listen, reachable] {
+            require_resolved(addr).map_err(anyhow::Error::msg)?;
+        }
+        if self.namenodes.iter().all(|namenode| require_resolved(namenode.addr).is_err()) {
+            require_resolved(self.namenodes[0].addr).map_err(anyhow::Error::msg)?;
+        }
         ensure!(!reachable.ip().is_unspecified(), "advertise must say where others reach {}", self.listen);
         Ok(())
     }
@@ -228,5 +238,14 @@ mod tests {
         assert!(config.check().is_err());
         let config: Config = toml::from_str(&SAMPLE.replace("127.0.0.1:7101", "0.0.0.0:7101")).unwrap();
         assert!(config.check().is_err());
+    }
+
+    #[test]
+    fn every_address_may_be_a_host_name() {
+        let text = format!("advertise = \"localhost:7202\"\n{}", SAMPLE.replace("127.0.0.1:7", "localhost:8"));
+        let config: Config = toml::from_str(&text).unwrap();
+        config.check().unwrap();
+        let addrs = [config.listen, config.advertise.unwrap(), config.namenodes[0].addr];
+        assert_eq!(addrs, [8101, 7202, 8001].map(|port| SocketAddr::from(([127, 0, 0, 1], port))));
     }
 }

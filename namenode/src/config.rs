@@ -25,9 +25,11 @@ pub struct Config {
     pub cluster: String,
     pub data_dir: PathBuf,
     /// UDP address of the meta plane: clients and datanodes.
+    #[serde(with = "dfs_rpc::address")]
     pub listen: SocketAddr,
     /// UDP address of the Raft plane: the other namenodes. An endpoint of its own, so that a crowd of
     /// clients cannot delay an election.
+    #[serde(with = "dfs_rpc::address")]
     pub raft_listen: SocketAddr,
     /// All namenodes; this one may be among them and is then skipped when dialling.
     #[serde(default)]
@@ -53,7 +55,9 @@ pub struct Peer {
     pub id: u64,
     pub name: String,
     /// Its meta plane.
+    #[serde(with = "dfs_rpc::address")]
     pub addr: SocketAddr,
+    #[serde(with = "dfs_rpc::address")]
     pub raft_addr: SocketAddr,
 }
 
@@ -135,6 +139,10 @@ impl Config {
     /// Refuses settings that cannot work, before anything is opened.
     pub fn check(&self) -> anyhow::Result<()> {
         self.cluster_id()?;
+        let own = self.member();
+        for addr in [self.listen, self.raft_listen, own.addr].into_iter().chain(own.raft_addr) {
+            dfs_rpc::address::require_resolved(addr).map_err(anyhow::Error::msg)?;
+        }
         let timers = &self.timers;
         if timers.heartbeat_interval_ms == 0 || timers.election_timeout_min_ms <= 2 * timers.heartbeat_interval_ms {
             bail!("election_timeout_min_ms must be more than twice heartbeat_interval_ms");
@@ -221,5 +229,12 @@ mod tests {
         ] {
             assert!(load(&format!("{GOOD}\n{bad}")).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn every_address_may_be_a_host_name() {
+        let config = load(&GOOD.replace("127.0.0.1:70", "localhost:71")).unwrap();
+        let addrs = [config.listen, config.raft_listen, config.peers[0].addr, config.peers[0].raft_addr];
+        assert_eq!(addrs, [7100, 7101, 7102, 7103].map(|port| SocketAddr::from(([127, 0, 0, 1], port))));
     }
 }

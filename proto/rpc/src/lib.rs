@@ -4,6 +4,7 @@
 //! quinn, rustls and rcgen stop here. Others see connections whose peer is known, streams that carry
 //! messages and raw bytes, and errors that say what to do next.
 
+pub mod address;
 pub mod buffers;
 mod call;
 pub mod cold;

@@ -1,14 +1,18 @@
 //! Endpoints of the real network: UDP sockets that speak QUIC.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::{PeerIdentity, Plane};
+use parking_lot::Mutex;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{EndpointConfig, VarInt};
+use quinn_proto::HashedConnectionIdGenerator;
 use rustls_pki_types::CertificateDer;
+use tokio::runtime::Handle;
 
+use crate::address;
 use crate::endpoint::{HANDSHAKE_DEADLINE, INCOMING_MAX, Target};
 use crate::error::RpcError;
 use crate::tls::{Tls, identity_of};
@@ -28,27 +32,29 @@ const FAREWELL_OF_DIALLERS: Duration = Duration::from_millis(10);
 #[derive(Clone)]
 pub(crate) struct Endpoint {
     inner: quinn::Endpoint,
+    other_family: Arc<OtherFamily>,
     farewell: Duration,
     /// For who accepts: what all attempts have in common, and the planes.
     server: Option<Arc<(quinn::ServerConfig, Vec<Plane>)>>,
     clients: Arc<[(Plane, Arc<QuicClientConfig>)]>,
 }
 
+/// Dials the peers whose address family is not that of the endpoint. Its socket is opened on first use, so a host
+/// without IPv6 never asks for one.
+struct OtherFamily {
+    secret: [u8; 32],
+    /// The endpoint's runtime, which may outlive that of the first caller.
+    runtime: Handle,
+    endpoint: Mutex<Option<quinn::Endpoint>>,
+}
+
 impl Endpoint {
     /// An endpoint at `addr` that accepts the given planes, if any.
     pub fn new(tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<Endpoint, RpcError> {
         let server = if planes.is_empty() { None } else { Some(server_config(tls, planes)?) };
-        let socket = bind(addr)?;
-        // The reset key outlives the process, so that a restarted node ends its old connections at
-        // once instead of leaving its peers to time out.
-        let reset_key =
-            ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &tls.derive_secret("dfs 2026 quic stateless reset"));
-        let mut config = EndpointConfig::new(Arc::new(reset_key));
-        // The bit that peers could else set at random tells packets from fragments.
-        config.grease_quic_bit(false);
-        config.max_udp_payload_size(PACKET_MAX).map_err(|e| RpcError::Tls(e.to_string()))?;
-        let inner = quinn::Endpoint::new(config, server.clone(), socket, Arc::new(Surroundings::default()))
-            .map_err(|e| RpcError::Io { what: format!("cannot use UDP {addr}"), reason: e.to_string() })?;
+        let secret = tls.derive_secret("dfs 2026 quic stateless reset");
+        let inner = open(addr, &secret, server.clone())?;
+        let other_family = Arc::new(OtherFamily { secret, runtime: Handle::current(), endpoint: Mutex::new(None) });
         let clients = Plane::ALL
             .into_iter()
             .map(|plane| {
@@ -59,7 +65,7 @@ impl Endpoint {
             .collect::<Result<_, RpcError>>()?;
         let farewell = if planes.is_empty() { FAREWELL_OF_DIALLERS } else { FAREWELL };
         let server = server.map(|config| Arc::new((config, planes.to_vec())));
-        Ok(Endpoint { inner, farewell, server, clients })
+        Ok(Endpoint { inner, other_family, farewell, server, clients })
     }
 
     pub fn local_addr(&self) -> Result<SocketAddr, RpcError> {
@@ -67,6 +73,25 @@ impl Endpoint {
     }
 
     pub async fn connect(&self, target: &Target, expected: PeerIdentity) -> Result<quinn::Connection, RpcError> {
+        address::dial(target.addr, |addr| self.clone().connect_at(Target { addr, ..*target }, expected)).await
+    }
+
+    /// The socket from which `peer` is dialled.
+    fn dialler(&self, peer: IpAddr) -> Result<quinn::Endpoint, RpcError> {
+        if self.local_addr()?.is_ipv4() == peer.is_ipv4() {
+            return Ok(self.inner.clone());
+        }
+        let mut other = self.other_family.endpoint.lock();
+        if let Some(endpoint) = &*other {
+            return Ok(endpoint.clone());
+        }
+        let any = if peer.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+        let _runtime = self.other_family.runtime.enter();
+        Ok(other.insert(open(SocketAddr::new(any, 0), &self.other_family.secret, None)?).clone())
+    }
+
+    async fn connect_at(self, mut target: Target, expected: PeerIdentity) -> Result<quinn::Connection, RpcError> {
+        target.addr.set_ip(target.addr.ip().to_canonical());
         let unreachable = |reason: String| RpcError::Unreachable { addr: target.addr, reason };
         let crypto = self
             .clients
@@ -76,7 +101,8 @@ impl Endpoint {
         let mut config = quinn::ClientConfig::new(crypto);
         config.transport_config(client_transport(target.plane, target.addr.ip()));
         let connecting = self
-            .inner
+            .dialler(target.addr.ip())
+            .map_err(|e| unreachable(e.to_string()))?
             .connect_with(config, target.addr, &expected.to_string())
             .map_err(|e| unreachable(e.to_string()))?;
         tokio::time::timeout(HANDSHAKE_DEADLINE, connecting)
@@ -123,10 +149,35 @@ impl Endpoint {
 
     /// Ends every connection and tells the peers.
     pub async fn close(&self) {
-        self.inner.close(VarInt::from_u32(0), b"closing");
+        let other = self.other_family.endpoint.lock().clone();
+        let endpoints: Vec<_> = other.into_iter().chain([self.inner.clone()]).collect();
+        endpoints.iter().for_each(|endpoint| endpoint.close(VarInt::from_u32(0), b"closing"));
+        let idle = async {
+            for endpoint in &endpoints {
+                endpoint.wait_idle().await;
+            }
+        };
         // A peer that is gone does not answer; there is nothing to do about that.
-        let _ = tokio::time::timeout(self.farewell, self.inner.wait_idle()).await;
+        let _ = tokio::time::timeout(self.farewell, idle).await;
     }
+}
+
+/// Binds a socket and runs QUIC on it.
+fn open(addr: SocketAddr, secret: &[u8; 32], server: Option<quinn::ServerConfig>) -> Result<quinn::Endpoint, RpcError> {
+    let failed = |e: std::io::Error| RpcError::Io { what: format!("cannot use UDP {addr}"), reason: e.to_string() };
+    let socket = bind(addr)?;
+    // A restarted node resets its old connections at once if it still recognises their ids and can sign the reset, so
+    // both keys outlive the process. They differ by socket, or one endpoint of a node would give out the reset tokens
+    // of another (RFC 9000, section 21.11).
+    let bound = socket.local_addr().map_err(failed)?;
+    let key = |purpose: &str| *blake3::keyed_hash(secret, format!("{purpose} {bound}").as_bytes()).as_bytes();
+    let mut config = EndpointConfig::new(Arc::new(ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &key("reset"))));
+    let id_key = key("connection id")[..8].iter().fold(0, |key, byte| (key << 8) | u64::from(*byte));
+    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
+    // The bit that peers could else set at random tells packets from fragments.
+    config.grease_quic_bit(false);
+    config.max_udp_payload_size(PACKET_MAX).map_err(|e| RpcError::Tls(e.to_string()))?;
+    quinn::Endpoint::new(config, server, socket, Arc::new(Surroundings::default())).map_err(failed)
 }
 
 fn server_config(tls: &Tls, planes: &[Plane]) -> Result<quinn::ServerConfig, RpcError> {

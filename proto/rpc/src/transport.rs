@@ -99,6 +99,8 @@ fn transport(idle: Duration, planes: &[Plane], peer: IpAddr) -> TransportConfig 
 /// Bulk bytes between machines go in long packets, which are cut into fragments. Requests and Raft's messages gain little by
 /// that, and should not be lost more often than a datagram is.
 fn size_packets(config: &mut TransportConfig, planes: &[Plane], peer: IpAddr) {
+    // A dual-stack socket reports IPv4 peers as mapped IPv6 addresses.
+    let peer = peer.to_canonical();
     let mut discovery = MtuDiscoveryConfig::default();
     let (ack_every, floor) = if planes == [Plane::Data] && !peer.is_loopback() {
         discovery.upper_bound(PACKET_MAX).black_hole_cooldown(SEARCH_SOON).interval(SEARCH_EVERY);
@@ -134,6 +136,10 @@ pub(crate) fn bind(addr: SocketAddr) -> Result<UdpSocket, RpcError> {
     set_socket_send_buffer_size_force(&socket, SEND_BUFFER)
         .or_else(|_| socket.set_send_buffer_size(SEND_BUFFER))
         .map_err(failed)?;
+    if addr.is_ipv6() && addr.ip().is_unspecified() {
+        // `[::]` means both families, whatever `net.ipv6.bindv6only` says.
+        socket.set_only_v6(false).map_err(failed)?;
+    }
     socket.bind(&addr.into()).map_err(failed)?;
     Ok(socket.into())
 }

@@ -181,6 +181,48 @@ async fn after_a_restart_the_pool_dials_anew() {
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
 }
 
+#[tokio::test]
+async fn clients_and_nodes_reach_both_address_families() {
+    if std::net::UdpSocket::bind("[::1]:0").is_err() {
+        return eprintln!("not tried: this host has no IPv6");
+    }
+    let dir = TempDir::new().unwrap();
+    let authority = Authority::create(ClusterId([1; 16])).unwrap();
+    let v4 = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
+    let v6 = start(&tls(&dir, &authority, Role::Namenode, 2), "[::1]:0");
+    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let mapped = format!("[::ffff:127.0.0.1]:{}", v4.addr.port()).parse().unwrap();
+    for from in [&client, &v4.endpoint, &v6.endpoint] {
+        for target in [namenode(v4.addr, 1), namenode(v6.addr, 2), namenode(mapped, 1)] {
+            let connection = from.connect(&target).await.unwrap();
+            assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
+            assert!(connection.is_local());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_was_killed_and_restarted_resets_its_old_connections() {
+    let dir = TempDir::new().unwrap();
+    let authority = Authority::create(ClusterId([1; 16])).unwrap();
+    let server_tls = tls(&dir, &authority, Role::Namenode, 1);
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let first = {
+        let _runtime = runtime.enter();
+        start(&server_tls, "127.0.0.1:0")
+    };
+    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let addr = first.addr;
+    let connection = client.connect(&namenode(addr, 1)).await.unwrap();
+    assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
+    // Without its runtime the server sends nothing more.
+    tokio::task::spawn_blocking(move || drop((runtime, first))).await.unwrap();
+    let _second = start(&server_tls, &addr.to_string());
+    assert!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.is_err());
+    let Err(error) = connection.open().await else { panic!("the connection is still open") };
+    assert!(matches!(&error, RpcError::Closed(reason) if reason.contains("reset")), "{error}");
+}
+
 /// Each holds memory and a signature's worth of time until it is given up.
 #[tokio::test]
 async fn strangers_who_only_begin_handshakes_have_to_show_that_they_hear() {

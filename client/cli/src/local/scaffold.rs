@@ -324,6 +324,7 @@ fn datanode_toml(config: &ClusterConfig, member: Member, bulk_tcp: bool, rack: &
 pub fn namenodes_section(namenodes: &[NodeAddr]) -> String {
     let mut text = String::new();
     for NodeAddr { id, name, addr } in namenodes {
+        let addr = dfs_rpc::address::text(*addr);
         let _ = write!(text, "\n[[namenodes]]\nid = {id}\nname = \"{name}\"\naddr = \"{addr}\"\n");
     }
     text

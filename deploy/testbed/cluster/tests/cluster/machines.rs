@@ -132,3 +132,21 @@ fn folders_that_are_brought_to_machines_make_a_cluster_that_grows_and_is_mounted
     machines.dfs_with(&elsewhere.join("cluster.toml"), ["umount", mount.to_str().unwrap()]);
     Tree::read(&source).unwrap().expect_same(&seen.unwrap()).unwrap();
 }
+
+#[test]
+fn a_cluster_on_ipv6_is_formed_and_stores_files() {
+    if std::net::UdpSocket::bind("[::1]:0").is_err() {
+        return eprintln!("not tried: this host has no IPv6");
+    }
+    let mut machines = Machines { dir: TempDir::new().unwrap(), running: HashMap::new() };
+    let (data, home, program) = (machines.data(), machines.home(), program());
+    fs::create_dir(&home).unwrap();
+    let [data, home, program] = [data.to_str().unwrap(), home.to_str().unwrap(), program.to_str().unwrap()];
+    machines.dfs(["cluster", "new", "::1", "--replication", "1", "--dir", data, "--home", home, "--program", program]);
+    assert_eq!(machines.start("::1"), 2, "a namenode and a datanode");
+    machines.dfs(["cluster", "form"]);
+    let (source, text) = (machines.dir.path().join("source"), "six".repeat(1 << 20));
+    fs::write(&source, &text).unwrap();
+    machines.dfs(["put", source.to_str().unwrap(), "/copy"]);
+    assert!(machines.dfs(["cat", "/copy"]) == text);
+}
