@@ -1,5 +1,6 @@
 //! What an administrator asks.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_proto::msg::admin::{
@@ -9,6 +10,7 @@ use dfs_proto::msg::admin::{
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
+use dfs_proto::msg::pages::StatusCursor;
 use dfs_proto::{ErrorKind, InodeId, Name, NodeId, Plane, Role};
 use dfs_rpc::{Target, call};
 use futures::StreamExt;
@@ -50,36 +52,79 @@ impl Dfs {
     /// The status as the leader sees it, or, without one, as any namenode that answers within 5 s does.
     pub async fn status_any(&self) -> Result<Status> {
         let group = &self.client.group;
-        let request = MetaRequest::Admin(AdminRequest::Status);
-        let ask = |index| {
-            let request = &request;
-            async move { group.ask(index, request, STATUS).await }
-        };
+        let known = group.targets();
+        let (index, status) = self.status_of_known().await?;
+        if status.leader.is_none_or(|leader| leader == status.from) {
+            return Ok(status);
+        }
+        // The leader may be new to this client, or have another address.
+        group.learn_from(index).await;
+        if group.targets() == known {
+            return Ok(status);
+        }
+        Ok(self.status_of_known().await.map_or(status, |(_, status)| status))
+    }
+
+    /// As `status_any`, among the namenodes at their known addresses; with the index of the one that answered.
+    async fn status_of_known(&self) -> Result<(usize, Status)> {
+        let group = &self.client.group;
+        let ask = |index| async move { (index, self.status_page(index, StatusCursor::default()).await) };
         let mut answers: FuturesUnordered<_> =
             (0..group.len()).filter(|index| !group.is_gone(*index)).map(ask).collect();
-        let mut best: Option<Status> = None;
+        let mut best = None;
         let mut failure = Error::new(ErrorKind::Unavailable, "no namenode answers");
         let mut grace = Deadline::NEVER;
-        while let Ok(Some(answer)) = grace.bound("the leader's status is awaited", answers.next()).await {
-            match answer {
-                Ok(MetaReply::Admin(reply)) => match *reply {
-                    AdminReply::Status(status) if status.leader == Some(status.from) => return Ok(*status),
-                    AdminReply::Status(status) => {
-                        if best.is_none() {
-                            grace = Deadline::after(LEADER_GRACE);
-                        }
-                        best.get_or_insert(*status);
+        while let Ok(Some((index, answer))) = grace.bound("the leader's status is awaited", answers.next()).await {
+            let whole = match answer {
+                Ok((first, next)) => self.join_status(index, first, next).await,
+                Err(error) => Err(error),
+            };
+            match whole {
+                Ok(status) if status.leader == Some(status.from) => return Ok((index, status)),
+                Ok(status) => {
+                    if best.is_none() {
+                        grace = Deadline::after(LEADER_GRACE);
                     }
-                    _ => failure = unexpected_answer("Status"),
-                },
-                Ok(_) => failure = unexpected_answer("Status"),
-                Err(error) => failure = Error::from(error),
+                    best.get_or_insert((index, status));
+                }
+                Err(error) => failure = error,
             }
         }
         best.ok_or_else(|| {
             Error::new(ErrorKind::Unavailable, format!("no namenode answers; the last error: {failure}"))
                 .with_hint("are they running? `dfs up` starts a local cluster")
         })
+    }
+
+    /// Adds the remaining pages to the first one.
+    async fn join_status(&self, index: usize, mut status: Status, mut next: Option<StatusCursor>) -> Result<Status> {
+        while let Some(from) = next {
+            let (page, after) = self.status_page(index, from).await?;
+            if (page.leader, page.term) != (status.leader, status.term) {
+                return Err(Error::new(ErrorKind::Unavailable, "the leader changed while its status was read"));
+            }
+            if after.is_some_and(|after| after <= from) {
+                return Err(unexpected_answer("StatusPage"));
+            }
+            status.join_page(page);
+            next = after;
+        }
+        Ok(status)
+    }
+
+    async fn status_page(&self, index: usize, from: StatusCursor) -> Result<(Status, Option<StatusCursor>)> {
+        let group = &self.client.group;
+        let mut answer = group.ask(index, &MetaRequest::Admin(AdminRequest::StatusPage { from }), STATUS).await;
+        // An older namenode cannot decode the request.
+        if from == StatusCursor::default() && answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Malformed) {
+            answer = group.ask(index, &MetaRequest::Admin(AdminRequest::Status), STATUS).await;
+        }
+        let MetaReply::Admin(reply) = answer? else { return Err(unexpected_answer("StatusPage")) };
+        match *reply {
+            AdminReply::StatusPage { status, next } => Ok((*status, next)),
+            AdminReply::Status(status) => Ok((*status, None)),
+            _ => Err(unexpected_answer("StatusPage")),
+        }
     }
 
     /// How much room the namenodes have for their logs and states; those that do not answer within 1 s are left out.
@@ -131,11 +176,11 @@ impl Dfs {
             let request = &request;
             async move { group.ask(index, request, STATUS).await }
         };
-        // A namenode that the configuration does not name may lead: those that are known point at it.
+        // The leader may be missing from the configuration or have another address: the others know where it is.
         let mut best: Option<GroupStatus> = None;
         for _ in 0..2 {
-            let known = group.len();
-            let mut answers: FuturesUnordered<_> = (0..known).map(ask).collect();
+            let known = group.targets();
+            let mut answers: FuturesUnordered<_> = (0..known.len()).map(ask).collect();
             let mut grace = Deadline::NEVER;
             while let Ok(Some(answer)) = grace.bound("the leader is awaited", answers.next()).await {
                 let Ok(MetaReply::Admin(reply)) = answer else { continue };
@@ -150,7 +195,7 @@ impl Dfs {
                 best.get_or_insert(status);
             }
             drop(answers);
-            if group.len() == known {
+            if group.targets() == known {
                 break;
             }
         }
@@ -198,12 +243,29 @@ impl Dfs {
         }
     }
 
-    /// Extents of a file and the replicas behind them.
+    /// Extents of a file and the replicas behind them. They are read in pages, so the result for a large file that is
+    /// being written is not a snapshot.
     pub async fn file_info(&self, inode: InodeId) -> Result<FileInfo> {
-        match self.admin(AdminRequest::FileInfo { inode }, STATUS).await? {
-            AdminReply::FileInfo(info) => Ok(info),
-            _ => Err(unexpected_answer("FileInfo")),
+        let (mut extents, mut chunks) = (Vec::new(), BTreeMap::new());
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let reply = match self.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await {
+                // An older namenode cannot decode the request.
+                Err(error) if from == 0 && error.kind == ErrorKind::Malformed => {
+                    self.admin(AdminRequest::FileInfo { inode }, STATUS).await?
+                }
+                reply => reply?,
+            };
+            let page;
+            (page, next) = match reply {
+                AdminReply::FileInfoPage { info, next } if next.is_none_or(|next| next > from) => (info, next),
+                AdminReply::FileInfo(info) => (info, None),
+                _ => return Err(unexpected_answer("FileInfoPage")),
+            };
+            extents.extend(page.extents);
+            chunks.extend(page.chunks.into_iter().map(|chunk| (chunk.chunk, chunk)));
         }
+        Ok(FileInfo { extents, chunks: chunks.into_values().collect() })
     }
 
     /// Makes the leader write its state down and purge its log.

@@ -87,7 +87,14 @@ impl Members {
         }
         for member in &status.members {
             match namenodes.iter().find(|namenode| namenode.node == member.node) {
-                Some(known) => *known.addr.write() = member.addr,
+                // A wildcard says where a namenode listens, not where it is reached.
+                Some(_) if member.addr.ip().is_unspecified() => {}
+                Some(known) => {
+                    if std::mem::replace(&mut *known.addr.write(), member.addr) != member.addr {
+                        debug!(node = %member.node, addr = %member.addr, "a namenode has a new address");
+                        *known.silent.lock() = None;
+                    }
+                }
                 None => {
                     debug!(node = %member.node, addr = %member.addr, "the group has a new member");
                     namenodes.push(Namenode::new(member.node, member.addr));
@@ -130,6 +137,11 @@ impl Group {
 
     pub fn node(&self, index: usize) -> NodeId {
         self.at(index).node
+    }
+
+    /// The namenodes at their known addresses, by index.
+    pub fn targets(&self) -> Vec<Target> {
+        self.namenodes.read().0.iter().map(|namenode| namenode.target()).collect()
     }
 
     fn at(&self, index: usize) -> Arc<Namenode> {
@@ -199,6 +211,7 @@ impl Group {
                     return Ok(Answered { reply, repeated: unknown });
                 }
                 Found::Answer(at, Err(error)) => (at, error),
+                Found::Moved => continue,
                 Found::Leader(index) => {
                     debug!(silent = %self.node(at), next = %self.node(index), "another namenode leads");
                     self.silent(at);
@@ -207,7 +220,7 @@ impl Group {
                 }
             };
             route.go(at);
-            if self.names_a_stranger(&error) {
+            if self.names_a_leader_out_of_reach(&error) {
                 Box::pin(self.learn_from(at)).await;
             }
             route.count = self.len();
@@ -247,6 +260,7 @@ impl Group {
             MetaRequest::AwaitLock { wait_ms, .. } => Duration::from_millis(*wait_ms),
             _ => Duration::ZERO,
         };
+        let (dialled, mut address_checked) = (self.at(at).target(), false);
         tokio::time::sleep(QUIET + awaited).await;
         loop {
             let count = self.len();
@@ -256,6 +270,15 @@ impl Group {
                 if let Err(error) = &answer {
                     match Turn::after(error, |id| self.index_of(id)) {
                         Some(Turn::Leader(named)) if named != at => return Found::Leader(named),
+                        // The quiet namenode still leads, perhaps at another address.
+                        Some(Turn::Leader(_)) if !address_checked => {
+                            address_checked = true;
+                            Box::pin(self.learn_from(index)).await;
+                            if self.at(at).target() != dialled {
+                                return Found::Moved;
+                            }
+                            continue;
+                        }
                         Some(Turn::Leader(_) | Turn::Elsewhere) => continue,
                         // It leads or is about to, or the request cannot be served.
                         Some(Turn::Later) | None => {}
@@ -297,10 +320,11 @@ impl Group {
         self.namenodes.read().0.iter().position(|namenode| namenode.node.0 == id)
     }
 
-    /// Whether a follower points at a leader that is not known here.
-    fn names_a_stranger(&self, error: &RpcError) -> bool {
+    /// Whether a follower points at a leader that the client does not know, or that is silent at its known address.
+    fn names_a_leader_out_of_reach(&self, error: &RpcError) -> bool {
         let RpcError::Refused(error) = error else { return false };
-        error.kind == ErrorKind::NotLeader && error.leader.is_some_and(|id| self.index_of(id).is_none())
+        error.kind == ErrorKind::NotLeader
+            && error.leader.is_some_and(|id| self.index_of(id).is_none_or(|at| self.is_silent(at)))
     }
 
     /// Asks one namenode once, leader or not.
@@ -344,6 +368,8 @@ enum Found {
     Answer(usize, Result<MetaReply, RpcError>),
     /// This one leads, rather than the one that was asked.
     Leader(usize),
+    /// The one that was asked leads, at another address.
+    Moved,
 }
 
 fn may_have_arrived(error: &RpcError) -> bool {

@@ -189,10 +189,13 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         | MetaRequest::Stored { .. }
         | MetaRequest::ReportBad { .. } => matches!(role, Role::Client | Role::Admin),
         MetaRequest::Node(_) => role == Role::Datanode,
-        MetaRequest::Admin(AdminRequest::Status) => matches!(role, Role::Client | Role::Admin | Role::Namenode),
+        MetaRequest::Admin(AdminRequest::Status | AdminRequest::StatusPage { .. }) => {
+            matches!(role, Role::Client | Role::Admin | Role::Namenode)
+        }
         MetaRequest::Admin(
             AdminRequest::Fsck { .. }
             | AdminRequest::FileInfo { .. }
+            | AdminRequest::FileInfoPage { .. }
             | AdminRequest::Snapshots
             | AdminRequest::Disk
             | AdminRequest::Clients,

@@ -81,6 +81,19 @@ pub const SNAPSHOTS_MAX: u32 = 1024;
 /// Rows as they were that one command forgets: each may end the life of a chunk.
 pub const PAST_FORGOTTEN_MAX: usize = 2048;
 
+/// Extents, and chunks behind them, in one page about a file: 24 bytes an extent, and 200 a chunk of eight replicas.
+pub const FILE_PAGE_EXTENTS: usize = 16_384;
+pub const FILE_PAGE_CHUNKS: usize = 1024;
+
+/// Encoded bytes of the lists in one page of a status: half of `CONTROL_FRAME_MAX`.
+pub const STATUS_PAGE_BYTES: usize = 512 << 10;
+
+/// Datanodes in one page of a status. The leader reads the digests of each, so this bounds the latency of a page.
+pub const STATUS_PAGE_DATANODES: usize = 256;
+
+/// Reasons why chunks wait in one page of a status: the most frequent ones.
+pub const STATUS_WAITS_MAX: usize = 256;
+
 /// Sessions in one answer about clients: 300 bytes each at most, below `CONTROL_FRAME_MAX`.
 pub const CLIENTS_MAX: usize = 3072;
 

@@ -7,3 +7,4 @@ pub mod data;
 pub mod group;
 pub mod meta;
 pub mod node;
+pub mod pages;

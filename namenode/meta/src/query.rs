@@ -6,7 +6,7 @@ mod xattrs;
 
 use std::collections::BTreeSet;
 
-use dfs_proto::limits::READDIR_PAGE_MAX;
+use dfs_proto::limits::{FILE_PAGE_CHUNKS, FILE_PAGE_EXTENTS, READDIR_PAGE_MAX};
 use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
 use dfs_proto::msg::meta::{Answer, DirEntry, DirPage, LockClaim, Op, OpenedFile, Query, StatFs};
 use dfs_proto::{Caller, ErrorKind, Grant, InodeId, Name, NodeId, Refusal, SessionId, Timestamp, WireError};
@@ -130,10 +130,43 @@ pub fn file_info(
     inode: InodeId,
     nodes: &dyn Fn(NodeId) -> Liveness,
 ) -> Result<Result<FileInfo, WireError>, Fault> {
+    Ok(file_info_within(view, inode, 0, (usize::MAX, usize::MAX), nodes)?.map(|(info, _)| info))
+}
+
+/// One page of [`file_info`], from the file offset `from` on, and the offset of the next page if there is one.
+pub fn file_info_page(
+    view: &dyn View,
+    inode: InodeId,
+    from: u64,
+    nodes: &dyn Fn(NodeId) -> Liveness,
+) -> Result<Result<(FileInfo, Option<u64>), WireError>, Fault> {
+    file_info_within(view, inode, from, (FILE_PAGE_EXTENTS, FILE_PAGE_CHUNKS), nodes)
+}
+
+fn file_info_within(
+    view: &dyn View,
+    inode: InodeId,
+    from: u64,
+    (extents_max, chunks_max): (usize, usize),
+    nodes: &dyn Fn(NodeId) -> Liveness,
+) -> Result<Result<(FileInfo, Option<u64>), WireError>, Fault> {
     settle(past::within(view, inode, |view, inode| {
         let file = tree::live_inode(view, inode)?.span(inode);
-        let extents = rows::extents_touching(view, file, 0, u64::MAX)?;
-        let ids: BTreeSet<_> = extents.iter().map(|extent| extent.chunk).collect();
+        let (mut extents, mut ids, mut next) = (Vec::new(), BTreeSet::new(), None);
+        rows::extents_past(view, file, from, &mut |mut extent| {
+            if extents.len() == extents_max || (ids.len() == chunks_max && !ids.contains(&extent.chunk)) {
+                next = Some(extent.file_offset);
+                return false;
+            }
+            // A write since the previous page may have left an extent across the boundary. Pages must not overlap.
+            let before = from.saturating_sub(extent.file_offset) as u32;
+            extent.file_offset += u64::from(before);
+            extent.chunk_offset += before;
+            extent.len -= before;
+            ids.insert(extent.chunk);
+            extents.push(extent);
+            true
+        })?;
         let mut chunks = Vec::new();
         for chunk in ids {
             let Some(row) = rows::chunk(view, chunk)? else { continue };
@@ -149,7 +182,7 @@ pub fn file_info(
                 damaged: Vec::new(),
             });
         }
-        Ok(FileInfo { extents, chunks })
+        Ok((FileInfo { extents, chunks }, next))
     }))
 }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use dfs_meta::repair::Known;
 use dfs_meta::rows::{self, SessionRow};
 use dfs_meta::{Body, fsck, query};
-use dfs_proto::limits::{CLIENTS_MAX, NAMENODES_MAX, REPLICATION_MAX};
-use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, Liveness, Member, Problem, ProblemKind};
-use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, SessionId, WireError};
+use dfs_proto::limits::{CLIENTS_MAX, CONTROL_FRAME_MAX, NAMENODES_MAX, REPLICATION_MAX};
+use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, FileInfo, Liveness, Member, Problem, ProblemKind};
+use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, SessionId, WireError, codec};
 use tokio::time::Instant;
 use tracing::info;
 
@@ -28,13 +28,20 @@ const SAY_PAUSE: Duration = Duration::from_millis(50);
 /// As many as `FsckReport` promises at most.
 const PROBLEMS_MAX: usize = 1000;
 
+/// The tags of `Ok` and `MetaReply::Admin` around a reply.
+const ENVELOPE_BYTES: usize = 8;
+
 pub async fn answer(namenode: &Arc<Namenode>, request: AdminRequest) -> Result<AdminReply, WireError> {
     match request {
         AdminRequest::Initialize { cluster, members, default_replication, min_copies } => {
             initialize(namenode, cluster, members, default_replication, min_copies).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::Status => status::status(namenode).await.map(Box::new).map(AdminReply::Status),
+        AdminRequest::Status => unpaged(AdminReply::Status(Box::new(status::status(namenode).await?))),
+        AdminRequest::StatusPage { from } => {
+            let (status, next) = status::page(namenode, from).await?;
+            Ok(AdminReply::StatusPage { status: Box::new(status), next })
+        }
         AdminRequest::Fsck { root } if root.snapshot().is_some() => {
             let message = "what is in snapshots is checked with all else: `dfs fsck /`";
             Err(WireError::new(ErrorKind::InvalidArgument, message))
@@ -72,12 +79,16 @@ pub async fn answer(namenode: &Arc<Namenode>, request: AdminRequest) -> Result<A
             namenode.read_barrier().await?;
             let me = namenode.clone();
             let info = namenode.read_long(move |view| query::file_info(view, inode, &|node| me.liveness(node)));
-            let mut info = info.await??;
-            for chunk in &mut info.chunks {
-                chunk.damaged.extend(chunk.replicas.iter().map(|(node, _)| *node));
-                chunk.damaged.retain(|node| namenode.board.is_bad(chunk.chunk, *node));
-            }
-            Ok(AdminReply::FileInfo(info))
+            unpaged(AdminReply::FileInfo(mark_damaged(namenode, info.await??)))
+        }
+        AdminRequest::FileInfoPage { inode, from } => {
+            namenode.leading()?;
+            namenode.read_barrier().await?;
+            let me = namenode.clone();
+            let page =
+                namenode.read_long(move |view| query::file_info_page(view, inode, from, &|node| me.liveness(node)));
+            let (info, next) = page.await??;
+            Ok(AdminReply::FileInfoPage { info: mark_damaged(namenode, info), next })
         }
         AdminRequest::ChangeDuty { node, change, dry_run } => duties::change(namenode, node, change, dry_run).await,
         AdminRequest::Scrub { nodes } => duties::scrub(namenode, nodes).await,
@@ -114,6 +125,23 @@ pub async fn answer(namenode: &Arc<Namenode>, request: AdminRequest) -> Result<A
         }
         AdminRequest::Group(request) => group::answer(namenode, request).await.map(AdminReply::Group),
     }
+}
+
+/// Refuses the reply to a request without pages if the client could not read it.
+fn unpaged(reply: AdminReply) -> Result<AdminReply, WireError> {
+    if codec::encode(&reply).is_ok_and(|bytes| bytes.len() + ENVELOPE_BYTES <= CONTROL_FRAME_MAX) {
+        return Ok(reply);
+    }
+    let text = "the reply is too large for one message; upgrade the client, which then reads it in pages";
+    Err(WireError::new(ErrorKind::InvalidArgument, text))
+}
+
+fn mark_damaged(namenode: &Namenode, mut info: FileInfo) -> FileInfo {
+    for chunk in &mut info.chunks {
+        chunk.damaged.extend(chunk.replicas.iter().map(|(node, _)| *node));
+        chunk.damaged.retain(|node| namenode.board.is_bad(chunk.chunk, *node));
+    }
+    info
 }
 
 async fn clients(namenode: &Namenode) -> Result<Vec<ClientStatus>, WireError> {

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use dfs_meta::{Fault, View, duty, rows};
+use dfs_proto::limits::STATUS_PAGE_DATANODES;
 use dfs_proto::msg::admin::{Counts, DatanodeStatus, Duty, NamenodeStatus, RepairStatus, Status};
 use dfs_proto::msg::node::Pace;
+use dfs_proto::msg::pages::StatusCursor;
 use dfs_proto::{NodeId, SessionId, WireError};
 use tokio::time::Instant;
 
@@ -14,6 +16,18 @@ use crate::raft::Standing;
 
 /// Answered by any namenode from what it knows; what only a leader knows stays empty elsewhere.
 pub async fn status(namenode: &Arc<Namenode>) -> Result<Status, WireError> {
+    collect(namenode, StatusCursor::default(), usize::MAX).await
+}
+
+/// The page of the status that begins at `from`, and where the next one begins.
+pub async fn page(namenode: &Arc<Namenode>, from: StatusCursor) -> Result<(Status, Option<StatusCursor>), WireError> {
+    let mut status = collect(namenode, from, STATUS_PAGE_DATANODES + 1).await?;
+    let next = status.cut_to_page(from);
+    Ok((status, next))
+}
+
+/// The status with at most `limit` datanodes, from `from` on.
+async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> Result<Status, WireError> {
     let me = namenode.clone();
     let leader = namenode.known_leader().await;
     let standing = namenode.consensus.standing();
@@ -21,7 +35,7 @@ pub async fn status(namenode: &Arc<Namenode>) -> Result<Status, WireError> {
     let silent = namenode.sessions.silent(Instant::now());
     let (config, trash, snapshots, counts, (datanodes, removed), unattended) = namenode
         .read_long(move |view| {
-            let datanodes = if leading { datanodes(&me, view)? } else { Default::default() };
+            let datanodes = if leading { datanodes(&me, view, from, limit)? } else { Default::default() };
             let counts = if leading { rows::totals(view)?.counts } else { Counts::default() };
             let unattended = if leading { open_chunks(view, &silent)? } else { 0 };
             let trash = rows::trash(view)?.map(|row| row.wanted);
@@ -88,11 +102,16 @@ fn namenodes(namenode: &Namenode, standing: &Standing) -> Vec<NamenodeStatus> {
 }
 
 /// The registered ones, and those that were removed.
-fn datanodes(namenode: &Namenode, view: &dyn View) -> Result<(Vec<DatanodeStatus>, Vec<NodeId>), Fault> {
+fn datanodes(
+    namenode: &Namenode,
+    view: &dyn View,
+    from: StatusCursor,
+    limit: usize,
+) -> Result<(Vec<DatanodeStatus>, Vec<NodeId>), Fault> {
     let now = Instant::now();
     let duties = rows::duties(view)?;
     let mut found = Vec::new();
-    for (node, row) in rows::datanodes(view)? {
+    for (node, row) in rows::datanodes(view)?.into_iter().filter(|(node, _)| from.includes(*node)).take(limit) {
         let seen = namenode.nodes.seen(node);
         let counted = rows::node_digests(view, node)?;
         let duty = duties.get(&node).copied().unwrap_or_default();

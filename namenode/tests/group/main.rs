@@ -12,6 +12,7 @@ mod large_directory;
 mod locks;
 mod membership;
 mod opens;
+mod reach;
 mod recovery;
 mod remembering;
 mod support;

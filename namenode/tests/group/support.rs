@@ -139,6 +139,14 @@ impl Group {
         &self.nodes[index].config
     }
 
+    /// Gives a stopped namenode another address for clients, in its own configuration only.
+    pub fn change_address(&mut self, index: usize) -> SocketAddr {
+        let config = &mut self.nodes[index].config;
+        config.listen = free_addr();
+        config.peers.retain(|peer| peer.id != config.node);
+        config.listen
+    }
+
     pub fn data_dir(&self, index: usize) -> PathBuf {
         self.nodes[index].config.data_dir.clone()
     }

@@ -8,6 +8,7 @@ use crate::attr::Timestamp;
 use crate::ids::{ChunkId, ClusterId, InodeId, NodeId, SessionId};
 use crate::msg::group::{GroupReply, GroupRequest};
 use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
+use crate::msg::pages::StatusCursor;
 use crate::name::Name;
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -49,6 +50,10 @@ pub enum AdminRequest {
     Clients,
     /// The certificate of a client or administrator with this number is good no longer. Answer: `Done`.
     Revoke { client: NodeId },
+    /// As `Status`, for a cluster of any size. Answer: `StatusPage`.
+    StatusPage { from: StatusCursor },
+    /// As `FileInfo`, for a file of any size: the extents from the file offset `from` on. Answer: `FileInfoPage`.
+    FileInfoPage { inode: InodeId, from: u64 },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -68,6 +73,16 @@ pub enum AdminReply {
         late: u32,
     },
     Snapshots(Snapshots),
+    /// `next` is `None` on the last page.
+    StatusPage {
+        status: Box<Status>,
+        next: Option<StatusCursor>,
+    },
+    /// `next` is `None` on the last page. A chunk is on every page that has one of its extents.
+    FileInfoPage {
+        info: FileInfo,
+        next: Option<u64>,
+    },
 }
 
 /// The snapshots that there are.

@@ -261,3 +261,20 @@ fn a_files_chunks_are_shown_to_administrators() {
     assert_eq!((info.extents.len(), info.chunks.len(), info.chunks[0].live_bytes), (1, 1, 10));
     assert_eq!(info.chunks[0].replicas.len(), 3);
 }
+
+#[test]
+fn a_page_about_a_file_ends_at_either_limit_and_begins_exactly_at_its_offset() {
+    let mut rig = Rig::new();
+    let file = rig.write_scattered(ROOT, "f", 5);
+    let chunk = rig.allocate(1)[0];
+    rig.commit_at(file, chunk, 0, 10, true).unwrap();
+    let page = |from, limits| {
+        let (info, next) = file_info_within(&rig.state, file, from, limits, &|_| Liveness::Live).unwrap().unwrap();
+        let extents: Vec<_> = info.extents.iter().map(|at| (at.file_offset, at.chunk_offset, at.len)).collect();
+        (extents, info.chunks.len(), next)
+    };
+    assert_eq!(page(0, (2, 9)), (vec![(0, 0, 10), (10, 30, 10)], 2, Some(20)));
+    assert_eq!(page(0, (9, 1)), (vec![(0, 0, 10)], 1, Some(10)));
+    assert_eq!(page(34, (2, 1)), (vec![(34, 14, 6), (40, 0, 10)], 1, None));
+    assert_eq!(page(u64::MAX, (2, 1)), (vec![], 0, None));
+}
