@@ -153,10 +153,9 @@ fn a_processes_locks_go_with_any_descriptor_and_an_open_files_with_the_last() {
 #[test]
 fn a_lock_can_be_taken_on_one_mount_as_soon_as_its_holder_has_closed_it() {
     let Some(dir) = on_mount("and a request for a lock on the same mount waits for that.") else { return };
-    for _ in 0..50 {
-        let file = open(dir.path());
-        assert!(try_flock(&file), "the descriptor of the round before still has the lock");
-    }
+    // In a process of its own: the children of other tests would inherit the descriptor, and with it the lock.
+    let rounds = "import fcntl\nfor _ in range(50):\n with open('lock', 'a') as f: fcntl.flock(f, fcntl.LOCK_EX | fcntl.LOCK_NB)";
+    crate::expect(&Command::new("python3").args(["-c", rounds]).current_dir(dir.path()).output().unwrap(), true);
 }
 
 #[test]

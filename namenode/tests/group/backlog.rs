@@ -12,7 +12,6 @@ use crate::support::{Group, make, until};
 const BATCHES: u64 = 65;
 
 #[test]
-#[ignore = "slow: stores 16,640 chunks"]
 fn a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks() {
     let group = Group::formed(1, |config| config.timers.session_lease_ms = 600_000);
     let client = group.admin();

@@ -21,6 +21,10 @@ const FILE_MAX: u64 = 300_000;
 /// The oldest is removed when there are more.
 const FILES_KEPT: u64 = 60;
 
+/// The writer syncs the directory after so many files. Otherwise the names of all that it keeps could still be in the mount's
+/// queue at a power cut, and there would be nothing to check.
+const NAMES_SYNCED_EVERY: u64 = 20;
+
 /// Bytes read in one call afterwards: what the kernel reads at least.
 const PIECE: usize = 4096;
 
@@ -96,6 +100,9 @@ impl UnsyncedReport {
             // Before it is tried: it may be gone although the answer says otherwise.
             self.kept_from += 1;
             fs::remove_file(self.dir.join((self.kept_from - 1).to_string()))?;
+        }
+        if self.next.is_multiple_of(NAMES_SYNCED_EVERY) {
+            File::open(&self.dir)?.sync_all()?;
         }
         let file = File::create(self.dir.join(self.next.to_string()))?;
         // An error of close(2) is not seen here. But a mount that still answers has closed the one before.
