@@ -24,14 +24,14 @@ pub struct Setup {
 /// What was typed; `None` where nothing was.
 #[derive(clap::Args, Clone, Default, Debug)]
 pub struct Wishes {
-    /// Where each machine is going to have its folder; default /var/lib/dfs; `add` goes by what `new` was given
+    /// Installation directory on each machine; default /var/lib/dfs, or for `add` the value given to `new`
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     pub home: Option<PathBuf>,
-    /// Where each machine is going to have this program; default /usr/local/bin/dfs; `add` goes by what `new` was given
+    /// Path of the dfs binary on each machine; default /usr/local/bin/dfs, or for `add` the value given to `new`
     #[arg(long, value_name = "FILE", value_parser = absolute)]
     pub program: Option<PathBuf>,
-    /// Datanodes offer other machines TCP beside QUIC for bulk bytes: as safe, and faster on some networks; takes a TCP port. Those of `add` do
-    /// if those of `new` did
+    /// Let datanodes transfer bulk data over TCP as well as QUIC; equally secure and faster on some networks, but needs
+    /// a TCP port; `add` inherits this from `new`
     #[arg(long)]
     pub bulk_tcp: bool,
 }

@@ -18,17 +18,19 @@ use crate::machines::{self, Machine, Setup, Wishes};
 use crate::units;
 use crate::verbs::{status, trash};
 
-/// Make a cluster of several machines: a folder for each, to be copied there
+/// Set up or extend a cluster on several machines, and manage its client keys
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
-  dfs cluster new 10.0.0.1 10.0.0.2 10.0.0.3   a folder for each; says how to bring them there
-  dfs cluster new a/10.0.0.1 b/10.0.0.2 c/10.0.0.3   they are in racks a, b and c, which get a copy each
-  dfs cluster form                             once all of them run
-  dfs cluster add 10.0.0.4 10.0.0.5            two machines more
-  dfs cluster add --namenode 10.0.0.4          a further namenode, or one for one that is lost
-  dfs cluster key laptop                       what a machine needs to mount it
-  dfs cluster revoke laptop                    that key is lost, or in wrong hands")]
+  dfs cluster new 10.0.0.1 10.0.0.2 10.0.0.3
+      generate a directory for each machine, and print how to install it
+  dfs cluster new a/10.0.0.1 b/10.0.0.2 c/10.0.0.3
+      the same, with the machines in racks a, b and c: one replica per rack
+  dfs cluster form                      initialise it once all nodes are running
+  dfs cluster add 10.0.0.4 10.0.0.5     prepare two more datanodes
+  dfs cluster add --namenode 10.0.0.4   prepare an extra or replacement namenode
+  dfs cluster key laptop                create credentials for a client machine
+  dfs cluster revoke laptop             revoke a lost or compromised key")]
 pub struct Args {
     #[command(subcommand)]
     task: Task,
@@ -36,24 +38,26 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Task {
-    /// Make a new cluster: a datanode for each machine, a namenode for each of the first
+    /// Generate a directory for each machine of a new cluster; every machine gets a datanode, and the first ones also
+    /// get a namenode
     New(New),
-    /// Have the namenodes form their group, which happens once, and wait until every node is there
+    /// Initialise the namenodes' Raft group (needed only once), and wait until every node has joined
     Form,
-    /// Make folders for more machines, with a datanode each, or for one more namenode
+    /// Generate directories for more datanode machines, or for one more namenode
     Add(Add),
-    /// Make a folder with which another machine mounts the cluster
+    /// Generate a directory with the key, certificate and cluster file that a client machine needs
     Key {
-        /// What it is to be called
+        /// Name for the key
         #[arg(value_name = "NAME", value_parser = |name: &str| machines::check_name(name).map(|()| name.to_owned()))]
         name: String,
-        /// For another administrator: it may also change the cluster, as `dfs datanode`, `balance` or `trash keep` do
+        /// Create an administrator key, which can also change the cluster, for example with `dfs datanode`,
+        /// `dfs balance` or `dfs trash keep`
         #[arg(long)]
         admin: bool,
     },
-    /// Have a key refused for ever; what is mounted by it fails
+    /// Permanently revoke a client key; mounts that use it fail
     Revoke {
-        /// As it was called when it was made, or its number, which `dfs clients` shows
+        /// Name of the key, or its ID as shown by `dfs clients`
         #[arg(value_name = "NAME")]
         name: String,
     },
@@ -61,16 +65,17 @@ enum Task {
 
 #[derive(clap::Args, Debug)]
 struct New {
-    /// Names or addresses by which all of them reach each other, each behind RACK/ if it is in one: what fails together
+    /// Host names or addresses at which the machines reach each other; write RACK/MACHINE to assign a rack (a failure
+    /// domain)
     #[arg(value_name = "MACHINE", required = true)]
     machines: Vec<Machine>,
-    /// 1, 3 or 5; default 3, or 1 if there are fewer machines
+    /// Number of namenodes: 1, 3 or 5; default 3, or 1 with fewer than three machines
     #[arg(long, value_name = "N")]
     namenodes: Option<usize>,
-    /// Copies of each chunk
+    /// Number of replicas of each chunk
     #[arg(long, value_name = "N", default_value_t = 3)]
     replication: u8,
-    /// Where the folders are made; default ./dfs-data
+    /// Output directory; default: the directory of the cluster file (./dfs-data)
     #[arg(long)]
     dir: Option<PathBuf>,
     #[command(flatten)]
@@ -79,10 +84,10 @@ struct New {
 
 #[derive(clap::Args, Debug)]
 struct Add {
-    /// A namenode instead, for one machine, which may have a datanode already
+    /// Add a namenode instead of a datanode; takes one machine, which may already run a datanode
     #[arg(long, conflicts_with = "bulk_tcp")]
     namenode: bool,
-    /// As for `new`
+    /// Host names or addresses of the machines; write RACK/MACHINE to assign a rack
     #[arg(value_name = "MACHINE", required = true)]
     machines: Vec<Machine>,
     #[command(flatten)]

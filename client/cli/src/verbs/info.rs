@@ -17,7 +17,7 @@ use crate::remote::Remote;
 use crate::units;
 use crate::verbs::status::NodeNames;
 
-/// Where the bytes of files are: extents, chunks, replicas
+/// Show the extents, chunks and replica locations of files
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs info /data/a.bin\n  dfs --json info /data/a.bin | jq '.chunks[].replicas'")]
 pub struct Args {

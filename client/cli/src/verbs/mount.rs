@@ -23,28 +23,35 @@ use crate::role;
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "Examples:\n  dfs mount /mnt\n  dfs mount -f -o ro,allow_other /mnt\n  dfs umount /mnt",
-    after_help = "For mount(8), umount(8) and fstab, as root:\n  ln -s /path/to/dfs /sbin/mount.dfs\n  \
-                  ln -s /path/to/dfs /sbin/mount.fuse.dfs\n  ln -s /path/to/dfs /sbin/umount.fuse.dfs\n  \
-                  echo '/etc/dfs/cluster.toml /mnt dfs _netdev 0 0' >>/etc/fstab\n  mount /mnt\n\n\
-                  What a mount has to say, for one that bytes were lost, is in /var/log/dfs-mount-DIR.log, or where \
-                  /tmp is if not root's."
+    after_help = "\
+To use mount(8), umount(8) and fstab, run as root:
+  ln -s /path/to/dfs /sbin/mount.dfs
+  ln -s /path/to/dfs /sbin/mount.fuse.dfs
+  ln -s /path/to/dfs /sbin/umount.fuse.dfs
+  echo '/etc/dfs/cluster.toml /mnt dfs _netdev,nosuid,nodev 0 0' >>/etc/fstab
+  mount /mnt
+
+A background mount logs errors, including lost writes, to
+/var/log/dfs-mount-DIR.log. If it does not run as root, it logs to
+dfs-mount-NUMBER.log in the temporary directory."
 )]
 pub struct Args {
-    /// Stay in the foreground until SIGTERM, SIGHUP, Ctrl-C or an unmount
+    /// Run in the foreground until SIGTERM, SIGHUP, Ctrl-C or an unmount
     #[arg(short = 'f', long)]
     foreground: bool,
-    /// ro, cluster=FILE, subdir=DIR, allow_other, root_squash, all_squash, anonuid=N, anongid=N, hard, soft,
-    /// noatime, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg (wait in the
-    /// background), suid, dev, noexec, fsname=NAME, threads=N, remount; options that
-    /// fstab lines carry for others (noauto, nofail, _netdev, x-...) are accepted and ignored
+    /// Comma-separated mount options: ro, cluster=FILE, subdir=DIR, allow_other, root_squash, all_squash, anonuid=N,
+    /// anongid=N, hard, soft, noatime, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg
+    /// (wait in the background), suid, dev, noexec, fsname=NAME, threads=N, remount; generic fstab options (noauto,
+    /// nofail, _netdev, x-...) are accepted and ignored
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
-    /// Where to write the number of the process that serves the mount
+    /// Write the ID of the mount process to this file
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
-    /// Started by another `dfs mount` that goes away: leave its terminal
+    /// Detach from the terminal; `dfs mount` passes this to its background process
     #[arg(long, hide = true)]
     detached: bool,
+    /// Mount point
     dir: PathBuf,
 }
 
