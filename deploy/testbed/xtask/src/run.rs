@@ -45,7 +45,7 @@ pub fn program(ready: Option<&Path>) -> Result<PathBuf> {
 }
 
 fn build_dfs() -> Result<PathBuf> {
-    must(&mut cargo(["build", "--release", "--package", "dfs"]))?;
+    must(&mut cargo(["build", "--release", "--bin", "dfs"]))?;
     built_dfs()
 }
 

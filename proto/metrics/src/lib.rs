@@ -1,0 +1,1 @@
+//! Prometheus metrics, health endpoints and the HTTP server that serves them.
