@@ -1,10 +1,10 @@
-//! The command line as typed: what is common to all verbs. Each verb declares its own flags beside its code.
+//! The command line as typed. Each verb declares its own flags beside its code.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 
-use clap::{ArgAction, Args, Parser, ValueEnum};
+use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser};
 
+use crate::global::Global;
 use crate::verbs::Verb;
 
 const EXAMPLES: &str = "\
@@ -31,37 +31,22 @@ pub struct Cli {
     pub verb: Verb,
 }
 
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Global options")]
-pub struct Global {
-    /// Cluster file, written by `dfs up` or `dfs cluster`
-    #[arg(long, global = true, env = "DFS_CLUSTER", value_name = "FILE", default_value = "./dfs-data/cluster.toml")]
-    pub cluster: PathBuf,
-    /// Print one JSON object, or one per line for a stream of results
-    #[arg(long, global = true)]
-    pub json: bool,
-    /// Suppress progress, notes and warnings; errors are still printed
-    #[arg(short, long, global = true)]
-    pub quiet: bool,
-    /// Print more detail
-    #[arg(short, long, global = true)]
-    pub verbose: bool,
-    /// When to colour the output
-    #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
-    pub color: Color,
-    /// Log filter, such as `debug` or `dfs_client=trace,warn`
-    #[arg(long, global = true, env = "DFS_LOG", value_name = "FILTER")]
-    pub log: Option<String>,
-    /// Print help
-    #[arg(long, global = true, action = ArgAction::Help)]
-    help: Option<bool>,
+/// The definition of the whole command line.
+pub fn command() -> Command {
+    with_help(Cli::command())
 }
 
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Color {
-    Auto,
-    Always,
-    Never,
+pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let mut command = command();
+    let mut matches = command.try_get_matches_from_mut(with_long_names(typed))?;
+    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+}
+
+/// Gives every command `--help`, and `-h` unless the command uses that for human-readable sizes.
+fn with_help(command: Command) -> Command {
+    let taken = command.get_arguments().any(|arg| arg.get_short() == Some('h'));
+    let help = Arg::new("help").long("help").short((!taken).then_some('h')).action(ArgAction::Help).help("Print help");
+    command.arg(help.help_heading("Global options").display_order(usize::MAX)).mut_subcommands(with_help)
 }
 
 /// `find` is typed with one dash (`-name`), as everywhere else; clap knows only two.
@@ -77,7 +62,6 @@ pub fn with_long_names(typed: Vec<OsString>) -> Vec<OsString> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     fn words(line: &str) -> Vec<OsString> {
         line.split_whitespace().map(OsString::from).collect()
@@ -85,7 +69,20 @@ mod tests {
 
     #[test]
     fn the_command_line_is_well_formed() {
-        Cli::command().debug_assert();
+        command().debug_assert();
+    }
+
+    #[test]
+    fn dash_h_prints_help_unless_it_means_human_readable() {
+        fn check(command: &Command, line: &str) {
+            let is_help = |flag| {
+                parse(words(&format!("{line} {flag}"))).is_err_and(|e| e.kind() == clap::error::ErrorKind::DisplayHelp)
+            };
+            let human = command.get_arguments().any(|arg| arg.get_long() == Some("human-readable"));
+            assert_eq!((is_help("--help"), is_help("-h")), (true, !human), "{line}");
+            command.get_subcommands().for_each(|sub| check(sub, &format!("{line} {}", sub.get_name())));
+        }
+        check(&command(), "dfs");
     }
 
     #[test]

@@ -5,8 +5,8 @@ use std::path::Path;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use tokio_util::sync::CancellationToken;
 
-use crate::args::Global;
 use crate::error::{Failure, Result};
+use crate::global::Global;
 use crate::output::Output;
 use crate::remote::Remote;
 use crate::users;

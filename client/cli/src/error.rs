@@ -8,6 +8,8 @@ use std::path::Path;
 use dfs_proto::ErrorKind;
 use serde_json::json;
 
+use crate::text;
+
 /// How a command ended, as scripts see it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
@@ -241,14 +243,21 @@ impl Failure {
             });
             return format!("{object}\n");
         }
-        let mut text = format!("error: {}\n", self.message);
-        for cause in &self.causes {
-            text.push_str(&format!("cause: {cause}\n"));
+        self.text(None)
+    }
+
+    /// The lines for people, escaped and wrapped to `columns`; empty if silent.
+    pub fn text(&self, columns: Option<usize>) -> String {
+        if self.silent {
+            return String::new();
         }
-        if let Some(hint) = &self.hint {
-            text.push_str(&format!("hint: {hint}\n"));
-        }
-        text
+        let mut lines = vec![text::wrap("error: ", &text::escape(&self.message), columns)];
+        lines.extend(self.causes.iter().map(|cause| text::block("cause: ", cause.trim_end(), columns)));
+        lines.extend(self.hint.iter().map(|hint| {
+            // A hint that is only a command has no backticks to protect it.
+            text::block("hint: ", hint, columns.filter(|_| !hint.starts_with("dfs ")))
+        }));
+        lines.join("\n") + "\n"
     }
 }
 

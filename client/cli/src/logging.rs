@@ -1,11 +1,11 @@
 //! The log: warnings of a command, everything of note of a role, on stderr.
 
-use std::io::{self, IsTerminal};
+use std::io;
 
 use tracing_subscriber::EnvFilter;
 
-use crate::args::{Color, Global};
 use crate::error::{Failure, Result};
+use crate::global::Global;
 
 /// Installs the subscriber. A role's log goes to a file that others read, so its lines carry the time;
 /// a command's go to somebody who sees them at once.
@@ -15,11 +15,7 @@ pub fn start(global: &Global, role: bool) -> Result {
     let filter = EnvFilter::try_new(text).map_err(|error| {
         Failure::usage(format!("--log `{text}`: {error}")).hint("for example --log dfs_client=debug,warn")
     })?;
-    let colour = match global.color {
-        Color::Always => true,
-        Color::Never => false,
-        Color::Auto => io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none(),
-    };
+    let colour = global.color.applies_to(&io::stderr());
     // A failed write must not be reported on stderr: that panics when the terminal has closed, before a mount has stored.
     let lines = tracing_subscriber::fmt()
         .log_internal_errors(false)

@@ -33,6 +33,8 @@ use crate::local::scaffold::{self, Founded, make_private_dir};
 
 pub use setup::{Setup, Wishes};
 
+const UNIT: &str = include_str!("../../../deploy/systemd/node.service.in");
+
 /// Their numbers end where that of the administrator is.
 const DATANODES_MAX: usize = (ADMIN_ID.0 - 101) as usize;
 
@@ -278,33 +280,11 @@ fn write_unit(folder: &Layout, member: Member, setup: &Setup) -> Result {
 /// The node as a service of its machine.
 fn unit(member: Member, setup: &Setup) -> String {
     let role = if member.kind == Kind::Namenode { "namenode" } else { "datanode" };
-    let (name, home, program) = (member.name(), setup.home.display(), setup.program.display());
-    format!(
-        "[Unit]
-Description=dfs {role} {name}
-Wants=network-online.target remote-fs-pre.target
-After=network-online.target
-# Mounts with _netdev are gone before this stops: they store their last bytes while they are unmounted.
-# (If {home} itself is on one, take `remote-fs-pre.target` out of both lines: they would wait for each other.)
-Before=remote-fs-pre.target
-RequiresMountsFor={home}
-# Started again however often it ends: what keeps it from running may pass.
-StartLimitIntervalSec=0
-
-[Service]
-ExecStart={program} {role} --config {home}/{name}/{role}.toml
-Restart=always
-RestartSec=2
-# An orderly stop takes 20 seconds at most.
-TimeoutStopSec=60
-LimitNOFILE=1048576
-NoNewPrivileges=yes
-ProtectSystem=full
-
-[Install]
-WantedBy=multi-user.target
-"
-    )
+    // `Wishes` allows no braces in these paths, so one replacement cannot feed the next.
+    UNIT.replace("{role}", role)
+        .replace("{name}", &member.name())
+        .replace("{home}", &setup.home.to_string_lossy())
+        .replace("{program}", &setup.program.to_string_lossy())
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! `dfs`: the one binary. Roles, file verbs, administration and the local cluster, one file per verb.
 
 mod args;
+mod cluster_status;
 mod context;
 mod error;
+mod global;
 mod local;
 mod logging;
 mod machines;
@@ -10,6 +12,8 @@ mod output;
 mod path;
 mod remote;
 mod role;
+mod table;
+mod text;
 mod transfer;
 mod units;
 mod users;
@@ -18,13 +22,12 @@ mod verbs;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-use crate::args::{Cli, Global};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
+use crate::global::Global;
 use crate::verbs::Verb;
 use crate::verbs::mount::helper::{self, Helper};
 
@@ -45,7 +48,7 @@ fn main() -> ExitCode {
         }
     }
     let json = typed.iter().any(|arg| arg == "--json");
-    let cli = match Cli::try_parse_from(args::with_long_names(typed)) {
+    let cli = match args::parse(typed) {
         Ok(cli) => cli,
         Err(error) => return refused(&error, json),
     };
@@ -91,12 +94,12 @@ fn raise_file_limit() {
 /// Runs a verb until it ends or is told to stop. Roles stop by their own rules.
 async fn run(context: &Context, verb: Verb) -> Result {
     if verb.is_role() {
-        return verb.run(context).await;
+        return verb.run(context, args::command).await;
     }
     let grace = verb.interrupt_grace();
     role::interrupt_by_signals(&context.interrupt)?;
     tokio::select! {
-        ended = verb.run(context) => ended,
+        ended = verb.run(context, args::command) => ended,
         () = async { context.interrupt.cancelled().await; tokio::time::sleep(grace).await } => Err(Failure::interrupted()),
     }
 }

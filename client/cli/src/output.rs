@@ -1,12 +1,15 @@
-//! The way out: data on stdout, everything else on stderr, JSON where asked, colour only where it is seen.
+//! Output: results on stdout, everything else on stderr. Text is coloured and wrapped only for a terminal.
 
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 
+use anstyle::AnsiColor;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::args::{Color, Global};
 use crate::error::{Failure, Result, Tally};
+use crate::global::Global;
+use crate::table::Table;
+use crate::text;
 
 /// Where a listing of thousands of lines is gathered before it is written to a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -37,7 +40,7 @@ impl Output {
             verbose: global.verbose,
             stdout_is_terminal,
             stderr_is_terminal: io::stderr().is_terminal(),
-            colour: colour(global.color, stdout_is_terminal, |name| std::env::var(name).ok()),
+            colour: global.color.applies_to(&io::stdout()),
             stdout: Mutex::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout())),
         }
     }
@@ -48,12 +51,36 @@ impl Output {
         stdout.write_all(bytes).map_err(|error| Failure::stdout(&error))
     }
 
-    /// A line of the answer. Somebody who watches sees it at once.
+    /// A line of the answer. A terminal shows it at once.
     pub fn line(&self, line: impl AsRef<[u8]>) -> Result {
         let mut stdout = self.stdout.lock();
         let written = stdout.write_all(line.as_ref()).and_then(|()| stdout.write_all(b"\n"));
         let written = written.and_then(|()| if self.stdout_is_terminal { stdout.flush() } else { Ok(()) });
         written.map_err(|error| Failure::stdout(&error))
+    }
+
+    /// The width of stdout if it is a terminal. Output to a pipe or a file is not wrapped.
+    pub fn columns(&self) -> Option<usize> {
+        self.stdout_is_terminal.then(terminal_columns)
+    }
+
+    fn stderr_columns(&self) -> Option<usize> {
+        self.stderr_is_terminal.then(terminal_columns)
+    }
+
+    /// Sentences of the result, escaped and wrapped as `text::block` does.
+    pub fn say(&self, text: impl AsRef<str>) -> Result {
+        self.line(text::block("", text.as_ref(), self.columns()))
+    }
+
+    pub fn table(&self, table: &Table) -> Result {
+        table.lines(self.columns()).into_iter().try_for_each(|line| self.line(line))
+    }
+
+    /// Writes to stderr after the results so far, so that both streams keep their order in one file.
+    fn tell(&self, text: &str) {
+        let _ = self.flush();
+        tell(text);
     }
 
     /// One JSON object in one line; the schema number goes to its top.
@@ -64,7 +91,7 @@ impl Output {
         self.line(object.to_string())
     }
 
-    /// As `object`, written out at once: for streams that somebody follows.
+    /// As `object`, written out at once: for streams of events.
     pub fn event(&self, object: Value) -> Result {
         self.object(object)?;
         self.flush()
@@ -77,14 +104,14 @@ impl Output {
     /// A remark beside the answer, for people.
     pub fn note(&self, text: impl AsRef<str>) {
         if !self.quiet && !self.json {
-            tell(&format!("{}\n", text.as_ref()));
+            self.tell(&(text::block("", text.as_ref(), self.stderr_columns()) + "\n"));
         }
     }
 
     /// A remark that only `-v` shows.
     pub fn detail(&self, text: impl AsRef<str>) {
         if self.verbose {
-            tell(&format!("{}\n", text.as_ref()));
+            self.tell(&(text::block("", text.as_ref(), self.stderr_columns()) + "\n"));
         }
     }
 
@@ -95,12 +122,12 @@ impl Output {
         if self.json {
             tell(&format!("{}\n", serde_json::json!({"schema": 1, "kind": "warning", "message": text.as_ref()})));
         } else {
-            tell(&format!("warning: {}\n", text.as_ref()));
+            self.tell(&(text::wrap("warning: ", &text::escape(text.as_ref()), self.stderr_columns()) + "\n"));
         }
     }
 
     pub fn failure(&self, failure: &Failure) {
-        tell(&failure.render(self.json));
+        tell(&if self.json { failure.render(true) } else { failure.text(self.stderr_columns()) });
     }
 
     /// Tells about a failed operand and goes on; a closed pipe or Ctrl-C ends the command all the same.
@@ -126,27 +153,29 @@ impl Output {
         if !self.stdout_is_terminal || !name.iter().any(|b| b.is_ascii_control() || *b >= 0x80) {
             return name.into();
         }
-        let shown: String = String::from_utf8_lossy(name)
-            .chars()
-            .flat_map(|c| if c.is_control() { c.escape_default().collect::<Vec<_>>() } else { vec![c] })
-            .collect();
-        shown.into_bytes().into()
+        text::escape(&String::from_utf8_lossy(name)).into_owned().into_bytes().into()
     }
 
     pub fn paint(&self, tone: Tone, text: &str) -> String {
         if !self.colour {
             return text.to_owned();
         }
-        let code = match tone {
-            Tone::Good => "32",
-            Tone::Warn => "33",
-            Tone::Bad => "1;31",
+        let style = match tone {
+            Tone::Good => AnsiColor::Green.on_default(),
+            Tone::Warn => AnsiColor::Yellow.on_default(),
+            Tone::Bad => AnsiColor::Red.on_default().bold(),
         };
-        format!("\x1b[{code}m{text}\x1b[0m")
+        format!("{style}{text}{style:#}")
     }
 }
 
-/// Text beside the answer, on stderr. Where nobody listens any more (`2>&1 | head`) it is nobody's loss.
+/// The width of the terminal, or 80 if it does not report one.
+fn terminal_columns() -> usize {
+    let size = ratatui::crossterm::terminal::window_size().ok();
+    size.map(|size| usize::from(size.columns)).filter(|columns| *columns > 0).unwrap_or(80)
+}
+
+/// Writes to stderr. A closed pipe (`2>&1 | head`) is not an error.
 pub fn tell(text: &str) {
     let _ = io::stderr().write_all(text.as_bytes());
 }
@@ -159,33 +188,9 @@ pub fn put_bytes(object: &mut Value, key: &str, bytes: &[u8]) {
     }
 }
 
-/// `--color` before `NO_COLOR` before `CLICOLOR_FORCE` before what the terminal is.
-fn colour(flag: Color, terminal: bool, env: impl Fn(&str) -> Option<String>) -> bool {
-    match flag {
-        Color::Always => true,
-        Color::Never => false,
-        Color::Auto if env("NO_COLOR").is_some_and(|value| !value.is_empty()) => false,
-        Color::Auto if env("CLICOLOR_FORCE").is_some_and(|value| value != "0") => true,
-        Color::Auto => terminal && env("TERM").is_some_and(|term| term != "dumb"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_flag_beats_no_color_beats_force_beats_the_terminal() {
-        let env = |pairs: &'static [(&str, &str)]| {
-            move |name: &str| pairs.iter().find(|(key, _)| *key == name).map(|(_, value)| value.to_string())
-        };
-        assert!(colour(Color::Always, false, env(&[("NO_COLOR", "1")])));
-        assert!(!colour(Color::Auto, true, env(&[("NO_COLOR", "1"), ("CLICOLOR_FORCE", "1")])));
-        assert!(colour(Color::Auto, false, env(&[("CLICOLOR_FORCE", "1")])));
-        assert!(colour(Color::Auto, true, env(&[("TERM", "xterm")])));
-        assert!(!colour(Color::Auto, true, env(&[("TERM", "dumb")])));
-        assert!(!colour(Color::Auto, false, env(&[("TERM", "xterm")])));
-    }
 
     #[test]
     fn names_that_are_not_text_reach_json_exactly() {

@@ -6,6 +6,7 @@ mod chmod;
 mod chown;
 mod clients;
 mod cluster;
+mod completion;
 mod cp;
 mod datanode;
 mod df;
@@ -18,6 +19,7 @@ mod head;
 mod info;
 mod ln;
 mod ls;
+mod manpages;
 mod mkdir;
 pub mod mount;
 mod mv;
@@ -93,6 +95,11 @@ pub enum Verb {
     Chown(chown::Args),
     Setrep(setrep::Args),
     Info(info::Args),
+
+    // The program itself.
+    Completion(completion::Args),
+    #[command(hide = true)]
+    Manpages(manpages::Args),
 }
 
 impl Verb {
@@ -114,8 +121,11 @@ impl Verb {
         }
     }
 
-    pub async fn run(self, context: &Context) -> Result {
+    /// `command` builds the definition of the whole command line, for the verbs that describe it.
+    pub async fn run(self, context: &Context, command: fn() -> clap::Command) -> Result {
         match self {
+            Verb::Completion(args) => completion::run(context, args, command()),
+            Verb::Manpages(args) => manpages::run(args, command()),
             Verb::Up(args) => up::run(context, args).await,
             Verb::Down(args) => down::run(context, args).await,
             Verb::Cluster(args) => cluster::run(context, args).await,

@@ -11,8 +11,8 @@ use dfs_proto::{ErrorKind, NodeId};
 use super::layout::{Kind, Layout, Member};
 use super::process::{Process, with_log};
 use super::{mounts, scaffold};
+use crate::cluster_status::ask as ask_status;
 use crate::error::{Exit, Failure, Result};
-use crate::verbs::status::ask as ask_status;
 
 /// A cluster of a few processes is ready in 2 s; this covers a machine that is busy.
 const DEADLINE: Duration = Duration::from_secs(30);

@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 
 use self::health::{Health, Word};
 pub use self::health::{Settling, left_to_do};
+use crate::cluster_status::DEADLINE;
+pub use crate::cluster_status::{ask, ask_leader};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::output::Tone;
@@ -31,9 +33,6 @@ pub struct Args {
     #[arg(long)]
     check: bool,
 }
-
-/// After so long the answer is what is known, with exit code 5.
-const DEADLINE: Duration = Duration::from_secs(5);
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
@@ -61,25 +60,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
         context.out.flush()?;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-}
-
-/// The status, or a failure when the deadline of 5 s passes.
-pub async fn ask(dfs: &Dfs) -> Result<Status> {
-    match tokio::time::timeout(DEADLINE, dfs.status_any()).await {
-        Ok(answer) => answer.map_err(Failure::from),
-        Err(_) => Err(Failure::temporary("no namenode answered within 5 s")),
-    }
-}
-
-/// As `ask`, and fails if the answer is not the leader's: no other namenode knows the datanodes.
-pub async fn ask_leader(dfs: &Dfs) -> Result<Status> {
-    let status = ask(dfs).await?;
-    if status.leader != Some(status.from) {
-        return Err(
-            Failure::temporary("the leader does not answer, and only it knows the datanodes").hint("dfs status")
-        );
-    }
-    Ok(status)
 }
 
 fn unreachable(config: &ClusterConfig, failure: Failure) -> Failure {

@@ -1,0 +1,30 @@
+//! Asks the namenodes for the cluster's status, with a deadline.
+
+use std::time::Duration;
+
+use dfs_client::Dfs;
+use dfs_proto::msg::admin::Status;
+
+use crate::error::{Failure, Result};
+
+/// How long a status request may take. After that the command reports what it knows and exits with code 5.
+pub const DEADLINE: Duration = Duration::from_secs(5);
+
+/// The status, or a failure when the deadline of 5 s passes.
+pub async fn ask(dfs: &Dfs) -> Result<Status> {
+    match tokio::time::timeout(DEADLINE, dfs.status_any()).await {
+        Ok(answer) => answer.map_err(Failure::from),
+        Err(_) => Err(Failure::temporary("no namenode answered within 5 s")),
+    }
+}
+
+/// As `ask`, and fails if the answer is not the leader's: no other namenode knows the datanodes.
+pub async fn ask_leader(dfs: &Dfs) -> Result<Status> {
+    let status = ask(dfs).await?;
+    if status.leader != Some(status.from) {
+        return Err(
+            Failure::temporary("the leader does not answer, and only it knows the datanodes").hint("dfs status")
+        );
+    }
+    Ok(status)
+}
