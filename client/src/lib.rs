@@ -3,38 +3,23 @@
 //! Everything here runs inside a tokio runtime. Bytes written are kept in memory until they are
 //! committed, uploaded in the background, and overlaid on what is read.
 
-mod admin;
-mod client;
+mod api;
+mod chunk;
+mod cluster;
 mod config;
 mod deadline;
-mod dfs;
+mod engine;
 mod error;
-mod failures;
-mod file;
 mod heat;
-mod holding;
-mod leader;
-mod lent;
-mod locks;
-mod namespace;
-mod nodes;
-mod open;
-mod opened_ahead;
-mod paths;
-mod private;
+mod inode;
 mod ranges;
-mod read;
-mod session;
-mod session_file;
-mod watch;
-mod write;
 
+pub use api::dfs::Dfs;
+pub use api::file::{Fallocate, File, OpenMode};
+pub use api::locks::Chance;
+pub use api::namespace::{Made, MakeOptions};
+pub use api::paths::{Walk, WalkEntry};
 pub use config::{ClusterConfig, MountDir, NodeAddr, Options};
-pub use dfs::Dfs;
 pub use dfs_rpc::TlsFiles;
+pub use engine::kernel_cache::{Mark, TakeBack};
 pub use error::{Error, Result};
-pub use file::{Fallocate, File, OpenMode};
-pub use lent::{Mark, TakeBack};
-pub use locks::Chance;
-pub use namespace::{Made, MakeOptions};
-pub use paths::{Walk, WalkEntry};

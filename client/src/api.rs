@@ -1,0 +1,8 @@
+//! The public methods of `Dfs` and `File`.
+
+pub(crate) mod admin;
+pub(crate) mod dfs;
+pub(crate) mod file;
+pub(crate) mod locks;
+pub(crate) mod namespace;
+pub(crate) mod paths;

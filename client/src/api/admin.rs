@@ -1,0 +1,394 @@
+//! What an administrator asks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dfs_proto::msg::admin::{
+    AdminReply, AdminRequest, Balance, ClientStatus, DutyChange, DutyPlan, FileInfo, FsckReport, Member, NamenodeDisk,
+    Snapshots, Status, Trash,
+};
+use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
+use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
+use dfs_proto::msg::pages::StatusCursor;
+use dfs_proto::{ErrorKind, InodeId, Name, NodeId, Plane, Role};
+use dfs_rpc::{Target, call};
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+
+use crate::api::dfs::Dfs;
+use crate::config::NodeAddr;
+use crate::deadline::Deadline;
+use crate::error::{Error, Result, unexpected_answer};
+
+/// A namenode that does not tell its status by then counts as away.
+const STATUS: Duration = Duration::from_secs(5);
+
+/// For a namenode to look at its disk.
+const DISK: Duration = Duration::from_secs(1);
+
+/// Once somebody has answered, how long the leader gets to answer too.
+const LEADER_GRACE: Duration = Duration::from_secs(1);
+
+/// A datanode has to open a folder, make its parts and sync them.
+const MANAGE: Duration = Duration::from_secs(30);
+
+/// Work that visits every row takes its time.
+const THOROUGH: Duration = Duration::from_secs(600);
+
+/// For clients to store what they did, and for files that are synced all the time to be committed.
+const SNAPSHOT: Duration = Duration::from_secs(60);
+
+/// Mostly it is a moment's work.
+const SNAPSHOT_ATTEMPT: Duration = Duration::from_secs(2);
+
+/// A leader answers by then that a change still runs, and is asked again.
+const CHANGE: Duration = Duration::from_secs(25);
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+impl Dfs {
+    /// The status as the leader sees it, or, without one, as any namenode that answers within 5 s does.
+    pub async fn status_any(&self) -> Result<Status> {
+        let group = &self.client.group;
+        let known = group.targets();
+        let (index, status) = self.status_of_known().await?;
+        if status.leader.is_none_or(|leader| leader == status.from) {
+            return Ok(status);
+        }
+        // The leader may be new to this client, or have another address.
+        group.learn_from(index).await;
+        if group.targets() == known {
+            return Ok(status);
+        }
+        Ok(self.status_of_known().await.map_or(status, |(_, status)| status))
+    }
+
+    /// As `status_any`, among the namenodes at their known addresses; with the index of the one that answered.
+    async fn status_of_known(&self) -> Result<(usize, Status)> {
+        let group = &self.client.group;
+        let ask = |index| async move { (index, self.status_page(index, StatusCursor::default()).await) };
+        let mut answers: FuturesUnordered<_> =
+            (0..group.len()).filter(|index| !group.is_gone(*index)).map(ask).collect();
+        let mut best = None;
+        let mut failure = Error::new(ErrorKind::Unavailable, "no namenode answers");
+        let mut grace = Deadline::NEVER;
+        while let Ok(Some((index, answer))) = grace.bound("the leader's status is awaited", answers.next()).await {
+            let whole = match answer {
+                Ok((first, next)) => self.join_status(index, first, next).await,
+                Err(error) => Err(error),
+            };
+            match whole {
+                Ok(status) if status.leader == Some(status.from) => return Ok((index, status)),
+                Ok(status) => {
+                    if best.is_none() {
+                        grace = Deadline::after(LEADER_GRACE);
+                    }
+                    best.get_or_insert((index, status));
+                }
+                Err(error) => failure = error,
+            }
+        }
+        best.ok_or_else(|| {
+            Error::new(ErrorKind::Unavailable, format!("no namenode answers; the last error: {failure}"))
+                .with_hint("are they running? `dfs up` starts a local cluster")
+        })
+    }
+
+    /// Adds the remaining pages to the first one.
+    async fn join_status(&self, index: usize, mut status: Status, mut next: Option<StatusCursor>) -> Result<Status> {
+        while let Some(from) = next {
+            let (page, after) = self.status_page(index, from).await?;
+            if (page.leader, page.term) != (status.leader, status.term) {
+                return Err(Error::new(ErrorKind::Unavailable, "the leader changed while its status was read"));
+            }
+            if after.is_some_and(|after| after <= from) {
+                return Err(unexpected_answer("StatusPage"));
+            }
+            status.join_page(page);
+            next = after;
+        }
+        Ok(status)
+    }
+
+    async fn status_page(&self, index: usize, from: StatusCursor) -> Result<(Status, Option<StatusCursor>)> {
+        let group = &self.client.group;
+        let mut answer = group.ask(index, &MetaRequest::Admin(AdminRequest::StatusPage { from }), STATUS).await;
+        // An older namenode cannot decode the request.
+        if from == StatusCursor::default() && answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Malformed) {
+            answer = group.ask(index, &MetaRequest::Admin(AdminRequest::Status), STATUS).await;
+        }
+        let MetaReply::Admin(reply) = answer? else { return Err(unexpected_answer("StatusPage")) };
+        match *reply {
+            AdminReply::StatusPage { status, next } => Ok((*status, next)),
+            AdminReply::Status(status) => Ok((*status, None)),
+            _ => Err(unexpected_answer("StatusPage")),
+        }
+    }
+
+    /// How much room the namenodes have for their logs and states; those that do not answer within 1 s are left out.
+    pub async fn namenode_disks(&self) -> Vec<NamenodeDisk> {
+        let group = &self.client.group;
+        let request = MetaRequest::Admin(AdminRequest::Disk);
+        let known = (0..group.len()).filter(|index| !group.is_gone(*index));
+        let answers = join_all(known.map(|index| group.ask(index, &request, DISK))).await;
+        let disk = |answer| match answer {
+            Ok(MetaReply::Admin(reply)) => match *reply {
+                AdminReply::Disk(disk) => Some(disk),
+                _ => None,
+            },
+            _ => None,
+        };
+        answers.into_iter().filter_map(disk).collect()
+    }
+
+    /// The leading namenode, waited for until the deadline.
+    pub async fn leader(&self) -> Result<NodeAddr> {
+        let deadline = self.client.deadline();
+        loop {
+            let leader = match self.status_any().await {
+                Ok(status) if status.leader == Some(status.from) => {
+                    let leader = self.group_members().await?.members.into_iter().find(|node| node.node == status.from);
+                    leader.map(|node| NodeAddr { id: node.node, name: node.name, addr: node.addr })
+                }
+                Ok(_) => None,
+                Err(error) if deadline.passed() => return Err(error),
+                Err(_) => None,
+            };
+            if let Some(leader) = leader {
+                return Ok(leader);
+            }
+            if deadline.passed() {
+                return Err(Error::new(ErrorKind::Unavailable, "the namenodes have no leader")
+                    .with_hint("a majority of them must be up; `dfs status` shows which are"));
+            }
+            tokio::time::sleep(deadline.cap(PAUSE)).await;
+        }
+    }
+
+    /// Who the namenodes are, as the one sees it that leads; or, without one, as any does that answers within 5 s.
+    /// The client goes by that from then on.
+    pub async fn group_members(&self) -> Result<GroupStatus> {
+        let group = &self.client.group;
+        let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
+        let ask = |index| {
+            let request = &request;
+            async move { group.ask(index, request, STATUS).await }
+        };
+        // The leader may be missing from the configuration or have another address: the others know where it is.
+        let mut best: Option<GroupStatus> = None;
+        for _ in 0..2 {
+            let known = group.targets();
+            let mut answers: FuturesUnordered<_> = (0..known.len()).map(ask).collect();
+            let mut grace = Deadline::NEVER;
+            while let Ok(Some(answer)) = grace.bound("the leader is awaited", answers.next()).await {
+                let Ok(MetaReply::Admin(reply)) = answer else { continue };
+                let AdminReply::Group(GroupReply::Members(status)) = *reply else { continue };
+                group.learn(&status);
+                if status.leader == Some(status.from) {
+                    return Ok(status);
+                }
+                if best.is_none() {
+                    grace = Deadline::after(LEADER_GRACE);
+                }
+                best.get_or_insert(status);
+            }
+            drop(answers);
+            if group.targets() == known {
+                break;
+            }
+        }
+        best.ok_or_else(|| Error::new(ErrorKind::Unavailable, "no namenode answers"))
+    }
+
+    /// What each namenode says of the group and of itself; those that do not answer are missing.
+    pub async fn each_namenode(&self) -> Vec<GroupStatus> {
+        let group = &self.client.group;
+        let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
+        let ask = |index| {
+            let request = &request;
+            async move {
+                match group.ask(index, request, LEADER_GRACE).await {
+                    Ok(MetaReply::Admin(reply)) => match *reply {
+                        AdminReply::Group(GroupReply::Members(status)) => Some(status),
+                        _ => None,
+                    },
+                    _ => None,
+                }
+            }
+        };
+        let asked = (0..group.len()).filter(|index| !group.is_gone(*index)).map(ask);
+        futures::future::join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// Changes the group of namenodes, and returns when that is done.
+    pub async fn change_group(&self, request: GroupRequest) -> Result<GroupReply> {
+        let request = MetaRequest::Admin(AdminRequest::Group(request));
+        let deadline = Deadline::after(THOROUGH);
+        match self.client.group.call(&request, CHANGE, deadline).await? {
+            MetaReply::Admin(reply) => match *reply {
+                AdminReply::Group(reply) => Ok(reply),
+                _ => Err(unexpected_answer("Group")),
+            },
+            _ => Err(unexpected_answer("Group")),
+        }
+    }
+
+    /// Checks everything at and below `root`.
+    pub async fn fsck(&self, root: InodeId) -> Result<FsckReport> {
+        match self.admin(AdminRequest::Fsck { root }, THOROUGH).await? {
+            AdminReply::Fsck(report) => Ok(report),
+            _ => Err(unexpected_answer("Fsck")),
+        }
+    }
+
+    /// Extents of a file and the replicas behind them. They are read in pages, so the result for a large file that is
+    /// being written is not a snapshot.
+    pub async fn file_info(&self, inode: InodeId) -> Result<FileInfo> {
+        let (mut extents, mut chunks) = (Vec::new(), BTreeMap::new());
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let reply = match self.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await {
+                // An older namenode cannot decode the request.
+                Err(error) if from == 0 && error.kind == ErrorKind::Malformed => {
+                    self.admin(AdminRequest::FileInfo { inode }, STATUS).await?
+                }
+                reply => reply?,
+            };
+            let page;
+            (page, next) = match reply {
+                AdminReply::FileInfoPage { info, next } if next.is_none_or(|next| next > from) => (info, next),
+                AdminReply::FileInfo(info) => (info, None),
+                _ => return Err(unexpected_answer("FileInfoPage")),
+            };
+            extents.extend(page.extents);
+            chunks.extend(page.chunks.into_iter().map(|chunk| (chunk.chunk, chunk)));
+        }
+        Ok(FileInfo { extents, chunks: chunks.into_values().collect() })
+    }
+
+    /// Makes the leader write its state down and purge its log.
+    pub async fn purge_log(&self) -> Result<()> {
+        self.admin(AdminRequest::PurgeLog, THOROUGH).await.map(|_| ())
+    }
+
+    /// Gives a datanode another duty, or only says what that would mean.
+    ///
+    /// # Errors
+    /// `NotFound` without such a datanode, `InvalidArgument` for a step that cannot be taken from where it is,
+    /// `NotEmpty` for a removal that would lose data.
+    pub async fn change_duty(&self, node: NodeId, change: DutyChange, dry_run: bool) -> Result<DutyPlan> {
+        match self.admin(AdminRequest::ChangeDuty { node, change, dry_run }, THOROUGH).await? {
+            AdminReply::DutyPlan(plan) => Ok(*plan),
+            _ => Err(unexpected_answer("ChangeDuty")),
+        }
+    }
+
+    /// Has datanodes (none: all that are live) verify every replica again; `status_any` shows how far they are.
+    pub async fn scrub(&self, nodes: Vec<NodeId>) -> Result<()> {
+        self.admin(AdminRequest::Scrub { nodes }, STATUS).await.map(|_| ())
+    }
+
+    /// Who has a session.
+    pub async fn clients(&self) -> Result<Vec<ClientStatus>> {
+        match self.admin(AdminRequest::Clients, STATUS).await? {
+            AdminReply::Clients(clients) => Ok(clients),
+            _ => Err(unexpected_answer("Clients")),
+        }
+    }
+
+    /// Has a client's or administrator's certificate refused for ever. Its sessions end; what it was permitted to read or to
+    /// write of single chunks it may for another ten minutes.
+    pub async fn revoke(&self, client: NodeId) -> Result<()> {
+        self.admin(AdminRequest::Revoke { client }, STATUS).await.map(|_| ())
+    }
+
+    /// Says whether and from when on chunks are moved from full datanodes to empty ones; `status_any` shows how far
+    /// that is.
+    pub async fn set_balance(&self, wanted: Balance) -> Result<()> {
+        self.admin(AdminRequest::SetBalance(wanted), STATUS).await.map(|_| ())
+    }
+
+    /// Says whether and for how long what is removed is kept; `status_any` shows it.
+    pub async fn set_trash(&self, wanted: Trash) -> Result<()> {
+        self.admin(AdminRequest::SetTrash(wanted), STATUS).await.map(|_| ())
+    }
+
+    /// Takes a snapshot of the whole tree, of which everything is part that clients had done before. Answers how many of them
+    /// did not say in time that they had stored it.
+    ///
+    /// # Errors
+    /// `Exists` for a name that another one has.
+    pub async fn take_snapshot(&self, name: &Name) -> Result<u32> {
+        let request = AdminRequest::TakeSnapshot { name: name.clone(), mark: rand::random() };
+        // A leader that dies meanwhile says nothing: soon asked again, whoever leads then knows the request by its mark.
+        match self.admin_until(request, SNAPSHOT_ATTEMPT, Deadline::after(SNAPSHOT)).await? {
+            AdminReply::SnapshotTaken { late } => Ok(late),
+            _ => Err(unexpected_answer("TakeSnapshot")),
+        }
+    }
+
+    /// Removes a snapshot, and a little later what only it had.
+    ///
+    /// # Errors
+    /// `NotFound` if there is none of that name.
+    pub async fn remove_snapshot(&self, name: &Name) -> Result<()> {
+        let was_there = self.snapshots().await?.list.iter().any(|snapshot| snapshot.name == *name);
+        match self.admin(AdminRequest::RemoveSnapshot { name: name.clone() }, STATUS).await {
+            // A request of which no answer came, and that was sent again, may have done it.
+            Err(error) if error.kind == ErrorKind::NotFound && was_there => Ok(()),
+            done => done.map(|_| ()),
+        }
+    }
+
+    pub async fn snapshots(&self) -> Result<Snapshots> {
+        match self.admin(AdminRequest::Snapshots, STATUS).await? {
+            AdminReply::Snapshots(snapshots) => Ok(snapshots),
+            _ => Err(unexpected_answer("Snapshots")),
+        }
+    }
+
+    /// Asks one datanode something that concerns it alone.
+    ///
+    /// # Errors
+    /// `Unavailable` or `Timeout` if it does not answer; otherwise its refusal.
+    pub async fn manage(&self, node: ReplicaAt, request: Manage) -> Result<ManageReply> {
+        let target = Target { plane: Plane::Data, role: Role::Datanode, node: node.node, addr: node.addr };
+        let asked = async {
+            let connection = self.client.data.get(&target).await?;
+            call(&connection, &DataRequest::Manage(request), MANAGE).await
+        };
+        asked.await.map_err(Error::from)
+    }
+
+    /// Once in a cluster's life: forms the namenode group of `members`. Sent to the first namenode of the
+    /// configuration; tried again until it answers or the deadline passes.
+    pub async fn initialize(&self, members: Vec<Member>, default_replication: u8, min_copies: u8) -> Result<()> {
+        let cluster = self.client.config.cluster;
+        let request =
+            MetaRequest::Admin(AdminRequest::Initialize { cluster, members, default_replication, min_copies });
+        let deadline = self.client.deadline();
+        loop {
+            let error = match self.client.group.ask(0, &request, deadline.cap(STATUS)).await {
+                Ok(_) => return Ok(()),
+                Err(error) => error,
+            };
+            if !error.kind().retryable() || deadline.passed() {
+                return Err(error.into());
+            }
+            tokio::time::sleep(deadline.cap(PAUSE)).await;
+        }
+    }
+
+    async fn admin(&self, request: AdminRequest, attempt: Duration) -> Result<AdminReply> {
+        self.admin_until(request, attempt, Deadline::after(self.client.options.op_deadline.max(attempt))).await
+    }
+
+    async fn admin_until(&self, request: AdminRequest, attempt: Duration, deadline: Deadline) -> Result<AdminReply> {
+        match self.client.group.call(&MetaRequest::Admin(request), attempt, deadline).await? {
+            MetaReply::Admin(reply) => Ok(*reply),
+            _ => Err(unexpected_answer("an administrator's request")),
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Locks of files. They belong to the session: what it held is gone when it has ended, and whoever relied
+//! on a lock must ask `holds_session` before it goes on.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_proto::limits::LOCK_WAIT_MAX_MS;
+use dfs_proto::msg::meta::{Answer, LockClaim, LockOwner, LockRange, MetaReply, MetaRequest, Op, Query};
+use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+use tracing::debug;
+
+use crate::api::dfs::Dfs;
+use crate::cluster::leader::ATTEMPT;
+use crate::cluster::session::Session;
+use crate::deadline::Deadline;
+use crate::engine::locks::book::Book;
+use crate::error::{Error, Result, unexpected_answer};
+
+/// What came of waiting for a lock.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Chance {
+    /// Ask for the lock now.
+    Now,
+    /// As `Now`, and there is no place in the queue: the cluster was not asked.
+    Here,
+    /// Wait again: the place in the queue is kept for a moment.
+    NotYet,
+}
+
+impl Dfs {
+    /// The session that locks are taken in from now on.
+    pub async fn lock_session(&self) -> Result<SessionId> {
+        self.client.session(self.client.deadline()).await.map(|session| session.id())
+    }
+
+    /// Takes a lock in this very session, or fails with `WouldBlock`. Says whether the cluster was not asked for it.
+    pub async fn lock(&self, session: SessionId, inode: InodeId, claim: LockClaim) -> Result<bool> {
+        let current = self.current(session)?;
+        let Some(mut book) = self.book(session, inode).await? else {
+            return self.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|()| false);
+        };
+        if book.is_full() {
+            book = self.client.return_delegation(inode, book).await?;
+        }
+        if !book.decides() && book.wants_delegation() {
+            self.client.told_of(inode).await?;
+            book = self.client.take_delegation(current.clone(), inode, book).await?;
+        }
+        if !book.decides() {
+            let locked = self.change_locks(&current, inode, Op::Lock { inode, claim }).await;
+            locked.inspect_err(|error| book.doubt_after(error))?;
+        } else if !self.holds_session(session).await? {
+            return Err(lost());
+        } else if book.in_the_way(&claim).is_some() {
+            return Err(Error::new(ErrorKind::WouldBlock, format!("inode {inode} is locked there")));
+        }
+        book.locked(claim, Instant::now());
+        Ok(book.decides())
+    }
+
+    /// Gives locks of this very session back.
+    pub async fn unlock(&self, session: SessionId, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<()> {
+        let current = self.current(session)?;
+        let Some(mut book) = self.book(session, inode).await? else {
+            return self.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await;
+        };
+        if !book.decides() {
+            let unlocked = self.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await;
+            unlocked.inspect_err(|error| book.doubt_after(error))?;
+        } else if !self.holds_session(session).await? {
+            return Err(lost());
+        }
+        book.unlocked(owner, range);
+        Ok(())
+    }
+
+    /// Whether this client gives the file's locks by itself: then nobody else gets one before everything is stored that has
+    /// been written by now, and unlocking need not see to it.
+    pub fn gives_locks(&self, inode: InodeId) -> bool {
+        self.client.locks.decide(inode)
+    }
+
+    /// The first lock in the way of a claim, and whether it is this client's.
+    pub async fn test_lock(&self, inode: InodeId, claim: LockClaim) -> Result<Option<(LockClaim, bool)>> {
+        let own = self.client.sessions.current().map(|session| session.id());
+        // Held until there is an answer: with a delegation the cluster no longer knows of locks here.
+        let book = match own.filter(|_| self.client.locks.has(inode)) {
+            Some(session) => self.book(session, inode).await?.map(|book| (session, book)),
+            None => None,
+        };
+        if let Some((session, book)) = &book
+            && book.decides()
+            && self.holds_session(*session).await?
+        {
+            return Ok(book.in_the_way(&claim).map(|claim| (claim, true)));
+        }
+        match self.client.query(&Caller::ROOT, Query::TestLock { inode, claim }).await? {
+            Answer::Lock(found) => Ok(found.map(|(session, claim)| (claim, Some(session) == own))),
+            _ => Err(unexpected_answer("TestLock")),
+        }
+    }
+
+    /// Waits until a claim has a chance, some seconds at most. Dropped in the middle, it leaves a place in
+    /// the queue that is soon given up; `stop_waiting` gives it up at once.
+    pub async fn await_lock(
+        &self,
+        session: SessionId,
+        inode: InodeId,
+        claim: LockClaim,
+        detect_deadlock: bool,
+    ) -> Result<Chance> {
+        self.current(session)?;
+        if self.client.locks.has(inode)
+            && let Some(book) = self.book(session, inode).await?
+        {
+            // A place in the queue would be left behind by who gets the delegation.
+            if book.wants_delegation() || book.decides() && book.in_the_way(&claim).is_none() {
+                return Ok(Chance::Here);
+            }
+            // Whoever waits does so in the cluster's queue, where circles are noticed.
+            if book.decides() {
+                self.client.return_delegation(inode, book).await?;
+            }
+        }
+        let wait_ms = LOCK_WAIT_MAX_MS;
+        let request = MetaRequest::AwaitLock { session, inode, claim, detect_deadlock, wait_ms };
+        let attempt = ATTEMPT + Duration::from_millis(wait_ms);
+        match self.client.group.call(&request, attempt, self.client.deadline()).await {
+            Ok(MetaReply::Done) => Ok(Chance::Now),
+            Ok(_) => Err(unexpected_answer("AwaitLock")),
+            Err(failed) if failed.error.kind == ErrorKind::WouldBlock => Ok(Chance::NotYet),
+            Err(failed) => Err(self.lock_error(session, failed.error)),
+        }
+    }
+
+    /// Says, in the background, that nobody waits for a claim any more.
+    pub fn stop_waiting(&self, session: SessionId, inode: InodeId, claim: LockClaim) {
+        let client = self.client.clone();
+        tokio::spawn(async move {
+            let request = MetaRequest::AwaitLock { session, inode, claim, detect_deadlock: false, wait_ms: 0 };
+            if let Err(failed) = client.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
+                debug!(%inode, error = %failed.error, "place in a queue not given up");
+            }
+        });
+    }
+
+    /// Whether what this session holds is certainly still held. Costs nothing while the lease is fresh; a
+    /// client that was cut off for longer asks first.
+    pub async fn holds_session(&self, session: SessionId) -> Result<bool> {
+        let Some(current) = self.client.sessions.current().filter(|current| current.id() == session) else {
+            return Ok(false);
+        };
+        if current.lease_lasts() {
+            return Ok(true);
+        }
+        let deadline = self.client.deadline();
+        while !current.lease_lasts() {
+            // What is open is announced with the next renewal.
+            if let Err(error) = self.client.sessions.renew(&current).await {
+                debug!(%session, %error, "locks are lost");
+                self.client.session_expired(session);
+                return Ok(false);
+            }
+            if deadline.passed() {
+                return Err(Error::new(ErrorKind::Timeout, "it is not known whether locks are still held"));
+            }
+        }
+        Ok(true)
+    }
+
+    fn current(&self, session: SessionId) -> Result<Arc<Session>> {
+        self.client.sessions.current().filter(|current| current.id() == session).ok_or_else(lost)
+    }
+
+    /// What is known of a file's locks, for this caller alone. `None`: nothing is noted, as this client may have nothing
+    /// for itself.
+    async fn book(&self, session: SessionId, inode: InodeId) -> Result<Option<OwnedMutexGuard<Book>>> {
+        if !self.client.private.is_wanted() {
+            return Ok(None);
+        }
+        let book = self.client.locks.of(inode, session);
+        let deadline = self.client.deadline();
+        let mut book = deadline.bound("other locks of the file come and go", book.lock_owned()).await?;
+        // There may be another session meanwhile, and its locks in the book.
+        self.current(session)?;
+        book.enter(session, Instant::now());
+        Ok(Some(book))
+    }
+
+    async fn change_locks(&self, session: &Arc<Session>, inode: InodeId, op: Op) -> Result<()> {
+        self.client.told_of(inode).await?;
+        match self.client.mutate_in(session, &Caller::ROOT, op, self.client.deadline()).await {
+            Ok(_) => Ok(()),
+            Err(failed) => Err(self.lock_error(session.id(), failed.error)),
+        }
+    }
+
+    fn lock_error(&self, session: SessionId, error: Error) -> Error {
+        if error.kind != ErrorKind::SessionExpired {
+            return error;
+        }
+        self.client.session_expired(session);
+        lost()
+    }
+}
+
+fn lost() -> Error {
+    Error::new(ErrorKind::NoLocks, "the session with the cluster expired, and its locks with it")
+}

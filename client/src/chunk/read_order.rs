@@ -1,0 +1,88 @@
+//! The order in which neighbouring blocks are read from a disk of this machine. Several are wanted at once, by threads
+//! that overtake each other; but only what is read one behind the other does the kernel read ahead of, and in large pieces.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+
+/// How long anybody waits for the one in front. The order is good for speed and nothing else.
+const PATIENCE: Duration = Duration::from_millis(500);
+
+/// One reader's place in the order, until it is dropped.
+pub(crate) struct Turn {
+    before: Option<Arc<End>>,
+    end: Arc<End>,
+}
+
+/// Whether a turn is over.
+#[derive(Default)]
+pub(crate) struct End {
+    is_here: Mutex<bool>,
+    came: Condvar,
+}
+
+impl Turn {
+    /// The turn that comes when the one `before` is over; at once if there is none.
+    pub fn behind(before: Option<Arc<End>>) -> Turn {
+        Turn { before, end: Arc::default() }
+    }
+
+    pub fn end(&self) -> Arc<End> {
+        self.end.clone()
+    }
+
+    /// Blocks until it comes, or the one before takes too long.
+    pub fn wait(&self) {
+        self.wait_at_most(PATIENCE);
+    }
+
+    fn wait_at_most(&self, patience: Duration) {
+        if let Some(before) = &self.before {
+            let mut is_over = before.is_here.lock();
+            before.came.wait_while_for(&mut is_over, |is_over| !*is_over, patience);
+        }
+    }
+
+    #[cfg(test)]
+    pub fn follows(&self, other: &Turn) -> bool {
+        self.before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &other.end))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        *self.end.is_here.lock() = true;
+        self.end.came.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn turns_come_one_behind_the_other() {
+        let mut given = vec![Turn::behind(None)];
+        for _ in 0..3 {
+            given.push(Turn::behind(given.last().map(Turn::end)));
+        }
+        let order = Mutex::new(Vec::new());
+        std::thread::scope(|scope| {
+            for (number, turn) in given.into_iter().enumerate().rev() {
+                let order = &order;
+                scope.spawn(move || {
+                    turn.wait_at_most(Duration::from_secs(60));
+                    order.lock().push(number);
+                });
+            }
+        });
+        assert_eq!(order.into_inner(), [0, 1, 2, 3]);
+    }
+
+    #[test]
+    fn nobody_waits_for_ever() {
+        let hangs = Turn::behind(None);
+        Turn::behind(Some(hangs.end())).wait_at_most(Duration::from_millis(1));
+    }
+}

@@ -1,0 +1,6 @@
+//! Connections to the namenodes and datanodes, and the session.
+
+pub(crate) mod datanodes;
+pub(crate) mod leader;
+pub(crate) mod session;
+pub(crate) mod session_file;

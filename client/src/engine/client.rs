@@ -1,0 +1,356 @@
+//! What all clones of a `Dfs` share, and the calls everything else is made of.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
+use dfs_proto::{Caller, ErrorKind, NodeId, SessionId, Timestamp};
+use dfs_rpc::{Endpoint, Moment, Pool, Tls};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use crate::cluster::datanodes::Nodes;
+use crate::cluster::leader::{ATTEMPT, Answered, CallError, Group};
+use crate::cluster::session::{Renewed, Session, Sessions, Ticket, session_lost};
+use crate::cluster::session_file::SessionFiles;
+use crate::config::{ClusterConfig, Options};
+use crate::deadline::Deadline;
+use crate::engine::cache::Watch;
+use crate::engine::locks::Books;
+use crate::engine::open::Files;
+use crate::engine::open::prefetch::OpenedAhead;
+use crate::engine::open::tracking::Holding;
+use crate::engine::private::{Change, Private};
+use crate::engine::read::Reads;
+use crate::engine::write::Writes;
+use crate::error::{Error, Result, unexpected_answer};
+
+pub(crate) struct Client {
+    pub config: ClusterConfig,
+    pub options: Options,
+    /// Connections to namenodes. They have a UDP socket of their own, so that a small request does not
+    /// queue behind bulk bytes.
+    meta: Pool,
+    /// Connections to datanodes.
+    pub data: Pool,
+    pub group: Arc<Group>,
+    pub sessions: Sessions,
+    pub session_files: SessionFiles,
+    pub nodes: Nodes,
+    pub files: Files,
+    pub holding: Arc<Holding>,
+    pub ahead: OpenedAhead,
+    pub locks: Books,
+    pub writes: Writes,
+    pub reads: Reads,
+    pub watch: Arc<Watch>,
+    pub private: Arc<Private>,
+    /// Cancelled by `shutdown`.
+    pub stopped: CancellationToken,
+}
+
+impl Client {
+    /// Must be called within a tokio runtime.
+    pub fn new(config: &ClusterConfig, options: Options) -> Result<Arc<Client>> {
+        let tls = Tls::load(&config.tls)?;
+        if tls.identity().cluster != config.cluster {
+            return Err(Error::new(
+                ErrorKind::Forbidden,
+                format!("the certificate is of cluster {}, not of {}", tls.identity().cluster, config.cluster),
+            ));
+        }
+        let meta = Pool::new(Endpoint::client_on(&options.network, &tls)?);
+        let data = Pool::new(Endpoint::client_on(&options.network, &tls)?);
+        let namenodes = config.namenodes.iter().map(|node| (node.id, node.addr));
+        let group = Arc::new(Group::new(meta.clone(), namenodes));
+        let client = Arc::new(Client {
+            sessions: Sessions::new(group.clone(), &options.description),
+            session_files: SessionFiles::new(options.session_folder.clone(), &tls.identity()),
+            nodes: Nodes::default(),
+            files: Files::default(),
+            holding: Arc::default(),
+            ahead: OpenedAhead::default(),
+            locks: Books::default(),
+            writes: Writes::new(&options),
+            reads: Reads::new(&options),
+            watch: Arc::new(Watch::new()),
+            // Without the stream on which they are told nobody could ask for a directory.
+            private: Private::new(options.write_behind && options.remember),
+            config: config.clone(),
+            options,
+            meta,
+            data,
+            group,
+            stopped: CancellationToken::new(),
+        });
+        client.start_committer();
+        client.start_writeback_clock();
+        client.start_watching();
+        client.start_sending_names();
+        client.start_telling();
+        client.start_closing_local_files();
+        Ok(client)
+    }
+
+    pub fn deadline(&self) -> Deadline {
+        Deadline::of(&self.options)
+    }
+
+    /// The session, opened and kept alive from then on.
+    pub async fn session(self: &Arc<Self>, deadline: Deadline) -> Result<Arc<Session>> {
+        let (session, opened) = self.sessions.ensure(deadline).await?;
+        if opened {
+            self.session_files.keep(session.id());
+            tokio::spawn(keep_alive(Arc::downgrade(self), session.clone()));
+            if self.files.any_open() {
+                // From an earlier session, which has expired. Files that still have a name are kept from here on.
+                let (client, session) = (self.clone(), session.clone());
+                tokio::spawn(async move { client.announce(&session).await });
+            }
+        }
+        Ok(session)
+    }
+
+    /// A change of the namespace, done exactly once. If the session has expired before anything was sent
+    /// out it is done in a new one.
+    pub async fn mutate(self: &Arc<Self>, caller: &Caller, mut op: Op) -> Result<OpReply> {
+        let _busy = match self.change_privately(caller, &mut op).await? {
+            Change::Done(reply) => return Ok(reply),
+            Change::Ask(busy) => busy,
+        };
+        let deadline = self.deadline();
+        loop {
+            let session = self.session(deadline).await?;
+            let asked = Moment::now();
+            match self.mutate_in(&session, caller, op.clone(), deadline).await {
+                Err(failed) if failed.error.kind == ErrorKind::SessionExpired && !failed.unknown => {
+                    self.session_expired(session.id());
+                }
+                Err(failed) => {
+                    if failed.error.kind == ErrorKind::SessionExpired {
+                        self.session_expired(session.id());
+                    }
+                    return Err(failed.error);
+                }
+                Ok(reply) => {
+                    self.changed_there(&session, &op, &reply, asked);
+                    return Ok(reply);
+                }
+            }
+        }
+    }
+
+    /// One mutation of this very session, retried under its request number until the deadline.
+    pub async fn mutate_in(
+        &self,
+        session: &Arc<Session>,
+        caller: &Caller,
+        op: Op,
+        deadline: Deadline,
+    ) -> std::result::Result<OpReply, CallError> {
+        // Until its end, whatever that is.
+        let changing = self.watch.changing(&op);
+        self.watch.lent.take_back_for_change(changing.inodes(), changing.removed(), changing.moves_from()).await;
+        let ticket = session.begin();
+        let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), caller.clone());
+        let told = self.options.remember && changing.names_any();
+        let request = match told.then(|| self.watch.life(session.id())).flatten() {
+            Some(life) => MetaRequest::WatchedMutate { id, acked_below, caller, op, life },
+            None => MetaRequest::Mutate { id, acked_below, caller, op },
+        };
+        let answered = self.ask_for_change(request, &ticket, deadline).await;
+        let answered = answered.inspect_err(|failed| {
+            if failed.unknown {
+                self.watch.anything_may_have_changed();
+            }
+        })?;
+        if answered.repeated {
+            // What the first attempt changed is not told again.
+            self.watch.anything_may_have_changed();
+        }
+        match answered.reply {
+            MetaReply::Mutated(reply) => Ok(reply),
+            MetaReply::MutatedWatched { reply, changed } => {
+                self.watch.changed(&changed, &changing);
+                Ok(reply)
+            }
+            MetaReply::MutatedTold { reply, changed, told, valid_ms } => {
+                self.watch.told(&changed, changing, &told, Duration::from_millis(valid_ms.into()));
+                Ok(reply)
+            }
+            _ => Err(CallError { error: unexpected_answer("Mutate"), unknown: true }),
+        }
+    }
+
+    /// Asks until the deadline, and says anew now and then which other requests of the session have been answered: the
+    /// namenode may refuse this one until it knows.
+    ///
+    /// While too few datanodes take writes a request for a chunk is refused, and the next one has another number: one for all
+    /// that time would be in the way of everything else that the session does (`namenode/CONSISTENCY.md`, section 2). But
+    /// one that may have been carried out has to learn of its chunk.
+    async fn ask_for_change(
+        &self,
+        mut request: MetaRequest,
+        ticket: &Ticket,
+        deadline: Deadline,
+    ) -> std::result::Result<Answered, CallError> {
+        let mut unknown_since = None;
+        loop {
+            let within = deadline.cap(ACKNOWLEDGE);
+            let failed = match Box::pin(self.group.call_noting(&request, ATTEMPT, Deadline::after(within))).await {
+                Ok(answered) => {
+                    return Ok(Answered { repeated: answered.repeated || unknown_since.is_some(), ..answered });
+                }
+                Err(failed) => failed,
+            };
+            if failed.unknown {
+                unknown_since = Some(Instant::now());
+            }
+            let goes_on = match failed.error.kind {
+                ErrorKind::Timeout => within == ACKNOWLEDGE,
+                ErrorKind::TooFewNodes if unknown_since.is_some_and(|since| since.elapsed() < DECIDED) => {
+                    tokio::time::sleep(deadline.cap(TOO_FEW_PAUSE)).await;
+                    !deadline.passed()
+                }
+                _ => false,
+            };
+            if !goes_on {
+                return Err(CallError { unknown: unknown_since.is_some(), ..failed });
+            }
+            if let MetaRequest::Mutate { acked_below, .. } | MetaRequest::WatchedMutate { acked_below, .. } =
+                &mut request
+            {
+                *acked_below = ticket.acked_below();
+            }
+        }
+    }
+
+    /// A linearizable read.
+    pub async fn query(self: &Arc<Self>, caller: &Caller, query: Query) -> Result<Answer> {
+        if let Some(answer) = self.answer_privately(caller, &query).await? {
+            return Ok(answer);
+        }
+        let deadline = self.deadline();
+        loop {
+            let session = self.session(deadline).await?;
+            match self.query_in(&session, caller, query.clone(), deadline).await {
+                Err(error) if error.kind == ErrorKind::SessionExpired => self.session_expired(session.id()),
+                other => return other,
+            }
+        }
+    }
+
+    /// A read that names a grant of this very session.
+    pub async fn query_in(
+        &self,
+        session: &Session,
+        caller: &Caller,
+        query: Query,
+        deadline: Deadline,
+    ) -> Result<Answer> {
+        let request = MetaRequest::Query { session: session.id(), caller: caller.clone(), query };
+        match self.group.call(&request, ATTEMPT, deadline).await? {
+            MetaReply::Answer(answer) => Ok(answer),
+            _ => Err(unexpected_answer("Query")),
+        }
+    }
+
+    /// Whatever hung on the session is gone: bytes that were neither committed nor promised by a note are lost, and their
+    /// files say so once; clean files get new grants when they need them.
+    pub fn session_expired(self: &Arc<Self>, session: SessionId) {
+        if self.sessions.forget(session) {
+            self.watch.session_over();
+            self.private.session_over(session, &session_lost());
+            self.abandon_writes(&session_lost());
+        }
+    }
+
+    /// Tells the namenode of a bad replica, in the background.
+    pub fn report_bad(
+        self: &Arc<Self>,
+        chunk: dfs_proto::ChunkId,
+        epoch: dfs_proto::Epoch,
+        node: NodeId,
+        reason: String,
+    ) {
+        let client = self.clone();
+        tokio::spawn(async move {
+            let request = MetaRequest::ReportBad { chunk, epoch, node, reason };
+            if let Err(failed) = client.group.call(&request, ATTEMPT, Deadline::after(REPORT)).await {
+                debug!(%chunk, %node, error = %failed.error, "bad replica not reported");
+            }
+        });
+    }
+
+    pub async fn close_connections(&self) {
+        self.data.endpoint().close().await;
+        self.meta.endpoint().close().await;
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.stopped.cancel();
+    }
+}
+
+/// How long a mutation is repeated as it is.
+const ACKNOWLEDGE: Duration = Duration::from_secs(5);
+
+const TOO_FEW_PAUSE: Duration = Duration::from_millis(500);
+
+/// After so long a request that may have been carried out was, or never will be: its entry has been committed or written
+/// over by a new leader. If nobody led for all that time, a chunk may stay open until the session ends.
+const DECIDED: Duration = Duration::from_secs(30);
+
+/// A report that does not get through is no loss: the next reader reports again.
+const REPORT: Duration = Duration::from_secs(10);
+
+/// So much later than it should a lease is renewed at most after the machine was suspended.
+const LATE: Duration = Duration::from_millis(500);
+
+/// This client's clock.
+pub(crate) fn now() -> Timestamp {
+    let since = dfs_rpc::since_1970();
+    Timestamp { secs: since.as_secs() as i64, nanos: since.subsec_nanos() }
+}
+
+/// As `sleep`, by the clock that goes on while the machine is suspended: when it wakes up, much waits for the renewal.
+async fn pause(time: Duration) {
+    let end = Moment::now() + time;
+    loop {
+        let left = end.since(Moment::now());
+        if left.is_zero() {
+            return;
+        }
+        tokio::time::sleep(left.min(LATE)).await;
+    }
+}
+
+/// Renews the lease every third of it, until the session is over or nobody uses the client.
+async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
+    let period = Duration::from_millis(session.grant.lease_ms) / 3;
+    loop {
+        pause(period).await;
+        let Some(client) = client.upgrade() else { return };
+        if client.sessions.current().is_none_or(|current| current.id() != session.id()) {
+            return;
+        }
+        match client.sessions.renew(&session).await {
+            Err(_) => {
+                client.session_expired(session.id());
+                return;
+            }
+            Ok(Renewed::Announce) => {
+                if let Err(error) = client.announce(&session).await {
+                    // It is asked for again with the next renewal.
+                    debug!(%error, "open files not announced");
+                }
+            }
+            Ok(Renewed::Done) => {}
+        }
+        // Members may have come and gone; the leader has just answered.
+        client.group.learn_from_leader().await;
+    }
+}

@@ -1,0 +1,6 @@
+//! File locks that this client tracks, and the delegations that let it grant them without asking the leader.
+
+pub(crate) mod book;
+mod delegation;
+
+pub(crate) use delegation::Books;

@@ -1,0 +1,181 @@
+//! What this client knows of one file's locks, and what it decides about them while it has the file's delegation.
+
+use dfs_meta::locks::{self, Held};
+use dfs_proto::SessionId;
+use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use crate::error::Error;
+use crate::heat::Heat;
+
+/// Locks taken in a short time after which a delegation is worth while. It costs hardly more than a lock, but others wait
+/// for it.
+const LOCKS_MIN: u32 = 4;
+
+/// A file with more locks is left to the cluster: whoever wants a lock on it waits until all of them are handed over.
+const HELD_MAX: usize = 64;
+
+pub(crate) struct Book {
+    /// The locks of this session are in the book.
+    session: SessionId,
+    held: Vec<Held>,
+    heat: Heat,
+    /// The file is locked often enough.
+    hot: bool,
+    /// Of some change it is not known whether the cluster has made it.
+    doubtful: bool,
+    /// Locks given since the delegation is here.
+    given: u32,
+    used: Instant,
+    /// While the delegation is here.
+    delegation: Option<OwnedSemaphorePermit>,
+}
+
+impl Book {
+    pub fn new(session: SessionId, now: Instant) -> Book {
+        let heat = Heat::new(LOCKS_MIN);
+        Book { session, held: Vec::new(), heat, hot: false, doubtful: false, given: 0, used: now, delegation: None }
+    }
+
+    /// To be called before anything is done in a session: with an older one its locks are gone.
+    pub fn enter(&mut self, session: SessionId, now: Instant) {
+        self.used = now;
+        if self.session != session {
+            (self.session, self.delegation) = (session, None);
+            self.held.clear();
+            self.doubtful = false;
+        }
+    }
+
+    pub fn session(&self) -> SessionId {
+        self.session
+    }
+
+    /// Whether locks are given and taken here, and nobody else is asked.
+    pub fn decides(&self) -> bool {
+        self.delegation.is_some()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.held.len() >= HELD_MAX
+    }
+
+    /// Not used since then, and without anything that has to be known later.
+    pub fn is_idle(&self, since: Instant) -> bool {
+        self.used <= since && self.held.is_empty()
+    }
+
+    /// Whether the delegation is to be asked for before the next lock.
+    pub fn wants_delegation(&self) -> bool {
+        self.hot && !self.is_full() && !self.doubtful
+    }
+
+    /// A change that was asked for has failed. If it may have been made even so, what is held here may exclude each other, and
+    /// could not be given back.
+    pub fn doubt_after(&mut self, error: &Error) {
+        self.doubtful |= error.kind.retryable();
+    }
+
+    /// The delegation is here. `room` is for one.
+    pub fn delegated(&mut self, room: OwnedSemaphorePermit) {
+        (self.delegation, self.given, self.hot) = (Some(room), 0, false);
+    }
+
+    /// The delegation was refused, or is given back.
+    pub fn not_delegated(&mut self) {
+        self.heat.ended(if self.decides() { self.given } else { 0 });
+        (self.delegation, self.hot) = (None, false);
+    }
+
+    pub fn held(&self) -> impl Iterator<Item = LockClaim> {
+        self.held.iter().map(|held| held.claim)
+    }
+
+    pub fn in_the_way(&self, claim: &LockClaim) -> Option<LockClaim> {
+        locks::in_the_way(&self.held, self.session, claim).next().map(|held| held.claim)
+    }
+
+    /// The owner has the lock: given here, or by the cluster.
+    pub fn locked(&mut self, claim: LockClaim, now: Instant) {
+        match self.decides() {
+            true => self.given = self.given.saturating_add(1),
+            false => self.hot = self.heat.rises(now),
+        }
+        self.change(claim.owner, |own| locks::lock(own, claim));
+    }
+
+    pub fn unlocked(&mut self, owner: LockOwner, range: LockRange) {
+        self.change(owner, |own| locks::unlock(own, range));
+        self.doubtful &= !self.held.is_empty();
+    }
+
+    fn change(&mut self, owner: LockOwner, change: impl FnOnce(&[LockClaim]) -> locks::Change) {
+        let own: Vec<LockClaim> = self.held().filter(|claim| claim.owner == owner).collect();
+        let change = change(&own);
+        self.held.retain(|held| held.claim.owner != owner || !change.removed.contains(&held.claim.range.first));
+        self.held.extend(change.added.into_iter().map(|claim| Held { session: self.session, claim }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use dfs_proto::ErrorKind;
+    use dfs_proto::msg::meta::{LockMode, LockSpace};
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    const SESSION: SessionId = SessionId(7);
+
+    fn claim(number: u64, first: u64, last: u64, mode: LockMode) -> LockClaim {
+        let owner = LockOwner { space: LockSpace::Range, number };
+        LockClaim { owner, range: LockRange { first, last }, mode, process: 1 }
+    }
+
+    #[test]
+    fn locks_exclude_each_other_and_are_cut_as_in_the_cluster() {
+        let now = Instant::now();
+        let mut book = Book::new(SESSION, now);
+        book.locked(claim(1, 0, 9, LockMode::Exclusive), now);
+        let other = claim(2, 4, 4, LockMode::Shared);
+        assert_eq!(book.in_the_way(&other), Some(claim(1, 0, 9, LockMode::Exclusive)));
+        assert_eq!(book.in_the_way(&claim(1, 0, 99, LockMode::Shared)), None);
+        book.unlocked(other.owner, LockRange::ALL);
+        book.unlocked(claim(1, 0, 0, LockMode::Shared).owner, LockRange { first: 3, last: 5 });
+        assert_eq!(book.in_the_way(&other), None);
+        let left: Vec<_> = book.held().map(|claim| claim.range).collect();
+        assert_eq!(left, [LockRange { first: 0, last: 2 }, LockRange { first: 6, last: 9 }]);
+    }
+
+    #[test]
+    fn a_delegation_is_wanted_by_who_locks_often() {
+        let now = Instant::now();
+        let mut book = Book::new(SESSION, now);
+        let mine = claim(1, 0, 9, LockMode::Shared);
+        for _ in 0..LOCKS_MIN {
+            assert!(!book.wants_delegation());
+            book.locked(mine, now);
+        }
+        assert!(book.wants_delegation());
+        book.doubt_after(&Error::new(ErrorKind::Timeout, ""));
+        assert!(!book.wants_delegation());
+        book.unlocked(mine.owner, mine.range);
+        assert!(book.wants_delegation());
+        book.not_delegated();
+        assert!(!book.wants_delegation());
+    }
+
+    #[test]
+    fn a_new_session_has_neither_locks_nor_the_delegation() {
+        let now = Instant::now();
+        let mut book = Book::new(SESSION, now);
+        book.delegated(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap());
+        book.locked(claim(1, 0, 9, LockMode::Exclusive), now);
+        assert!(book.decides() && !book.is_idle(now));
+        book.enter(SessionId(8), now);
+        assert!(!book.decides() && book.held.is_empty());
+    }
+}

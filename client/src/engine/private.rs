@@ -1,0 +1,408 @@
+//! Directories that this session has made and nobody else has seen: they are changed here, by the namenode's own rules
+//! on a copy of its rows, and the namenode is told a moment later, many changes at a time. `namenode/CONSISTENCY.md`,
+//! section 6.2, says why nobody can tell the difference.
+
+mod clock;
+mod closed;
+mod numbers;
+mod queue;
+mod send;
+mod state;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_meta::private::Touched;
+use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query, RenameMode};
+use dfs_proto::{Attr, Caller, Grant, InodeId, Name, SessionId};
+use dfs_rpc::Moment;
+use futures::stream::{self, StreamExt};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+use tracing::debug;
+
+use crate::cluster::session::Session;
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::engine::open::{FileState, Files};
+use crate::error::{Error, Result};
+use state::{Answered, Decided, Opens, State};
+
+pub(crate) struct Private {
+    /// Whether new directories are made private.
+    wanted: bool,
+    /// Lock order: this, then the table of open files.
+    state: RwLock<State>,
+    /// Held while numbers are being reserved, so that one of those who need them does it.
+    reserving: tokio::sync::Mutex<()>,
+    /// Directories that are being shared.
+    sharing: Mutex<HashSet<InodeId>>,
+    /// There is something to send that somebody waits for.
+    work: Notify,
+    /// There is so much to send that those who make changes will soon have to wait.
+    filling_up: Notify,
+    /// Something was sent or lost, or an inode is free again.
+    progress: Notify,
+}
+
+/// Between two looks at whether the session lasts.
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// Files stored side by side.
+const STORED_AT_ONCE: usize = 64;
+
+/// While it lives, the namenode may change the bytes of these files, and nothing else changes them here.
+pub(crate) struct Busy {
+    private: Arc<Private>,
+    inodes: Vec<InodeId>,
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        if !self.inodes.is_empty() {
+            self.private.state.write().free(&self.inodes);
+            self.private.progress.notify_waiters();
+        }
+    }
+}
+
+/// What became of a change.
+pub(crate) enum Change {
+    Done(OpReply),
+    /// The namenode decides.
+    Ask(Busy),
+}
+
+impl Private {
+    pub fn new(wanted: bool) -> Arc<Private> {
+        Arc::new(Private {
+            wanted,
+            state: RwLock::default(),
+            reserving: tokio::sync::Mutex::default(),
+            sharing: Mutex::default(),
+            work: Notify::new(),
+            filling_up: Notify::new(),
+            progress: Notify::new(),
+        })
+    }
+
+    /// Whether this client may have anything for itself.
+    pub fn is_wanted(&self) -> bool {
+        self.wanted
+    }
+
+    /// Whether the inode is in a private directory.
+    pub fn holds(&self, inode: InodeId) -> bool {
+        self.state.read().holds(inode)
+    }
+
+    /// Begins to tell the namenode what it has not been told, if there is anything. Whoever will wait for it can do other
+    /// things meanwhile.
+    pub fn tell_soon(&self) {
+        let state = self.state.read();
+        if state.sent() < state.last_step() {
+            self.work.notify_one();
+        }
+    }
+
+    /// Whether the session has to keep an inode without a name though nobody has it open: the namenode has not been
+    /// told of some change of it, or whoever has just looked its name up may yet open it.
+    pub fn keeps(&self, inode: InodeId) -> bool {
+        let state = self.state.read();
+        state.has_unsent(inode) || state.is_replaced(inode)
+    }
+
+    /// Files that somebody may have looked up just before they were replaced.
+    pub fn replaced(&self) -> Vec<InodeId> {
+        self.state.read().replaced()
+    }
+
+    /// The attributes of an inode in a private directory.
+    pub fn attr(&self, inode: InodeId) -> Option<Attr> {
+        self.state.read().attr(inode)
+    }
+
+    /// Does `work` while an inode in a private directory has these attributes, with what was written to it. `None` if
+    /// it is in none, and `Some(None)` if it has others by now.
+    pub fn while_held<T>(&self, attr: &Attr, files: &Files, work: impl FnOnce() -> T) -> Option<Option<T>> {
+        let state = self.state.read();
+        let held = files.merge(state.attr(attr.inode)?);
+        Some((Attr { atime: attr.atime, ..held } == *attr).then(work))
+    }
+
+    /// Does `work` while `caller` may access an inode in a private directory with these bits (4 read, 2 write, 1
+    /// execute).
+    pub fn while_accessible<T>(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        mask: u8,
+        work: impl FnOnce() -> T,
+    ) -> Result<Option<T>> {
+        let state = self.state.read();
+        if mask == 0 {
+            return Ok(state.holds(inode).then(work));
+        }
+        match state.answer(caller, &Query::Access { inode, mask }) {
+            Answered::Here(answer) => Ok(answer.map(|_| Some(work()))?),
+            Answered::Ask { .. } => Ok(None),
+        }
+    }
+
+    /// Does `work` while nobody sees what an inode in a private directory is.
+    pub fn while_unseen<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _state = self.state.write();
+        work()
+    }
+
+    /// Does `work` while a name in a private directory leads to this inode.
+    pub fn while_named<T>(&self, parent: InodeId, name: &Name, inode: InodeId, work: impl FnOnce() -> T) -> Option<T> {
+        let state = self.state.read();
+        (state.entry(parent, name) == Some(inode)).then(work)
+    }
+
+    /// The regular files in a private directory; none of one with more than `max` names.
+    pub fn files_in(&self, directory: InodeId, max: usize) -> Vec<InodeId> {
+        self.state.read().files_in(directory, max)
+    }
+
+    /// The attributes with what was changed here.
+    pub fn current(&self, attr: Attr) -> Attr {
+        self.state.read().attr(attr.inode).unwrap_or(attr)
+    }
+
+    /// The namenode has changed a file's bytes. `learn` is told what the file is now, with what was changed here,
+    /// before anybody is shown it; it must not come back here.
+    pub fn observe<T>(&self, attr: Attr, learn: impl FnOnce(Attr) -> T) -> T {
+        let mut state = self.state.write();
+        state.observe(&attr);
+        learn(state.attr(attr.inode).unwrap_or(attr))
+    }
+
+    /// To be held while bytes of the file are committed. `None` if the namenode must be told something of it first,
+    /// which is done soon, and after which commits are tried again.
+    pub fn committing(self: &Arc<Self>, inode: InodeId) -> Option<Busy> {
+        let occupied = self.state.write().occupy(inode);
+        match occupied {
+            Some(inodes) => Some(Busy { private: self.clone(), inodes }),
+            None => {
+                self.work.notify_one();
+                None
+            }
+        }
+    }
+
+    /// Tells the namenode soon in whose names a file in a private directory is open, if it has not been told.
+    pub fn prove(&self, inode: InodeId, files: &Files) {
+        let mut state = self.state.write();
+        if state.holds(inode) {
+            state.prove(inode, files);
+        }
+    }
+
+    /// A session has ended. What the namenode was not told of its directories is lost.
+    pub fn session_over(&self, session: SessionId, error: &Error) {
+        self.state.write().session_over(session, error);
+        self.progress.notify_waiters();
+    }
+}
+
+impl Opens for Files {
+    fn is_open(&self, inode: InodeId) -> bool {
+        Files::is_open(self, inode)
+    }
+
+    fn is_unstored(&self, inode: InodeId) -> bool {
+        self.get(inode).is_some_and(|file| !file.inner.lock().writes.is_empty())
+    }
+
+    fn take_unproven(&self, inode: InodeId) -> Vec<(Caller, bool, bool)> {
+        self.get(inode).map(|file| file.inner.lock().take_unproven()).unwrap_or_default()
+    }
+}
+
+impl Client {
+    /// Carries out a change if all that it touches is private, or waits until the namenode knows enough to do it.
+    pub async fn change_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op) -> Result<Change> {
+        let mut deadline = self.deadline();
+        self.require_lease(deadline).await?;
+        loop {
+            let progress = self.private.progress.notified();
+            tokio::pin!(progress);
+            // From here on nothing is missed.
+            progress.as_mut().enable();
+            let decided = self.decide_privately(caller, op);
+            match decided {
+                Decided::Done(reply) => return Ok(Change::Done(reply)),
+                Decided::Refused(error) => return Err(error.into()),
+                Decided::Wait => self.await_sender(&mut deadline, progress).await?,
+                Decided::Numbers => Box::pin(self.reserve_numbers(deadline)).await?,
+                Decided::Ask { after, busy, left, open } => {
+                    let busy = Busy { private: self.private.clone(), inodes: busy };
+                    // Others may be about to see and to change files, and this client has asked nobody to tell it.
+                    // Names stay as they are until the directory is shared: nobody else comes to them before.
+                    self.watch.lent.take_back(&left).await;
+                    // A change of a name must not overtake anything that the client did before it.
+                    let changes_names = !Touched::by_op(op).names.is_empty();
+                    let after = if changes_names { self.private.state.read().last() } else { after };
+                    self.sent(after, deadline).await?;
+                    let open = [&left[..], &open].concat();
+                    if let Some(session) = self.sessions.current().filter(|_| !open.is_empty()) {
+                        Box::pin(self.announce_open(session.id(), &open, deadline)).await?;
+                    }
+                    // Others wait for this too, and may not be as patient as programs on a `hard` mount.
+                    Box::pin(self.store_all_of(&left, Deadline::after(self.options.op_deadline))).await;
+                    self.private.state.write().settled(&left);
+                    if let Op::MakeMasked { node: NewNode::Directory, private, .. } = op {
+                        *private = self.private.wanted;
+                    }
+                    return Ok(Change::Ask(busy));
+                }
+            }
+        }
+    }
+
+    fn decide_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op) -> Decided {
+        let mut state = self.private.state.write();
+        let decided = state.decide(caller, op, &self.files);
+        if state.is_filling_up() {
+            self.private.filling_up.notify_one();
+        }
+        if state.has_few_numbers() {
+            self.reserve_numbers_soon();
+        }
+        if let (Decided::Done(_), Op::Rename { from_parent, to_parent, mode, .. }) = (&decided, &*op)
+            && from_parent != to_parent
+        {
+            self.watch.lent.private_name_moved(*from_parent, *to_parent);
+            if *mode == RenameMode::Exchange {
+                self.watch.lent.private_name_moved(*to_parent, *from_parent);
+            }
+        }
+        decided
+    }
+
+    /// The namenode has carried out a change for which it was asked at `asked`.
+    pub fn changed_there(&self, session: &Session, op: &Op, reply: &OpReply, asked: Moment) {
+        match (op, reply) {
+            (Op::MakeMasked { parent, name, private: true, .. }, OpReply::Made { attr, created: true, .. }) => {
+                self.private.state.write().adopt(&session.grant, *parent, name, attr, asked);
+                // It was told that the directory is empty, which it soon is not.
+                self.watch.forget(attr.inode);
+            }
+            (_, OpReply::Attr(attr) | OpReply::Ranged { attr, .. }) => self.private.observe(attr.clone(), drop),
+            _ => {}
+        }
+    }
+
+    /// The answer if all that the query touches is private. Otherwise waits until the namenode knows enough to answer.
+    pub async fn answer_privately(self: &Arc<Self>, caller: &Caller, query: &Query) -> Result<Option<Answer>> {
+        let mut answered = self.private.state.read().answer(caller, query);
+        if matches!(answered, Answered::Here(_)) && !self.lease_lasts() {
+            self.require_lease(self.deadline()).await?;
+            answered = self.private.state.read().answer(caller, query);
+        }
+        match answered {
+            Answered::Here(answer) => Ok(Some(answer?)),
+            Answered::Ask { after: 0 } => Ok(None),
+            Answered::Ask { after } => self.sent(after, self.deadline()).await.map(|()| None),
+        }
+    }
+
+    /// Waits until the namenode knows what was changed of the inode.
+    pub async fn told_of(self: &Arc<Self>, inode: InodeId) -> Result<()> {
+        let touched = Touched { inodes: vec![inode], ..Touched::default() };
+        let after = self.private.state.read().last_of(&touched);
+        self.sent(after, self.deadline()).await
+    }
+
+    /// Waits until the namenode knows everything that was done so far. Also reports that something was lost: to
+    /// everybody who waits by then, or to the next.
+    pub async fn told_of_all(self: &Arc<Self>) -> Result<()> {
+        let (last, mut heard) = {
+            let state = self.private.state.read();
+            (state.last_step(), state.lost.heard())
+        };
+        self.sent(last, self.deadline()).await?;
+        self.private.state.write().lost.tell_sync(&mut heard).map_or(Ok(()), Err)
+    }
+
+    /// When nothing private may be believed any more if the session is not heard of again.
+    pub(crate) fn lease_ends(&self, now: Moment) -> Moment {
+        now + self.sessions.current().map_or(Duration::ZERO, |session| session.lease_left())
+    }
+
+    fn lease_lasts(&self) -> bool {
+        self.sessions.current().is_none_or(|session| session.lease_lasts())
+    }
+
+    /// A session that has not been heard of for its lease may have ended, and others may have changed what was private
+    /// to it: nothing is decided here before that is known.
+    async fn require_lease(&self, deadline: Deadline) -> Result<()> {
+        while !self.lease_lasts() && self.private.state.read().session().is_some() {
+            deadline.bound("it is not known whether the session lasts", tokio::time::sleep(LOOK_AGAIN)).await?;
+        }
+        Ok(())
+    }
+
+    /// A rename is about to give a file another name. If that may be the name of an older file, the bytes of the new
+    /// one are stored first: a client that dies a moment later would otherwise leave neither the old ones nor these.
+    pub async fn store_replacement(
+        self: &Arc<Self>,
+        caller: &Caller,
+        from: (InodeId, &Name),
+        to: (InodeId, &Name),
+    ) -> Result<()> {
+        let (moved, known, is_new) = {
+            let state = self.private.state.read();
+            let is_new = state.holds(to.0) && state.entry(to.0, to.1).is_none();
+            (state.entry(from.0, from.1), state.holds(from.0), is_new)
+        };
+        if is_new {
+            return Ok(());
+        }
+        // Its directory may have been given up a moment ago, and the bytes in it may be on their way.
+        let is_closed = |file: &Arc<FileState>| file.inner.lock().handles == 0;
+        let moved = match known || !self.writes.dirty_files().iter().any(is_closed) {
+            true => moved,
+            false => self.lookup(caller, from.0, from.1).await.ok().map(|attr| attr.inode),
+        };
+        let Some(file) = moved.and_then(|inode| self.files.get(inode)) else { return Ok(()) };
+        let stored = {
+            let mut inner = file.inner.lock();
+            // As whoever opens the file now and closes it.
+            let heard = inner.failures.heard();
+            inner.failures.tell_close(&heard).map_or(Ok(()), Err)?;
+            inner.writes.is_empty()
+        };
+        if stored { Ok(()) } else { self.flush(&file, self.deadline()).await }
+    }
+
+    /// Commits what was written to these files.
+    async fn store_all_of(self: &Arc<Self>, files: &[InodeId], deadline: Deadline) {
+        let known = files.iter().filter_map(|inode| self.files.get(*inode));
+        let dirty: Vec<_> = known.filter(|file| !file.inner.lock().writes.is_empty()).collect();
+        self.store_files(dirty, deadline).await;
+    }
+
+    /// As `store_all_of`. Whoever writes a file is told if bytes of it are lost; what is not stored nobody else can
+    /// see. Answers whether all is stored.
+    async fn store_files(self: &Arc<Self>, dirty: Vec<Arc<FileState>>, deadline: Deadline) -> bool {
+        let stored = stream::iter(dirty).map(|file| async move {
+            let flushed = self.flush(&file, deadline).await;
+            if let Err(error) = &flushed {
+                debug!(inode = %file.inode, %error, "not stored before others see the file");
+            }
+            flushed.is_ok()
+        });
+        stored.buffer_unordered(STORED_AT_ONCE).fold(true, async |all, one| all && one).await
+    }
+
+    /// A file's grant that came with the answer to what was sent.
+    fn granted(&self, grant: Grant) {
+        if let Some(file) = self.files.get(grant.inode) {
+            file.inner.lock().prove(grant);
+        }
+    }
+}

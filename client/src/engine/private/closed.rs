@@ -1,0 +1,187 @@
+//! Keeps names from overtaking bytes: a sequence commits the bytes of every file that was closed during it, in the same command.
+//! A client that dies therefore leaves a prefix of its history (`namenode/CONSISTENCY.md`, section 6.2).
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_proto::msg::meta::{Op, OpReply, Step};
+use dfs_proto::{ErrorKind, InodeId, SessionId};
+use tracing::{debug, warn};
+
+use super::Busy;
+use super::queue::Close;
+use super::state::Sending;
+use crate::engine::client::Client;
+use crate::engine::open::FileState;
+use crate::engine::write::joint::JointCommit;
+use crate::error::{Result, unexpected_answer};
+use crate::inode::dirty::Mark;
+
+/// The pause before the next attempt, if the first close in the queue had nothing to commit yet.
+const RETRY: Duration = Duration::from_millis(5);
+
+/// A close in the queue whose file has uncommitted bytes.
+struct Pending {
+    close: Close,
+    file: Arc<FileState>,
+    mark: Mark,
+}
+
+impl Client {
+    /// Queues the close of a file in a private directory. `false` if the caller has to commit the file's bytes itself.
+    pub(crate) fn close_privately(&self, file: &FileState) -> bool {
+        let clean = file.inner.lock().writes.is_empty();
+        clean || self.private.state.write().close(file.inode)
+    }
+
+    /// Drops the uncommitted bytes of a file that has lost its last name. If its close is still queued, the namenode may see
+    /// the name before the removal, so the bytes stay until the close is sent.
+    pub(crate) fn discard_removed(&self, file: &Arc<FileState>) {
+        let state = self.private.state.read();
+        if state.has_close(file.inode) {
+            file.inner.lock().removed = true;
+        } else {
+            drop(state);
+            self.discard(file);
+        }
+    }
+
+    /// Whether any close goes with these steps.
+    pub(super) fn has_closes(&self, sending: Sending) -> bool {
+        self.private.state.write().closes(sending).next().is_some()
+    }
+
+    /// Sends the steps with the bytes of the files that were closed among them, and takes them out of the queue. If some bytes
+    /// are not ready or do not fit, it sends only the steps before that close.
+    pub(super) async fn send_sequence(
+        self: &Arc<Self>,
+        owner: SessionId,
+        steps: Vec<Step>,
+        sending: Sending,
+    ) -> Result<()> {
+        let closed = self.closed_files(sending);
+        let sent = self.send_with_bytes(owner, steps, sending, &closed).await;
+        for file in closed.iter().map(|pending| &pending.file) {
+            if std::mem::take(&mut file.inner.lock().removed) {
+                self.discard_removed(file);
+            }
+        }
+        sent
+    }
+
+    /// Starts the upload of the files that were closed among these steps.
+    fn closed_files(self: &Arc<Self>, sending: Sending) -> Vec<Pending> {
+        let closes: Vec<Close> = self.private.state.write().closes(sending).map(|close| *close).collect();
+        let mut closed = Vec::new();
+        for close in closes {
+            let Some(file) = self.writes.dirty_file(close.inode) else { continue };
+            let removed = file.inner.lock().removed;
+            if removed && !self.private.state.read().changes_after(sending, close.inode) {
+                // The same sequence removes it.
+                self.discard(&file);
+                continue;
+            }
+            let mark = close.mark.unwrap_or_else(|| self.force(&file).0);
+            closed.push(Pending { close, file, mark });
+        }
+        let mut marks = closed.iter().peekable();
+        for close in self.private.state.write().closes(sending) {
+            if let Some(pending) = marks.next_if(|pending| pending.close.position == close.position) {
+                close.mark = Some(pending.mark);
+            }
+        }
+        closed
+    }
+
+    async fn send_with_bytes(
+        self: &Arc<Self>,
+        owner: SessionId,
+        mut steps: Vec<Step>,
+        mut sending: Sending,
+        closed: &[Pending],
+    ) -> Result<()> {
+        let mut commit = None;
+        if !closed.is_empty() {
+            let files: Vec<_> = closed.iter().map(|pending| (pending.file.clone(), pending.mark)).collect();
+            match self.prepare_joint_commit(&files).await {
+                Ok(mut joint) => {
+                    if let Some(unready) = self.fill(&mut joint, owner, closed) {
+                        sending = self.private.state.read().before(sending, unready);
+                        steps.truncate(sending.count);
+                    }
+                    commit = Some(joint).filter(|joint| !joint.is_empty());
+                }
+                Err(error) => {
+                    // Other clients may be waiting for the names, and removals may be what frees space.
+                    warn!(%error, "datanodes do not accept the bytes of closed files; sending names without them");
+                    self.private.state.write().drop_closes(None);
+                }
+            }
+        }
+        match commit {
+            Some(commit) => return self.send_joint(owner, steps, sending, commit).await,
+            None if steps.is_empty() && !closed.is_empty() => tokio::time::sleep(RETRY).await,
+            None if steps.is_empty() => {}
+            None => match self.mutate_for_private(owner, Op::Sequence { steps }).await? {
+                OpReply::Sequence { grants } => grants.into_iter().for_each(|grant| self.granted(grant)),
+                _ => return Err(unexpected_answer("Sequence")),
+            },
+        }
+        self.private.state.write().done(sending);
+        Ok(())
+    }
+
+    /// Adds the files in the order of their closes. Returns the first close whose bytes are not all in the commit.
+    fn fill<'a>(
+        self: &Arc<Self>,
+        joint: &mut JointCommit,
+        owner: SessionId,
+        closed: &'a [Pending],
+    ) -> Option<&'a Close> {
+        let mut added: HashSet<InodeId> = HashSet::new();
+        for Pending { close, file, mark } in closed {
+            if added.insert(file.inode) {
+                let inodes = self.private.state.write().occupy_closed(file.inode);
+                joint.add(self, owner, file, Busy { private: self.private.clone(), inodes });
+            }
+            if !file.inner.lock().writes.is_taken(*mark) {
+                return Some(close);
+            }
+        }
+        None
+    }
+
+    async fn send_joint(
+        self: &Arc<Self>,
+        owner: SessionId,
+        mut steps: Vec<Step>,
+        sending: Sending,
+        mut commit: JointCommit,
+    ) -> Result<()> {
+        steps.push(self.private.state.write().commit_step(commit.op()));
+        let error = match self.mutate_for_private(owner, Op::Sequence { steps }).await {
+            Ok(OpReply::SequenceCommitted { grants, files }) if files.len() == commit.write_times().len() => {
+                grants.into_iter().for_each(|grant| self.granted(grant));
+                let attrs = {
+                    let mut state = self.private.state.write();
+                    let answers = files.into_iter().zip(commit.write_times());
+                    answers.map(|(answer, written)| state.committed(sending, answer, written)).collect()
+                };
+                commit.committed(self, attrs);
+                self.private.state.write().done(sending);
+                return Ok(());
+            }
+            Ok(_) => unexpected_answer("Sequence"),
+            Err(error) => error,
+        };
+        commit.refused(self);
+        if error.kind.retryable() || error.kind == ErrorKind::SessionExpired {
+            return Err(error);
+        }
+        // The commit alone may be at fault. The committer handles its errors, and the steps get another attempt.
+        debug!(%error, "the namenode refused a sequence with a commit");
+        self.private.state.write().drop_closes(Some(sending));
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! Numbers for new inodes, which a session reserves before it makes them.
+
+use std::sync::Arc;
+
+use dfs_proto::ErrorKind;
+use dfs_proto::msg::meta::{Op, OpReply};
+use tracing::debug;
+
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::error::{Error, Result, unexpected_answer};
+
+impl Client {
+    /// Waits for numbers, of which there are none. They are asked for in the background, and are still taken in if nobody
+    /// waits any more: the namenode would count them among those that this session has.
+    pub(super) async fn reserve_numbers(self: &Arc<Self>, deadline: Deadline) -> Result<()> {
+        let (client, stopped) = (self.clone(), self.stopped.clone());
+        let reserving = tokio::spawn(async move {
+            let reserve = async {
+                let _alone = client.private.reserving.lock().await;
+                client.reserve_now().await
+            };
+            stopped.run_until_cancelled(reserve).await
+        });
+        match deadline.bound("numbers are being reserved", reserving).await? {
+            Ok(Some(reserved)) => reserved,
+            Ok(None) | Err(_) => Err(Error::new(ErrorKind::Unavailable, "the client has been shut down")),
+        }
+    }
+
+    /// Reserves numbers in the background, unless that is being done.
+    pub(super) fn reserve_numbers_soon(self: &Arc<Self>) {
+        if self.private.reserving.try_lock().is_err() {
+            return;
+        }
+        let (client, stopped) = (self.clone(), self.stopped.clone());
+        tokio::spawn(async move {
+            let Ok(_alone) = client.private.reserving.try_lock() else { return };
+            if let Some(Err(error)) = stopped.run_until_cancelled(client.reserve_now()).await {
+                debug!(%error, "no numbers reserved");
+            }
+        });
+    }
+
+    async fn reserve_now(self: &Arc<Self>) -> Result<()> {
+        let (wanted, owner) = {
+            let state = self.private.state.read();
+            (state.numbers_wanted(), state.owner())
+        };
+        let Some((wanted, owner)) = wanted.zip(owner) else { return Ok(()) };
+        let reserved = match self.mutate_for_private(owner, Op::Reserve { count: wanted.count }).await {
+            Ok(OpReply::Reserved { first }) => Ok(first),
+            Ok(_) => Err(unexpected_answer("Reserve")),
+            Err(error) => Err(error),
+        };
+        let mut state = self.private.state.write();
+        match &reserved {
+            Ok(first) => state.give_numbers(wanted, *first),
+            Err(_) => state.no_numbers(),
+        }
+        reserved.map(drop)
+    }
+}

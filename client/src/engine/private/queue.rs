@@ -1,0 +1,189 @@
+//! What was done in private directories and the namenode has not answered yet, in order. Does no IO.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use dfs_meta::{Queued, shortened};
+use dfs_proto::InodeId;
+use dfs_proto::limits::{NAME_MAX, SEQUENCE_MAX};
+use dfs_proto::msg::meta::{NewNode, Op, Step};
+use dfs_rpc::Moment;
+
+use crate::inode::dirty::Mark;
+
+/// Changes that wait to be sent; who makes more waits with them.
+const QUEUE_MAX: usize = 8192;
+
+/// Changes of which none was sent for longer say that the cluster does not answer: nobody makes more until some are.
+const LATE: Duration = Duration::from_secs(3);
+
+/// About how many bytes of changes are sent at once.
+const SEQUENCE_BYTES: usize = 384 << 10;
+
+/// With less than one of so many steps removing something, little could be left out.
+const REMOVALS_FEW: usize = 16;
+
+/// A file was closed with uncommitted bytes. No later step may reach the namenode before them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Close {
+    pub position: u64,
+    pub inode: InodeId,
+    /// The writes to commit: all that the file had at the first attempt. Some may have replaced those before the close.
+    pub mark: Option<Mark>,
+}
+
+#[derive(Default)]
+pub(super) struct Queue {
+    steps: VecDeque<Queued>,
+    /// In order. They take their positions from the same counter as the steps.
+    closes: VecDeque<Close>,
+    /// The position of each file's last close.
+    last_closes: HashMap<InodeId, u64>,
+    /// How many numbers of inodes they use up.
+    numbers: u64,
+    /// When something came into the empty queue, or some of it was answered.
+    moved: Option<Moment>,
+    /// The position of the last change: they are numbered one after the other.
+    last: u64,
+    last_step: u64,
+    sent: u64,
+}
+
+impl Queue {
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// The position of the last step. Only closes follow it.
+    pub fn last_step(&self) -> u64 {
+        self.last_step
+    }
+
+    /// Up to here the namenode has answered.
+    pub fn sent(&self) -> u64 {
+        self.sent
+    }
+
+    pub fn len(&self) -> usize {
+        self.steps.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// How many numbers are in use that the namenode takes for unused.
+    pub fn numbers(&self) -> u64 {
+        self.numbers
+    }
+
+    /// Whether more may be done before some of this is answered.
+    pub fn has_room(&self, now: Moment) -> bool {
+        let late = !self.is_empty() && self.moved.is_some_and(|moved| now.since(moved) > LATE);
+        !late && self.len() < QUEUE_MAX
+    }
+
+    /// Returns the step's position.
+    pub fn push(&mut self, step: Step) -> u64 {
+        if self.is_empty() {
+            self.moved = Some(Moment::now());
+        }
+        self.last += 1;
+        self.last_step = self.last;
+        let queued = Queued::new(step, self.last);
+        self.numbers += queued.numbers;
+        self.steps.push_back(queued);
+        self.last
+    }
+
+    /// Queues the close of a file. `false` if the queue is full.
+    pub fn push_close(&mut self, inode: InodeId) -> bool {
+        if self.closes.back().is_some_and(|close| (close.inode, close.position, close.mark) == (inode, self.last, None))
+        {
+            return true;
+        }
+        if self.closes.len() >= QUEUE_MAX {
+            return false;
+        }
+        self.last += 1;
+        self.closes.push_back(Close { position: self.last, inode, mark: None });
+        self.last_closes.insert(inode, self.last);
+        true
+    }
+
+    pub fn has_close(&self, inode: InodeId) -> bool {
+        self.last_closes.contains_key(&inode)
+    }
+
+    /// The closes up to this position.
+    pub fn closes_mut(&mut self, up_to: u64) -> impl Iterator<Item = &mut Close> {
+        self.closes.iter_mut().take_while(move |close| close.position <= up_to)
+    }
+
+    /// The last position that goes with the first `count` steps, when the caller wants everything up to `up_to` sent.
+    pub fn reach(&self, count: usize, up_to: u64) -> u64 {
+        let taken = count.checked_sub(1).map_or(0, |last| self.steps[last].position);
+        let before_next = self.steps.get(count).map_or(self.last, |next| next.position - 1);
+        up_to.min(before_next).max(taken)
+    }
+
+    /// How many steps are at or before this position.
+    pub fn count_up_to(&self, position: u64) -> usize {
+        self.steps.iter().take_while(|queued| queued.position <= position).count()
+    }
+
+    /// Leaves out what has come and gone. Not while something is being sent.
+    pub fn shorten(&mut self) {
+        let removes = |queued: &&Queued| matches!(queued.step.op, Op::Unlink { .. } | Op::Rmdir { .. });
+        if self.steps.iter().filter(removes).count() > self.len() / REMOVALS_FEW {
+            self.steps = shortened(std::mem::take(&mut self.steps).into()).into();
+        }
+    }
+
+    /// What to send next so that everything up to this position is sent, which may take younger steps along. It stays until
+    /// it is answered.
+    pub fn next(&self, up_to: u64) -> Vec<Step> {
+        let count = self.steps.iter().rposition(|queued| queued.first <= up_to).map_or(0, |index| index + 1);
+        let mut bytes = 0;
+        let fits = |queued: &&Queued| {
+            bytes += weight(&queued.step);
+            bytes <= SEQUENCE_BYTES
+        };
+        let front = self.steps.iter().take(count.min(SEQUENCE_MAX)).take_while(fits);
+        front.map(|queued| queued.step.clone()).collect()
+    }
+
+    /// Takes out the first `count` steps, and the closes up to the position `reach`.
+    pub fn drain(&mut self, count: usize, reach: u64) {
+        while let Some(close) = self.closes.pop_front_if(|close| close.position <= reach) {
+            if self.last_closes.get(&close.inode) == Some(&close.position) {
+                self.last_closes.remove(&close.inode);
+            }
+        }
+        if count > 0 {
+            self.moved = Some(Moment::now());
+        }
+        for queued in self.steps.drain(..count.min(self.steps.len())) {
+            self.numbers -= queued.numbers;
+        }
+        // What passed through a directory may stand behind younger steps, and has to be told before anybody else sees that.
+        let oldest =
+            self.steps.iter().map(|queued| queued.first).chain(self.closes.front().map(|close| close.position)).min();
+        self.sent = oldest.map_or(self.last, |first| first - 1);
+    }
+}
+
+/// As many bytes as a step takes up on its way, or some more.
+fn weight(step: &Step) -> usize {
+    const FIXED: usize = 128;
+    FIXED
+        + size_of_val(&step.caller.groups[..])
+        + match &step.op {
+            Op::MakeMasked { name, node: NewNode::Symlink(target), .. } => name.as_bytes().len() + target.len(),
+            Op::MakeMasked { name, .. } => name.as_bytes().len(),
+            Op::Rename { from_name, to_name, .. } => from_name.as_bytes().len() + to_name.as_bytes().len(),
+            Op::SetXattr { name, value, .. } => name.as_bytes().len() + value.as_bytes().len(),
+            Op::Release { inodes } => size_of_val(&inodes[..]),
+            _ => NAME_MAX,
+        }
+}

@@ -1,0 +1,83 @@
+//! The closes in the queue: which files must commit their bytes together with which steps.
+
+use dfs_proto::msg::meta::{Op, Step};
+use dfs_proto::{Attr, Caller, InodeId, SetAttr, SetTime, Timestamp};
+use dfs_rpc::Moment;
+
+use super::{Sending, State};
+use crate::engine::private::queue::Close;
+
+impl State {
+    /// Queues the close of a file with uncommitted bytes. `false` if the caller has to commit them itself.
+    pub fn close(&mut self, inode: InodeId) -> bool {
+        self.holds(inode) && self.queue.push_close(inode)
+    }
+
+    pub fn has_close(&self, inode: InodeId) -> bool {
+        self.queue.has_close(inode)
+    }
+
+    /// The closes that go with these steps.
+    pub fn closes(&mut self, sending: Sending) -> impl Iterator<Item = &mut Close> {
+        self.queue.closes_mut(if sending.losses == self.losses { sending.reach } else { 0 })
+    }
+
+    /// The part of `sending` in front of this close.
+    pub fn before(&self, sending: Sending, close: &Close) -> Sending {
+        let reach = close.position - 1;
+        Sending { count: self.queue.count_up_to(reach).min(sending.count), reach, ..sending }
+    }
+
+    /// Stops ordering the steps behind the closes up to here, or behind all closes. Their files are committed on their own.
+    pub fn drop_closes(&mut self, sending: Option<Sending>) {
+        match sending {
+            Some(sending) => self.done(Sending { count: 0, ..sending }),
+            None => self.drain(0, u64::MAX),
+        }
+    }
+
+    /// Whether a step that changes the file stays in the queue after `sending`.
+    pub fn changes_after(&self, sending: Sending, inode: InodeId) -> bool {
+        self.touched.get(&inode).is_some_and(|position| *position > sending.reach)
+    }
+
+    /// As `occupy`, for a commit that follows the file's steps in one sequence.
+    pub fn occupy_closed(&mut self, inode: InodeId) -> Vec<InodeId> {
+        *self.busy.entry(inode).or_default() += 1;
+        vec![inode]
+    }
+
+    /// The step that commits bytes at the end of a sequence.
+    pub fn commit_step(&mut self, op: Op) -> Step {
+        Step { at: self.clock.read(Moment::now()), caller: Caller::ROOT, inode: None, op }
+    }
+
+    /// What a file is after the commit at the end of `sending`, given the namenode's answer and the time of the last write.
+    /// The answer lacks the steps that are still queued.
+    pub fn committed(&mut self, sending: Sending, answer: Attr, written: Option<Timestamp>) -> Attr {
+        let Some(own) = self.attr(answer.inode).filter(|_| self.changes_after(sending, answer.inode)) else {
+            return answer;
+        };
+        if let Some(written) = written.filter(|written| *written > own.ctime) {
+            self.restore_times(answer.inode, written);
+        }
+        Attr { mode: own.mode, xattrs: own.xattrs, mtime: written.unwrap_or(own.mtime), ..answer }
+    }
+
+    /// The write came after steps that the namenode will apply after its commit. One more step restores the write's times.
+    fn restore_times(&mut self, inode: InodeId, written: Timestamp) {
+        let op = Op::SetAttr {
+            inode,
+            set: SetAttr { mtime: Some(SetTime::At(written)), ..SetAttr::default() },
+            grant: None,
+        };
+        match self.tree.as_mut().map(|tree| tree.apply(&Caller::ROOT, written, &op)) {
+            Some(Ok(Ok(_))) => {
+                let position = self.queue.push(Step { at: written, caller: Caller::ROOT, inode: None, op });
+                self.touched.insert(inode, position);
+            }
+            Some(Err(fault)) => self.damaged(&fault),
+            Some(Ok(Err(_))) | None => {}
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! What is read ahead of a handle that reads in sequence.
+//!
+//! A single request to a datanode is bound by its round trip; several aligned blocks under way at once
+//! are bound by the link. Blocks hold verified, committed bytes of one version of the file.
+
+use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
+use std::sync::Arc;
+
+use dfs_proto::ErrorKind;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::chunk::read_order::{End, Turn};
+use crate::engine::client::Client;
+use crate::engine::open::FileState;
+use crate::engine::read::Front;
+use crate::error::{Error, Result};
+
+/// Bytes of a block: one stream's worth of a datanode's time, and what the kernel asks for at once.
+pub(crate) const BLOCK: u64 = 1 << 20;
+
+/// Blocks ahead at most: 8 MiB, a few round trips at full speed.
+const AHEAD_MAX: u64 = 8;
+
+/// Blocks kept of one file. More than are ahead, as several threads of the kernel read out of order.
+const KEPT_MAX: usize = 24;
+
+/// How far from the expected place a read may be and still count as going on: reads of one application
+/// arrive out of order through the kernel's threads. Of long reads, which the kernel makes to read ahead itself, more are
+/// under way at once.
+const SLACK: u64 = 2 * BLOCK;
+const SLACK_OF_LONG: u64 = 8 * BLOCK;
+const LONG: u64 = BLOCK;
+
+/// Of small reads behind a jump, so many have to go on before anything is read ahead: where somebody reads here and there,
+/// some are close to each other by chance, and each would have two blocks read for nothing.
+const DOUBTS: u32 = 3;
+const SMALL: u64 = 128 << 10;
+
+pub(crate) type Reading = Shared<BoxFuture<'static, Result<Front>>>;
+
+/// Where a handle has been reading.
+#[derive(Default, Debug)]
+pub(crate) struct Sequential {
+    /// Where the furthest read ended.
+    next: u64,
+    /// Blocks to read ahead; doubles while reads go on.
+    ahead: u64,
+    /// Small reads that have yet to go on.
+    doubts: u32,
+}
+
+impl Sequential {
+    /// Notes a read of `[start, end)`. Returns which blocks are worth reading ahead if the handle reads in sequence; none
+    /// of those that a read has passed already, as nobody would come for them any more.
+    pub fn advance(&mut self, start: u64, end: u64) -> Option<Range<u64>> {
+        let slack = if end - start >= LONG { SLACK_OF_LONG } else { SLACK };
+        let goes_on = start + slack >= self.next && start <= self.next + slack;
+        if !goes_on {
+            *self = Sequential { next: end, ahead: 0, doubts: DOUBTS };
+            return None;
+        }
+        // The first read of a handle at the start of a file may be its only one.
+        let first = self.next == 0;
+        self.next = self.next.max(end);
+        if end - start < SMALL && self.doubts > 0 {
+            self.doubts -= 1;
+            return None;
+        }
+        self.doubts = 0;
+        if first {
+            return None;
+        }
+        self.ahead = (self.ahead * 2).clamp(1, AHEAD_MAX);
+        let behind = end.div_ceil(BLOCK);
+        Some(behind.max(self.next / BLOCK)..behind + self.ahead)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Blocks {
+    blocks: BTreeMap<u64, Block>,
+    clock: u64,
+}
+
+struct Block {
+    reading: Reading,
+    used: u64,
+    /// Bytes that nobody has got yet.
+    unread: usize,
+    /// When the next one may be read from the same disk.
+    end: Arc<End>,
+    _room: OwnedSemaphorePermit,
+}
+
+impl Blocks {
+    pub fn clear(&mut self) {
+        self.blocks.clear();
+    }
+
+    pub fn remove(&mut self, index: u64) {
+        self.blocks.remove(&index);
+    }
+
+    /// Whether all these blocks are here, or on their way.
+    pub fn have(&self, mut wanted: RangeInclusive<u64>) -> bool {
+        !self.blocks.is_empty() && wanted.all(|index| self.blocks.contains_key(&index))
+    }
+
+    fn get(&mut self, index: u64) -> Option<Reading> {
+        self.clock += 1;
+        let block = self.blocks.get_mut(&index)?;
+        block.used = self.clock;
+        Some(block.reading.clone())
+    }
+
+    /// Who has got all of a block keeps it himself: its room is for others.
+    pub fn was_read(&mut self, index: u64, len: usize) {
+        if let Some(block) = self.blocks.get_mut(&index) {
+            block.unread = block.unread.saturating_sub(len);
+            if block.unread == 0 {
+                self.remove(index);
+            }
+        }
+    }
+
+    /// For who reads the block: behind the one in front of it.
+    fn turn(&self, index: u64) -> Turn {
+        let before = index.checked_sub(1).and_then(|before| self.blocks.get(&before));
+        Turn::behind(before.map(|block| block.end.clone()))
+    }
+
+    fn insert(&mut self, index: u64, reading: Reading, end: Arc<End>, room: OwnedSemaphorePermit) {
+        if self.blocks.len() >= KEPT_MAX
+            && let Some(oldest) = self.blocks.iter().min_by_key(|(_, block)| block.used).map(|(&index, _)| index)
+        {
+            self.blocks.remove(&oldest);
+        }
+        let unread = room.num_permits();
+        self.blocks.insert(index, Block { reading, used: self.clock, unread, end, _room: room });
+    }
+}
+
+impl Client {
+    /// The block, whose reading starts if it has not. `None` behind the end of the file, or if there is no
+    /// room to read ahead.
+    pub(super) fn block(self: &Arc<Self>, file: &Arc<FileState>, index: u64) -> Option<Reading> {
+        let mut inner = file.inner.lock();
+        if let Some(reading) = inner.blocks.get(index) {
+            return Some(reading);
+        }
+        let start = index * BLOCK;
+        let end = inner.attr.size_bytes.min(start + BLOCK);
+        if start >= end {
+            return None;
+        }
+        let room = self.reads.ahead.clone().try_acquire_many_owned((end - start) as u32).ok()?;
+        let (client, of) = (self.clone(), file.clone());
+        let turn = inner.blocks.turn(index);
+        let over = turn.end();
+        let task = tokio::spawn(async move { client.read_in_turn(&of, start, end, Some(turn)).await });
+        let stopped = |_| Err(Error::new(ErrorKind::Internal, "reading ahead was broken off"));
+        let reading = task.map(move |outcome| outcome.unwrap_or_else(stopped)).boxed().shared();
+        inner.blocks.insert(index, reading.clone(), over, room);
+        Some(reading)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn reading_ahead_grows_with_a_sequence_and_stops_with_it() {
+        let mut sequential = Sequential::default();
+        let step = 256 << 10;
+        let ahead: Vec<_> = (0..6).map(|i| sequential.advance(i * step, (i + 1) * step)).collect();
+        assert_eq!(ahead, [None, Some(1..2), Some(1..3), Some(1..5), Some(2..10), Some(2..10)]);
+        assert_eq!(sequential.advance(7 * step, 8 * step), Some(2..10), "two reads swapped by the kernel");
+        assert_eq!(sequential.advance(6 * step, 7 * step), Some(2..10));
+        assert_eq!(sequential.advance(1 << 40, (1 << 40) + 4096), None, "a jump");
+        let jumped_to = (1 << 40) / BLOCK;
+        assert_eq!(sequential.advance((1 << 40) + 4096, (1 << 40) + step), Some(jumped_to + 1..jumped_to + 2));
+    }
+
+    #[test]
+    fn small_reads_that_are_close_by_chance_are_no_sequence() {
+        let mut sequential = Sequential::default();
+        let mut read = |page: u64| sequential.advance(page * 4096, (page + 1) * 4096);
+        assert_eq!([9000, 20, 200, 7000, 7100, 100, 1, 300].map(&mut read), [const { None }; 8]);
+        assert_eq!([7000, 7001, 7002, 7003].map(&mut read), [const { None }; 4]);
+        assert!(read(7004).is_some(), "three have gone on");
+    }
+
+    #[test]
+    fn nothing_is_read_ahead_of_a_late_read_that_another_has_passed() {
+        let mut sequential = Sequential::default();
+        let mut read = |index: u64| sequential.advance(index * BLOCK, (index + 1) * BLOCK);
+        assert_eq!([read(0), read(5)], [None, Some(6..7)]);
+        assert_eq!(read(1).map(|blocks| blocks.count()), Some(0), "it goes on all the same");
+        assert_eq!([read(2), read(3), read(4)], [Some(6..7), Some(6..12), Some(6..13)]);
+    }
+
+    #[test]
+    fn what_somebody_has_got_takes_no_room() {
+        let (mut blocks, room) = (Blocks::default(), Arc::new(tokio::sync::Semaphore::new(10)));
+        for index in 0..2 {
+            let reading = futures::future::ready(Ok(Front::all(vec![0; 5].into()))).boxed().shared();
+            let end = blocks.turn(index).end();
+            blocks.insert(index, reading, end, room.clone().try_acquire_many_owned(5).unwrap());
+        }
+        assert!(blocks.have(0..=1) && !blocks.have(1..=2));
+        blocks.was_read(0, 3);
+        assert_eq!(room.available_permits(), 0);
+        blocks.was_read(0, 2);
+        assert_eq!(room.available_permits(), 5);
+        assert!(blocks.get(0).is_none() && blocks.get(1).is_some());
+    }
+
+    #[test]
+    fn blocks_are_read_behind_their_neighbours() {
+        let (mut blocks, room) = (Blocks::default(), Arc::new(tokio::sync::Semaphore::new(10)));
+        let first = blocks.turn(7);
+        let reading = futures::future::ready(Ok(Front::all(Bytes::new()))).boxed().shared();
+        blocks.insert(7, reading, first.end(), room.try_acquire_many_owned(1).unwrap());
+        assert!(blocks.turn(8).follows(&first));
+        assert!(!blocks.turn(9).follows(&first) && !blocks.turn(7).follows(&first));
+    }
+
+    #[test]
+    fn what_the_kernel_reads_ahead_itself_goes_on_in_any_order() {
+        let mut sequential = Sequential::default();
+        sequential.advance(0, BLOCK);
+        for index in [5, 1, 8, 3, 2, 7, 4, 6, 12, 9] {
+            assert!(sequential.advance(index * BLOCK, (index + 1) * BLOCK).is_some(), "{index}");
+        }
+        assert_eq!(sequential.advance(30 * BLOCK, 31 * BLOCK), None);
+        let mut strides = (0..8).map(|step| sequential.advance(step * 4 * BLOCK, step * 4 * BLOCK + BLOCK / 4));
+        assert!(strides.all(|ahead| ahead.is_none()), "who leaves out most of a file does not want it");
+    }
+}

@@ -1,0 +1,112 @@
+//! Writing: bytes are taken into memory, uploaded into chunks in the background, and committed in groups.
+//!
+//! `state` and `append` decide, one for a file and one for a chunk. The rest acts: `writer` drives a
+//! chunk's append streams, `frames` is what goes over them, `slot` finds a chunk for an upload, `upload` moves
+//! a file's bytes, `commit` makes them part of their files, and `file` is what an open file does with all of this.
+//! `joint` commits the bytes of closed files together with their names.
+//! `journal` spares `fsync` the wait for a commit, and `reshape` changes ranges of a file without moving bytes.
+
+mod batch;
+mod commit;
+mod failing;
+pub(crate) mod file;
+pub(crate) mod joint;
+pub(crate) mod journal;
+mod reshape;
+pub(crate) mod slot;
+mod stock;
+mod upload;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use dfs_proto::{ChunkId, InodeId};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::chunk::frames::Rings;
+use crate::chunk::writer::ChunkWriter;
+use crate::config::Options;
+use crate::engine::open::FileState;
+use crate::engine::write::commit::Committer;
+use crate::engine::write::failing::Failing;
+use crate::engine::write::journal::Journals;
+use crate::engine::write::slot::Slot;
+use crate::engine::write::stock::Stock;
+
+/// The write side of one client. None of its locks is held while another of them, or an `await`, is
+/// waited for; a file's `inner` may be held while `dirty` or `writers` is taken, never the other way round.
+pub(crate) struct Writes {
+    /// Bytes that may still be taken into memory. Permits are forgotten by `write` and come back when
+    /// the bytes are committed, replaced or dropped.
+    budget: Semaphore,
+    budget_max: usize,
+    /// Files with uncommitted bytes. Those that are stored together lie in a chunk in the order in which they were
+    /// made, mostly, and that is the order in which files are read.
+    dirty: Mutex<BTreeMap<InodeId, Arc<FileState>>>,
+    /// Chunks that take appends or are still to be sealed.
+    writers: Mutex<HashMap<ChunkId, Arc<ChunkWriter>>>,
+    /// The shared chunks for small pieces, by number of copies.
+    packs: Mutex<HashMap<u8, Arc<Slot>>>,
+    stock: Stock,
+    /// Bytes have waited for longer than `upload::LATE`.
+    late: AtomicBool,
+    uploads_acked: AtomicU64,
+    failing: Mutex<Failing>,
+    committer: Committer,
+    pub rings: Rings,
+    pub journals: Journals,
+}
+
+impl Writes {
+    pub fn new(options: &Options) -> Writes {
+        // Less than a few uploads could not make progress.
+        let budget_max = options.dirty_max_bytes.clamp(4 << 20, u32::MAX as usize);
+        Writes {
+            budget: Semaphore::new(budget_max),
+            budget_max,
+            dirty: Mutex::default(),
+            writers: Mutex::default(),
+            packs: Mutex::default(),
+            stock: Stock::default(),
+            late: AtomicBool::new(false),
+            uploads_acked: AtomicU64::new(0),
+            failing: Mutex::default(),
+            committer: Committer::default(),
+            rings: Rings::default(),
+            journals: Journals::default(),
+        }
+    }
+
+    pub fn dirty_files(&self) -> Vec<Arc<FileState>> {
+        self.dirty.lock().values().cloned().collect()
+    }
+
+    /// How many uploads the datanodes have acknowledged so far.
+    pub fn uploads_acked(&self) -> u64 {
+        self.uploads_acked.load(Ordering::Relaxed)
+    }
+
+    pub fn dirty_file(&self, inode: InodeId) -> Option<Arc<FileState>> {
+        self.dirty.lock().get(&inode).cloned()
+    }
+
+    /// Whether the cluster does not take what it is sent, or has not lately: whoever closes a file waits for its bytes
+    /// then.
+    pub fn are_behind(&self) -> bool {
+        self.late.load(Ordering::Relaxed) || self.stock.lacks_room()
+    }
+
+    fn writer(&self, chunk: ChunkId) -> Option<Arc<ChunkWriter>> {
+        self.writers.lock().get(&chunk).cloned()
+    }
+
+    fn open_writers(&self) -> Vec<Arc<ChunkWriter>> {
+        self.writers.lock().values().cloned().collect()
+    }
+
+    fn pack(&self, replication: u8) -> Arc<Slot> {
+        self.packs.lock().entry(replication).or_default().clone()
+    }
+}

@@ -1,0 +1,91 @@
+//! The files and chunks of one commit.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dfs_proto::ChunkId;
+use dfs_proto::limits::{COMMIT_CHUNKS_MAX, COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
+use dfs_proto::msg::meta::{FileCommit, Op};
+
+use crate::chunk::writer::ChunkWriter;
+use crate::engine::open::FileState;
+use crate::engine::private::Busy;
+use crate::engine::write::commit::Append;
+
+/// What one operation commits.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub entries: Vec<Entry>,
+    /// Chunks that the entries use.
+    pub used: BTreeMap<ChunkId, Arc<ChunkWriter>>,
+    pub seals: BTreeMap<ChunkId, Arc<ChunkWriter>>,
+}
+
+pub(super) struct Entry {
+    pub file: Arc<FileState>,
+    pub commit: FileCommit,
+    /// `None` for what the file's write state has under way.
+    pub append: Option<Append>,
+    pub _busy: Busy,
+}
+
+impl Batch {
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.seals.is_empty()
+    }
+
+    /// Extents that still fit.
+    pub fn room(&self) -> usize {
+        let extents: usize = self.entries.iter().map(|entry| entry.commit.extents.len()).sum();
+        // One file may add as many chunks as it has uploads under way, far fewer than the half left here.
+        if self.entries.len() == COMMIT_FILES_MAX || self.used.len() + self.seals.len() > COMMIT_CHUNKS_MAX / 2 {
+            0
+        } else {
+            COMMIT_EXTENTS_MAX - extents
+        }
+    }
+
+    pub fn op(&self) -> Op {
+        let used = self.used.iter().map(|(chunk, writer)| writer.chunk_commit(true, self.seals.contains_key(chunk)));
+        let only_sealed = self.seals.iter().filter(|(chunk, _)| !self.used.contains_key(chunk));
+        Op::Commit {
+            chunks: used.chain(only_sealed.map(|(_, writer)| writer.chunk_commit(false, true))).collect(),
+            files: self.entries.iter().map(|entry| entry.commit.clone()).collect(),
+        }
+    }
+
+    /// The namenode has committed the chunks at these lengths.
+    pub fn handle_committed(&self, lens: &[(ChunkId, u32)]) {
+        for (chunk, len) in lens {
+            if let Some(writer) = self.used.get(chunk).or_else(|| self.seals.get(chunk)) {
+                writer.handle_committed(*len);
+            }
+        }
+    }
+
+    /// The same in two halves, if it can be halved. Chunks are sealed by the second.
+    pub fn halve(mut self) -> std::result::Result<(Batch, Batch), Batch> {
+        if self.entries.len() < 2 && (self.entries.is_empty() || self.seals.is_empty()) {
+            return Err(self);
+        }
+        let rest = if self.entries.len() < 2 { Vec::new() } else { self.entries.split_off(self.entries.len() / 2) };
+        let used_by = |entries: &[Entry]| {
+            let chunks = entries.iter().flat_map(|entry| &entry.commit.extents).map(|extent| extent.chunk);
+            chunks.filter_map(|chunk| self.used.get_key_value(&chunk)).map(|(&c, w)| (c, w.clone())).collect()
+        };
+        let first: BTreeMap<_, _> = used_by(&self.entries);
+        let second = used_by(&rest);
+        Ok((
+            Batch { entries: self.entries, used: first, seals: BTreeMap::new() },
+            Batch { entries: rest, used: second, seals: self.seals },
+        ))
+    }
+}
+
+/// The lengths that a commit gives its chunks.
+pub(super) fn chunk_lens(op: &Op) -> Vec<(ChunkId, u32)> {
+    match op {
+        Op::Commit { chunks, .. } => chunks.iter().map(|commit| (commit.chunk, commit.len)).collect(),
+        _ => Vec::new(),
+    }
+}

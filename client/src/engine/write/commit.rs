@@ -1,0 +1,501 @@
+//! Group commit: what many files have on datanodes becomes part of them by one operation at a time. What
+//! is acknowledged meanwhile goes into the next one.
+//!
+//! Bytes are synced before the commit that puts them into a file, so a power cut leaves the old bytes or the new ones.
+//!
+//! An operation is repeated under its request number until the namenode has answered. So there is never
+//! a commit of unknown outcome that could be carried out behind a later one.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dfs_proto::limits::COMMIT_CHUNKS_MAX;
+use dfs_proto::msg::meta::{FileCommit, OpReply};
+use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, Grant, InodeId, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+use tracing::{Instrument, debug, info_span, warn};
+
+use crate::chunk::writer::{ChunkWriter, Stored};
+use crate::cluster::session::{Session, session_lost};
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::engine::open::{FileState, Inner};
+use crate::engine::private::Busy;
+use crate::engine::write::batch::{Batch, Entry, chunk_lens};
+use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
+use crate::error::{Error, Result, unexpected_answer};
+use crate::inode::dirty::Limits;
+
+/// Before a grant is asked for again that nobody has given or refused.
+const GRANT_PAUSE: Duration = Duration::from_millis(500);
+
+/// Before a file is committed again that another client has for itself.
+const SHARE_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Default)]
+pub(crate) struct Committer {
+    work: Arc<Notify>,
+    /// Held from the choice of what to commit until the answer is handled. Commits of one client must not overtake each
+    /// other: a later one may lengthen or seal a chunk that an earlier one names.
+    pub(super) turn: Arc<tokio::sync::Mutex<()>>,
+    /// Bounded by the appending files: each has one at a time.
+    appends: Mutex<VecDeque<Append>>,
+}
+
+/// An append to the end of a file, wherever that is by then.
+pub(super) struct Append {
+    pub file: Arc<FileState>,
+    /// File offsets from 0.
+    pub extents: Vec<Extent>,
+    /// Keeps the chunks open.
+    pub stored: Vec<Stored>,
+    pub mtime: Timestamp,
+    pub reply: oneshot::Sender<Result<Attr>>,
+    _under_way: UnderWay,
+}
+
+/// Counts an append of its file for as long as that may be committed.
+struct UnderWay(Arc<FileState>);
+
+impl Drop for UnderWay {
+    fn drop(&mut self) {
+        self.0.appends.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+impl Append {
+    pub fn new(
+        file: &Arc<FileState>,
+        extents: Vec<Extent>,
+        stored: Vec<Stored>,
+        mtime: Timestamp,
+        reply: oneshot::Sender<Result<Attr>>,
+    ) -> Append {
+        file.appends.fetch_add(1, Ordering::AcqRel);
+        Append { file: file.clone(), extents, stored, mtime, reply, _under_way: UnderWay(file.clone()) }
+    }
+}
+
+impl Committer {
+    pub fn kick(&self) {
+        self.work.notify_one();
+    }
+
+    pub(super) fn append(&self, append: Append) {
+        self.appends.lock().push_back(append);
+        self.kick();
+    }
+
+    pub(super) fn fail_appends(&self, error: &Error) {
+        for append in std::mem::take(&mut *self.appends.lock()) {
+            // Whoever no longer waits need not know.
+            let _ = append.reply.send(Err(error.clone()));
+        }
+    }
+}
+
+impl Client {
+    pub(crate) fn start_committer(self: &Arc<Self>) {
+        let client: Weak<Client> = Arc::downgrade(self);
+        tokio::spawn(async move {
+            while let Some(strong) = client.upgrade() {
+                let committed = strong.commit_once().await;
+                if committed {
+                    continue;
+                }
+                // Waits without keeping the client alive. A kick that came since is remembered.
+                let (work, stopped) = (strong.writes.committer.work.clone(), strong.stopped.clone());
+                drop(strong);
+                tokio::select! {
+                    () = stopped.cancelled() => return,
+                    () = work.notified() => {}
+                }
+            }
+        });
+    }
+
+    /// Something that commits waited for has happened.
+    pub(crate) fn commit_soon(&self) {
+        self.writes.committer.kick();
+    }
+
+    /// Commits what there is. `false` if there was nothing.
+    async fn commit_once(self: &Arc<Self>) -> bool {
+        let _turn = self.writes.committer.turn.lock().await;
+        let Some(session) = self.sessions.current() else { return false };
+        let batch = self.collect(&session);
+        if batch.is_empty() {
+            return false;
+        }
+        // Refused as a whole, a batch is tried in halves until what is refused stands alone.
+        let (mut batches, mut halved) = (vec![batch], false);
+        while let Some(mut batch) = batches.pop() {
+            if halved {
+                // What one half was refused may still need chunks that the other seals.
+                let files = self.writes.dirty_files();
+                batch.seals.retain(|chunk, _| !files.iter().any(|file| file.inner.lock().writes.waits_on(*chunk)));
+                if batch.is_empty() {
+                    continue;
+                }
+            }
+            let span = info_span!("commit", files = batch.entries.len(), chunks = batch.used.len());
+            let outcome = self.send(&session, &batch).instrument(span).await;
+            match outcome {
+                Ok(attrs) => self.committed(batch, attrs),
+                Err(_) if self.stopped.is_cancelled() => return false,
+                Err(error) if error.kind == ErrorKind::SessionExpired => {
+                    self.session_expired(session.id());
+                    self.refused(batch, &session_lost());
+                }
+                Err(error) => match batch.halve() {
+                    Ok((first, second)) => {
+                        batches.extend([second, first]);
+                        halved = true;
+                    }
+                    Err(batch) => self.refused(batch, &error),
+                },
+            }
+        }
+        true
+    }
+
+    fn collect(self: &Arc<Self>, session: &Session) -> Batch {
+        let mut batch = Batch::default();
+        self.add_appends(session, &mut batch);
+        let ended: Vec<_> = self.writes.open_writers().into_iter().filter(|writer| writer.is_settled()).collect();
+        let files = self.writes.dirty_files();
+        for file in &files {
+            self.add_file(session, &mut batch, file, &ended);
+        }
+        // A chunk is sealed with or after the last extent on it. It takes no more pieces, and all owners
+        // have been told, so nothing can come after what is seen here.
+        for writer in ended {
+            let waits = files.iter().any(|file| file.inner.lock().writes.waits_on(writer.chunk()));
+            if !waits && batch.used.len() + batch.seals.len() < COMMIT_CHUNKS_MAX {
+                batch.seals.insert(writer.chunk(), writer);
+            }
+        }
+        batch
+    }
+
+    fn add_appends(&self, session: &Session, batch: &mut Batch) {
+        let waiting = std::mem::take(&mut *self.writes.committer.appends.lock());
+        let mut left = VecDeque::new();
+        for append in waiting {
+            // The caller has been told that it did not come to this, and may have done it again.
+            if append.reply.is_closed() {
+                continue;
+            }
+            // Tried again when the namenode knows the file as it is known here.
+            let may = batch.room() > 0 && !append.file.inner.lock().commit_rests();
+            match may.then(|| self.private.committing(append.file.inode)).flatten() {
+                Some(busy) => self.add_append(session, batch, append, busy),
+                None => left.push_back(append),
+            }
+        }
+        let mut appends = self.writes.committer.appends.lock();
+        if self.sessions.current().is_none_or(|now| now.id() != session.id()) {
+            // They were not there when all that waited for the session was told.
+            for append in left {
+                let _ = append.reply.send(Err(session_lost()));
+            }
+            return;
+        }
+        left.append(&mut appends);
+        *appends = left;
+    }
+
+    fn add_append(&self, session: &Session, batch: &mut Batch, append: Append, busy: Busy) {
+        let Some(grant) = append.file.inner.lock().grant(true, session.id()) else {
+            let _ = append.reply.send(Err(session_lost()));
+            return;
+        };
+        for stored in &append.stored {
+            batch.used.insert(stored.writer.chunk(), stored.writer.clone());
+        }
+        let commit = FileCommit {
+            inode: append.file.inode,
+            grant,
+            extents: append.extents.clone(),
+            mtime: Some(append.mtime),
+            append: true,
+        };
+        batch.entries.push(Entry { file: append.file.clone(), commit, append: Some(append), _busy: busy });
+    }
+
+    fn add_file(
+        self: &Arc<Self>,
+        session: &Session,
+        batch: &mut Batch,
+        file: &Arc<FileState>,
+        ended: &[Arc<ChunkWriter>],
+    ) {
+        if batch.room() == 0 {
+            return;
+        }
+        let wanted = |inner: &mut Inner| {
+            if inner.commit_rests() {
+                return false;
+            }
+            inner.wants_commit() || ended.iter().any(|writer| inner.writes.waits_on(writer.chunk()))
+        };
+        if !wanted(&mut file.inner.lock()) {
+            return;
+        }
+        // Tried again when the namenode knows the file as it is known here.
+        let Some(busy) = self.private.committing(file.inode) else { return };
+        let mut inner = file.inner.lock();
+        if !wanted(&mut inner) {
+            return;
+        }
+        let syncing = self.awaits_sync(&mut inner);
+        match inner.grant(true, session.id()) {
+            Some(_) if syncing => {}
+            Some(grant) => {
+                let entries = batch.entries.len();
+                self.take_into(batch, file, inner, grant, busy);
+                if batch.entries.len() == entries {
+                    // The bytes that were synced have been overwritten since. Their replacements need a sync of their own.
+                    self.awaits_sync(&mut file.inner.lock());
+                }
+            }
+            None => {
+                drop(inner);
+                self.grant_again(file.clone());
+            }
+        }
+    }
+
+    /// Whether the file's next commit still waits for disks. It waits for the bytes that were acknowledged when it was
+    /// first wanted, so a writer that never pauses cannot delay it for ever.
+    fn awaits_sync(self: &Arc<Self>, inner: &mut Inner) -> bool {
+        if inner.awaits_sync.is_empty() {
+            inner.awaits_sync = inner.writes.acked_ends().into_iter().collect();
+        }
+        let waits = |&(chunk, end): &(ChunkId, u32)| {
+            self.writes.writer(chunk).is_some_and(|writer| writer.sync_for_commit(self, end))
+        };
+        inner.awaits_sync.retain(waits);
+        !inner.awaits_sync.is_empty()
+    }
+
+    /// Adds the durable bytes of the file to the batch, as far as they fit. The caller holds `Committer::turn`.
+    pub(super) fn take_into(
+        self: &Arc<Self>,
+        batch: &mut Batch,
+        file: &Arc<FileState>,
+        mut inner: MutexGuard<'_, Inner>,
+        grant: Grant,
+        busy: Busy,
+    ) {
+        inner.awaits_sync.clear();
+        // A chunk without a writer was given up with its session: see below.
+        let durable = |chunk| self.writes.writer(chunk).map_or(u32::MAX, |writer| writer.commit_limit());
+        let limits = Limits { extents_max: batch.room(), size_bytes: inner.attr.size_bytes, durable };
+        let extents = if inner.promise_trails() { Vec::new() } else { inner.writes.take_commit(limits) };
+        let mtime = inner.writes.mtime();
+        // Before `busy` is dropped, which locks the private directories.
+        drop(inner);
+        if extents.is_empty() {
+            return;
+        }
+        let chunks: BTreeSet<ChunkId> = extents.iter().map(|extent| extent.chunk).collect();
+        for chunk in chunks {
+            let Some(writer) = self.writes.writer(chunk) else {
+                let mut inner = file.inner.lock();
+                inner.writes.handle_refused();
+                inner.writes.handle_taken(chunk);
+                drop(inner);
+                return self.kick_uploader(file);
+            };
+            batch.used.insert(chunk, writer);
+        }
+        let commit = FileCommit { inode: file.inode, grant, extents, mtime, append: false };
+        batch.entries.push(Entry { file: file.clone(), commit, append: None, _busy: busy });
+    }
+
+    async fn send(&self, session: &Arc<Session>, batch: &Batch) -> Result<Vec<Attr>> {
+        let op = batch.op();
+        let lens = chunk_lens(&op);
+        let reply = tokio::select! {
+            reply = self.mutate_in(session, &ON_BEHALF_OF_GRANTS, op, Deadline::NEVER) => reply?,
+            () = self.stopped.cancelled() => {
+                return Err(Error::new(ErrorKind::Unavailable, "the client has been shut down"));
+            }
+        };
+        let OpReply::Committed { files } = reply else { return Err(unexpected_answer("Commit")) };
+        if files.len() != batch.entries.len() {
+            return Err(unexpected_answer("Commit"));
+        }
+        batch.handle_committed(&lens);
+        Ok(files)
+    }
+
+    pub(super) fn committed(self: &Arc<Self>, batch: Batch, attrs: Vec<Attr>) {
+        let inodes: Vec<InodeId> = batch.entries.iter().map(|entry| entry.file.inode).collect();
+        for (entry, attr) in batch.entries.into_iter().zip(attrs) {
+            match entry.append {
+                Some(append) => {
+                    let placed = placed_at_end(&append.extents, &attr);
+                    let learn = |attr: Attr| {
+                        entry.file.inner.lock().observe_own(&attr, &placed);
+                        attr
+                    };
+                    let outcome = match vanished(&attr) {
+                        None => Ok(self.private.observe(attr, learn)),
+                        Some(error) => Err(error),
+                    };
+                    let _ = append.reply.send(outcome);
+                }
+                None => self.file_committed(&entry.file, attr),
+            }
+        }
+        let mut writers = self.writes.writers.lock();
+        for chunk in batch.seals.keys() {
+            writers.remove(chunk);
+        }
+        drop(writers);
+        for (chunk, writer) in batch.seals {
+            debug!(%chunk, "chunk sealed");
+            self.reads.replicas_are(chunk, &writer.chunk_commit(false, true).replicas);
+        }
+        // The number of blocks in use may be different now.
+        self.watch.lent.take_back_soon(inodes);
+    }
+
+    fn file_committed(self: &Arc<Self>, file: &Arc<FileState>, attr: Attr) {
+        let gone = vanished(&attr);
+        let version = attr.version;
+        let settle = |attr: Option<Attr>| {
+            let mut inner = file.inner.lock();
+            inner.stored_version = inner.stored_version.max(version);
+            let (freed, extents) = inner.writes.handle_committed();
+            if let Some(attr) = attr {
+                inner.observe_own(&attr, &extents);
+            }
+            self.unlist_if_clean(file, &mut inner);
+            (freed, inner.wants_commit())
+        };
+        let (freed, again) = match &gone {
+            None => self.private.observe(attr, |attr| settle(Some(attr))),
+            Some(_) => settle(None),
+        };
+        self.free(freed);
+        match gone {
+            // Removed by somebody else. Only whoever still has it open can notice.
+            Some(error) if file.inner.lock().handles > 0 => self.fail_file(file, &error),
+            Some(_) => self.discard(file),
+            None => file.progress.notify_waiters(),
+        }
+        if again {
+            self.writes.committer.kick();
+        }
+    }
+
+    /// Gets a grant under the current key, and goes on with the file's commits. Where nobody answers it is asked for
+    /// again, as a commit is.
+    fn grant_again(self: &Arc<Self>, file: Arc<FileState>) {
+        if std::mem::replace(&mut file.inner.lock().granting, true) {
+            return;
+        }
+        let client = self.clone();
+        tokio::spawn(async move {
+            let granted = client.grant(&file, true).await;
+            if granted.as_ref().is_err_and(|error| error.kind.retryable()) {
+                tokio::time::sleep(GRANT_PAUSE).await;
+            }
+            file.inner.lock().granting = false;
+            match granted {
+                Err(error) if !error.kind.retryable() => client.fail_file(&file, &error),
+                _ => client.writes.committer.kick(),
+            }
+        });
+    }
+
+    /// Another client has the file for itself, and was asked to share it. Others' commits do not wait for that.
+    fn commit_again(self: &Arc<Self>, batch: Batch) {
+        for entry in batch.entries {
+            match entry.append {
+                Some(append) => {
+                    append.file.inner.lock().commit_after = Some(Instant::now() + SHARE_PAUSE);
+                    self.writes.committer.appends.lock().push_back(append);
+                }
+                None => {
+                    let mut inner = entry.file.inner.lock();
+                    inner.writes.handle_refused();
+                    inner.commit_after = Some(Instant::now() + SHARE_PAUSE);
+                    drop(inner);
+                    self.kick_uploader(&entry.file);
+                }
+            }
+        }
+        let client = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(2 * SHARE_PAUSE).await;
+            client.commit_soon();
+        });
+    }
+
+    /// What cannot be halved has been refused.
+    fn refused(self: &Arc<Self>, batch: Batch, error: &Error) {
+        let stale = error.kind == ErrorKind::StaleEpoch;
+        let retired = error.kind == ErrorKind::CapabilityExpired;
+        if error.kind == ErrorKind::Private {
+            return self.commit_again(batch);
+        }
+        warn!(%error, files = batch.entries.len(), "commit refused");
+        for entry in batch.entries {
+            match entry.append {
+                Some(append) => drop(append.reply.send(Err(error.clone()))),
+                None => {
+                    let mut inner = entry.file.inner.lock();
+                    inner.writes.handle_refused();
+                    // The bytes of a chunk that is no longer ours are sent again to another one.
+                    if stale {
+                        batch.used.keys().for_each(|&chunk| inner.writes.handle_taken(chunk));
+                    }
+                    if retired {
+                        inner.drop_grants();
+                    }
+                    drop(inner);
+                    if stale || retired {
+                        self.kick_uploader(&entry.file);
+                    }
+                    if retired {
+                        self.grant_again(entry.file);
+                    } else if !stale {
+                        self.fail_file(&entry.file, error);
+                    }
+                }
+            }
+        }
+        if stale || error.kind == ErrorKind::SessionExpired {
+            for (chunk, writer) in batch.used {
+                self.writes.writers.lock().remove(&chunk);
+                writer.abandon(self, &error.message);
+            }
+        }
+        // If the namenode does not seal them for us it does so with the session.
+        let mut writers = self.writes.writers.lock();
+        for chunk in batch.seals.keys() {
+            writers.remove(chunk);
+        }
+    }
+}
+
+/// Where appended extents came to lie in a file that ends with them.
+fn placed_at_end(extents: &[Extent], attr: &Attr) -> Vec<Extent> {
+    let len: u64 = extents.iter().map(|extent| u64::from(extent.len)).sum();
+    let Some(base) = attr.size_bytes.checked_sub(len) else { return Vec::new() };
+    extents.iter().map(|extent| Extent { file_offset: base + extent.file_offset, ..*extent }).collect()
+}
+
+/// The namenode passes over files that are gone and shows them without links and content.
+fn vanished(attr: &Attr) -> Option<Error> {
+    (attr.version == 0 && attr.nlink == 0)
+        .then(|| Error::new(ErrorKind::Stale, format!("inode {} has been removed by another client", attr.inode)))
+}

@@ -1,0 +1,341 @@
+//! What an open file does to write: take bytes, flush, sync, append, change its size.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_proto::limits::FILE_MAX;
+use dfs_proto::msg::meta::{Op, OpReply, Query};
+use dfs_proto::{Attr, Caller, ErrorKind, Extent, SetAttr, Timestamp};
+use tokio::sync::oneshot;
+
+use crate::chunk::writer::{Owner, Piece, Stored};
+use crate::deadline::{Deadline, timed_out};
+use crate::engine::client::{Client, now};
+use crate::engine::open::{FileState, Inner};
+use crate::engine::write::commit::Append;
+use crate::error::{Error, Result, unexpected_answer};
+use crate::inode::dirty::{Lane, Mark, STREAM_MIN, UPLOAD_MAX};
+
+/// How long a write waits at most so that bytes it would replace are stored, for which somebody else waits.
+const LET_THROUGH: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Takes bytes into memory; waits while there are too many.
+    pub async fn write(self: &Arc<Self>, file: &Arc<FileState>, offset: u64, bytes: Bytes) -> Result<()> {
+        require_size(offset, bytes.len() as u64)?;
+        let deadline = self.deadline();
+        let _shared = deadline.bound("a change of the file's size is under way", file.resize.read()).await?;
+        self.take(file, offset, bytes, deadline).await
+    }
+
+    /// `write`, by whoever has the file's `resize`.
+    async fn take(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        mut offset: u64,
+        mut bytes: Bytes,
+        deadline: Deadline,
+    ) -> Result<()> {
+        self.require_writable(file).await?;
+        while !bytes.is_empty() {
+            let part = bytes.split_to(bytes.len().min(UPLOAD_MAX as usize));
+            let len = part.len();
+            if file.inner.lock().writes.has_to_let_through(offset, offset + len as u64) {
+                // Without luck the bytes are taken all the same.
+                let _ = tokio::time::timeout(LET_THROUGH, self.flush(file, deadline)).await;
+            }
+            self.reserve(len, deadline).await?;
+            let replaced = {
+                let mut inner = file.inner.lock();
+                let time = inner.write_time();
+                let replaced = inner.writes.write(offset, part, time);
+                self.list_dirty(file, &mut inner);
+                replaced
+            };
+            self.free(replaced);
+            offset += len as u64;
+            if self.writes.budget.available_permits() < self.writes.budget_max / 2 {
+                self.start_writeback(file);
+            } else {
+                self.kick_uploader(file);
+            }
+        }
+        Ok(())
+    }
+
+    /// Everything written so far is synced on enough datanodes and committed.
+    pub async fn flush(self: &Arc<Self>, file: &Arc<FileState>, deadline: Deadline) -> Result<()> {
+        let (mark, failures) = self.force(file);
+        file.inner.lock().commit_up_to(mark);
+        let stored = |inner: &Inner| inner.writes.is_done(mark);
+        self.wait(file, mark, failures, deadline, "the file's bytes are being stored", stored).await
+    }
+
+    /// Everything written so far survives a power cut, and so do the file's names. The bytes are committed too, unless the
+    /// file has a journal: then the commit follows later.
+    pub async fn sync(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
+        if !self.sync_by_note(file).await? {
+            // The commit of a new file waits until the namenode knows its name.
+            self.private.tell_soon();
+            let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
+            let syncing = Syncing::start(file);
+            self.flush(file, self.deadline()).await?;
+            drop(syncing);
+            if little {
+                self.synced_by_commit(file).await;
+            }
+        }
+        self.told_of_all().await
+    }
+
+    /// Appends at the end of the file, across all clients. Returns where.
+    pub async fn append(self: &Arc<Self>, file: &Arc<FileState>, bytes: Bytes) -> Result<u64> {
+        require_size(0, bytes.len() as u64)?;
+        let deadline = self.deadline();
+        let _shared = deadline.bound("a change of the file's size is under way", file.resize.read()).await?;
+        let _one = deadline.bound("another append is under way", file.appending.lock()).await?;
+        self.end_journal(file, deadline).await?;
+        self.grant(file, true).await?;
+        if bytes.is_empty() {
+            return Ok(file.inner.lock().merged_attr().size_bytes);
+        }
+        // What this client wrote before has to be in front of it.
+        if !file.inner.lock().writes.is_empty() {
+            self.flush(file, deadline).await?;
+        }
+        let len = bytes.len() as u64;
+        loop {
+            let attr = self.append_once(file, &bytes, deadline).await;
+            match attr {
+                Ok(attr) => return Ok(attr.size_bytes.saturating_sub(len)),
+                // The chunk was not ours any more: nothing has been committed.
+                Err(error) if error.kind == ErrorKind::StaleEpoch && !deadline.passed() => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Cuts or extends the file.
+    pub async fn set_size(
+        self: &Arc<Self>,
+        caller: &Caller,
+        file: &Arc<FileState>,
+        set: SetAttr,
+        through_handle: bool,
+    ) -> Result<Attr> {
+        let deadline = self.deadline();
+        let _alone = deadline.bound("writes are under way", file.resize.write()).await?;
+        self.end_journal(file, deadline).await?;
+        let mut dropped = 0;
+        if let Some(size) = set.size_bytes {
+            if !through_handle && file.inner.lock().writes.end() > size {
+                // Bytes are dropped only for somebody who may do that.
+                self.query(caller, Query::Access { inode: file.inode, mask: 2 }).await?;
+            }
+            dropped = {
+                let mut inner = file.inner.lock();
+                inner.cut |= inner.merged_attr().size_bytes > size;
+                let dropped = inner.writes.truncate(size);
+                self.unlist_if_clean(file, &mut inner);
+                dropped
+            };
+            self.free(dropped);
+        }
+        let changed = self.change_attr(caller, file, set, through_handle, deadline).await;
+        if let Err(error) = &changed
+            && dropped > 0
+        {
+            // The file was perhaps not cut, and whoever wrote these bytes believes that they are in it.
+            file.inner.lock().failures.note(error.clone().context("written bytes are lost with a cut that failed"));
+        }
+        changed
+    }
+
+    /// Commits what was written, and then has the namenode change attributes, by whoever has the file's `resize`.
+    async fn change_attr(
+        self: &Arc<Self>,
+        caller: &Caller,
+        file: &Arc<FileState>,
+        set: SetAttr,
+        through_handle: bool,
+        deadline: Deadline,
+    ) -> Result<Attr> {
+        self.flush(file, deadline).await?;
+        loop {
+            let grant = if through_handle { Some(self.grant(file, true).await?) } else { None };
+            match self.mutate(caller, Op::SetAttr { inode: file.inode, set: set.clone(), grant }).await {
+                Ok(OpReply::Attr(attr)) => {
+                    let mut inner = file.inner.lock();
+                    inner.observe(&attr);
+                    if is_part(&set, &attr) {
+                        continue;
+                    }
+                    return Ok(inner.merged_attr());
+                }
+                Ok(_) => return Err(unexpected_answer("SetAttr")),
+                // Its key has been retired, or its session is over: the file is opened again.
+                Err(error) if through_handle && is_outdated(error.kind) && !deadline.passed() => {
+                    file.inner.lock().drop_grants();
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Has everything sent that was written so far; and how often bytes were lost before that.
+    pub(crate) fn force(self: &Arc<Self>, file: &Arc<FileState>) -> (Mark, u64) {
+        let (mark, failures) = {
+            let mut inner = file.inner.lock();
+            (inner.writes.force(), inner.failures.count())
+        };
+        self.kick_uploader(file);
+        (mark, failures)
+    }
+
+    /// Waits until `done`, or until more bytes were lost than those `failures`. The deadline begins anew whenever fewer
+    /// bytes up to the mark have still to be sent than ever before: over a slow link many of them take long, and
+    /// nothing is wrong.
+    pub(super) async fn wait(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        mark: Mark,
+        failures: u64,
+        mut deadline: Deadline,
+        what: &str,
+        done: impl Fn(&Inner) -> bool,
+    ) -> Result<()> {
+        let mut least = None;
+        loop {
+            let progress = file.progress.notified();
+            tokio::pin!(progress);
+            progress.as_mut().enable();
+            let commit = {
+                let mut inner = file.inner.lock();
+                if let Some(error) = inner.failures.since(failures) {
+                    return Err(error);
+                }
+                if done(&inner) {
+                    return Ok(());
+                }
+                let unsent = inner.writes.unsent_bytes(mark);
+                if least.is_some_and(|least| unsent < least) {
+                    deadline = deadline.renewed();
+                }
+                least = Some(least.map_or(unsent, |least: u64| least.min(unsent)));
+                inner.wants_commit()
+            };
+            if commit {
+                self.writes.committer.kick();
+            }
+            if deadline.bound(what, progress).await.is_err() {
+                return Err(timed_out(what));
+            }
+        }
+    }
+
+    /// Takes room for bytes; it is given back when they are committed.
+    async fn reserve(self: &Arc<Self>, len: usize, deadline: Deadline) -> Result<()> {
+        let permit = match self.writes.budget.try_acquire_many(len as u32) {
+            Ok(permit) => permit,
+            Err(_) => {
+                self.start_writeback_of_all();
+                let room = self.writes.budget.acquire_many(len as u32);
+                let room = deadline.bound("written bytes wait to be stored", room).await?;
+                room.map_err(|_| Error::new(ErrorKind::Internal, "the client is shut down"))?
+            }
+        };
+        permit.forget();
+        Ok(())
+    }
+
+    async fn append_once(self: &Arc<Self>, file: &Arc<FileState>, bytes: &Bytes, deadline: Deadline) -> Result<Attr> {
+        let mut extents = Vec::new();
+        let mut stored = Vec::new();
+        let mut done = 0;
+        while done < bytes.len() {
+            let part = bytes.slice(done..bytes.len().min(done + UPLOAD_MAX as usize));
+            let lane = if bytes.len() as u64 >= STREAM_MIN { Lane::Stream } else { Lane::Pack };
+            let piece = deadline.bound("the appended bytes are sent", self.store(file, lane, &part)).await??;
+            let extent = Extent {
+                file_offset: done as u64,
+                chunk: piece.writer.chunk(),
+                chunk_offset: piece.at,
+                len: part.len() as u32,
+            };
+            done += part.len();
+            extents.push(extent);
+            stored.push(piece);
+        }
+        let (reply, answer) = oneshot::channel();
+        let time = file.inner.lock().write_time();
+        self.writes.committer.append(Append::new(file, extents, stored, time, reply));
+        let gone = |_| Error::new(ErrorKind::Internal, "the client is shut down");
+        deadline.bound("the append is committed", answer).await?.map_err(gone)?
+    }
+
+    /// Writes and syncs one piece, however many chunks fail under it.
+    async fn store(self: &Arc<Self>, file: &Arc<FileState>, lane: Lane, part: &Bytes) -> Result<Stored> {
+        let replication = file.inner.lock().attr.replication;
+        let pack = self.writes.pack(replication);
+        let slot = if lane == Lane::Stream { &file.stream } else { &*pack };
+        loop {
+            let (owner, stored) = oneshot::channel();
+            let piece = Piece { owner: Owner::Direct(owner), runs: vec![vec![part.clone()]], sync: true };
+            slot.append(self, lane, replication, piece).await?;
+            if let Ok(stored) = stored.await
+                && stored.writer.sync(stored.at + part.len() as u32).await
+            {
+                return Ok(stored);
+            }
+        }
+    }
+}
+
+impl Inner {
+    /// The time of a write that happens now. It becomes the file's ctime, which must advance even if this machine's clock is
+    /// behind the one that set it last.
+    fn write_time(&self) -> Timestamp {
+        let Timestamp { secs, nanos } = self.attr.ctime;
+        let next = match nanos {
+            999_999_999.. => Timestamp { secs: secs.saturating_add(1), nanos: 0 },
+            _ => Timestamp { secs, nanos: nanos + 1 },
+        };
+        now().max(next)
+    }
+}
+
+/// Of a file with many extents only a piece is cut so far, and nothing else is done.
+pub(crate) fn is_part(set: &SetAttr, after: &Attr) -> bool {
+    set.size_bytes.is_some_and(|wanted| after.size_bytes > wanted)
+}
+
+/// The grant that came along is no longer good; another one may be.
+pub(super) fn is_outdated(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::CapabilityExpired | ErrorKind::SessionExpired)
+}
+
+pub(super) fn require_size(offset: u64, len: u64) -> Result<()> {
+    match offset.checked_add(len) {
+        Some(end) if end <= FILE_MAX => Ok(()),
+        _ => Err(Error::new(ErrorKind::FileTooLarge, format!("a file has at most {FILE_MAX} bytes"))),
+    }
+}
+
+/// While it lives, what the file sends last is synced at once.
+struct Syncing<'a> {
+    file: &'a FileState,
+}
+
+impl<'a> Syncing<'a> {
+    fn start(file: &'a FileState) -> Syncing<'a> {
+        file.inner.lock().syncing += 1;
+        Syncing { file }
+    }
+}
+
+impl Drop for Syncing<'_> {
+    fn drop(&mut self) {
+        self.file.inner.lock().syncing -= 1;
+    }
+}

@@ -1,0 +1,98 @@
+//! A commit that travels as the last step of a sequence, and so is applied together with the names of its files.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dfs_proto::msg::meta::Op;
+use dfs_proto::{Attr, ChunkId, Grant, SessionId, Timestamp};
+use futures::future::join_all;
+use tokio::sync::OwnedMutexGuard;
+
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::engine::open::{FileState, Inner};
+use crate::engine::private::Busy;
+use crate::engine::write::batch::{Batch, chunk_lens};
+use crate::error::Result;
+use crate::inode::dirty::Mark;
+
+/// The client makes no other commit while this exists.
+pub(crate) struct JointCommit {
+    batch: Batch,
+    /// The chunk lengths that were sent.
+    lens: Vec<(ChunkId, u32)>,
+    _turn: OwnedMutexGuard<()>,
+}
+
+impl Client {
+    /// Waits until the bytes of these files are uploaded up to their marks and synced, and then for the turn to commit. Fails if
+    /// the datanodes make no progress for the operation deadline, also on a `hard` mount: other clients may be waiting.
+    pub(crate) async fn prepare_joint_commit(
+        self: &Arc<Self>,
+        files: &[(Arc<FileState>, Mark)],
+    ) -> Result<JointCommit> {
+        let deadline = || Deadline::after(self.options.op_deadline);
+        let mut ends: BTreeMap<ChunkId, u32> = BTreeMap::new();
+        for (file, mark) in files {
+            let failures = file.inner.lock().failures.count();
+            let uploaded = |inner: &Inner| inner.writes.is_uploaded(*mark);
+            let waited =
+                self.wait(file, *mark, failures, deadline(), "closed files are being uploaded", uploaded).await;
+            let inner = file.inner.lock();
+            // Lost bytes are reported through their file, and hold up nothing.
+            if inner.failures.count() == failures {
+                waited?;
+            }
+            for (chunk, end) in inner.writes.acked_ends() {
+                ends.entry(chunk).and_modify(|known| *known = end.max(*known)).or_insert(end);
+            }
+        }
+        let writers: Vec<_> =
+            ends.into_iter().filter_map(|(chunk, end)| Some((self.writes.writer(chunk)?, end))).collect();
+        // The bytes of a chunk that fails here are uploaded again, and go with a later sequence.
+        let syncs = join_all(writers.iter().map(|(writer, end)| writer.sync(*end)));
+        deadline().bound("closed files are being synced", syncs).await?;
+        let turn = self.writes.committer.turn.clone().lock_owned().await;
+        Ok(JointCommit { batch: Batch::default(), lens: Vec::new(), _turn: turn })
+    }
+}
+
+impl JointCommit {
+    pub fn is_empty(&self) -> bool {
+        self.batch.is_empty()
+    }
+
+    /// Adds the durable bytes of the file, as far as they fit.
+    pub fn add(&mut self, client: &Arc<Client>, session: SessionId, file: &Arc<FileState>, busy: Busy) {
+        if self.batch.room() > 0 {
+            // The namenode cannot have signed a grant for a file that this sequence creates, and checks none in a step.
+            let unsigned = Grant { inode: file.inode, session, read: false, write: true, key: 0, mac: [0; 32] };
+            client.take_into(&mut self.batch, file, file.inner.lock(), unsigned, busy);
+        }
+    }
+
+    pub fn op(&mut self) -> Op {
+        let op = self.batch.op();
+        self.lens = chunk_lens(&op);
+        op
+    }
+
+    /// For each file, the mtime that the commit sets.
+    pub fn write_times(&self) -> impl ExactSizeIterator<Item = Option<Timestamp>> {
+        self.batch.entries.iter().map(|entry| entry.commit.mtime)
+    }
+
+    /// The namenode has applied the sequence, and the files now have these attributes.
+    pub fn committed(self, client: &Arc<Client>, attrs: Vec<Attr>) {
+        self.batch.handle_committed(&self.lens);
+        client.committed(self.batch, attrs);
+    }
+
+    /// The namenode has applied nothing of the sequence.
+    pub fn refused(self, client: &Arc<Client>) {
+        for entry in &self.batch.entries {
+            entry.file.inner.lock().writes.handle_refused();
+            client.kick_uploader(&entry.file);
+        }
+    }
+}

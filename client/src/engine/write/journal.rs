@@ -1,0 +1,323 @@
+//! Journals: a file that is synced again and again, a little at a time, has what `fsync` waits for put into a chunk of its
+//! own, behind a note that says where it belongs. `fsync` then waits for datanodes alone; the bytes are committed with the
+//! next flush or by the clock. `namenode/CONSISTENCY.md`, section 4.1, says why nothing that was promised can be lost.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::{Caller, ErrorKind, InodeId, Note, SessionId};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::{debug, warn};
+
+use crate::chunk::writer::{ChunkWriter, Shape};
+use crate::cluster::session::Session;
+use crate::deadline::Deadline;
+use crate::engine::client::{Client, now};
+use crate::engine::open::FileState;
+use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
+use crate::error::{Error, Result, unexpected_answer};
+use crate::heat::Heat;
+use crate::inode::dirty::{Noting, UploadId};
+
+/// Files with a journal at one time: each has append streams of its own.
+const JOURNALS_MAX: usize = 16;
+
+/// Syncs in a short time after which a file gets a journal: to begin and to end one costs as much as a few of them.
+const SYNCS_MIN: u32 = 4;
+
+/// Between two attempts to give a file back to everybody.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The files with a journal.
+#[derive(Default)]
+pub(crate) struct Journals(Mutex<BTreeMap<InodeId, Arc<FileState>>>);
+
+/// What one file has of it. Held locked while a note is on its way, and while a journal begins or ends.
+pub(crate) struct Keeping {
+    journal: Option<Journal>,
+    heat: Heat,
+}
+
+impl Default for Keeping {
+    fn default() -> Keeping {
+        Keeping { journal: None, heat: Heat::new(SYNCS_MIN) }
+    }
+}
+
+struct Journal {
+    session: SessionId,
+    writer: Arc<ChunkWriter>,
+    notes: u32,
+}
+
+impl Journals {
+    pub fn has(&self, inode: InodeId) -> bool {
+        self.0.lock().contains_key(&inode)
+    }
+
+    fn files(&self) -> Vec<Arc<FileState>> {
+        self.0.lock().values().cloned().collect()
+    }
+}
+
+impl Client {
+    /// `sync` of a file with a journal. `false` if it has none, or has to commit.
+    pub(super) async fn sync_by_note(self: &Arc<Self>, file: &Arc<FileState>) -> Result<bool> {
+        if !self.writes.journals.has(file.inode) {
+            return Ok(false);
+        }
+        let deadline = self.deadline();
+        // Whoever changes the file's size ends the journal first.
+        let Ok(_shared) = file.resize.try_read() else { return Ok(false) };
+        let mut keeping = deadline.bound("another sync is under way", file.keeping.lock()).await?;
+        let current = self.sessions.current().map(|session| session.id());
+        let Some(journal) = keeping.journal.as_mut().filter(|journal| Some(journal.session) == current) else {
+            return Ok(false);
+        };
+        let writer = journal.writer.clone();
+        let (noting, version, mtime) = {
+            let mut inner = file.inner.lock();
+            // Behind ever new notes a commit would wait for ever for the replicas that trail.
+            if inner.wants_commit() {
+                return Ok(false);
+            }
+            (inner.writes.begin_note(writer.chunk()), inner.stored_version, inner.writes.mtime())
+        };
+        match noting {
+            Noting::Commit => Ok(false),
+            Noting::Nothing => Ok(true),
+            Noting::Note { id, ranges, bytes } => {
+                let note = Note { version, mtime: mtime.unwrap_or_else(now), ranges };
+                let put = self.put_note(file, &writer, id, &note, bytes);
+                let promised = deadline.bound("datanodes sync to disk", put).await?;
+                journal.notes += u32::from(promised);
+                Ok(promised)
+            }
+        }
+    }
+
+    /// Whether the note and its bytes are synced in the journal, and the next commit takes them in.
+    async fn put_note(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        writer: &Arc<ChunkWriter>,
+        id: UploadId,
+        note: &Note,
+        mut bytes: Vec<Bytes>,
+    ) -> bool {
+        // Whatever becomes of it, also if nobody waits any more: what is not promised is stored like other bytes.
+        let _settled = Settled { client: self, file, id };
+        let Ok(head) = note.encode() else { return false };
+        let (head_len, len) = (head.len() as u32, bytes.iter().map(Bytes::len).sum::<usize>() as u32);
+        bytes.insert(0, head.into());
+        let Some(stored) = writer.append_note(bytes).await else {
+            self.end_journal_soon(file);
+            return false;
+        };
+        let end = stored.at + head_len + len;
+        if !writer.sync_note(end).await {
+            return false;
+        }
+        let mut inner = file.inner.lock();
+        // A commit that has begun meanwhile has made it void.
+        let noted = inner.writes.is_noting(id)
+            && writer.promise(end)
+            && inner.writes.handle_noted(id, writer.chunk(), stored.at + head_len);
+        inner.promised_by = Arc::downgrade(writer);
+        if inner.wants_commit() {
+            self.commit_soon();
+        }
+        noted
+    }
+
+    /// A sync has had to commit: perhaps the file is worth a journal.
+    pub(super) async fn synced_by_commit(self: &Arc<Self>, file: &Arc<FileState>) {
+        if !self.private.is_wanted() || self.writes.journals.has(file.inode) {
+            return;
+        }
+        let worth_it = file.keeping.try_lock().is_ok_and(|mut keeping| keeping.heat.rises(Instant::now()));
+        if worth_it && self.writes.journals.0.lock().len() < JOURNALS_MAX {
+            let (client, file) = (self.clone(), file.clone());
+            tokio::spawn(async move {
+                if let Err(error) = client.begin_journal(&file).await {
+                    debug!(inode = %file.inode, %error, "no journal");
+                }
+            });
+        }
+    }
+
+    async fn begin_journal(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
+        let deadline = self.deadline();
+        let _shared = deadline.bound("a change of the file's size is under way", file.resize.read()).await?;
+        let _no_append = deadline.bound("an append is under way", file.appending.lock()).await?;
+        let mut keeping = deadline.bound("a sync is under way", file.keeping.lock()).await?;
+        // An append that nobody waits for any more may still be committed, and make notes void.
+        let in_use = file.inner.lock().handles > 0 && file.appends.load(Ordering::Acquire) == 0;
+        if keeping.journal.is_some() || !in_use {
+            return Ok(());
+        }
+        let session = self.session(deadline).await?;
+        let grant = self.grant(file, true).await?;
+        let replication = file.inner.lock().attr.replication;
+        let location = self.new_chunk(replication, false).await?;
+        let required = self.required_copies(replication).await?;
+        let op = Op::BeginJournal { inode: file.inode, grant, chunk: location.chunk };
+        // From here on it may have one, and has to be given back. Without the stream nobody can ask for that.
+        self.watch.life(session.id());
+        file.inner.lock().recalled = false;
+        self.writes.journals.0.lock().insert(file.inode, file.clone());
+        // Its nodes make it meanwhile.
+        let writer = ChunkWriter::open(self, location.clone(), Shape::FanOut, required);
+        self.writes.writers.lock().insert(writer.chunk(), writer.clone());
+        let begun = self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await;
+        let attr = match begun {
+            Ok(OpReply::Attr(attr)) => attr,
+            other => {
+                writer.close().await;
+                keeping.heat.ended(0);
+                drop(keeping);
+                self.end_journal_soon(file);
+                return Err(other.map_or_else(|failed| failed.error, |_| unexpected_answer("BeginJournal")));
+            }
+        };
+        {
+            let mut inner = file.inner.lock();
+            inner.stored_version = inner.stored_version.max(attr.version);
+        }
+        debug!(inode = %file.inode, chunk = %location.chunk, "journal begun");
+        self.reads.remember(location);
+        keeping.journal = Some(Journal { session: session.id(), writer, notes: 0 });
+        Ok(())
+    }
+
+    /// To be called before this client changes the file otherwise than by writing: from then on it has no journal, and
+    /// everything that notes promised is committed.
+    pub(super) async fn end_journal(self: &Arc<Self>, file: &Arc<FileState>, deadline: Deadline) -> Result<()> {
+        if !self.writes.journals.has(file.inode) {
+            return Ok(());
+        }
+        // Goes on when nobody waits for it any more.
+        let (client, file) = (self.clone(), file.clone());
+        let ended = tokio::spawn(async move { client.give_up_journal(&file).await });
+        let ended = deadline.bound("the file's journal is being committed", ended).await?;
+        ended.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
+    }
+
+    /// Somebody else wants to see these files.
+    pub(crate) fn share_files(self: &Arc<Self>, inodes: Vec<InodeId>) {
+        for inode in inodes {
+            let file = self.writes.journals.0.lock().get(&inode).cloned();
+            // Asked for again and again until it is done.
+            if let Some(file) = file.filter(|file| !std::mem::replace(&mut file.inner.lock().recalled, true)) {
+                self.end_journal_soon(&file);
+            }
+        }
+    }
+
+    pub(crate) fn end_journal_soon(self: &Arc<Self>, file: &Arc<FileState>) {
+        if self.writes.journals.has(file.inode) {
+            let (client, file) = (self.clone(), file.clone());
+            tokio::spawn(async move { client.give_up_journal(&file).await });
+        }
+    }
+
+    async fn give_up_journal(self: &Arc<Self>, file: &Arc<FileState>) {
+        let mut keeping = file.keeping.lock().await;
+        if !self.writes.journals.has(file.inode) {
+            return;
+        }
+        let journal = keeping.journal.take();
+        if let Some(Journal { writer, notes, .. }) = &journal {
+            keeping.heat.ended(*notes);
+            writer.close().await;
+        }
+        let given_up = async {
+            while let Some(session) = self.sessions.current() {
+                if journal.as_ref().is_some_and(|journal| journal.session != session.id()) {
+                    break;
+                }
+                match self.share_file(&session, file).await {
+                    Ok(()) => break,
+                    Err(error) if error.kind == ErrorKind::SessionExpired => break,
+                    Err(error) => warn!(inode = %file.inode, %error, "the file's journal is not given up yet"),
+                }
+                tokio::time::sleep(PAUSE).await;
+            }
+        };
+        self.stopped.run_until_cancelled(given_up).await;
+        {
+            let mut inner = file.inner.lock();
+            (inner.recalled, inner.journal_ends) = (false, false);
+        }
+        self.writes.journals.0.lock().remove(&file.inode);
+        debug!(inode = %file.inode, "journal ended");
+    }
+
+    /// Commits what notes promised and lets others see the file.
+    async fn share_file(self: &Arc<Self>, session: &Arc<Session>, file: &Arc<FileState>) -> Result<()> {
+        loop {
+            let progress = file.progress.notified();
+            tokio::pin!(progress);
+            progress.as_mut().enable();
+            {
+                let mut inner = file.inner.lock();
+                inner.journal_ends = inner.writes.owes_promises();
+                if !inner.journal_ends {
+                    break;
+                }
+            }
+            if self.sessions.current().is_none_or(|current| current.id() != session.id()) {
+                return Ok(());
+            }
+            self.commit_soon();
+            // Nothing tells that the session has ended.
+            let _ = tokio::time::timeout(PAUSE, progress).await;
+        }
+        let op = Op::Share { inodes: vec![file.inode] };
+        self.mutate_in(session, &Caller::ROOT, op, self.deadline()).await?;
+        Ok(())
+    }
+
+    /// To be called again and again. Has the stream opened again on which others ask for files with journals, and ends the
+    /// journals whose chunks take no more: because nothing was put into them for a while, or something failed.
+    pub(super) fn look_after_journals(self: &Arc<Self>) {
+        let files = self.writes.journals.files();
+        if let Some(session) = self.sessions.current().filter(|_| !files.is_empty()) {
+            self.watch.life(session.id());
+        }
+        for file in files {
+            let closed = |keeping: &Keeping| keeping.journal.as_ref().is_some_and(|journal| journal.writer.is_closed());
+            if file.keeping.try_lock().is_ok_and(|keeping| closed(&keeping)) {
+                self.end_journal_soon(&file);
+            }
+        }
+    }
+
+    /// Ends all journals, as far as the cluster answers.
+    pub(super) async fn end_all_journals(self: &Arc<Self>, deadline: Deadline) {
+        for file in self.writes.journals.files() {
+            if let Err(error) = self.end_journal(&file, deadline).await {
+                // The namenodes put it into the file a moment after the session has ended.
+                debug!(inode = %file.inode, %error, "a journal is left");
+            }
+        }
+    }
+}
+
+/// When it goes, an upload that was not acknowledged is due again.
+struct Settled<'a> {
+    client: &'a Arc<Client>,
+    file: &'a Arc<FileState>,
+    id: UploadId,
+}
+
+impl Drop for Settled<'_> {
+    fn drop(&mut self) {
+        self.client.upload_failed(self.file, self.id);
+    }
+}

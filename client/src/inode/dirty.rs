@@ -1,0 +1,577 @@
+//! What one file's written bytes go through until they are committed. Decides and does no IO.
+//!
+//! A *segment* is a range of the file with bytes that are not committed yet. Segments never overlap:
+//! a write cuts what it covers out of older ones, whatever has become of those. So whichever of two
+//! uploads is acknowledged first, the order in which they are committed cannot matter.
+//!
+//! ```text
+//! write -> Dirty -> Uploading -> Acked -> (committing) -> gone: the namenode has it
+//!            ^          |          |           |
+//!            +--failure-+---lost---+           +-- refused: Acked again
+//! ```
+//! Acknowledged bytes are committed only after enough replicas have synced them.
+//! The bytes stay in memory all the way, so reads can overlay them and a failed chunk can be resent.
+//!
+//! Where the file has a journal, what an `fsync` waits for goes there behind a *note* (`note`), and is promised when it is
+//! synced. The next commit takes all promises in, those among them that newer bytes lie over too.
+
+mod commit;
+mod note;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use dfs_proto::limits::CHUNK_FRAMES_MAX;
+use dfs_proto::{ChunkId, Extent, Timestamp};
+
+pub(crate) use commit::Limits;
+pub(crate) use note::{Noting, Promises};
+
+use crate::chunk::append::FRAME_CUT;
+use crate::ranges::RangeSet;
+
+/// Bytes in one upload at most: it is the unit of resending and of what a lane queues.
+pub(crate) const UPLOAD_MAX: u64 = 1 << 20;
+
+/// Unbroken dirty bytes that are uploaded without waiting for a flush.
+const RUN_MIN: u64 = 1 << 20;
+
+/// Dirty bytes in many places that are uploaded without waiting for a flush: whoever writes so many is likely to write
+/// more, and would wait for all of them at its end.
+const SCATTERED_MIN: u64 = 1 << 20;
+
+/// So many places are many. With fewer each may yet become a long run.
+const PLACES_MIN: usize = 64;
+
+/// Runs of at least this go through a chain into the file's own chunk; shorter ones share the pack.
+pub(crate) const STREAM_MIN: u64 = 256 << 10;
+
+/// Runs in one upload. Each takes frames of its own, of which a chunk has room for so many.
+const RUNS_MAX: usize = 64;
+const _: () = assert!(2 * RUNS_MAX + (STREAM_MIN / FRAME_CUT as u64) as usize <= CHUNK_FRAMES_MAX as usize / 2);
+
+/// Small writes are gathered into segments of up to this, by copying.
+const GATHER_MAX: usize = 64 << 10;
+
+/// How often bytes that somebody waits for may be overwritten before the next write has to let them through.
+const HEIRS_MAX: u32 = 64;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(crate) struct UploadId(pub u64);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Lane {
+    /// The file's own chunk, through a chain of datanodes.
+    Stream,
+    /// The client's shared chunk, by fan-out.
+    Pack,
+}
+
+/// Bytes to append to some chunk, as one unit.
+#[derive(Clone, Debug)]
+pub(crate) struct Upload {
+    pub id: UploadId,
+    pub lane: Lane,
+    /// Unbroken ranges of the file, each with its bytes in order.
+    pub runs: Vec<Vec<Bytes>>,
+}
+
+/// Everything written up to some moment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Mark(u64);
+
+#[derive(Default, Debug)]
+pub(crate) struct WriteState {
+    /// By file offset.
+    segments: BTreeMap<u64, Segment>,
+    /// Where segments are `Dirty`.
+    dirty: RangeSet,
+    /// The part of `dirty` that is to be uploaded now.
+    due: RangeSet,
+    /// Where the last upload ended, and where the round ends: see `next_due`.
+    round: (u64, u64),
+    /// File ranges of the uploads under way, in the order in which they lie in the chunk.
+    uploads: BTreeMap<UploadId, Vec<(u64, u64)>>,
+    /// The commit under way.
+    commit: Option<Commit>,
+    /// Raised by each write.
+    sequence: u64,
+    /// Up to here somebody may wait until it is stored.
+    awaited: u64,
+    next_upload: u64,
+    /// Where the last stream upload ended: what goes on there joins it, however short.
+    stream_end: Option<u64>,
+    /// Bytes in all segments.
+    bytes: u64,
+    /// Of these: `Acked` and not being committed.
+    acked_bytes: u64,
+    /// When the last write happened.
+    mtime: Option<Timestamp>,
+    /// The note on its way, unless a commit has begun since: that makes it worth nothing.
+    noting: Option<(UploadId, Mark)>,
+    promises: Promises,
+}
+
+#[derive(Debug)]
+struct Segment {
+    data: Data,
+    /// Of the oldest write in it, or of one that it took the place of while somebody waited for that.
+    sequence: u64,
+    /// How often that happened.
+    heirs: u32,
+    /// Sequence number of the oldest uncommitted write to this range, including writes that it replaced.
+    first_write: u64,
+    place: Place,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Place {
+    Dirty,
+    Uploading(UploadId),
+    Acked {
+        chunk: ChunkId,
+        /// Offset in the chunk.
+        at: u32,
+        committing: bool,
+    },
+}
+
+#[derive(Debug)]
+struct Commit {
+    /// As they were sent. A write may since have cut the segments they came from.
+    extents: Vec<Extent>,
+    /// Of the oldest write in them.
+    oldest: u64,
+    promises: Promises,
+}
+
+#[derive(Debug)]
+enum Data {
+    Shared(Bytes),
+    /// Small writes being gathered.
+    Growing(Vec<u8>),
+}
+
+impl WriteState {
+    /// Takes a write. Returns how many bytes of older segments it replaced.
+    pub fn write(&mut self, offset: u64, bytes: Bytes, now: Timestamp) -> u64 {
+        if bytes.is_empty() {
+            return 0;
+        }
+        let end = offset + bytes.len() as u64;
+        let heir_of = self.awaited_in(offset, end);
+        let first_write = self.first_write_in(offset, end).unwrap_or(self.sequence + 1);
+        let replaced = self.cut(offset, end);
+        self.sequence += 1;
+        self.mtime = Some(now);
+        self.bytes += bytes.len() as u64;
+        if let Some((sequence, heirs)) = heir_of {
+            let heir =
+                Segment { data: Data::Shared(bytes), sequence, heirs: heirs + 1, first_write, place: Place::Dirty };
+            self.segments.insert(offset, heir);
+            self.due.insert(offset, end);
+        } else if !self.gather(offset, &bytes, first_write) {
+            let new = Segment {
+                data: Data::Shared(bytes),
+                sequence: self.sequence,
+                heirs: 0,
+                first_write,
+                place: Place::Dirty,
+            };
+            self.segments.insert(offset, new);
+        }
+        self.dirty.insert(offset, end);
+        if let Some((start, end)) = self.dirty.containing(offset).filter(|(start, end)| end - start >= RUN_MIN) {
+            self.due.insert(start, end);
+        }
+        // What is written again and again waits: it would be sent each time.
+        let is_scattered = replaced == 0 && self.dirty.len() >= PLACES_MIN;
+        if is_scattered && self.dirty.bytes() - self.due.bytes() >= SCATTERED_MIN {
+            self.make_all_due();
+        }
+        replaced
+    }
+
+    /// Drops everything at and behind `size`. Returns how many bytes that were. What is being committed
+    /// is committed all the same; whoever cuts the file waits for that first.
+    pub fn truncate(&mut self, size: u64) -> u64 {
+        self.cut(size, u64::MAX)
+    }
+
+    /// Drops everything. Returns how many bytes that were.
+    pub fn discard(&mut self) -> u64 {
+        self.uploads.clear();
+        self.stream_end = None;
+        self.noting = None;
+        self.promises.clear();
+        self.cut(0, u64::MAX)
+    }
+
+    /// All that is dirty is to be uploaded now, and somebody may wait for that. `is_done` tells when it is committed.
+    pub fn force(&mut self) -> Mark {
+        self.awaited = self.sequence;
+        self.make_all_due()
+    }
+
+    /// As `force`, but nobody waits: of what is overwritten until then nothing need be stored.
+    pub fn make_all_due(&mut self) -> Mark {
+        for (start, end) in self.dirty.iter() {
+            self.due.insert(start, end);
+        }
+        self.mark()
+    }
+
+    /// The oldest write in `[start, end)` that somebody may wait for, and that no commit under way has, and how often any of
+    /// them was overwritten. He waits for what takes its place: otherwise neither would be stored when he is told so.
+    fn awaited_in(&self, start: u64, end: u64) -> Option<(u64, u32)> {
+        let found = self.awaited_segments(start, end).map(|(_, segment)| (segment.sequence, segment.heirs));
+        found.reduce(|(oldest, most), (sequence, heirs)| (oldest.min(sequence), most.max(heirs)))
+    }
+
+    fn awaited_segments(&self, start: u64, end: u64) -> impl Iterator<Item = (u64, &Segment)> {
+        let first = self.segments.range(..=start).next_back().map_or(start, |(&first, _)| first);
+        let is_awaited = |segment: &Segment| {
+            segment.sequence <= self.awaited && !matches!(segment.place, Place::Acked { committing: true, .. })
+        };
+        let overlapping = self.segments.range(first..end).filter(move |(at, segment)| **at + segment.len() > start);
+        overlapping.map(|(at, segment)| (*at, segment)).filter(move |(_, segment)| is_awaited(segment))
+    }
+
+    /// Whether bytes in `[start, end)` are all that somebody waits for, and have been overwritten so often that they are to be
+    /// stored before the next write there: he would wait for ever. Counts anew from then on.
+    pub fn has_to_let_through(&mut self, start: u64, end: u64) -> bool {
+        let crowded = |(at, segment): (u64, &Segment)| (segment.heirs >= HEIRS_MAX).then_some(at);
+        let crowded: Vec<u64> = self.awaited_segments(start, end).filter_map(crowded).collect();
+        if crowded.is_empty() || !self.is_uploaded(Mark(self.awaited)) {
+            return false;
+        }
+        for at in &crowded {
+            self.segments.get_mut(at).into_iter().for_each(|segment| segment.heirs = 1);
+        }
+        true
+    }
+
+    /// Everything written so far.
+    pub fn mark(&self) -> Mark {
+        Mark(self.sequence)
+    }
+
+    /// Whether nothing written up to the mark is still on its way.
+    pub fn is_done(&self, mark: Mark) -> bool {
+        !self.segments.values().any(|segment| segment.sequence <= mark.0)
+            && self.commit.as_ref().is_none_or(|commit| commit.oldest > mark.0)
+            && !self.promises.are_older_than(mark)
+    }
+
+    /// Whether everything written up to the mark is on datanodes, committed or not; but for what was overwritten since. That
+    /// would be waited for without end where many places are overwritten all the time: each commit leaves less of it.
+    pub fn is_uploaded(&self, mark: Mark) -> bool {
+        !self.unsent(mark).any(|segment| segment.heirs == 0)
+    }
+
+    /// How many bytes written up to the mark are on no datanode yet.
+    pub fn unsent_bytes(&self, mark: Mark) -> u64 {
+        self.unsent(mark).map(Segment::len).sum()
+    }
+
+    fn unsent(&self, mark: Mark) -> impl Iterator<Item = &Segment> {
+        let is_unsent =
+            move |segment: &&Segment| segment.sequence <= mark.0 && !matches!(segment.place, Place::Acked { .. });
+        // What is due goes out in the order of the file: what is left is near its end.
+        self.segments.values().rev().filter(is_unsent)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.segments.is_empty() && self.commit.is_none() && self.promises.is_empty()
+    }
+
+    pub fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// All uncommitted bytes.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub fn acked_bytes(&self) -> u64 {
+        self.acked_bytes
+    }
+
+    /// Whether there is anything that a commit could take.
+    pub fn has_committable(&self) -> bool {
+        self.acked_bytes > 0 || self.has_promises()
+    }
+
+    /// Where the last uncommitted byte ends; 0 if there is none.
+    pub fn end(&self) -> u64 {
+        self.segments.last_key_value().map_or(0, |(start, segment)| start + segment.len())
+    }
+
+    /// Sets the time that the next commit gives the file, `None` to leave it alone. What it would have given.
+    pub fn replace_mtime(&mut self, mtime: Option<Timestamp>) -> Option<Timestamp> {
+        std::mem::replace(&mut self.mtime, mtime)
+    }
+
+    /// When the last uncommitted byte was written.
+    pub fn mtime(&self) -> Option<Timestamp> {
+        self.mtime.filter(|_| !self.segments.is_empty())
+    }
+
+    /// Where uncommitted bytes are in `[start, end)`, in order; neighbours may touch.
+    pub fn ranges(&self, start: u64, end: u64) -> Vec<(u64, u64)> {
+        let first = self.segments.range(..=start).next_back().map_or(start, |(&first, _)| first);
+        let found = self.segments.range(first..end.max(first));
+        found
+            .map(|(&offset, segment)| (start.max(offset), end.min(offset + segment.len())))
+            .filter(|(from, to)| from < to)
+            .collect()
+    }
+
+    /// The uncommitted bytes in `[start, end)`, by file offset.
+    pub fn overlay(&self, start: u64, end: u64) -> Vec<(u64, Bytes)> {
+        let first = self.segments.range(..=start).next_back().map_or(start, |(&first, _)| first);
+        self.segments
+            .range(first..end.max(first))
+            .filter_map(|(&offset, segment)| {
+                let from = start.max(offset);
+                let to = end.min(offset + segment.len());
+                (from < to).then(|| (from, segment.data.slice((from - offset) as usize, (to - offset) as usize)))
+            })
+            .collect()
+    }
+
+    /// The next upload that is due, if any. Short runs go together as far as they make up no long one: what an upload
+    /// costs by itself is more than what a page costs.
+    pub fn next_upload(&mut self) -> Option<Upload> {
+        let (start, end, lane) = self.next_run()?;
+        self.next_upload += 1;
+        let id = UploadId(self.next_upload);
+        let mut ranges = vec![(start, end)];
+        let mut runs = vec![self.send(id, start, end)];
+        if lane == Lane::Stream {
+            self.stream_end = Some(end);
+        } else {
+            let mut bytes = end - start;
+            while let Some((start, end, Lane::Pack)) = self.next_run()
+                && bytes + (end - start) <= STREAM_MIN
+                && runs.len() < RUNS_MAX
+            {
+                bytes += end - start;
+                ranges.push((start, end));
+                runs.push(self.send(id, start, end));
+            }
+        }
+        self.uploads.insert(id, ranges);
+        Some(Upload { id, lane, runs })
+    }
+
+    /// What is due next: in the order of the file, and in rounds. What comes up behind has to wait for the next round, so that
+    /// bytes which are written again and again are in nobody's way.
+    fn next_due(&mut self) -> Option<(u64, u64)> {
+        let (at, round_end) = self.round;
+        let next = self.due.next_from(at).filter(|(start, _)| *start < round_end);
+        if next.is_none() {
+            self.round = (self.due.first()?.0, self.due.last()?.1);
+        }
+        next.or_else(|| self.due.first())
+    }
+
+    /// What is due next, and the way it goes.
+    fn next_run(&mut self) -> Option<(u64, u64, Lane)> {
+        let (start, due_end) = self.next_due()?;
+        let end = due_end.min(start + UPLOAD_MAX);
+        // What is due is dirty, so a run is found; it may reach further than what is due.
+        let run_end = self.dirty.containing(start).map_or(end, |(_, end)| end);
+        let joins = self.stream_end == Some(start);
+        let lane = if joins || run_end - start >= STREAM_MIN { Lane::Stream } else { Lane::Pack };
+        Some((start, end, lane))
+    }
+
+    /// Takes `[start, end)`, which is dirty, into an upload.
+    fn send(&mut self, id: UploadId, start: u64, end: u64) -> Vec<Bytes> {
+        self.split(start);
+        self.split(end);
+        self.dirty.remove(start, end);
+        self.due.remove(start, end);
+        self.round.0 = end;
+        let segments = self.segments.range_mut(start..end).map(|(_, segment)| segment);
+        segments
+            .map(|segment| {
+                segment.place = Place::Uploading(id);
+                segment.data.share()
+            })
+            .collect()
+    }
+
+    /// An upload is on every live replica of `chunk`, from chunk offset `at`.
+    pub fn handle_ack(&mut self, id: UploadId, chunk: ChunkId, mut at: u32) {
+        for (start, end) in self.uploads.remove(&id).unwrap_or_default() {
+            for (offset, segment) in self.segments.range_mut(start..end) {
+                if segment.place == Place::Uploading(id) {
+                    segment.place = Place::Acked { chunk, at: at + (offset - start) as u32, committing: false };
+                    self.acked_bytes += segment.len();
+                }
+            }
+            at += (end - start) as u32;
+        }
+    }
+
+    /// An upload did not get through: it is due again.
+    pub fn handle_failure(&mut self, id: UploadId) {
+        self.noting.take_if(|(noting, _)| *noting == id);
+        for (start, end) in self.uploads.remove(&id).unwrap_or_default() {
+            self.make_due(start, end, |place| place == Place::Uploading(id));
+        }
+    }
+
+    /// Too few replicas of `chunk` are left: what is acknowledged there is due again. What is being
+    /// committed stays, as if the nodes had died a moment later; and so does what a journal has promised, which is
+    /// committed with the replicas that there were.
+    pub fn handle_lost(&mut self, chunk: ChunkId) {
+        if !self.promises.are_in(chunk) {
+            self.handle_taken(chunk);
+        }
+    }
+
+    /// Nothing on `chunk` can be committed any more: it is no longer ours.
+    pub fn handle_taken(&mut self, chunk: ChunkId) {
+        if self.promises.are_in(chunk) {
+            self.promises.clear();
+        }
+        self.make_due(
+            0,
+            u64::MAX,
+            |place| matches!(place, Place::Acked { chunk: c, committing: false, .. } if c == chunk),
+        );
+    }
+
+    /// The file's own chunk is closed: what follows need not join it.
+    pub fn handle_stream_closed(&mut self) {
+        self.stream_end = None;
+    }
+
+    /// Whether something acknowledged on `chunk` waits for a commit.
+    pub fn waits_on(&self, chunk: ChunkId) -> bool {
+        let waits =
+            |segment: &Segment| matches!(segment.place, Place::Acked { chunk: c, committing: false, .. } if c == chunk);
+        self.promises.are_in(chunk) || self.acked_bytes > 0 && self.segments.values().any(waits)
+    }
+
+    /// Appends to the segment that ends at `offset`, if both are small.
+    fn gather(&mut self, offset: u64, bytes: &Bytes, first_write: u64) -> bool {
+        if bytes.len() >= GATHER_MAX {
+            return false;
+        }
+        let Some((&start, last)) = self.segments.range_mut(..offset).next_back() else { return false };
+        if start + last.len() != offset || last.place != Place::Dirty || last.data.len() + bytes.len() > GATHER_MAX {
+            return false;
+        }
+        // Who waits for that one does not wait for these, which may stay for a while.
+        if last.sequence <= self.awaited {
+            return false;
+        }
+        last.data.extend(bytes);
+        last.first_write = last.first_write.min(first_write);
+        true
+    }
+
+    /// Removes `[start, end)` from the segments. Returns how many bytes that were.
+    fn cut(&mut self, start: u64, end: u64) -> u64 {
+        self.split(start);
+        self.split(end);
+        let covered: Vec<u64> = self.segments.range(start..end).map(|(&offset, _)| offset).collect();
+        let mut removed = 0;
+        for offset in covered {
+            let Some(segment) = self.segments.remove(&offset) else { continue };
+            removed += segment.len();
+            if matches!(segment.place, Place::Acked { committing: false, .. }) {
+                self.acked_bytes -= segment.len();
+            }
+        }
+        self.dirty.remove(start, end);
+        self.due.remove(start, end);
+        self.bytes -= removed;
+        removed
+    }
+
+    /// Makes `at` the border of segments.
+    fn split(&mut self, at: u64) {
+        let Some((&start, segment)) = self.segments.range_mut(..at).next_back() else { return };
+        if start + segment.len() <= at {
+            return;
+        }
+        let head = (at - start) as usize;
+        let mut bytes = segment.data.share();
+        let tail = bytes.split_off(head);
+        segment.data = Data::Shared(bytes);
+        let place = match segment.place {
+            Place::Acked { chunk, at, committing } => Place::Acked { chunk, at: at + head as u32, committing },
+            // An upload knows where in the file its bytes are from.
+            place @ (Place::Dirty | Place::Uploading(_)) => place,
+        };
+        let tail = Segment { data: Data::Shared(tail), place, ..*segment };
+        self.segments.insert(at, tail);
+    }
+
+    fn make_due(&mut self, start: u64, end: u64, which: impl Fn(Place) -> bool) {
+        for (&offset, segment) in self.segments.range_mut(start..end) {
+            if !which(segment.place) {
+                continue;
+            }
+            let len = segment.len();
+            if matches!(segment.place, Place::Acked { committing: false, .. }) {
+                self.acked_bytes -= len;
+            }
+            segment.place = Place::Dirty;
+            self.dirty.insert(offset, offset + len);
+            self.due.insert(offset, offset + len);
+        }
+    }
+}
+
+impl Segment {
+    fn len(&self) -> u64 {
+        self.data.len() as u64
+    }
+}
+
+impl Data {
+    fn len(&self) -> usize {
+        match self {
+            Data::Shared(bytes) => bytes.len(),
+            Data::Growing(bytes) => bytes.len(),
+        }
+    }
+
+    /// The bytes, which from here on do not grow.
+    fn share(&mut self) -> Bytes {
+        match self {
+            Data::Shared(bytes) => bytes.clone(),
+            Data::Growing(bytes) => {
+                let shared = Bytes::from(std::mem::take(bytes));
+                *self = Data::Shared(shared.clone());
+                shared
+            }
+        }
+    }
+
+    fn slice(&self, from: usize, to: usize) -> Bytes {
+        match self {
+            Data::Shared(bytes) => bytes.slice(from..to),
+            Data::Growing(bytes) => Bytes::copy_from_slice(&bytes[from..to]),
+        }
+    }
+
+    fn extend(&mut self, more: &[u8]) {
+        if let Data::Shared(bytes) = self {
+            *self = Data::Growing(bytes.to_vec());
+        }
+        if let Data::Growing(bytes) = self {
+            bytes.extend_from_slice(more);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
