@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::{Context, ensure};
+use dfs_metrics::Settings;
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
 use dfs_rpc::address::require_resolved;
@@ -142,13 +143,23 @@ impl Config {
 
     /// Reads and checks `path`. An unknown key is an error.
     pub fn load(path: &Path) -> anyhow::Result<Config> {
+        Ok(Config::load_monitored(path)?.0)
+    }
+
+    /// As [`Config::load`], with the file's monitoring keys.
+    pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let mut config: Config = toml::from_str(&text).with_context(|| format!("in {}", path.display()))?;
         // Absolute, so that what is noted about a volume does not depend on where the node is started.
         let path = std::path::absolute(path)?;
-        config.resolve(path.parent().unwrap_or(Path::new("/")));
-        config.check().with_context(|| format!("in {}", path.display()))?;
-        Ok(config)
+        let (base, place) = (path.parent().unwrap_or(Path::new("/")), || format!("in {}", path.display()));
+        let (mut config, settings): (Config, _) = Settings::split(&text, base).with_context(place)?;
+        config.resolve(base);
+        config.check().with_context(place)?;
+        ensure!(
+            settings.http_cert.is_none() && settings.http_hosts.is_empty(),
+            "http_cert, http_key and http_hosts are for the console, which only namenodes serve"
+        );
+        Ok((config, settings))
     }
 
     /// Refuses values out of their bounds.

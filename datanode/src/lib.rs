@@ -14,6 +14,7 @@ mod config;
 mod drain;
 mod gather;
 mod heartbeat;
+mod monitoring;
 mod node;
 mod orders;
 mod replicate;
@@ -25,7 +26,7 @@ mod store;
 mod upkeep;
 
 pub use config::{Config, NamenodeAddr};
-pub use run::{prepare, run};
+pub use run::{prepare, run, run_monitored};
 pub use store::{FileReport, VerifyError, verify_file};
 
 #[cfg(test)]

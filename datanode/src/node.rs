@@ -27,7 +27,7 @@ use crate::store::Store;
 const READ_MEMORY_BYTES: usize = 256 << 20;
 
 /// Append streams at once. Each holds the bytes of its window (`serve/window.rs`), and one file handle.
-const APPEND_STREAMS_MAX: usize = 256;
+pub const APPEND_STREAMS_MAX: usize = 256;
 
 /// Bytes that their windows may borrow, all together.
 const APPEND_SPARE_BYTES: usize = 64 << 20;

@@ -116,6 +116,11 @@ impl Orders {
         accepted.iter().filter(|(kind, _)| *kind == Kind::Copy).map(|(_, chunk)| *chunk).collect()
     }
 
+    /// How many orders wait or run.
+    pub fn pending(&self) -> usize {
+        self.accepted.lock().len()
+    }
+
     fn done(&self, key: (Kind, ChunkId)) {
         self.accepted.lock().remove(&key);
     }

@@ -2,6 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use dfs_metrics::{Listener, Router, Settings};
 use dfs_proto::Plane;
 use dfs_rpc::{Endpoint, Pool, Tls, serve};
 use futures::future::BoxFuture;
@@ -10,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::config::Config;
+use crate::monitoring::Monitor;
 use crate::node::Node;
 use crate::orders::{self, Orders};
 use crate::serve::{DataService, local, tcp};
@@ -33,12 +35,22 @@ pub fn prepare(config: &Config) -> anyhow::Result<()> {
 /// Fails if the configuration, the certificate or the folders do not fit together, if the port is taken,
 /// or if a part of the node ends that should not.
 pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(config, shutdown))
+    run_monitored(config, Settings::off(), shutdown)
 }
 
-async fn live(config: Config, shutdown: CancellationToken) -> anyhow::Result<()> {
+/// As [`run`], which opens no HTTP port, with the metrics and the HTTP server that `settings` ask for.
+pub fn run_monitored(
+    config: Config,
+    settings: Settings,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, anyhow::Result<()>> {
+    // A trait object, so that it is compiled here: docs/decisions.md, "Build".
+    Box::pin(live(config, settings, shutdown))
+}
+
+async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
     config.check()?;
+    settings.apply();
     let tls = Tls::load(&config.tls)?;
     let me = config.identity();
     ensure!(tls.identity() == me, "the certificate is for {}, and this is {me}", tls.identity());
@@ -46,11 +58,16 @@ async fn live(config: Config, shutdown: CancellationToken) -> anyhow::Result<()>
     let store = tokio::task::spawn_blocking(move || Store::open(&opening)).await?.context("cannot open the store")?;
     let endpoint = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Data])
         .with_context(|| format!("cannot listen on {}", config.listen))?;
+    let listener = Listener::of_node(&settings, config.listen)?;
     let (orders, queues) = Orders::new();
     let addr = config.advertise.unwrap_or(endpoint.local_addr()?);
     let pool = Pool::new(endpoint.clone());
     let node = Arc::new(Node::new(config, addr, Arc::new(store), pool, orders));
     info!(node = %me.id, name = node.config.name, %addr, "datanode runs");
+    let serve_http = |listener: Listener| {
+        listener.serve(dfs_metrics::routes(&node.config.name, Monitor(node.clone())), Router::new(), None)
+    };
+    let _http = listener.map(serve_http).transpose()?;
 
     let mut tasks = JoinSet::new();
     // Tokens of their own: these parts end when `run` says so, and not before it knows.

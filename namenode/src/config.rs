@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use dfs_metrics::Settings;
 use dfs_proto::ClusterId;
 use dfs_rpc::{Network, TlsFiles};
 use serde::{Deserialize, Serialize};
@@ -125,15 +126,20 @@ fn default_log_keep_entries() -> u64 {
 impl Config {
     /// Reads the file; relative paths in it are meant relative to the file's folder.
     pub fn load(path: &Path) -> anyhow::Result<Config> {
+        Ok(Config::load_monitored(path)?.0)
+    }
+
+    /// As [`Config::load`], with the file's monitoring keys.
+    pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let mut config: Config =
-            toml::from_str(&text).with_context(|| format!("{} is not a namenode configuration", path.display()))?;
         let base = path.parent().unwrap_or(Path::new("."));
+        let (mut config, settings): (Config, _) = Settings::split(&text, base)
+            .with_context(|| format!("{} is not a namenode configuration", path.display()))?;
         for path in [&mut config.data_dir, &mut config.tls.ca, &mut config.tls.cert, &mut config.tls.key] {
             *path = base.join(&path);
         }
         config.check().with_context(|| format!("in {}", path.display()))?;
-        Ok(config)
+        Ok((config, settings))
     }
 
     /// Refuses settings that cannot work, before anything is opened.

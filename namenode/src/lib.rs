@@ -8,6 +8,7 @@ mod config;
 mod fail_stop;
 mod group;
 mod leader;
+mod monitoring;
 mod namenode;
 mod raft;
 mod recover;
@@ -18,4 +19,4 @@ mod workers;
 
 pub use config::{Config, Peer, Timers};
 pub use recover::{Left, look, recover};
-pub use run::run;
+pub use run::{run, run_monitored};

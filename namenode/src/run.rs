@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use dfs_meta::Event;
+use dfs_metrics::{Listener, Router, Settings};
 use dfs_proto::{NodeId, Plane, Role};
 use dfs_rpc::{Endpoint, Home, Tls};
 use futures::future::BoxFuture;
@@ -16,6 +17,7 @@ use tracing::{info, warn};
 use crate::config::Config;
 use crate::fail_stop::FailStop;
 use crate::leader::Watches;
+use crate::monitoring::Monitor;
 use crate::namenode::Namenode;
 use crate::raft::{Consensus, Links, Options, RaftServer};
 use crate::server::Server;
@@ -35,12 +37,22 @@ const EVENTS: usize = 16_384;
 /// When it cannot start (configuration, certificate, data folder, port, damaged store), or when its
 /// store fails while it runs: it must then not go on.
 pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(config, shutdown))
+    run_monitored(config, Settings::off(), shutdown)
 }
 
-async fn live(config: Config, shutdown: CancellationToken) -> anyhow::Result<()> {
+/// As [`run`], which opens no HTTP port, with the metrics and the HTTP server that `settings` ask for.
+pub fn run_monitored(
+    config: Config,
+    settings: Settings,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, anyhow::Result<()>> {
+    // A trait object, so that it is compiled here: docs/decisions.md, "Build".
+    Box::pin(live(config, settings, shutdown))
+}
+
+async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
     config.check()?;
+    settings.apply();
     let tls = Tls::load(&config.tls).context("cannot use the certificate")?;
     let me = tls.identity();
     ensure!(
@@ -51,6 +63,7 @@ async fn live(config: Config, shutdown: CancellationToken) -> anyhow::Result<()>
     let home = Home::create_or_open(&config.data_dir, me).context("cannot use the data folder")?;
     let meta = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Meta])?;
     let raft = Endpoint::server_on(&config.network, &tls, config.raft_listen, &[Plane::Raft])?;
+    let listener = Listener::of_node(&settings, config.listen)?;
 
     let fail = FailStop::default();
     let tasks = CancellationToken::new();
@@ -67,6 +80,7 @@ async fn live(config: Config, shutdown: CancellationToken) -> anyhow::Result<()>
             false => format!("the store in {folder} cannot be used"),
         })
     })?;
+    let http = listener.map(|listener| serve_http(listener, &namenode)).transpose()?;
     let mut servers = JoinSet::new();
     let server = Arc::new(Server::new(namenode.clone()));
     servers.spawn(dfs_rpc::serve(raft.clone(), Arc::new(raft_server), tasks.clone(), DRAIN));
@@ -84,6 +98,9 @@ async fn live(config: Config, shutdown: CancellationToken) -> anyhow::Result<()>
             info!(%error, "stopping as the leader");
         }
     }
+    if let Some(http) = http {
+        http.stop().await;
+    }
     stop(&namenode, &tasks, servers, workers, [meta, raft]).await;
     // The folder stays locked until nothing uses it any more.
     drop((namenode, home));
@@ -91,6 +108,11 @@ async fn live(config: Config, shutdown: CancellationToken) -> anyhow::Result<()>
         Some(reason) => bail!("{reason}"),
         None => Ok(()),
     }
+}
+
+fn serve_http(listener: Listener, namenode: &Arc<Namenode>) -> anyhow::Result<dfs_metrics::Server> {
+    let endpoints = dfs_metrics::routes(&namenode.config.name, Monitor(namenode.clone()));
+    listener.serve(endpoints, Router::new(), None)
 }
 
 /// Opens the stores and joins the group.

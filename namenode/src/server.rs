@@ -8,7 +8,7 @@ mod group;
 mod locks;
 pub mod opens;
 mod snapshots;
-mod status;
+pub mod status;
 
 use std::sync::Arc;
 use std::time::Duration;

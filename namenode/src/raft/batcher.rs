@@ -89,6 +89,11 @@ impl Batcher {
         Batcher { queue, pauses: Arc::default() }
     }
 
+    /// Proposals that the task has not taken yet.
+    pub fn queued(&self) -> usize {
+        QUEUE - self.queue.capacity()
+    }
+
     /// Takes no proposals until the guard is dropped. Those that wait already are carried out.
     pub fn pause(&self) -> Pause {
         self.pauses.fetch_add(1, Ordering::SeqCst);

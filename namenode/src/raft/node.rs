@@ -274,6 +274,10 @@ impl Consensus {
         self.standing.borrow().leader
     }
 
+    pub fn queued_proposals(&self) -> usize {
+        self.batcher.queued()
+    }
+
     pub fn standing(&self) -> Standing {
         self.standing.borrow().clone()
     }

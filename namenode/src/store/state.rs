@@ -4,6 +4,8 @@
 //! The database can be replaced while the node runs, when a snapshot arrives from the leader. Each one
 //! is a generation in a folder of its own; the file `LIVE` names the one in use.
 
+mod statistics;
+
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fs;

@@ -1,8 +1,9 @@
-//! UDP ports of a local cluster. HDFS users know 8020; the rest follows it.
+//! Ports of a local cluster. HDFS users know UDP port 8020; the rest follows it. Each node's HTTP port follows from its
+//! UDP port (`dfs_metrics::default_addr`).
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixListener};
 
@@ -83,14 +84,14 @@ fn choose_one(port: usize) -> Result<SocketAddr> {
     let port = u16::try_from(port)
         .map_err(|_| Failure::usage("--base-port is too high: the ports above it are needed too"))?;
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    check_free(addr)?;
+    check_both_free(addr)?;
     Ok(addr)
 }
 
 /// A free port for one more node, above those of its kind.
 pub fn pick_above(port: u16) -> Result<SocketAddr> {
     let free = (port + 1..END).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let found = free.into_iter().find(|addr| check_free(*addr).is_ok());
+    let found = free.into_iter().find(|addr| check_both_free(*addr).is_ok());
     found.ok_or_else(|| Failure::failed(format!("no UDP port from {port} to {END} is free")))
 }
 
@@ -113,6 +114,14 @@ pub fn check_free(addr: SocketAddr) -> Result {
         Ok(_) => Ok(()),
         Err(error) => Err(taken(addr.port(), &error)),
     }
+}
+
+/// Whether a new node would get this UDP port and the HTTP port that goes with it.
+fn check_both_free(addr: SocketAddr) -> Result {
+    check_free(addr)?;
+    let http = dfs_metrics::default_addr(addr);
+    let taken = |error| Failure::io(format!("cannot use TCP port {} for HTTP", http.port()), &error);
+    TcpListener::bind(http).map(drop).map_err(taken)
 }
 
 fn taken(port: u16, error: &io::Error) -> Failure {
@@ -143,6 +152,17 @@ mod tests {
         assert!(failure.message().contains(&port.to_string()), "{failure}");
         assert!(failure.render(false).contains("--base-port"));
         assert!(check_free(taken.local_addr().unwrap()).is_err());
+    }
+
+    #[test]
+    fn a_block_with_a_taken_http_port_is_not_used() {
+        let (ports, claim) = pick(None, 1, 1).unwrap();
+        let http = dfs_metrics::default_addr(ports.data[0]);
+        let _taken = TcpListener::bind(http).unwrap();
+        let failure = pick_from(ports.meta[0].port(), 1, 1).unwrap_err();
+        assert!(failure.message().contains(&format!("TCP port {}", http.port())), "{failure}");
+        drop(claim);
+        assert_ne!(pick(None, 1, 1).unwrap().0, ports);
     }
 
     #[test]

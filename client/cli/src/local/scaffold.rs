@@ -333,10 +333,11 @@ pub fn namenodes_section(namenodes: &[NodeAddr]) -> String {
 /// Relative paths are meant relative to the file: the folder may be moved as a whole.
 fn node_head(config: &ClusterConfig, member: Member, listen: SocketAddr) -> String {
     format!(
-        "node = {}\nname = \"{}\"\ncluster = \"{}\"\ndata_dir = \"data\"\nlisten = \"{listen}\"\n",
+        "node = {}\nname = \"{}\"\ncluster = \"{}\"\ndata_dir = \"data\"\nlisten = \"{listen}\"\nhttp_listen = \"{}\"\n",
         member.id(),
         member.name(),
-        config.cluster
+        config.cluster,
+        dfs_metrics::default_addr(listen)
     )
 }
 

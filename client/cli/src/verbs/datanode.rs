@@ -86,10 +86,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn serve(path: PathBuf) -> Result {
-    let config = dfs_datanode::Config::load(&path).map_err(|error| role::bad_config(&path, &error))?;
+    let (config, settings) =
+        dfs_datanode::Config::load_monitored(&path).map_err(|error| role::bad_config(&path, &error))?;
     let name = config.name.clone();
     let stop = role::stop_signal()?;
-    dfs_datanode::run(config, stop).await.map_err(|error| role::failed(&format!("datanode {name} ended"), &error))
+    dfs_datanode::run_monitored(config, settings, stop)
+        .await
+        .map_err(|error| role::failed(&format!("datanode {name} ended"), &error))
 }
 
 fn verify(context: &Context, file: &Path) -> Result {

@@ -1,4 +1,5 @@
 pub mod helper;
+mod monitoring;
 pub mod options;
 mod wait;
 
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 use dfs_client::Options;
 use rustix::process::{Pid, Signal, kill_process};
 
+use self::monitoring::Endpoints;
 use self::options::MountWishes;
 use crate::context::{Context, host_name, load_config};
 use crate::error::{Failure, Result};
@@ -41,7 +43,8 @@ pub struct Args {
     foreground: bool,
     /// Comma-separated mount options: ro, cluster=FILE, subdir=DIR, allow_other, root_squash, all_squash, anonuid=N,
     /// anongid=N, hard, soft, noatime, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg
-    /// (wait in the background), suid, dev, noexec, fsname=NAME, threads=N, remount; generic fstab options (noauto,
+    /// (wait in the background), suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT (serve metrics),
+    /// slow=TIME (log slower operations), remount; generic fstab options (noauto,
     /// nofail, _netdev, x-...) are accepted and ignored
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
@@ -100,6 +103,10 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         ..Options::default()
     };
     let mount_options = wishes.for_mount(&args.dir, &cluster, &options);
+    let endpoints = wishes.http.map(|addr| Endpoints::start(addr, &args.dir)).transpose()?;
+    if let Some(threshold) = wishes.slow {
+        dfs_metrics::set_slow_threshold(threshold);
+    }
     let write_pid_file = || match &args.pid_file {
         Some(path) => {
             fs::write(path, format!("{}\n", std::process::id())).map_err(|error| Failure::local(path, &error))
@@ -115,6 +122,9 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         Ok(dfs) => {
             if !wishes.background {
                 write_pid_file()?;
+            }
+            if let Some(endpoints) = &endpoints {
+                endpoints.connected(&dfs);
             }
             let served = dfs_fuse::run(dfs, mount_options, stop).await;
             served.map_err(|error| role::failed(&format!("the mount on {} ended", args.dir.display()), &error))

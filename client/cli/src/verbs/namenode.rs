@@ -109,10 +109,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn serve(path: PathBuf) -> Result {
-    let config = dfs_namenode::Config::load(&path).map_err(|error| role::bad_config(&path, &error))?;
+    let (config, settings) =
+        dfs_namenode::Config::load_monitored(&path).map_err(|error| role::bad_config(&path, &error))?;
     let name = config.name.clone();
     let stop = role::stop_signal()?;
-    dfs_namenode::run(config, stop).await.map_err(|error| role::failed(&format!("namenode {name} ended"), &error))
+    dfs_namenode::run_monitored(config, settings, stop)
+        .await
+        .map_err(|error| role::failed(&format!("namenode {name} ended"), &error))
 }
 
 async fn ask(context: &Context, question: Question) -> Result {

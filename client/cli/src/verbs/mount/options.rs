@@ -1,5 +1,6 @@
 //! `-o ro,allow_other,subdir=/projects`: what `mount` and fstab say.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +25,10 @@ pub struct MountWishes {
     pub cluster: Option<PathBuf>,
     /// Change the options of what is mounted there.
     pub remount: Option<Remount>,
+    /// Where the mount serves its metrics.
+    pub http: Option<SocketAddr>,
+    /// Operations that take at least this long are logged.
+    pub slow: Option<Duration>,
     read_only: bool,
     allow_other: Option<bool>,
     suid: bool,
@@ -82,8 +87,8 @@ const REMOUNT: [(&str, &str, MountFlags); 4] = [
 
 const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, dirsync, \
     root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
-    suid, dev, noexec, fsname=NAME, threads=N, remount, and those of fstab that \
-    are for others";
+    suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, remount, \
+    and those of fstab that are for others";
 
 impl MountWishes {
     /// Of several that contradict each other the last one counts, as everywhere.
@@ -137,6 +142,9 @@ impl MountWishes {
             ("subdir", Some(dir)) => self.subdir = Some(subdir(dir)?),
             ("threads", Some(number)) => self.threads = Some(parse(option, number)?.clamp(1, 64) as usize),
             ("deadline", Some(time)) => self.deadline = Some(deadline(option, time)?),
+            ("http", Some(addr)) => self.http = super::monitoring::parse(addr)?,
+            ("slow", Some("0")) => self.slow = Some(Duration::ZERO),
+            ("slow", Some(time)) => self.slow = Some(deadline(option, time)?),
             ("deadline_ms", Some(number)) => self.deadline = Some(Duration::from_millis(parse(option, number)?.max(1))),
             ("uid" | "gid", Some(_)) => {
                 return Err(Failure::usage(format!("-o {option} is not known"))
@@ -235,9 +243,10 @@ fn subdir(dir: &str) -> Result<PathBuf> {
 
 /// Seconds, or with a unit: `90`, `1m 30s`, `500ms`.
 fn deadline(option: &str, time: &str) -> Result<Duration> {
+    let name = option.split('=').next().unwrap_or(option);
     let seconds = time.parse().ok().map(Duration::from_secs);
     let time = seconds.or_else(|| humantime::parse_duration(time).ok()).filter(|time| !time.is_zero());
-    time.ok_or_else(|| Failure::usage(format!("-o {option} is not a time")).hint("for example deadline=30s"))
+    time.ok_or_else(|| Failure::usage(format!("-o {option} is not a time")).hint(format!("for example {name}=30s")))
 }
 
 /// Minutes, as in nfs(5), or a time with a unit.

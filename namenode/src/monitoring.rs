@@ -1,0 +1,84 @@
+//! The namenode's readiness, and the state that it reports at each scrape.
+
+mod cluster;
+
+use std::sync::Arc;
+
+use dfs_metrics::{Probe, Sample};
+use dfs_proto::NodeId;
+
+use crate::namenode::Namenode;
+use crate::server::status::status;
+
+/// A namenode that has more log entries than this to apply is not ready.
+const UNAPPLIED_MAX: u64 = 1000;
+
+pub struct Monitor(pub Arc<Namenode>);
+
+impl Probe for Monitor {
+    const ROLE: &'static str = "namenode";
+
+    async fn ready(&self) -> Result<(), String> {
+        let namenode = &self.0;
+        match namenode.known_leader().await {
+            Some(leader) if leader == namenode.config.node => drop(namenode.leading().map_err(|error| error.message)?),
+            Some(leader) if namenode.consensus.reachable(leader) => {}
+            _ => return Err("this namenode has no contact with a leader".to_owned()),
+        }
+        let standing = namenode.consensus.standing();
+        match standing.last_log_index.saturating_sub(standing.applied_index) {
+            0..=UNAPPLIED_MAX => Ok(()),
+            entries => Err(format!("{entries} log entries are not applied yet")),
+        }
+    }
+
+    async fn sample(&self, sample: &Sample) {
+        let namenode = &self.0;
+        raft(namenode, sample);
+        let (local, into) = (namenode.clone(), sample.clone());
+        let stored = tokio::task::spawn_blocking(move || storage(&local, &into));
+        let status = status(namenode).await.ok();
+        let leading = status.filter(|status| status.leader == Some(status.from) && namenode.leading().is_ok());
+        sample.level(
+            "dfs_raft_leader",
+            "1 if this namenode leads and a majority confirms it.",
+            leading.is_some().into(),
+        );
+        if let Some(status) = leading {
+            cluster::sample(&status, sample);
+        }
+        let _ = stored.await;
+    }
+}
+
+fn raft(namenode: &Namenode, sample: &Sample) {
+    let standing = namenode.consensus.standing();
+    sample.level("dfs_raft_term", "The current Raft term.", standing.term);
+    sample.level("dfs_raft_last_log_index", "Index of the last entry in the log.", standing.last_log_index);
+    sample.level("dfs_raft_applied_index", "Index of the last entry applied to the state.", standing.applied_index);
+    sample.level("dfs_raft_snapshot_index", "Index of the last Raft snapshot.", standing.snapshot_index);
+    let queued = namenode.consensus.queued_proposals() as u64;
+    sample.level("dfs_raft_queued_proposals", "Changes that wait for a log entry.", queued);
+    let voters = standing.voters.last().cloned().unwrap_or_default();
+    let reachable = voters.iter().filter(|node| **node == standing.node || namenode.consensus.reachable(**node));
+    sample.level("dfs_raft_voters", "Voting namenodes.", voters.len() as u64);
+    sample.level(
+        "dfs_raft_reachable_voters",
+        "Voters that this namenode reaches, itself included.",
+        reachable.count() as u64,
+    );
+    for (node, matched) in standing.matched.iter().filter(|(node, _)| **node != standing.node) {
+        let lag = standing.last_log_index.saturating_sub(*matched) as f64;
+        let help = "Entries of the leader's log that a follower has not confirmed.";
+        sample.gauge("dfs_raft_follower_lag_entries", help, &[("follower", &node.to_string())], lag);
+    }
+}
+
+/// Can block on the disk.
+fn storage(namenode: &Namenode, sample: &Sample) {
+    if let Ok(disk) = namenode.reserve.disk(NodeId(namenode.config.node)) {
+        sample.level("dfs_namenode_disk_size_bytes", "Size of the file system that holds data_dir.", disk.total_bytes);
+        sample.level("dfs_namenode_disk_free_bytes", "Free space on that file system.", disk.free_bytes);
+    }
+    namenode.state.sample(sample);
+}

@@ -1,0 +1,104 @@
+//! The process's metrics: handles for events, and a fresh sample of state for each scrape.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+
+/// Upper bounds of every histogram, in seconds.
+const BUCKETS: [f64; 14] = [5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0];
+
+/// The exporter keeps each observation until it is sorted into a bucket. This bounds how long, scraped or not.
+const UPKEEP: Duration = Duration::from_secs(2);
+
+const METADATA: Metadata<'static> = Metadata::new("dfs", Level::INFO, None);
+
+static RECORDER: OnceLock<PrometheusRecorder> = OnceLock::new();
+
+/// Turns recording on. Handles that were made earlier, or in a process that never calls this, do nothing.
+pub fn install() {
+    RECORDER.get_or_init(|| {
+        let recorder = PrometheusBuilder::new().set_buckets(&BUCKETS).expect("there are buckets").build_recorder();
+        let handle = recorder.handle();
+        let upkeep = move || {
+            loop {
+                std::thread::sleep(UPKEEP);
+                handle.run_upkeep();
+            }
+        };
+        std::thread::Builder::new().name("metrics".into()).spawn(upkeep).expect("a thread can be started");
+        recorder
+    });
+}
+
+/// Everything that the handles have recorded, in the Prometheus text format.
+pub(crate) fn render() -> String {
+    RECORDER.get().map_or_else(String::new, |recorder| recorder.handle().render())
+}
+
+fn key(name: &'static str, labels: &[(&'static str, &str)]) -> Key {
+    Key::from_parts(name, labels.iter().map(|(name, value)| Label::new(*name, value.to_string())).collect::<Vec<_>>())
+}
+
+fn counter_in(
+    to: &PrometheusRecorder,
+    name: &'static str,
+    help: &'static str,
+    labels: &[(&'static str, &str)],
+) -> Counter {
+    to.describe_counter(name.into(), None, help.into());
+    to.register_counter(&key(name, labels), &METADATA)
+}
+
+fn gauge_in(to: &PrometheusRecorder, name: &'static str, help: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
+    to.describe_gauge(name.into(), None, help.into());
+    to.register_gauge(&key(name, labels), &METADATA)
+}
+
+/// Registers a counter. Keep the handle: this allocates and takes a lock.
+pub fn counter(name: &'static str, help: &'static str, labels: &[(&'static str, &str)]) -> Counter {
+    RECORDER.get().map_or_else(Counter::noop, |recorder| counter_in(recorder, name, help, labels))
+}
+
+/// As [`counter`], for a gauge.
+pub fn gauge(name: &'static str, help: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
+    RECORDER.get().map_or_else(Gauge::noop, |recorder| gauge_in(recorder, name, help, labels))
+}
+
+/// As [`counter`], for a histogram of seconds.
+pub fn histogram(name: &'static str, help: &'static str, labels: &[(&'static str, &str)]) -> Histogram {
+    RECORDER.get().map_or_else(Histogram::noop, |recorder| {
+        recorder.describe_histogram(name.into(), None, help.into());
+        recorder.register_histogram(&key(name, labels), &METADATA)
+    })
+}
+
+/// The state of a process at one scrape. It starts empty, so the series of a removed datanode or of a former leader
+/// disappear with the next scrape.
+#[derive(Clone)]
+pub struct Sample(Arc<PrometheusRecorder>);
+
+impl Sample {
+    pub(crate) fn new() -> Sample {
+        Sample(Arc::new(PrometheusBuilder::new().build_recorder()))
+    }
+
+    pub fn gauge(&self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64) {
+        gauge_in(&self.0, name, help, labels).set(value);
+    }
+
+    /// A gauge without labels whose value is a count or a size.
+    pub fn level(&self, name: &'static str, help: &'static str, value: u64) {
+        self.gauge(name, help, &[], value as f64);
+    }
+
+    /// A total that the role keeps itself.
+    pub fn counter(&self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: u64) {
+        counter_in(&self.0, name, help, labels).absolute(value);
+    }
+
+    pub(crate) fn render(&self) -> String {
+        self.0.handle().render()
+    }
+}
