@@ -1,6 +1,8 @@
 //! The datanode's readiness, and the state that it reports at each scrape.
 
-use std::sync::Arc;
+pub mod events;
+
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use dfs_metrics::{Probe, Sample};
@@ -30,6 +32,8 @@ impl Probe for Monitor {
 
     async fn sample(&self, sample: &Sample) {
         let node = &self.0;
+        // An idle datanode exports these too, as zeros.
+        LazyLock::force(&events::TOTALS);
         for volume in node.store.volume_status() {
             for (name, help, value) in [
                 ("dfs_volume_size_bytes", "Size of the volume's file system.", volume.total_bytes),

@@ -10,6 +10,7 @@ use dfs_proto::msg::node::Outcome;
 use dfs_proto::{Capability, ChunkId, Epoch, NodeId};
 use tracing::{debug, info, warn};
 
+use crate::monitoring::events;
 use crate::node::Node;
 use crate::scrub;
 use crate::source::{self, SourceError, Wanted};
@@ -34,8 +35,12 @@ pub async fn copy(node: &Arc<Node>, order: CopyOrder) -> Outcome {
         return Outcome::Copied { chunk, epoch, len };
     }
     let mut bad_sources = Vec::new();
-    match fetch(node, &order, &mut bad_sources).await {
+    let began = tokio::time::Instant::now();
+    let fetched = fetch(node, &order, &mut bad_sources).await;
+    events::finished(&events::COPY, chunk, began.elapsed(), fetched.is_err());
+    match fetched {
         Ok(()) => {
+            events::TOTALS.written_bytes.increment(len.into());
             info!(%epoch, len, "chunk copied");
             Outcome::Copied { chunk, epoch, len }
         }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use dfs_proto::msg::data::DataRequest;
 use dfs_proto::{ErrorKind, WireError};
-use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
+use dfs_rpc::{Connection, Handler, RecvStream, SendStream, trace};
 use tokio::time::Instant;
 use tracing::{Instrument, debug, info_span};
 
@@ -39,7 +39,7 @@ impl DataService {
 impl Handler for DataService {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
-        let request = match tokio::time::timeout(REQUEST_DEADLINE, recv.recv::<DataRequest>()).await {
+        let (request, id) = match tokio::time::timeout(REQUEST_DEADLINE, recv.recv_request::<DataRequest>()).await {
             Ok(Ok(request)) => request,
             Ok(Err(error)) => {
                 debug!(%error, "no request could be read");
@@ -50,19 +50,17 @@ impl Handler for DataService {
                 return send.reset();
             }
         };
-        let node = &self.node;
+        let (node, request_id) = (&self.node, trace::field(id));
         match request {
             DataRequest::Read { chunk, epoch, offset, len, capability } => {
-                let span = info_span!("read", %chunk, offset, len);
-                read::serve(node, peer, read::Request { chunk, epoch, offset, len, capability }, send)
-                    .instrument(span)
-                    .await;
+                let span = info_span!("read", %chunk, offset, len, request_id);
+                let request = read::Request { chunk, epoch, offset, len, capability };
+                trace::scope(id, read::serve(node, peer, request, send)).instrument(span).await;
             }
             DataRequest::Append { chunk, epoch, capability, chain, prompt } => {
-                let span = info_span!("append", %chunk, %epoch, behind = chain.len());
-                append::serve(node, peer, append::Request { chunk, epoch, capability, chain, prompt }, send, recv)
-                    .instrument(span)
-                    .await;
+                let span = info_span!("append", %chunk, %epoch, behind = chain.len(), request_id);
+                let request = append::Request { chunk, epoch, capability, chain, prompt };
+                trace::scope(id, append::serve(node, peer, request, send, recv)).instrument(span).await;
             }
             DataRequest::Local => {
                 // Who may read what is checked for each chunk.

@@ -44,6 +44,7 @@ use tokio::time::Instant;
 use tracing::{error, warn};
 
 use crate::config::Config;
+use crate::monitoring::events::TOTALS;
 use chunk_file::ChunkFile;
 use chunks::Chunks;
 use copy::Copying;
@@ -293,6 +294,7 @@ impl Store {
         let synced = file.sync();
         let ended = Instant::now();
         self.pace.note(ended - started, ended);
+        TOTALS.sync.record(ended - started);
         synced.map_err(|e| self.fault(volume, Access::Sync, e))
     }
 

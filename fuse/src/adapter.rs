@@ -8,6 +8,7 @@
 //! have to finish a request of this mount first.
 
 mod answer;
+mod call;
 mod convert;
 pub mod session;
 mod task;
@@ -16,7 +17,7 @@ use std::ffi::OsStr;
 use std::future::Future;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
 use dfs_proto::{InodeId, SetAttr};
@@ -28,7 +29,6 @@ use fuser::{
 };
 use tokio::runtime::Handle;
 use tokio_util::sync::DropGuard;
-use tracing::{Instrument, Span};
 
 use crate::fs::Fs;
 use crate::fs::caller::{Requester, Squash};
@@ -40,6 +40,7 @@ use answer::{
     attr, created, data, directory, directory_plus, empty, entry, linked, opened, place, sized, statistics, tested,
     written,
 };
+use call::{Call, TRAFFIC, call};
 use convert::{errno, handle_in, handle_out, lock_request, set_time};
 
 /// The largest request: what the kernel allows without a change of `fs.fuse.max_pages_limit`.
@@ -89,6 +90,13 @@ pub struct Adapter {
 impl Adapter {
     /// Must be called within a tokio runtime, which then runs the requests.
     pub fn new(fs: Arc<Fs>, ended: DropGuard) -> Adapter {
+        LazyLock::force(&TRAFFIC);
+        let watched = Arc::downgrade(&fs);
+        dfs_metrics::on_scrape(move |sample| {
+            if let Some(fs) = watched.upgrade() {
+                fs.admission.sample(sample);
+            }
+        });
         Adapter { fs, runtime: Handle::current(), _ended: ended }
     }
 
@@ -104,25 +112,18 @@ impl Adapter {
     }
 
     /// Runs an operation and answers with its result: at once if it need not wait, otherwise as a task.
-    fn start<T, O, F>(&self, span: Span, operation: O, answer: impl FnOnce(Result<T, Errno>) + Send + 'static)
+    fn start<T, O, F>(&self, call: Call, operation: O, answer: impl FnOnce(Result<T, Errno>) + Send + 'static)
     where
         T: Send + 'static,
         O: FnOnce(Arc<Fs>) -> F,
         F: Future<Output = Result<T, Errno>> + Send + 'static,
     {
-        let fs = self.fs.clone();
+        let (fs, answer) = (self.fs.clone(), call.timed(answer));
         // Some are of many KiB, and would be copied from one future into the next around it.
         let operation = Box::pin(operation(self.fs.clone()));
         // What is known here is answered without waking another thread, which would take several times as long.
-        task::start(&self.runtime, async move { fs.admission.run(operation, answer).await }.instrument(span));
+        task::start(&self.runtime, call.traced(async move { fs.admission.run(operation, answer).await }));
     }
-}
-
-/// The span of one request.
-macro_rules! span {
-    ($name:literal, $request:expr, $inode:expr) => {
-        tracing::debug_span!($name, request = $request.unique().0, inode = $inode.0)
-    };
 }
 
 impl Filesystem for Adapter {
@@ -142,23 +143,23 @@ impl Filesystem for Adapter {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
-        let span = span!("lookup", request, parent);
+        let call = call!("lookup", request, parent);
         if name == "." {
             return self.start(
-                span,
+                call,
                 |fs| async move { fs.lookup_by_number(parent).await },
                 linked(self.fs.clone(), reply),
             );
         }
         if name == ".." {
             return self.start(
-                span,
+                call,
                 |fs| async move { fs.lookup_parent(parent).await },
                 linked(self.fs.clone(), reply),
             );
         }
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(span, |fs| async move { fs.lookup(who, parent, &name).await }, answer);
+        self.start(call, |fs| async move { fs.lookup(who, parent, &name).await }, answer);
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
@@ -170,8 +171,8 @@ impl Filesystem for Adapter {
 
     fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let (who, inode) = (self.requester(request), self.inode(ino));
-        let span = span!("getattr", request, inode);
-        self.start(span, |fs| async move { fs.getattr(who, inode).await }, attr(self.fs.clone(), reply));
+        let call = call!("getattr", request, inode);
+        self.start(call, |fs| async move { fs.getattr(who, inode).await }, attr(self.fs.clone(), reply));
     }
 
     fn setattr(
@@ -202,14 +203,14 @@ impl Filesystem for Adapter {
             mtime: mtime.map(set_time),
             replication: None,
         };
-        let span = span!("setattr", request, inode);
-        self.start(span, |fs| async move { fs.setattr(who, inode, set, handle).await }, attr(self.fs.clone(), reply));
+        let call = call!("setattr", request, inode);
+        self.start(call, |fs| async move { fs.setattr(who, inode, set, handle).await }, attr(self.fs.clone(), reply));
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         let (who, inode) = (self.requester(request), self.inode(ino));
-        let span = span!("readlink", request, inode);
-        self.start(span, |fs| async move { fs.readlink(who, inode).await }, data(reply));
+        let call = call!("readlink", request, inode);
+        self.start(call, |fs| async move { fs.readlink(who, inode).await }, data(reply));
     }
 
     fn mknod(
@@ -223,36 +224,36 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
-        let span = span!("mknod", request, parent);
+        let call = call!("mknod", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(span, |fs| async move { fs.make_node(who, parent, &name, mode, umask, rdev).await }, answer);
+        self.start(call, |fs| async move { fs.make_node(who, parent, &name, mode, umask, rdev).await }, answer);
     }
 
     fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
-        let span = span!("mkdir", request, parent);
+        let call = call!("mkdir", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(span, |fs| async move { fs.make_directory(who, parent, &name, mode, umask).await }, answer);
+        self.start(call, |fs| async move { fs.make_directory(who, parent, &name, mode, umask).await }, answer);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
-        let span = span!("unlink", request, parent);
-        self.start(span, |fs| async move { fs.unlink(who, parent, &name).await }, empty(reply));
+        let call = call!("unlink", request, parent);
+        self.start(call, |fs| async move { fs.unlink(who, parent, &name).await }, empty(reply));
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
-        let span = span!("rmdir", request, parent);
-        self.start(span, |fs| async move { fs.remove_directory(who, parent, &name).await }, empty(reply));
+        let call = call!("rmdir", request, parent);
+        self.start(call, |fs| async move { fs.remove_directory(who, parent, &name).await }, empty(reply));
     }
 
     fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let target = target.as_os_str().to_owned();
-        let span = span!("symlink", request, parent);
+        let call = call!("symlink", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(span, |fs| async move { fs.make_symlink(who, parent, &name, &target).await }, answer);
+        self.start(call, |fs| async move { fs.make_symlink(who, parent, &name, &target).await }, answer);
     }
 
     fn rename(
@@ -267,22 +268,22 @@ impl Filesystem for Adapter {
     ) {
         let (who, from, to) = (self.requester(request), self.inode(parent), self.inode(newparent));
         let (name, newname, flags) = (name.to_owned(), newname.to_owned(), flags.bits());
-        let span = span!("rename", request, from);
-        self.start(span, |fs| async move { fs.rename(who, (from, &name), (to, &newname), flags).await }, empty(reply));
+        let call = call!("rename", request, from);
+        self.start(call, |fs| async move { fs.rename(who, (from, &name), (to, &newname), flags).await }, empty(reply));
     }
 
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let (who, inode, parent, name) =
             (self.requester(request), self.inode(ino), self.inode(newparent), newname.to_owned());
-        let span = span!("link", request, inode);
-        self.start(span, |fs| async move { fs.link(who, inode, parent, &name).await }, linked(self.fs.clone(), reply));
+        let call = call!("link", request, inode);
+        self.start(call, |fs| async move { fs.link(who, inode, parent, &name).await }, linked(self.fs.clone(), reply));
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let (who, inode) = (self.requester(request), self.inode(ino));
         let answer = opened(self.fs.clone(), reply);
-        let span = span!("open", request, inode);
-        self.start(span, |fs| async move { fs.open(who, inode, flags.0).await }, answer);
+        let call = call!("open", request, inode);
+        self.start(call, |fs| async move { fs.open(who, inode, flags.0).await }, answer);
     }
 
     fn create(
@@ -297,8 +298,8 @@ impl Filesystem for Adapter {
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let answer = created(self.fs.clone(), reply);
-        let span = span!("create", request, parent);
-        self.start(span, |fs| async move { fs.create(who, parent, &name, mode, umask, flags).await }, answer);
+        let call = call!("create", request, parent);
+        self.start(call, |fs| async move { fs.create(who, parent, &name, mode, umask, flags).await }, answer);
     }
 
     fn read(
@@ -313,8 +314,11 @@ impl Filesystem for Adapter {
         reply: ReplyData,
     ) {
         let handle = handle_in(fh);
-        let span = tracing::debug_span!("read", request = request.unique().0, inode = ino.0, offset, size);
-        self.start(span, |fs| async move { fs.read(handle, offset, size).await }, data(reply));
+        let call = call!("read", request, ino, offset, size);
+        let read = move |fs: Arc<Fs>| async move {
+            fs.read(handle, offset, size).await.inspect(|bytes| TRAFFIC.read.increment(bytes.len() as u64))
+        };
+        self.start(call, read, data(reply));
     }
 
     fn write(
@@ -340,14 +344,17 @@ impl Filesystem for Adapter {
             Ok(payload) => payload,
             Err(error) => return reply.error(errno(error)),
         };
-        let span = tracing::debug_span!("write", request = request.unique().0, inode = ino.0, offset, size);
-        self.start(span, |fs| async move { fs.write(who, handle, place, synced, payload).await }, written(reply));
+        let call = call!("write", request, ino, offset, size);
+        let write = move |fs: Arc<Fs>| async move {
+            fs.write(who, handle, place, synced, payload).await.inspect(|len| TRAFFIC.written.increment((*len).into()))
+        };
+        self.start(call, write, written(reply));
     }
 
     fn flush(&self, request: &Request, ino: INodeNo, fh: FileHandle, closer: LockOwner, reply: ReplyEmpty) {
         let handle = handle_in(fh);
-        let span = span!("flush", request, ino);
-        self.start(span, move |fs| async move { fs.flush(handle, closer.0).await }, empty(reply));
+        let call = call!("flush", request, ino);
+        self.start(call, move |fs| async move { fs.flush(handle, closer.0).await }, empty(reply));
     }
 
     fn getlk(
@@ -366,8 +373,8 @@ impl Filesystem for Adapter {
         let Some(asked) = lock_request(owner, start, end, typ, pid) else {
             return reply.error(errno(Errno::INVALID));
         };
-        let span = span!("getlk", request, ino);
-        self.start(span, move |fs| async move { fs.test_lock(handle, asked).await }, tested(reply));
+        let call = call!("getlk", request, ino);
+        self.start(call, move |fs| async move { fs.test_lock(handle, asked).await }, tested(reply));
     }
 
     fn setlk(
@@ -387,21 +394,21 @@ impl Filesystem for Adapter {
         let Some(asked) = lock_request(owner, start, end, typ, pid) else {
             return reply.error(errno(Errno::INVALID));
         };
-        let span = span!("setlk", request, ino);
+        let call = call!("setlk", request, ino);
         if !sleep {
-            return self.start(span, move |fs| async move { fs.set_lock(who, handle, asked).await }, empty(reply));
+            return self.start(call, move |fs| async move { fs.set_lock(who, handle, asked).await }, empty(reply));
         }
         // Not among the operations that are counted and end at a deadline: whoever waits may wait for long, and
         // must not keep others from running, who may hold the lock.
         let (fs, answer) = (self.fs.clone(), empty(reply));
         let wait = async move { answer(fs.wait_for_lock(who, handle, asked).await) };
-        self.runtime.spawn(wait.instrument(span));
+        self.runtime.spawn(call.traced(wait));
     }
 
     fn fsync(&self, request: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let handle = handle_in(fh);
-        let span = span!("fsync", request, ino);
-        self.start(span, |fs| async move { fs.fsync(handle).await }, empty(reply));
+        let call = call!("fsync", request, ino);
+        self.start(call, |fs| async move { fs.fsync(handle).await }, empty(reply));
     }
 
     fn release(
@@ -417,13 +424,13 @@ impl Filesystem for Adapter {
         let handle = handle_in(fh);
         // Noted before the next request is taken: that may be for a lock which goes with this handle.
         let ending = self.fs.end_locks(handle);
-        let span = span!("release", request, ino);
+        let call = call!("release", request, ino);
         let release = move |fs: Arc<Fs>| async move {
             let released = fs.release(handle).await;
             drop(ending);
             released
         };
-        self.start(span, release, empty(reply));
+        self.start(call, release, empty(reply));
     }
 
     fn fallocate(
@@ -437,14 +444,14 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let (who, handle) = (self.requester(request), handle_in(fh));
-        let span = span!("fallocate", request, ino);
-        self.start(span, |fs| async move { fs.allocate(who, handle, offset, length, mode).await }, empty(reply));
+        let call = call!("fallocate", request, ino);
+        self.start(call, |fs| async move { fs.allocate(who, handle, offset, length, mode).await }, empty(reply));
     }
 
     fn lseek(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
         let handle = handle_in(fh);
-        let span = span!("lseek", request, ino);
-        self.start(span, |fs| async move { fs.seek(handle, offset, whence).await }, place(reply));
+        let call = call!("lseek", request, ino);
+        self.start(call, |fs| async move { fs.seek(handle, offset, whence).await }, place(reply));
     }
 
     fn copy_file_range(
@@ -463,8 +470,8 @@ impl Filesystem for Adapter {
         let who = self.requester(request);
         let from = Start { handle: handle_in(fh_in), offset: offset_in };
         let to = Start { handle: handle_in(fh_out), offset: offset_out };
-        let span = span!("copy_file_range", request, ino_in);
-        self.start(span, |fs| async move { fs.copy_range(who, from, to, len).await }, written(reply));
+        let call = call!("copy_file_range", request, ino_in);
+        self.start(call, |fs| async move { fs.copy_range(who, from, to, len).await }, written(reply));
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -473,38 +480,38 @@ impl Filesystem for Adapter {
 
     fn readdir(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         let (who, handle) = (self.requester(request), handle_in(fh));
-        let span = span!("readdir", request, ino);
-        self.start(span, |fs| async move { fs.list(who, handle, offset, false).await }, directory(reply));
+        let call = call!("readdir", request, ino);
+        self.start(call, |fs| async move { fs.list(who, handle, offset, false).await }, directory(reply));
     }
 
     fn readdirplus(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
         let (who, handle) = (self.requester(request), handle_in(fh));
-        let span = span!("readdirplus", request, ino);
+        let call = call!("readdirplus", request, ino);
         let answer = directory_plus(self.fs.clone(), self.inode(ino), reply);
-        self.start(span, |fs| async move { fs.list(who, handle, offset, true).await }, answer);
+        self.start(call, |fs| async move { fs.list(who, handle, offset, true).await }, answer);
     }
 
     fn releasedir(&self, request: &Request, ino: INodeNo, fh: FileHandle, _flags: OpenFlags, reply: ReplyEmpty) {
-        self.release_handle(span!("releasedir", request, ino), handle_in(fh), reply);
+        self.release_handle(call!("releasedir", request, ino), handle_in(fh), reply);
     }
 
     fn fsyncdir(&self, request: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        let span = span!("fsyncdir", request, ino);
+        let call = call!("fsyncdir", request, ino);
         // The kernel passes on no `syncfs`, and says nothing before it unmounts.
         let all = ino == INodeNo::ROOT;
         let sync = move |fs: Arc<Fs>| async move { if all { fs.store_all().await } else { fs.sync_names().await } };
-        self.start(span, sync, empty(reply));
+        self.start(call, sync, empty(reply));
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let span = span!("statfs", request, ino);
-        self.start(span, |fs| async move { fs.statfs().await }, statistics(reply));
+        let call = call!("statfs", request, ino);
+        self.start(call, |fs| async move { fs.statfs().await }, statistics(reply));
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let (who, inode, mask) = (self.requester(request), self.inode(ino), (mask.bits() & 0o7) as u8);
-        let span = span!("access", request, inode);
-        self.start(span, |fs| async move { fs.access(who, inode, mask).await }, empty(reply));
+        let call = call!("access", request, inode);
+        self.start(call, |fs| async move { fs.access(who, inode, mask).await }, empty(reply));
     }
 
     fn setxattr(
@@ -522,27 +529,27 @@ impl Filesystem for Adapter {
             Ok(value) => value,
             Err(error) => return reply.error(errno(error)),
         };
-        let span = span!("setxattr", request, inode);
-        self.start(span, |fs| async move { fs.set_xattr(who, inode, &name, value, flags).await }, empty(reply));
+        let call = call!("setxattr", request, inode);
+        self.start(call, |fs| async move { fs.set_xattr(who, inode, &name, value, flags).await }, empty(reply));
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let (who, inode, name) = (self.requester(request), self.inode(ino), name.to_owned());
-        let span = span!("getxattr", request, inode);
+        let call = call!("getxattr", request, inode);
         let operation = |fs: Arc<Fs>| async move { Ok(Vec::from(fs.get_xattr(who, inode, &name).await?)) };
-        self.start(span, operation, sized(reply, size));
+        self.start(call, operation, sized(reply, size));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let (who, inode) = (self.requester(request), self.inode(ino));
-        let span = span!("listxattr", request, inode);
-        self.start(span, |fs| async move { fs.list_xattrs(who, inode).await }, sized(reply, size));
+        let call = call!("listxattr", request, inode);
+        self.start(call, |fs| async move { fs.list_xattrs(who, inode).await }, sized(reply, size));
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (who, inode, name) = (self.requester(request), self.inode(ino), name.to_owned());
-        let span = span!("removexattr", request, inode);
-        self.start(span, |fs| async move { fs.remove_xattr(who, inode, &name).await }, empty(reply));
+        let call = call!("removexattr", request, inode);
+        self.start(call, |fs| async move { fs.remove_xattr(who, inode, &name).await }, empty(reply));
     }
 
     // What this file system does not have. The kernel then answers by itself, mostly with EOPNOTSUPP, and does
@@ -577,7 +584,7 @@ impl Filesystem for Adapter {
 }
 
 impl Adapter {
-    fn release_handle(&self, span: Span, handle: HandleId, reply: ReplyEmpty) {
-        self.start(span, |fs| async move { fs.release(handle).await }, empty(reply));
+    fn release_handle(&self, call: Call, handle: HandleId, reply: ReplyEmpty) {
+        self.start(call, |fs| async move { fs.release(handle).await }, empty(reply));
     }
 }

@@ -1,8 +1,9 @@
 //! The namenode's readiness, and the state that it reports at each scrape.
 
 mod cluster;
+pub mod events;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use dfs_metrics::{Probe, Sample};
 use dfs_proto::NodeId;
@@ -21,7 +22,7 @@ impl Probe for Monitor {
     async fn ready(&self) -> Result<(), String> {
         let namenode = &self.0;
         match namenode.known_leader().await {
-            Some(leader) if leader == namenode.config.node => drop(namenode.leading().map_err(|error| error.message)?),
+            Some(leader) if leader == namenode.config.node => _ = namenode.leading().map_err(|error| error.message)?,
             Some(leader) if namenode.consensus.reachable(leader) => {}
             _ => return Err("this namenode has no contact with a leader".to_owned()),
         }
@@ -34,6 +35,8 @@ impl Probe for Monitor {
 
     async fn sample(&self, sample: &Sample) {
         let namenode = &self.0;
+        // A follower exports these too, as zeros.
+        LazyLock::force(&events::RAFT);
         raft(namenode, sample);
         let (local, into) = (namenode.clone(), sample.clone());
         let stored = tokio::task::spawn_blocking(move || storage(&local, &into));

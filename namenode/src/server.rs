@@ -18,9 +18,12 @@ use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
 use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError};
+use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
+use tokio::time::Instant;
 use tracing::{Instrument, Span, debug, debug_span, info_span};
 
+use crate::monitoring::events;
 use crate::namenode::Namenode;
 use crate::server::client::Mutation;
 
@@ -42,16 +45,22 @@ impl Server {
         Server { namenode }
     }
 
-    async fn receive(&self, recv: &mut RecvStream) -> Result<MetaRequest, WireError> {
-        tokio::time::timeout(REQUEST_DEADLINE, recv.recv::<MetaRequest>())
+    async fn receive(&self, recv: &mut RecvStream) -> Result<(MetaRequest, Option<TraceId>), WireError> {
+        tokio::time::timeout(REQUEST_DEADLINE, recv.recv_request())
             .await
             .map_err(|_| WireError::new(ErrorKind::Timeout, "the request did not arrive in time"))?
             .map_err(|error| error.to_wire())
     }
 
-    async fn answer(&self, connection: &Connection, request: MetaRequest) -> Result<MetaReply, WireError> {
-        let span = span_of(&request);
-        async {
+    async fn answer(
+        &self,
+        connection: &Connection,
+        request: MetaRequest,
+        id: Option<TraceId>,
+    ) -> Result<MetaReply, WireError> {
+        let span = span_of(&request, id);
+        let (operation, (_, session, inode), began) = (events::operation_of(&request), about(&request), Instant::now());
+        let reply = async {
             self.check_peer(connection.peer(), &request)?;
             let deadline = match request {
                 MetaRequest::Admin(AdminRequest::Fsck { .. }) => CHECK_DEADLINE,
@@ -62,7 +71,13 @@ impl Server {
                 .unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request took too long")))
         }
         .instrument(span)
-        .await
+        .await;
+        let took = began.elapsed();
+        if let Some(operation) = operation {
+            let failed = reply.as_ref().is_err_and(events::is_failure);
+            dfs_metrics::finish!(operation, took, failed, request_id = trace::field(id), session, inode);
+        }
+        reply
     }
 
     /// Whether this kind of peer may ask for that at all.
@@ -150,15 +165,15 @@ impl Handler for Server {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
         let reply = match self.receive(&mut recv).await {
-            Ok(request @ MetaRequest::Watch { session }) => match self.check_peer(peer, &request) {
+            Ok((request @ MetaRequest::Watch { session }, id)) => match self.check_peer(peer, &request) {
                 Ok(()) => {
-                    let span = span_of(&request);
+                    let span = span_of(&request, id);
                     let watch = client::watch(&self.namenode, peer.id, session, send, recv);
                     return Box::pin(watch.instrument(span)).await;
                 }
                 Err(error) => Err(error),
             },
-            Ok(request) => self.answer(connection, request).await,
+            Ok((request, id)) => self.answer(connection, request, id).await,
             Err(error) => Err(error),
         };
         if let Err(error) = &reply {
@@ -219,13 +234,14 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
 
 /// A span per request, with what it is about. Whoever only asks has one that is off by default: it would take longer to
 /// write down what is asked for than to look it up.
-fn span_of(request: &MetaRequest) -> Span {
+fn span_of(request: &MetaRequest, id: Option<TraceId>) -> Span {
+    let request_id = trace::field(id);
     let (kind, session, inode) = about(request);
     match request {
         MetaRequest::Query { .. } | MetaRequest::WatchedQuery { .. } => {
-            debug_span!("request", kind, session, inode)
+            debug_span!("request", kind, session, inode, request_id)
         }
-        _ => info_span!("request", kind, session, inode),
+        _ => info_span!("request", kind, session, inode, request_id),
     }
 }
 

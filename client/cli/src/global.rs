@@ -27,6 +27,9 @@ pub struct Global {
     /// Log filter, such as `debug` or `dfs_client=trace,warn`
     #[arg(long, global = true, env = "DFS_LOG", value_name = "FILTER")]
     pub log: Option<String>,
+    /// Log format; `json` writes one object per line
+    #[arg(long, global = true, env = "DFS_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
+    pub log_format: crate::logging::Format,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

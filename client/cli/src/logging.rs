@@ -1,11 +1,25 @@
 //! The log: warnings of a command, everything of note of a role, on stderr.
 
 use std::io;
+use std::sync::OnceLock;
 
 use tracing_subscriber::EnvFilter;
 
 use crate::error::{Failure, Result};
 use crate::global::Global;
+
+#[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Format {
+    Text,
+    Json,
+}
+
+static FORMAT: OnceLock<Format> = OnceLock::new();
+
+/// The flag that gives a node or mount that this process starts the same log format.
+pub fn format_flag() -> Option<&'static str> {
+    (FORMAT.get() == Some(&Format::Json)).then_some("--log-format=json")
+}
 
 /// Installs the subscriber. A role's log goes to a file that others read, so its lines carry the time;
 /// a command's go to somebody who sees them at once.
@@ -22,7 +36,9 @@ pub fn start(global: &Global, role: bool) -> Result {
         .with_env_filter(filter)
         .with_writer(io::stderr)
         .with_ansi(colour);
-    if role {
+    if *FORMAT.get_or_init(|| global.log_format) == Format::Json {
+        lines.with_ansi(false).json().flatten_event(true).with_current_span(false).init()
+    } else if role {
         lines.init()
     } else {
         lines.without_time().init()

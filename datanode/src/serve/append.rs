@@ -26,6 +26,7 @@ use super::downstream::Downstream;
 use super::intake::{Frames, Intake, Item};
 use super::turn::in_one_turn;
 use super::window::{WINDOW_FRAMES, Window};
+use crate::monitoring::events;
 use crate::node::Node;
 use crate::store::{OpenChunk, StoreError, SyncPace};
 
@@ -100,12 +101,13 @@ async fn run(
     let (local, downstream) = tokio::join!(open_local(node, &request), Downstream::open(node, &request, recv.ring()));
     let (local, downstream) = (local?, downstream?);
     tell(node, send, &AppendEvent::Ready).await?;
-    in_one_turn(pump(node, local, downstream, send, recv)).await
+    in_one_turn(pump(node, request.chunk, local, downstream, send, recv)).await
 }
 
 /// Runs an opened stream to its end.
 async fn pump(
     node: &Arc<Node>,
+    chunk: ChunkId,
     local: Local,
     downstream: Option<Downstream>,
     send: &mut SendStream,
@@ -126,7 +128,7 @@ async fn pump(
             None => Ok(()),
         }
     };
-    let disk = write_local(node, &local, for_disk, &progress, is_vouched_for);
+    let disk = write_local(node, chunk, &local, for_disk, &progress, is_vouched_for);
     let work = async { tokio::try_join!(intake(node, recv, to_disk, to_chain), disk, chain) };
     tokio::pin!(work);
     let mut told = (0, 0, 0);
@@ -230,6 +232,7 @@ async fn intake(
 /// its bytes is one job with them for the disk's thread, and answered once.
 async fn write_local(
     node: &Arc<Node>,
+    chunk: ChunkId,
     local: &Local,
     mut queue: mpsc::Receiver<Item>,
     progress: &Progress,
@@ -253,6 +256,7 @@ async fn write_local(
             let frames: Vec<_> = items.iter().flat_map(|item| item.iter()).collect();
             let (began, past_cache) = (Instant::now(), local.0.past_cache());
             let (open, sync) = (local.0.clone(), syncs > 0 && !local.0.is_late());
+            let progress_before = progress.written.load(Ordering::Acquire);
             let (wrote, written) = oneshot::channel();
             let work = node.store.blocking(move |store| {
                 let end = store.append(&open, &frames, verified)?;
@@ -260,7 +264,10 @@ async fn write_local(
                 let _ = wrote.send(end);
                 if sync { store.sync_open(&open).map(|_| end) } else { Ok(end) }
             });
-            let end = in_two_steps(node.id(), work, written, progress).await?;
+            let end = in_two_steps(node.id(), work, written, progress).await;
+            events::finished(&events::WRITE, chunk, began.elapsed(), end.is_err());
+            let end = end?;
+            events::TOTALS.written_bytes.increment(end.saturating_sub(progress_before).into());
             is_disk_quick =
                 (local.0.past_cache() - past_cache) as f64 > QUICK_DISK_RATE * began.elapsed().as_secs_f64();
             progress.written.store(end, Ordering::Release);

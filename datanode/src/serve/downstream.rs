@@ -98,7 +98,7 @@ impl Downstream {
                 chain: behind.to_vec(),
                 prompt: request.prompt.saturating_sub(1),
             };
-            send.send(&append).await?;
+            send.send_request(&append).await?;
             let event = recv.recv::<AppendEvent>().await?;
             Ok((send, recv, event))
         };

@@ -14,6 +14,7 @@ use tracing::{Instrument, info_span, warn};
 
 use super::DataService;
 use super::door::{self, Entrance, Room, Stranger};
+use crate::monitoring::events;
 use crate::node::Node;
 
 /// One for each client on this machine, and one for each stream.
@@ -85,7 +86,10 @@ async fn receive(
 async fn serve_files(node: &Arc<Node>, peer: PeerIdentity, mut stream: LocalStream) -> Result<(), RpcError> {
     loop {
         let request: LocalOpen = within(IDLE_DEADLINE, stream.recv()).await?;
+        let began = tokio::time::Instant::now();
         let answer = open(node, &peer, &request).await;
+        // A refusal is no failure: it tells the client to read an open chunk through the datanode.
+        events::finished(&events::LOCAL_OPEN, request.chunk, began.elapsed(), false);
         within(SEND_DEADLINE, send(&mut stream, answer)).await?;
     }
 }

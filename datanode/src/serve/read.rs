@@ -8,8 +8,10 @@ use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX};
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, PeerIdentity, WireError};
 use dfs_rpc::{SendStream, framed};
+use tokio::time::Instant;
 use tracing::{debug, info};
 
+use crate::monitoring::events;
 use crate::node::Node;
 use crate::store::{Batch, Reader, State, StoreError};
 
@@ -47,7 +49,10 @@ pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, request: Request, mut s
         })?;
         Ok((memory, reader, first))
     };
-    let (_memory, reader, first) = match opened.await {
+    let began = Instant::now();
+    let opened = opened.await;
+    events::finished(&events::READ, request.chunk, began.elapsed(), opened.is_err());
+    let (_memory, reader, first) = match opened {
         Ok(opened) => opened,
         Err(error) => {
             debug!(kind = ?error.kind, error = error.message, "read refused");
@@ -129,6 +134,7 @@ fn suspect(node: &Arc<Node>, request: &Request, error: &StoreError) {
 
 /// The frame records of a batch: headers in one allocation, bytes as they were read.
 fn records(batch: &Batch) -> Vec<Bytes> {
+    events::TOTALS.read_bytes.increment(batch.data.len() as u64);
     let mut headers = BytesMut::with_capacity(batch.frames.len() * FRAME_HEADER_LEN);
     batch.frames.iter().for_each(|frame| headers.extend_from_slice(&frame.to_bytes()));
     let mut headers = headers.freeze();

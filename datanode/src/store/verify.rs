@@ -16,6 +16,7 @@ use super::recover::Walk;
 use super::volume::chunk_of;
 use super::{Replica, Store};
 use crate::clock;
+use crate::monitoring::events::TOTALS;
 
 /// A verification under way: goes on step by step, so that its caller sets the pace.
 pub struct Verification {
@@ -94,6 +95,7 @@ impl Store {
                 {
                     warn!(%chunk, %error, "cannot note the time of verification");
                 }
+                TOTALS.verified_bytes.increment(examined.len.into());
                 return Verdict::Whole { epoch, len: examined.len };
             }
             None => format!("{} of {} bytes are whole", walk.len, examined.len),

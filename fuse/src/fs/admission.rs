@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_metrics::Sample;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -76,6 +77,13 @@ impl Admission {
             Errno::NO_MEMORY
         })?;
         Ok(Payload { bytes: Bytes::copy_from_slice(data), room })
+    }
+
+    pub fn sample(&self, sample: &Sample) {
+        let running = u64::from(RUNNING_MAX) - self.running.available_permits() as u64;
+        sample.level("dfs_mount_running_operations", "Calls from the kernel that are in progress.", running);
+        let waiting_kib = u64::from(PAYLOAD_MAX_KIB) - self.payload.available_permits() as u64;
+        sample.level("dfs_mount_blocked_write_bytes", "Written bytes that wait for buffer space.", waiting_kib << 10);
     }
 
     /// Waits until nothing runs.

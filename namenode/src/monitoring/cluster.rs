@@ -42,7 +42,7 @@ pub fn sample(status: &Status, sample: &Sample) {
 
 fn datanode(node: &DatanodeStatus, sample: &Sample) {
     let (id, addr) = (node.node.to_string(), node.addr.to_string());
-    let labels = [("datanode", id.as_str()), ("addr", &addr), ("rack", &node.rack)];
+    let labels = [("datanode", id.as_str()), ("addr", addr.as_str()), ("rack", node.rack.as_str())];
     let flag = |is: bool| f64::from(u8::from(is));
     let expected = matches!(node.duty, Duty::Serving | Duty::Decommissioning { .. });
     for (name, help, value) in [

@@ -12,10 +12,12 @@ use dfs_meta::{Body, Command, Outcome};
 use dfs_proto::codec;
 use dfs_proto::limits::RAFT_FRAME_MAX;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 use super::clock::Clock;
 use super::node::{ProposeError, write_error};
 use super::types::{Batch, Raft};
+use crate::monitoring::events::RAFT;
 
 /// Proposals that wait. More means that the disk or the quorum does not keep up: newcomers are told to
 /// come back rather than to wait for a deadline.
@@ -64,11 +66,15 @@ impl Batcher {
         let write = move |batch| {
             let (raft, mut applied_term) = (raft.clone(), applied_term.clone());
             async move {
-                let term = raft.metrics().borrow().current_term;
+                let (term, began) = (raft.metrics().borrow().current_term, Instant::now());
                 tokio::select! {
                     // An answer that is there is right, whatever else has happened.
                     biased;
-                    written = raft.client_write(batch) => Ok(written.map_err(write_error)?.data.each),
+                    written = raft.client_write(batch) => {
+                        let outcomes = written.map_err(write_error)?.data.each;
+                        RAFT.commit.record(began.elapsed());
+                        Ok(outcomes)
+                    }
                     // It ends with Raft, which ends the write as well.
                     Ok(_) = applied_term.wait_for(|applied| *applied > term) => Err(ProposeError::Overtaken),
                 }

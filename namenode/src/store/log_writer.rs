@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::StoreError;
 use super::log::{LogChange, LogDb};
 use crate::fail_stop::FailStop;
+use crate::monitoring::events::RAFT;
 
 /// Jobs that wait. Raft waits for its own appends, so there are never more than a few.
 const QUEUE: usize = 64;
@@ -140,7 +141,9 @@ fn write_all(log: &LogDb, mut queue: mpsc::Receiver<Job>, fail: &FailStop, busy:
                 next = queue.try_recv().ok();
             }
         }
+        let began = Instant::now();
         let written = busy.during(|| log.write(&changes));
+        RAFT.log_sync.record(began.elapsed());
         let result = written.map_err(|error| error.to_string());
         for (done, _thread) in waiting {
             done(result.clone());

@@ -70,7 +70,7 @@ async fn ready(probe: &impl Probe) -> Result<(), String> {
 async fn metrics<P: Probe>(State(endpoints): State<Arc<Endpoints<P>>>) -> impl IntoResponse {
     let _turn = endpoints.scraping.lock().await;
     let sample = Sample::new();
-    let labels = [("version", env!("CARGO_PKG_VERSION")), ("role", P::ROLE), ("name", &endpoints.name)];
+    let labels = [("version", env!("CARGO_PKG_VERSION")), ("role", P::ROLE), ("name", endpoints.name.as_str())];
     sample.gauge(
         "dfs_build_info",
         "Always 1; the labels give the version, role and name of the process.",
@@ -86,17 +86,26 @@ async fn metrics<P: Probe>(State(endpoints): State<Arc<Endpoints<P>>>) -> impl I
         "0 if the process did not report all its state in time.",
         sampled.is_ok().into(),
     );
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], sample.render() + &registry::render())
+    (
+        [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
+        sample.render() + &registry::render() + &cpu_time(),
+    )
 }
 
 /// The metrics that Prometheus client libraries export for every process, under their usual names.
 fn process(sample: &Sample, started: SystemTime) {
     let started = started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
     sample.level("process_start_time_seconds", "When the process began to serve, in Unix time.", started);
-    let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime).tv_sec.unsigned_abs();
-    sample.counter("process_cpu_seconds_total", "User and system CPU time, in whole seconds.", &[], cpu);
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     if let Some(pages) = statm.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()) {
         sample.level("process_resident_memory_bytes", "Resident memory.", pages * rustix::param::page_size() as u64);
     }
+}
+
+/// Written here because the counters of the `metrics` crate hold only integers.
+fn cpu_time() -> String {
+    const NAME: &str = "process_cpu_seconds_total";
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    let (seconds, micros) = (time.tv_sec, time.tv_nsec / 1000);
+    format!("# HELP {NAME} User and system CPU time.\n# TYPE {NAME} counter\n{NAME} {seconds}.{micros:06}\n")
 }

@@ -13,6 +13,6 @@ pub use axum::Router;
 pub use endpoints::{Probe, routes};
 pub use metrics::{Counter, Gauge, Histogram};
 pub use operation::{Family, Operation, set_slow_threshold};
-pub use registry::{Sample, counter, gauge, histogram, install};
+pub use registry::{Sample, counter, gauge, histogram, install, on_scrape};
 pub use server::{Listener, Server};
 pub use settings::{Listen, Settings, default_addr};

@@ -35,6 +35,21 @@ macro_rules! operation {
     }};
 }
 
+/// Records an operation, and logs it with the given `tracing` fields: at `info` with the target `slow` if it reached the
+/// threshold, otherwise at `debug` with the target `op`.
+#[macro_export]
+macro_rules! finish {
+    ($operation:expr, $took:expr, $failed:expr, $($field:tt)*) => {{
+        let (op, took, failed): (&$crate::Operation, std::time::Duration, bool) = ($operation, $took, $failed);
+        let duration_ms = || took.as_micros() as f64 / 1e3;
+        if op.record(took, failed) {
+            tracing::info!(target: "slow", op = op.name(), duration_ms = duration_ms(), failed, $($field)*, "slow operation");
+        } else {
+            tracing::debug!(target: "op", op = op.name(), duration_ms = duration_ms(), failed, $($field)*, "operation");
+        }
+    }};
+}
+
 impl Operation {
     pub const fn new(family: &'static Family, name: &'static str) -> Operation {
         Operation { family, name, handles: OnceLock::new() }
@@ -44,7 +59,7 @@ impl Operation {
         self.name
     }
 
-    /// Records one operation. Returns whether it was slow: the caller logs it, with what it knows about the request.
+    /// Records one operation. Returns whether it was slow.
     pub fn record(&self, took: Duration, failed: bool) -> bool {
         let (duration, errors) = self.handles.get_or_init(|| {
             let (Family { duration, errors }, labels) = (self.family, [("op", self.name)]);

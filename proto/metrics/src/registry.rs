@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+use parking_lot::Mutex;
 
 /// Upper bounds of every histogram, in seconds.
 const BUCKETS: [f64; 14] = [5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.1, 0.25, 1.0, 2.5, 10.0];
@@ -15,6 +16,17 @@ const UPKEEP: Duration = Duration::from_secs(2);
 const METADATA: Metadata<'static> = Metadata::new("dfs", Level::INFO, None);
 
 static RECORDER: OnceLock<PrometheusRecorder> = OnceLock::new();
+
+type Sampler = Box<dyn Fn(&Sample) + Send>;
+
+static SAMPLERS: Mutex<Vec<Sampler>> = Mutex::new(Vec::new());
+
+/// Has `sampler` called at every scrape, for state that the role's `Probe` cannot reach. It must not block.
+pub fn on_scrape(sampler: impl Fn(&Sample) + Send + 'static) {
+    if RECORDER.get().is_some() {
+        SAMPLERS.lock().push(Box::new(sampler));
+    }
+}
 
 /// Turns recording on. Handles that were made earlier, or in a process that never calls this, do nothing.
 pub fn install() {
@@ -38,7 +50,9 @@ pub(crate) fn render() -> String {
 }
 
 fn key(name: &'static str, labels: &[(&'static str, &str)]) -> Key {
-    Key::from_parts(name, labels.iter().map(|(name, value)| Label::new(*name, value.to_string())).collect::<Vec<_>>())
+    // The exporter takes a backslash in a value for the start of an escape.
+    let labels = labels.iter().map(|(name, value)| Label::new(*name, value.replace('\\', "\\\\")));
+    Key::from_parts(name, labels.collect::<Vec<_>>())
 }
 
 fn counter_in(
@@ -81,7 +95,9 @@ pub struct Sample(Arc<PrometheusRecorder>);
 
 impl Sample {
     pub(crate) fn new() -> Sample {
-        Sample(Arc::new(PrometheusBuilder::new().build_recorder()))
+        let sample = Sample(Arc::new(PrometheusBuilder::new().build_recorder()));
+        SAMPLERS.lock().iter().for_each(|sampler| sampler(&sample));
+        sample
     }
 
     pub fn gauge(&self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64) {
@@ -100,5 +116,17 @@ impl Sample {
 
     pub(crate) fn render(&self) -> String {
         self.0.handle().render()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_label_keeps_quotes_backslashes_and_newlines_as_text() {
+        let sample = Sample::new();
+        sample.gauge("size", "Size.", &[("path", "a\\\"} 1\nb")], 2.0);
+        assert!(sample.render().contains(r#"size{path="a\\\"} 1\nb"} 2"#), "{}", sample.render());
     }
 }

@@ -186,7 +186,7 @@ async fn connection(stream: TcpStream, peer: SocketAddr, routers: &Routers) -> a
 }
 
 async fn requests(io: impl AsyncRead + AsyncWrite + Unpin, peer: SocketAddr, router: &Router) -> anyhow::Result<()> {
-    let service = service_fn(|request| {
+    let service = service_fn(|request: Request<Incoming>| {
         let router = router.clone();
         async move { Ok::<_, std::convert::Infallible>(answer(request, peer, router).await) }
     });

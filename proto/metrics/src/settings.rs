@@ -74,12 +74,10 @@ impl Settings {
         let document = DeTable::parse(text)?;
         let span = document.span();
         // By prefix, so that the error for a misspelt key lists the keys that resemble it.
-        let (own, others): (DeTable, DeTable) =
-            document.into_inner().into_iter().fold(Default::default(), |(mut own, mut others), (key, value)| {
-                let is_own = ["http", "slow"].iter().any(|prefix| key.get_ref().starts_with(prefix));
-                if is_own { &mut own } else { &mut others }.insert(key, value);
-                (own, others)
-            });
+        let (own, others): (DeTable, DeTable) = document
+            .into_inner()
+            .into_iter()
+            .partition(|(key, _)| ["http", "slow"].into_iter().any(|prefix| key.get_ref().starts_with(prefix)));
         let with_lines = |mut error: toml::de::Error| {
             error.set_input(Some(text));
             error

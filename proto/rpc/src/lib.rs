@@ -28,6 +28,7 @@ mod serve;
 mod stream;
 mod tcp;
 mod tls;
+pub mod trace;
 mod transport;
 mod udp;
 mod unix;

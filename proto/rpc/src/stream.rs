@@ -14,13 +14,24 @@ use tokio::io::AsyncReadExt;
 
 use crate::error::{RpcError, lost};
 use crate::ring::Ring;
+use crate::trace::{self, TraceId};
 use crate::{memory, runs};
+
+/// Set in the length of a request that has a request ID. The ID's eight bytes follow the length and do not count in it.
+pub(crate) const HAS_ID: u32 = 1 << 31;
 
 /// A message as it goes over a stream: its length in four little-endian bytes, then the codec's bytes.
 pub fn framed<T: Serialize>(value: &T) -> Result<Bytes, RpcError> {
+    framed_with(value, None)
+}
+
+fn framed_with<T: Serialize>(value: &T, id: Option<TraceId>) -> Result<Bytes, RpcError> {
     let body = codec::encode(value).map_err(|e| RpcError::Malformed(e.to_string()))?;
-    let mut framed = Vec::with_capacity(4 + body.len());
-    framed.extend_from_slice(&(body.len() as u32).to_le_bytes());
+    let mut framed = Vec::with_capacity(12 + body.len());
+    framed.put_u32_le(body.len() as u32 | id.map_or(0, |_| HAS_ID));
+    if let Some(id) = id {
+        framed.put_u64_le(id.0);
+    }
     framed.extend_from_slice(&body);
     Ok(Bytes::from(framed))
 }
@@ -65,6 +76,11 @@ impl SendStream {
     /// Sends a message, `framed`.
     pub async fn send<T: Serialize>(&mut self, value: &T) -> Result<(), RpcError> {
         self.send_raw(framed(value)?).await
+    }
+
+    /// Sends the first message of a stream, with the current request ID if there is one.
+    pub async fn send_request<T: Serialize>(&mut self, value: &T) -> Result<(), RpcError> {
+        self.send_raw(framed_with(value, trace::outgoing())?).await
     }
 
     /// Sends bulk bytes as they are, without a copy.
@@ -169,6 +185,21 @@ impl RecvStream {
         self.recv_optional().await?.ok_or_else(|| RpcError::Closed("stream ended before the message".into()))
     }
 
+    /// Receives what `SendStream::send_request` sent.
+    pub async fn recv_request<T: DeserializeOwned>(&mut self) -> Result<(T, Option<TraceId>), RpcError> {
+        let mut len = [0; 4];
+        self.read_exact(&mut len).await?;
+        let (len, mut id) = (u32::from_le_bytes(len), None);
+        let body_len = (len & !HAS_ID) as usize;
+        if len & HAS_ID != 0 && body_len <= CONTROL_FRAME_MAX {
+            let mut bytes = [0; 8];
+            self.read_exact(&mut bytes).await?;
+            id = Some(TraceId(u64::from_le_bytes(bytes)));
+        }
+        let body = self.body(body_len, CONTROL_FRAME_MAX).await?;
+        Ok((codec::decode(&body).map_err(|e| RpcError::Malformed(e.to_string()))?, id))
+    }
+
     /// As `recv`; `None` if the stream ends before the message starts.
     pub async fn recv_optional<T: DeserializeOwned>(&mut self) -> Result<Option<T>, RpcError> {
         match self.frame(CONTROL_FRAME_MAX).await? {
@@ -189,7 +220,10 @@ impl RecvStream {
         if !self.read_exact_or_end(&mut len).await? {
             return Ok(None);
         }
-        let len = u32::from_le_bytes(len) as usize;
+        self.body(u32::from_le_bytes(len) as usize, limit).await.map(Some)
+    }
+
+    async fn body(&mut self, len: usize, limit: usize) -> Result<Vec<u8>, RpcError> {
         if len > limit {
             self.stop();
             return Err(RpcError::Malformed(format!("message of {len} bytes, at most {limit} are allowed")));
@@ -202,7 +236,7 @@ impl RecvStream {
                 None => return Err(RpcError::Closed("stream ended within a message".into())),
             }
         }
-        Ok(Some(body))
+        Ok(body)
     }
 
     /// Fills `buf` with raw bytes.

@@ -219,6 +219,7 @@ pub fn write_start_script(
     let mut command = settings.network().map_or_else(Vec::new, |network| network.prefix(member));
     command.push(binary);
     command.extend(log.map(|filter| format!("--log={filter}")));
+    command.extend(crate::logging::format_flag().map(str::to_owned));
     match member.kind {
         Kind::Namenode => command.extend(["namenode".into(), "--config".into(), text(&config_file)?]),
         Kind::Datanode => command.extend(["datanode".into(), "--config".into(), text(&config_file)?]),
@@ -269,7 +270,7 @@ if [ -s {name}.pid ] && tr '\0' '\n' 2>/dev/null <"/proc/$(cat {name}.pid)/cmdli
     exit 0
 fi
 rm -f {name}.pid
-{mount}unset DFS_LOG DFS_CLUSTER
+{mount}unset DFS_LOG DFS_LOG_FORMAT DFS_CLUSTER
 ulimit -n 65536 2>/dev/null || true
 setsid sh -c 'echo $$ >{name}.pid.new && mv {name}.pid.new {name}.pid && exec "$@"' sh \
     {command} </dev/null >>{name}.log 2>&1 &

@@ -227,7 +227,7 @@ fn spawn(context: &Context, args: &Args, cluster: &Path, dir: &Path, log: fs::Fi
     if let Some(filter) = &context.global.log {
         command.arg("--log").arg(filter);
     }
-    command.args(["mount", "-f", "--detached"]);
+    command.args(crate::logging::format_flag()).args(["mount", "-f", "--detached"]);
     if !args.options.is_empty() {
         command.arg("-o").arg(args.options.join(","));
     }

@@ -21,7 +21,8 @@ impl StateStore {
     /// Reports the database's sizes. This can wait for RocksDB's mutex.
     pub fn sample(&self, sample: &Sample) {
         let generation = self.current();
-        let property = |table, name| generation.db.property_int_value_cf(generation.table(table).ok()?, name).ok()?;
+        let property =
+            |table: Table, name: &str| generation.db.property_int_value_cf(generation.table(table).ok()?, name).ok()?;
         for (name, metric, help) in OF_TABLES {
             sample.level(metric, help, Table::ALL.into_iter().filter_map(|table| property(table, name)).sum());
         }

@@ -15,7 +15,7 @@ use crate::local::mounts;
 /// The value of `-o http=`: `HOST:PORT`, a port on the loopback address, or `off`.
 pub fn parse(text: &str) -> Result<Option<SocketAddr>> {
     let port = text.parse::<u16>().ok().filter(|port| *port > 0);
-    match port.map_or_else(|| text.parse(), |port| Ok(Listen::At((Ipv4Addr::LOCALHOST, port).into()))) {
+    match port.map_or_else(|| text.parse::<Listen>(), |port| Ok(Listen::At((Ipv4Addr::LOCALHOST, port).into()))) {
         Ok(Listen::At(addr)) => Ok(Some(addr)),
         Ok(_) => Ok(None),
         Err(error) => Err(Failure::usage(format!("-o http: {error}")).hint("for example http=127.0.0.1:9900")),

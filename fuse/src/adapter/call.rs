@@ -1,0 +1,61 @@
+//! The request ID, the metrics and the log lines of one call from the kernel.
+
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use dfs_metrics::{Counter, Family, Operation, counter, finish};
+use dfs_rpc::trace::{self, TraceId};
+use tracing::{Instrument, Span};
+
+use crate::fs::errno::Errno;
+
+pub static OPERATIONS: Family = Family {
+    duration: ("dfs_mount_operation_duration_seconds", "Time to answer a call from the kernel."),
+    errors: ("dfs_mount_operation_errors_total", "Calls that failed with EIO, ETIMEDOUT, ENOSPC or ENOMEM."),
+};
+
+pub struct Traffic {
+    pub read: Counter,
+    pub written: Counter,
+}
+
+pub static TRAFFIC: LazyLock<Traffic> = LazyLock::new(|| Traffic {
+    read: counter("dfs_mount_read_bytes_total", "Bytes that the kernel read from the mount.", &[]),
+    written: counter("dfs_mount_written_bytes_total", "Bytes that the kernel wrote to the mount.", &[]),
+});
+
+pub struct Call {
+    pub operation: &'static Operation,
+    pub id: TraceId,
+    pub inode: u64,
+    pub span: Span,
+}
+
+/// A [`Call`] for a request about an inode. Further arguments become fields of its span.
+macro_rules! call {
+    ($name:literal, $request:expr, $inode:expr $(, $field:ident)*) => {{
+        let (id, inode) = (dfs_rpc::trace::TraceId::generate(), $inode.0);
+        let span = tracing::debug_span!($name, request_id = %id, pid = $request.pid(), inode $(, $field)*);
+        let operation = dfs_metrics::operation!($crate::adapter::call::OPERATIONS, $name);
+        $crate::adapter::call::Call { operation, id, inode, span }
+    }};
+}
+pub(super) use call;
+
+impl Call {
+    /// Wraps `answer` so that it also records the call, as lasting from now.
+    pub fn timed<T, A: FnOnce(Result<T, Errno>)>(&self, answer: A) -> impl FnOnce(Result<T, Errno>) + use<T, A> {
+        let (operation, id, inode, began) = (self.operation, self.id, self.inode, Instant::now());
+        move |result| {
+            let (took, errno) = (began.elapsed(), result.as_ref().err().map(|errno| errno.0));
+            answer(result);
+            let failed = matches!(errno, Some(libc::EIO | libc::ETIMEDOUT | libc::ENOSPC | libc::ENOMEM));
+            finish!(operation, took, failed, request_id = %id, inode, errno);
+        }
+    }
+
+    /// Runs `work` under the call's ID and span.
+    pub fn traced<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        trace::scope(Some(self.id), work).instrument(self.span)
+    }
+}

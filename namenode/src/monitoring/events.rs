@@ -1,0 +1,87 @@
+//! What the namenode measures as it works.
+
+use std::sync::LazyLock;
+
+use dfs_metrics::{Family, Histogram, Operation, histogram, operation};
+use dfs_proto::msg::meta::{MetaRequest, Op, Query};
+use dfs_proto::msg::node::NodeRequest;
+use dfs_proto::{ErrorKind, WireError};
+
+pub struct RaftTimes {
+    pub commit: Histogram,
+    pub log_sync: Histogram,
+}
+
+pub static RAFT: LazyLock<RaftTimes> = LazyLock::new(|| RaftTimes {
+    commit: histogram("dfs_raft_commit_duration_seconds", "Time from proposing a log entry until it is applied.", &[]),
+    log_sync: histogram("dfs_raft_log_sync_duration_seconds", "Time to write and sync the Raft log.", &[]),
+});
+
+static REQUESTS: Family = Family {
+    duration: ("dfs_namenode_request_duration_seconds", "Time to answer a request."),
+    errors: ("dfs_namenode_request_errors_total", "Requests that failed through a fault of the cluster."),
+};
+
+/// Whether the cluster is at fault, as opposed to an answer such as "not found" or a redirection to the leader.
+pub fn is_failure(error: &WireError) -> bool {
+    use ErrorKind::{Corrupt, Internal, NoSpace, Timeout, TooFewNodes, Unavailable};
+    matches!(error.kind, Unavailable | Timeout | NoSpace | TooFewNodes | Corrupt | Internal)
+}
+
+macro_rules! op {
+    ($name:literal) => {
+        operation!(REQUESTS, $name)
+    };
+}
+
+/// `None` for the requests whose purpose is to wait.
+pub fn operation_of(request: &MetaRequest) -> Option<&'static Operation> {
+    Some(match request {
+        MetaRequest::Watch { .. } | MetaRequest::AwaitLock { .. } | MetaRequest::Node(NodeRequest::AwaitOrders) => {
+            return None;
+        }
+        MetaRequest::Query { query, .. } | MetaRequest::WatchedQuery { query, .. } => of_query(query),
+        MetaRequest::Mutate { op, .. } | MetaRequest::WatchedMutate { op, .. } => of_mutation(op),
+        MetaRequest::Node(NodeRequest::Heartbeat(_)) => op!("heartbeat"),
+        MetaRequest::Node(_) => op!("datanode_report"),
+        MetaRequest::Admin(_) => op!("admin"),
+        _ => op!("session"),
+    })
+}
+
+fn of_query(query: &Query) -> &'static Operation {
+    match query {
+        Query::Lookup { .. } => op!("lookup"),
+        Query::GetAttr { .. } => op!("getattr"),
+        Query::ReadLink { .. } => op!("readlink"),
+        Query::ReadDir { .. } => op!("readdir"),
+        Query::Open { .. } | Query::OpenAhead { .. } => op!("open"),
+        Query::Locate { .. } | Query::LocateChunks { .. } => op!("locate"),
+        Query::StatFs => op!("statfs"),
+        Query::Access { .. } => op!("access"),
+        Query::TestLock { .. } => op!("lock"),
+        Query::GetXattr { .. } | Query::ListXattrs { .. } => op!("getxattr"),
+    }
+}
+
+fn of_mutation(op: &Op) -> &'static Operation {
+    match op {
+        Op::Make { .. } | Op::MakeMasked { .. } => op!("create"),
+        Op::Link { .. } => op!("link"),
+        Op::Unlink { .. } => op!("unlink"),
+        Op::Rmdir { .. } => op!("rmdir"),
+        Op::Rename { .. } => op!("rename"),
+        Op::SetAttr { .. } | Op::NoteReads { .. } => op!("setattr"),
+        Op::Open { .. } => op!("open"),
+        Op::Release { .. } => op!("release"),
+        Op::AllocateChunks { .. } | Op::BeginJournal { .. } | Op::Reserve { .. } => op!("allocate"),
+        Op::Commit { .. } => op!("commit"),
+        Op::Fallocate { .. } => op!("fallocate"),
+        Op::CloneRange { .. } => op!("clone"),
+        Op::Lock { .. } | Op::Unlock { .. } => op!("lock"),
+        Op::SetXattr { .. } | Op::RemoveXattr { .. } => op!("setxattr"),
+        Op::Sequence { .. } | Op::Passed { .. } => op!("batch"),
+        Op::Share { .. } => op!("return_delegation"),
+        Op::CloseSession => op!("session"),
+    }
+}
