@@ -64,14 +64,14 @@ impl Acl {
     /// Reads the binary form; `None` if it has no entries, which asks for the list to be removed.
     pub fn parse(bytes: &[u8]) -> Result<Option<Acl>, WireError> {
         if bytes.len() > ACL_MAX {
-            return Err(WireError::new(ErrorKind::TooBig, format!("an ACL has at most {ACL_MAX} bytes")));
+            return Err(WireError::new(ErrorKind::TooBig, format!("the ACL exceeds the limit of {ACL_MAX} bytes")));
         }
-        let invalid = || WireError::new(ErrorKind::InvalidArgument, "not a valid ACL");
+        let invalid = || WireError::new(ErrorKind::InvalidArgument, "invalid ACL");
         let Some((version, rest)) = bytes.split_first_chunk::<HEADER_LEN>() else {
             return if bytes.is_empty() { Ok(None) } else { Err(invalid()) };
         };
         if u32::from_le_bytes(*version) != VERSION {
-            return Err(WireError::new(ErrorKind::NotSupported, "an ACL of another version"));
+            return Err(WireError::new(ErrorKind::NotSupported, "unsupported ACL version"));
         }
         let (entries, left_over) = rest.as_chunks::<ENTRY_LEN>();
         if !left_over.is_empty() {
@@ -178,18 +178,18 @@ impl Acl {
 pub(crate) fn stored(view: &dyn View, inode: InodeId, which: Which) -> Result<Acl, Fault> {
     let row = rows::xattr(view, inode, &which.name()?)?;
     let acl = row.as_ref().and_then(|row| Acl::parse(row.value.as_bytes()).ok().flatten());
-    acl.ok_or_else(|| Fault(format!("inode {inode} should have an ACL ({which:?}), and has none that is valid")))
+    acl.ok_or_else(|| Fault(format!("the ACL ({which:?}) of inode {inode} is missing or invalid")))
 }
 
 /// What `fsck` finds wrong with a list that an inode has.
 pub(crate) fn problem(row: &InodeRow, which: Which, value: &XattrValue) -> Option<String> {
-    let Ok(Some(acl)) = Acl::parse(value.as_bytes()) else { return Some(format!("{which:?} ACL is not valid")) };
+    let Ok(Some(acl)) = Acl::parse(value.as_bytes()) else { return Some(format!("invalid ACL ({which:?})")) };
     match which {
-        Which::Access if acl.is_minimal() => Some("the access ACL says no more than the mode".into()),
+        Which::Access if acl.is_minimal() => Some("the access ACL is redundant: it is equivalent to the mode".into()),
         Which::Access if acl.mode() != row.mode & 0o777 => {
-            Some(format!("the access ACL says {:o} and the mode {:o}", acl.mode(), row.mode))
+            Some(format!("the access ACL implies mode {:o}, but the mode is {:o}", acl.mode(), row.mode))
         }
-        Which::Default if !row.is_directory() => Some("what is no directory has a default ACL".into()),
+        Which::Default if !row.is_directory() => Some("the inode has a default ACL but is not a directory".into()),
         _ => None,
     }
 }

@@ -205,7 +205,7 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
             journal::RollForward { inode, chunk, version, extents, mtime }.apply(tx, now)
         }
         Body::Client { .. } | Body::Removal { .. } => {
-            Err(Failure::Fault(Fault("a client's request is not dispatched here".into())))
+            Err(Failure::Fault(Fault("a client request was dispatched as an administrative command".into())))
         }
     }
 }

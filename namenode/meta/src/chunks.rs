@@ -15,7 +15,7 @@ use crate::view::Fault;
 /// so that nobody appends under the old one. One without living bytes is deleted at once.
 pub(crate) fn seal(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, kept: Vec<NodeId>) -> Result<(), Fault> {
     let ChunkState::Open { session } = row.state else {
-        return Err(Fault(format!("chunk {chunk} is sealed twice")));
+        return Err(Fault(format!("chunk {chunk} is already sealed")));
     };
     tx.delete(SessionChunkRow::key(session, chunk));
     for node in row.replicas.iter().copied().filter(|node| !kept.contains(node)) {
@@ -79,7 +79,8 @@ pub(crate) fn forget_gathering(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) 
 pub(crate) fn cut(tx: &mut Tx<'_>, chunk: ChunkId, before: &ChunkRow, len: u32) -> Result<(), Fault> {
     let known = lost_end(tx.view(), chunk)?;
     let lost = before.len.checked_sub(len).and_then(|more| more.checked_add(known));
-    let lost = lost.ok_or_else(|| Fault(format!("chunk {chunk} cannot be cut from {} to {len} bytes", before.len)))?;
+    let lost =
+        lost.ok_or_else(|| Fault(format!("chunk {chunk} cannot be shortened from {} to {len} bytes", before.len)))?;
     let row = ChunkRow { epoch: before.epoch.next(), len, ..before.clone() };
     for node in &row.replicas {
         flip_digest(tx, *node, chunk, before)?;

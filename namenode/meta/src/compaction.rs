@@ -335,15 +335,18 @@ impl Moves {
 pub(crate) fn check(pieces: &[Piece], sources: &[&ChunkRow]) -> Result<u32, String> {
     if sources.is_empty() || sources.len() > GATHER_SOURCES_MAX || pieces.is_empty() || pieces.len() > GATHER_PIECES_MAX
     {
-        return Err(format!("{} sources and {} pieces are too few or too many", sources.len(), pieces.len()));
+        return Err(format!("a compaction cannot have {} sources and {} pieces", sources.len(), pieces.len()));
     }
     let mut len = 0_u32;
     for piece in pieces {
         let inside = |row: &&&ChunkRow| piece.offset.checked_add(piece.len).is_some_and(|end| end <= row.len);
         if piece.len == 0 || sources.get(usize::from(piece.source)).filter(inside).is_none() {
-            return Err(format!("{piece:?} is not within its source"));
+            return Err(format!("{piece:?} is outside its source chunk"));
         }
-        len = len.checked_add(piece.len).filter(|len| *len <= CHUNK_MAX).ok_or("the pieces do not fit into a chunk")?;
+        len = len
+            .checked_add(piece.len)
+            .filter(|len| *len <= CHUNK_MAX)
+            .ok_or("the pieces exceed the maximum chunk size")?;
     }
     Ok(len)
 }

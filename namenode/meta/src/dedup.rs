@@ -26,10 +26,10 @@ pub(crate) fn admit(tx: &mut Tx<'_>, id: RequestId, acked_below: u64) -> Result<
         return refused(ErrorKind::SessionExpired, "the session has ended");
     };
     if let Some(reply) = tx.get(&ReplyRow::key(id.session, id.number))? {
-        return Ok(Request::Answered(reply.outcome));
+        return Ok(Request::Answered(reply.outcome.map_err(|error| WireError::new(error.kind, describe(error.kind)))));
     }
     if id.number < session.acked_below {
-        return refused(ErrorKind::Malformed, "this request was answered and its answer acknowledged");
+        return refused(ErrorKind::Malformed, "the client has already acknowledged the reply to this request");
     }
     if acked_below > id.number {
         return refused(ErrorKind::Malformed, "a request cannot be acknowledged before it is answered");
@@ -39,7 +39,7 @@ pub(crate) fn admit(tx: &mut Tx<'_>, id: RequestId, acked_below: u64) -> Result<
     }
     if id.number - session.acked_below >= UNACKED_MAX {
         // Not for good, and not remembered: one request that waits long must not cost what came behind it.
-        return refused(ErrorKind::Unavailable, "too many requests of this session are not acknowledged");
+        return refused(ErrorKind::Unavailable, "the session has too many unacknowledged requests");
     }
     Ok(Request::New)
 }
@@ -50,7 +50,51 @@ pub(crate) fn remember(tx: &mut Tx<'_>, id: RequestId, outcome: &Result<OpReply,
     if tx.get(&SessionRow::key(id.session))?.is_none() {
         return Ok(());
     }
-    tx.put(ReplyRow::key(id.session, id.number), &ReplyRow { outcome: outcome.clone() })
+    tx.put(ReplyRow::key(id.session, id.number), &without_text(outcome))
+}
+
+/// Only the kind of a refusal is stored, so that the state does not depend on the wording of errors.
+fn without_text(outcome: &Result<OpReply, WireError>) -> ReplyRow {
+    ReplyRow { outcome: outcome.clone().map_err(|error| WireError::new(error.kind, "")) }
+}
+
+/// Removes the error texts that an older program stored.
+pub(crate) fn remove_texts(tx: &mut Tx<'_>) -> Result<(), Fault> {
+    for (id, error) in rows::stored_refusals(tx.view())? {
+        tx.put(ReplyRow::key(id.session, id.number), &without_text(&Err(error)))?;
+    }
+    Ok(())
+}
+
+/// The text for a refusal that is answered from its stored reply.
+fn describe(kind: ErrorKind) -> String {
+    let text = match kind {
+        ErrorKind::NotFound => "no such file or directory",
+        ErrorKind::Exists => "already exists",
+        ErrorKind::NotADirectory => "not a directory",
+        ErrorKind::IsADirectory => "is a directory",
+        ErrorKind::NotEmpty => "directory not empty",
+        ErrorKind::AccessDenied => "permission denied",
+        ErrorKind::NotPermitted => "operation not permitted",
+        ErrorKind::InvalidArgument => "invalid argument",
+        ErrorKind::NameTooLong => "file name too long",
+        ErrorKind::TooManyLinks => "too many links",
+        ErrorKind::FileTooLarge => "file too large",
+        ErrorKind::Stale => "the file no longer exists",
+        ErrorKind::NotSupported => "operation not supported",
+        ErrorKind::NoSpace => "no space left",
+        ErrorKind::StaleEpoch => "the chunk is no longer open for this session",
+        ErrorKind::Malformed => "malformed request",
+        ErrorKind::WouldBlock => "another owner holds a conflicting lock",
+        ErrorKind::NoLocks => "too many locks",
+        ErrorKind::NoAttribute => "no such attribute",
+        ErrorKind::TooBig => "the value is too large",
+        ErrorKind::Private => "another session has exclusive access to the file",
+        ErrorKind::TooFewNodes => "too few datanodes are available",
+        ErrorKind::ReadOnly => "snapshots are read-only",
+        other => return format!("the namenode refused the request ({other:?})"),
+    };
+    text.to_owned()
 }
 
 fn forget(tx: &mut Tx<'_>, id: RequestId, session: &mut SessionRow, below: u64) -> Result<(), Fault> {
@@ -68,9 +112,11 @@ mod tests {
 
     use super::UNACKED_MAX;
     use crate::command::{Body, Outcome};
-    use crate::rows;
+    use crate::rows::{self, ReplyRow};
     use crate::testing::{Rig, kind_of, mkdir};
-    use dfs_proto::ErrorKind;
+    use crate::view::{Change, Table};
+    use crate::{apply, rules};
+    use dfs_proto::{ErrorKind, WireError};
 
     fn client(rig: &Rig, number: u64, acked_below: u64, op: Op) -> Body {
         let id = dfs_proto::RequestId { session: rig.session, number };
@@ -109,6 +155,39 @@ mod tests {
         assert_eq!(error(rig.apply(make.clone())), Some(ErrorKind::Exists));
         rig.rmdir(InodeId::ROOT, "a").unwrap();
         assert_eq!(error(rig.apply(make)), Some(ErrorKind::Exists));
+    }
+
+    #[test]
+    fn a_stored_refusal_has_no_text_and_its_retry_gets_one() {
+        let mut rig = Rig::new();
+        rig.mkdir(InodeId::ROOT, "a");
+        let make = client(&rig, 100, 1, mkdir(InodeId::ROOT, "a"));
+        assert_eq!(rig.apply(make.clone()).unwrap_err().message, "`a` already exists");
+        let stored = rows::stored_refusals(&rig.state).unwrap();
+        assert_eq!(stored.iter().map(|(_, error)| error.message.as_str()).collect::<Vec<_>>(), [""]);
+        assert_eq!(rig.apply(make).unwrap_err().message, "already exists");
+    }
+
+    #[test]
+    fn replicas_that_stored_different_texts_are_identical_from_rules_3_on() {
+        let mut new = Rig::under_rules(2);
+        new.mkdir(InodeId::ROOT, "a");
+        let make = client(&new, 100, 1, mkdir(InodeId::ROOT, "a"));
+        assert_eq!(error(new.apply(make.clone())), Some(ErrorKind::Exists));
+        // The same entries, as an older program applied them.
+        let mut old = new.state.clone();
+        let row = ReplyRow { outcome: Err(WireError::new(ErrorKind::Exists, "`a` exists")) };
+        let key = ReplyRow::key(new.session, 100).into_bytes();
+        old.write(vec![Change { table: Table::Replies, key, value: Some(rows::encode(&row).unwrap()) }]);
+        assert_ne!(old, new.state);
+        assert!(!rules::state_is_comparable(&old).unwrap());
+
+        let outcomes = new.apply_batch(vec![make, Body::SetRules(3)]);
+        let applied = apply(&old, &new.log[new.log.len() - 2..]).unwrap();
+        old.write(applied.changes);
+        assert_eq!(applied.outcomes, outcomes);
+        assert_eq!(old, new.state);
+        assert!(rules::state_is_comparable(&old).unwrap());
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub fn leaves(duty: &Duty) -> bool {
 /// What a node hears whose number has been given up.
 pub fn removed(node: NodeId) -> String {
     format!(
-        "node {node} was removed from the cluster, and its number is never used again: start it anew with another number, another certificate and empty folders"
+        "node {node} was removed from the cluster and its ID cannot be reused; start it with a new ID, a new certificate and empty data directories"
     )
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn check_step(node: NodeId, before: Duty, after: Duty) -> Result<(), 
         Duty::Removing { .. } => matches!(after, Duty::Serving | Duty::Removed { .. }),
         Duty::Removed { .. } => false,
     };
-    let message = || format!("node {node} is {}, and cannot become {} from that", name(&before), name(&after));
+    let message = || format!("node {node} cannot change from \"{}\" to \"{}\"", name(&before), name(&after));
     allowed.then_some(()).ok_or_else(|| WireError::new(ErrorKind::InvalidArgument, message()))
 }
 
@@ -141,7 +141,7 @@ pub fn plan(
         return Ok(Err(WireError::new(ErrorKind::NotFound, format!("node {node} was removed"))));
     }
     let Some(own) = nodes.iter().find(|view| view.node == node) else {
-        return Ok(Err(WireError::new(ErrorKind::NotFound, format!("there is no datanode {node}"))));
+        return Ok(Err(WireError::new(ErrorKind::NotFound, format!("no such datanode: {node}"))));
     };
     let weighed = weigh(view, node, nodes, bad)?;
     let Weighed { chunks, bytes, .. } = weighed;
@@ -149,7 +149,7 @@ pub fn plan(
         DutyChange::Recommission => Duty::Serving,
         DutyChange::Maintenance { for_ms } => {
             if for_ms == 0 || for_ms > MAINTENANCE_MAX_MS {
-                let message = "a maintenance takes up to 7 days; for longer, decommission the node";
+                let message = "maintenance can last at most 7 days; for a longer outage, decommission the node";
                 return Ok(Err(WireError::new(ErrorKind::InvalidArgument, message)));
             }
             Duty::Maintenance { until: later(now, for_ms) }
@@ -166,7 +166,7 @@ pub fn plan(
         DutyChange::Remove if own.liveness == Liveness::Dead => Duty::Removing { since: now, chunks, bytes },
         DutyChange::Remove => {
             let message = format!(
-                "node {node} is {} and not dead: it can be removed once it is decommissioned, or dead",
+                "node {node} is {} and is not dead; only a decommissioned or dead node can be removed",
                 name(&before)
             );
             return Ok(Err(WireError::new(ErrorKind::InvalidArgument, message)));
@@ -251,8 +251,9 @@ fn receivers(node: NodeId, nodes: &[NodeView]) -> impl Iterator<Item = &NodeView
 /// Visits the chunks of a node; the rows are collected page by page, as nothing may be read within a scan.
 fn each_replica(view: &dyn View, node: NodeId, visit: &mut dyn FnMut(ChunkId, ChunkRow)) -> Result<(), Fault> {
     for chunk in rows::node_chunks(view, node, usize::MAX)? {
-        let row = rows::chunk(view, chunk)?
-            .ok_or_else(|| Fault(format!("node {node} is counted for chunk {chunk}, which does not exist")))?;
+        let row = rows::chunk(view, chunk)?.ok_or_else(|| {
+            Fault(format!("node {node} is listed as a replica of chunk {chunk}, which does not exist"))
+        })?;
         visit(chunk, row);
     }
     Ok(())

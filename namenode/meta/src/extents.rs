@@ -111,19 +111,19 @@ pub(crate) fn check(
     let mut end = 0;
     for extent in extents {
         if !extent.is_sound() {
-            return Err(format!("{extent:?} is no extent"));
+            return Err(format!("{extent:?} is invalid"));
         }
         if extent.file_offset < end {
-            return Err(format!("{extent:?} overlaps the one before it, which ends at {end}"));
+            return Err(format!("{extent:?} overlaps the previous extent, which ends at {end}"));
         }
         end = extent.file_end();
         if end > size_bytes {
-            return Err(format!("{extent:?} ends behind the file's {size_bytes} bytes"));
+            return Err(format!("{extent:?} ends beyond the file size of {size_bytes} bytes"));
         }
         match committed(extent.chunk) {
-            None => return Err(format!("{extent:?} names a chunk that does not exist")),
+            None => return Err(format!("{extent:?} refers to a chunk that does not exist")),
             Some(len) if extent.chunk_end() > len => {
-                return Err(format!("{extent:?} ends behind the chunk's {len} committed bytes"));
+                return Err(format!("{extent:?} ends beyond the chunk's {len} committed bytes"));
             }
             Some(_) => {}
         }

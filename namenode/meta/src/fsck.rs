@@ -31,8 +31,8 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
     let mut found = Findings::default();
     let tree = Tree::load(view, &mut found)?;
     let storage = Storage::load(view, &tree, &mut found)?;
-    storage.check_files(&tree, known, &mut found);
-    storage.check_lost(&tree, &mut found);
+    storage.check_files(known, &mut found);
+    storage.check_lost(&mut found);
     sessions::check(view, &tree, &storage, &mut found)?;
     locks::check(view, &tree, &mut found)?;
     xattrs::check(view, &tree, &mut found)?;
@@ -41,7 +41,7 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
         found.compare_counts(&counts, &rows::totals(view)?.counts);
         let trash = rows::trash(view)?.and_then(|trash| trash.directory);
         if trash.is_some_and(|trash| !tree.inodes.get(&trash).is_some_and(|row| row.is_directory())) {
-            found.broken("the directory of the trash is gone".into());
+            found.broken("the trash directory is missing".into());
         }
     }
 
@@ -133,7 +133,7 @@ impl Findings {
 
     fn compare_counts(&mut self, recounted: &Counts, kept: &Counts) {
         if recounted != kept {
-            self.broken(format!("the live counters say {kept:?}, and the rows are {recounted:?}"));
+            self.broken(format!("the stored counters are {kept:?}, but a recount gives {recounted:?}"));
         }
     }
 }

@@ -208,7 +208,8 @@ impl System {
         let first = self.rig.apply(body.clone());
         if !ends_session {
             let state = self.rig.state.clone();
-            assert_eq!(self.rig.apply(body), first);
+            let kinds = |outcome: Outcome| outcome.map_err(|error| error.kind);
+            assert_eq!(kinds(self.rig.apply(body)), kinds(first.clone()));
             assert!(self.rig.state == state, "a retry changed something");
         }
         first.is_ok()

@@ -249,7 +249,7 @@ impl Named {
 
 /// What snapshots are found under, in the root directory.
 pub(crate) fn directory_name() -> Result<Name, Fault> {
-    Name::new(SnapshotId::DIRECTORY).map_err(|error| Fault(format!("the name of the snapshots: {error}")))
+    Name::new(SnapshotId::DIRECTORY).map_err(|error| Fault(format!("invalid name for the snapshot directory: {error}")))
 }
 
 /// How far a search for what no snapshot needs any more has come.

@@ -94,7 +94,7 @@ pub(crate) fn require_remove(
 ) -> Result<(), Failure> {
     require(view, inode, directory, caller, WRITE | EXECUTE)?;
     if directory.mode & STICKY != 0 && !owns(directory, caller) && !owns(victim, caller) {
-        return Err(refuse(ErrorKind::NotPermitted, "the directory is sticky and the file is another user's"));
+        return Err(refuse(ErrorKind::NotPermitted, "the directory is sticky and the file belongs to another user"));
     }
     Ok(())
 }
@@ -110,22 +110,22 @@ pub(crate) fn require_xattr(
 ) -> Result<(), Failure> {
     // What may not be seen is not there.
     let refused = |why| match access & WRITE {
-        0 => Err(refuse(ErrorKind::NoAttribute, "there is no such attribute for this caller")),
+        0 => Err(refuse(ErrorKind::NoAttribute, "no such attribute")),
         _ => Err(refuse(ErrorKind::NotPermitted, why)),
     };
     match space {
-        Namespace::Trusted if caller.uid != 0 => refused("only root has attributes in `trusted`"),
+        Namespace::Trusted if caller.uid != 0 => refused("only root may access `trusted` attributes"),
         Namespace::Security if caller.uid != 0 && access & WRITE != 0 => {
-            refused("only root changes attributes in `security`")
+            refused("only root may change `security` attributes")
         }
         Namespace::User if !matches!(row.kind(), FileKind::File | FileKind::Directory) => {
-            refused("only files and directories have attributes in `user`")
+            refused("only regular files and directories can have `user` attributes")
         }
         // Everybody may write to it: that must not mean that everybody marks it.
         Namespace::User
             if row.is_directory() && row.mode & STICKY != 0 && access & WRITE != 0 && !owns(row, caller) =>
         {
-            refused("the directory is sticky and another user's")
+            refused("the directory is sticky and belongs to another user")
         }
         Namespace::User => require(view, inode, row, caller, access),
         Namespace::Trusted | Namespace::Security | Namespace::Acl(_) => Ok(()),

@@ -92,12 +92,12 @@ fn least_crowded<'a>(nodes: &[&'a NodeView], beside: &[&NodeView]) -> Vec<&'a No
 pub fn check(nodes: &[NodeView], wanted: &Wanted<'_>, chosen: &[NodeId]) -> Result<(), String> {
     for (i, node) in chosen.iter().enumerate() {
         if chosen[..i].contains(node) {
-            return Err(format!("node {node} is chosen twice"));
+            return Err(format!("node {node} was chosen twice"));
         }
         match nodes.iter().find(|view| view.node == *node) {
-            None => return Err(format!("node {node} is not known")),
+            None => return Err(format!("node {node} is unknown")),
             Some(view) if !is_eligible(view, wanted.bytes) => {
-                return Err(format!("node {node} cannot take a chunk"));
+                return Err(format!("node {node} cannot accept a chunk"));
             }
             Some(_) => {}
         }
@@ -105,28 +105,28 @@ pub fn check(nodes: &[NodeView], wanted: &Wanted<'_>, chosen: &[NodeId]) -> Resu
     let eligible: Vec<&NodeView> = nodes.iter().filter(|view| is_eligible(view, wanted.bytes)).collect();
     let unused = || eligible.iter().filter(|view| !chosen.contains(&view.node));
     if chosen.len() > wanted.copies {
-        return Err(format!("{} nodes are chosen for {} copies", chosen.len(), wanted.copies));
+        return Err(format!("{} nodes were chosen for {} replicas", chosen.len(), wanted.copies));
     }
     if chosen.len() < wanted.copies && unused().next().is_some() {
-        return Err("a node that could take a copy is left out".into());
+        return Err("a node that could accept a replica was left out".into());
     }
     let avoid = wanted.avoid;
     let shunned = |node: &NodeId| avoid.iter().position(|avoided| avoided == node).map_or(0, |at| avoid.len() - at);
     let worst = chosen.iter().map(shunned).max().unwrap_or(0);
     if unused().any(|view| shunned(&view.node) < worst) {
-        return Err("a node is chosen before one that was to be avoided less".into());
+        return Err("an avoided node was chosen ahead of a better one".into());
     }
     let views: Vec<&NodeView> =
         chosen.iter().filter_map(|node| eligible.iter().copied().find(|view| view.node == *node)).collect();
     for (i, view) in views.iter().enumerate().filter(|(_, view)| shunned(&view.node) == 0) {
         let left = eligible.iter().filter(|other| shunned(&other.node) == 0 && !chosen[..i].contains(&other.node));
         if left.map(|other| crowd(other, &views[..i])).min() < Some(crowd(view, &views[..i])) {
-            return Err(format!("node {} has more of the others beside it than another one would", view.node));
+            return Err(format!("node {} shares its rack or machine with more replicas than necessary", view.node));
         }
     }
     let mut at_home = eligible.iter().filter(|node| is_at_home(node, &eligible, wanted)).peekable();
     if wanted.copies > 0 && at_home.peek().is_some() && !at_home.any(|node| chosen.contains(&node.node)) {
-        return Err("the writer's own machine could have a copy and gets none".into());
+        return Err("the writer's machine could hold a replica but was not chosen".into());
     }
     Ok(())
 }

@@ -130,7 +130,7 @@ pub fn shown(view: &dyn View, session: SessionId, answer: &Answer) -> Result<Vec
 
 /// A refusal that is not remembered: the same request is put again when the inode is shared.
 pub(crate) fn refusal(inode: InodeId, session: SessionId) -> Failure {
-    refuse(ErrorKind::Private, format!("session {session} has inode {inode} for itself"))
+    refuse(ErrorKind::Private, format!("session {session} has exclusive access to inode {inode}"))
 }
 
 fn private_to_another(

@@ -190,7 +190,7 @@ fn require_session(view: &dyn View, session: SessionId, holder: NodeId) -> Resul
     match rows::session(view, session)? {
         None => Err(refuse(ErrorKind::SessionExpired, "the session has ended")),
         Some(row) if row.holder != holder => {
-            Err(refuse(ErrorKind::Forbidden, format!("session {session} is another client's")))
+            Err(refuse(ErrorKind::Forbidden, format!("session {session} belongs to another client")))
         }
         Some(_) => Ok(()),
     }
@@ -250,11 +250,11 @@ fn open(
 ) -> Result<OpenedFile, Failure> {
     let row = tree::live_inode(view, inode)?;
     if write && row.is_directory() {
-        return Err(refuse(ErrorKind::IsADirectory, "a directory is not opened for writing"));
+        return Err(refuse(ErrorKind::IsADirectory, "cannot open a directory for writing"));
     }
     permission::require(view, inode, &row, asker.caller, READ * u8::from(read) + WRITE * u8::from(write))?;
     if !is_kept(view, inode, asker.session)? {
-        return Err(refuse(ErrorKind::Stale, format!("inode {inode} has no name any more")));
+        return Err(refuse(ErrorKind::Stale, format!("inode {inode} has been deleted")));
     }
     let keys = rows::capability_keys(view)?;
     let grant = Grant::sign(keys.newest()?, inode, asker.session, read, write);

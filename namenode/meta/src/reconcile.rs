@@ -99,8 +99,9 @@ pub fn missing(
         if reported.binary_search(&chunk).is_ok() {
             continue;
         }
-        let row = rows::chunk(view, chunk)?
-            .ok_or_else(|| Fault(format!("node {node} is counted for chunk {chunk}, which does not exist")))?;
+        let row = rows::chunk(view, chunk)?.ok_or_else(|| {
+            Fault(format!("node {node} is listed as a replica of chunk {chunk}, which does not exist"))
+        })?;
         if row.is_sealed() {
             found.push((chunk, row));
         }

@@ -149,11 +149,11 @@ impl Risk {
 impl fmt::Display for Risk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Risk::OneCopyLeft => "one copy left",
-            Risk::BelowMinCopies => "fewer copies than a write needs",
-            Risk::BelowTarget => "fewer copies than wanted",
-            Risk::Uneven => "to an emptier node",
-            Risk::Crowded => "to another rack or machine",
+            Risk::OneCopyLeft => "one replica left",
+            Risk::BelowMinCopies => "below the minimum replication",
+            Risk::BelowTarget => "under-replicated",
+            Risk::Uneven => "balancing disk usage",
+            Risk::Crowded => "spreading over racks or machines",
         })
     }
 }
@@ -183,19 +183,19 @@ pub enum Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Reason::NoLiveSource => write!(f, "no live source"),
-            Reason::NoNodeWithoutReplica => write!(f, "no node without a replica"),
-            Reason::NoRoom => write!(f, "no node with room"),
-            Reason::BudgetUsedUp(node) => write!(f, "budget of node {node} used up"),
-            Reason::LeftInOrder(node) => write!(f, "node {node} left in order, back-copy waits"),
+            Reason::NoLiveSource => write!(f, "no live replica to copy from"),
+            Reason::NoNodeWithoutReplica => write!(f, "every available node already has a replica"),
+            Reason::NoRoom => write!(f, "no node has enough free space"),
+            Reason::BudgetUsedUp(node) => write!(f, "node {node} is at its limit of concurrent copies"),
+            Reason::LeftInOrder(node) => write!(f, "node {node} shut down cleanly and may return"),
             Reason::InMaintenance(node) => write!(f, "node {node} is in maintenance"),
-            Reason::Silent(node) => write!(f, "node {node} is silent but not given up"),
-            Reason::CopyUnderWay => write!(f, "a copy is under way"),
-            Reason::DropBudgetUsedUp => write!(f, "enough superfluous replicas dropped for one pass"),
+            Reason::Silent(node) => write!(f, "node {node} is not responding but not yet declared dead"),
+            Reason::CopyUnderWay => write!(f, "a copy is in progress"),
+            Reason::DropBudgetUsedUp => write!(f, "excess replicas will be dropped in a later pass"),
             Reason::Unconfirmed(node) => write!(f, "node {node} is still scanning its disks"),
-            Reason::MayHaveEnd(node) => write!(f, "the end of the chunk may be on node {node}, which has not said"),
-            Reason::CutBudgetUsedUp => write!(f, "enough chunks cut for one pass"),
-            Reason::Unproven(node) => write!(f, "node {node} verifies its replica"),
+            Reason::MayHaveEnd(node) => write!(f, "waiting for node {node}, which may have the end of the chunk"),
+            Reason::CutBudgetUsedUp => write!(f, "the chunk will be shortened in a later pass"),
+            Reason::Unproven(node) => write!(f, "node {node} is verifying its replica"),
         }
     }
 }

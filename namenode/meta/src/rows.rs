@@ -72,6 +72,7 @@ pub use files::{
 };
 pub use journals::{JournalRow, journal, journals};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};
+pub(crate) use sessions::stored_refusals;
 pub use sessions::{
     HolderRow, OrphanRow, RECLAIM_QUEUE, ReplyRow, SessionChunkRow, SessionInodesRow, SessionRow, UNDECIDED, has_reply,
     holders, orphans, replies_below, session, session_chunks, session_inodes, sessions,

@@ -5,6 +5,7 @@
 //! it begins with an entry, `Body::SetRules`, and not with the program: see CONSISTENCY.md, section 11.4.
 
 use crate::command::Reply;
+use crate::dedup;
 use crate::rows::{self, RulesRow};
 use crate::tx::{Failure, Tx};
 use crate::view::{Fault, View};
@@ -17,7 +18,15 @@ use crate::view::{Fault, View};
 /// nodes have all been taken out of service is refused with `TooFewNodes`, after which a client asks for another one.
 ///
 /// 2: a commit sets a file's ctime to the time of the write; a sequence may end with a commit.
-pub const NEWEST: u32 = 2;
+///
+/// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
+pub const NEWEST: u32 = 3;
+
+/// Whether all namenodes that have applied the same entries have the same state hash. Before rules 3 they may not, because
+/// an older program stored error texts in `Replies` and this one does not.
+pub fn state_is_comparable(view: &dyn View) -> Result<bool, Fault> {
+    hold(view, 3)
+}
 
 /// Whether the rules with this number, or later ones, are in force.
 pub(crate) fn hold(view: &dyn View, rules: u32) -> Result<bool, Fault> {
@@ -28,9 +37,13 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
     tx.config()?;
     if rules > NEWEST {
         // Going on by other rules than the rest of the group would be damage.
-        return Err(
-            Fault(format!("the group applies rules {rules}, and this program knows {NEWEST}: update it")).into()
-        );
+        return Err(Fault(format!(
+            "the log requires rules version {rules}, but this dfs supports only {NEWEST}; upgrade it"
+        ))
+        .into());
+    }
+    if rules >= 3 && !hold(tx.view(), 3)? {
+        dedup::remove_texts(tx)?;
     }
     if !hold(tx.view(), rules)? {
         tx.put(RulesRow::key(), &RulesRow(rules))?;

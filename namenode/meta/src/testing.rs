@@ -54,12 +54,17 @@ impl Rig {
 
     /// A cluster of `NODES` that wants three copies, with one session, acting for root.
     pub fn new() -> Rig {
+        Rig::under_rules(rules::NEWEST)
+    }
+
+    /// As `new`, with this rules version in force.
+    pub fn under_rules(rules: u32) -> Rig {
         let mut rig = Rig::empty();
         let key = CapabilityKey { number: 1, secret: [7; 32] };
         let cluster = ClusterId([1; 16]);
         let genesis = Body::Genesis { cluster, default_replication: 3, min_copies: 2, lease_ms: 10_000, key };
         rig.apply(genesis).unwrap();
-        rig.apply(Body::SetRules(rules::NEWEST)).unwrap();
+        rig.apply(Body::SetRules(rules)).unwrap();
         for node in NODES {
             let addr = format!("127.0.0.1:{}", 7000 + node.0).parse().unwrap();
             rig.apply(Body::PutDatanode { node, addr }).unwrap();

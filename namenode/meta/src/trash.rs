@@ -72,7 +72,7 @@ pub fn due(view: &dyn View, now: Timestamp, kept_s: u64, reached: &mut Reached) 
 
 /// The trash's own name, in the root directory.
 pub(crate) fn name() -> Result<Name, Fault> {
-    Name::new(DIRECTORY).map_err(|error| Fault(format!("the trash's name: {error}")))
+    Name::new(DIRECTORY).map_err(|error| Fault(format!("invalid name for the trash: {error}")))
 }
 
 #[cfg(test)]

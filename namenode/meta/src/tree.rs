@@ -30,13 +30,13 @@ pub(crate) fn directory(view: &dyn View, inode: InodeId) -> Result<InodeRow, Fai
 
 /// The entry `name`, or `NotFound`.
 pub(crate) fn entry(view: &dyn View, parent: InodeId, name: &Name) -> Result<DentryRow, Failure> {
-    rows::dentry(view, parent, name)?.ok_or_else(|| refuse(ErrorKind::NotFound, format!("there is no `{name}`")))
+    rows::dentry(view, parent, name)?.ok_or_else(|| refuse(ErrorKind::NotFound, "no such file or directory"))
 }
 
 /// The inode behind an entry. That it is missing is damage.
 pub(crate) fn named_inode(view: &dyn View, entry: &DentryRow) -> Result<InodeRow, Failure> {
     past::within(view, entry.inode, |view, inode| Ok(rows::inode(view, inode)?))?
-        .ok_or_else(|| Fault(format!("a name leads to inode {}, which is gone", entry.inode)).into())
+        .ok_or_else(|| Fault(format!("a directory entry refers to inode {}, which does not exist", entry.inode)).into())
 }
 
 /// Adds an entry that is not there yet. A subdirectory's `..` counts as a link of the parent.
@@ -129,7 +129,7 @@ pub(crate) fn drop_link(
 ) -> Result<Attr, Failure> {
     let mut row = existing(tx.view(), inode)?;
     row.nlink =
-        row.nlink.checked_sub(1).ok_or_else(|| Fault(format!("inode {inode} has a name and no link to count")))?;
+        row.nlink.checked_sub(1).ok_or_else(|| Fault(format!("inode {inode} has a name but a link count of zero")))?;
     row.ctime = client.now;
     let attr = row.attr(inode);
     if row.nlink > 0 {
@@ -172,7 +172,7 @@ fn holders(
 
 /// An inode that the rows say exists.
 pub(crate) fn existing(view: &dyn View, inode: InodeId) -> Result<InodeRow, Fault> {
-    rows::inode(view, inode)?.ok_or_else(|| Fault(format!("inode {inode} has gone within one command")))
+    rows::inode(view, inode)?.ok_or_else(|| Fault(format!("inode {inode} disappeared while a command was applied")))
 }
 
 fn put_entry(tx: &mut Tx<'_>, parent: InodeId, name: &Name, entry: DentryRow) -> Result<(), Fault> {
@@ -190,7 +190,7 @@ fn change_directory(
 ) -> Result<(), Fault> {
     let mut row = existing(tx.view(), directory)?;
     let Content::Directory { parent, mut next_cookie, private } = row.content else {
-        return Err(Fault(format!("inode {directory} has entries and is not a directory")));
+        return Err(Fault(format!("inode {directory} has entries but is not a directory")));
     };
     change(&mut row, &mut next_cookie);
     row.content = Content::Directory { parent, next_cookie, private };

@@ -159,7 +159,7 @@ impl Usage {
         while let Some((chunk, _)) = deltas.peek().map(|(key, _)| *key) {
             let mut row = tx
                 .get(&ChunkRow::key(chunk))?
-                .ok_or_else(|| Fault(format!("an extent names chunk {chunk}, which does not exist")))?;
+                .ok_or_else(|| Fault(format!("an extent refers to chunk {chunk}, which does not exist")))?;
             let target = row.target;
             while let Some(((_, user), delta)) = deltas.next_if(|((next, _), _)| *next == chunk) {
                 row.live_bytes = shifted(row.live_bytes, delta.bytes, "live bytes of a chunk")?;
@@ -296,8 +296,10 @@ fn count_kept(tx: &mut Tx<'_>, chunk: ChunkId, bytes: i64) -> Result<(), Fault> 
         0 => tx.delete(KeptRow::key(chunk)),
         bytes => tx.put(KeptRow::key(chunk), &KeptRow { bytes })?,
     }
-    let row =
-        tx.snapshots.as_mut().ok_or_else(|| Fault("bytes are kept for snapshots, and there never was one".into()))?;
+    let row = tx
+        .snapshots
+        .as_mut()
+        .ok_or_else(|| Fault("data is retained for snapshots, but no snapshot was ever taken".into()))?;
     row.kept_bytes = shifted(row.kept_bytes, bytes, "bytes that snapshots keep")?;
     Ok(())
 }

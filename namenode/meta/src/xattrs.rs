@@ -34,9 +34,11 @@ impl Namespace {
             [(b"user.", Namespace::User), (b"trusted.", Namespace::Trusted), (b"security.", Namespace::Security)];
         let found = spaces.into_iter().find_map(|(prefix, space)| Some((bytes.strip_prefix(prefix)?, space)));
         match found {
-            Some((b"", _)) => Err(refuse(ErrorKind::InvalidArgument, format!("`{name}` is a namespace only"))),
+            Some((b"", _)) => {
+                Err(refuse(ErrorKind::InvalidArgument, format!("`{name}` is a namespace without an attribute name")))
+            }
             Some((_, space)) => Ok(space),
-            None => Err(refuse(ErrorKind::NotSupported, format!("`{name}` is in no known namespace"))),
+            None => Err(refuse(ErrorKind::NotSupported, format!("attribute `{name}` has an unsupported namespace"))),
         }
     }
 }
@@ -148,7 +150,7 @@ pub(crate) fn require_room(
     }
     match size.fits() {
         true => Ok(()),
-        false => Err(refuse(ErrorKind::NoSpace, "the inode has no room for that extended attribute")),
+        false => Err(refuse(ErrorKind::NoSpace, "the file has reached the size limit for extended attributes")),
     }
 }
 

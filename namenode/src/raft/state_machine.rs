@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::{Body, Command, Event};
+use dfs_meta::{Body, Command, Event, Fault, rules};
 use dfs_proto::codec;
 use dfs_rpc::Moment;
 use openraft::storage::RaftStateMachine;
@@ -144,7 +144,12 @@ impl Inner {
             return Ok(());
         };
         let latest = self.state.latest();
-        let applied = dfs_meta::apply(&latest, &group.commands).map_err(|fault| StoreError::Damaged(fault.0))?;
+        let damaged = |fault: Fault| StoreError::Damaged(fault.0);
+        let check = match group.check {
+            Some(index) if rules::state_is_comparable(&latest).map_err(damaged)? => Some(index),
+            _ => None,
+        };
+        let applied = dfs_meta::apply(&latest, &group.commands).map_err(damaged)?;
         let mut next = AppliedMark { last_applied: Some(last_applied), ..self.mark.borrow().clone() };
         if let Some(membership) = group.membership {
             next.membership = membership;
@@ -158,7 +163,7 @@ impl Inner {
             .zip(&applied.changed)
             .map(|(command, inodes)| Changed { request: command.body.request(), inodes });
         let notices = self.watches.about_to_change(changed, Moment::now());
-        latest.write(&applied.changes, &bytes, group.check)?;
+        latest.write(&applied.changes, &bytes, check)?;
         self.watches.tell(notices);
         self.clock.observe(next.now);
         self.mark.send_replace(next);

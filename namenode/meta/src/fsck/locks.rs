@@ -23,15 +23,12 @@ pub(super) fn check(view: &dyn View, tree: &Tree, found: &mut Findings) -> Resul
         let is_there = |inode| tree.inodes.get(inode).is_some_and(|row| row.orphan != Some(RECLAIM_QUEUE));
         // In a snapshot that is gone by now, perhaps: then until its session ends.
         if inode.snapshot().is_none() && !is_there(inode) {
-            found.broken_inode(*inode, format!("inode {inode} is locked and does not exist"));
+            found.broken_inode(*inode, format!("inode {inode} is locked but does not exist"));
         }
         if let Some(delegated) = held.iter().find(|lock| lock.is_delegation())
             && held.iter().any(|lock| lock.session != delegated.session)
         {
-            found.broken_inode(
-                *inode,
-                format!("inode {inode} is locked by others than the session with its delegation"),
-            );
+            found.broken_inode(*inode, format!("inode {inode} is delegated to one session but locked by another"));
         }
         for (at, lock) in held.iter().enumerate() {
             *counts.entry((lock.session, *inode)).or_default() += 1;
@@ -45,7 +42,7 @@ pub(super) fn check(view: &dyn View, tree: &Tree, found: &mut Findings) -> Resul
             for other in behind {
                 let mine_twice = other.holder() == lock.holder() && other.claim.range.overlaps(&lock.claim.range);
                 if mine_twice || conflict((other.holder(), &other.claim), (lock.holder(), &lock.claim)) {
-                    found.broken_inode(*inode, format!("inode {inode} has two locks that exclude each other"));
+                    found.broken_inode(*inode, format!("inode {inode} has conflicting locks"));
                 }
             }
         }
@@ -53,11 +50,11 @@ pub(super) fn check(view: &dyn View, tree: &Tree, found: &mut Findings) -> Resul
     rows::scan_all::<SessionLocksRow>(view, &mut |key, row| {
         let parts = number_at(key, 0).map(SessionId).zip(number_at(key, 8).map(InodeId));
         if parts.and_then(|parts| counts.remove(&parts)) != Some(row.locks) {
-            found.broken(format!("a session's locks are counted wrong: {key:02x?} says {}", row.locks));
+            found.broken(format!("the lock count under key {key:02x?} is wrong: {}", row.locks));
         }
     })?;
     for ((session, inode), _) in counts {
-        found.broken(format!("the locks of session {session} on inode {inode} are not counted"));
+        found.broken(format!("the lock count of session {session} on inode {inode} is missing"));
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ pub(super) fn check(view: &dyn View, tree: &Tree, storage: &Storage, found: &mut
 
     let next_session = rows::totals(view)?.next_session;
     for session in sessions.keys().filter(|session| **session >= next_session || **session == RECLAIM_QUEUE) {
-        found.broken(format!("session {session} has a number that was not given out"));
+        found.broken(format!("session {session} has an ID that was never allocated"));
     }
     check_reserved(view, &sessions, found)?;
     rows::scan_all::<ReplyRow>(view, &mut |key, _| {
@@ -29,9 +29,9 @@ pub(super) fn check(view: &dyn View, tree: &Tree, storage: &Storage, found: &mut
             return found.broken(format!("reply key {key:02x?} is too short"));
         };
         match sessions.get(&session) {
-            None => found.broken(format!("a reply is remembered for session {session}, which has ended")),
+            None => found.broken(format!("a reply is stored for session {session}, which has ended")),
             Some(row) if number < row.acked_below => {
-                found.broken(format!("reply {number} of session {session} was acknowledged and is remembered"))
+                found.broken(format!("reply {number} of session {session} was acknowledged but is still stored"))
             }
             Some(_) => {}
         }
@@ -48,15 +48,17 @@ fn check_reserved(
     let mut rows = Vec::new();
     rows::scan_all::<SessionInodesRow>(view, &mut |key, row| match number_at(key, 0).map(SessionId) {
         Some(session) if sessions.contains_key(&session) => rows.push(row),
-        _ => found.broken(format!("numbers are reserved for a session that has ended: {key:02x?}")),
+        _ => found.broken(format!("inode numbers are reserved for a session that has ended: {key:02x?}")),
     })?;
     for SessionInodesRow { next, end } in rows {
         if next >= end || end > next_inode {
-            found.broken(format!("numbers {next} to {end} are reserved, and {next_inode} is the next"));
+            found.broken(format!(
+                "the reserved inode range {next} to {end} is invalid; the next free number is {next_inode}"
+            ));
         }
         for number in next.0..end.0.min(next_inode.0) {
             if rows::inode(view, InodeId(number))?.is_some() {
-                found.broken_inode(InodeId(number), format!("inode {number} exists, and its number is reserved"));
+                found.broken_inode(InodeId(number), format!("inode {number} exists, but its number is still reserved"));
             }
         }
     }
@@ -68,11 +70,11 @@ fn check_journals(view: &dyn View, tree: &Tree, storage: &Storage, found: &mut F
     let mut chunks = BTreeSet::new();
     for (inode, JournalRow { session, chunk }) in rows::journals(view)? {
         if !tree.inodes.get(&inode).is_some_and(|row| matches!(row.content, Content::File { .. })) {
-            found.broken_inode(inode, format!("inode {inode} has a journal and is no file"));
+            found.broken_inode(inode, format!("inode {inode} has a journal but is not a regular file"));
         }
         let state = storage.chunks.get(&chunk).map(|row| row.state);
         if matches!(state, Some(ChunkState::Open { session: other }) if other != session) || !chunks.insert(chunk) {
-            found.broken_chunk(chunk, format!("chunk {chunk} is the journal of inode {inode}, and somebody else's"));
+            found.broken_chunk(chunk, format!("journal chunk {chunk} of inode {inode} has a second owner"));
         }
     }
     Ok(())
@@ -97,11 +99,11 @@ fn check_open_chunks(
     rows::scan_all::<SessionChunkRow>(view, &mut |key, _| {
         let parts = number_at(key, 0).map(SessionId).zip(number_at(key, 8).map(ChunkId));
         if !parts.is_some_and(|parts| open.remove(&parts)) {
-            found.broken(format!("a session is counted for a chunk that is not open for it: {key:02x?}"));
+            found.broken(format!("a session lists a chunk that is not open for it: {key:02x?}"));
         }
     })?;
     for (session, chunk) in open {
-        found.broken_chunk(chunk, format!("chunk {chunk} is open and not counted for session {session}"));
+        found.broken_chunk(chunk, format!("chunk {chunk} is open, but session {session} does not list it"));
     }
     Ok(())
 }
@@ -133,13 +135,16 @@ fn check_orphans(
         let noted = noted.remove(inode).unwrap_or_default();
         let holders = holders.remove(inode).unwrap_or_default();
         if row.orphan != noted.first().copied() {
-            found.broken_inode(*inode, format!("inode {inode} says {:?} and is an orphan of {noted:?}", row.orphan));
+            found.broken_inode(
+                *inode,
+                format!("inode {inode} records holder {:?} but is an orphan of {noted:?}", row.orphan),
+            );
         }
         if noted.contains(&RECLAIM_QUEUE) && noted.len() > 1 {
-            found.broken_inode(*inode, format!("inode {inode} is to be reclaimed and is held by {noted:?}"));
+            found.broken_inode(*inode, format!("inode {inode} is queued for deletion but is held by {noted:?}"));
         }
         if !noted.iter().filter(|session| **session != RECLAIM_QUEUE).eq(&holders) {
-            found.broken_inode(*inode, format!("inode {inode} is an orphan of {noted:?} and held by {holders:?}"));
+            found.broken_inode(*inode, format!("inode {inode} is an orphan of {noted:?} but is held by {holders:?}"));
         }
         for session in holders {
             if session != UNDECIDED && !sessions.contains_key(&session) {
@@ -148,7 +153,7 @@ fn check_orphans(
         }
     }
     for inode in noted.keys().chain(holders.keys()) {
-        found.broken(format!("an orphan is noted that does not exist: {inode}"));
+        found.broken(format!("inode {inode} is listed as an orphan but does not exist"));
     }
     Ok(())
 }

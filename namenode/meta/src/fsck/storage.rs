@@ -56,31 +56,34 @@ impl Storage {
     }
 
     /// Which files are hurt by replicas that do not answer or are damaged.
-    pub fn check_files(&self, tree: &Tree, known: Known<'_>, found: &mut Findings) {
+    pub fn check_files(&self, known: Known<'_>, found: &mut Findings) {
         for (chunk, row) in &self.chunks {
             let copies = known.good(*chunk, row);
             let damaged: Vec<NodeId> = row.replicas.iter().copied().filter(|node| (known.live)(*node)).collect();
             let users = || self.usage.range((*chunk, InodeId(0))..=(*chunk, InodeId(u64::MAX)));
             if copies == 0 {
                 if let Some(bytes) = self.kept.get(chunk) {
-                    let text =
-                        format!("{bytes} bytes that only snapshots have are in chunk {chunk}, which has no good copy");
+                    let text = format!(
+                        "{bytes} bytes used only by snapshots are in chunk {chunk}, which has no healthy replica"
+                    );
                     found.chunk(ProblemKind::Missing, *chunk, None, text);
                 }
                 for ((_, inode), bytes) in users() {
-                    let kind = tree.inodes.get(inode).map(|row| row.kind());
                     let why = match damaged.is_empty() {
-                        true => format!("none of its nodes {} answers", list(&row.replicas)),
+                        true => format!("none of its nodes ({}) is reachable", list(&row.replicas)),
                         // A frame that is good in any of them is still served; the rest is an error, never zeros.
-                        false => format!("its replicas on nodes {} are damaged, and no other answers", list(&damaged)),
+                        false => format!(
+                            "its replicas on nodes {} are damaged and no other replica is reachable",
+                            list(&damaged)
+                        ),
                     };
-                    let text = format!("{bytes} bytes of {kind:?} {inode} are in chunk {chunk}, and {why}");
+                    let text = format!("{bytes} bytes of inode {inode} are in chunk {chunk}, and {why}");
                     found.chunk(ProblemKind::Missing, *chunk, Some(*inode), text);
                 }
             } else if row.is_sealed() && copies < usize::from(row.target) {
                 let first = users().next().map(|((_, inode), _)| *inode);
                 let text = format!(
-                    "chunk {chunk} has {copies} good copies of {} wanted, and {} files use it",
+                    "chunk {chunk} has {copies} of {} replicas; files affected: {}",
                     row.target,
                     users().count(),
                 );
@@ -90,16 +93,15 @@ impl Storage {
     }
 
     /// Which files have bytes that were cut off with the end of a chunk.
-    pub fn check_lost(&self, tree: &Tree, found: &mut Findings) {
+    pub fn check_lost(&self, found: &mut Findings) {
         for chunk in self.lost_ends.keys().filter(|chunk| self.kept.contains_key(chunk)) {
-            let text = format!("chunk {chunk} has lost its end, and with it perhaps bytes that only snapshots have");
+            let text = format!("the end of chunk {chunk} is lost; snapshots may have lost data");
             found.chunk(ProblemKind::Lost, *chunk, None, text);
         }
         for ((chunk, inode), bytes) in &self.lost {
-            let kind = tree.inodes.get(inode).map(|row| row.kind());
             let text = format!(
-                "{bytes} bytes of {kind:?} {inode} were committed to chunk {chunk} and on no disk when the power went: \
-                 reading them gives an error, until they are overwritten or the file is deleted"
+                "{bytes} bytes of inode {inode} are lost because no replica of chunk {chunk} has them; reading them \
+                 fails until they are overwritten or the file is deleted"
             );
             found.chunk(ProblemKind::Lost, *chunk, Some(*inode), text);
         }
@@ -111,7 +113,7 @@ impl Storage {
             let end = number_at(key, 8);
             let start = end.and_then(|end| end.checked_sub(u64::from(row.len)));
             match number_at(key, 0).map(InodeId).zip(start) {
-                None => found.broken(format!("extent key {key:02x?} does not fit its row {row:?}")),
+                None => found.broken(format!("extent key {key:02x?} does not match its row {row:?}")),
                 Some((inode, file_offset)) => {
                     let ExtentRow { chunk, chunk_offset, len } = row;
                     let extent = Extent { file_offset, chunk, chunk_offset, len };
@@ -137,18 +139,18 @@ impl Storage {
                     }
                     let recounted = extents::mapped_bytes(&extents);
                     if recounted != mapped_bytes {
-                        let text = format!("inode {inode} counts {mapped_bytes} mapped bytes and has {recounted}");
+                        let text = format!("inode {inode} records {mapped_bytes} mapped bytes but has {recounted}");
                         found.broken_inode(*inode, text);
                     }
                 }
                 _ if !extents.is_empty() => {
-                    found.broken_inode(*inode, format!("inode {inode} has extents and is no file"))
+                    found.broken_inode(*inode, format!("inode {inode} has extents but is not a regular file"))
                 }
                 _ => {}
             }
         }
         for inode in files.keys() {
-            found.broken_inode(*inode, format!("there are extents of inode {inode}, which is gone"));
+            found.broken_inode(*inode, format!("inode {inode} has extents but does not exist"));
         }
         Ok(())
     }
@@ -169,7 +171,7 @@ impl Storage {
         if counted != self.kept || sum != counted.values().sum() {
             let recounted: u64 = self.kept.values().sum();
             found.broken(format!(
-                "snapshots are counted for {sum} bytes of {} chunks, and keep {recounted}",
+                "snapshots are recorded as using {sum} bytes in {} chunks but use {recounted} bytes",
                 counted.len()
             ));
         }
@@ -188,7 +190,7 @@ impl Storage {
         for key in self.usage.keys().chain(kept.keys()).collect::<BTreeSet<_>>() {
             if self.usage.get(key) != kept.get(key) {
                 let text = format!(
-                    "inode {} uses {:?} bytes of chunk {} and is counted for {:?}",
+                    "inode {} uses {:?} bytes of chunk {}, but {:?} are recorded",
                     key.1,
                     self.usage.get(key),
                     key.0,
@@ -211,35 +213,44 @@ impl Storage {
         for (chunk, row) in &self.chunks {
             let (live, wanted) = live.remove(chunk).unwrap_or_default();
             if row.live_bytes != live {
-                found
-                    .broken_chunk(*chunk, format!("chunk {chunk} counts {} live bytes and has {live}", row.live_bytes));
+                found.broken_chunk(
+                    *chunk,
+                    format!("chunk {chunk} records {} live bytes but has {live}", row.live_bytes),
+                );
             }
             if row.is_sealed() && live == 0 {
-                found.broken_chunk(*chunk, format!("chunk {chunk} is sealed and serves no file"));
+                found.broken_chunk(*chunk, format!("chunk {chunk} is sealed, but no file uses it"));
             }
             if row.len > CHUNK_MAX {
-                found.broken_chunk(*chunk, format!("chunk {chunk} has {} bytes", row.len));
+                found.broken_chunk(*chunk, format!("chunk {chunk} is too large: {} bytes", row.len));
             }
             if row.target < wanted.max(1) || row.target > REPLICATION_MAX {
-                let text = format!("chunk {chunk} is to have {} copies and its files want {wanted}", row.target);
+                let text =
+                    format!("chunk {chunk} has a replication target of {}, but its files need {wanted}", row.target);
                 found.broken_chunk(*chunk, text);
             }
             if row.replicas.is_empty() || row.replicas.iter().collect::<BTreeSet<_>>().len() != row.replicas.len() {
-                found.broken_chunk(*chunk, format!("chunk {chunk} is on nodes {}", list(&row.replicas)));
+                found.broken_chunk(
+                    *chunk,
+                    format!("chunk {chunk} has an invalid replica list: [{}]", list(&row.replicas)),
+                );
             }
             if *chunk >= next_chunk {
-                found.broken_chunk(*chunk, format!("chunk {chunk} has a number that was not given out"));
+                found.broken_chunk(*chunk, format!("chunk {chunk} has an ID that was never allocated"));
             }
         }
         for (chunk, lost) in &self.lost_ends {
             let row = self.chunks.get(chunk).filter(|row| row.is_sealed());
             let fits = |row: &ChunkRow| row.len.checked_add(*lost).is_some_and(|end| end <= CHUNK_MAX);
             if *lost == 0 || !row.is_some_and(fits) {
-                found.broken_chunk(*chunk, format!("chunk {chunk}, {row:?}, cannot have lost {lost} bytes"));
+                found.broken_chunk(
+                    *chunk,
+                    format!("chunk {chunk} ({row:?}) has an invalid record of {lost} lost bytes"),
+                );
             }
         }
         for chunk in live.keys() {
-            found.broken_chunk(*chunk, format!("extents name chunk {chunk}, which does not exist"));
+            found.broken_chunk(*chunk, format!("extents refer to chunk {chunk}, which does not exist"));
         }
         Ok(())
     }
@@ -251,19 +262,22 @@ impl Storage {
             let wrong = match self.chunks.get(chunk) {
                 None => Some("does not exist".to_string()),
                 Some(row) if row.state == ChunkState::Gathering && u64::from(row.len) != compaction.bytes() => {
-                    Some(format!("has {} bytes, and its pieces {}", row.len, compaction.bytes()))
+                    Some(format!("has {} bytes, while its pieces have {}", row.len, compaction.bytes()))
                 }
                 Some(row) if matches!(row.state, ChunkState::Open { .. }) => Some("is open for a session".into()),
                 Some(_) => None,
             };
             if let Some(wrong) = wrong {
-                found.broken_chunk(*chunk, format!("chunk {chunk} is gathered from others and {wrong}"));
+                found.broken_chunk(*chunk, format!("chunk {chunk} is a compaction target but {wrong}"));
             }
         }
         for (chunk, row) in &self.chunks {
             if row.state == ChunkState::Gathering && (row.live_bytes > 0 || !compactions.contains_key(chunk)) {
-                let text = format!("chunk {chunk} is to be gathered, has {} live bytes, and", row.live_bytes);
-                found.broken_chunk(*chunk, format!("{text} its pieces are known: {}", compactions.contains_key(chunk)));
+                let text = format!("unfinished compaction target {chunk} has {} live bytes;", row.live_bytes);
+                found.broken_chunk(
+                    *chunk,
+                    format!("{text} its compaction record exists: {}", compactions.contains_key(chunk)),
+                );
             }
         }
         Ok(())
@@ -290,25 +304,25 @@ impl Storage {
         for (node, duty) in rows::duties(view)? {
             let has_left = matches!(duty, Duty::Decommissioned { .. } | Duty::Removed { .. });
             if has_left && self.chunks.values().any(|row| row.replicas.contains(&node)) {
-                found.broken(format!("node {node} is {duty:?} and has replicas that count"));
+                found.broken(format!("node {node} is {duty:?} but still holds replicas"));
             }
             if registered.contains(&node) == matches!(duty, Duty::Removed { .. }) {
-                found.broken(format!("node {node} is {duty:?}, and whether it is registered says otherwise"));
+                found.broken(format!("node {node} is {duty:?}, which contradicts the list of registered datanodes"));
             }
         }
 
         rows::scan_all::<NodeChunkRow>(view, &mut |key, _| {
             if !expected.remove(key) {
-                found.broken(format!("a node is counted for a chunk that it does not have: {key:02x?}"));
+                found.broken(format!("a node's chunk list has an extra entry: {key:02x?}"));
             }
         })?;
         for key in expected {
-            found.broken(format!("a node is not counted for a chunk that it has: {key:02x?}"));
+            found.broken(format!("a node's chunk list is missing an entry: {key:02x?}"));
         }
         rows::scan_all::<NodeDigestRow>(view, &mut |key, row| {
             let recounted = digests.remove(key).unwrap_or(0);
             if recounted != row.digest {
-                found.broken(format!("digest {key:02x?} is {:x} and adds up to {recounted:x}", row.digest));
+                found.broken(format!("digest {key:02x?} is {:x} but should be {recounted:x}", row.digest));
             }
         })?;
         for key in digests.keys() {
@@ -323,7 +337,7 @@ impl Storage {
         let needing = self.chunks.iter().filter(|(_, row)| row.needs_attention()).map(|(chunk, _)| *chunk);
         let needing: BTreeSet<ChunkId> = needing.collect();
         for chunk in noted.symmetric_difference(&needing) {
-            found.broken_chunk(*chunk, format!("whether chunk {chunk} needs attention is noted wrongly"));
+            found.broken_chunk(*chunk, format!("the repair queue does not match the replica count of chunk {chunk}"));
         }
         Ok(())
     }

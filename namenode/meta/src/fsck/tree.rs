@@ -27,11 +27,11 @@ impl Tree {
         })?;
         let mut listed = load_index(view)?;
         rows::scan_all::<DentryRow>(view, &mut |key, row| match entry_key(key) {
-            None => found.broken(format!("{} key {key:02x?} is no directory and name", Table::Dentries.name())),
+            None => found.broken(format!("{} key {key:02x?} is malformed", Table::Dentries.name())),
             Some((parent, name)) => {
                 let index = DirIndexRow { name: name.clone(), inode: row.inode, kind: row.kind };
                 if listed.remove(&(parent, row.cookie)) != Some(index) {
-                    found.broken_inode(parent, format!("`{name}` is found by name and not listed as the same"));
+                    found.broken_inode(parent, format!("the entry `{name}` does not match the directory listing"));
                 }
                 tree.check_entry(parent, &name, &row, found);
                 tree.named.entry(row.inode).or_insert_with(|| (parent, name.clone()));
@@ -39,7 +39,7 @@ impl Tree {
             }
         })?;
         for ((parent, _), row) in listed {
-            found.broken_inode(parent, format!("`{}` is listed and not found by name", row.name));
+            found.broken_inode(parent, format!("`{}` is in the directory listing but cannot be looked up", row.name));
         }
         if let Some(snapshots) = rows::snapshots_row(view)? {
             tree.check_snapshots(view, &snapshots, found)?;
@@ -111,7 +111,7 @@ impl Tree {
         let known = there.iter().map(|(snapshot, row)| (Some((*snapshot, InodeId::ROOT)), &row.name));
         if named != known.collect() || there.len() != row.count as usize {
             found.broken(format!(
-                "{} snapshots are counted, {} known, and {} named",
+                "the snapshot count is {}, but there are {} snapshot records and {} names",
                 row.count,
                 there.len(),
                 named.len()
@@ -124,15 +124,20 @@ impl Tree {
         match self.inodes.get(&parent).map(|row| &row.content) {
             Some(Content::Directory { next_cookie, .. }) if row.cookie < *next_cookie => {}
             Some(Content::Directory { .. }) => {
-                found.broken_inode(parent, format!("`{name}` has a cookie that was not given out"))
+                found.broken_inode(parent, format!("`{name}` has a listing position that was never allocated"))
             }
-            _ => found.broken_inode(parent, format!("`{name}` lies in what is no directory")),
+            _ => found.broken_inode(parent, format!("the parent of `{name}` is not a directory")),
         }
         match self.inodes.get(&row.inode) {
             None if row.inode.snapshot().is_some() => {}
-            None => found.broken_inode(row.inode, format!("`{name}` leads to inode {}, which is gone", row.inode)),
+            None => {
+                found.broken_inode(row.inode, format!("`{name}` refers to inode {}, which does not exist", row.inode))
+            }
             Some(inode) if inode.kind() != row.kind => {
-                found.broken_inode(row.inode, format!("`{name}` says {:?}, the inode {:?}", row.kind, inode.kind()));
+                found.broken_inode(
+                    row.inode,
+                    format!("`{name}` has type {:?}, but its inode has type {:?}", row.kind, inode.kind()),
+                );
             }
             Some(_) => {}
         }
@@ -154,7 +159,7 @@ impl Tree {
                 };
                 *subdirectories.entry(*parent).or_default() += 1;
                 if up != parent {
-                    found.broken_inode(*inode, format!("directory `{name}` lies in {parent} and says {up}"));
+                    found.broken_inode(*inode, format!("directory `{name}` is in {parent} but records parent {up}"));
                 }
             }
         }
@@ -165,13 +170,16 @@ impl Tree {
                 _ => named,
             };
             if row.nlink != expected {
-                found.broken_inode(*inode, format!("inode {inode} counts {} links and has {expected}", row.nlink));
+                found.broken_inode(*inode, format!("inode {inode} records {} links but has {expected}", row.nlink));
             }
             if row.is_directory() && named != u32::from(*inode != InodeId::ROOT) {
                 found.broken_inode(*inode, format!("directory {inode} has {named} names"));
             }
             if row.orphan.is_some() != (row.nlink == 0) {
-                found.broken_inode(*inode, format!("inode {inode} has {} links and {:?}", row.nlink, row.orphan));
+                found.broken_inode(
+                    *inode,
+                    format!("inode {inode} has {} links but orphan state {:?}", row.nlink, row.orphan),
+                );
             }
         }
     }

@@ -15,10 +15,11 @@ pub(super) fn check(view: &dyn View, tree: &Tree, found: &mut Findings) -> Resul
     let mut seen: BTreeMap<InodeId, (XattrKinds, Size)> = BTreeMap::new();
     rows::scan_all::<XattrRow>(view, &mut |key, attribute| {
         let Some((inode, name)) = rows::xattr_key(key) else {
-            return found.broken(format!("extended attribute key {key:02x?} is no inode and name"));
+            return found.broken(format!("extended attribute key {key:02x?} is malformed"));
         };
         let Some(row) = tree.inodes.get(&inode) else {
-            return found.broken_inode(inode, format!("`{name}` belongs to inode {inode}, which is gone"));
+            return found
+                .broken_inode(inode, format!("attribute `{name}` belongs to inode {inode}, which does not exist"));
         };
         match Namespace::of(&name) {
             Ok(Namespace::Acl(which)) => {
@@ -27,7 +28,7 @@ pub(super) fn check(view: &dyn View, tree: &Tree, found: &mut Findings) -> Resul
                 }
             }
             Ok(_) => {}
-            Err(_) => found.broken_inode(inode, format!("`{name}` is in no known namespace")),
+            Err(_) => found.broken_inode(inode, format!("attribute `{name}` has an unsupported namespace")),
         }
         let (kinds, size) = seen.entry(inode).or_default();
         *kinds = kinds.with(name.kind());
@@ -41,10 +42,13 @@ pub(super) fn check(view: &dyn View, tree: &Tree, found: &mut Findings) -> Resul
             _ => row.xattrs == kinds,
         };
         if !agree {
-            found.broken_inode(*inode, format!("inode {inode} tells of {:?} and has {kinds:?}", row.xattrs));
+            found.broken_inode(
+                *inode,
+                format!("inode {inode} records attribute kinds {:?} but has {kinds:?}", row.xattrs),
+            );
         }
         if !size.fits() {
-            found.broken_inode(*inode, format!("inode {inode} has more extended attributes than it may"));
+            found.broken_inode(*inode, format!("inode {inode} exceeds the limit on extended attributes"));
         }
     }
     Ok(())

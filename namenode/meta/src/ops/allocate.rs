@@ -19,15 +19,15 @@ pub(crate) fn apply(
     placement: &[Vec<NodeId>],
 ) -> Result<OpReply, Failure> {
     if count == 0 || count > ALLOCATE_MAX {
-        let message = format!("1 to {ALLOCATE_MAX} chunks at a time, not {count}");
+        let message = format!("a request can allocate 1 to {ALLOCATE_MAX} chunks, not {count}");
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
     if replication == 0 || replication > REPLICATION_MAX {
-        let message = format!("a chunk has 1 to {REPLICATION_MAX} copies, not {replication}");
+        let message = format!("replication must be between 1 and {REPLICATION_MAX}, not {replication}");
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
     if placement.len() != usize::from(count) || placement.iter().any(Vec::is_empty) {
-        return Err(refuse(ErrorKind::NoSpace, "no datanode has room for a chunk"));
+        return Err(refuse(ErrorKind::NoSpace, "no datanode has enough free space"));
     }
     let locations = placement.iter().map(|nodes| allocate(tx, client, replication, nodes)).collect::<Result<_, _>>()?;
     Ok(OpReply::Chunks(locations))
@@ -41,7 +41,7 @@ fn allocate(tx: &mut Tx<'_>, client: &Client<'_>, replication: u8, nodes: &[Node
     if nodes.iter().all(|node| duties.contains_key(node)) {
         // This answer is remembered, and the client must not ask for it again and again.
         let kind = if rules::hold(tx.view(), 1)? { ErrorKind::TooFewNodes } else { ErrorKind::Unavailable };
-        return Err(refuse(kind, "the nodes chosen for the chunk have just been taken out of service"));
+        return Err(refuse(kind, "the datanodes chosen for the chunk are no longer in service"));
     }
     nodes.retain(|node| !duties.contains_key(node));
     let nodes = &nodes[..];
@@ -53,7 +53,7 @@ fn allocate(tx: &mut Tx<'_>, client: &Client<'_>, replication: u8, nodes: &[Node
         })
         .collect::<Result<Vec<_>, Failure>>()?;
     if nodes.len() > usize::from(replication) || (1..nodes.len()).any(|i| nodes[..i].contains(&nodes[i])) {
-        return Err(refuse(ErrorKind::Unavailable, "the placement has too many nodes, or one twice"));
+        return Err(refuse(ErrorKind::Unavailable, "the placement has too many nodes or a duplicate node"));
     }
 
     let chunk = tx.totals.next_chunk;

@@ -57,7 +57,7 @@ pub(crate) fn apply(
         return Err(no_file(to.inode));
     };
     if source.inode == to.inode && source.offset < to.offset + len && to.offset < source.offset + len {
-        return Err(refuse(ErrorKind::InvalidArgument, "the ranges overlap"));
+        return Err(refuse(ErrorKind::InvalidArgument, "the source and destination ranges overlap"));
     }
 
     let mut done_bytes = shared_to - source.offset;
@@ -94,8 +94,9 @@ fn shareable(
         let may = match chunks.get(&extent.chunk) {
             Some(may) => *may,
             None => {
-                let row = rows::chunk(view, extent.chunk)?
-                    .ok_or_else(|| Fault(format!("an extent names chunk {}, which does not exist", extent.chunk)))?;
+                let row = rows::chunk(view, extent.chunk)?.ok_or_else(|| {
+                    Fault(format!("an extent refers to chunk {}, which does not exist", extent.chunk))
+                })?;
                 // Only its own session can see to it that an open chunk is synced.
                 let may = row.is_sealed() || row.state == ChunkState::Open { session };
                 chunks.insert(extent.chunk, may);

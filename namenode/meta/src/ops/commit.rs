@@ -68,7 +68,7 @@ fn require_bounds(chunk_commits: &[ChunkCommit], file_commits: &[FileCommit]) ->
     }
     let chunks: BTreeSet<ChunkId> = chunk_commits.iter().map(|commit| commit.chunk).collect();
     if chunks.len() != chunk_commits.len() {
-        return Err(refuse(ErrorKind::Malformed, "a chunk is committed twice"));
+        return Err(refuse(ErrorKind::Malformed, "the commit lists a chunk twice"));
     }
     Ok(())
 }
@@ -82,7 +82,8 @@ fn lengthen(tx: &mut Tx<'_>, session: SessionId, commit: &ChunkCommit) -> Result
         return Err(refuse(ErrorKind::StaleEpoch, message));
     }
     if commit.len < row.len || commit.len > CHUNK_MAX {
-        let message = format!("chunk {chunk} has {} bytes committed and cannot have {}", row.len, commit.len);
+        let message =
+            format!("the committed length of chunk {chunk} cannot change from {} to {} bytes", row.len, commit.len);
         return Err(refuse(ErrorKind::Malformed, message));
     }
     let named: BTreeSet<_> = commit.replicas.iter().collect();
@@ -90,15 +91,12 @@ fn lengthen(tx: &mut Tx<'_>, session: SessionId, commit: &ChunkCommit) -> Result
         || named.len() != commit.replicas.len()
         || commit.replicas.iter().any(|node| !row.replicas.contains(node))
     {
-        return Err(refuse(
-            ErrorKind::Malformed,
-            format!("the replicas of chunk {chunk} are not among those allocated"),
-        ));
+        return Err(refuse(ErrorKind::Malformed, format!("the commit lists invalid replicas for chunk {chunk}")));
     }
     // The bytes may have been acknowledged to an application by now, on the strength of so many copies.
     let required = usize::from(tx.config()?.min_copies).min(row.replicas.len());
     if named.len() < required {
-        let message = format!("chunk {chunk} would be left with {} replicas, and {required} are required", named.len());
+        let message = format!("chunk {chunk} would have {} replicas but needs {required}", named.len());
         return Err(refuse(ErrorKind::Malformed, message));
     }
     // Those left out count no more, which a seal writes down itself. They stay where they are until the others are sealed.
@@ -172,7 +170,7 @@ fn placed(tx: &Tx<'_>, session: SessionId, change: &FileChange<'_>, size_bytes: 
     for extent in change.extents {
         let end = extent.file_offset.checked_add(base).and_then(|start| start.checked_add(u64::from(extent.len)));
         if end.is_none_or(|end| end > FILE_MAX) {
-            return Err(refuse(ErrorKind::FileTooLarge, format!("a file has at most {FILE_MAX} bytes")));
+            return Err(refuse(ErrorKind::FileTooLarge, format!("file too large: the limit is {FILE_MAX} bytes")));
         }
         let extent = Extent { file_offset: base + extent.file_offset, ..*extent };
         // Those of one file mostly lie in one chunk.
@@ -182,7 +180,7 @@ fn placed(tx: &Tx<'_>, session: SessionId, change: &FileChange<'_>, size_bytes: 
         };
         known = Some((extent.chunk, committed));
         if !extent.is_sound() || extent.chunk_end() > committed {
-            return Err(refuse(ErrorKind::Malformed, format!("{extent:?} is not within committed bytes")));
+            return Err(refuse(ErrorKind::Malformed, format!("{extent:?} is outside the committed part of its chunk")));
         }
         found.push(extent);
     }

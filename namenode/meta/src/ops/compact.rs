@@ -24,10 +24,10 @@ pub(crate) fn begin(
         found.push(source(tx, *chunk, *epoch)?);
         let taken = |row: &CompactionRow| row.sources.iter().any(|(source, _)| source == chunk);
         if under_way.contains_key(chunk) || under_way.values().any(taken) {
-            return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} is in a compaction already")));
+            return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} is already being compacted")));
         }
         if sources[..i].iter().any(|(other, _)| other == chunk) {
-            return Err(refuse(ErrorKind::Malformed, format!("chunk {chunk} is named twice")));
+            return Err(refuse(ErrorKind::Malformed, format!("chunk {chunk} is listed twice")));
         }
     }
     let rows: Vec<&ChunkRow> = found.iter().collect();
@@ -37,7 +37,7 @@ pub(crate) fn begin(
     // What the sources have the new chunk has to have as well, so that nothing is on fewer disks than before.
     let needed = rows.iter().map(|row| row.replicas.len().min(usize::from(row.target))).max().unwrap_or(1);
     if nodes.len() < needed {
-        let message = format!("{} nodes for a chunk whose bytes have {needed} copies", nodes.len());
+        let message = format!("{} nodes were chosen, but the data needs {needed} replicas", nodes.len());
         return Err(refuse(ErrorKind::Unavailable, message));
     }
 
@@ -75,14 +75,14 @@ fn check_nodes(tx: &Tx<'_>, nodes: &[NodeId], target: u8) -> Result<(), Failure>
     let duties = rows::duties(tx.view())?;
     for (i, node) in nodes.iter().enumerate() {
         if nodes[..i].contains(node) {
-            return Err(refuse(ErrorKind::Malformed, format!("node {node} is chosen twice")));
+            return Err(refuse(ErrorKind::Malformed, format!("node {node} was chosen twice")));
         }
         if duties.contains_key(node) || rows::datanode(tx.view(), *node)?.is_none() {
             return Err(refuse(ErrorKind::Unavailable, format!("node {node} is not in service")));
         }
     }
     if nodes.is_empty() || nodes.len() > usize::from(target) {
-        return Err(refuse(ErrorKind::Malformed, format!("{} nodes for {target} copies", nodes.len())));
+        return Err(refuse(ErrorKind::Malformed, format!("{} nodes were chosen for {target} replicas", nodes.len())));
     }
     Ok(())
 }
@@ -91,7 +91,7 @@ pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64
     if extents.len() > RANGE_EXTENTS_MAX {
         return Err(refuse(ErrorKind::Malformed, "too many extents in one command"));
     }
-    let over = || refuse(ErrorKind::Stale, format!("chunk {chunk} is in no compaction"));
+    let over = || refuse(ErrorKind::Stale, format!("chunk {chunk} is not a compaction target"));
     let compaction = rows::compaction(tx.view(), chunk)?.ok_or_else(over)?;
     let row = rows::chunk(tx.view(), chunk)?.ok_or_else(over)?;
     let len = row.len;
@@ -111,7 +111,7 @@ pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64
         relocated += 1;
     }
     if relocated == 0 {
-        return Err(refuse(ErrorKind::Stale, "none of the extents names bytes that were gathered"));
+        return Err(refuse(ErrorKind::Stale, "none of the extents refers to the compacted data"));
     }
     usage.settle(tx)?;
     Ok(Reply::Done)
@@ -133,9 +133,9 @@ fn relocate_one(
     moved: &[Extent],
 ) -> Result<(), Failure> {
     let row = rows::inode(tx.view(), inode)?
-        .ok_or_else(|| Fault(format!("an extent belongs to inode {inode}, which is gone")))?;
+        .ok_or_else(|| Fault(format!("an extent belongs to inode {inode}, which does not exist")))?;
     let Content::File { replication, .. } = row.content else {
-        return Err(Fault(format!("inode {inode} has extents and is no file")).into());
+        return Err(Fault(format!("inode {inode} has extents but is not a regular file")).into());
     };
     // Joined with its neighbours it would be another extent, also where a snapshot has it and had other neighbours.
     if let ([moved], true) = (moved, tx.snapshots.is_some_and(|row| row.count > 0)) {
@@ -144,7 +144,7 @@ fn relocate_one(
     for new in moved {
         let grown = usage.write(tx, row.span(inode), replication, new, false)?;
         if grown != 0 {
-            return Err(Fault(format!("{extent:?} of inode {inode} changed the file when it was relocated")).into());
+            return Err(Fault(format!("relocating {extent:?} changed the content of inode {inode}")).into());
         }
     }
     Ok(())

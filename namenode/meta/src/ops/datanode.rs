@@ -26,18 +26,18 @@ pub(crate) fn put(tx: &mut Tx<'_>, node: NodeId, addr: SocketAddr) -> Result<Rep
 /// `before` is what the proposer saw: of two who change a duty at the same time, the second is refused.
 pub(crate) fn set_duty(tx: &mut Tx<'_>, node: NodeId, before: Duty, after: Duty) -> Result<Reply, Failure> {
     if rows::datanode(tx.view(), node)?.is_none() {
-        return Err(refuse(ErrorKind::NotFound, format!("there is no datanode {node}")));
+        return Err(refuse(ErrorKind::NotFound, format!("no such datanode: {node}")));
     }
     if rows::duty(tx.view(), node)? != before {
         return Err(refuse(
             ErrorKind::Unavailable,
-            format!("the duty of node {node} was just changed by somebody else"),
+            format!("another request has just changed the admin state of node {node}"),
         ));
     }
     duty::check_step(node, before, after)?;
     let leaves_nothing = matches!(after, Duty::Decommissioned { .. } | Duty::Removed { .. });
     if leaves_nothing && !rows::node_chunks(tx.view(), node, 1)?.is_empty() {
-        return Err(refuse(ErrorKind::NotEmpty, format!("node {node} still has chunks that count")));
+        return Err(refuse(ErrorKind::NotEmpty, format!("node {node} still holds replicas")));
     }
     match after {
         Duty::Serving => tx.delete(DutyRow::key(node)),
@@ -52,7 +52,10 @@ pub(crate) fn set_duty(tx: &mut Tx<'_>, node: NodeId, before: Duty, after: Duty)
 pub(crate) fn set_balance(tx: &mut Tx<'_>, balance: Balance) -> Result<Reply, Failure> {
     tx.config()?;
     if !(1..=BALANCE_POINTS_MAX).contains(&balance.points) {
-        let message = format!("datanodes may differ by 1 to {BALANCE_POINTS_MAX} points, not by {}", balance.points);
+        let message = format!(
+            "the threshold must be between 1 and {BALANCE_POINTS_MAX} percentage points, not {}",
+            balance.points
+        );
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
     tx.put(BalanceRow::key(), &BalanceRow(balance))?;

@@ -53,7 +53,7 @@ pub(super) fn range_end(offset: u64, len: u64) -> Result<u64, Failure> {
         return Err(refuse(ErrorKind::InvalidArgument, "the range is empty"));
     }
     let end = offset.checked_add(len).filter(|end| *end <= FILE_MAX);
-    end.ok_or_else(|| refuse(ErrorKind::FileTooLarge, format!("a file has at most {FILE_MAX} bytes")))
+    end.ok_or_else(|| refuse(ErrorKind::FileTooLarge, format!("file too large: the limit is {FILE_MAX} bytes")))
 }
 
 /// What every change of a file's content does to its attributes.

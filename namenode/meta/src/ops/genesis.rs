@@ -23,7 +23,7 @@ pub(crate) fn apply(
     key: &CapabilityKey,
 ) -> Result<Reply, Failure> {
     if tx.config.is_some() {
-        return Err(refuse(ErrorKind::Exists, "the cluster has been initialised before"));
+        return Err(refuse(ErrorKind::Exists, "the cluster is already initialised"));
     }
     if min_copies == 0 || min_copies > default_replication || default_replication > REPLICATION_MAX || lease_ms == 0 {
         let message = format!(
@@ -46,7 +46,7 @@ pub(crate) fn rotate_key(tx: &mut Tx<'_>, key: &CapabilityKey) -> Result<Reply, 
     tx.config()?;
     let CapabilityKeys(mut keys) = rows::capability_keys(tx.view())?;
     if keys.last().is_some_and(|newest| newest.number >= key.number) {
-        return Err(refuse(ErrorKind::InvalidArgument, "keys are numbered upwards"));
+        return Err(refuse(ErrorKind::InvalidArgument, "a new key must have a higher number than the current key"));
     }
     keys.push(key.clone());
     keys.drain(..keys.len().saturating_sub(KEYS_MAX));

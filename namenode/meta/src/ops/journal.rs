@@ -19,10 +19,10 @@ pub(crate) fn begin(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, chunk:
         return Err(refuse(ErrorKind::InvalidArgument, format!("inode {inode} is not a regular file")));
     }
     if let Some(JournalRow { chunk, .. }) = rows::journal(tx.view(), inode)? {
-        return Err(refuse(ErrorKind::Exists, format!("inode {inode} has a journal, chunk {chunk}")));
+        return Err(refuse(ErrorKind::Exists, format!("inode {inode} already has a journal (chunk {chunk})")));
     }
     if commit::open_chunk(tx, client.session, chunk)?.len > 0 {
-        return Err(refuse(ErrorKind::InvalidArgument, format!("chunk {chunk} is in use and can be no journal")));
+        return Err(refuse(ErrorKind::InvalidArgument, format!("chunk {chunk} is in use and cannot become a journal")));
     }
     tx.put(JournalRow::key(inode), &JournalRow { session: client.session, chunk })?;
     // Whoever remembers the file hears that it is no longer to be believed.
@@ -70,7 +70,7 @@ impl RollForward<'_> {
             return Err(refuse(ErrorKind::Private, format!("session {session} has not ended")));
         }
         if extents.len() > 4 * NOTED_RANGES_MAX || extents.iter().any(|extent| extent.chunk != chunk) {
-            return Err(refuse(ErrorKind::Malformed, "too many extents, or some that are not in the journal"));
+            return Err(refuse(ErrorKind::Malformed, "too many extents, or an extent outside the journal"));
         }
         let open = rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Open { session });
         if let Some(mut row) = open {

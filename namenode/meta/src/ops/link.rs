@@ -20,20 +20,20 @@ pub(crate) fn apply(
     let directory = tree::directory(tx.view(), parent)?;
     permission::require(tx.view(), parent, &directory, client.caller, permission::EXECUTE)?;
     if rows::dentry(tx.view(), parent, name)?.is_some() {
-        return Err(refuse(ErrorKind::Exists, format!("`{name}` exists")));
+        return Err(refuse(ErrorKind::Exists, format!("`{name}` already exists")));
     }
     trash::require_outside(tx, parent, &directory)?;
     permission::require_add(tx.view(), parent, &directory, client.caller)?;
 
     let mut row = tree::live_inode(tx.view(), inode)?;
     if row.is_directory() {
-        return Err(refuse(ErrorKind::NotPermitted, "a directory has one name only"));
+        return Err(refuse(ErrorKind::NotPermitted, "hard links to directories are not allowed"));
     }
     if row.nlink == 0 {
         return Err(refuse(ErrorKind::NotFound, "the file has been deleted"));
     }
     if row.nlink >= LINK_MAX {
-        return Err(refuse(ErrorKind::TooManyLinks, format!("the file has {LINK_MAX} names")));
+        return Err(refuse(ErrorKind::TooManyLinks, format!("too many links: the limit is {LINK_MAX}")));
     }
     row.nlink += 1;
     row.ctime = client.now;

@@ -29,7 +29,7 @@ pub(crate) fn lock(
         return delegate(tx, client.session, inode, &held);
     }
     if let Some(other) = locks::in_the_way(&held, client.session, claim).next() {
-        let message = format!("session {} has inode {inode} locked there", other.session);
+        let message = format!("session {} holds a conflicting lock on inode {inode}", other.session);
         return Err(refuse(ErrorKind::WouldBlock, message));
     }
     let own = own(&held, client.session, claim.owner);
@@ -51,7 +51,7 @@ pub(crate) fn require_there(view: &dyn View, inode: InodeId) -> Result<(), Failu
 /// Leaves the locks of a file to a session. Those that it has go: it knows them, and gives them back with the delegation.
 fn delegate(tx: &mut Tx<'_>, session: SessionId, inode: InodeId, held: &[Held]) -> Result<OpReply, Failure> {
     if let Some(other) = held.iter().find(|lock| lock.session != session) {
-        return Err(refuse(ErrorKind::WouldBlock, format!("session {} has locks on inode {inode}", other.session)));
+        return Err(refuse(ErrorKind::WouldBlock, format!("session {} holds locks on inode {inode}", other.session)));
     }
     for lock in held {
         tx.delete(LockRow::key(inode, session, lock.claim.owner, lock.claim.range.first));
@@ -118,7 +118,7 @@ fn require_sound(owner: LockOwner, range: &LockRange) -> Result<(), Failure> {
         LockSpace::Delegation => owner == LockOwner::DELEGATION && *range == LockRange::ALL,
     };
     if !sound {
-        return Err(refuse(ErrorKind::InvalidArgument, "not a range that can be locked"));
+        return Err(refuse(ErrorKind::InvalidArgument, "invalid lock range"));
     }
     Ok(())
 }
@@ -142,11 +142,11 @@ fn write(
     if added > removed && !held.iter().any(Held::is_delegation) {
         let all = rows::session_locks(tx.view(), session, ALL_INODES)?;
         if held.len() - removed + added > LOCKS_PER_INODE_MAX {
-            let message = format!("inode {inode} has {LOCKS_PER_INODE_MAX} locks already");
+            let message = format!("inode {inode} has reached the limit of {LOCKS_PER_INODE_MAX} locks");
             return Err(refuse(ErrorKind::NoLocks, message));
         }
         if all + (added - removed) as u64 > LOCKS_PER_SESSION_MAX {
-            let message = format!("session {session} has {LOCKS_PER_SESSION_MAX} locks already");
+            let message = format!("session {session} has reached the limit of {LOCKS_PER_SESSION_MAX} locks");
             return Err(refuse(ErrorKind::NoLocks, message));
         }
     }

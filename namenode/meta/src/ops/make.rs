@@ -46,7 +46,7 @@ impl Make<'_> {
             FileKind::Directory if wants_file => {
                 return Err(refuse(ErrorKind::IsADirectory, format!("`{}` is a directory", self.name)));
             }
-            _ => return Err(refuse(ErrorKind::Exists, format!("`{}` exists", self.name))),
+            _ => return Err(refuse(ErrorKind::Exists, format!("`{}` already exists", self.name))),
         }
         let row = tree::named_inode(tx.view(), entry)?;
         if let Some((read, write)) = self.open {
@@ -88,7 +88,7 @@ impl Make<'_> {
             None => {
                 let next = tx.totals.next_inode;
                 if next >= InodeId::LAST {
-                    return Err(refuse(ErrorKind::NoSpace, "there are no numbers left for new files"));
+                    return Err(refuse(ErrorKind::NoSpace, "the cluster has run out of inode numbers"));
                 }
                 tx.totals.next_inode = InodeId(next.0 + 1);
                 next
@@ -140,7 +140,7 @@ impl Make<'_> {
             NewNode::File => {
                 let replication = self.replication.unwrap_or(tx.config()?.default_replication);
                 if replication == 0 || replication > REPLICATION_MAX {
-                    let message = format!("a file has 1 to {REPLICATION_MAX} copies, not {replication}");
+                    let message = format!("replication must be between 1 and {REPLICATION_MAX}, not {replication}");
                     return Err(refuse(ErrorKind::InvalidArgument, message));
                 }
                 Content::File { size_bytes: 0, mapped_bytes: 0, replication }
@@ -151,7 +151,7 @@ impl Make<'_> {
                 private: self.private.then_some(client.session),
             },
             NewNode::Symlink(target) if target.is_empty() => {
-                return Err(refuse(ErrorKind::NotFound, "a symlink must lead somewhere"));
+                return Err(refuse(ErrorKind::NotFound, "the symlink's target is empty"));
             }
             NewNode::Symlink(target) if target.len() > PATH_MAX => {
                 return Err(refuse(ErrorKind::NameTooLong, "the symlink's target is too long"));
@@ -163,10 +163,10 @@ impl Make<'_> {
                     Content::Special { kind: *kind, rdev: *rdev }
                 }
                 FileKind::CharDevice | FileKind::BlockDevice => {
-                    return Err(refuse(ErrorKind::NotPermitted, "only root may make a device"));
+                    return Err(refuse(ErrorKind::NotPermitted, "only root may create a device node"));
                 }
                 FileKind::File | FileKind::Directory | FileKind::Symlink => {
-                    return Err(refuse(ErrorKind::InvalidArgument, "that is no special file"));
+                    return Err(refuse(ErrorKind::InvalidArgument, "invalid type for a special file"));
                 }
             },
         })

@@ -12,11 +12,11 @@ pub(crate) fn admit(tx: &mut Tx<'_>, node: NodeId, disk: u64) -> Result<Reply, F
     let NamenodeIds(mut ids) = rows::namenode_ids(tx.view())?;
     match ids.iter().find(|row| row.node == node) {
         Some(NamenodeIdRow { retired: true, .. }) => {
-            let text = format!("namenode {node} was removed from the group, and its number is not given again");
+            let text = format!("namenode {node} was removed from the group, and its ID cannot be reused");
             return Err(refuse(ErrorKind::InvalidArgument, text));
         }
         Some(row) if row.disk != disk => {
-            let text = format!("namenode {node} is known with another disk, and its number is not given again");
+            let text = format!("namenode {node} is registered to a different disk, and its ID cannot be reused");
             return Err(refuse(ErrorKind::InvalidArgument, text));
         }
         Some(_) => return Ok(Reply::Done),

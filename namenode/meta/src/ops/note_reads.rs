@@ -10,7 +10,7 @@ use crate::tx::{Failure, Tx, refuse};
 /// The leader has verified the grants. Neither ctime nor the version changes: no byte has.
 pub(crate) fn apply(tx: &mut Tx<'_>, reads: &[FileRead]) -> Result<OpReply, Failure> {
     if reads.len() > READS_MAX {
-        return Err(refuse(ErrorKind::Malformed, format!("more than {READS_MAX} reads at once")));
+        return Err(refuse(ErrorKind::Malformed, format!("more than {READS_MAX} access time updates in one request")));
     }
     for FileRead { inode, seen_ctime, at, .. } in reads {
         let Some(row) = rows::inode(tx.view(), *inode)? else { continue };

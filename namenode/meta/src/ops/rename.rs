@@ -37,7 +37,10 @@ impl Rename<'_> {
         self.require_may_leave(tx, client, &from_directory, from.inode, &moved)?;
         let Some(to) = to else {
             if self.mode == RenameMode::Exchange {
-                return Err(refuse(ErrorKind::NotFound, format!("there is no `{}` to exchange with", self.to_name)));
+                return Err(refuse(
+                    ErrorKind::NotFound,
+                    format!("cannot exchange with `{}`: no such file or directory", self.to_name),
+                ));
             }
             permission::require_add(tx.view(), self.to_parent, &to_directory, client.caller)?;
             self.shift(tx, client, &from)?;
@@ -46,7 +49,7 @@ impl Rename<'_> {
 
         let other = tree::named_inode(tx.view(), &to)?;
         match self.mode {
-            RenameMode::NoReplace => Err(refuse(ErrorKind::Exists, format!("`{}` exists", self.to_name))),
+            RenameMode::NoReplace => Err(refuse(ErrorKind::Exists, format!("`{}` already exists", self.to_name))),
             // Two names of one file: nothing to do, says POSIX, and both names stay.
             _ if from.inode == to.inode => Ok(OpReply::Removed { inode: None }),
             RenameMode::Exchange => {
@@ -65,7 +68,7 @@ impl Rename<'_> {
 
     /// No directory may come to lie below itself.
     fn require_no_cycle(&self, tx: &Tx<'_>, from: &DentryRow, to: Option<&DentryRow>) -> Result<(), Failure> {
-        let below_itself = || refuse(ErrorKind::InvalidArgument, "a directory cannot be moved below itself");
+        let below_itself = || refuse(ErrorKind::InvalidArgument, "cannot move a directory into itself");
         if from.kind == FileKind::Directory && lies_below(tx, self.to_parent, from.inode)? {
             return Err(below_itself());
         }
@@ -180,11 +183,11 @@ fn lies_below(tx: &Tx<'_>, mut directory: InodeId, ancestor: InodeId) -> Result<
             return Ok(false);
         }
         let Content::Directory { parent, .. } = tree::existing(tx.view(), directory)?.content else {
-            return Err(Fault(format!("inode {directory} is a parent and not a directory")));
+            return Err(Fault(format!("parent inode {directory} is not a directory")));
         };
         directory = parent;
     }
-    Err(Fault(format!("the parents of inode {directory} go round in a circle")))
+    Err(Fault(format!("the parents of inode {directory} form a cycle")))
 }
 
 /// The inode has a new name: its ctime, and `..` of a directory.

@@ -18,7 +18,7 @@ pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node:
     };
     require_sealed_at(&row, chunk, epoch)?;
     if row.len != len {
-        let message = format!("the copy of chunk {chunk} has {len} bytes, and {} are committed", row.len);
+        let message = format!("the new replica of chunk {chunk} has {len} bytes, but {} are committed", row.len);
         return Err(refuse(ErrorKind::StaleEpoch, message));
     }
     if rows::datanode(tx.view(), node)?.is_none() {
@@ -26,7 +26,10 @@ pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node:
     }
     // A copy that was ordered before the node was told to leave: it would have to be copied again.
     if duty::leaves(&rows::duty(tx.view(), node)?) && !row.replicas.contains(&node) {
-        return Err(refuse(ErrorKind::NotPermitted, format!("node {node} is to leave and takes no replicas")));
+        return Err(refuse(
+            ErrorKind::NotPermitted,
+            format!("node {node} is leaving the cluster and accepts no replicas"),
+        ));
     }
     if !row.replicas.contains(&node) {
         chunks::add_replica(tx, chunk, row, node)?;
@@ -62,12 +65,12 @@ pub(crate) fn cut(
     };
     require_sealed_at(&row, chunk, epoch)?;
     if len >= row.len {
-        let message = format!("chunk {chunk} has {} bytes: to end it at {len} cuts nothing off", row.len);
+        let message = format!("chunk {chunk} has {} bytes and cannot be shortened to {len}", row.len);
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
     let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
     if set(replicas) != set(&row.replicas) {
-        let message = format!("chunk {chunk} has other replicas than those that were judged");
+        let message = format!("the replicas of chunk {chunk} have changed since they were checked");
         return Err(refuse(ErrorKind::StaleEpoch, message));
     }
     chunks::cut(tx, chunk, &row, len)?;

@@ -11,7 +11,7 @@ use crate::view::Fault;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, count: u32) -> Result<OpReply, Failure> {
     if !(1..=RESERVE_MAX).contains(&count) {
-        let message = format!("a session has 1 to {RESERVE_MAX} numbers of inodes in reserve, not {count}");
+        let message = format!("a session can reserve 1 to {RESERVE_MAX} inode numbers, not {count}");
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
     let reserved = rows::session_inodes(tx.view(), client.session)?;
@@ -25,7 +25,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, count: u32) -> Result<
     let first = tx.totals.next_inode;
     let end = InodeId(first.0 + u64::from(count));
     if end > InodeId::LAST {
-        return Err(refuse(ErrorKind::NoSpace, "there are no numbers left for new files"));
+        return Err(refuse(ErrorKind::NoSpace, "the cluster has run out of inode numbers"));
     }
     tx.totals.next_inode = end;
     tx.put(SessionInodesRow::key(client.session, first), &SessionInodesRow { next: first, end })?;
@@ -35,7 +35,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, count: u32) -> Result<
 /// Uses up a number, and those below it that were reserved with it: none is ever used twice.
 pub(crate) fn take(tx: &mut Tx<'_>, session: SessionId, chosen: InodeId) -> Result<InodeId, Failure> {
     let Some((first, row)) = reserved_with(tx, session, chosen)? else {
-        let message = format!("session {session} has not reserved inode {chosen}, or has used it");
+        let message = format!("session {session} has not reserved inode {chosen}, or has already used it");
         return Err(refuse(ErrorKind::Malformed, message));
     };
     tx.taken_from = Some((session, first));

@@ -35,7 +35,7 @@ pub(crate) fn require_empty(tx: &Tx<'_>, directory: InodeId, row: &InodeRow, nam
     // Where there was never anything, nothing need be looked for.
     let was_used = !matches!(row.content, Content::Directory { next_cookie: FIRST_COOKIE, .. });
     match was_used && rows::has_entries(tx.view(), directory)? {
-        true => Err(refuse(ErrorKind::NotEmpty, format!("`{name}` is not empty"))),
+        true => Err(refuse(ErrorKind::NotEmpty, format!("directory `{name}` is not empty"))),
         false => Ok(()),
     }
 }

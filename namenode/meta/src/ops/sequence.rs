@@ -21,7 +21,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
     let mut grants = Vec::new();
     for (index, step) in steps.iter().enumerate() {
         if index < changes && !may_be_step(&step.op) || step.caller.groups.len() > GROUPS_MAX {
-            return Err(refuse(ErrorKind::Malformed, "this may not be part of a sequence"));
+            return Err(refuse(ErrorKind::Malformed, "this operation is not allowed in a sequence"));
         }
         let touched = Touched::by_op(&step.op);
         if let Some((inode, other)) = private::in_the_way(tx.view(), client.session, &touched)?.first() {

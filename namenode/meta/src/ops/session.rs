@@ -19,7 +19,7 @@ const DESCRIPTION_MAX: usize = 255;
 pub(crate) fn open(tx: &mut Tx<'_>, now: Timestamp, description: &str, holder: NodeId) -> Result<Reply, Failure> {
     let config = tx.config()?;
     if description.len() > DESCRIPTION_MAX {
-        let message = format!("a session's description has at most {DESCRIPTION_MAX} bytes");
+        let message = format!("the session description exceeds {DESCRIPTION_MAX} bytes");
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
     let session = tx.totals.next_session;
@@ -66,7 +66,7 @@ fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
             continue;
         }
         let row = rows::chunk(tx.view(), chunk)?
-            .ok_or_else(|| Fault(format!("session {session} has chunk {chunk} open, which does not exist")))?;
+            .ok_or_else(|| Fault(format!("session {session} lists open chunk {chunk}, which does not exist")))?;
         let replicas = row.replicas.clone();
         chunks::seal(tx, chunk, row, replicas)?;
     }

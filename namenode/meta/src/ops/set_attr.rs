@@ -59,7 +59,7 @@ fn change_owner(
         return Err(refuse(ErrorKind::NotPermitted, "only root may change the owner"));
     }
     if caller.uid != 0 && set.gid.is_some_and(|gid| gid != before.gid && !caller.in_group(gid)) {
-        return Err(refuse(ErrorKind::NotPermitted, "the caller is not in that group"));
+        return Err(refuse(ErrorKind::NotPermitted, "the caller is not a member of that group"));
     }
     row.uid = set.uid.unwrap_or(row.uid);
     row.gid = set.gid.unwrap_or(row.gid);
@@ -103,7 +103,10 @@ fn change_times(
             Some(SetTime::At(at)) => {
                 permission::require_owner(before, client.caller)?;
                 if at.nanos >= 1_000_000_000 {
-                    return Err(refuse(ErrorKind::InvalidArgument, "a second has fewer nanoseconds"));
+                    return Err(refuse(
+                        ErrorKind::InvalidArgument,
+                        "invalid timestamp: nanoseconds must be below 1,000,000,000",
+                    ));
                 }
                 *time = at;
             }
@@ -135,12 +138,12 @@ fn change_size(
     }
     let Content::File { size_bytes, mapped_bytes, .. } = &mut row.content else {
         return Err(match row.is_directory() {
-            true => refuse(ErrorKind::IsADirectory, "a directory has no size to set"),
-            false => refuse(ErrorKind::InvalidArgument, "only a regular file has a size to set"),
+            true => refuse(ErrorKind::IsADirectory, "cannot truncate a directory"),
+            false => refuse(ErrorKind::InvalidArgument, "only regular files can be truncated"),
         });
     };
     if new_size_bytes > FILE_MAX {
-        return Err(refuse(ErrorKind::FileTooLarge, format!("a file has at most {FILE_MAX} bytes")));
+        return Err(refuse(ErrorKind::FileTooLarge, format!("file too large: the limit is {FILE_MAX} bytes")));
     }
     if new_size_bytes < *size_bytes {
         let (mut usage, file) = (Usage::default(), FileSpan { inode, size_bytes: *size_bytes });
@@ -199,10 +202,10 @@ fn change_replication(
 ) -> Result<(), Failure> {
     permission::require_owner(row, client.caller)?;
     let Content::File { replication, .. } = &mut row.content else {
-        return Err(refuse(ErrorKind::InvalidArgument, "only a regular file has copies"));
+        return Err(refuse(ErrorKind::InvalidArgument, "replication can only be set on regular files"));
     };
     if wanted == 0 || wanted > REPLICATION_MAX {
-        let message = format!("a file has 1 to {REPLICATION_MAX} copies, not {wanted}");
+        let message = format!("replication must be between 1 and {REPLICATION_MAX}, not {wanted}");
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
     *replication = wanted;

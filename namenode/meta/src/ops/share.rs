@@ -13,7 +13,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, inodes: &[InodeId]) ->
     if inodes.len() > SEQUENCE_MAX {
         return Err(refuse(
             ErrorKind::Malformed,
-            format!("more than {SEQUENCE_MAX} directories and files to share at once"),
+            format!("cannot share more than {SEQUENCE_MAX} directories and files in one request"),
         ));
     }
     for inode in inodes {

@@ -27,11 +27,14 @@ pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Resul
     if rows::dentry(tx.view(), before.directory, name)?.is_some() {
         return match rows::snapshot_of(tx.view(), name, *mark)? {
             Some(_) => Ok(Reply::Done),
-            None => Err(refuse(ErrorKind::Exists, format!("there is a snapshot `{name}`"))),
+            None => Err(refuse(ErrorKind::Exists, format!("snapshot `{name}` already exists"))),
         };
     }
     if before.count >= SNAPSHOTS_MAX || before.last == SnapshotId::LAST {
-        return Err(refuse(ErrorKind::TooBig, format!("there are {} snapshots: remove one first", before.count)));
+        return Err(refuse(
+            ErrorKind::TooBig,
+            format!("the limit of {} snapshots has been reached; remove one first", before.count),
+        ));
     }
     if let Some((inode, journal)) = rows::journals(tx.view())?.first().filter(|_| !anyway) {
         return Err(private::refusal(*inode, journal.session));
@@ -47,7 +50,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Resul
 fn begin(tx: &mut Tx<'_>, now: Timestamp) -> Result<SnapshotsRow, Failure> {
     let name = past::directory_name()?;
     if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
-        let message = format!("`/{name}` is something else: give it another name first");
+        let message = format!("`/{name}` already exists and this feature needs the name; rename it first");
         return Err(refuse(ErrorKind::Exists, message));
     }
     let directory = tx.totals.next_inode;
@@ -62,13 +65,12 @@ fn begin(tx: &mut Tx<'_>, now: Timestamp) -> Result<SnapshotsRow, Failure> {
 }
 
 pub(crate) fn remove(tx: &mut Tx<'_>, now: Timestamp, name: &Name) -> Result<Reply, Failure> {
-    let missing = || refuse(ErrorKind::NotFound, format!("there is no snapshot `{name}`"));
+    let missing = || refuse(ErrorKind::NotFound, format!("no such snapshot: `{name}`"));
     let before = tx.snapshots.ok_or_else(missing)?;
     let entry = rows::dentry(tx.view(), before.directory, name)?.ok_or_else(missing)?;
-    let (snapshot, _) = entry
-        .inode
-        .snapshot()
-        .ok_or_else(|| Fault(format!("the snapshot `{name}` leads to inode {}, which is in none", entry.inode)))?;
+    let (snapshot, _) = entry.inode.snapshot().ok_or_else(|| {
+        Fault(format!("snapshot `{name}` refers to inode {}, which is not in a snapshot", entry.inode))
+    })?;
     tree::remove(tx, before.directory, name, &entry, now)?;
     tx.delete(SnapshotRow::key(snapshot));
     let newest = rows::snapshots(tx.view())?.last().map_or(SnapshotId(0), |(snapshot, _)| *snapshot);
@@ -123,13 +125,13 @@ pub(crate) fn require_present(tx: &Tx<'_>, op: &Op, touched: &Touched<'_>) -> Re
     };
     let mut all = changed.iter().chain(&touched.bytes).chain(touched.names.iter().map(|(parent, _)| parent));
     if all.any(|inode| inode.snapshot().is_some()) {
-        return Err(refuse(ErrorKind::ReadOnly, "what is in a snapshot does not change"));
+        return Err(refuse(ErrorKind::ReadOnly, "snapshots are read-only"));
     }
     let is_own = |(parent, name): &(InodeId, &Name)| {
         *parent == row.directory || (*parent == InodeId::ROOT && name.as_bytes() == SnapshotId::DIRECTORY.as_bytes())
     };
     match touched.names.iter().any(is_own) {
-        true => Err(refuse(ErrorKind::NotPermitted, "snapshots are taken and removed with `dfs snapshot`")),
+        true => Err(refuse(ErrorKind::NotPermitted, "use `dfs snapshot` to create and remove snapshots")),
         false => Ok(()),
     }
 }

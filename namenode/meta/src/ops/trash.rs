@@ -19,14 +19,14 @@ use crate::{trash, tree};
 pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Reply, Failure> {
     tx.config()?;
     if wanted.keep_s > TRASH_KEEP_MAX_S {
-        let message = format!("what is removed is kept for {} days at most", TRASH_KEEP_MAX_S / 86_400);
+        let message = format!("the trash can keep files for at most {} days", TRASH_KEEP_MAX_S / 86_400);
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
     let mut directory = directory(tx);
     if directory.is_none() && wanted.keep_s > 0 {
         let name = trash::name()?;
         if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
-            let message = format!("`/{name}` is something else: give it another name first");
+            let message = format!("`/{name}` already exists and this feature needs the name; rename it first");
             return Err(refuse(ErrorKind::Exists, message));
         }
         directory = Some(make_directory(tx, InodeId::ROOT, &name, 0o755, 0, now)?);
@@ -40,7 +40,9 @@ pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Repl
 /// Refuses to remove or rename the trash itself. It goes when it is off and empty.
 pub(crate) fn require_other(tx: &Tx<'_>, inode: InodeId) -> Result<(), Failure> {
     match directory(tx) == Some(inode) {
-        true => Err(refuse(ErrorKind::NotPermitted, "this is the trash: `dfs trash keep 0` removes it")),
+        true => {
+            Err(refuse(ErrorKind::NotPermitted, "this is the trash directory; use `dfs trash keep 0` to remove it"))
+        }
         false => Ok(()),
     }
 }
@@ -50,7 +52,7 @@ pub(crate) fn require_other(tx: &Tx<'_>, inode: InodeId) -> Result<(), Failure> 
 pub(crate) fn require_outside(tx: &Tx<'_>, parent: InodeId, row: &InodeRow) -> Result<(), Failure> {
     let (Some(trash), Content::Directory { parent: above, .. }) = (directory(tx), &row.content) else { return Ok(()) };
     if parent == trash || *above == trash {
-        return Err(refuse(ErrorKind::NotPermitted, "only what is removed gets into the trash"));
+        return Err(refuse(ErrorKind::NotPermitted, "cannot create or move files into the trash; remove them instead"));
     }
     match is_bin(tx, *above, trash)? {
         true => Err(refuse(ErrorKind::Stale, format!("directory {parent} was removed"))),
@@ -131,7 +133,8 @@ fn is_bin(tx: &Tx<'_>, inode: InodeId, trash: InodeId) -> Result<bool, Fault> {
 
 /// Where removed things of this owner are: nobody else but root can look into it.
 fn bin(tx: &mut Tx<'_>, trash: InodeId, uid: u32, now: Timestamp) -> Result<InodeId, Fault> {
-    let name = Name::new(uid.to_string()).map_err(|error| Fault(format!("a directory of the trash: {error}")))?;
+    let name =
+        Name::new(uid.to_string()).map_err(|error| Fault(format!("invalid name for a trash directory: {error}")))?;
     match rows::dentry(tx.view(), trash, &name)? {
         Some(entry) => Ok(entry.inode),
         None => make_directory(tx, trash, &name, 0o700, uid, now),

@@ -30,11 +30,13 @@ pub(crate) fn set(
     }
     permission::require_xattr(tx.view(), inode, &row, client.caller, space, WRITE)?;
     if name.as_bytes() == CAPABILITY && !is_capability(value.as_bytes()) {
-        return Err(refuse(ErrorKind::InvalidArgument, "not a file capability"));
+        return Err(refuse(ErrorKind::InvalidArgument, "invalid file capability"));
     }
     let is_there = rows::xattr(tx.view(), inode, name)?.is_some();
     match (mode, is_there) {
-        (XattrMode::Create, true) => return Err(refuse(ErrorKind::Exists, format!("`{name}` is there already"))),
+        (XattrMode::Create, true) => {
+            return Err(refuse(ErrorKind::Exists, format!("attribute `{name}` already exists")));
+        }
         (XattrMode::Replace, false) => return Err(missing(name)),
         _ => {}
     }
@@ -73,11 +75,11 @@ fn set_acl(
     acl: Option<Acl>,
 ) -> Result<(), Failure> {
     if row.kind() == FileKind::Symlink {
-        return Err(refuse(ErrorKind::NotSupported, "a symlink has no ACL"));
+        return Err(refuse(ErrorKind::NotSupported, "symlinks do not support ACLs"));
     }
     if which == Which::Default && !row.is_directory() {
         return match acl {
-            Some(_) => Err(refuse(ErrorKind::AccessDenied, "only a directory has a default ACL")),
+            Some(_) => Err(refuse(ErrorKind::AccessDenied, "only directories can have a default ACL")),
             None => Ok(()),
         };
     }
@@ -103,7 +105,7 @@ fn changed(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, row: InodeRow) 
 }
 
 fn missing(name: &XattrName) -> Failure {
-    refuse(ErrorKind::NoAttribute, format!("there is no attribute `{name}`"))
+    refuse(ErrorKind::NoAttribute, format!("no such attribute: `{name}`"))
 }
 
 /// The two forms that Linux stores: version 2, and version 3 with the user id of a namespace's root.

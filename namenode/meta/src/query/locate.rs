@@ -74,7 +74,7 @@ pub(super) fn locate_granted(
     let row = tree::live_inode(view, inode)?;
     let range = offset..offset.saturating_add(len);
     let map = map_of(view, asker, nodes, inode, &row, range, LOCATE_EXTENTS_MAX)?;
-    map.map(Answer::Map).ok_or_else(|| refuse(ErrorKind::InvalidArgument, "only a regular file has a map"))
+    map.map(Answer::Map).ok_or_else(|| refuse(ErrorKind::InvalidArgument, "not a regular file"))
 }
 
 /// What whoever has just opened the file to read it would ask next: where its front is, and of a small file all of it.
@@ -119,7 +119,7 @@ fn map_of(
     let mut chunks = Vec::with_capacity(ids.len());
     for chunk in ids {
         let found = rows::chunk(view, chunk)?
-            .ok_or_else(|| Fault(format!("inode {inode} names chunk {chunk}, which does not exist")))?;
+            .ok_or_else(|| Fault(format!("inode {inode} refers to chunk {chunk}, which does not exist")))?;
         let capability = sign(keys.newest()?, asker, chunk, access_to(asker, &found));
         chunks.push(location(view, nodes, chunk, &found, capability)?);
     }
@@ -137,7 +137,7 @@ pub(super) fn locate_chunks(
     chunks: &[ChunkId],
 ) -> Result<Answer, Failure> {
     if chunks.len() > CHUNKS_MAX {
-        return Err(refuse(ErrorKind::Malformed, format!("more than {CHUNKS_MAX} chunks asked for")));
+        return Err(refuse(ErrorKind::Malformed, format!("more than {CHUNKS_MAX} chunks in one request")));
     }
     let keys = rows::capability_keys(view)?;
     let allows = |write| grant.check(&keys.0, inode, asker.session, write);

@@ -33,7 +33,7 @@ pub(super) fn answer(
     query: &Query,
 ) -> Result<Answer, Failure> {
     let Some((inode, (snapshot, own))) = query.inode().and_then(|inode| Some((inode, inode.snapshot()?))) else {
-        return Err(Fault("a question about no snapshot was taken for one".into()).into());
+        return Err(Fault("a query outside any snapshot was handled as a snapshot query".into()).into());
     };
     let past = Past::open(view, snapshot)?;
     let seen = Seen { view, snapshot };
@@ -81,12 +81,12 @@ pub(super) fn answer(
         Query::TestLock { claim, .. } => test_lock(view, asker, inode, claim),
         Query::GetXattr { name, .. } => xattrs::get(&past, asker, own, name),
         Query::ListXattrs { .. } => xattrs::list(&past, asker, own),
-        Query::StatFs => Err(refuse(ErrorKind::InvalidArgument, "this is no question about an inode")),
+        Query::StatFs => Err(refuse(ErrorKind::InvalidArgument, "the query does not refer to an inode")),
     }
 }
 
 fn unchanging() -> Failure {
-    refuse(ErrorKind::ReadOnly, "what is in a snapshot does not change")
+    refuse(ErrorKind::ReadOnly, "snapshots are read-only")
 }
 
 /// Gives inodes in answers the numbers under which they are seen in the snapshot.
@@ -103,13 +103,13 @@ impl Seen<'_> {
     fn attr_in(&self, answer: Answer) -> Result<Answer, Failure> {
         match answer {
             Answer::Attr(attr) => Ok(Answer::Attr(self.attr(attr))),
-            _ => Err(Fault("a question about attributes was answered with something else".into()).into()),
+            _ => Err(Fault("unexpected answer to an attribute query".into()).into()),
         }
     }
 
     fn page(&self, directory: InodeId, answer: Answer) -> Result<Answer, Failure> {
         let Answer::Page(DirPage { parent, mut entries, end }) = answer else {
-            return Err(Fault("a listing was answered with something else".into()).into());
+            return Err(Fault("unexpected answer to a directory listing".into()).into());
         };
         for entry in &mut entries {
             entry.inode = entry.inode.in_snapshot(self.snapshot);

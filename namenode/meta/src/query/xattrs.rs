@@ -15,14 +15,14 @@ pub(super) fn get(view: &dyn View, asker: &Asker<'_>, inode: InodeId, name: &Xat
     let space = Namespace::of(name)?;
     let row = tree::live_inode(view, inode)?;
     if matches!(space, Namespace::Acl(_)) && row.kind() == FileKind::Symlink {
-        return Err(refuse(ErrorKind::NotSupported, "a symlink has no ACL"));
+        return Err(refuse(ErrorKind::NotSupported, "symlinks do not support ACLs"));
     }
     permission::require_xattr(view, inode, &row, asker.caller, space, READ)?;
     let found = match row.xattrs.contains(name.kind()) {
         true => rows::xattr(view, inode, name)?,
         false => None,
     };
-    let found = found.ok_or_else(|| refuse(ErrorKind::NoAttribute, format!("there is no attribute `{name}`")))?;
+    let found = found.ok_or_else(|| refuse(ErrorKind::NoAttribute, format!("no such attribute: `{name}`")))?;
     Ok(Answer::Xattr(found.value))
 }
 

@@ -24,7 +24,7 @@ pub fn check(
         let alone = moves.iter().filter(|other| other.chunk == copy.chunk).count() == 1
             && !chunks.iter().any(|chunk| chunk.chunk == copy.chunk);
         let chunk = movable.iter().find(|chunk| chunk.chunk == copy.chunk).filter(|_| alone);
-        let chunk = chunk.ok_or_else(|| format!("chunk {} is not among those to move, or not alone", copy.chunk))?;
+        let chunk = chunk.ok_or_else(|| format!("chunk {} is not movable or has other work planned", copy.chunk))?;
         check_move(chunk, nodes, copy).map_err(|what| format!("chunk {}: {what}", chunk.chunk))?;
     }
     let at_rest = copies.is_empty()
@@ -34,7 +34,7 @@ pub fn check(
     if at_rest {
         check_levels(&moves, movable, nodes, policy)?;
     } else if moves.iter().any(|copy| copy.why == Risk::Uneven) && policy.uneven_above.is_none() {
-        return Err("moving is off".into());
+        return Err("balancing is disabled".into());
     }
     for chunk in chunks {
         let copies: Vec<_> = copies.iter().copied().filter(|copy| copy.chunk == chunk.chunk).collect();
@@ -44,7 +44,7 @@ pub fn check(
         let cuts: Vec<_> = plan.cuts.iter().filter(|cut| cut.chunk == chunk.chunk).collect();
         let alone = copies.is_empty() && drops.is_empty();
         if cuts.len() > usize::from(alone) {
-            return Err(format!("chunk {}: something else is done to a chunk that is cut", chunk.chunk));
+            return Err(format!("chunk {} is being shortened and has other work planned", chunk.chunk));
         }
         cuts.iter().try_for_each(|cut| check_cut(chunk, nodes, cut)).map_err(|what| format!("{cuts:?}: {what}"))?;
     }
@@ -55,13 +55,13 @@ pub fn check(
         .chain(plan.drops.iter().map(|drop| drop.chunk))
         .chain(plan.cuts.iter().map(|cut| cut.chunk));
     if let Some(stray) = named.into_iter().find(|chunk| !known.contains(chunk)) {
-        return Err(format!("chunk {stray} is not among those to plan for"));
+        return Err(format!("chunk {stray} was not in the planner's input"));
     }
     if plan.drops.len() > policy.drops_per_pass as usize {
-        return Err(format!("{} replicas are dropped at once", plan.drops.len()));
+        return Err(format!("too many replicas dropped in one pass: {}", plan.drops.len()));
     }
     if plan.cuts.len() > policy.drops_per_pass as usize {
-        return Err(format!("{} chunks are cut at once", plan.cuts.len()));
+        return Err(format!("too many chunks shortened in one pass: {}", plan.cuts.len()));
     }
     check_budgets(plan, chunks, policy)
 }
@@ -71,7 +71,7 @@ pub fn check(
 fn check_levels(moves: &[&CopyPlan], movable: &[ChunkView], nodes: &[NodeView], policy: &Policy) -> Result<(), String> {
     let mut nodes = nodes.to_vec();
     for copy in moves {
-        let above = policy.uneven_above.ok_or("moving is off")?;
+        let above = policy.uneven_above.ok_or("balancing is disabled")?;
         let holders = movable.iter().find(|chunk| chunk.chunk == copy.chunk).map(|chunk| &chunk.replicas);
         let all: Vec<NodeId> = holders.into_iter().flatten().chain([&copy.target]).copied().collect();
         let place = |node: &NodeId| nodes.iter().position(|view| view.node == *node);
@@ -81,12 +81,13 @@ fn check_levels(moves: &[&CopyPlan], movable: &[ChunkView], nodes: &[NodeView], 
         };
         let from = all.iter().filter_map(place);
         let from = from.max_by_key(|at| (Reverse(left(at)), Share::used(&nodes[*at]), nodes[*at].node));
-        let (from, to) = (from.ok_or("nobody has it")?, place(&copy.target).ok_or("the target is not known")?);
+        let (from, to) =
+            (from.ok_or("no node has the chunk")?, place(&copy.target).ok_or("the target node is unknown")?);
         let apart = Share::used(&nodes[from]).above(Share::used(&nodes[to]));
         nodes[from].free_bytes += u64::from(copy.len);
         nodes[to].free_bytes = nodes[to].free_bytes.saturating_sub(u64::from(copy.len));
         if apart <= above || Share::used(&nodes[from]) < Share::used(&nodes[to]) {
-            return Err(format!("chunk {} moves between nodes that are even enough, {apart:?}", copy.chunk));
+            return Err(format!("chunk {} moves between balanced nodes ({apart:?} apart)", copy.chunk));
         }
     }
     Ok(())
@@ -99,22 +100,22 @@ fn check_move(chunk: &ChunkView, nodes: &[NodeView], copy: &CopyPlan) -> Result<
         part.find(|view| view.node == node)
     };
     if (copy.epoch, copy.len) != (chunk.epoch, chunk.len) {
-        return Err("the copy is of another state of the chunk".into());
+        return Err("the copy has a different epoch or length than the chunk".into());
     }
     let whole = chunk.replicas.len() == usize::from(chunk.target)
         && chunk.replicas.iter().all(|node| part(*node).is_some())
         && [&chunk.bad, &chunk.leaving, &chunk.unproven, &chunk.busy].iter().all(|nodes| nodes.is_empty())
         && chunk.in_flight.is_empty();
     if !whole {
-        return Err("something else is to be done to it".into());
+        return Err("the chunk needs other repair work first".into());
     }
     if copy.sources.is_empty() || copy.sources.iter().any(|node| !chunk.replicas.contains(node)) {
-        return Err(format!("sources {:?} do not all hold it", copy.sources));
+        return Err(format!("sources {:?} do not all have the chunk", copy.sources));
     }
     let target = part(copy.target).filter(|_| !chunk.replicas.contains(&copy.target));
-    let target = target.ok_or_else(|| format!("node {} has it, or takes no copies", copy.target))?;
+    let target = target.ok_or_else(|| format!("node {} already has the chunk or accepts no replicas", copy.target))?;
     if target.free_bytes < u64::from(chunk.len) {
-        return Err(format!("node {} has no room for it", copy.target));
+        return Err(format!("node {} does not have enough free space", copy.target));
     }
     // The replica goes without which the others are furthest apart.
     let near = |without: Option<NodeId>| {
@@ -124,7 +125,7 @@ fn check_move(chunk: &ChunkView, nodes: &[NodeView], copy: &CopyPlan) -> Result<
     let after = chunk.replicas.iter().map(|node| near(Some(*node))).min();
     let before = near(Some(copy.target));
     if after > Some(before) || copy.why == Risk::Crowded && after == Some(before) {
-        return Err(format!("its copies were {before:?} near to each other, and would be {after:?}"));
+        return Err(format!("the move does not improve the spread of replicas: {before:?} before, {after:?} after"));
     }
     Ok(())
 }
@@ -142,10 +143,10 @@ fn pairs_with_much_in_common(holders: &[NodeId], nodes: &[NodeView]) -> (usize, 
 fn check_cut(chunk: &ChunkView, nodes: &[NodeView], cut: &CutPlan) -> Result<(), String> {
     let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
     if cut.epoch != chunk.epoch || cut.len >= chunk.len || set(&cut.replicas) != set(&chunk.replicas) {
-        return Err("the cut is of another state of the chunk".into());
+        return Err("the plan to shorten the chunk does not match its state".into());
     }
     if !chunk.in_flight.is_empty() {
-        return Err("a copy may turn out whole".into());
+        return Err("a copy in progress may turn out to be complete".into());
     }
     let mut longest = None;
     for node in &chunk.replicas {
@@ -155,12 +156,13 @@ fn check_cut(chunk: &ChunkView, nodes: &[NodeView], cut: &CutPlan) -> Result<(),
             continue;
         }
         if !live || !view.is_some_and(|view| view.scanned) {
-            return Err(format!("node {node} may have the end, and cannot be asked"));
+            return Err(format!("node {node} may have the end of the chunk but is unavailable"));
         }
         if !chunk.bad.contains(node) {
-            return Err(format!("node {node} has said nothing of its replica"));
+            return Err(format!("node {node} has not reported on its replica"));
         }
-        let has = chunk.short.get(node).ok_or_else(|| format!("node {node} may have frames behind the damage"))?;
+        let has =
+            chunk.short.get(node).ok_or_else(|| format!("node {node} may have intact frames after the damage"))?;
         longest = longest.max(Some(*has));
     }
     if longest != Some(cut.len) {
@@ -178,25 +180,25 @@ fn check_copies(chunk: &ChunkView, nodes: &[NodeView], copies: &[&CopyPlan]) -> 
     let mut targets = BTreeSet::new();
     for copy in copies {
         if (copy.epoch, copy.len) != (chunk.epoch, chunk.len) {
-            return Err("the copy is of another state of the chunk".into());
+            return Err("the copy has a different epoch or length than the chunk".into());
         }
         if copy.sources.is_empty() || copy.sources.iter().any(|node| !source(*node)) {
             return Err(format!("sources {:?} are not all live holders of good replicas", copy.sources));
         }
         let target = nodes.iter().find(|view| view.node == copy.target);
         if !target.is_some_and(|view| view.writable && view.liveness == Liveness::Live) {
-            return Err(format!("node {} takes no copies", copy.target));
+            return Err(format!("node {} accepts no replicas", copy.target));
         }
         let taken = chunk.replicas.contains(&copy.target)
             || chunk.busy.contains(&copy.target)
             || chunk.in_flight.iter().any(|flight| flight.target == copy.target);
         if taken || !targets.insert(copy.target) {
-            return Err(format!("node {} has or gets the chunk already", copy.target));
+            return Err(format!("node {} already has the chunk or is receiving it", copy.target));
         }
     }
     let good = chunk.replicas.iter().filter(|node| good_source(**node) && !chunk.leaving.contains(node)).count();
     if !copies.is_empty() && good + chunk.in_flight.len() + copies.len() > usize::from(chunk.target) {
-        return Err("more copies are made than wanted".into());
+        return Err("the plan exceeds the replication target".into());
     }
     Ok(())
 }
@@ -207,7 +209,7 @@ fn check_drops(chunk: &ChunkView, nodes: &[NodeView], drops: &[&DropPlan]) -> Re
         return Err("a replica is dropped twice".into());
     }
     if drops.iter().any(|drop| drop.epoch != chunk.epoch || !chunk.replicas.contains(&drop.node)) {
-        return Err("a replica is dropped that does not count".into());
+        return Err("the plan drops a replica that the chunk does not list".into());
     }
     let confirmed =
         |node: NodeId| nodes.iter().any(|view| view.node == node && view.liveness == Liveness::Live && view.scanned);
@@ -218,11 +220,11 @@ fn check_drops(chunk: &ChunkView, nodes: &[NodeView], drops: &[&DropPlan]) -> Re
         .filter(|node| !chunk.leaving.contains(node) && !chunk.unproven.contains(node))
         .count();
     if !drops.is_empty() && remaining == 0 {
-        return Err("no good copy would remain".into());
+        return Err("no healthy replica would remain".into());
     }
     let drops_unharmed = drops.iter().any(|drop| !chunk.bad.contains(&drop.node));
     if drops_unharmed && remaining < usize::from(chunk.target) {
-        return Err(format!("{remaining} good copies would remain of {} wanted", chunk.target));
+        return Err(format!("only {remaining} of {} replicas would remain", chunk.target));
     }
     Ok(())
 }
@@ -260,7 +262,7 @@ fn check_budgets(plan: &Plan, chunks: &[ChunkView], policy: &Policy) -> Result<(
             (false, false) => policy.urgent_copies_out_per_node,
         };
         if planned && *copies > limit {
-            return Err(format!("node {node} has {copies} copies at a time, and {limit} are allowed"));
+            return Err(format!("node {node} has {copies} concurrent copies; the limit is {limit}"));
         }
     }
     Ok(())

@@ -122,8 +122,8 @@ fn budgets_hold_and_one_copy_left_has_a_larger_one() {
     let ordinary = planned(&many, &nodes(4, &[(1, Liveness::Dead)]));
     assert_eq!(ordinary.copies.len(), 2);
     assert_eq!(ordinary.waits.len(), 18);
-    assert_eq!(ordinary.waits[0].reason.to_string(), "budget of node 4 used up");
-    assert_eq!(ordinary.wait_summary(), [("budget of node 4 used up".to_string(), 18)]);
+    assert_eq!(ordinary.waits[0].reason.to_string(), "node 4 is at its limit of concurrent copies");
+    assert_eq!(ordinary.wait_summary(), [("node 4 is at its limit of concurrent copies".to_string(), 18)]);
     let urgent = planned(&many, &nodes(4, &[(1, Liveness::Dead), (2, Liveness::Dead)]));
     assert_eq!(urgent.copies.len(), 8);
 }
@@ -147,7 +147,7 @@ fn a_chunk_without_a_live_copy_waits_and_loses_nothing() {
     let plan = planned(&[chunk(1, &[1, 2, 3])], &nodes(6, &dead));
     assert_eq!((copies(&plan), drops(&plan)), (vec![], vec![]));
     assert_eq!(reasons(&plan), [(1, Reason::NoLiveSource)]);
-    assert_eq!(plan.waits[0].reason.to_string(), "no live source");
+    assert_eq!(plan.waits[0].reason.to_string(), "no live replica to copy from");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_node_that_left_in_order_gets_time_to_come_back() {
     let mut nodes = nodes(5, &[(1, Liveness::Leaving)]);
     let waits = planned(&[chunk(1, &[1, 2, 3])], &nodes);
     assert_eq!((copies(&waits), reasons(&waits)), (vec![], vec![(1, Reason::LeftInOrder(NodeId(1)))]));
-    assert_eq!(waits.waits[0].reason.to_string(), "node 1 left in order, back-copy waits");
+    assert_eq!(waits.waits[0].reason.to_string(), "node 1 shut down cleanly and may return");
     nodes[0].since_ms = Policy::default().leaving_grace_ms;
     assert_eq!(copies(&planned(&[chunk(1, &[1, 2, 3])], &nodes)).len(), 1);
 }

@@ -44,7 +44,7 @@ impl CapabilityKeys {
 
     /// The key to sign with.
     pub fn newest(&self) -> Result<&CapabilityKey, Fault> {
-        self.0.last().ok_or_else(|| Fault("there is no capability key".into()))
+        self.0.last().ok_or_else(|| Fault("the capability key is missing".into()))
     }
 }
 

@@ -282,7 +282,7 @@ impl ExtentRow {
     pub(crate) fn extent(self, file_end: u64) -> Result<Extent, Fault> {
         let file_offset = file_end
             .checked_sub(u64::from(self.len))
-            .ok_or_else(|| Fault(format!("an extent of {} bytes ends at {file_end}", self.len)))?;
+            .ok_or_else(|| Fault(format!("an extent of {} bytes cannot end at offset {file_end}", self.len)))?;
         Ok(Extent { file_offset, chunk: self.chunk, chunk_offset: self.chunk_offset, len: self.len })
     }
 }

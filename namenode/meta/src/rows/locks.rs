@@ -47,7 +47,7 @@ impl LockRow {
             Some(0) => LockSpace::Range,
             Some(1) => LockSpace::Whole,
             Some(2) => LockSpace::Delegation,
-            _ => return Err(Fault(format!("lock key {key:02x?} names no kind of lock"))),
+            _ => return Err(Fault(format!("lock key {key:02x?} has an unknown lock type"))),
         };
         let owner = LockOwner { space, number: number(17)? };
         let range = LockRange { first: number(25)?, last: self.last };

@@ -76,7 +76,7 @@ pub fn session_inodes(view: &dyn View, session: SessionId) -> Result<Vec<(InodeI
     found.into_iter().collect()
 }
 
-/// What a request was answered, refusals too.
+/// The reply to a request. A refusal is stored without its text.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ReplyRow {
     pub outcome: Result<OpReply, WireError>,
@@ -90,6 +90,19 @@ impl ReplyRow {
     pub fn key(session: SessionId, number: u64) -> Key<ReplyRow> {
         Key::new(pair(session.0, number))
     }
+}
+
+/// Every stored reply that is a refusal.
+pub(crate) fn stored_refusals(view: &dyn View) -> Result<Vec<(RequestId, WireError)>, Fault> {
+    let mut found = Vec::new();
+    super::scan_all::<ReplyRow>(view, &mut |key, row| {
+        found.extend(row.outcome.err().map(|error| (key.to_vec(), error)))
+    })?;
+    let with_id = |(key, error): (Vec<u8>, WireError)| {
+        let (session, number) = (number_at(Table::Replies, &key, 0)?, number_at(Table::Replies, &key, 8)?);
+        Ok((RequestId { session: SessionId(session), number }, error))
+    };
+    found.into_iter().map(with_id).collect()
 }
 
 /// Whether the request was carried out, or refused, and its client has not said that it knows.

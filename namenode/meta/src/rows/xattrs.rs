@@ -36,7 +36,7 @@ pub fn xattrs(
     scan_prefix::<XattrRow>(view, &inode.0.to_be_bytes(), &mut |key, row| match xattr_key(key) {
         Some((_, name)) => visit(name, row.value),
         None => {
-            fault = Some(Fault(format!("{} key {key:02x?} is no inode and name", Table::Xattrs.name())));
+            fault = Some(Fault(format!("{} key {key:02x?} is malformed", Table::Xattrs.name())));
             false
         }
     })?;

@@ -166,7 +166,8 @@ fn a_subdir_is_all_that_its_mount_shows() {
     assert_eq!(fs::read(part.path("inside/new")).unwrap(), b"1");
 
     let other = Mount::point(&bed, "other");
-    for (wrong, why) in [("/nowhere", "there is no `nowhere`"), ("/a/secret", "not a directory"), ("/a/../a", "..")] {
+    for (wrong, why) in [("/nowhere", "no such file or directory"), ("/a/secret", "not a directory"), ("/a/../a", "..")]
+    {
         let refused = other.dfs(&bed, &format!("subdir={wrong}"));
         assert!(!refused.status.success(), "{wrong}: {refused:?}");
         let said = String::from_utf8_lossy(&refused.stderr);
