@@ -151,7 +151,8 @@ impl Config {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
         // Absolute, so that what is noted about a volume does not depend on where the node is started.
         let path = std::path::absolute(path)?;
-        let (base, place) = (path.parent().unwrap_or(Path::new("/")), || format!("in {}", path.display()));
+        let (base, place) =
+            (path.parent().unwrap_or(Path::new("/")), || format!("invalid configuration in {}", path.display()));
         let (mut config, settings): (Config, _) = Settings::split(&text, base).with_context(place)?;
         config.resolve(base);
         config.check().with_context(place)?;
@@ -168,7 +169,7 @@ impl Config {
         ensure!((100..=60_000).contains(&self.sync_interval_ms), "sync_interval_ms must be 100 to 60000");
         ensure!((1..=16).contains(&self.copy_parallel), "copy_parallel must be 1 to 16");
         ensure!(self.scrub_period_s >= 60, "scrub_period_s must be at least 60");
-        ensure!(!self.namenodes.is_empty(), "namenodes: at least one is needed");
+        ensure!(!self.namenodes.is_empty(), "`namenodes` must list at least one namenode");
         let is_name =
             self.rack.len() <= NODE_NAME_MAX && !self.rack.contains(|c: char| c.is_control() || c.is_whitespace());
         ensure!(is_name, "rack must have at most {NODE_NAME_MAX} bytes, and no spaces");
@@ -179,7 +180,11 @@ impl Config {
         if self.namenodes.iter().all(|namenode| require_resolved(namenode.addr).is_err()) {
             require_resolved(self.namenodes[0].addr).map_err(anyhow::Error::msg)?;
         }
-        ensure!(!reachable.ip().is_unspecified(), "advertise must say where others reach {}", self.listen);
+        ensure!(
+            !reachable.ip().is_unspecified(),
+            "`listen` is the wildcard address {}; set `advertise` to an address that other hosts can connect to",
+            self.listen
+        );
         Ok(())
     }
 

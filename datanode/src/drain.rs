@@ -52,8 +52,8 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
         if chunks.is_empty() {
             match node.store.blocking(move |store| store.retire_volume(volume)).await {
                 Ok(Ok(_)) => {}
-                Ok(Err(error)) => warn!(volume, %error, "an empty volume cannot be taken out of use"),
-                Err(error) => warn!(volume, %error, "an empty volume cannot be taken out of use"),
+                Ok(Err(error)) => warn!(volume, %error, "cannot retire a drained volume"),
+                Err(error) => warn!(volume, %error, "cannot retire a drained volume"),
             }
         }
         let mut no_room = false;
@@ -83,7 +83,7 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
                     }
                 }
                 Ok(Moved::NotNow) => {}
-                Err(error) => info!(%chunk, %error, "a replica cannot be moved yet"),
+                Err(error) => info!(%chunk, %error, "cannot move a replica yet; will retry"),
             }
         }
     }

@@ -45,7 +45,7 @@ pub async fn gather(node: &Arc<Node>, order: GatherOrder) -> Outcome {
     match make(node, order).await {
         Ok(hash) => Outcome::Gathered { chunk, epoch, hash },
         Err(reason) => {
-            warn!(%epoch, reason, "chunk could not be gathered");
+            warn!(%epoch, reason, "failed to write a compacted chunk");
             Outcome::GatherFailed { chunk, epoch, reason }
         }
     }
@@ -53,7 +53,7 @@ pub async fn gather(node: &Arc<Node>, order: GatherOrder) -> Outcome {
 
 /// The replica's length in bytes, if the order makes sense.
 fn length(order: &GatherOrder) -> Result<u32, String> {
-    let malformed = |what: &str| Err(format!("malformed order: {what}"));
+    let malformed = |what: &str| Err(format!("malformed compaction command: {what}"));
     if order.pieces.is_empty() || order.pieces.len() > GATHER_PIECES_MAX {
         return malformed(&format!("{} pieces", order.pieces.len()));
     }
@@ -63,10 +63,10 @@ fn length(order: &GatherOrder) -> Result<u32, String> {
     let mut total = 0;
     for piece in &order.pieces {
         if usize::from(piece.source) >= order.sources.len() {
-            return malformed("a piece of no source");
+            return malformed("a piece refers to an unknown source");
         }
         if piece.len == 0 || piece.offset.checked_add(piece.len).is_none_or(|end| end > CHUNK_MAX) {
-            return malformed("a piece that is no part of a chunk");
+            return malformed("a piece has an invalid range");
         }
         total += u64::from(piece.len);
     }
@@ -82,7 +82,7 @@ async fn make(node: &Arc<Node>, order: GatherOrder) -> Result<u64, String> {
     match already_here(node, &order, len).await {
         Ok(None) => {}
         Ok(Some(hash)) => return Ok(hash),
-        Err(error) => warn!(%epoch, %error, "the replica that is here cannot be used, it is gathered anew"),
+        Err(error) => warn!(%epoch, %error, "the existing replica is unusable; compacting again"),
     }
     let begin = node.store.blocking(move |store| store.begin_gathering(chunk, epoch, len)).await;
     let incoming = begin.and_then(|incoming| incoming).map_err(|error| error.to_string())?;
@@ -100,7 +100,7 @@ async fn make(node: &Arc<Node>, order: GatherOrder) -> Result<u64, String> {
     let Making { incoming, hasher, .. } = making;
     let publish = node.store.blocking(move |store| store.publish(incoming)).await;
     publish.and_then(|published| published).map_err(|error| error.to_string())?;
-    info!(%epoch, len, "chunk gathered");
+    info!(%epoch, len, "compacted chunk written");
     Ok(short_hash(&hasher))
 }
 
@@ -233,7 +233,7 @@ impl Sources {
         use StoreError::{Damaged, NotContiguous, WrongDigest};
         let damaged = matches!(error, Damaged { .. } | NotContiguous { .. } | WrongDigest { .. });
         if damaged && self.known.lock().suspected.insert(source) {
-            info!(%error, "own replica of a source could not be used");
+            info!(%error, "cannot use the local replica of a compaction source");
             node.orders.suspect(self.list[source].chunk);
         }
     }
@@ -310,15 +310,15 @@ async fn fetch(node: Arc<Node>, sources: Arc<Sources>, run: Run, here: StoreErro
         match fetch_from(&node, &sources.list[run.source], &run, &replica).await {
             Ok(parts) => return Ok(parts),
             Err(error) => {
-                debug!(source = %replica.node, offset = run.offset(), %error, "source failed");
+                debug!(source = %replica.node, offset = run.offset(), %error, "read from a source replica failed");
                 sources.note_failure(run.source, replica.node, &error);
                 reasons.push(format!("node {}: {error}", replica.node));
             }
         }
     }
-    reasons.push(format!("here: {here}"));
+    reasons.push(format!("local replica: {here}"));
     let chunk = sources.list[run.source].chunk;
-    Err(format!("chunk {chunk} from byte {} on: {}", run.offset(), reasons.join("; ")))
+    Err(format!("cannot read chunk {chunk} at byte {}: {}", run.offset(), reasons.join("; ")))
 }
 
 async fn fetch_from(
@@ -376,7 +376,11 @@ mod tests {
             order(vec![(0, 0, CHUNK_MAX); 65], 1),
         ];
         for order in malformed {
-            assert!(length(&order).unwrap_err().starts_with("malformed order: "), "{:?}", order.pieces.first());
+            assert!(
+                length(&order).unwrap_err().starts_with("malformed compaction command: "),
+                "{:?}",
+                order.pieces.first()
+            );
         }
     }
 }

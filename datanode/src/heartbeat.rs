@@ -55,7 +55,7 @@ pub async fn run(node: Arc<Node>, namenode: NamenodeAddr, stop: CancellationToke
         }
     }
     if !matches!(tokio::time::timeout(FAREWELL_DEADLINE, link.send()).await, Ok(Ok(_))) {
-        debug!(namenode = namenode.name, "no goodbye");
+        debug!(namenode = namenode.name, "the final heartbeat was not delivered");
     }
 }
 
@@ -108,8 +108,8 @@ impl Link {
         if self.reached != Some(result.is_ok()) {
             self.reached = Some(result.is_ok());
             match &result {
-                Ok(_) => info!(namenode = self.name, "namenode answers"),
-                Err(error) => warn!(namenode = self.name, %error, "namenode does not answer"),
+                Ok(_) => info!(namenode = self.name, "connected to namenode"),
+                Err(error) => warn!(namenode = self.name, %error, "namenode is not responding"),
             }
         }
         self.leads = matches!(&result, Ok((_, reply, _)) if reply.leading);
@@ -151,7 +151,7 @@ impl Link {
     fn obey(&mut self, connection: Connection, reply: HeartbeatReply, carried: u64) {
         let node = &self.node;
         if !node.follow(reply.term, reply.keys) {
-            debug!(namenode = self.name, term = reply.term, "a leader of old speaks");
+            debug!(namenode = self.name, term = reply.term, "ignoring a reply from a leader of an earlier term");
             return;
         }
         if self.obeyed.is_multiple_of(group::BEATS) {
@@ -173,7 +173,7 @@ impl Link {
             let node = self.node.clone();
             self.reporting = Some(AbortOnDropHandle::new(tokio::spawn(async move {
                 if let Err(error) = report(&node, &connection, &reply.want_shards).await {
-                    debug!(%error, "shard report broke off");
+                    debug!(%error, "block report interrupted");
                 }
             })));
         }
@@ -201,7 +201,7 @@ impl Link {
                 self.clocks.add(sent, reply.received, reply.sent, clock::now());
                 Ok((connection, *reply, carried))
             }
-            other => Err(RpcError::Malformed(format!("{other:?} answers no heartbeat"))),
+            other => Err(RpcError::Malformed(format!("unexpected reply to a heartbeat: {other:?}"))),
         }
     }
 }

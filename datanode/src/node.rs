@@ -119,11 +119,14 @@ impl Node {
         access: Access,
     ) -> Result<(), WireError> {
         if peer.role == Role::Namenode {
-            return Err(WireError::new(ErrorKind::Forbidden, "a namenode has no business on the data plane"));
+            return Err(WireError::new(ErrorKind::Forbidden, "a namenode certificate does not allow data requests"));
         }
         let leader = self.leader.read();
         if leader.keys.is_empty() {
-            return Err(WireError::new(ErrorKind::Unavailable, "no leading namenode has been heard of yet"));
+            return Err(WireError::new(
+                ErrorKind::Unavailable,
+                "this datanode has not yet heard from a leader namenode",
+            ));
         }
         capability.check_from(peer, &leader.keys, chunk, access, clock::now()).map_err(|refusal| {
             let kind = match refusal {

@@ -100,7 +100,10 @@ impl Orders {
         let key = key(&order);
         if queue.try_send(order).is_err() {
             self.done(key);
-            warn!(chunk = %key.1, kind = ?key.0, "too many orders wait, one is dropped until it is repeated");
+            warn!(
+                chunk = %key.1, kind = ?key.0,
+                "the command queue is full; dropping a command until the leader resends it"
+            );
         }
     }
 
@@ -177,7 +180,7 @@ async fn work(node: Arc<Node>, queue: Arc<tokio::sync::Mutex<mpsc::Receiver<Orde
             continue;
         }
         let key = key(&order);
-        let span = info_span!("order", kind = ?key.0, chunk = %key.1);
+        let span = info_span!("command", kind = ?key.0, chunk = %key.1);
         tokio::select! {
             () = stop.cancelled() => return,
             () = carry_out(&node, order).instrument(span) => {}
@@ -221,7 +224,7 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
         Order::EndJournal { chunk, epoch, version } => end_journal(node, chunk, epoch, version).await,
         Order::Scrub { wish } => {
             if let Err(error) = node.scrub.ask(wish, clock::now_s()).await {
-                warn!(%error, "the wish for a scrub is not kept over a restart");
+                warn!(%error, "cannot save the scrub request; it will not survive a restart");
             }
             None
         }
@@ -235,13 +238,13 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
 async fn seal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Option<Outcome> {
     match node.store.blocking(move |store| store.seal(chunk, epoch, len)).await.and_then(|sealed| sealed) {
         Ok(sealed) => {
-            debug!(?sealed, %epoch, len, "seal order");
+            debug!(?sealed, %epoch, len, "seal command");
             None
         }
         Err(StoreError::Short { here, .. }) => Some(Outcome::Short { chunk, epoch, len: here }),
         Err(error) if says_something(&error) => Some(Outcome::Bad { chunk, epoch, reason: error.to_string() }),
         Err(error) => {
-            warn!(%error, "cannot seal");
+            warn!(%error, "cannot seal the replica");
             None
         }
     }
@@ -252,7 +255,7 @@ async fn delete(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch) -> Option<Outcom
         Ok(Deleted::Gone) => Some(Outcome::Deleted { chunk, epoch }),
         Ok(Deleted::Outdated) => None,
         Err(error) => {
-            warn!(%error, "cannot delete");
+            warn!(%error, "cannot delete the replica");
             None
         }
     }
@@ -267,11 +270,11 @@ async fn end_journal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, version: u6
             LeftNotes { notes: Vec::new(), fault: Some(error.to_string()) }
         }
         Err(error) => {
-            warn!(%error, "cannot end a journal");
+            warn!(%error, "cannot close the journal");
             return None;
         }
     };
-    info!(notes = notes.len(), ?fault, "journal ended");
+    info!(records = notes.len(), ?fault, "journal closed");
     Some(Outcome::JournalEnded { chunk, epoch, notes, fault })
 }
 
@@ -286,7 +289,7 @@ async fn verify(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Opt
             return bad(here, error.to_string());
         }
         Err(error) => {
-            warn!(%error, "cannot verify");
+            warn!(%error, "cannot verify the replica");
             return None;
         }
     };
@@ -299,7 +302,7 @@ async fn verify(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Opt
         Verdict::Whole { epoch: here, len: found }
             if asked && (found < len && here <= epoch || found != len && here == epoch) =>
         {
-            bad(here, format!("{found} bytes are here, and it should be {len}"))
+            bad(here, format!("the replica has {found} bytes, expected {len}"))
         }
         Verdict::Whole { epoch, len } => asked.then_some(Outcome::Verified { chunk, epoch, len }),
         Verdict::Damaged { epoch: here, reason } => {

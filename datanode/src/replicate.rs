@@ -45,7 +45,7 @@ pub async fn copy(node: &Arc<Node>, order: CopyOrder) -> Outcome {
             Outcome::Copied { chunk, epoch, len }
         }
         Err(reason) => {
-            warn!(%epoch, reason, ?bad_sources, "chunk could not be copied");
+            warn!(%epoch, reason, ?bad_sources, "failed to copy a chunk");
             Outcome::CopyFailed { chunk, epoch, reason, bad_sources }
         }
     }
@@ -74,12 +74,15 @@ async fn fetch(node: &Arc<Node>, order: &CopyOrder, bad_sources: &mut Vec<NodeId
         reasons.clear();
         for source in &sources {
             let (back, result) = fetch_from(node, order, source, incoming).await;
-            incoming = back.ok_or("the disk thread is gone")?;
+            incoming = back.ok_or("the disk I/O task failed")?;
             match result {
                 Ok(()) => {}
                 Err(SourceError::Here(error)) => return Err(error.to_string()),
                 Err(error) => {
-                    debug!(source = %source.node, have = incoming.have(), %error, "source failed");
+                    debug!(
+                        source = %source.node, copied_bytes = incoming.have(), %error,
+                        "read from a source replica failed"
+                    );
                     if matches!(error, SourceError::Bad(_)) && !bad_sources.contains(&source.node) {
                         bad_sources.push(source.node);
                     }
@@ -92,7 +95,7 @@ async fn fetch(node: &Arc<Node>, order: &CopyOrder, bad_sources: &mut Vec<NodeId
         }
     }
     if incoming.have() < len {
-        return Err(if reasons.is_empty() { "no source".into() } else { reasons.join("; ") });
+        return Err(if reasons.is_empty() { "no source replica".into() } else { reasons.join("; ") });
     }
     let publish = node.store.blocking(move |store| store.publish(incoming)).await;
     publish.and_then(|published| published).map_err(|error| error.to_string())
@@ -137,7 +140,7 @@ async fn fetch_from(
         match end {
             None => {}
             Some(Ok(())) if incoming.have() < len => {
-                let short = format!("ends at {} of {len} bytes", incoming.have());
+                let short = format!("the replica ends after {} of {len} bytes", incoming.have());
                 return (Some(incoming), Err(SourceError::Bad(short)));
             }
             Some(result) => return (Some(incoming), result),

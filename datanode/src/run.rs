@@ -53,9 +53,15 @@ async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -
     settings.apply();
     let tls = Tls::load(&config.tls)?;
     let me = config.identity();
-    ensure!(tls.identity() == me, "the certificate is for {}, and this is {me}", tls.identity());
+    ensure!(
+        tls.identity() == me,
+        "the certificate was issued to {}, but this node is {me}; check `cluster`, `node` and `tls` in the \
+         configuration",
+        tls.identity()
+    );
     let opening = config.clone();
-    let store = tokio::task::spawn_blocking(move || Store::open(&opening)).await?.context("cannot open the store")?;
+    let store =
+        tokio::task::spawn_blocking(move || Store::open(&opening)).await?.context("cannot open the chunk store")?;
     let endpoint = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Data])
         .with_context(|| format!("cannot listen on {}", config.listen))?;
     let listener = Listener::of_node(&settings, config.listen)?;
@@ -63,7 +69,7 @@ async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -
     let addr = config.advertise.unwrap_or(endpoint.local_addr()?);
     let pool = Pool::new(endpoint.clone());
     let node = Arc::new(Node::new(config, addr, Arc::new(store), pool, orders));
-    info!(node = %me.id, name = node.config.name, %addr, "datanode runs");
+    info!(node = %me.id, name = node.config.name, %addr, "datanode started");
     let serve_http = |listener: Listener| {
         listener.serve(dfs_metrics::routes(&node.config.name, Monitor(node.clone())), Router::new(), None)
     };
@@ -89,43 +95,43 @@ async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -
     let scan = tokio::spawn(async move {
         match scan.store.blocking(|store| store.scan()).await {
             Ok(()) => {
-                info!("volumes have been read");
+                info!("volume scan finished");
                 scan.scanned.send_replace(true);
             }
-            Err(error) => error!(%error, "volumes cannot be read"),
+            Err(error) => error!(%error, "volume scan failed"),
         }
     });
 
     let ended = tokio::select! {
         () = shutdown.cancelled() => Ok(()),
-        Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a part of the node has ended: {ended:?}")),
-        ended = &mut service => Err(anyhow::anyhow!("the data plane has ended: {ended:?}")),
+        Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task ended unexpectedly: {ended:?}")),
+        ended = &mut service => Err(anyhow::anyhow!("the data service ended unexpectedly: {ended:?}")),
         // No order could be kept to here: each step would wait for the disk.
         reason = upkeep::find_hanging(&node.store) => return Err(reason),
     };
 
     // The end, in order. New streams are refused, append streams end with the reason, every namenode hears
     // that the node leaves, so that writers turn elsewhere; reads that run get their time.
-    info!("datanode stops");
+    info!("datanode stopping");
     node.leaving.cancel();
     accepting.cancel();
     background.cancel();
     while let Some(task) = tasks.join_next().await {
         if let Err(error) = task {
-            error!(%error, "a part of the node has failed");
+            error!(%error, "a background task failed");
         }
     }
     if !service.is_finished()
         && let Err(error) = service.await
     {
-        error!(%error, "the data plane has failed");
+        error!(%error, "the data service failed");
     }
     scan.abort();
     let synced = node.store.blocking(|store| store.sync_all_open());
     if tokio::time::timeout(LAST_SYNC_DEADLINE, synced).await.is_err() {
-        warn!("open chunks could not be synced in time");
+        warn!("timed out syncing open chunks during shutdown");
     }
     endpoint.close().await;
-    info!("datanode has stopped");
+    info!("datanode stopped");
     ended
 }

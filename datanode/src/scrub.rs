@@ -125,7 +125,7 @@ async fn scrub(node: &Arc<Node>, chunk: ChunkId, bytes_per_s: u64) -> bool {
             }
         }
         Err(error) => {
-            debug!(%error, "cannot scrub");
+            debug!(%error, "cannot scrub the replica");
             return false;
         }
     }

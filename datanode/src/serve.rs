@@ -42,11 +42,11 @@ impl Handler for DataService {
         let (request, id) = match tokio::time::timeout(REQUEST_DEADLINE, recv.recv_request::<DataRequest>()).await {
             Ok(Ok(request)) => request,
             Ok(Err(error)) => {
-                debug!(%error, "no request could be read");
+                debug!(%error, "cannot read the request");
                 return send.reset();
             }
             Err(_) => {
-                debug!("no request arrived");
+                debug!("timed out waiting for a request");
                 return send.reset();
             }
         };

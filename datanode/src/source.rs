@@ -81,7 +81,7 @@ pub async fn receive_frames(recv: &mut RecvStream) -> (Vec<(FrameHeader, Bytes)>
             Err(error) => return (frames, Some(Err(SourceError::Away(error)))),
         }
         let Some(header) = FrameHeader::from_bytes(&header) else {
-            return (frames, Some(Err(SourceError::Bad("sends what is no frame".into()))));
+            return (frames, Some(Err(SourceError::Bad("received an invalid frame".into()))));
         };
         match within(recv.read_whole(header.len as usize)).await {
             Ok(data) => frames.push((header, data)),

@@ -116,7 +116,7 @@ impl Store {
         let dropped = register.volumes().iter().filter(|known| !dirs.contains(&known.path) && !known.retired);
         let dropped: Vec<PathBuf> = dropped.map(|known| known.path.clone()).collect();
         for path in dropped {
-            let reason = "was a volume of this node and is not in its configuration".to_owned();
+            let reason = "it is a registered volume of this datanode but is missing from the configuration".to_owned();
             volumes.push(Arc::new(Volume::failed(volumes.len(), path, reason)));
         }
         for volume in &volumes {
@@ -127,8 +127,8 @@ impl Store {
         if volumes.iter().all(|volume| volume.check().is_err()) {
             let reasons: Vec<_> = volumes.iter().filter_map(|v| v.check().err()).map(|e| e.to_string()).collect();
             bail!(
-                "no volume can be used: {} (a volume that failed is used again once its `failed` line is taken out of {}, \
-                 a new one once its whole entry is)",
+                "no usable volume: {} (to retry a failed volume, delete its `failed` line in {}; to use a new \
+                 disk, delete the volume's whole entry)",
                 reasons.join("; "),
                 config.data_dir.join("VOLUMES").display()
             );
@@ -246,7 +246,7 @@ impl Store {
             }
             let done = volume.refresh_room().and_then(|()| volume.empty_trash(trash_before_s));
             if let Err(error) = done {
-                warn!(volume = %volume.path().display(), %error, "volume cannot be maintained");
+                warn!(volume = %volume.path().display(), %error, "volume maintenance failed");
             }
         }
     }
@@ -336,7 +336,7 @@ impl Store {
         if volume.latch(reason.clone()) {
             self.chunks.lose_volume(volume.number);
             if let Err(error) = self.register.lock().set_failed(volume.path(), &reason) {
-                error!(volume = %volume.path().display(), %error, "cannot note that the volume has failed");
+                error!(volume = %volume.path().display(), %error, "cannot record the volume failure on disk");
             }
         }
         StoreError::VolumeFailed { path: volume.path().to_owned(), reason }
@@ -352,7 +352,7 @@ fn open_volume(config: &Config, register: &mut Register, number: usize, dir: Pat
     let home = match known {
         Some(_) => match Home::open(&dir, config.identity()) {
             Err(error @ HomeError::Empty(_)) => {
-                let reason = format!("{error}; as soon as it is mounted it is used again");
+                let reason = format!("{error}; the volume will be used again once it is mounted");
                 return Ok(Volume::absent(number, dir, reason));
             }
             Err(error @ (HomeError::Io { .. } | HomeError::Damaged { .. })) => {
@@ -362,17 +362,17 @@ fn open_volume(config: &Config, register: &mut Register, number: usize, dir: Pat
         },
         None => open_home(config, &dir)?,
     };
-    match register.found(&dir, home.disk()).context("cannot note the volume")? {
+    match register.found(&dir, home.disk()).context("cannot register the volume")? {
         Found::Known(None) => {}
         Found::Known(Some(reason)) => return Ok(Volume::failed(number, dir, reason)),
-        Found::Stranger => bail!("{} holds another volume than before", dir.display()),
+        Found::Stranger => bail!("{} contains a different volume than the one registered for this path", dir.display()),
     }
     let mounted = !volume::is_on_system_disk(&dir);
     if register.known(&dir).is_some_and(|known| known.mounted != mounted) {
-        register.change(&dir, |known| known.mounted = mounted).context("cannot note the volume")?;
+        register.change(&dir, |known| known.mounted = mounted).context("cannot register the volume")?;
     }
     Ok(Volume::open(number, home, config.reserve_bytes)
-        .unwrap_or_else(|error| Volume::failed(number, dir, format!("cannot be prepared: {error}"))))
+        .unwrap_or_else(|error| Volume::failed(number, dir, format!("initialization failed: {error}"))))
 }
 
 /// Opens a folder of this node, or makes it where that is allowed.

@@ -45,7 +45,7 @@ pub async fn maintain_volumes(node: Arc<Node>, stop: CancellationToken) {
                     tokio::task::spawn_blocking(move || store.scan_late(number));
                 }
             }
-            Err(error) => warn!(%error, "cannot maintain volumes"),
+            Err(error) => warn!(%error, "volume maintenance failed"),
         }
     }
 }
@@ -62,7 +62,10 @@ pub(crate) async fn find_hanging_for(store: &Arc<Store>, patience: Duration) -> 
         let answer = |volume| store.blocking(move |store| store.await_answer(volume));
         let answers = join_all(store.usable_volumes().into_iter().map(answer));
         if tokio::time::timeout(patience, answers).await.is_err() {
-            return anyhow::anyhow!("a disk of this node has not answered for {} s", patience.as_secs());
+            return anyhow::anyhow!(
+                "a disk of this datanode has not responded for {} s; check the disks, then restart the datanode",
+                patience.as_secs()
+            );
         }
         tokio::time::sleep(patience / 10).await;
     }

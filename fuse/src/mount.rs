@@ -91,7 +91,7 @@ pub fn run(dfs: Dfs, options: MountOptions, shutdown: CancellationToken) -> BoxF
 }
 
 async fn live(dfs: Dfs, options: MountOptions, shutdown: CancellationToken) -> anyhow::Result<()> {
-    ensure!(!options.fsname.contains(','), "the name of a file system must not contain a comma: {}", options.fsname);
+    ensure!(!options.fsname.contains(','), "the file system name must not contain a comma: {}", options.fsname);
     let root = top(&dfs, &options.subdir).await?;
     let path = point::claim(&options.mountpoint).await?;
     let deadline = options.op_deadline.map(|deadline| deadline + DEADLINE_MARGIN);
@@ -104,7 +104,7 @@ async fn live(dfs: Dfs, options: MountOptions, shutdown: CancellationToken) -> a
 
     tokio::select! {
         () = shutdown.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounting"),
-        () = ended.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounted from outside"),
+        () = ended.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounted by another process"),
     }
     point::release(&path, &device).await?;
     let _ = timeout(LINGER, ended.cancelled()).await;
@@ -114,10 +114,10 @@ async fn live(dfs: Dfs, options: MountOptions, shutdown: CancellationToken) -> a
 /// The directory that becomes the top of the mount. It is held by its number: renamed, it stays the top.
 async fn top(dfs: &Dfs, subdir: &Path) -> anyhow::Result<InodeId> {
     let shown = subdir.display();
-    ensure!(subdir.is_absolute(), "a path in the cluster begins with a slash: {shown}");
+    ensure!(subdir.is_absolute(), "a cluster path must begin with a slash: {shown}");
     let attr = dfs.resolve(&Caller::ROOT, subdir.as_os_str().as_bytes()).await;
-    let attr = attr.with_context(|| format!("cannot mount {shown} of the cluster"))?;
-    ensure!(attr.kind == FileKind::Directory, "cannot mount {shown} of the cluster: it is not a directory");
+    let attr = attr.with_context(|| format!("cannot mount cluster path {shown}"))?;
+    ensure!(attr.kind == FileKind::Directory, "cannot mount cluster path {shown}: it is not a directory");
     Ok(attr.inode)
 }
 
@@ -125,25 +125,25 @@ async fn start(fs: &Arc<Fs>, path: &Path, options: MountOptions, ended: Cancella
     let (fs, mountpoint) = (fs.clone(), path.to_owned());
     tokio::task::spawn_blocking(move || session::start(fs, &mountpoint, &options, ended))
         .await
-        .context("mounting")?
+        .context("the mount task failed")?
         .with_context(|| format!("cannot mount on {}", path.display()))
 }
 
 /// Waits for what still runs, then makes what was written safe. Dirty bytes of files that are still open go with it.
 async fn finish(dfs: Dfs, fs: &Fs) -> anyhow::Result<()> {
     if timeout(DRAIN, fs.admission.idle()).await.is_err() {
-        tracing::warn!("operations are left behind");
+        tracing::warn!("timed out waiting for running operations during unmount");
     }
     timeout(FLUSH, dfs.shutdown())
         .await
-        .context("the cluster cannot be reached: the session was not closed in order")?
-        .context("bytes that had been written to open files are lost")
+        .context("cannot reach the cluster: the session was not closed cleanly, and unsynced data may be lost")?
+        .context("data written to files that were still open could not be stored and is lost")
 }
 
 /// Best effort: in a container `/sys` is often read-only.
 fn read_ahead(device: &str) {
     let path = format!("/sys/class/bdi/{device}/read_ahead_kb");
     if let Err(error) = fs::write(&path, READ_AHEAD_KIB.to_string()) {
-        tracing::warn!(path, %error, "read-ahead stays small");
+        tracing::warn!(path, %error, "cannot increase the kernel's read-ahead");
     }
 }

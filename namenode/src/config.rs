@@ -134,11 +134,11 @@ impl Config {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
         let base = path.parent().unwrap_or(Path::new("."));
         let (mut config, settings): (Config, _) = Settings::split(&text, base)
-            .with_context(|| format!("{} is not a namenode configuration", path.display()))?;
+            .with_context(|| format!("{} is not a valid namenode configuration", path.display()))?;
         for path in [&mut config.data_dir, &mut config.tls.ca, &mut config.tls.cert, &mut config.tls.key] {
             *path = base.join(&path);
         }
-        config.check().with_context(|| format!("in {}", path.display()))?;
+        config.check().with_context(|| format!("invalid configuration in {}", path.display()))?;
         Ok((config, settings))
     }
 
@@ -154,10 +154,10 @@ impl Config {
             bail!("election_timeout_min_ms must be more than twice heartbeat_interval_ms");
         }
         if timers.election_timeout_max_ms <= timers.election_timeout_min_ms {
-            bail!("election_timeout_max_ms must be above election_timeout_min_ms");
+            bail!("election_timeout_max_ms must be greater than election_timeout_min_ms");
         }
         if timers.datanode_dead_ms <= timers.datanode_suspect_ms {
-            bail!("datanode_dead_ms must be above datanode_suspect_ms");
+            bail!("datanode_dead_ms must be greater than datanode_suspect_ms");
         }
         if timers.datanode_vanished_ms < 500 {
             bail!("datanode_vanished_ms must be at least 500");
@@ -166,7 +166,7 @@ impl Config {
             bail!("session_lease_ms must be at least 1000");
         }
         if self.snapshot_log_entries == 0 {
-            bail!("snapshot_log_entries must be above 0");
+            bail!("snapshot_log_entries must be greater than 0");
         }
         let mut ids: Vec<u64> = self.peers.iter().map(|peer| peer.id).collect();
         ids.sort_unstable();
@@ -190,7 +190,7 @@ impl Config {
     }
 
     pub fn cluster_id(&self) -> anyhow::Result<ClusterId> {
-        self.cluster.parse().context("cluster")
+        self.cluster.parse().context("invalid value for `cluster`")
     }
 }
 

@@ -41,7 +41,7 @@ impl Running {
     fn words(&self) -> String {
         match self.lacks.load(Ordering::Relaxed) {
             0 => self.change.words(),
-            lacks => format!("{}, which lacks {lacks} log entries", self.change.words()),
+            lacks => format!("{}, which is {lacks} log entries behind", self.change.words()),
         }
     }
 
@@ -78,7 +78,7 @@ pub async fn change(namenode: &Arc<Namenode>, change: Change) -> Result<(), Wire
         match current.as_ref().filter(|running| !running.has_ended()) {
             Some(running) if running.change == change => running.outcome.clone(),
             Some(running) => {
-                let text = format!("another change runs: {}", running.words());
+                let text = format!("another membership change is in progress: {}", running.words());
                 return Err(WireError::new(ErrorKind::InvalidArgument, text));
             }
             None => {
@@ -89,8 +89,8 @@ pub async fn change(namenode: &Arc<Namenode>, change: Change) -> Result<(), Wire
     };
     match tokio::time::timeout(PATIENCE, outcome.wait_for(Option::is_some)).await {
         Ok(Ok(done)) => done.clone().unwrap_or(Ok(())),
-        Ok(Err(_)) => Err(WireError::new(ErrorKind::Internal, "the change broke off")),
-        Err(_) => Err(WireError::new(ErrorKind::Unavailable, "the change runs; ask again")),
+        Ok(Err(_)) => Err(WireError::new(ErrorKind::Internal, "the membership change was interrupted")),
+        Err(_) => Err(WireError::new(ErrorKind::Unavailable, "the membership change is still in progress; try again")),
     }
 }
 
@@ -101,8 +101,8 @@ fn start(namenode: &Arc<Namenode>, change: Change) -> Running {
     tokio::spawn(async move {
         let done = run(&namenode, &change, &lacks).await;
         match &done {
-            Ok(()) => info!(target: "audit", change = change.words(), "the group was changed"),
-            Err(error) => warn!(change = change.words(), %error, "the group was not changed"),
+            Ok(()) => info!(target: "audit", change = change.words(), "namenode membership changed"),
+            Err(error) => warn!(change = change.words(), %error, "namenode membership change failed"),
         }
         sender.send_replace(Some(done));
     });
@@ -114,13 +114,17 @@ async fn run(namenode: &Arc<Namenode>, change: &Change, lacks: &AtomicU64) -> Re
     let steps = steps(namenode, change)?;
     if steps.hand_over {
         let leader = namenode.consensus.hand_over(None).await?;
-        let error = WireError::new(ErrorKind::NotLeader, format!("namenode {leader} leads and does the rest"));
+        let error = WireError::new(
+            ErrorKind::NotLeader,
+            format!("namenode {leader} is now the leader and must complete the change"),
+        );
         return Err(WireError { leader: Some(leader), ..error });
     }
     if let Some((id, member)) = steps.learn {
         let said = namenode.consensus.contact(id, &member).await?;
         if said.initialized && !namenode.consensus.standing().members.contains_key(&id) {
-            let text = format!("namenode {id} has data of its own: only one with an empty data folder can be added");
+            let text =
+                format!("namenode {id} already has data; a new namenode must start with an empty data directory");
             return Err(WireError::new(ErrorKind::InvalidArgument, text));
         }
         namenode.propose(Body::AdmitNamenode { node: NodeId(id), disk: said.disk }).await?;
@@ -178,7 +182,7 @@ pub async fn tend(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let standing = namenode.consensus.standing();
     if let [_, .., last] = &standing.voters[..] {
         let last: BTreeSet<u64> = last.clone();
-        info!(voters = ?last, "finishing a change of the group");
+        info!(voters = ?last, "completing an interrupted membership change");
         return namenode.consensus.set_voters(last).await;
     }
     let ids = namenode.read(rows::namenode_ids)?;

@@ -186,7 +186,10 @@ impl Namenode {
         let now = Instant::now();
         let pause = now.saturating_duration_since(std::mem::replace(&mut *self.last_tick.lock(), now));
         if pause >= PAUSE {
-            tracing::warn!(pause_ms = pause.as_millis() as u64, "this process stood still");
+            tracing::warn!(
+                pause_ms = pause.as_millis() as u64,
+                "the namenode process was paused; extending session and heartbeat deadlines"
+            );
             self.sessions.forgive(pause);
             self.nodes.forgive(pause);
         }

@@ -46,10 +46,10 @@ pub fn recover(config: &Config) -> anyhow::Result<()> {
 /// The folder, locked: a running namenode has it.
 fn own_folder(config: &Config) -> anyhow::Result<Home> {
     config.check()?;
-    let me = Tls::load(&config.tls).context("cannot use the certificate")?.identity();
+    let me = Tls::load(&config.tls).context("cannot load the TLS certificate")?.identity();
     ensure!(
         me.role == Role::Namenode && me.id == NodeId(config.node),
-        "the certificate is for {me}, not for this node"
+        "the certificate was issued to {me}, not to this node; check `node` and `tls` in the configuration"
     );
-    Home::open(&config.data_dir, me).context("cannot use the data folder")
+    Home::open(&config.data_dir, me).context("cannot use the data directory")
 }

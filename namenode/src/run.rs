@@ -53,14 +53,18 @@ pub fn run_monitored(
 async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
     config.check()?;
     settings.apply();
-    let tls = Tls::load(&config.tls).context("cannot use the certificate")?;
+    let tls = Tls::load(&config.tls).context("cannot load the TLS certificate")?;
     let me = tls.identity();
     ensure!(
         me.role == Role::Namenode && me.id == NodeId(config.node),
-        "the certificate is for {me}, not for this node"
+        "the certificate was issued to {me}, not to this node; check `node` and `tls` in the configuration"
     );
-    ensure!(me.cluster == config.cluster_id()?, "the certificate is of cluster {}", me.cluster);
-    let home = Home::create_or_open(&config.data_dir, me).context("cannot use the data folder")?;
+    ensure!(
+        me.cluster == config.cluster_id()?,
+        "the certificate belongs to cluster {}; check `cluster` and `tls` in the configuration",
+        me.cluster
+    );
+    let home = Home::create_or_open(&config.data_dir, me).context("cannot use the data directory")?;
     let meta = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Meta])?;
     let raft = Endpoint::server_on(&config.network, &tls, config.raft_listen, &[Plane::Raft])?;
     let listener = Listener::of_node(&settings, config.listen)?;
@@ -74,10 +78,10 @@ async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -
         let is_damage = error.downcast_ref().is_some_and(StoreError::is_damage);
         error.context(match is_damage {
             true => format!(
-                "the store in {folder} is not whole, and {name} does not serve with it: `dfs namenode replace {name}` \
-                 puts another namenode in its place"
+                "the metadata store in {folder} is damaged, so {name} cannot start; run `dfs namenode replace \
+                 {name}` to replace this namenode"
             ),
-            false => format!("the store in {folder} cannot be used"),
+            false => format!("cannot open the metadata store in {folder}"),
         })
     })?;
     let http = listener.map(|listener| serve_http(listener, &namenode)).transpose()?;
@@ -86,7 +90,10 @@ async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -
     servers.spawn(dfs_rpc::serve(raft.clone(), Arc::new(raft_server), tasks.clone(), DRAIN));
     servers.spawn(dfs_rpc::serve(meta.clone(), server, tasks.clone(), DRAIN));
     let workers = workers::start(&namenode, events, &tasks);
-    info!(node = namenode.config.node, name = namenode.config.name, listen = %namenode.config.listen, "namenode started");
+    info!(
+        node = namenode.config.node, name = namenode.config.name, listen = %namenode.config.listen,
+        "namenode started"
+    );
 
     let failure = tokio::select! {
         () = shutdown.cancelled() => None,
@@ -95,7 +102,7 @@ async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -
     if failure.is_none() && namenode.consensus.standing().leads() {
         // Sooner than the others would notice; if there is nobody to hand over to they have to.
         if let Err(error) = namenode.consensus.hand_over(None).await {
-            info!(%error, "stopping as the leader");
+            info!(%error, "stopping without transferring leadership");
         }
     }
     if let Some(http) = http {
@@ -129,7 +136,7 @@ async fn build(
     let open = move || {
         // Opening a store writes, and the disk may have filled while this namenode did not run.
         if let Err(error) = reserve.look() {
-            warn!(%error, "no room can be kept for a full disk");
+            warn!(%error, "cannot reserve emergency disk space");
         }
         StateStore::open(&state_dir)
     };
@@ -168,7 +175,7 @@ async fn stop(
     mut workers: JoinSet<()>,
     endpoints: [Endpoint; 2],
 ) {
-    info!("namenode stops");
+    info!("namenode stopping");
     // 1. Nothing new comes in; workers end after their step, requests get the time to finish.
     tasks.cancel();
     namenode.watches.break_streams();

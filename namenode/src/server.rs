@@ -48,7 +48,7 @@ impl Server {
     async fn receive(&self, recv: &mut RecvStream) -> Result<(MetaRequest, Option<TraceId>), WireError> {
         tokio::time::timeout(REQUEST_DEADLINE, recv.recv_request())
             .await
-            .map_err(|_| WireError::new(ErrorKind::Timeout, "the request did not arrive in time"))?
+            .map_err(|_| WireError::new(ErrorKind::Timeout, "timed out receiving the request"))?
             .map_err(|error| error.to_wire())
     }
 
@@ -68,7 +68,7 @@ impl Server {
             };
             tokio::time::timeout(deadline, self.dispatch(connection, request))
                 .await
-                .unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request took too long")))
+                .unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request timed out")))
         }
         .instrument(span)
         .await;
@@ -83,13 +83,16 @@ impl Server {
     /// Whether this kind of peer may ask for that at all.
     fn check_peer(&self, peer: PeerIdentity, request: &MetaRequest) -> Result<(), WireError> {
         if peer.cluster != self.namenode.cluster {
-            return Err(WireError::new(ErrorKind::Forbidden, "the certificate is of another cluster"));
+            return Err(WireError::new(ErrorKind::Forbidden, "the certificate belongs to another cluster"));
         }
         if permitted(peer.role, request) {
             return self.check_key(peer, request);
         }
         let (kind, session, inode) = about(request);
-        tracing::info!(target: "audit", peer = %peer, kind, session, inode, "refused: wrong role");
+        tracing::info!(
+            target: "audit", peer = %peer, kind, session, inode,
+            "request refused: the certificate's role does not allow it"
+        );
         let role = peer.role.as_str();
         Err(WireError::new(ErrorKind::Forbidden, format!("a {role} certificate does not allow this request")))
     }
@@ -101,7 +104,7 @@ impl Server {
             matches!(request, MetaRequest::OpenSession { .. } | MetaRequest::ReportBad { .. } | MetaRequest::Admin(_));
         let is_user = matches!(peer.role, Role::Client | Role::Admin);
         if needs_none && is_user && self.namenode.read(rows::revoked)?.binary_search(&peer.id).is_ok() {
-            return Err(WireError::new(ErrorKind::Forbidden, "this key was revoked"));
+            return Err(WireError::new(ErrorKind::Forbidden, "this client certificate was revoked"));
         }
         Ok(())
     }
@@ -136,7 +139,7 @@ impl Server {
                     .await
             }
             MetaRequest::Query { .. } | MetaRequest::WatchedQuery { .. } | MetaRequest::Watch { .. } => {
-                Err(WireError::new(ErrorKind::Internal, "this is answered elsewhere"))
+                Err(WireError::new(ErrorKind::Internal, "the request reached the wrong handler"))
             }
             MetaRequest::ReportBad { chunk, epoch, node, reason } => {
                 client::report_bad(namenode, chunk, epoch, node, &reason).await
@@ -257,7 +260,7 @@ fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
             ("query", Some(session), query.inode().map(|inode| inode.0))
         }
         MetaRequest::Watch { session } => ("watch", Some(session), None),
-        MetaRequest::Stored { session, .. } => ("everything stored", Some(session), None),
+        MetaRequest::Stored { session, .. } => ("flush done", Some(session), None),
         MetaRequest::ReportBad { .. } => ("report bad replica", None, None),
         MetaRequest::AwaitLock { session, inode, .. } => ("await lock", Some(session), Some(inode.0)),
         MetaRequest::Closed { session, .. } | MetaRequest::Announce { session, .. } => {

@@ -40,7 +40,10 @@ pub enum StoreError {
     #[error("{0}")]
     Damaged(String),
     /// Whole, and written by a newer program.
-    #[error("the state has version {found}, and this program reads up to {known}: start the newer program again")]
+    #[error(
+        "the metadata store has format version {found}, but this program supports only up to {known}; run the \
+         newer version of dfs"
+    )]
     Newer { found: u32, known: u32 },
 }
 

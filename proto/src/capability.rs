@@ -36,7 +36,7 @@ pub enum Access {
 pub enum Refusal {
     #[error("expired")]
     Expired,
-    #[error("signed with a key that is not known here")]
+    #[error("signed with an unknown key")]
     UnknownKey,
     #[error("signature does not match")]
     Forged,

@@ -19,7 +19,7 @@ pub enum CodecError {
     Decode(String),
     #[error("{0} bytes left over after the value")]
     Trailing(usize),
-    #[error("{found} bytes, and at most {limit} are allowed")]
+    #[error("the value is {found} bytes long; the limit is {limit}")]
     TooLong { found: usize, limit: usize },
 }
 

@@ -112,7 +112,7 @@ impl fmt::Debug for ClusterId {
 
 /// A text that is not a cluster id.
 #[derive(Debug, thiserror::Error)]
-#[error("a cluster id is 32 hexadecimal digits")]
+#[error("a cluster id must be 32 hexadecimal digits")]
 pub struct NotAClusterId;
 
 impl FromStr for ClusterId {

@@ -15,7 +15,7 @@ pub struct Name(Vec<u8>);
 pub enum BadName {
     #[error("name is longer than {NAME_MAX} bytes")]
     TooLong,
-    #[error("name is empty, `.`, `..`, or holds `/` or NUL")]
+    #[error("name is empty, `.`, `..`, or contains `/` or NUL")]
     NotAllowed,
 }
 

@@ -27,9 +27,9 @@ pub struct XattrValue(Vec<u8>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BadXattr {
-    #[error("an attribute's name has 1 to {XATTR_NAME_MAX} bytes, and no NUL")]
+    #[error("an attribute name must have 1 to {XATTR_NAME_MAX} bytes and no NUL")]
     Name,
-    #[error("an attribute's value has at most {XATTR_VALUE_MAX} bytes")]
+    #[error("an attribute value can have at most {XATTR_VALUE_MAX} bytes")]
     Value,
 }
 

@@ -82,12 +82,12 @@ pub async fn ask(node: &Node, connection: &Connection) {
         changed
     });
     if changed {
-        info!(namenodes = members.len(), "the group of namenodes has changed");
+        info!(namenodes = members.len(), "namenode membership changed");
         let config = node.config.clone();
         // It is learnt again after the next start if it cannot be kept.
         let _ = tokio::task::spawn_blocking(move || {
             if let Err(error) = keep(&path(&config), members) {
-                warn!(%error, "the namenodes cannot be written down");
+                warn!(%error, "cannot save the list of namenodes");
             }
         })
         .await;

@@ -49,7 +49,7 @@ impl Outcomes {
             return;
         }
         if queue.pending.len() == PENDING_MAX {
-            warn!("too many outcomes wait for a leader, the oldest is dropped");
+            warn!("too many command results are waiting for a leader; dropping the oldest");
             queue.pending.pop_front();
         }
         queue.last += 1;

@@ -91,9 +91,12 @@ async fn run(
     let here = |error| Failure { node: node.id(), error };
     node.admit(&peer, &request.capability, request.chunk, Access::Append).map_err(here)?;
     if request.chain.len() >= REPLICATION_MAX as usize || request.chain.iter().any(|next| next.node == node.id()) {
-        return Err(here(WireError::new(ErrorKind::InvalidArgument, "the chain is too long or leads back here")));
+        return Err(here(WireError::new(
+            ErrorKind::InvalidArgument,
+            "the write pipeline is too long or contains this datanode twice",
+        )));
     }
-    let overload = || WireError::new(ErrorKind::Unavailable, "too many append streams at once");
+    let overload = || WireError::new(ErrorKind::Unavailable, "too many concurrent append streams");
     let _place = node.append_streams.try_acquire().map_err(|_| here(overload()))?;
 
     // Not the first error of the two: a chunk that is made although the chain cannot be opened must still
@@ -138,11 +141,11 @@ async fn pump(
             biased;
             () = progress.moved.notified() => None,
             () = node.leaving.cancelled() => {
-                let error = WireError::new(ErrorKind::Unavailable, "this node is about to stop");
+                let error = WireError::new(ErrorKind::Unavailable, "this datanode is shutting down");
                 Some(Err(Failure { node: node.id(), error }))
             }
             () = local.0.evicted.cancelled() => {
-                let error = WireError::new(ErrorKind::Unavailable, "this replica is to be elsewhere");
+                let error = WireError::new(ErrorKind::Unavailable, "this replica is being moved elsewhere");
                 Some(Err(Failure { node: node.id(), error }))
             }
             done = &mut work => Some(done),

@@ -57,7 +57,7 @@ impl<T> Tickets<T> {
         let mut tickets = self.0.lock();
         tickets.retain(|_, (_, given)| now.duration_since(*given) < TICKET);
         if tickets.len() >= TICKETS_MAX {
-            return Err(WireError::new(ErrorKind::Unavailable, "too many clients ask for the local way at once"));
+            return Err(WireError::new(ErrorKind::Unavailable, "too many pending connection tickets"));
         }
         let ticket = rand::random();
         tickets.insert(ticket, (holder, now));
@@ -103,13 +103,13 @@ impl Stranger {
     /// not good, or no place is free.
     pub fn enter(self, door: &Door, ticket: &Ticket) -> Option<(OwnedSemaphorePermit, Connection)> {
         let Some(connection) = door.tickets.redeem(ticket, Instant::now()) else {
-            debug!("no good ticket");
+            debug!("connection rejected: missing or invalid ticket");
             return None;
         };
         match self.places.try_acquire_owned() {
             Ok(place) => Some((place, connection)),
             Err(_) => {
-                debug!("no place is free: one was turned away");
+                debug!("connection rejected: the connection limit is reached");
                 None
             }
         }
@@ -137,12 +137,12 @@ pub async fn keep<E: Entrance, F>(
         match (arrived, strangers.clone().try_acquire_owned()) {
             (Ok(guest), Ok(among_strangers)) => {
                 let received = receive(guest, Stranger { _among_strangers: among_strangers, places: places.clone() });
-                let received = received.inspect_err(|error| debug!(%error, "gone"));
+                let received = received.inspect_err(|error| debug!(%error, "connection closed"));
                 guests.spawn(received.in_current_span());
             }
-            (Ok(_), Err(_)) => debug!("too many knock at once: one was turned away"),
+            (Ok(_), Err(_)) => debug!("connection rejected: too many unauthenticated connections"),
             (Err(error), _) => {
-                info!(%error, "nobody can come in");
+                info!(%error, "failed to accept a connection");
                 tokio::time::sleep(PAUSE).await;
             }
         }

@@ -111,9 +111,10 @@ impl Downstream {
                 Ok(Some(Downstream { chunk: request.chunk, here: node.id(), next: next.node, send, recv, allowance }))
             }
             Ok((_, _, AppendEvent::Failed { node, error })) => Err(Failure { node, error }),
-            Ok((_, _, AppendEvent::Ack { .. })) => {
-                Err(Failure { node: next.node, error: WireError::new(ErrorKind::Malformed, "acknowledged too early") })
-            }
+            Ok((_, _, AppendEvent::Ack { .. })) => Err(Failure {
+                node: next.node,
+                error: WireError::new(ErrorKind::Malformed, "received an acknowledgement before the stream was ready"),
+            }),
             Err(error) => {
                 // A node that took so long is dead as far as anyone can tell: the next attempt dials anew.
                 // Nor is an address kept that only a client has told, and that nobody answers at.
@@ -225,7 +226,7 @@ async fn acks(
             if !owes_bytes && !owes_sync {
                 quiet_since = Instant::now();
             } else if quiet_since.elapsed() > disk + allowance {
-                return Err(failed(ErrorKind::Timeout, "the next node in the chain does not answer"));
+                return Err(failed(ErrorKind::Timeout, "the next datanode in the write pipeline is not responding"));
             }
             continue;
         };
@@ -234,7 +235,7 @@ async fn acks(
         match received.map_err(|error| Failure { node: next, error: error.to_wire() })? {
             Some(AppendEvent::Ack { written: w, synced: s }) => {
                 if w < written || s < synced || s > w || w > owed.written.load(Ordering::Acquire) {
-                    return Err(failed(ErrorKind::Malformed, "acknowledged what was not sent"));
+                    return Err(failed(ErrorKind::Malformed, "received an acknowledgement for data that was not sent"));
                 }
                 (written, synced) = (w, s);
                 progress.behind_written.store(written, Ordering::Release);
@@ -243,7 +244,7 @@ async fn acks(
                 progress.behind_moved.notify_one();
             }
             Some(AppendEvent::Failed { node, error }) => return Err(Failure { node, error }),
-            Some(AppendEvent::Ready) => return Err(failed(ErrorKind::Malformed, "ready twice")),
+            Some(AppendEvent::Ready) => return Err(failed(ErrorKind::Malformed, "received a second ready message")),
             None if owes_bytes || owes_sync => return Err(failed(ErrorKind::Unavailable, ENDED_EARLY)),
             None => return Ok(()),
         }

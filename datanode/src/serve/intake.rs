@@ -80,7 +80,12 @@ impl Intake {
                 Some(append_item::SYNC) => return Ok(Some(Item::Sync)),
                 Some(append_item::FRAMES) => (in_time(self.headers()).await?, false),
                 Some(append_item::RING) => (in_time(self.headers()).await?, true),
-                Some(other) => return Err(WireError::new(ErrorKind::Malformed, format!("no append item: {other}"))),
+                Some(other) => {
+                    return Err(WireError::new(
+                        ErrorKind::Malformed,
+                        format!("unknown item type in the append stream: {other}"),
+                    ));
+                }
             },
         };
         let _room = self.window.take(headers.len() as u32, len_of(&headers)).await;
@@ -103,15 +108,15 @@ impl Intake {
         self.recv.read_exact(&mut number).await?;
         let number = u32::from_le_bytes(number);
         if !(1..=ITEM_FRAMES_MAX).contains(&number) {
-            return Err(malformed("no such number of frames can be in one item"));
+            return Err(malformed("invalid number of frames in one item"));
         }
         let mut headers = vec![0; number as usize * FRAME_HEADER_LEN];
         self.recv.read_exact(&mut headers).await?;
         let headers: Option<Vec<FrameHeader>> =
             headers.as_chunks::<FRAME_HEADER_LEN>().0.iter().map(FrameHeader::from_bytes).collect();
-        let headers = headers.ok_or_else(|| malformed("frame header"))?;
+        let headers = headers.ok_or_else(|| malformed("invalid frame header"))?;
         if headers.windows(2).any(|pair| pair[0].end() != pair[1].offset) || len_of(&headers) > ITEM_BYTES_MAX {
-            return Err(malformed("frames of an item that do not follow each other, or are too many"));
+            return Err(malformed("the frames of an item are not contiguous or are too large"));
         }
         Ok(headers)
     }
@@ -132,13 +137,16 @@ impl Intake {
     /// Takes in frames whose bytes the writer has left in the ring. They are copied before anything is concluded from them, so
     /// that nothing depends on its leaving them alone.
     fn in_ring(&self, headers: &[FrameHeader]) -> Result<Bytes, RpcError> {
-        let ring = self.recv.ring().ok_or_else(|| malformed("frames in a ring, and the stream has none"))?;
+        let ring = self
+            .recv
+            .ring()
+            .ok_or_else(|| malformed("the frames refer to a shared-memory buffer, but the stream has none"))?;
         if len_of(headers) > ring.len() {
-            return Err(malformed("more frames in a ring than it has room for"));
+            return Err(malformed("the frames exceed the size of the shared-memory buffer"));
         }
         // A quarter of a millisecond at most: not worth another thread.
         let bytes = ring.read(headers[0].offset, len_of(headers) as usize);
-        bytes.map_err(|error| RpcError::Io { what: "ring".into(), reason: error.to_string() })
+        bytes.map_err(|error| RpcError::Io { what: "shared-memory buffer".into(), reason: error.to_string() })
     }
 }
 

@@ -46,7 +46,7 @@ pub async fn run(service: Arc<DataService>, stop: CancellationToken, drain: Dura
     let listener = match LocalListener::bind(&service.node.door.name) {
         Ok(listener) => listener,
         Err(error) => {
-            warn!(%error, "clients on this machine use the network");
+            warn!(%error, "cannot listen on the local socket; clients on this host will use the network");
             return stop.cancelled().await;
         }
     };

@@ -36,25 +36,25 @@ async fn answer(node: &Arc<Node>, peer: PeerIdentity, request: Manage) -> Result
         return Err(WireError::new(ErrorKind::Forbidden, format!("a {role} certificate does not allow this request")));
     }
     if path.len() > PATH_MAX {
-        return Err(WireError::new(ErrorKind::NameTooLong, "the folder's path is too long"));
+        return Err(WireError::new(ErrorKind::NameTooLong, "the directory path is too long"));
     }
     match request {
         Manage::Replicas { chunks } => {
             if chunks.len() > SHARD_PAGE_MAX {
-                return Err(WireError::new(ErrorKind::InvalidArgument, "too many replicas are asked for at once"));
+                return Err(WireError::new(ErrorKind::InvalidArgument, "too many replicas in one request"));
             }
             Ok(ManageReply::Replicas(node.store.describe(&chunks)))
         }
         Manage::AddVolume { path } => {
-            info!(target: "audit", %peer, path, "volume to be added");
+            info!(target: "audit", %peer, path, "adding a volume");
             added(node, PathBuf::from(path), false).await
         }
         Manage::ReplaceVolume { path } => {
-            info!(target: "audit", %peer, path, "volume to be replaced");
+            info!(target: "audit", %peer, path, "replacing a volume");
             added(node, PathBuf::from(path), true).await
         }
         Manage::DrainVolume { path } => {
-            info!(target: "audit", %peer, path, "volume to be emptied");
+            info!(target: "audit", %peer, path, "draining a volume");
             let dir = PathBuf::from(path);
             let begun = node.store.blocking(move |store| store.drain_volume(&dir)).await;
             begun.map_err(|error| error.to_wire())?.map_err(|error| refusal(&error))?;

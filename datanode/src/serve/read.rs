@@ -37,12 +37,12 @@ pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, request: Request, mut s
     let opened = async {
         node.admit(&peer, &request.capability, request.chunk, Access::Read)?;
         if request.len == 0 || request.offset.checked_add(request.len).is_none_or(|end| end > CHUNK_MAX) {
-            return Err(WireError::new(ErrorKind::InvalidArgument, "the range leaves the chunk"));
+            return Err(WireError::new(ErrorKind::InvalidArgument, "the requested range is outside the chunk"));
         }
         // For the batch that is being sent and the one that is being read meanwhile.
         let memory = tokio::time::timeout(MEMORY_DEADLINE, node.read_memory.acquire_many(memory)).await;
         let memory = memory.ok().and_then(Result::ok);
-        let memory = memory.ok_or_else(|| WireError::new(ErrorKind::Unavailable, "too many reads at once"))?;
+        let memory = memory.ok_or_else(|| WireError::new(ErrorKind::Unavailable, "too many concurrent reads"))?;
         let (reader, first) = open(node, &request).await.map_err(|error| {
             suspect(node, &request, &error);
             error.to_wire()
@@ -70,7 +70,7 @@ async fn stream(node: &Arc<Node>, request: &Request, mut reader: Reader, first: 
     let mut pieces = match framed(&Ok::<ReadReply, WireError>(reply)) {
         Ok(reply) => vec![reply],
         Err(error) => {
-            info!(%error, "no reply can be made");
+            info!(%error, "cannot encode the reply");
             return send.reset();
         }
     };
@@ -84,9 +84,9 @@ async fn stream(node: &Arc<Node>, request: &Request, mut reader: Reader, first: 
         });
         match tokio::time::timeout(SEND_DEADLINE, send.send_raw_all(&mut pieces)).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => return debug!(%error, "reader has gone"),
+            Ok(Err(error)) => return debug!(%error, "the reader disconnected"),
             Err(_) => {
-                info!("reader takes nothing");
+                info!("timed out sending data to the reader");
                 return send.reset();
             }
         }
@@ -98,7 +98,7 @@ async fn stream(node: &Arc<Node>, request: &Request, mut reader: Reader, first: 
             }
             Ok((_, Err(error))) => {
                 suspect(node, request, &error);
-                info!(%error, "read broke off");
+                info!(%error, "read interrupted");
                 return match error {
                     // Ends too early for the reader, who takes what is in front of the damage; a reset would undo that.
                     StoreError::Damaged { .. } => send.finish(),
@@ -106,7 +106,7 @@ async fn stream(node: &Arc<Node>, request: &Request, mut reader: Reader, first: 
                 };
             }
             Err(error) => {
-                info!(%error, "read broke off");
+                info!(%error, "read interrupted");
                 return send.reset();
             }
         };
@@ -127,7 +127,7 @@ async fn open(node: &Arc<Node>, request: &Request) -> Result<(Reader, Option<Bat
 /// Has a replica that could not be read verified as a whole; what is found is reported.
 fn suspect(node: &Arc<Node>, request: &Request, error: &StoreError) {
     if let StoreError::Damaged { reason, .. } = error {
-        info!(reason, "replica could not be served");
+        info!(reason, "cannot serve the replica");
         node.orders.suspect(request.chunk);
     }
 }

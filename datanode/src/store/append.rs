@@ -223,7 +223,7 @@ impl Store {
             if open.volume.check().is_ok()
                 && let Err(error) = self.sync_open(&open)
             {
-                warn!(chunk = %open.chunk, %error, "cannot sync");
+                warn!(chunk = %open.chunk, %error, "cannot sync the replica");
             }
             let over = open.over.load(Ordering::Acquire);
             if over && (open.synced() == open.tail.lock().len || open.volume.check().is_err()) {

@@ -75,7 +75,7 @@ impl Bulk {
 
     fn refused(&self, error: &io::Error) {
         if !std::mem::replace(&mut self.pace.lock().refused, true) {
-            info!(%error, "no direct writes here: large ones go through the page cache as well");
+            info!(%error, "direct I/O is unavailable; large writes will use the page cache");
         }
     }
 }
@@ -185,7 +185,7 @@ impl BulkPace {
         self.average += (newest - self.average) * NEWEST;
         if self.average > SLOW.as_secs_f64() && self.cached_until.is_none() {
             self.cached_until = Some(now + PROBATION);
-            debug!(ms_a_megabyte = 1e3 * self.average, "large writes are slow: through the page cache for a while");
+            debug!(ms_per_megabyte = 1e3 * self.average, "direct writes are slow; temporarily using the page cache");
         }
     }
 }

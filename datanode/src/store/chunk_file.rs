@@ -56,11 +56,11 @@ pub struct Batch {
 /// Why frames could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadFault {
-    #[error("entry of frame {0} is not valid")]
+    #[error("the index entry of frame {0} is invalid")]
     Entry(u32),
-    #[error("file ends within frame {0}")]
+    #[error("the file ends in the middle of frame {0}")]
     Short(u32),
-    #[error("frame {number} at byte {offset} does not match its digest")]
+    #[error("checksum mismatch in frame {number} at byte {offset}")]
     Digest { number: u32, offset: u32 },
     #[error("read failed: {0}")]
     Io(#[from] io::Error),

@@ -93,7 +93,10 @@ impl Store {
     pub fn publish(&self, incoming: Incoming) -> Result<(), StoreError> {
         let (chunk, epoch, len) = (incoming.chunk, incoming.epoch, incoming.len);
         if incoming.have != len {
-            return Err(StoreError::Damaged { chunk, reason: format!("{} of {len} bytes are here", incoming.have) });
+            return Err(StoreError::Damaged {
+                chunk,
+                reason: format!("only {} of {len} bytes were copied", incoming.have),
+            });
         }
         self.finish(&incoming)?;
         let _gate = self.gate(chunk);

@@ -9,35 +9,35 @@ use super::chunk_file::ReadFault;
 /// Why the store did not do what it was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("chunk {0} is not here")]
+    #[error("this datanode has no replica of chunk {0}")]
     NotHere(ChunkId),
-    #[error("chunk {0} has been opened for appending before")]
+    #[error("chunk {0} was already opened for appending")]
     AlreadyHere(ChunkId),
     /// The chunk was sealed or deleted meanwhile.
-    #[error("chunk {0} takes no more frames")]
+    #[error("chunk {0} is closed for appending")]
     NotOpen(ChunkId),
     #[error("chunk {0} is not sealed")]
     NotSealed(ChunkId),
-    #[error("chunk {chunk} has epoch {here} here, and {asked} was asked for")]
+    #[error("the replica of chunk {chunk} has epoch {here}, but the request has epoch {asked}")]
     StaleEpoch { chunk: ChunkId, here: Epoch, asked: Epoch },
-    #[error("frame at {found} of chunk {chunk} does not follow the one that ends at {end}")]
+    #[error("chunk {chunk}: the frame starts at byte {found}, but the previous frame ends at {end}")]
     NotContiguous { chunk: ChunkId, end: u32, found: u32 },
-    #[error("chunk {0} has as many frames as fit")]
+    #[error("chunk {0} has reached the maximum number of frames")]
     Full(ChunkId),
-    #[error("chunk {chunk}: frame at {offset} does not match its digest")]
+    #[error("chunk {chunk}: checksum mismatch in the frame at byte {offset}")]
     WrongDigest { chunk: ChunkId, offset: u32 },
     /// An open replica that has not got what was asked for.
-    #[error("chunk {chunk} has {here} bytes here, and {asked} were asked for")]
+    #[error("the replica of chunk {chunk} has {here} bytes, but {asked} were requested")]
     Short { chunk: ChunkId, here: u32, asked: u32 },
     #[error("chunk {chunk} is damaged: {reason}")]
     Damaged { chunk: ChunkId, reason: String },
-    #[error("another copy of chunk {0} is on its way in")]
+    #[error("chunk {0} is already being copied to this datanode")]
     Copying(ChunkId),
-    #[error("no room on any volume")]
+    #[error("no volume has free space")]
     NoSpace,
     #[error("volume {} has failed: {reason}", .path.display())]
     VolumeFailed { path: PathBuf, reason: String },
-    #[error("the volumes are still being read")]
+    #[error("the volumes are still being scanned")]
     NotScanned,
     /// Nothing that says anything about the disk: too many open files, for example.
     #[error("{what}: {source}")]

@@ -50,13 +50,13 @@ pub struct Header {
 /// Why a slot is no header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HeaderFault {
-    #[error("header is blank: the file was never finished")]
+    #[error("the header is blank: the file was never completely written")]
     Blank,
     #[error("not a chunk file")]
     NotAChunkFile,
-    #[error("chunk file of version {0}, and this program reads version {CHUNK_FILE_VERSION}")]
+    #[error("the chunk file has format version {0}, but this program supports version {CHUNK_FILE_VERSION}")]
     UnknownVersion(u16),
-    #[error("header is damaged")]
+    #[error("the header is damaged")]
     Damaged,
 }
 

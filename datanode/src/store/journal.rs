@@ -43,7 +43,7 @@ impl Store {
         while let Some(batch) = reader.next_batch()? {
             for (frame, bytes) in batch.iter() {
                 if !frame.matches(chunk, &bytes) {
-                    let fault = Some(format!("a frame at byte {} does not match", frame.offset));
+                    let fault = Some(format!("checksum mismatch in the frame at byte {}", frame.offset));
                     return Ok(LeftNotes { notes, fault });
                 }
                 found.take(&bytes, &mut |noted| {
@@ -68,7 +68,7 @@ fn cut_short(volume: &Volume, chunk: ChunkId, whole: u32) -> Option<String> {
     let file = ChunkFile::open(&volume.chunk_path(chunk), chunk);
     match file.map_err(ReadFault::from).and_then(|file| file.noted_synced()) {
         Ok(synced) if synced <= whole => None,
-        Ok(synced) => Some(format!("{synced} bytes were synced, and {whole} are whole")),
-        Err(fault) => Some(format!("cannot tell how much was synced: {fault}")),
+        Ok(synced) => Some(format!("{synced} bytes were synced, but only {whole} are intact")),
+        Err(fault) => Some(format!("cannot determine the synced length: {fault}")),
     }
 }

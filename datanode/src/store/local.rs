@@ -24,7 +24,7 @@ impl Store {
         }
         let path = self.volume_of(&replica).chunk_path(chunk);
         let file = ChunkFile::open_read_only(&path, chunk).map_err(|source| match source.kind() {
-            io::ErrorKind::NotFound => StoreError::Damaged { chunk, reason: "its file is gone".into() },
+            io::ErrorKind::NotFound => StoreError::Damaged { chunk, reason: "its file is missing".into() },
             _ => StoreError::Io { what: "opening", source },
         })?;
         let frames = file.index(replica.frames).map_err(|fault| StoreError::damaged(chunk, &fault))?;

@@ -44,7 +44,7 @@ impl Store {
         }
         let path = self.volume_of(&replica).chunk_path(chunk);
         let file = ChunkFile::open_read_only(&path, chunk).map_err(|source| match source.kind() {
-            io::ErrorKind::NotFound => StoreError::Damaged { chunk, reason: "its file is gone".into() },
+            io::ErrorKind::NotFound => StoreError::Damaged { chunk, reason: "its file is missing".into() },
             _ => StoreError::Io { what: "opening", source },
         })?;
         // Who wants more than a batch goes through the file, and the kernel reads ahead for him.

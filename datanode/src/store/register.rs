@@ -65,7 +65,7 @@ impl Register {
     pub fn load(dir: &Path) -> anyhow::Result<Register> {
         let path = dir.join(NAME);
         let mut register = match fs::read_to_string(&path) {
-            Ok(text) => toml::from_str(&text).with_context(|| format!("in {}", path.display()))?,
+            Ok(text) => toml::from_str(&text).with_context(|| format!("cannot parse {}", path.display()))?,
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 Register { version: VERSION, volumes: Vec::new(), dir: PathBuf::new() }
             }
@@ -73,7 +73,7 @@ impl Register {
         };
         ensure!(
             register.version <= VERSION,
-            "{} is of version {}, newer than this program",
+            "{} has format version {}, which is newer than this program supports; run the newer version of dfs",
             path.display(),
             register.version
         );

@@ -31,11 +31,11 @@ impl Store {
             Ok(chunks) => chunks,
             Err(error) => {
                 // A list that breaks off must not pass for a short one.
-                self.fail_volume(volume, format!("cannot be listed: {error}"));
+                self.fail_volume(volume, format!("cannot list its chunk files: {error}"));
                 return;
             }
         };
-        info!(volume = %volume.path().display(), chunks = chunks.len(), "reading volume");
+        info!(volume = %volume.path().display(), chunks = chunks.len(), "scanning volume");
         for chunk in chunks {
             let found = self.examine(volume, chunk);
             let _gate = self.gate(chunk);
@@ -43,10 +43,10 @@ impl Store {
                 // The same chunk on two volumes: a crash between making the newer one and moving the older
                 // one to the trash. The one that says more counts.
                 Some(other) if self.rank(&other) >= self.rank(&found) => {
-                    warn!(%chunk, volume = %volume.path().display(), "second file of a chunk, left alone");
+                    warn!(%chunk, volume = %volume.path().display(), "ignoring a duplicate chunk file");
                 }
                 _ => drop(self.chunks.put(chunk, found).map(|other| {
-                    warn!(%chunk, volume = other.volume, "second file of a chunk, left alone");
+                    warn!(%chunk, volume = other.volume, "ignoring a duplicate chunk file");
                 })),
             }
         }
@@ -74,15 +74,18 @@ impl Store {
         let (header, file) = match opened {
             Ok((Ok(header), file)) if (header.cluster, header.chunk) == (self.cluster, chunk) => (header, file),
             Ok((Ok(header), _)) => {
-                error!(%chunk, found = %header.chunk, cluster = %header.cluster, "file of another chunk or cluster");
+                error!(
+                    %chunk, found = %header.chunk, cluster = %header.cluster,
+                    "the chunk file belongs to another chunk or cluster"
+                );
                 return blank;
             }
             Ok((Err(fault), _)) => {
-                warn!(%chunk, path = %path.display(), %fault, "no chunk file");
+                warn!(%chunk, path = %path.display(), %fault, "invalid chunk file");
                 return blank;
             }
             Err(error) => {
-                error!(%chunk, path = %path.display(), %error, "chunk file cannot be read");
+                error!(%chunk, path = %path.display(), %error, "cannot read the chunk file");
                 return blank;
             }
         };
@@ -103,11 +106,11 @@ impl Store {
     fn examine_open(&self, volume: &Volume, chunk: ChunkId, file: &ChunkFile, replica: Replica) -> Replica {
         let walk = Walk::whole(file, chunk, CHUNK_FRAMES_MAX);
         if let Some(fault) = walk.fault.filter(|fault| !fault.is_plain_end()) {
-            info!(%chunk, len = walk.len, %fault, "open chunk ends in a torn tail");
+            info!(%chunk, len = walk.len, %fault, "open replica ends with a partially written frame");
         }
         // After a kill the frames may be in memory only. A failure latches the volume.
         if let Err(error) = self.sync(volume, file) {
-            warn!(%chunk, %error, "cannot sync");
+            warn!(%chunk, %error, "cannot sync the replica");
         }
         Replica { state: State::Open, frames: walk.frames, len: walk.len, whole: walk.len, ..replica }
     }
@@ -119,13 +122,16 @@ impl Store {
             Ok(found) if found > u64::from(replica.len) => {
                 // The seal was interrupted before the cut. The cut only gives room back.
                 if let Err(error) = file.cut(replica.len) {
-                    warn!(%chunk, %error, "cannot cut the tail of a sealed chunk");
+                    warn!(%chunk, %error, "cannot truncate a sealed replica to its length");
                 }
                 replica
             }
             _ => {
                 let walk = Walk::whole(file, chunk, replica.frames);
-                error!(%chunk, len = replica.len, whole = walk.len, "sealed chunk is shorter than its header says");
+                error!(
+                    %chunk, len = replica.len, intact_bytes = walk.len,
+                    "sealed replica is shorter than the length in its header"
+                );
                 Replica { state: State::Damaged, whole: walk.len, ..replica }
             }
         }

@@ -51,7 +51,7 @@ impl Store {
         // Read after the writer was stopped: nothing is appended behind this.
         let replica = self.chunks.get(chunk).ok_or(StoreError::NotHere(chunk))?;
         if replica.state == State::Damaged && !replica.was_found_short() {
-            return Err(StoreError::Damaged { chunk, reason: "a frame did not match".into() });
+            return Err(StoreError::Damaged { chunk, reason: "a frame failed its checksum".into() });
         }
         if replica.state == State::Sealed && (replica.epoch, replica.len) == (epoch, len) {
             return Ok(Sealed::Before);
@@ -105,7 +105,7 @@ impl Store {
             if error::is_shortage(&source) {
                 return Err(StoreError::Io { what: "reading", source });
             }
-            let reason = format!("cannot be read behind byte {}: {source}", walk.len);
+            let reason = format!("read error after byte {}: {source}", walk.len);
             self.condemn(chunk, &Replica { frames: walk.frames, len, ..*replica }, walk.len, &reason);
             return Err(StoreError::Damaged { chunk, reason });
         }
@@ -126,11 +126,11 @@ impl Store {
                 Tail::Unreadable => (walk.frames, len),
             };
             if end > walk.len {
-                let reason = format!("damaged at byte {}, with good frames behind it", walk.len);
+                let reason = format!("corrupt data at byte {}, followed by valid frames", walk.len);
                 self.condemn(chunk, &Replica { frames, len: end, ..*replica }, walk.len, &reason);
                 return Err(StoreError::Damaged { chunk, reason });
             }
-            warn!(%chunk, here = walk.len, asked = len, "the end of the replica is missing");
+            warn!(%chunk, len = walk.len, expected = len, "replica is shorter than the length to seal");
             self.open.lock().remove(&chunk);
         }
         self.chunks.update(chunk, |replica| *replica = found);
@@ -191,7 +191,7 @@ impl Store {
     /// Marks a replica as damaged, in the table and as well as may be in its file, so that it stays so
     /// over a restart. The caller holds the gate.
     fn condemn(&self, chunk: ChunkId, replica: &Replica, whole: u32, reason: &str) {
-        warn!(%chunk, epoch = %replica.epoch, whole, reason, "replica is damaged");
+        warn!(%chunk, epoch = %replica.epoch, intact_bytes = whole, reason, "replica is damaged");
         self.damaged.fetch_add(1, Ordering::Relaxed);
         let Replica { frames, len, .. } = *replica;
         self.chunks.update(chunk, |replica| {
@@ -238,7 +238,7 @@ impl Store {
     /// A replica's file cannot be opened: gone is damaged, the rest depends. The caller holds the gate.
     fn unopened(&self, chunk: ChunkId, replica: &Replica, source: io::Error) -> StoreError {
         if source.kind() == io::ErrorKind::NotFound {
-            let reason = "its file is gone".to_owned();
+            let reason = "its file is missing".to_owned();
             self.condemn(chunk, replica, 0, &reason);
             return StoreError::Damaged { chunk, reason };
         }

@@ -50,7 +50,7 @@ impl Store {
             self.volume_of(&examined).check()?;
         }
         if examined.state == State::Damaged {
-            return Err(StoreError::Damaged { chunk, reason: "was found damaged before".into() });
+            return Err(StoreError::Damaged { chunk, reason: "an earlier check marked it as damaged".into() });
         }
         let path = self.volume_of(&examined).chunk_path(chunk);
         let opened = ChunkFile::open(&path, chunk).and_then(|file| Ok((file.read_header()?, file)));
@@ -59,7 +59,7 @@ impl Store {
                 file.forget_cached();
                 return Ok(Verification { chunk, examined, file, walk: Walk::default() });
             }
-            Ok((Ok(_), _)) => "its header does not say what was sealed".to_owned(),
+            Ok((Ok(_), _)) => "its header does not match the sealed replica".to_owned(),
             Ok((Err(fault), _)) => fault.to_string(),
             Err(source) if error::is_shortage(&source) => return Err(StoreError::Io { what: "opening", source }),
             Err(source) => format!("cannot be opened: {source}"),
@@ -93,12 +93,12 @@ impl Store {
                 if examined.state == State::Sealed
                     && let Err(error) = file.set_verified(SystemTime::now())
                 {
-                    warn!(%chunk, %error, "cannot note the time of verification");
+                    warn!(%chunk, %error, "cannot record the verification time");
                 }
                 TOTALS.verified_bytes.increment(examined.len.into());
                 return Verdict::Whole { epoch, len: examined.len };
             }
-            None => format!("{} of {} bytes are whole", walk.len, examined.len),
+            None => format!("only {} of {} bytes are intact", walk.len, examined.len),
             Some(ReadFault::Io(source)) if error::is_shortage(&source) => return Verdict::Changed,
             Some(fault) => fault.to_string(),
         };
@@ -150,17 +150,17 @@ pub fn verify_file(path: &Path) -> Result<FileReport, VerifyError> {
     let walk = Walk::whole(&file, header.chunk, if open { CHUNK_FRAMES_MAX } else { header.frames });
     let mut problems = Vec::new();
     if chunk_of(path).is_some_and(|named| named != header.chunk) {
-        problems.push(format!("the file's name says another chunk than its header, {}", header.chunk));
+        problems.push(format!("the file name does not match the chunk id in the header, {}", header.chunk));
     }
     match &walk.fault {
         Some(fault) if !open => problems.push(fault.to_string()),
         None if !open && walk.len != header.len => {
-            problems.push(format!("{} of {} bytes are whole", walk.len, header.len));
+            problems.push(format!("only {} of {} bytes are intact", walk.len, header.len));
         }
         _ => {}
     }
     if header.state == State::Damaged {
-        problems.push(format!("marked as damaged behind byte {}", header.whole));
+        problems.push(format!("marked as damaged after byte {}", header.whole));
     }
     Ok(FileReport { path: path.to_owned(), header, frames: walk.frames, whole: walk.len, problems })
 }
@@ -189,7 +189,7 @@ impl fmt::Display for FileReport {
             writeln!(f, "  length     {len} bytes")?;
         }
         writeln!(f, "  generation {generation}")?;
-        writeln!(f, "  whole      {} bytes in {} frames", self.whole, self.frames)?;
+        writeln!(f, "  intact     {} bytes in {} frames", self.whole, self.frames)?;
         self.problems.iter().try_for_each(|problem| writeln!(f, "  problem: {problem}"))
     }
 }

@@ -163,7 +163,7 @@ impl Volume {
                 let path = entry?.path();
                 match chunk_of(&path).filter(|chunk| self.chunk_path(*chunk) == path) {
                     Some(chunk) => chunks.push(chunk),
-                    None => warn!(path = %path.display(), "not a chunk file, left alone"),
+                    None => warn!(path = %path.display(), "ignoring a file that is not a chunk file"),
                 }
             }
         }
@@ -172,7 +172,7 @@ impl Volume {
 
     /// Refuses if the volume has failed or is out of use. Asked before every write and before every acknowledgement.
     pub fn check(&self) -> Result<(), StoreError> {
-        let retired = (!self.is_in_use()).then(|| "it is out of use".to_owned());
+        let retired = (!self.is_in_use()).then(|| "it has been retired".to_owned());
         match self.failed.get().cloned().or(retired) {
             None => Ok(()),
             Some(reason) => Err(StoreError::VolumeFailed { path: self.path.clone(), reason }),
@@ -203,21 +203,20 @@ impl Volume {
     pub fn probe(&self) -> Result<(), String> {
         match identity_of(&self.path) {
             Ok(found) if Some(found) == self.identity => {}
-            Ok(_) => return Err("another file system is mounted at its folder".to_owned()),
+            Ok(_) => return Err("a different file system is now mounted at its directory".to_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err("its folder has gone, or its disk is not mounted any more".to_owned());
+                return Err("its directory is missing, or its disk is no longer mounted".to_owned());
             }
-            Err(error) => return Err(format!("its folder cannot be looked at: {error}")),
+            Err(error) => return Err(format!("cannot stat its directory: {error}")),
         }
-        let stat =
-            rustix::fs::statvfs(&self.path).map_err(|error| format!("its file system does not answer: {error}"))?;
+        let stat = rustix::fs::statvfs(&self.path).map_err(|error| format!("cannot query its file system: {error}"))?;
         if stat.f_flag.contains(StatVfsMountFlags::RDONLY) {
             return Err("its file system is mounted read-only".to_owned());
         }
         // A file system that has shut itself off after an error does not say so; the smallest change shows it.
         match self.touch() {
             Err(error) if !super::error::is_full(&error) && !super::error::is_shortage(&error) => {
-                Err(format!("its file system takes no changes: {error}"))
+                Err(format!("its file system is not writable: {error}"))
             }
             _ => Ok(()),
         }
@@ -264,7 +263,7 @@ impl Volume {
         if self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             return Ok(());
         }
-        self.make_room(reserve + bytes).map_err(|source| StoreError::Io { what: "looking for room", source })?;
+        self.make_room(reserve + bytes).map_err(|source| StoreError::Io { what: "freeing disk space", source })?;
         match self.room_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take) {
             Ok(_) => Ok(()),
             Err(_) => Err(StoreError::NoSpace),

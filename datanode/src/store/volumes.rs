@@ -18,27 +18,27 @@ use crate::config::Config;
 /// Why a volume was not added, emptied or replaced.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    #[error("{} is no absolute path", .0.display())]
+    #[error("{} is not an absolute path", .0.display())]
     Relative(PathBuf),
-    #[error("{} is no volume of this node", .0.display())]
+    #[error("{} is not a volume of this datanode", .0.display())]
     Unknown(PathBuf),
-    #[error("{} is a volume of this node already", .0.display())]
+    #[error("{} is already a volume of this datanode", .0.display())]
     InUse(PathBuf),
-    #[error("{} has not failed: it holds replicas that count", .0.display())]
+    #[error("{} has not failed and still holds valid replicas", .0.display())]
     Working(PathBuf),
-    #[error("{} is the only volume that takes chunks", .0.display())]
+    #[error("{} is the only volume that accepts new chunks", .0.display())]
     Only(PathBuf),
-    #[error("{} holds another volume than the one that failed", .0.display())]
+    #[error("{} contains a different volume than the one that failed", .0.display())]
     OtherDisk(PathBuf),
-    #[error("{} holds the volume that failed, and no new one", .0.display())]
+    #[error("{} still contains the failed volume, not a new one", .0.display())]
     SameDisk(PathBuf),
-    #[error("nothing is mounted at {}, where a disk was", .0.display())]
+    #[error("no disk is mounted at {}, which was on a separate disk before", .0.display())]
     NotMounted(PathBuf),
     #[error(transparent)]
     Home(#[from] HomeError),
-    #[error("cannot be opened: {0}")]
+    #[error("cannot open the volume: {0}")]
     Open(String),
-    #[error("cannot note the volume: {0}")]
+    #[error("cannot register the volume: {0}")]
     Register(#[from] io::Error),
 }
 
@@ -78,7 +78,7 @@ impl Store {
             }
             register.change(dir, |known| known.draining = false)?;
             old.set_draining(false);
-            info!(volume = %dir.display(), "volume is no longer emptied");
+            info!(volume = %dir.display(), "volume drain cancelled");
             return Ok(None);
         }
         if let Some(known) = register.known(dir).filter(|known| !known.retired).cloned() {
@@ -124,13 +124,16 @@ impl Store {
             let number = self.add_volume(config, dir)?;
             // Also if the node ends before `scan_late`.
             if draining && let Err(error) = self.register.lock().change(dir, |known| known.draining = true) {
-                warn!(volume = %dir.display(), %error, "after a restart this volume will not be emptied any more");
+                warn!(
+                    volume = %dir.display(), %error,
+                    "cannot record that the volume is draining; the drain will not resume after a restart"
+                );
             }
             Ok::<_, VolumeError>(number.map(|number| Late { number, draining }))
         };
         let taken = come.filter_map(|(draining, volume)| {
             take(draining, volume.path()).unwrap_or_else(|error| {
-                warn!(volume = %volume.path().display(), %error, "a volume that has come is not used");
+                warn!(volume = %volume.path().display(), %error, "cannot use a newly mounted volume");
                 None
             })
         });
@@ -145,7 +148,7 @@ impl Store {
         if let Some(volume) = volume.filter(|_| late.draining)
             && let Err(error) = self.drain_volume(volume.path())
         {
-            warn!(volume = %volume.path().display(), %error, "a volume that has come is not emptied any more");
+            warn!(volume = %volume.path().display(), %error, "cannot resume draining a newly mounted volume");
         }
     }
 
@@ -173,7 +176,7 @@ impl Store {
         }
         register.change(dir, |known| known.draining = true)?;
         volume.set_draining(true);
-        info!(volume = %dir.display(), "volume is to be emptied");
+        info!(volume = %dir.display(), "volume drain started");
         Ok(())
     }
 
@@ -227,7 +230,7 @@ impl Store {
         }
         register.change(volume.path(), |known| (known.draining, known.retired) = (false, true))?;
         volume.retire();
-        info!(volume = %volume.path().display(), "volume is empty and out of use");
+        info!(volume = %volume.path().display(), "volume drained and retired");
         Ok(true)
     }
 
@@ -283,7 +286,7 @@ impl Store {
         let volume = self.volume_of(old);
         // A leftover is told from the moved file at the next start.
         if let Err(error) = self.write(&volume, || volume.move_to_trash(chunk, old.epoch, now_s)) {
-            warn!(%chunk, %error, "the old file of a moved replica stays");
+            warn!(%chunk, %error, "cannot delete the old file of a moved replica");
         }
     }
 }

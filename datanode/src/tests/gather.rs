@@ -185,7 +185,7 @@ async fn without_a_good_source_nothing_is_left_behind_and_the_reason_is_told() {
     let pieces = [piece(0, 0, 2_000_000), piece(1, 7100, 100)];
     rig.order_all(&[3], order(&rig, &pieces, [&[1], &[2, 1]]));
     let reason = fails(&rig, 3).await;
-    let told = ["from byte 7100", "node 2: ", "node 1: ", "does not match its digest", "here: "];
+    let told = ["at byte 7100", "node 2: ", "node 1: ", "checksum mismatch", "local replica: "];
     assert!(told.iter().all(|told| reason.contains(told)), "{reason}");
     rig.order_none();
     rig.next_heartbeats(3, 2).await;
@@ -193,7 +193,7 @@ async fn without_a_good_source_nothing_is_left_behind_and_the_reason_is_told() {
     // More than a source has.
     rig.order_all(&[1], order(&rig, &[piece(0, 1_999_000, 1001)], [&[], &[]]));
     let reason = fails(&rig, 1).await;
-    assert!(reason.contains("2000000 bytes here"), "{reason}");
+    assert!(reason.contains("has 2000000 bytes"), "{reason}");
     rig.order_none();
     rig.next_heartbeats(1, 2).await;
     has_nothing(&rig, 1).await;
@@ -267,7 +267,7 @@ async fn a_malformed_order_is_refused_and_one_of_an_old_epoch_changes_nothing() 
     let rig = Rig::start(1).await;
     seal(&rig, A, &[1], &[1000]).await;
     rig.order_all(&[1], order(&rig, &[piece(2, 0, 10)], [&[], &[]]));
-    assert!(fails(&rig, 1).await.starts_with("malformed order"));
+    assert!(fails(&rig, 1).await.starts_with("malformed compaction command"));
     rig.order_none();
     rig.next_heartbeats(1, 2).await;
     has_nothing(&rig, 1).await;

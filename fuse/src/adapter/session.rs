@@ -24,7 +24,7 @@ pub fn start(fs: Arc<Fs>, mountpoint: &Path, options: &MountOptions, ended: Canc
     fs.set_drop_pages(Box::new(move |inode| {
         // The kernel answers ENOENT if it does not know the inode, which is as good.
         if let Err(error) = notifier.inval_inode(convert::node(inode), 0, 0) {
-            tracing::debug!(%inode, %error, "pages not dropped");
+            tracing::debug!(%inode, %error, "cannot invalidate the kernel's page cache");
         }
     }));
     let (device, root) = (session.as_fd().try_clone_to_owned()?, fs.root);

@@ -61,7 +61,7 @@ impl Admission {
         match timeout(deadline, &mut operation).await {
             Ok(result) => answer(result),
             Err(_) => {
-                tracing::warn!(deadline_ms = deadline.as_millis() as u64, "operation deadline passed");
+                tracing::warn!(deadline_ms = deadline.as_millis() as u64, "operation timed out");
                 answer(Err(Errno::TIMED_OUT));
                 // A handle that opens too late is dropped with the result, which closes it.
                 drop(operation.await);
@@ -73,7 +73,7 @@ impl Admission {
     pub fn take(&self, data: &[u8]) -> Result<Payload, Errno> {
         let kib = data.len().div_ceil(1024).min(PAYLOAD_MAX_KIB as usize) as u32;
         let room = self.payload.clone().try_acquire_many_owned(kib).map_err(|_| {
-            tracing::warn!("too many written bytes wait for the cluster");
+            tracing::warn!("write refused: too much data is waiting to be sent to the cluster");
             Errno::NO_MEMORY
         })?;
         Ok(Payload { bytes: Bytes::copy_from_slice(data), room })

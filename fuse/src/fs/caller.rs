@@ -120,7 +120,7 @@ impl Requester {
                 Ok(call) if call.starts_with("running") => tokio::time::sleep(Duration::from_millis(1)).await,
                 Ok(call) => return parse_lock_call(&call),
                 Err(error) => {
-                    tracing::debug!(thread = self.thread, %error, "system call not read");
+                    tracing::debug!(thread = self.thread, %error, "cannot read the caller's current system call");
                     return LockCall::Unknown;
                 }
             }
@@ -174,7 +174,7 @@ fn groups_of(thread: u32) -> Vec<u32> {
     match fs::read_to_string(format!("/proc/{thread}/status")) {
         Ok(status) => parse_groups(&status),
         Err(error) => {
-            tracing::debug!(thread, %error, "supplementary groups not read");
+            tracing::debug!(thread, %error, "cannot read the caller's supplementary groups");
             Vec::new()
         }
     }

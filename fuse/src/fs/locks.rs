@@ -387,7 +387,7 @@ impl Fs {
         let inode = open.client_file().inode();
         // The answer tells the client of a newer version. If it cannot be had, reading asks again.
         if let Err(error) = self.dfs.getattr(&Caller::ROOT, inode).await {
-            tracing::debug!(%inode, %error, "version not read after locking");
+            tracing::debug!(%inode, %error, "cannot refresh attributes after taking a lock");
         }
         if !open.saw_foreign_change() {
             return;
@@ -395,7 +395,7 @@ impl Fs {
         if let Some(drop_pages) = self.locks.drop_pages.get().cloned() {
             // On a thread that nobody waits for: the kernel may have to finish requests of this mount first.
             if let Err(error) = tokio::task::spawn_blocking(move || drop_pages(inode)).await {
-                tracing::warn!(%inode, %error, "pages not dropped");
+                tracing::warn!(%inode, %error, "cannot invalidate the kernel's page cache");
             }
         }
     }
@@ -443,7 +443,7 @@ impl Fs {
     pub(super) async fn check_locks(&self, handle: HandleId, inode: InodeId) -> Result<(), Errno> {
         for (_, session) in self.locks.through(inode, handle) {
             if !self.dfs.holds_session(session).await? {
-                tracing::warn!(%inode, "a lock was lost with its session");
+                tracing::warn!(%inode, "a lock was lost because its session expired");
                 return Err(Errno::IO);
             }
         }
@@ -487,7 +487,7 @@ impl Fs {
         owners.sort_by_key(|(owner, _)| owner.space == LockSpace::Whole);
         for (owner, _) in owners {
             if let Err(error) = self.store_for_next(open, owner).await {
-                tracing::warn!(%inode, ?error, "not stored before the locks of a closed file are given back");
+                tracing::warn!(%inode, ?error, "cannot flush a closed file before releasing its locks");
             }
             let mut outcome = self.give_back(inode, owner, LockRange::ALL).await;
             // Others wait for it, perhaps on other mounts; it ends with the session at the latest.
@@ -495,7 +495,7 @@ impl Fs {
                 outcome = self.give_back(inode, owner, LockRange::ALL).await;
             }
             if let Err(error) = outcome {
-                tracing::warn!(%inode, ?error, "locks of a closed file not given back");
+                tracing::warn!(%inode, ?error, "cannot release the locks of a closed file");
                 self.locks.forget(inode, owner);
             }
         }

@@ -31,7 +31,7 @@ const DEAD_MOUNTS_MAX: usize = 16;
 pub async fn claim(mountpoint: &Path) -> anyhow::Result<PathBuf> {
     let path = resolve(mountpoint)?;
     for _ in 0..DEAD_MOUNTS_MAX {
-        match mounted_at(&path).context("reading the mount table")? {
+        match mounted_at(&path).context("cannot read the mount table")? {
             Some(mounted) if mounted.fs_type.starts_with("fuse") => {
                 let Mounted { fs_type, source, .. } = &mounted;
                 ensure!(
@@ -41,26 +41,27 @@ pub async fn claim(mountpoint: &Path) -> anyhow::Result<PathBuf> {
                 );
                 ensure!(
                     fs_type == FS_TYPE,
-                    "{} holds a dead mount of {source} ({fs_type}). Remove it first: umount {0}",
+                    "{} has a stale mount of {source} ({fs_type}). Remove it first: umount {0}",
                     path.display()
                 );
-                tracing::info!(mountpoint = %path.display(), "removing a dead mount");
-                detach(&path).with_context(|| format!("cannot remove the dead mount on {}", path.display()))?;
+                tracing::info!(mountpoint = %path.display(), "removing a stale mount");
+                detach(&path).with_context(|| format!("cannot remove the stale mount on {}", path.display()))?;
             }
             _ => {
                 let metadata = fs::metadata(&path).with_context(|| format!("cannot use {}", path.display()))?;
-                ensure!(metadata.is_dir(), "{} is not a directory: a mount point must be one", path.display());
+                ensure!(metadata.is_dir(), "the mount point {} is not a directory", path.display());
                 return Ok(path);
             }
         }
     }
-    bail!("{} holds more than {DEAD_MOUNTS_MAX} dead mounts. Remove them: umount {0}", path.display())
+    bail!("{} has more than {DEAD_MOUNTS_MAX} stale mounts. Remove them: umount {0}", path.display())
 }
 
 /// `major:minor` of the file system that was just mounted on `path`.
 pub fn device(path: &Path) -> anyhow::Result<String> {
-    let mounted = mounted_at(path).context("reading the mount table")?;
-    let mounted = mounted.with_context(|| format!("the mount on {} is gone again", path.display()))?;
+    let mounted = mounted_at(path).context("cannot read the mount table")?;
+    let mounted =
+        mounted.with_context(|| format!("the mount on {} disappeared right after mounting", path.display()))?;
     Ok(mounted.device)
 }
 
@@ -68,16 +69,18 @@ pub fn device(path: &Path) -> anyhow::Result<String> {
 /// and nobody else gets in.
 pub async fn release(path: &Path, device: &str) -> anyhow::Result<()> {
     let is_ours = || mounted_at(path).map(|mounted| mounted.is_some_and(|mounted| mounted.device == device));
-    if !is_ours().context("reading the mount table")? {
+    if !is_ours().context("cannot read the mount table")? {
         return Ok(());
     }
     let target = path.to_owned();
     match timeout(UNMOUNT, on_own_thread(move || plain_unmount(&target))).await {
         Ok(Some(Ok(()))) => return Ok(()),
-        Ok(Some(Err(error))) => tracing::warn!(mountpoint = %path.display(), %error, "in use, detaching"),
-        Ok(None) | Err(_) => tracing::warn!(mountpoint = %path.display(), "unmount takes too long, detaching"),
+        Ok(Some(Err(error))) => {
+            tracing::warn!(mountpoint = %path.display(), %error, "cannot unmount normally; detaching the mount")
+        }
+        Ok(None) | Err(_) => tracing::warn!(mountpoint = %path.display(), "unmount timed out; detaching the mount"),
     }
-    if !is_ours().context("reading the mount table")? {
+    if !is_ours().context("cannot read the mount table")? {
         return Ok(());
     }
     detach(path).with_context(|| format!("cannot unmount {}", path.display()))
@@ -88,7 +91,7 @@ fn resolve(mountpoint: &Path) -> anyhow::Result<PathBuf> {
     match fs::canonicalize(mountpoint) {
         Ok(path) => Ok(path),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            bail!("{} does not exist. Make the mount point first: mkdir -p {0}", mountpoint.display())
+            bail!("{} does not exist. Create the mount point first: mkdir -p {0}", mountpoint.display())
         }
         Err(error) if is_connection_lost(&error) => {
             let name = mountpoint.file_name();

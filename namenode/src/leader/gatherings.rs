@@ -72,13 +72,13 @@ impl Gatherings {
         let hashes: Vec<u64> =
             nodes.iter().filter_map(|node| gathering.answers.get(node)?.as_ref().ok().copied()).collect();
         if hashes.windows(2).any(|pair| pair[0] != pair[1]) {
-            return Next::GiveUp("its nodes have gathered different bytes".into());
+            return Next::GiveUp("the target datanodes produced different data".into());
         }
         if hashes.len() == nodes.len() {
             return Next::Complete;
         }
         if now.saturating_duration_since(gathering.since) >= DEADLINE {
-            return Next::GiveUp(format!("not done after {} s", DEADLINE.as_secs()));
+            return Next::GiveUp(format!("not finished after {} s", DEADLINE.as_secs()));
         }
         let due = |node: &NodeId| {
             let ordered = gathering.ordered.get(node);
@@ -141,8 +141,8 @@ mod tests {
             other => panic!("{other:?}"),
         };
         assert_eq!(text(1, start), "node 1: disk full");
-        assert_eq!(text(2, start), "its nodes have gathered different bytes");
-        assert_eq!(text(3, start + DEADLINE), "not done after 120 s");
+        assert_eq!(text(2, start), "the target datanodes produced different data");
+        assert_eq!(text(3, start + DEADLINE), "not finished after 120 s");
         all.ended(ChunkId(1), None);
         assert_eq!(all.status(), CompactionStatus { under_way: 2, done: 0, freed_bytes: 0 });
         assert_eq!(begin(1), Next::Order(NODES.to_vec()), "it would be asked for anew");

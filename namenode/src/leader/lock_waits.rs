@@ -87,7 +87,7 @@ impl LockWaits {
         }
         let of_session = waits.per_session.get(&holder.session).copied().unwrap_or(0);
         if waits.count >= WAITS_MAX || of_session >= WAITS_PER_SESSION_MAX {
-            return Err(WireError::new(ErrorKind::NoLocks, "too many wait for locks"));
+            return Err(WireError::new(ErrorKind::NoLocks, "too many lock requests are waiting"));
         }
         waits.count += 1;
         *waits.per_session.entry(holder.session).or_default() += 1;

@@ -138,7 +138,10 @@ impl Nodes {
         let others = seen.iter().filter(|(id, _)| **id != node).map(|(_, other)| other).filter(fresh);
         if laggards.take_in(node, heartbeat.pace, others.map(|other| other.pace), now) {
             let Pace { syncs, sync_ms } = heartbeat.pace;
-            warn!(%node, syncs, sync_ms, "datanode is slow beside the others: it gets no new chunks for a while");
+            warn!(
+                %node, syncs, sync_ms,
+                "datanode syncs much more slowly than the others; temporarily placing no new chunks on it"
+            );
         }
         restarted
     }

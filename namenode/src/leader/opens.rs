@@ -172,7 +172,7 @@ impl Known {
             return Ok(());
         }
         if open.len() >= OPENS_PER_SESSION_MAX {
-            let message = format!("session {session} has {OPENS_PER_SESSION_MAX} files open");
+            let message = format!("session {session} has reached the limit of {OPENS_PER_SESSION_MAX} open files");
             return Err(WireError::new(ErrorKind::TooManyOpen, message));
         }
         open.insert(inode);

@@ -73,8 +73,11 @@ impl<'a> Recall<'a> {
         if Instant::now() >= self.until {
             let ended = self.namenode.read(|view| rows::session(view, private[0].1))?.is_none();
             let message = match ended {
-                true => "too few datanodes answer that have what a client that is gone had synced in this file",
-                false => "another client has this file or directory for itself and does not answer",
+                true => {
+                    "cannot recover the data that a disconnected client synced to this file: too few of its \
+                     journal's datanodes respond"
+                }
+                false => "another client holds a delegation on this file or directory and is not responding",
             };
             return Err(WireError::new(ErrorKind::Timeout, message));
         }

@@ -28,14 +28,15 @@ impl Reign {
     pub fn require(&self, me: u64, leader: Option<u64>) -> Result<u64, WireError> {
         match (*self.0.lock(), leader) {
             (Some(term), Some(leader)) if leader == me => Ok(term),
-            (_, Some(leader)) if leader == me => {
-                Err(WireError::new(ErrorKind::Unavailable, "this namenode has just been elected"))
-            }
+            (_, Some(leader)) if leader == me => Err(WireError::new(
+                ErrorKind::Unavailable,
+                "this namenode was just elected leader and is not ready yet",
+            )),
             (_, Some(leader)) => Err(WireError {
                 leader: Some(leader),
-                ..WireError::new(ErrorKind::NotLeader, format!("namenode {leader} leads"))
+                ..WireError::new(ErrorKind::NotLeader, format!("namenode {leader} is the leader"))
             }),
-            (_, None) => Err(WireError::new(ErrorKind::NotLeader, "no namenode leads at the moment")),
+            (_, None) => Err(WireError::new(ErrorKind::NotLeader, "there is currently no leader")),
         }
     }
 }

@@ -110,8 +110,9 @@ impl Seen {
             }
         }
         is_cut |= log_end < applied.last_applied;
-        let nothing =
-            || StoreError::Damaged("this namenode never took part in a group: it has nothing to go on from".into());
+        let nothing = || {
+            StoreError::Damaged("this namenode never joined a Raft group, so it has no state to recover from".into())
+        };
         let members = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
         let (last, vote) = (last.ok_or_else(nothing)?, vote.unwrap_or_default());
         Ok(Seen { last, vote, members, applied_at: applied.now, is_cut })

@@ -34,7 +34,7 @@ impl Barrier {
     /// Returns when everything that was committed before the call is in the state of this node, which leads.
     pub async fn pass(&self) -> Result<(), ProposeError> {
         let (reply, passed) = oneshot::channel();
-        self.0.try_send(reply).map_err(|_| ProposeError::Unavailable("too many reads wait".into()))?;
+        self.0.try_send(reply).map_err(|_| ProposeError::Unavailable("too many reads are waiting".into()))?;
         passed.await.unwrap_or_else(|_| Err(ProposeError::Unavailable("this namenode is stopping".into())))
     }
 }
@@ -64,7 +64,11 @@ async fn prove(raft: &Raft) -> Result<(), ProposeError> {
                     return Err(last);
                 }
             }
-            Err(_) => return Err(ProposeError::Unavailable("the state lags behind the log".into())),
+            Err(_) => {
+                return Err(ProposeError::Unavailable(
+                    "the leader has not yet applied all committed log entries".into(),
+                ));
+            }
         }
     }
     Err(last)

@@ -111,12 +111,14 @@ impl Batcher {
     pub async fn propose(&self, body: Body, kept: Option<Kept>) -> Result<Outcome, ProposeError> {
         if self.pauses.load(Ordering::SeqCst) > 0 {
             return Err(ProposeError::Unavailable(
-                "this namenode is not ready to lead, or is handing the lead over".into(),
+                "this namenode is not ready to act as leader, or is transferring leadership".into(),
             ));
         }
         let (reply, outcome) = oneshot::channel();
         self.queue.try_send(Proposal { body, kept, reply }).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => ProposeError::Unavailable("too many proposals wait".into()),
+            mpsc::error::TrySendError::Full(_) => {
+                ProposeError::Unavailable("too many metadata changes are waiting".into())
+            }
             mpsc::error::TrySendError::Closed(_) => ProposeError::Unavailable("this namenode is stopping".into()),
         })?;
         outcome.await.unwrap_or_else(|_| Err(ProposeError::Unavailable("this namenode is stopping".into())))
@@ -182,7 +184,7 @@ fn stamp(proposal: Proposal, clock: &Clock) -> Option<(Vec<u8>, Answer)> {
     }
     let too_long = match codec::encode(&Command { now: clock.now(), body }) {
         Ok(command) if command.len() <= COMMAND_MAX => return Some((command, Answer { reply, kept })),
-        Ok(command) => format!("a command of {} bytes, and at most {COMMAND_MAX} are allowed", command.len()),
+        Ok(command) => format!("the command is {} bytes long; the limit is {COMMAND_MAX}", command.len()),
         Err(error) => error.to_string(),
     };
     // The proposer may have gone meanwhile; then nobody needs to know.

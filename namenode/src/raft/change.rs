@@ -22,7 +22,7 @@ impl Change {
         match self {
             Change::Add { member, .. } => format!("adding {}", member.name),
             Change::Remove { id } => format!("removing namenode {id}"),
-            Change::Replace { old, member, .. } => format!("replacing namenode {old} by {}", member.name),
+            Change::Replace { old, member, .. } => format!("replacing namenode {old} with {}", member.name),
         }
     }
 }
@@ -57,7 +57,7 @@ pub struct Picture<'a> {
 pub fn plan(change: &Change, picture: &Picture<'_>) -> Result<Steps, WireError> {
     let standing = picture.standing;
     let [voters] = &standing.voters[..] else {
-        return Err(WireError::new(ErrorKind::Unavailable, "a change of the group is being finished"));
+        return Err(WireError::new(ErrorKind::Unavailable, "an earlier membership change is still being completed"));
     };
     let mut steps = Steps::default();
     let mut next = voters.clone();
@@ -75,14 +75,14 @@ pub fn plan(change: &Change, picture: &Picture<'_>) -> Result<Steps, WireError> 
     }
     if let Some(id) = gone {
         if new.is_some_and(|(new, _)| new == id) {
-            return refuse("a namenode is not replaced by one with its own number");
+            return refuse("the replacement namenode needs a different id");
         }
         if standing.members.contains_key(&id) {
             steps.hand_over = id == standing.node;
             next.remove(&id);
             steps.forget = (!voters.contains(&id)).then_some(id);
         } else if !picture.used.contains_key(&id) {
-            return Err(WireError::new(ErrorKind::NotFound, format!("namenode {id} is no member of the group")));
+            return Err(WireError::new(ErrorKind::NotFound, format!("namenode {id} is not a member of the group")));
         }
         steps.retire = (picture.used.get(&id) != Some(&true)).then_some(id);
     }
@@ -103,39 +103,39 @@ fn check_newcomer(id: u64, member: &Member, gone: Option<u64>, picture: &Picture
     let members = &picture.standing.members;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if member.name.is_empty() || member.name.len() > NODE_NAME_MAX || !member.name.bytes().all(plain) {
-        return refuse(format!("a name has 1 to {NODE_NAME_MAX} letters, digits, dots, dashes or underscores"));
+        return refuse(format!("a name must have 1 to {NODE_NAME_MAX} letters, digits, dots, dashes or underscores"));
     }
     let Some(raft_addr) = member.raft_addr else {
-        return refuse("the address of the raft plane is missing");
+        return refuse("the Raft address is missing");
     };
     for addr in [member.addr, raft_addr] {
         if addr.ip().is_unspecified() || addr.port() == 0 {
-            return refuse(format!("nobody can reach {addr}"));
+            return refuse(format!("{addr} is not an address that other nodes can connect to"));
         }
     }
     if let Some(known) = members.get(&id) {
         // An earlier attempt at the same change.
         return match known == member {
             true => Ok(()),
-            false => refuse(format!("namenode {id} is a member already, as {} at {}", known.name, known.addr)),
+            false => refuse(format!("namenode {id} is already a member, as {} at {}", known.name, known.addr)),
         };
     }
     if picture.used.get(&id) == Some(&true) {
         let next = picture.used.keys().chain(members.keys()).max().map_or(1, |last| last + 1);
-        return refuse(format!("number {id} was used before and is not given again; {next} is free"));
+        return refuse(format!("id {id} was used before and cannot be reused; the next free id is {next}"));
     }
     for (other, known) in members {
         if known.name == member.name {
-            return refuse(format!("namenode {other} has the name {} already", known.name));
+            return refuse(format!("namenode {other} already has the name {}", known.name));
         }
         let theirs = [Some(known.addr), known.raft_addr];
         let is_taken = theirs.contains(&Some(member.addr)) || theirs.contains(&Some(raft_addr));
         if is_taken && Some(*other) != gone {
-            return refuse(format!("namenode {other} has one of these addresses already"));
+            return refuse(format!("namenode {other} already uses one of these addresses"));
         }
     }
     if members.len() >= NAMENODES_MAX {
-        return refuse(format!("a group has at most {NAMENODES_MAX} namenodes"));
+        return refuse(format!("a group can have at most {NAMENODES_MAX} namenodes"));
     }
     Ok(())
 }
@@ -152,7 +152,7 @@ fn check_majority(next: &BTreeSet<u64>, steps: &Steps, picture: &Picture<'_>) ->
         return Ok(());
     }
     refuse(format!(
-        "of the {} namenodes left, {} would not answer ({}): no majority could be reached",
+        "the group would have no majority: of the {} remaining namenodes, {} would be unreachable ({})",
         next.len(),
         silent.len(),
         silent.join(", ")

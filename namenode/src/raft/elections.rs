@@ -211,7 +211,7 @@ pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut standing: w
                 continue;
             }
             let elect = async {
-                info!(node, "no leader is heard: this namenode stands");
+                info!(node, "no heartbeat from a leader; starting an election");
                 raft.trigger().elect().await
             };
             if !allowed {

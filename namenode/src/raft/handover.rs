@@ -81,16 +81,16 @@ pub fn successor(standing: &Standing, to: Option<u64>, reachable: impl Fn(u64) -
     let others = |id: &u64| *id != standing.node && standing.voters.iter().all(|set| set.contains(id));
     if let Some(to) = to {
         return match to {
-            _ if !standing.members.contains_key(&to) => refuse(format!("namenode {to} is no member of the group")),
-            _ if to != standing.node && !others(&to) => refuse(format!("namenode {to} does not vote")),
-            _ if to != standing.node && !reachable(to) => refuse(format!("namenode {to} does not answer")),
+            _ if !standing.members.contains_key(&to) => refuse(format!("namenode {to} is not a member of the group")),
+            _ if to != standing.node && !others(&to) => refuse(format!("namenode {to} is not a voting member")),
+            _ if to != standing.node && !reachable(to) => refuse(format!("namenode {to} is not responding")),
             _ => Ok(to),
         };
     }
     let candidates = standing.voters.iter().flatten().copied().filter(|id| others(id) && reachable(*id));
     match candidates.max_by_key(|id| (standing.matched.get(id).copied(), std::cmp::Reverse(*id))) {
         Some(best) => Ok(best),
-        None => refuse("no other voting namenode answers".into()),
+        None => refuse("no other voting namenode is responding".into()),
     }
 }
 
@@ -120,7 +120,7 @@ impl Consensus {
     pub async fn hand_over(&self, to: Option<u64>) -> Result<u64, WireError> {
         let standing = self.standing();
         if !standing.leads() {
-            let error = WireError::new(ErrorKind::NotLeader, "this namenode does not lead");
+            let error = WireError::new(ErrorKind::NotLeader, "this namenode is not the leader");
             return Err(WireError { leader: standing.leader, ..error });
         }
         let to = successor(&standing, to, |id| self.reachable(id))?;
@@ -128,10 +128,10 @@ impl Consensus {
             return Ok(to);
         }
         let failed = |text: &str| {
-            warn!(to, text, "the lead was not handed over");
+            warn!(to, reason = text, "leadership transfer failed");
             Err(WireError::new(ErrorKind::Unavailable, text))
         };
-        info!(to, term = standing.term, "handing over the lead");
+        info!(to, term = standing.term, "transferring leadership");
         let started = Instant::now();
         let paused = self.batcher.pause();
         let has_all = |standing: &Standing| {
@@ -147,7 +147,7 @@ impl Consensus {
         let promise_over = Instant::now() + self.promise + MARGIN;
         loop {
             if !self.reachable(to) {
-                return failed("the successor has gone");
+                return failed("the connection to the successor was lost");
             }
             if Instant::now() >= promise_over && closed.is_quiet() {
                 break;
@@ -158,12 +158,12 @@ impl Consensus {
         while Instant::now() < deadline {
             let asked = self.call(to, &RaftRequest::Stand { term: standing.term }, STAND).await;
             if let Err(error) = asked.as_ref().map(|reply| matches!(reply, RaftReply::Standing)) {
-                warn!(to, %error, "the successor does not stand");
+                warn!(to, %error, "the successor did not start an election");
             }
             if self.comes_true(STAND, |now| now.leader.is_some_and(|leader| leader != now.node)).await {
                 drop((closed, paused, silence));
                 let leader = self.leader().unwrap_or(to);
-                info!(leader, ms = started.elapsed().as_millis() as u64, "the lead was handed over");
+                info!(leader, ms = started.elapsed().as_millis() as u64, "leadership transferred");
                 return Ok(leader);
             }
         }

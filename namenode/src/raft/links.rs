@@ -68,14 +68,14 @@ impl Link {
                 };
                 match dialled.unwrap_or(Err(RpcError::Timeout(DIAL_DEADLINE.as_millis()))) {
                     Ok(connection) => {
-                        info!(peer = self.node, addr = %target.addr, "namenode reached");
+                        info!(peer = self.node, addr = %target.addr, "connected to namenode");
                         self.silences.store(0, Ordering::Relaxed);
                         // The old one is not closed but dropped: a snapshot may still be moving on it.
                         *self.connection.lock() = Some(connection);
                         pause = PAUSE;
                     }
                     Err(error) => {
-                        debug!(peer = self.node, %error, "namenode not reached");
+                        debug!(peer = self.node, %error, "cannot connect to namenode");
                         tries += 1;
                         tokio::select! {
                             () = shutdown.cancelled() => return,

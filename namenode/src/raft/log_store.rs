@@ -179,7 +179,7 @@ impl LogStore {
         let writer = LogWriter::start(log.clone(), fail)?;
         let (recent, disk, committed) = (Arc::default(), Disk::new(writer.busy()), Arc::default());
         let store = LogStore { me, log, writer, recent, disk, committed, applied: None };
-        let damaged = |error: StorageError| StoreError::Damaged(format!("the log cannot be read: {error}"));
+        let damaged = |error: StorageError| StoreError::Damaged(format!("cannot read the Raft log: {error}"));
         store.check_whole()?;
         let vote = store.read_mark(Mark::Vote).map_err(damaged)?;
         let last = store.last_log_id().map_err(damaged)?;
@@ -198,9 +198,9 @@ impl LogStore {
             }
             for (index, bytes) in rows {
                 let entry: Entry = codec::decode_large(&bytes)
-                    .map_err(|error| StoreError::Damaged(format!("log entry {index} is not readable: {error}")))?;
+                    .map_err(|error| StoreError::Damaged(format!("cannot decode Raft log entry {index}: {error}")))?;
                 if index != next || entry.log_id.index != index {
-                    return Err(StoreError::Damaged(format!("the log has a hole: entry {next} is missing")));
+                    return Err(StoreError::Damaged(format!("the Raft log has a gap: entry {next} is missing")));
                 }
                 next += 1;
             }
@@ -214,7 +214,7 @@ impl LogStore {
 
     /// The last entry that is gone because the state has it.
     pub fn purged(&self) -> Result<Option<LogId>, StoreError> {
-        let damaged = |error: StorageError| StoreError::Damaged(format!("the log cannot be read: {error}"));
+        let damaged = |error: StorageError| StoreError::Damaged(format!("cannot read the Raft log: {error}"));
         self.read_mark(Mark::Purged).map_err(damaged)
     }
 
@@ -256,7 +256,7 @@ impl LogStore {
 
     /// What this node remembers of the others.
     pub fn memories(&self) -> Result<BTreeMap<u64, Memory>, StoreError> {
-        let damaged = |error: StorageError| StoreError::Damaged(format!("the log cannot be read: {error}"));
+        let damaged = |error: StorageError| StoreError::Damaged(format!("cannot read the Raft log: {error}"));
         Ok(self.read_mark(Mark::Peers).map_err(damaged)?.unwrap_or_default())
     }
 

@@ -53,8 +53,10 @@ impl Consensus {
                 _ => {
                     self.forget_strangers();
                     let at = member.raft_addr.map_or("no address".into(), |addr| addr.to_string());
-                    let text =
-                        format!("nobody with the certificate of namenode {node} answers at {at}: is it started?");
+                    let text = format!(
+                        "namenode {node} is not responding at {at}; check that it is running with its own \
+                             certificate"
+                    );
                     return Err(WireError::new(ErrorKind::InvalidArgument, text));
                 }
             }
@@ -66,7 +68,7 @@ impl Consensus {
     pub async fn teach(&self, node: u64, member: Member, progress: impl Fn(u64)) -> Result<(), WireError> {
         if !self.standing().members.contains_key(&node) {
             self.change(ChangeMembers::AddNodes([(node, member)].into())).await?;
-            info!(node, "a learner was added");
+            info!(node, "added a non-voting namenode");
         }
         let mut best = (0, Instant::now());
         loop {
@@ -83,7 +85,7 @@ impl Consensus {
             if matched > best.0 {
                 best = (matched, Instant::now());
             } else if best.1.elapsed() >= STALL && !self.reachable(node) {
-                let text = format!("namenode {node} has stopped catching up and does not answer");
+                let text = format!("namenode {node} stopped responding while catching up");
                 return Err(WireError::new(ErrorKind::InvalidArgument, text));
             }
             tokio::time::sleep(TICK).await;
@@ -93,19 +95,19 @@ impl Consensus {
     /// Makes `voters` the voting members, through a joint majority. Who voted before and does not any more is no
     /// member any more.
     pub async fn set_voters(&self, voters: BTreeSet<u64>) -> Result<(), WireError> {
-        info!(?voters, "changing the voters");
+        info!(?voters, "changing the voting members");
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
     }
 
     /// Takes a learner out.
     pub async fn forget(&self, node: u64) -> Result<(), WireError> {
-        info!(node, "a learner is removed");
+        info!(node, "removing a non-voting namenode");
         self.change(ChangeMembers::RemoveNodes([node].into())).await
     }
 
     /// Writes down where a member is reached now, and what it is called.
     pub async fn move_member(&self, node: u64, member: Member) -> Result<(), WireError> {
-        info!(node, name = member.name, addr = %member.addr, "a member is reached elsewhere");
+        info!(node, name = member.name, addr = %member.addr, "updating a namenode's name and address");
         self.change(ChangeMembers::SetNodes([(node, member)].into())).await
     }
 

@@ -179,10 +179,10 @@ type CallError = RPCError<u64, Member, RaftError<u64>>;
 impl Peer {
     async fn call(&self, request: &RaftRequest, option: &RPCOption) -> Result<RaftReply, CallError> {
         let Some(link) = &self.link else {
-            return Err(unreachable(format!("nobody says where namenode {} is", self.target)).into());
+            return Err(unreachable(format!("the address of namenode {} is unknown", self.target)).into());
         };
         if !self.network.presences.get().is_some_and(Presences::is_recognised) {
-            return Err(unreachable("this namenode has not been recognised yet").into());
+            return Err(unreachable("the group has not yet confirmed this namenode's membership").into());
         }
         let Some(connection) = link.connection() else {
             return Err(unreachable(format!("no connection to namenode {}", self.target)).into());
@@ -218,7 +218,7 @@ impl Peer {
     }
 
     fn odd_reply(&self) -> NetworkError {
-        NetworkError::from(AnyError::error(format!("namenode {} answered something else", self.target)))
+        NetworkError::from(AnyError::error(format!("namenode {} sent an unexpected reply", self.target)))
     }
 }
 
@@ -229,11 +229,11 @@ fn unreachable(error: impl ToString) -> Unreachable {
 impl RaftNetwork<TypeConfig> for Peer {
     async fn append_entries(&mut self, mut rpc: AppendRequest, option: RPCOption) -> Result<AppendResponse, CallError> {
         let Some(_passage) = self.network.gate.enter() else {
-            return Err(unreachable("the lead is being handed over").into());
+            return Err(unreachable("a leadership transfer is in progress").into());
         };
         if self.network.disk.busy() >= DISK_HANGS {
             // What the followers have promised this leader runs out, and they elect another one.
-            return Err(unreachable("this namenode's disk hangs").into());
+            return Err(unreachable("this namenode's disk is not responding").into());
         }
         let (vote, sent) = (rpc.vote, Moment::now());
         // For how long after an append a follower need not hear that nothing new is there.
@@ -291,7 +291,7 @@ impl RaftNetwork<TypeConfig> for Peer {
             sent = snapshot_transfer::send(&connection, vote, &snapshot) => match sent {
                 Ok(response) => Ok(response),
                 Err(error) => {
-                    warn!(peer, %error, "sending a snapshot failed");
+                    warn!(peer, %error, "failed to send a Raft snapshot");
                     Err(unreachable(error).into())
                 }
             },
@@ -333,11 +333,11 @@ impl RaftServer {
     async fn answer(&self, peer: u64, recv: &mut RecvStream) -> Result<RaftReply, WireError> {
         let request = tokio::time::timeout(REQUEST_DEADLINE, recv.recv_large::<RaftRequest>())
             .await
-            .map_err(|_| WireError::new(ErrorKind::Timeout, "the request did not arrive in time"))?
+            .map_err(|_| WireError::new(ErrorKind::Timeout, "timed out receiving the request"))?
             .map_err(|error| error.to_wire())?;
         let failed = |error: String| WireError::new(ErrorKind::Unavailable, error);
         if !matches!(request, RaftRequest::Presence(..)) && !self.presences.is_recognised() {
-            return Err(failed("not recognised by the group yet".into()));
+            return Err(failed("the group has not yet confirmed this namenode's membership".into()));
         }
         match request {
             RaftRequest::Presence(told) => {
@@ -350,12 +350,12 @@ impl RaftServer {
                     standing.term == term && standing.leader == Some(peer)
                 };
                 if !followed || Instant::now() < self.silent_until {
-                    return Err(failed("this namenode does not follow you, or has just started".into()));
+                    return Err(failed("this namenode has just started, or the sender is not its leader".into()));
                 }
-                info!(term, from = peer, "asked to take over the lead");
+                info!(term, from = peer, "the leader asked this namenode to take over");
                 match self.ear.stand(async { self.raft.trigger().elect().await }).await {
                     Some(triggered) => triggered.map(|()| RaftReply::Standing).map_err(|e| failed(e.to_string())),
-                    None => Err(failed("the leader's lease has not run out yet".into())),
+                    None => Err(failed("the leader's lease has not expired yet".into())),
                 }
             }
             RaftRequest::PreVote { last } => {
@@ -376,7 +376,10 @@ impl RaftServer {
             }
             RaftRequest::Vote(rpc) => {
                 if Instant::now() < self.silent_until {
-                    return Err(failed("just started: a leader may still count on this namenode".into()));
+                    return Err(failed(
+                        "this namenode has just started and cannot vote until any earlier leader lease has expired"
+                            .into(),
+                    ));
                 }
                 let candidate = rpc.vote;
                 let response = self.raft.vote(rpc).await.map_err(|e| failed(e.to_string()))?;
@@ -391,7 +394,7 @@ impl RaftServer {
                 Ok(RaftReply::Vote(response))
             }
             RaftRequest::Snapshot(offer) => {
-                let _one = self.receiving.try_lock().map_err(|_| failed("already receiving a snapshot".into()))?;
+                let _one = self.receiving.try_lock().map_err(|_| failed("already receiving a Raft snapshot".into()))?;
                 let (vote, snapshot) = self.ear.at_work(snapshot_transfer::receive(&self.raft, offer, recv)).await?;
                 let installed = self.ear.at_work(self.raft.install_full_snapshot(vote, snapshot)).await;
                 let response = installed.map_err(|e| failed(e.to_string()))?;
@@ -410,7 +413,7 @@ impl Handler for RaftServer {
         let peer = connection.peer();
         let reply = self.answer(peer.id.0, &mut recv).await;
         if let Err(error) = &reply {
-            debug!(peer = %peer.id, %error, "raft request failed");
+            debug!(peer = %peer.id, %error, "Raft request failed");
         }
         // A peer that has gone meanwhile asks again.
         match tokio::time::timeout(SEND_DEADLINE, send.send(&reply)).await {

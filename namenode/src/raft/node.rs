@@ -65,10 +65,10 @@ pub struct Options {
 /// Why a proposal or a read was not carried out here.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
-    #[error("this namenode does not lead")]
+    #[error("this namenode is not the leader")]
     NotLeader { leader: Option<u64> },
     /// It led before, and another one may by now: whoever asks should look for that one, and not wait here.
-    #[error("this namenode reaches no majority, and cannot tell whether it still leads")]
+    #[error("this namenode cannot reach a majority to confirm that it is still the leader")]
     Unconfirmed,
     #[error("{0}")]
     Unavailable(String),
@@ -76,7 +76,7 @@ pub enum ProposeError {
     #[error("not committed within {} s: a majority of the namenodes cannot be reached", PROPOSE_DEADLINE.as_secs())]
     Timeout,
     /// Unknown as well, and nobody will find out by waiting.
-    #[error("another namenode has led meanwhile")]
+    #[error("the leader changed while the request was in progress")]
     Overtaken,
 }
 
@@ -195,7 +195,7 @@ impl Consensus {
         let door = network.presences();
         let raft = Raft::new(options.node, Arc::new(config), network, log.clone(), machine)
             .await
-            .context("raft cannot start from what is stored")?;
+            .context("cannot start Raft from the stored state")?;
         let own = Own { node: options.node, disk: options.disk, member: options.member.clone() };
         let presences = Presences::new(own, log, state, raft.metrics(), fail.clone())?;
         // Nobody else has a hand on it.
@@ -356,8 +356,8 @@ impl Consensus {
         }
         match tokio::time::timeout(STOP_DEADLINE, self.raft.shutdown()).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => warn!(%error, "raft did not stop in order"),
-            Err(_) => warn!("raft did not stop in time"),
+            Ok(Err(error)) => warn!(%error, "Raft did not shut down cleanly"),
+            Err(_) => warn!("timed out waiting for Raft to shut down"),
         }
     }
 }
@@ -414,7 +414,7 @@ fn config(options: &Options) -> anyhow::Result<Config> {
         purge_batch_size: 1024.min(options.snapshot_log_entries),
         ..Config::default()
     };
-    config.validate().context("raft settings")
+    config.validate().context("invalid Raft settings")
 }
 
 /// Turns openraft's metrics into our standing and the term of what was applied last, takes a snapshot when one is
@@ -445,15 +445,15 @@ where
             let standing = Standing::of(&current, recognised, heard);
             if let Err(error) = &current.running_state {
                 if !matches!(error, Fatal::Stopped) {
-                    fail.fail(format!("raft stopped: {error}"));
+                    fail.fail(format!("Raft stopped: {error}"));
                 }
                 sender.send_replace(Standing { leader: None, ..standing });
                 return;
             }
             if is_snapshot_due(&standing) {
-                info!(applied = standing.applied_index, "taking a snapshot");
+                info!(applied = standing.applied_index, "taking a Raft snapshot");
                 if let Err(error) = take_snapshot().await {
-                    warn!(%error, "no snapshot was taken");
+                    warn!(%error, "failed to start a Raft snapshot");
                 }
             }
             let term = current.last_applied.map_or(0, |last| last.leader_id.term);
@@ -471,7 +471,7 @@ where
             };
             if changed.is_err() {
                 // Had it ended in any other way, its last metrics would say so.
-                fail.fail("raft has panicked");
+                fail.fail("the Raft task panicked");
                 sender.send_modify(|standing| standing.leader = None);
                 return;
             }

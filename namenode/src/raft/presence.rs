@@ -106,27 +106,23 @@ impl Memory {
 pub fn judge(me: &Durable, disk: u64, opinion: &Opinion) -> Result<(), String> {
     match opinion.role {
         Role::Retired => {
-            return Err("this namenode was removed from the group; its number is not used again".into());
+            return Err("this namenode was removed from the group, and its id cannot be reused".into());
         }
         Role::OtherDisk => {
-            return Err(
-                "the group knows this namenode with another disk, which is gone: this one would forget what it \
-                        has promised"
-                    .into(),
-            );
+            return Err("this namenode's id is registered to a different disk, so its Raft state is lost".into());
         }
         Role::Member | Role::Stranger => {}
     }
     let less = |what: &str, known: String, have: String| {
         Err(format!(
-            "the {what} on this disk is older than what this namenode has promised with it: others remember {known}, \
-             here is {have}"
+            "the Raft {what} on this disk is older than what this namenode acknowledged earlier (acknowledged: \
+             {known}; on disk: {have})"
         ))
     };
     let shown = |id: Option<LogId>| id.map_or("nothing".to_owned(), |id| format!("entry {}", id.index));
     if let Some(memory) = opinion.memory {
         if memory.disk != disk {
-            return Err("others remember this namenode with another disk, which is gone".into());
+            return Err("this namenode was last seen with a different disk, so its Raft state is lost".into());
         }
         if me.vote.is_none_or(|vote| vote < memory.vote) && memory.vote != Vote::default() {
             let have = me.vote.map_or("none".to_owned(), |vote| format!("{vote}"));
@@ -301,7 +297,7 @@ impl Presences {
         let inner = &self.0;
         if let Err(reason) = judge(&inner.log.durable(), inner.own.disk, opinion) {
             inner.fail.fail(format!(
-                "namenode {peer} says: {reason}. `dfs namenode replace {}` puts another in its place",
+                "namenode {peer} reports that {reason}; run `dfs namenode replace {}` to replace this namenode",
                 inner.own.member.name
             ));
         }
@@ -341,13 +337,13 @@ impl Presences {
         let Some(index) = odd_one_out(&inner.state.checks(), &others, voters.len()) else { return };
         let name = &inner.own.member.name;
         let reason = format!(
-            "the state of {name} differs from that of the other namenodes at log entry {index}: it must not serve. \
-             `dfs namenode replace {name}` puts another namenode in its place"
+            "the metadata of {name} differs from that of the other namenodes at log entry {index}, so it must \
+             not serve requests; run `dfs namenode replace {name}` to replace this namenode"
         );
         if inner.fail.reason().is_none()
             && let Err(error) = inner.state.condemn(&reason)
         {
-            warn!(%error, "it cannot be written down that this state differs");
+            warn!(%error, "cannot record on disk that this namenode's metadata has diverged");
         }
         inner.fail.fail(reason);
     }
@@ -363,7 +359,7 @@ impl Presences {
             let answers = futures::future::join_all(asked.map(|id| self.exchange(&links, id))).await;
             opinions.extend(answers.into_iter().flatten());
             if !recognised && self.0.fail.reason().is_none() && self.start(&links, &opinions, started).is_some() {
-                info!(node = self.0.own.node, peers = opinions.len(), "recognised by the group");
+                info!(node = self.0.own.node, peers = opinions.len(), "membership confirmed by the group");
                 self.0.recognised.send_replace(true);
             }
             if !recognised {
@@ -411,7 +407,7 @@ impl Presences {
                 Some((peer, opinion))
             }
             Ok(_) => {
-                warn!(peer, "a presence was answered with something else");
+                warn!(peer, "unexpected reply to a membership check");
                 None
             }
             // A program of before does not know the question, and remembers nothing.

@@ -42,14 +42,14 @@ impl Retention {
         let mut others = standing.members.keys().copied().filter(|id| standing.leads() && *id != standing.node);
         if let Some(member) = others.find(needs_log) {
             let limit = *self.limit.get_or_insert_with(|| {
-                info!(member, "the next snapshot waits for a namenode that is catching up");
+                info!(member, "delaying the next Raft snapshot for a namenode that is catching up");
                 let free = rustix::fs::statvfs(&self.data_dir).map_or(0, |fs| fs.f_bavail.saturating_mul(fs.f_frsize));
                 appended + POSTPONED_BYTES_MAX.min(free / PART_OF_FREE_SPACE)
             });
             if appended < limit {
                 return false;
             }
-            warn!(member, "the log cannot be kept any longer for a namenode that is catching up");
+            warn!(member, "cannot retain the Raft log any longer for a namenode that is catching up");
         }
         (self.triggered, self.limit) = (applied, None);
         true

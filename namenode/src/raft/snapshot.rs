@@ -101,7 +101,7 @@ impl Snapshots {
         let mark = decode_mark(mark_of_checkpoint(&files.db())?)?;
         if mark.last_applied != meta.last_log_id {
             return Err(StoreError::Damaged(format!(
-                "the snapshot holds the state at {:?}, and should at {:?}",
+                "the Raft snapshot ends at log entry {:?}, expected {:?}",
                 mark.last_applied, meta.last_log_id
             )));
         }
@@ -148,7 +148,8 @@ impl Snapshots {
 pub fn decode_mark(bytes: Option<Vec<u8>>) -> Result<AppliedMark, StoreError> {
     match bytes {
         None => Ok(AppliedMark::default()),
-        Some(bytes) => codec::decode(&bytes).map_err(|e| StoreError::Damaged(format!("the state's mark: {e}"))),
+        Some(bytes) => codec::decode(&bytes)
+            .map_err(|e| StoreError::Damaged(format!("cannot decode the last applied log position: {e}"))),
     }
 }
 

@@ -52,7 +52,10 @@ pub async fn send(connection: &Connection, vote: Vote, snapshot: &Snapshot) -> R
         .map_err(|e| disk(&dir, e))?
         .map_err(|e| disk(&dir, e))?;
     let bytes: u64 = files.iter().map(|file| file.len).sum();
-    tracing::info!(peer = %connection.peer().id, snapshot = %snapshot.meta, files = files.len(), bytes, "sending a snapshot");
+    tracing::info!(
+        peer = %connection.peer().id, snapshot = %snapshot.meta, files = files.len(), bytes,
+        "sending a Raft snapshot"
+    );
     let (mut stream, mut recv) = connection.open().await?;
     let offer = SnapshotOffer { vote, meta: snapshot.meta.clone(), files: files.clone() };
     moving(stream.send(&RaftRequest::Snapshot(offer))).await?;
@@ -65,7 +68,7 @@ pub async fn send(connection: &Connection, vote: Vote, snapshot: &Snapshot) -> R
         .map_err(|_| RpcError::Timeout(INSTALL_DEADLINE.as_millis()))??;
     match reply.map_err(RpcError::Refused)? {
         RaftReply::Snapshot(response) => Ok(response),
-        _ => Err(RpcError::Malformed("no reply to a snapshot".into())),
+        _ => Err(RpcError::Malformed("unexpected reply to a Raft snapshot".into())),
     }
 }
 
@@ -105,7 +108,10 @@ async fn send_file(stream: &mut SendStream, path: &Path, len: u64) -> Result<(),
 /// `Internal` when the disk fails.
 pub async fn receive(raft: &Raft, offer: SnapshotOffer, recv: &mut RecvStream) -> Result<(Vote, Snapshot), WireError> {
     if offer.files.len() > FILES_MAX || offer.files.iter().any(|file| !is_plain_name(&file.name)) {
-        return Err(WireError::new(ErrorKind::Malformed, "the snapshot lists too many files or a name that is a path"));
+        return Err(WireError::new(
+            ErrorKind::Malformed,
+            "the Raft snapshot lists too many files or an invalid file name",
+        ));
     }
     let files = raft.begin_receiving_snapshot().await.map_err(|e| internal(e.to_string()))?;
     let dir = files.db();
@@ -113,7 +119,7 @@ pub async fn receive(raft: &Raft, offer: SnapshotOffer, recv: &mut RecvStream) -
         receive_file(recv, dir.join(&file.name), file).await?;
     }
     sync_dir(&dir).map_err(|e| internal(e.to_string()))?;
-    tracing::info!(snapshot = %offer.meta, files = offer.files.len(), "snapshot received");
+    tracing::info!(snapshot = %offer.meta, files = offer.files.len(), "Raft snapshot received");
     Ok((offer.vote, Snapshot { meta: offer.meta, snapshot: files }))
 }
 
@@ -125,7 +131,7 @@ async fn receive_file(recv: &mut RecvStream, path: PathBuf, offered: &OfferedFil
     while left > 0 {
         let max = PIECE.min(usize::try_from(left).unwrap_or(PIECE));
         let piece = moving(recv.read_chunk(max)).await.map_err(|error| error.to_wire())?;
-        let piece = piece.ok_or_else(|| WireError::new(ErrorKind::Malformed, "the snapshot ends too early"))?;
+        let piece = piece.ok_or_else(|| WireError::new(ErrorKind::Malformed, "the Raft snapshot is truncated"))?;
         hasher.update(&piece);
         file.write_all(&piece).await.map_err(failed)?;
         left -= piece.len() as u64;
@@ -133,7 +139,7 @@ async fn receive_file(recv: &mut RecvStream, path: PathBuf, offered: &OfferedFil
     file.flush().await.map_err(failed)?;
     file.sync_all().await.map_err(failed)?;
     if hasher.finalize() != blake3::Hash::from_bytes(offered.digest) {
-        return Err(WireError::new(ErrorKind::Malformed, format!("{} arrived damaged", offered.name)));
+        return Err(WireError::new(ErrorKind::Malformed, format!("{} was corrupted in transit", offered.name)));
     }
     Ok(())
 }

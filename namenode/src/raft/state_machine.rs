@@ -63,7 +63,7 @@ impl StateMachine {
         if purged > mark.last_applied {
             let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
             return Err(StoreError::Damaged(format!(
-                "the state ends at entry {}, and the log goes on only behind entry {}",
+                "Raft log entries are missing: the metadata store ends at entry {}, but the log starts after entry {}",
                 index(mark.last_applied),
                 index(purged)
             )));
@@ -119,7 +119,7 @@ impl Inner {
                 EntryPayload::Normal(batch) => {
                     let commands = batch
                         .decode()
-                        .map_err(|e| StoreError::Damaged(format!("log entry {} is not readable: {e}", log_id)))?;
+                        .map_err(|e| StoreError::Damaged(format!("cannot decode Raft log entry {}: {e}", log_id)))?;
                     count = commands.len();
                     if commands.iter().any(|command| command.body == Body::CheckState) {
                         // However the log is cut into batches, the hash is that of everything before this entry.
@@ -220,7 +220,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 }
             }
         }
-        const WHAT: &str = "applying the log failed";
+        const WHAT: &str = "failed to apply the Raft log";
         let size = |entry: &Entry| match &entry.payload {
             EntryPayload::Normal(batch) => batch.len(),
             _ => 0,
@@ -237,7 +237,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<SnapshotFiles>, StorageError> {
-        let files = self.on_disk("receiving a snapshot failed", |inner| inner.snapshots.begin_receiving()).await?;
+        let files =
+            self.on_disk("failed to receive a Raft snapshot", |inner| inner.snapshots.begin_receiving()).await?;
         Ok(Box::new(files))
     }
 
@@ -247,7 +248,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: Box<SnapshotFiles>,
     ) -> Result<(), StorageError> {
         let (meta, last) = (meta.clone(), meta.last_log_id);
-        self.on_disk("installing a snapshot failed", move |inner| {
+        self.on_disk("failed to install a Raft snapshot", move |inner| {
             let mark = inner.snapshots.install(&meta, &snapshot, &inner.state)?;
             inner.clock.observe(mark.now);
             inner.mark.send_replace(mark);
@@ -278,12 +279,14 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
                 Err(error) if error.is_no_space() => Ok(None),
                 outcome => outcome,
             };
-            if let Some(snapshot) = self.on_disk("taking a snapshot failed", attempt).await? {
-                tracing::info!(snapshot = %snapshot.meta, "snapshot taken");
+            if let Some(snapshot) = self.on_disk("failed to take a Raft snapshot", attempt).await? {
+                tracing::info!(snapshot = %snapshot.meta, "Raft snapshot taken");
                 return Ok(snapshot);
             }
             if !told {
-                tracing::warn!("no room for a snapshot: it is taken once there is, and until then the log grows");
+                tracing::warn!(
+                    "not enough free space for a Raft snapshot; the Raft log will grow until space is freed"
+                );
                 told = true;
             }
             tokio::time::sleep(NO_ROOM_PAUSE).await;

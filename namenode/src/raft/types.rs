@@ -109,7 +109,7 @@ impl Batch {
             let len = u32::from_le_bytes(*len) as usize;
             let (command, behind) = behind
                 .split_at_checked(len)
-                .ok_or_else(|| CodecError::Decode("a batch ends within a command".into()))?;
+                .ok_or_else(|| CodecError::Decode("the batch ends in the middle of a command".into()))?;
             commands.push(codec::decode_large(command)?);
             rest = behind;
         }

@@ -43,13 +43,14 @@ pub async fn answer(namenode: &Arc<Namenode>, request: AdminRequest) -> Result<A
             Ok(AdminReply::StatusPage { status: Box::new(status), next })
         }
         AdminRequest::Fsck { root } if root.snapshot().is_some() => {
-            let message = "what is in snapshots is checked with all else: `dfs fsck /`";
+            let message = "a snapshot cannot be checked separately; `dfs fsck /` includes all snapshots";
             Err(WireError::new(ErrorKind::InvalidArgument, message))
         }
         AdminRequest::Fsck { root } => {
             namenode.leading()?;
             let checking = namenode.checking.clone().try_acquire_owned();
-            let checking = checking.map_err(|_| WireError::new(ErrorKind::Unavailable, "another check is running"))?;
+            let checking =
+                checking.map_err(|_| WireError::new(ErrorKind::Unavailable, "another fsck is already running"))?;
             datanodes_are_known(namenode).await?;
             // Somebody else may have come to lead meanwhile.
             namenode.leading()?;
@@ -96,14 +97,17 @@ pub async fn answer(namenode: &Arc<Namenode>, request: AdminRequest) -> Result<A
         AdminRequest::SetTrash(wanted) => {
             namenode.leading()?;
             namenode.propose(Body::SetTrash(wanted)).await?;
-            info!(target: "audit", keep_s = wanted.keep_s, min_age_s = wanted.min_age_s, "trash set");
+            info!(target: "audit", keep_s = wanted.keep_s, min_age_s = wanted.min_age_s, "trash settings changed");
             Ok(AdminReply::Done)
         }
         AdminRequest::PurgeLog => {
             let internal = |error: StoreError| WireError::new(ErrorKind::Internal, error.to_string());
             // It would wait for room; whoever asks wants to know that there is none.
             if !namenode.state.has_room_for_checkpoint().map_err(internal)? {
-                return Err(WireError::new(ErrorKind::NoSpace, "no room for a snapshot on this namenode's disk"));
+                return Err(WireError::new(
+                    ErrorKind::NoSpace,
+                    "not enough free space on this namenode's disk for a Raft snapshot",
+                ));
             }
             namenode.consensus.snapshot().await?;
             Ok(AdminReply::Done)
@@ -119,7 +123,7 @@ pub async fn answer(namenode: &Arc<Namenode>, request: AdminRequest) -> Result<A
         AdminRequest::Revoke { client } => {
             namenode.leading()?;
             namenode.propose(Body::RevokeKey { client }).await?;
-            info!(target: "audit", %client, "key revoked");
+            info!(target: "audit", %client, "client certificate revoked");
             namenode.sessions.cut_short(&[client]);
             Ok(AdminReply::Done)
         }
@@ -181,14 +185,14 @@ async fn initialize(
 ) -> Result<(), WireError> {
     let invalid = |text: &str| Err(WireError::new(ErrorKind::InvalidArgument, text));
     if cluster != namenode.cluster {
-        return invalid("that is not the cluster of this namenode's certificate");
+        return invalid("the cluster id does not match this namenode's certificate");
     }
     if !(1..=REPLICATION_MAX).contains(&default_replication) || !(1..=default_replication).contains(&min_copies) {
-        return invalid("replication must be 1 to 8, and min_copies at least 1 and not above it");
+        return invalid("replication must be 1 to 8, and min_copies must be between 1 and replication");
     }
     let ids: BTreeSet<u64> = members.iter().map(|member| member.node.0).collect();
     if ids.len() != members.len() || members.len() > NAMENODES_MAX || !ids.contains(&namenode.config.node) {
-        return invalid("members must be at most 9, all different, and this namenode among them");
+        return invalid("the member list must include this namenode and have at most 9 entries, without duplicates");
     }
     let known = |id: &u64| *id == namenode.config.node || namenode.config.peers.iter().any(|peer| peer.id == *id);
     if !ids.iter().all(known) {
@@ -232,12 +236,13 @@ fn all_are_empty(namenode: &Namenode, ids: &BTreeSet<u64>) -> Result<(), WireErr
     for id in ids {
         match namenode.consensus.presence(*id) {
             Some(said) if said.initialized => {
-                let text = format!("namenode {id} belongs to a group already");
+                let text = format!("namenode {id} already belongs to a group");
                 return Err(WireError::new(ErrorKind::Exists, text));
             }
             Some(_) => {}
             None => {
-                let text = format!("namenode {id} does not answer, and a group is formed when all of it is there");
+                let text =
+                    format!("namenode {id} is not responding; all namenodes must be running to create the cluster");
                 return Err(WireError::new(ErrorKind::Unavailable, text));
             }
         }

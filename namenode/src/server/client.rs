@@ -155,13 +155,16 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     let Mutation { id, acked_below, caller, op, life, from } = mutation;
     namenode.leading()?;
     if matches!(op, Op::BeginJournal { .. }) && namenode.snapshots.is_taking() {
-        return Err(WireError::new(ErrorKind::NotPermitted, "no journal begins while a snapshot is being taken"));
+        return Err(WireError::new(ErrorKind::NotPermitted, "cannot start a journal while a snapshot is being taken"));
     }
     check_caller(&caller)?;
     heard(namenode, holder, id.session).await?;
     let name = op_name(&op);
     let refused = |error: &WireError| {
-        info!(target: "audit", request = id.number, session = %id.session, uid = caller.uid, op = name, %error, "mutation refused");
+        info!(
+            target: "audit", request = id.number, session = %id.session, uid = caller.uid, op = name, %error,
+            "mutation refused"
+        );
     };
     namenode
         .read(|view| {
@@ -349,7 +352,7 @@ fn removed_name(op: &Op) -> Option<(InodeId, Name)> {
 /// whatever may make room goes on.
 fn require_room(namenode: &Namenode, op: &Op) -> Result<(), WireError> {
     match grows(op) && namenode.reserve.is_short() {
-        true => Err(WireError::new(ErrorKind::NoSpace, "the disk of the leading namenode is nearly full")),
+        true => Err(WireError::new(ErrorKind::NoSpace, "the leader namenode's disk is nearly full")),
         false => Ok(()),
     }
 }
@@ -374,7 +377,10 @@ fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeId>>,
         return Ok(Vec::new());
     };
     if *count == 0 || *count > ALLOCATE_MAX || *replication == 0 || *replication > REPLICATION_MAX {
-        return Err(WireError::new(ErrorKind::InvalidArgument, "too many or no chunks or copies"));
+        return Err(WireError::new(
+            ErrorKind::InvalidArgument,
+            "the chunk count or replication factor is out of range",
+        ));
     }
     let (addresses, duties, config) =
         namenode.read(|view| Ok((rows::datanodes(view)?, rows::duties(view)?, rows::config(view)?)))?;
@@ -402,9 +408,9 @@ fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeId>>,
 fn too_few(nodes: &[placement::NodeView], wanted: usize) -> WireError {
     let live = nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable).count();
     if live >= wanted {
-        return WireError::new(ErrorKind::NoSpace, format!("fewer than {wanted} datanodes have room"));
+        return WireError::new(ErrorKind::NoSpace, format!("fewer than {wanted} datanodes have free space"));
     }
-    WireError::new(ErrorKind::TooFewNodes, format!("{live} datanodes take writes, and a write needs {wanted}"))
+    WireError::new(ErrorKind::TooFewNodes, format!("{live} datanodes accept writes, but a write needs {wanted}"))
 }
 
 /// Answers a read from rows that hold everything committed before it came.
@@ -488,7 +494,7 @@ async fn admit_query(
         Query::Open { inode, .. } => namenode.opens.open(session, *inode).await?,
         Query::OpenAhead { inode, others } => {
             if others.len() > OPEN_AHEAD_MAX {
-                let message = format!("more than {OPEN_AHEAD_MAX} files at once");
+                let message = format!("more than {OPEN_AHEAD_MAX} files in one prefetch request");
                 return Err(WireError::new(ErrorKind::InvalidArgument, message));
             }
             namenode.opens.open(session, *inode).await?;
@@ -575,7 +581,7 @@ pub async fn watch(
         ended = tell => ended,
         ended = hear => ended,
     };
-    debug!(%session, life, ?ended, "watch stream ended");
+    debug!(%session, generation = life, ?ended, "watch stream ended");
     namenode.watches.end(session, life);
     send.reset();
 }
@@ -592,7 +598,7 @@ pub async fn report_bad(
     namenode.leading()?;
     let row = namenode.read(|view| rows::chunk(view, chunk))?;
     if let Some(row) = row.filter(|row| row.is_sealed() && row.epoch == epoch && row.replicas.contains(&node)) {
-        info!(%chunk, %node, reason, "a client reports a bad replica");
+        info!(%chunk, %node, reason, "a client reported a bad replica");
         namenode.orders.push(node, Order::Verify { chunk, epoch, len: row.len });
     }
     Ok(MetaReply::Done)
@@ -600,13 +606,16 @@ pub async fn report_bad(
 
 fn check_caller(caller: &Caller) -> Result<(), WireError> {
     if caller.groups.len() > GROUPS_MAX {
-        return Err(WireError::new(ErrorKind::InvalidArgument, format!("more than {GROUPS_MAX} groups")));
+        return Err(WireError::new(
+            ErrorKind::InvalidArgument,
+            format!("the caller is in more than {GROUPS_MAX} groups"),
+        ));
     }
     Ok(())
 }
 
 fn odd_reply() -> WireError {
-    WireError::new(ErrorKind::Internal, "the command answered something else than asked")
+    WireError::new(ErrorKind::Internal, "the command returned an unexpected reply type")
 }
 
 pub fn op_name(op: &Op) -> &'static str {
@@ -623,7 +632,7 @@ pub fn op_name(op: &Op) -> &'static str {
         Op::CloseSession => "close session",
         Op::Fallocate { .. } => "fallocate",
         Op::CloneRange { .. } => "clone range",
-        Op::NoteReads { .. } => "note reads",
+        Op::NoteReads { .. } => "update access times",
         Op::Lock { .. } => "lock",
         Op::Unlock { .. } => "unlock",
         Op::MakeMasked { .. } => "make",

@@ -39,7 +39,10 @@ pub async fn answer(namenode: &Arc<Namenode>, node: NodeId, request: NodeRequest
         NodeRequest::ShardReport { shard, digest, page, last, replicas } => {
             namenode.leading()?;
             if usize::from(shard) >= DIGEST_SHARDS || replicas.len() > SHARD_PAGE_MAX {
-                return Err(WireError::new(ErrorKind::Malformed, "no such shard, or too many replicas"));
+                return Err(WireError::new(
+                    ErrorKind::Malformed,
+                    "the block report has an invalid shard number or too many replicas",
+                ));
             }
             if let Some(report) = namenode.reports.page(node, shard, page, last, replicas) {
                 report_came(namenode, node, shard, digest, report).await?;
@@ -68,11 +71,11 @@ async fn heartbeat_came(
     namenode.consensus.clock().witness(node, heartbeat.now);
     let before = namenode.liveness(node);
     if namenode.nodes.heard(node, &heartbeat, now, received) {
-        info!(%node, "datanode started anew");
+        info!(%node, "datanode restarted");
     }
     let after = namenode.liveness(node);
     if before != after {
-        info!(%node, ?before, ?after, "datanode changed");
+        info!(%node, ?before, ?after, "datanode liveness changed");
         namenode.repair_wanted.notify_one();
     }
     let Ok(term) = namenode.leading() else {
@@ -94,7 +97,7 @@ async fn heartbeat_came(
         let (namenode, open) = (namenode.clone(), heartbeat.open);
         tokio::spawn(async move {
             if let Err(error) = look_at_open(&namenode, node, open).await {
-                info!(%node, %error, "its open replicas are looked at later");
+                info!(%node, %error, "cannot check the datanode's open replicas; will retry");
             }
         });
     }
@@ -131,7 +134,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
         for order in orders {
             match deleted(&order) {
                 Some(chunk) if !may_delete(namenode, view, &mut agreement, node, scanned, chunk, &mut doubtful)? => {
-                    debug!(%chunk, %node, "no other good replica is known: this one is not deleted");
+                    debug!(%chunk, %node, "keeping this replica because no other good replica is known");
                     namenode.board.deletion_ended(chunk, node);
                 }
                 _ => given.push(order),
@@ -194,9 +197,9 @@ fn check(heartbeat: &Heartbeat) -> Result<(), WireError> {
         && heartbeat.rack.len() <= NODE_NAME_MAX
         && !heartbeat.addr.ip().is_unspecified()
         && heartbeat.addr.port() != 0;
-    sound.then_some(()).ok_or_else(|| {
-        WireError::new(ErrorKind::Malformed, "the heartbeat has too many items, or an address nobody can reach")
-    })
+    sound
+        .then_some(())
+        .ok_or_else(|| WireError::new(ErrorKind::Malformed, "the heartbeat has too many items or an unusable address"))
 }
 
 /// Makes the node known, or known at its new address.
@@ -261,7 +264,7 @@ async fn outcome_came(namenode: &Arc<Namenode>, node: NodeId, outcome: Outcome) 
             namenode.board.copy_ended(chunk, node);
         }
         Outcome::CopyFailed { chunk, epoch, reason, bad_sources } => {
-            warn!(%chunk, %node, reason, "a copy failed");
+            warn!(%chunk, %node, reason, "replica copy failed");
             namenode.board.copy_ended(chunk, node);
             match bad_sources.is_empty() {
                 true => namenode.board.copy_failed(chunk, node, Instant::now()),
@@ -274,13 +277,13 @@ async fn outcome_came(namenode: &Arc<Namenode>, node: NodeId, outcome: Outcome) 
         }
         Outcome::Bad { chunk, epoch, reason } => {
             if counts(namenode, node, chunk, epoch) {
-                warn!(%chunk, %node, reason, "a replica is bad");
+                warn!(%chunk, %node, reason, "datanode reported a bad replica");
                 namenode.board.found_bad(chunk, node, epoch, None);
             }
         }
         Outcome::Short { chunk, epoch, len } => {
             if counts(namenode, node, chunk, epoch) {
-                warn!(%chunk, %node, len, "a replica is short");
+                warn!(%chunk, %node, len, "replica is shorter than the committed length");
                 namenode.board.found_bad(chunk, node, epoch, Some(len));
             }
         }
@@ -295,7 +298,7 @@ async fn outcome_came(namenode: &Arc<Namenode>, node: NodeId, outcome: Outcome) 
         Outcome::GatherFailed { chunk, reason, .. } => gathered(namenode, node, chunk, Err(reason)),
         Outcome::JournalEnded { chunk, notes, fault, .. } => {
             if let Some(fault) = &fault {
-                warn!(%chunk, %node, fault, "a replica of a journal is not whole");
+                warn!(%chunk, %node, fault, "journal replica is incomplete");
             }
             let sound = notes.iter().all(Noted::is_sound);
             let answer =
@@ -362,7 +365,7 @@ async fn report_came(
     let sealed = report.iter().filter(|replica| replica.sealed);
     let sum = sealed.fold(0, |sum, replica| sum ^ replica_digest(replica.chunk, replica.epoch, replica.len));
     if sum != digest || report.iter().any(|replica| digest_shard(replica.chunk) != usize::from(shard)) {
-        return Err(WireError::new(ErrorKind::Malformed, "the report does not add up to its digest"));
+        return Err(WireError::new(ErrorKind::Malformed, "the block report does not match its digest"));
     }
     // The rows must be at least as new as what the node was told by anybody.
     namenode.read_barrier().await?;
@@ -384,7 +387,7 @@ async fn report_came(
             Ok((verdicts, reconcile::missing(view, node, usize::from(shard), &reported)?))
         })
         .await?;
-    info!(%node, shard, replicas = verdicts.len(), missing = missing.len(), "shard compared");
+    info!(%node, shard, replicas = verdicts.len(), missing = missing.len(), "block report processed");
     let mut whole = Vec::new();
     for (replica, verdict) in verdicts {
         let ReplicaReport { chunk, epoch: own_epoch, len, .. } = replica;
@@ -401,7 +404,7 @@ async fn report_came(
             }
             Verdict::Adopt => whole.push((chunk, own_epoch, len)),
             Verdict::Short => {
-                warn!(%chunk, %node, len, "a sealed replica is short");
+                warn!(%chunk, %node, len, "sealed replica is shorter than the committed length");
                 namenode.board.found_bad(chunk, node, own_epoch, None);
             }
         }

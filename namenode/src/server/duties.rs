@@ -36,11 +36,15 @@ pub async fn change(
         return Ok(AdminReply::DutyPlan(Box::new(plan)));
     }
     if change == DutyChange::Remove && lost > 0 {
-        let message = format!("{lost} chunks have no good replica but on node {node}: removing it would lose them");
+        let message =
+            format!("the only good replicas of {lost} chunks are on datanode {node}; removing it would lose them");
         return Err(WireError::new(ErrorKind::NotEmpty, message));
     }
     namenode.propose(Body::SetDuty { node, before, after }).await?;
-    info!(target: "audit", %node, before = duty::name(&before), after = duty::name(&after), "duty changed");
+    info!(
+        target: "audit", %node, before = duty::name(&before), after = duty::name(&after),
+        "datanode admin state changed"
+    );
     if let Duty::Removed { .. } = after {
         namenode.nodes.forget(node);
     }
@@ -66,13 +70,13 @@ pub async fn scrub(namenode: &Arc<Namenode>, nodes: Vec<NodeId>) -> Result<Admin
             return Err(WireError::new(ErrorKind::NotFound, format!("there is no datanode {node}")));
         }
         if !live(node) {
-            return Err(WireError::new(ErrorKind::Unavailable, format!("datanode {node} does not answer")));
+            return Err(WireError::new(ErrorKind::Unavailable, format!("datanode {node} is not responding")));
         }
     }
     let wish = namenode.consensus.now().as_millis().max(0) as u64;
     for node in wanted {
         namenode.orders.push(node, Order::Scrub { wish });
-        info!(target: "audit", %node, "scrub asked for");
+        info!(target: "audit", %node, "scrub requested");
     }
     Ok(AdminReply::Done)
 }
@@ -84,7 +88,7 @@ pub async fn scrub(namenode: &Arc<Namenode>, nodes: Vec<NodeId>) -> Result<Admin
 pub async fn set_balance(namenode: &Arc<Namenode>, wanted: Balance) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     namenode.propose(Body::SetBalance(wanted)).await?;
-    info!(target: "audit", on = wanted.on, points = wanted.points, "balance set");
+    info!(target: "audit", on = wanted.on, points = wanted.points, "balancer settings changed");
     namenode.board.balance(wanted, namenode.board.balance_status(Instant::now()).left_bytes);
     namenode.repair_wanted.notify_one();
     Ok(AdminReply::Done)

@@ -70,7 +70,7 @@ async fn show(namenode: &Arc<Namenode>) -> Result<GroupStatus, WireError> {
 }
 
 fn change(namenode: &Namenode, standing: &Standing) -> Option<String> {
-    let half_done = || (standing.voters.len() > 1).then(|| "a change that is half done is being finished".to_owned());
+    let half_done = || (standing.voters.len() > 1).then(|| "completing an interrupted membership change".to_owned());
     namenode.changes.words().or_else(half_done)
 }
 

@@ -54,7 +54,10 @@ pub async fn wait(
             match namenode.read(|view| waits.judge(inode, holder, &claim, &|inode| rows::locks(view, inode)))? {
                 Verdict::Go => return Ok(MetaReply::Done),
                 Verdict::Deadlock => {
-                    return Err(WireError::new(ErrorKind::Deadlock, "the owners of these locks wait for each other"));
+                    return Err(WireError::new(
+                        ErrorKind::Deadlock,
+                        "deadlock: the owners of these locks are waiting for each other",
+                    ));
                 }
                 Verdict::Wait => {}
             }
@@ -65,7 +68,7 @@ pub async fn wait(
         }
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            return Err(WireError::new(ErrorKind::WouldBlock, format!("inode {inode} is locked there")));
+            return Err(WireError::new(ErrorKind::WouldBlock, format!("a conflicting lock is held on inode {inode}")));
         }
         // Woken or not, the rows are looked at again.
         let _ = tokio::time::timeout(left.min(recheck), changed).await;

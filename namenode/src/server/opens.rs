@@ -114,7 +114,7 @@ fn recheck(namenode: &Arc<Namenode>, inode: InodeId, holders: Vec<SessionId>) {
     runtime.spawn(async move {
         if let Err(error) = let_go(&namenode, leaving).await {
             // The next announcement of the session, or its end, does it.
-            warn!(%inode, %error, "a nameless inode is still held");
+            warn!(%inode, %error, "cannot release an unlinked inode; will retry");
         }
     });
 }

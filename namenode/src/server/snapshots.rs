@@ -17,7 +17,7 @@ use crate::namenode::Namenode;
 pub async fn take(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     if namenode.reserve.is_short() {
-        return Err(WireError::new(ErrorKind::NoSpace, "the disk of the leading namenode is nearly full"));
+        return Err(WireError::new(ErrorKind::NoSpace, "the leader namenode's disk is nearly full"));
     }
     namenode.read_barrier().await?;
     let taken = |view: &dyn View| Ok(rows::snapshot_of(view, &name, mark)?.map(|row| row.late));
@@ -50,7 +50,7 @@ async fn take_one(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<(),
             Err(error) if error.kind == ErrorKind::Private => {}
             outcome => {
                 outcome?;
-                info!(target: "audit", %name, late, "snapshot taken");
+                info!(target: "audit", %name, timed_out_clients = late, "snapshot taken");
                 return names_are_known(namenode).await;
             }
         }

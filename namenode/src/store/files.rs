@@ -77,7 +77,7 @@ impl Drop for Folder {
         if self.doomed.load(Ordering::Acquire)
             && let Err(error) = remove_dir(&self.path)
         {
-            tracing::warn!(%error, "a folder that is no longer used cannot be removed");
+            tracing::warn!(%error, "cannot remove an unused directory");
         }
     }
 }

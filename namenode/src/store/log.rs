@@ -64,7 +64,7 @@ impl LogDb {
         wal::trim_torn_tail(path)?;
         let mut options = options();
         options.set_write_buffer_size(64 << 20);
-        Ok(LogDb { db: DB::open(&options, path).map_err(db("cannot open the log"))? })
+        Ok(LogDb { db: DB::open(&options, path).map_err(db("cannot open the Raft log"))? })
     }
 
     /// Does the changes in their order, all or none of them. They are on the disk when this returns: `wal` relies
@@ -84,11 +84,11 @@ impl LogDb {
         }
         let mut write = WriteOptions::default();
         write.set_sync(true);
-        self.db.write_opt(batch, &write).map_err(db("cannot write the log"))
+        self.db.write_opt(batch, &write).map_err(db("cannot write the Raft log"))
     }
 
     pub fn mark(&self, mark: Mark) -> Result<Option<Vec<u8>>, StoreError> {
-        self.db.get(mark.key()).map_err(db("cannot read the log"))
+        self.db.get(mark.key()).map_err(db("cannot read the Raft log"))
     }
 
     /// Entries with `from <= index < to`, in order. Stops after the first one that brings the sum of
@@ -99,7 +99,7 @@ impl LogDb {
         let start = entry_key(from);
         let (mut found, mut bytes) = (Vec::new(), 0);
         for row in self.db.iterator_opt(IteratorMode::From(&start, Direction::Forward), read) {
-            let (key, value) = row.map_err(db("cannot read the log"))?;
+            let (key, value) = row.map_err(db("cannot read the Raft log"))?;
             bytes += value.len();
             found.push((index_of(&key)?, value.into_vec()));
             if bytes >= bytes_max {
@@ -117,7 +117,7 @@ impl LogDb {
         match self.db.iterator_opt(IteratorMode::End, read).next() {
             None => Ok(None),
             Some(row) => {
-                let (key, value) = row.map_err(db("cannot read the log"))?;
+                let (key, value) = row.map_err(db("cannot read the Raft log"))?;
                 Ok(Some((index_of(&key)?, value.into_vec())))
             }
         }
@@ -133,7 +133,7 @@ fn entry_key(index: u64) -> [u8; 9] {
 fn index_of(key: &[u8]) -> Result<u64, StoreError> {
     match <[u8; 9]>::try_from(key) {
         Ok([ENTRY, index @ ..]) => Ok(u64::from_be_bytes(index)),
-        _ => Err(StoreError::Damaged(format!("the log holds a key that is no entry: {key:02x?}"))),
+        _ => Err(StoreError::Damaged(format!("the Raft log contains an invalid key: {key:02x?}"))),
     }
 }
 

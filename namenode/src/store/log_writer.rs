@@ -67,7 +67,7 @@ impl Drop for Thread {
         if let Some(handle) = self.0.take().filter(|handle| handle.thread().id() != thread::current().id())
             && handle.join().is_err()
         {
-            tracing::error!("the log writer's thread panicked");
+            tracing::error!("the Raft log writer thread panicked");
         }
     }
 }
@@ -124,7 +124,7 @@ impl LogWriter {
     }
 
     fn reason(&self) -> String {
-        self.failure().unwrap_or_else(|| "the log writer has stopped".into())
+        self.failure().unwrap_or_else(|| "the Raft log writer has stopped".into())
     }
 }
 
@@ -150,7 +150,7 @@ fn write_all(log: &LogDb, mut queue: mpsc::Receiver<Job>, fail: &FailStop, busy:
         }
         if let Err(reason) = result {
             // Latched, and the thread ends: nothing is acknowledged after a failed sync.
-            fail.fail(format!("writing the log failed: {reason}"));
+            fail.fail(format!("failed to write the Raft log: {reason}"));
             queue.close();
             while let Some(job) = queue.blocking_recv() {
                 if let Some((done, _)) = job.done {

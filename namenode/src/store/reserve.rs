@@ -88,9 +88,12 @@ impl Reserve {
         let short = lacks_headroom(free, total, self.is_short());
         match (self.short.swap(short, Ordering::Relaxed), short) {
             (false, true) => {
-                error!(free, "this namenode's disk is nearly full: nothing new is made until there is room")
+                error!(
+                    free_bytes = free,
+                    "this namenode's disk is nearly full; requests that add metadata are refused until space is freed"
+                )
             }
-            (true, false) => info!(free, "this namenode's disk has room again"),
+            (true, false) => info!(free_bytes = free, "this namenode's disk has enough free space again"),
             _ => {}
         }
         let (path, size) = (self.dir.join("reserve"), RESERVE_BYTES.min(total / PART_OF_DISK));

@@ -82,7 +82,8 @@ impl Generation {
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_db_write_buffer_size(WRITE_BUFFERS_BYTES);
         options.set_max_total_wal_size(WAL_BYTES_MAX);
-        let db_handle = DB::open_cf_descriptors(&options, path, descriptors()?).map_err(db("cannot open the state"))?;
+        let db_handle =
+            DB::open_cf_descriptors(&options, path, descriptors()?).map_err(db("cannot open the metadata store"))?;
         let generation = Generation { db: db_handle, hashes: Mutex::default(), folder: Folder::new(path.to_owned()) };
         generation.check_version()?;
         let hashes = generation.read_hashes()?;
@@ -95,24 +96,25 @@ impl Generation {
     fn open_read_only(path: &Path) -> Result<Generation, StoreError> {
         let names = [Table::Meta.name(), rocksdb::DEFAULT_COLUMN_FAMILY_NAME];
         let meta = names.map(|name| ColumnFamilyDescriptor::new(name, options()));
-        let db_handle =
-            DB::open_cf_descriptors_read_only(&options(), path, meta, false).map_err(db("cannot open the snapshot"))?;
+        let db_handle = DB::open_cf_descriptors_read_only(&options(), path, meta, false)
+            .map_err(db("cannot open the Raft snapshot"))?;
         Ok(Generation { db: db_handle, hashes: Mutex::default(), folder: Folder::new(path.to_owned()) })
     }
 
     fn table(&self, table: Table) -> Result<&ColumnFamily, StoreError> {
         let found = self.db.cf_handle(table.name());
-        found.ok_or_else(|| StoreError::Damaged(format!("the state has no table {}", table.name())))
+        found.ok_or_else(|| StoreError::Damaged(format!("the metadata store has no table {}", table.name())))
     }
 
     fn version(&self) -> Result<Option<u32>, StoreError> {
-        let Some(bytes) = self.db.get_cf(self.table(Table::Meta)?, VERSION_KEY).map_err(db("cannot read the state"))?
+        let Some(bytes) =
+            self.db.get_cf(self.table(Table::Meta)?, VERSION_KEY).map_err(db("cannot read the metadata store"))?
         else {
             return Ok(None);
         };
         match <[u8; 4]>::try_from(&bytes[..]) {
             Ok(bytes) => Ok(Some(u32::from_le_bytes(bytes))),
-            Err(_) => Err(StoreError::Damaged("the state's version cannot be read".into())),
+            Err(_) => Err(StoreError::Damaged("cannot read the format version of the metadata store".into())),
         }
     }
 
@@ -126,15 +128,15 @@ impl Generation {
             _ => self
                 .db
                 .put_cf(self.table(Table::Meta)?, VERSION_KEY, STATE_VERSION.to_le_bytes())
-                .map_err(db("cannot write the state")),
+                .map_err(db("cannot write the metadata store")),
         }
     }
 
     /// What is kept beside the rows. A state of before hashes were kept is counted once.
     fn read_hashes(&self) -> Result<Hashes, StoreError> {
         let meta = self.table(Table::Meta)?;
-        let read = |key| self.db.get_cf(meta, key).map_err(db("cannot read the state"));
-        let damaged = |error: CodecError| StoreError::Damaged(format!("the state's hash: {error}"));
+        let read = |key| self.db.get_cf(meta, key).map_err(db("cannot read the metadata store"));
+        let damaged = |error: CodecError| StoreError::Damaged(format!("cannot decode the state hash: {error}"));
         let checks = read(CHECKS_KEY)?.map(|bytes| codec::decode(&bytes)).transpose().map_err(damaged)?;
         let now = match read(HASH_KEY)? {
             Some(bytes) => codec::decode(&bytes).map_err(damaged)?,
@@ -142,7 +144,7 @@ impl Generation {
                 let view = SnapshotView { generation: self, snapshot: self.db.snapshot() };
                 let hash = StateHash::of(&view).map_err(|fault| StoreError::Damaged(fault.0))?;
                 let bytes = codec::encode(&hash).map_err(damaged)?;
-                self.db.put_cf(meta, HASH_KEY, bytes).map_err(db("cannot write the state"))?;
+                self.db.put_cf(meta, HASH_KEY, bytes).map_err(db("cannot write the metadata store"))?;
                 hash
             }
         };
@@ -150,7 +152,7 @@ impl Generation {
     }
 
     fn mark(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.db.get_cf(self.table(Table::Meta)?, MARK_KEY).map_err(db("cannot read the state"))
+        self.db.get_cf(self.table(Table::Meta)?, MARK_KEY).map_err(db("cannot read the metadata store"))
     }
 }
 
@@ -160,7 +162,7 @@ fn descriptors() -> Result<Vec<ColumnFamilyDescriptor>, StoreError> {
     blocks.set_bloom_filter(10.0, false);
     // By its name, since it has no function yet.
     let trigger = format!("memtable_op_scan_flush_trigger={DELETED_IN_THE_WAY}");
-    let mut table = options().get_options_from_string(trigger).map_err(db("cannot configure the state"))?;
+    let mut table = options().get_options_from_string(trigger).map_err(db("cannot configure the metadata store"))?;
     table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_IN_WINDOW, DELETED_RATIO);
     table.set_block_based_table_factory(&blocks);
     table.set_compression_type(DBCompressionType::Lz4);
@@ -187,10 +189,9 @@ impl StateStore {
             return Err(StoreError::Damaged(reason));
         }
         let number = match fs::read_to_string(dir.join(LIVE)) {
-            Ok(text) => text
-                .trim()
-                .parse::<u64>()
-                .map_err(|_| StoreError::Damaged(format!("{} names no generation", dir.join(LIVE).display())))?,
+            Ok(text) => text.trim().parse::<u64>().map_err(|_| {
+                StoreError::Damaged(format!("{} does not contain a valid generation number", dir.join(LIVE).display()))
+            })?,
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
                 write_durably(&dir.join(LIVE), b"1")?;
                 1
@@ -248,9 +249,9 @@ impl StateStore {
         let generation = self.current();
         Checkpoint::new(&generation.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(path))
-            .map_err(db("cannot make a checkpoint"))?;
+            .map_err(db("cannot create a checkpoint of the metadata store"))?;
         // Behind it: it holds what was written while it was made.
-        generation.db.flush_wal(true).map_err(db("cannot sync the state"))?;
+        generation.db.flush_wal(true).map_err(db("cannot sync the metadata store"))?;
         sync_dir(path.parent().unwrap_or(path))?;
         mark_of_checkpoint(path)
     }
@@ -263,7 +264,7 @@ impl StateStore {
         for table in Table::ALL {
             let handle = generation.table(table)?;
             let unwritten = generation.db.property_int_value_cf(handle, "rocksdb.cur-size-all-mem-tables");
-            needed += unwritten.map_err(db("cannot ask the state how large it is"))?.unwrap_or(0);
+            needed += unwritten.map_err(db("cannot determine the size of the metadata store"))?.unwrap_or(0);
         }
         let room = rustix::fs::statvfs(&self.dir).map_err(|error| io(&self.dir)(error.into()))?;
         Ok(room.f_bavail.saturating_mul(room.f_frsize) >= needed)
@@ -292,7 +293,7 @@ pub fn recount_hash(view: &dyn View) -> Result<Option<String>, Fault> {
     let Some(kept) = view.get(Table::Meta, HASH_KEY)? else { return Ok(None) };
     let kept: StateHash = codec::decode(&kept).map_err(fault)?;
     let counted = StateHash::of(view)?;
-    let differ = || format!("the rows add up to hash {counted:?}, and {kept:?} is kept beside them");
+    let differ = || format!("the metadata rows hash to {counted:?}, but the stored state hash is {kept:?}");
     Ok((kept != counted).then(differ))
 }
 
@@ -301,7 +302,9 @@ pub fn mark_of_checkpoint(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     let checkpoint = Generation::open_read_only(path)?;
     match checkpoint.version()? {
         Some(version) if version <= STATE_VERSION => checkpoint.mark(),
-        _ => Err(StoreError::Damaged("the snapshot's version is missing or newer than this program".into())),
+        _ => Err(StoreError::Damaged(
+            "the Raft snapshot's format version is missing or newer than this program supports".into(),
+        )),
     }
 }
 
@@ -350,7 +353,8 @@ impl Latest {
             match read[change.table as usize].get(key) {
                 Some(before) => hashes.now.change(change.table, key, before.as_deref(), after),
                 None => {
-                    let before = generation.db.get_pinned_cf(table, key).map_err(db("cannot read the state"))?;
+                    let before =
+                        generation.db.get_pinned_cf(table, key).map_err(db("cannot read the metadata store"))?;
                     hashes.now.change(change.table, key, before.as_deref(), after);
                 }
             }
@@ -366,7 +370,7 @@ impl Latest {
         if check.is_some() {
             batch.put_cf(meta, CHECKS_KEY, encoded(codec::encode(&hashes.checks))?);
         }
-        generation.db.write(batch).map_err(db("cannot write the state"))?;
+        generation.db.write(batch).map_err(db("cannot write the metadata store"))?;
         *generation.hashes.lock() = hashes;
         Ok(())
     }

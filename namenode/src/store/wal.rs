@@ -40,7 +40,10 @@ pub fn trim_torn_tail(dir: &Path) -> Result<(), StoreError> {
         if whole < bytes.len() {
             let file = OpenOptions::new().write(true).open(&path).map_err(io(&path))?;
             file.set_len(whole as u64).and_then(|()| file.sync_all()).map_err(io(&path))?;
-            warn!(file = %path.display(), bytes = bytes.len() - whole, "removed a torn record from the end of the log");
+            warn!(
+                file = %path.display(), bytes = bytes.len() - whole,
+                "removed a partially written record from the end of the write-ahead log"
+            );
         }
         if whole > 0 {
             break;

@@ -52,7 +52,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if namenode.leading().is_ok()
             && let Err(error) = step(&namenode, &mut search).await
         {
-            warn!(%error, "compaction is delayed");
+            warn!(%error, "compaction failed; will retry");
         }
     }
 }
@@ -131,7 +131,7 @@ async fn advance(
             relocate(namenode, chunk, compaction, row).await
         }
         Next::GiveUp(reason) => {
-            warn!(%chunk, reason, "a chunk could not be gathered");
+            warn!(%chunk, reason, "compaction of a chunk was abandoned");
             let now = Instant::now();
             search.given_up.extend(compaction.sources.iter().map(|(source, _)| (*source, now)));
             search.failures += 1;
@@ -149,8 +149,8 @@ fn unfit(namenode: &Namenode, nodes: &[NodeId]) -> Result<Option<String>, WireEr
         namenode.liveness(node) == Liveness::Dead && namenode.nodes.silent(node, Instant::now()) >= patience
     };
     let reason = |node: &NodeId| match duties.get(node) {
-        Some(duty) if duty::leaves(duty) => Some(format!("node {node} is to leave")),
-        _ if silent(*node) => Some(format!("node {node} does not answer")),
+        Some(duty) if duty::leaves(duty) => Some(format!("node {node} is being decommissioned or removed")),
+        _ if silent(*node) => Some(format!("node {node} is not responding")),
         _ => None,
     };
     Ok(nodes.iter().find_map(reason))
@@ -216,7 +216,7 @@ async fn relocate(
         }
     }
     if !relocated {
-        info!(%chunk, "nothing lives any more of what was gathered");
+        info!(%chunk, "discarding a compacted chunk because all its data has been deleted");
         return end(namenode, chunk, None).await;
     }
     let after = lengths(namenode, compaction)?;
@@ -298,7 +298,7 @@ async fn begin(namenode: &Arc<Namenode>, search: &mut Search, under_way: usize) 
         return Ok(());
     }
     nodes.iter().for_each(|node| namenode.nodes.placed(*node));
-    info!(sources = sources.len(), pieces = pieces.len(), ?nodes, "chunks are compacted");
+    info!(sources = sources.len(), pieces = pieces.len(), ?nodes, "compaction started");
     namenode.propose(Body::BeginCompaction { sources, pieces, nodes }).await?;
     namenode.compaction_wanted.notify_one();
     Ok(())

@@ -30,7 +30,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if namenode.leading().is_ok()
             && let Err(error) = step(&namenode).await
         {
-            warn!(%error, "changes of duty are delayed");
+            warn!(%error, "cannot update datanode admin states; will retry");
         }
     }
 }
@@ -55,7 +55,7 @@ async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     for body in due {
         let Body::SetDuty { node, after, .. } = body else { continue };
         namenode.propose(body).await?;
-        info!(target: "audit", %node, duty = duty::name(&after), "duty changed");
+        info!(target: "audit", %node, admin_state = duty::name(&after), "datanode admin state changed");
         if let Duty::Removed { .. } = after {
             namenode.nodes.forget(node);
         }

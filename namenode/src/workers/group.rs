@@ -19,7 +19,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         }
         // What failed is looked at again.
         if let Err(error) = group::tend(&namenode).await {
-            debug!(%error, "the group could not be tended");
+            debug!(%error, "membership maintenance failed; will retry");
         }
     }
 }

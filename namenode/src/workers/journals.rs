@@ -44,7 +44,10 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         let Ok(left) = namenode.read(left) else { continue };
         for journal in left {
             if let Err(error) = roll_forward(&namenode, &journal).await {
-                warn!(inode = %journal.inode, chunk = %journal.chunk, %error, "a journal waits");
+                warn!(
+                    inode = %journal.inode, chunk = %journal.chunk, %error,
+                    "cannot replay a journal yet; will retry"
+                );
             }
         }
     }
@@ -89,7 +92,10 @@ async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError>
     let extents: Vec<_> = extents.iter().copied().collect();
     let ranges = extents.len();
     namenode.propose(Body::RollForward { inode, chunk, version, extents, mtime }).await?;
-    info!(target: "audit", %inode, %chunk, notes = notes.len(), ranges, "what a client that is gone had synced is in its file");
+    info!(
+        target: "audit", %inode, %chunk, records = notes.len(), ranges,
+        "replayed the journal of a disconnected client"
+    );
     namenode.journals.ended(chunk);
     namenode.recalls.shared();
     Ok(())

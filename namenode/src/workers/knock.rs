@@ -36,7 +36,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if namenode.leading().is_err() {
             dead.clear();
         } else if let Err(error) = round(&namenode, &mut dead).await {
-            warn!(%error, "silent datanodes are not looked for");
+            warn!(%error, "cannot probe unresponsive datanodes; will retry");
         }
     }
 }
@@ -53,7 +53,7 @@ async fn round(namenode: &Namenode, dead: &mut BTreeSet<NodeId>) -> Result<(), W
         match nobody_listens(&namenode.config.network, addr).await {
             Ok(true) => namenode.nodes.refused(node, asked),
             Ok(false) => {}
-            Err(error) => debug!(%node, %addr, %error, "the machine of a silent datanode could not be asked"),
+            Err(error) => debug!(%node, %addr, %error, "cannot probe the host of an unresponsive datanode"),
         }
     };
     futures::stream::iter(missed).for_each_concurrent(PARALLEL, ask).await;
@@ -63,7 +63,7 @@ async fn round(namenode: &Namenode, dead: &mut BTreeSet<NodeId>) -> Result<(), W
     let now_dead: BTreeSet<NodeId> = nodes.iter().map(|(node, _)| *node).filter(is_dead).collect();
     for node in now_dead.difference(dead) {
         let silent_ms = namenode.nodes.silent(*node, now).as_millis() as u64;
-        info!(%node, silent_ms, "datanode is given up until it is heard again");
+        info!(%node, silent_ms, "datanode marked dead");
         namenode.repair_wanted.notify_one();
     }
     *dead = now_dead;

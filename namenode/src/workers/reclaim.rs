@@ -28,7 +28,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    warn!(%error, "reclaiming is delayed");
+                    warn!(%error, "cannot reclaim deleted data; will retry");
                     break;
                 }
             }

@@ -29,12 +29,12 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         }
         if elected {
             match begin(&namenode, current.term, clock_deadline).await {
-                Ok(true) => info!(term = current.term, "this namenode leads"),
+                Ok(true) => info!(term = current.term, "this namenode is now the leader"),
                 Ok(false) => {}
-                Err(error) => warn!(term = current.term, %error, "not ready to lead yet"),
+                Err(error) => warn!(term = current.term, %error, "elected leader but not ready to serve yet"),
             }
         } else if reigning.is_some() && !current.leads() {
-            info!(term = current.term, leader = ?current.leader, "this namenode no longer leads");
+            info!(term = current.term, leader = ?current.leader, "this namenode is no longer the leader");
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -63,7 +63,7 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     }
     if namenode.read(rows::rules)? < rules::NEWEST {
         namenode.propose(Body::SetRules(rules::NEWEST)).await?;
-        info!(rules = rules::NEWEST, "commands are applied by new rules from here on");
+        info!(rules = rules::NEWEST, "upgraded the metadata rules version");
     }
     let lease = Duration::from_millis(config.lease_ms);
     namenode.opens.begin(sessions.iter().map(|(session, _)| *session));

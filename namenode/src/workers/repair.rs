@@ -50,7 +50,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if namenode.leading().is_ok() {
             match pass(&namenode, &mut next_census, &mut survey).await {
                 Ok(()) => next_pass = next_pass.min(next_census),
-                Err(error) => warn!(%error, "repair is delayed"),
+                Err(error) => warn!(%error, "re-replication round failed; will retry"),
             }
         }
         tokio::time::sleep(PASS_EVERY).await;
@@ -218,7 +218,7 @@ async fn carry_out(
     // event: never before it is committed.
     let drops = plan.drops.into_iter().map(|DropPlan { chunk, epoch, node }| async move {
         namenode.propose(Body::DropReplica { chunk, epoch, node }).await?;
-        info!(%chunk, %node, "replica dropped");
+        info!(%chunk, %node, "replica removed");
         Ok::<_, WireError>(())
     });
     futures::future::try_join_all(drops).await?;
@@ -226,7 +226,7 @@ async fn carry_out(
     let cuts = plan.cuts.into_iter().map(|CutPlan { chunk, epoch, len, replicas }| async move {
         namenode.propose(Body::CutChunk { chunk, epoch, len, replicas }).await?;
         namenode.board.cut(chunk);
-        warn!(target: "audit", %chunk, len, "the end of a chunk is lost: no disk has it");
+        warn!(target: "audit", %chunk, len, "data lost: no replica has the end of this chunk; truncated the chunk");
         Ok::<_, WireError>(())
     });
     futures::future::try_join_all(cuts).await.map(|_| ())
@@ -249,7 +249,7 @@ fn order_copy(
         capability: Capability::sign(key, chunk, Access::Read, target, expires),
     };
     if namenode.orders.push(target, order) {
-        info!(%chunk, node = %target, why = %copy.why, "copy ordered");
+        info!(%chunk, node = %target, reason = %copy.why, "replica copy scheduled");
         let moves = copy.why.moves();
         let flight = CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves };
         namenode.board.copy_ordered(chunk, target, flight);

@@ -19,7 +19,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if let Ok(Err(error)) = &looked
             && !failed
         {
-            warn!(%error, "no room can be kept for a full disk");
+            warn!(%error, "cannot reserve emergency disk space");
         }
         failed = matches!(looked, Ok(Err(_)));
         tokio::select! {

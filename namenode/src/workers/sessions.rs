@@ -51,7 +51,7 @@ async fn settle(namenode: &Arc<Namenode>) {
         match opens::settle(namenode).await {
             Ok(true) => {}
             Ok(false) => return,
-            Err(error) => return warn!(%error, "nameless inodes wait"),
+            Err(error) => return warn!(%error, "cannot release unlinked inodes; will retry"),
         }
     }
 }
@@ -70,6 +70,6 @@ async fn expire(namenode: &Namenode) {
             }
             namenode.recalls.shared();
         }
-        Err(error) => warn!(%error, "sessions not expired yet"),
+        Err(error) => warn!(%error, "cannot expire sessions; will retry"),
     }
 }

@@ -26,7 +26,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             continue;
         }
         if let Err(error) = sweep(&namenode, &shutdown).await {
-            warn!(%error, "what removed snapshots have left is forgotten later");
+            warn!(%error, "cannot clean up after removed snapshots; will retry");
         }
     }
 }
@@ -45,6 +45,6 @@ async fn sweep(namenode: &Arc<Namenode>, shutdown: &CancellationToken) -> Result
             namenode.propose(Body::ForgetPast { keys, swept: is_last.then_some(row.removed) }).await?;
         }
     }
-    info!(target: "audit", rows = forgotten, "what only removed snapshots had is forgotten");
+    info!(target: "audit", rows = forgotten, "cleaned up the metadata of removed snapshots");
     Ok(())
 }

@@ -60,7 +60,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         }
         namenode.trash_is_short.store(scarce > 0, Ordering::Relaxed);
         if let Err(error) = pass(&namenode, now, scarce, &shutdown).await {
-            warn!(%error, "the trash is emptied later");
+            warn!(%error, "cannot purge the trash; will retry");
         }
     }
 }
@@ -93,7 +93,7 @@ async fn pass(
         if entries.is_empty() || entries == last {
             return Ok(());
         }
-        info!(target: "audit", entries = entries.len(), kept_s, "the trash is emptied");
+        info!(target: "audit", entries = entries.len(), kept_s, "purging trash entries");
         namenode.propose(Body::EmptyTrash { entries: entries.clone() }).await?;
         last = entries;
     }

@@ -107,7 +107,7 @@ fn a_newcomer_that_ends_while_it_installs_a_snapshot_catches_up_when_it_is_start
     // Nobody has to wait for the answer: the change goes on.
     let _ = group.admin().ask_for(0, &asked, Duration::from_secs(1));
     let reason = group.ended(new);
-    assert!(reason.contains("installing a snapshot failed"), "{reason}");
+    assert!(reason.contains("failed to install a Raft snapshot"), "{reason}");
     std::fs::remove_dir(&obstacle).unwrap();
     group.restart(new);
     assert_eq!(group.admin().group(add(&group, new)), Ok(GroupReply::Changed));

@@ -57,7 +57,7 @@ impl Name {
             addrs.sort_by_key(SocketAddr::is_ipv6);
             addrs.dedup();
             addrs.truncate(ADDRS_MAX);
-            if addrs.is_empty() { Err(io::Error::other("it has no address")) } else { Ok(addrs) }
+            if addrs.is_empty() { Err(io::Error::other("the name has no address")) } else { Ok(addrs) }
         });
         let found = found.map_err(|error| format!("cannot resolve {}: {error}", self.text));
         self.state.send_modify(|state| {
@@ -86,7 +86,7 @@ impl Name {
         let mut changes = self.state.subscribe();
         match tokio::time::timeout(HANDSHAKE_DEADLINE, changes.wait_for(|state| !state.resolving)).await {
             Ok(Ok(state)) => state.failure.clone().map_or_else(|| Ok(state.current.clone()), Err),
-            _ => Err(format!("cannot resolve {}: the resolver does not answer", self.text)),
+            _ => Err(format!("cannot resolve {}: the DNS lookup timed out", self.text)),
         }
     }
 }

@@ -154,15 +154,15 @@ impl Endpoint {
                 let (line, peer, plane) = endpoint.establish(incoming)?;
                 (Line::Memory(line), Some(peer), Some(plane))
             }
-            _ => return Err(RpcError::Closed("the attempt is of another network".into())),
+            _ => return Err(RpcError::Closed("the incoming connection belongs to a different transport".into())),
         };
         match (peer.filter(|peer| peer.cluster == self.identity().cluster), plane) {
             (Some(peer), Some(plane)) => Ok(Connection::new(line, peer, plane)),
             _ => {
-                line.close(1, "not of this cluster");
+                line.close(1, "not a member of this cluster");
                 Err(RpcError::Refused(WireError::new(
                     ErrorKind::Forbidden,
-                    format!("{addr} is not of this cluster or speaks no known plane"),
+                    format!("{addr} is not a member of this cluster or uses an unknown protocol"),
                 )))
             }
         }

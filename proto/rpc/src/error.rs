@@ -10,7 +10,7 @@ pub enum RpcError {
     Refused(WireError),
     #[error("cannot reach {addr}: {reason}")]
     Unreachable { addr: SocketAddr, reason: String },
-    #[error("no answer within {0} ms")]
+    #[error("no response within {0} ms")]
     Timeout(u128),
     #[error("connection lost: {0}")]
     Closed(String),

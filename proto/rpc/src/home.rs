@@ -16,11 +16,11 @@ const LOCK: &str = "LOCK";
 pub enum HomeError {
     #[error("{} is in use by another process", .0.display())]
     InUse(PathBuf),
-    #[error("{} belongs to {found}, and this is {me}", .dir.display())]
+    #[error("{} belongs to {found}, but this node is {me}", .dir.display())]
     Foreign { dir: PathBuf, found: String, me: String },
-    #[error("{} holds no {IDENTITY} file: it is empty, or its disk is not mounted", .0.display())]
+    #[error("{} has no {IDENTITY} file: the directory is empty, or its disk is not mounted", .0.display())]
     Empty(PathBuf),
-    #[error("{} holds other files, and no {IDENTITY} file", .0.display())]
+    #[error("{} is not empty and has no {IDENTITY} file; use an empty directory", .0.display())]
     NotOurs(PathBuf),
     #[error("{} cannot be read: {reason}", .path.display())]
     Damaged { path: PathBuf, reason: String },
@@ -63,13 +63,13 @@ impl Home {
         let damaged = |reason: String| HomeError::Damaged { path: path.clone(), reason };
         let file: IdentityFile = toml::from_str(&text).map_err(|e| damaged(e.message().to_owned()))?;
         if file.version > IDENTITY_VERSION {
-            return Err(damaged(format!("version {} is newer than this program", file.version)));
+            return Err(damaged(format!("format version {} is newer than this program supports", file.version)));
         }
         let disk = u64::from_str_radix(&file.disk, 16).map_err(|e| damaged(e.to_string()))?;
         let found = Role::parse(&file.role)
             .zip(file.cluster.parse().ok())
             .map(|(role, cluster)| PeerIdentity { cluster, role, id: NodeId(file.node) })
-            .ok_or_else(|| damaged("role or cluster is not readable".into()))?;
+            .ok_or_else(|| damaged("the role or cluster id is invalid".into()))?;
         if found != me {
             return Err(HomeError::Foreign { dir: dir.to_owned(), found: found.to_string(), me: me.to_string() });
         }

@@ -112,13 +112,16 @@ impl LocalStream {
     pub async fn recv_ring(&mut self) -> Result<(), RpcError> {
         // Whoever sends something else may keep a thread from going on.
         static LOOKED_AT: Semaphore = Semaphore::const_new(16);
-        let place = LOOKED_AT.try_acquire().map_err(|_| RpcError::Malformed("too many rings at once".into()))?;
+        let place = LOOKED_AT
+            .try_acquire()
+            .map_err(|_| RpcError::Malformed("too many shared-memory buffers are being set up".into()))?;
         let files = self.recv_files().await?;
         let received = tokio::task::spawn_blocking(move || {
             let _place = place;
             Ring::received(files.only()?)
         });
-        let received = received.await.map_err(|e| RpcError::Io { what: "ring".into(), reason: e.to_string() })?;
+        let received =
+            received.await.map_err(|e| RpcError::Io { what: "shared-memory buffer".into(), reason: e.to_string() })?;
         self.ring = Some(Arc::new(received?));
         Ok(())
     }
@@ -134,7 +137,7 @@ impl LocalStream {
         self.read_exact(&mut len).await?;
         let len = u32::from_le_bytes(len) as usize;
         if len > max {
-            return Err(RpcError::Malformed(format!("message of {len} bytes, at most {max} are allowed")));
+            return Err(RpcError::Malformed(format!("the message is {len} bytes long; the limit is {max}")));
         }
         let mut body = vec![0; len];
         self.read_exact(&mut body).await?;
@@ -188,7 +191,9 @@ impl LocalStream {
         loop {
             self.read.readable().await.map_err(lost)?;
             match self.read.try_io(receive) {
-                Ok((0, _)) => return Err(RpcError::Closed("stream ended before the file".into())),
+                Ok((0, _)) => {
+                    return Err(RpcError::Closed("the stream ended before the file descriptor arrived".into()));
+                }
                 Ok((_, files)) => return Ok(files),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 Err(error) => return Err(lost(error)),
@@ -205,9 +210,9 @@ struct Files {
 
 impl Files {
     fn only(self) -> Result<OwnedFd, RpcError> {
-        let unlike = |arrived: usize| RpcError::Malformed(format!("one file was announced and {arrived} arrived"));
+        let unlike = |arrived: usize| RpcError::Malformed(format!("expected one file descriptor, received {arrived}"));
         if self.some_lost {
-            return Err(RpcError::Malformed("one file was announced, and not all that came could be taken".into()));
+            return Err(RpcError::Malformed("expected one file descriptor, but some could not be received".into()));
         }
         let [file] = <[OwnedFd; 1]>::try_from(self.arrived).map_err(|files| unlike(files.len()))?;
         Ok(file)

@@ -69,7 +69,7 @@ impl Connection {
             if ring.is_some() {
                 match self.enter_stream(ring).await {
                     Ok(stream) => return Ok(stream),
-                    Err(error) => debug!(peer = %self.peer(), %error, "no ring is taken"),
+                    Err(error) => debug!(peer = %self.peer(), %error, "the peer did not accept a shared-memory buffer"),
                 }
             }
             self.enter_stream(None).await
@@ -78,7 +78,7 @@ impl Connection {
         match tokio::time::timeout(ENTER_DEADLINE, work).await.unwrap_or_else(|_| Err(late())) {
             Ok(stream) => Some(stream.into_halves_beside(self)),
             Err(error) => {
-                debug!(peer = %self.peer(), %error, "not reached within this machine");
+                debug!(peer = %self.peer(), %error, "cannot connect through the local socket");
                 *self.near().shut_until.lock() = Some(now + SHUT);
                 None
             }

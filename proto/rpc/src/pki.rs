@@ -24,7 +24,7 @@ pub enum PkiError {
         #[source]
         source: io::Error,
     },
-    #[error("{0} holds no cluster id")]
+    #[error("{0} does not contain a cluster id")]
     NoCluster(String),
 }
 

@@ -97,7 +97,7 @@ impl Endpoint {
             .clients
             .iter()
             .find_map(|(plane, crypto)| (*plane == target.plane).then(|| crypto.clone()))
-            .ok_or_else(|| unreachable("unknown plane".into()))?;
+            .ok_or_else(|| unreachable("unknown protocol".into()))?;
         let mut config = quinn::ClientConfig::new(crypto);
         config.transport_config(client_transport(target.plane, target.addr.ip()));
         let connecting = self
@@ -107,7 +107,7 @@ impl Endpoint {
             .map_err(|e| unreachable(e.to_string()))?;
         tokio::time::timeout(HANDSHAKE_DEADLINE, connecting)
             .await
-            .map_err(|_| unreachable(format!("no handshake within {} s", HANDSHAKE_DEADLINE.as_secs())))?
+            .map_err(|_| unreachable(format!("the handshake timed out after {} s", HANDSHAKE_DEADLINE.as_secs())))?
             .map_err(|e| unreachable(e.to_string()))
     }
 
@@ -123,13 +123,14 @@ impl Endpoint {
     ) -> Result<(quinn::Connection, Option<PeerIdentity>, Option<Plane>), RpcError> {
         let addr = incoming.remote_address();
         let unreachable = |reason: String| RpcError::Unreachable { addr, reason };
-        let (config, planes) = self.server.as_deref().ok_or_else(|| unreachable("nothing is accepted here".into()))?;
+        let (config, planes) =
+            self.server.as_deref().ok_or_else(|| unreachable("this endpoint does not accept connections".into()))?;
         let mut config = config.clone();
         config.transport_config(server_transport(planes, addr.ip()));
         let connecting = incoming.accept_with(Arc::new(config))?;
         let inner = tokio::time::timeout(HANDSHAKE_DEADLINE, connecting)
             .await
-            .map_err(|_| unreachable("handshake not finished in time".into()))?
+            .map_err(|_| unreachable("the handshake timed out".into()))?
             .map_err(|e| unreachable(e.to_string()))?;
         let peer = inner
             .peer_identity()

@@ -44,7 +44,9 @@ impl Ring {
         let len = if is_fixed { file.metadata().map_or(0, |about| about.len()) } else { 0 };
         match u32::try_from(len) {
             Ok(len @ 1..=CHUNK_MAX) => Ok(Ring { file, len }),
-            _ => Err(RpcError::Malformed("what was sent is no memory of a fixed size".into())),
+            _ => Err(RpcError::Malformed(
+                "the file descriptor is not a sealed shared-memory buffer of a valid size".into(),
+            )),
         }
     }
 

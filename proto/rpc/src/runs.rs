@@ -165,7 +165,7 @@ async fn beside<T>(connection: &Option<Connection>, work: impl Future<Output = i
     tokio::select! {
         biased;
         done = work => done.map_err(lost),
-        () = connection.closed() => Err(RpcError::Closed("the connection beside the stream has ended".into())),
+        () = connection.closed() => Err(RpcError::Closed("the stream's control connection was closed".into())),
     }
 }
 
@@ -182,14 +182,15 @@ impl SendStream {
     /// Sends several pieces in order, without a copy. A call that is given up breaks the stream.
     pub async fn write_all(&mut self, pieces: &mut [Bytes]) -> Result<(), RpcError> {
         let Some(half) = self.half.as_mut().filter(|_| !self.broken) else {
-            return Err(RpcError::Closed("the stream was given up".into()));
+            return Err(RpcError::Closed("the stream was aborted".into()));
         };
         for pieces in pieces.chunks_mut(PIECES_MAX) {
             let len = pieces.iter().map(Bytes::len).sum::<usize>();
             if len == 0 {
                 continue;
             }
-            let len = u32::try_from(len).map_err(|_| RpcError::Malformed(format!("{len} bytes in one run")))?;
+            let len = u32::try_from(len)
+                .map_err(|_| RpcError::Malformed(format!("{len} bytes are too many for one write")))?;
             let header = len.to_le_bytes();
             let mut slices: Vec<IoSlice<'_>> =
                 std::iter::once(IoSlice::new(&header)).chain(pieces.iter().map(|piece| IoSlice::new(piece))).collect();
@@ -408,7 +409,7 @@ impl Drop for RecvStream {
 }
 
 fn broken_off() -> RpcError {
-    RpcError::Closed("the peer has gone, or given the stream up".into())
+    RpcError::Closed("the peer disconnected or aborted the stream".into())
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub async fn serve<H: Handler>(endpoint: Endpoint, handler: Arc<H>, shutdown: Ca
             match established {
                 Ok(connection) if place.is_err() => connection.close(),
                 Ok(connection) if !handler.admits(&connection.peer()) => {
-                    info!(peer = %connection.peer(), "refused: wrong role");
+                    info!(peer = %connection.peer(), "connection refused: the certificate's role does not allow it");
                     connection.close();
                 }
                 Ok(connection) => {

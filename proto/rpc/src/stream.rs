@@ -182,7 +182,7 @@ impl RecvStream {
 
     /// Receives a control message of at most `limits::CONTROL_FRAME_MAX` bytes.
     pub async fn recv<T: DeserializeOwned>(&mut self) -> Result<T, RpcError> {
-        self.recv_optional().await?.ok_or_else(|| RpcError::Closed("stream ended before the message".into()))
+        self.recv_optional().await?.ok_or_else(|| RpcError::Closed("the stream ended before a message arrived".into()))
     }
 
     /// Receives what `SendStream::send_request` sent.
@@ -211,7 +211,7 @@ impl RecvStream {
     /// Receives a Raft message of at most `limits::RAFT_FRAME_MAX` bytes.
     pub async fn recv_large<T: DeserializeOwned>(&mut self) -> Result<T, RpcError> {
         let body = self.frame(RAFT_FRAME_MAX).await?;
-        let body = body.ok_or_else(|| RpcError::Closed("stream ended before the message".into()))?;
+        let body = body.ok_or_else(|| RpcError::Closed("the stream ended before a message arrived".into()))?;
         codec::decode_large(&body).map_err(|e| RpcError::Malformed(e.to_string()))
     }
 
@@ -226,14 +226,14 @@ impl RecvStream {
     async fn body(&mut self, len: usize, limit: usize) -> Result<Vec<u8>, RpcError> {
         if len > limit {
             self.stop();
-            return Err(RpcError::Malformed(format!("message of {len} bytes, at most {limit} are allowed")));
+            return Err(RpcError::Malformed(format!("the message is {len} bytes long; the limit is {limit}")));
         }
         // Memory grows with what arrives, not with what was announced.
         let mut body = Vec::with_capacity(len.min(64 << 10));
         while body.len() < len {
             match self.read_chunk(len - body.len()).await? {
                 Some(bytes) => body.extend_from_slice(&bytes),
-                None => return Err(RpcError::Closed("stream ended within a message".into())),
+                None => return Err(RpcError::Closed("the stream ended in the middle of a message".into())),
             }
         }
         Ok(body)
@@ -243,7 +243,7 @@ impl RecvStream {
     pub async fn read_exact(&mut self, buf: &mut [u8]) -> Result<(), RpcError> {
         match self.read_exact_or_end(buf).await? {
             true => Ok(()),
-            false => Err(RpcError::Closed("stream ended too early".into())),
+            false => Err(RpcError::Closed("the stream ended unexpectedly".into())),
         }
     }
 
@@ -253,7 +253,7 @@ impl RecvStream {
         while filled < buf.len() {
             match self.read_slice(&mut buf[filled..]).await? {
                 0 if filled == 0 => return Ok(false),
-                0 => return Err(RpcError::Closed("stream ended too early".into())),
+                0 => return Err(RpcError::Closed("the stream ended unexpectedly".into())),
                 read => filled += read,
             }
         }
@@ -311,7 +311,7 @@ impl RecvStream {
                 }
             };
             if read == 0 {
-                return Err(RpcError::Closed("stream ended too early".into()));
+                return Err(RpcError::Closed("the stream ended unexpectedly".into()));
             }
         }
         Ok(())

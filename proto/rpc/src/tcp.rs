@@ -122,7 +122,7 @@ impl Way {
         stream.flush().await.map_err(lost)?;
         match stream.read_u8().await.map_err(lost)? {
             GRANTED => Ok(stream.into()),
-            other => Err(RpcError::Malformed(format!("{other} is no grant"))),
+            other => Err(RpcError::Malformed(format!("unexpected reply to a connection ticket: {other}"))),
         }
     }
 }
@@ -187,7 +187,7 @@ impl Connection {
                 None
             }
             Err(error) => {
-                debug!(peer = %self.peer(), %error, "not reached by TCP");
+                debug!(peer = %self.peer(), %error, "cannot connect over TCP");
                 *way.shut_until.lock() = Some(Moment::now() + SHUT);
                 None
             }
@@ -227,7 +227,7 @@ impl BulkIncoming {
             self.socket.set_nodelay(true).map_err(lost)?;
             let mut stream = self.acceptor.accept(BufReader::with_capacity(BUFFER, self.socket)).await.map_err(lost)?;
             let peer = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).and_then(identity_of);
-            let peer = peer.ok_or_else(|| RpcError::Tls("the certificate names no node".into()))?;
+            let peer = peer.ok_or_else(|| RpcError::Tls("the certificate has no dfs identity".into()))?;
             let mut ticket = Ticket::default();
             stream.read_exact(&mut ticket).await.map_err(lost)?;
             Ok((BulkLine { stream: stream.into(), peer }, ticket))
@@ -249,7 +249,7 @@ impl BulkLine {
     /// who shows the ticket of another.
     pub async fn grant(mut self, beside: &Connection) -> Result<BulkStreams, RpcError> {
         if self.peer != beside.peer() {
-            let text = format!("the ticket of {} was shown by {}", beside.peer(), self.peer);
+            let text = format!("a ticket issued to {} was presented by {}", beside.peer(), self.peer);
             return Err(RpcError::Refused(WireError::new(ErrorKind::Forbidden, text)));
         }
         self.stream.write_u8(GRANTED).await.map_err(lost)?;

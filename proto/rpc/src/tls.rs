@@ -40,7 +40,7 @@ impl Tls {
             roots.add(cert.map_err(|e| read(&files.ca, e))?).map_err(|e| RpcError::Tls(e.to_string()))?;
         }
         if roots.is_empty() {
-            return Err(RpcError::Tls(format!("{}: no certificate in it", files.ca.display())));
+            return Err(RpcError::Tls(format!("{} contains no certificate", files.ca.display())));
         }
         let chain = CertificateDer::pem_file_iter(&files.cert)
             .and_then(|certs| certs.collect::<Result<Vec<_>, _>>())
@@ -49,7 +49,7 @@ impl Tls {
         let identity = chain
             .first()
             .and_then(identity_of)
-            .ok_or_else(|| RpcError::Tls(format!("{}: names no node of a cluster", files.cert.display())))?;
+            .ok_or_else(|| RpcError::Tls(format!("{}: the certificate has no dfs identity", files.cert.display())))?;
         Ok(Tls { identity, roots: Arc::new(roots), chain, key: Arc::new(key) })
     }
 
@@ -105,7 +105,7 @@ impl Tls {
             .map_err(|e| e.to_string())?
             .verify_client_cert(own, others, UnixTime::now())
             .map_err(|e| e.to_string())?;
-        identity_of(own).ok_or_else(|| "the certificate names no node".into())
+        identity_of(own).ok_or_else(|| "the certificate has no dfs identity".into())
     }
 
     /// A secret of this certificate's holder that survives a restart, for one named purpose.

@@ -56,7 +56,7 @@ impl Runtime for Surroundings {
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let socket = Arc::new(Socket::new(socket)?);
-        self.socket.set(socket.clone()).map_err(|_| io::Error::other("an endpoint keeps its socket"))?;
+        self.socket.set(socket.clone()).map_err(|_| io::Error::other("the endpoint already has a socket"))?;
         Ok(socket)
     }
 

@@ -338,7 +338,7 @@ fn op_of_step<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Op, D::Error
         static WITHIN: Cell<bool> = const { Cell::new(false) };
     }
     if WITHIN.replace(true) {
-        return Err(de::Error::custom("a step holds further steps"));
+        return Err(de::Error::custom("sequence operations cannot be nested"));
     }
     let op = Op::deserialize(deserializer);
     WITHIN.set(false);

@@ -82,7 +82,7 @@ fn a_volume_whose_folder_vanishes_fails_and_a_new_disk_takes_its_place() {
     fs::rename(&dir, &aside).unwrap();
     store.maintain(0);
     let status = &store.volume_status()[from];
-    assert!(status.failed.as_ref().is_some_and(|reason| reason.contains("gone")), "{status:?}");
+    assert!(status.failed.as_ref().is_some_and(|reason| reason.contains("is missing")), "{status:?}");
     assert!(replica_of(&store, CHUNK).lost && store.digests().iter().all(|digest| *digest == 0));
 
     // Nothing there, then something else there: no. A new, empty disk: yes.
@@ -199,6 +199,6 @@ fn a_disk_that_neither_works_nor_fails_is_found() {
     let hanging = store.faults.hanging.lock();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_time().build().unwrap();
     let found = runtime.block_on(crate::upkeep::find_hanging_for(&store, Duration::from_millis(20)));
-    assert!(found.to_string().contains("has not answered"), "{found}");
+    assert!(found.to_string().contains("has not responded"), "{found}");
     drop(hanging);
 }

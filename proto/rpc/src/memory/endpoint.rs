@@ -62,7 +62,7 @@ impl Host {
     /// An endpoint of this machine that accepts the given planes, if any.
     pub(crate) fn bind(&self, tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<Endpoint, RpcError> {
         if !addr.ip().is_unspecified() && addr.ip() != self.ip {
-            let reason = format!("the address is not of this machine, {}", self.ip);
+            let reason = format!("the address does not belong to this host, {}", self.ip);
             return Err(RpcError::Io { what: format!("cannot bind {addr}"), reason });
         }
         let port = if addr.port() == 0 { self.fabric.free_port() } else { addr.port() };
@@ -94,7 +94,7 @@ impl Endpoint {
         let unreachable = |reason: String| RpcError::Unreachable { addr: target.addr, reason };
         tokio::time::timeout(HANDSHAKE_DEADLINE, self.shake_hands(target, expected))
             .await
-            .map_err(|_| unreachable(format!("no handshake within {} s", HANDSHAKE_DEADLINE.as_secs())))?
+            .map_err(|_| unreachable(format!("the handshake timed out after {} s", HANDSHAKE_DEADLINE.as_secs())))?
             .map_err(unreachable)
     }
 
@@ -128,7 +128,7 @@ impl Endpoint {
         if !offered {
             return Err("the server refused to accept a new connection".into());
         }
-        let connection = answered.await.map_err(|_| "the server has ended".to_owned())??;
+        let connection = answered.await.map_err(|_| "the server has stopped".to_owned())??;
         tokio::time::sleep(bound.fabric.draw_delay(to, bound.addr.ip())).await;
         bound.fabric.arrives(to, bound.addr.ip()).await;
         self.keep(&connection);

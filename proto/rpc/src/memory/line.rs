@@ -183,7 +183,7 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.close("nobody uses it any more");
+        self.close("the connection is no longer in use");
     }
 }
 

@@ -197,7 +197,7 @@ impl RecvStream {
         let next = self.pipe.when(&self.line, |state| {
             if state.read_to_end {
                 let finished = state.ending == Some(Ending::Finished);
-                return Some(if finished { Ok(None) } else { Err("nothing more was wanted") });
+                return Some(if finished { Ok(None) } else { Err("the receiver stopped the stream") });
             }
             let Some(first) = state.arrived.front_mut() else {
                 state.ending?;

@@ -152,7 +152,10 @@ async fn a_connection_ends_when_nothing_is_heard_for_too_long() {
     assert!(timeout(2 * IDLE, arrives.recv::<u64>()).await.unwrap().is_err());
     assert!(namenode.is_closed());
     let error = net.client.connect(&target()).await.unwrap_err();
-    assert!(matches!(&error, RpcError::Unreachable { reason, .. } if reason.contains("no handshake")), "{error}");
+    assert!(
+        matches!(&error, RpcError::Unreachable { reason, .. } if reason.contains("handshake timed out")),
+        "{error}"
+    );
     net.fabric.mend_all();
     net.connect().await;
 }
