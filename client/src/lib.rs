@@ -12,6 +12,7 @@ mod engine;
 mod error;
 mod heat;
 mod inode;
+mod metrics;
 mod ranges;
 
 pub use api::dfs::Dfs;

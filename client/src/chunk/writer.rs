@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, append_item};
 use dfs_proto::msg::meta::{ChunkCommit, ChunkLocation, ReplicaAt};
 use dfs_proto::{ChunkId, NodeId, Plane, Role};
-use dfs_rpc::{Connection, RecvStream, Ring, RpcError, SendStream, Target};
+use dfs_rpc::{Connection, RecvStream, Ring, RpcError, SendStream, Target, trace};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
@@ -220,7 +220,7 @@ impl ChunkWriter {
         });
         for (lane, (route, items)) in routes.into_iter().zip(queues).enumerate() {
             let span = info_span!("append", chunk = %writer.chunk(), node = %route.0.node);
-            tokio::spawn(run_lane(client.clone(), writer.clone(), lane, route, items).instrument(span));
+            tokio::spawn(trace::inherit(run_lane(client.clone(), writer.clone(), lane, route, items)).instrument(span));
         }
         writer
     }
@@ -559,7 +559,7 @@ async fn start(
     tokio::time::timeout(patience, async {
         let connection = client.data.get(&target).await?;
         let (mut send, recv) = connection.open_bulk_with(ring).await?;
-        send.send(&request).await?;
+        send.send_request(&request).await?;
         Ok((connection, send, recv))
     })
     .await

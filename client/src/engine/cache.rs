@@ -21,6 +21,7 @@ use crate::cluster::leader::{ATTEMPT, Group};
 use crate::engine::client::Client;
 use crate::engine::kernel_cache::Lent;
 use crate::error::{Error, Result, unexpected_answer};
+use crate::metrics;
 pub(crate) use memory::Asked;
 #[cfg(test)]
 pub(crate) use memory::tests::attr as test_attr;
@@ -259,8 +260,10 @@ impl Client {
 
     async fn look_up(self: &Arc<Self>, caller: &Caller, parent: InodeId, name: &Name, query: Query) -> Result<Attr> {
         if let Some(known) = self.watch.memory.lock().name(parent, name, Moment::now()) {
+            metrics::NAMES.count(true);
             return known.cloned().ok_or_else(|| Error::new(ErrorKind::NotFound, "there is nothing of this name"));
         }
+        metrics::NAMES.count(false);
         if !self.options.remember {
             return attr_in(self.query(caller, query).await);
         }
@@ -293,6 +296,7 @@ impl Client {
             return Ok(self.files.merge(attr_in(Ok(answer))?));
         }
         let known = self.watch.memory.lock().attr(inode, Moment::now()).cloned();
+        metrics::ATTRIBUTES.count(known.is_some());
         match known {
             Some(known) => Ok(self.merged(known)),
             None => Ok(self.merged(attr_in(self.watched(caller, Query::GetAttr { inode }).await)?)),

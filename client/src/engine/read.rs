@@ -211,6 +211,7 @@ impl Client {
         ahead: Range<u64>,
     ) -> Result<Front> {
         let (first, last) = (start / BLOCK, (end - 1) / BLOCK);
+        crate::metrics::PREFETCH.count(file.inner.lock().blocks.have(first..=last));
         let wanted: Vec<_> = (first..=last).map(|index| self.block(file, index)).collect();
         for index in ahead {
             if self.block(file, index).is_none() {

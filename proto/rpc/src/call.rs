@@ -6,7 +6,6 @@ use serde::de::DeserializeOwned;
 
 use crate::endpoint::Connection;
 use crate::error::RpcError;
-use crate::trace;
 
 /// One request and one reply on a stream of its own. When `deadline` passes the stream is given up;
 /// whether the request was carried out is then unknown.
@@ -20,16 +19,10 @@ pub async fn call<Q: Serialize, A: DeserializeOwned>(
 
 /// As `call`, for whoever has a deadline for more than this.
 pub async fn ask<Q: Serialize, A: DeserializeOwned>(connection: &Connection, request: &Q) -> Result<A, RpcError> {
-    loop {
-        let (mut send, mut recv) = connection.open().await?;
-        let has_id = trace::outgoing().is_some();
-        send.send_request(request).await?;
-        send.finish();
-        match recv.recv::<Result<A, WireError>>().await? {
-            Err(error) if has_id && trace::learn_unsupported(&error) => {}
-            reply => return reply.map_err(RpcError::Refused),
-        }
-    }
+    let (mut send, mut recv) = connection.open().await?;
+    send.send_request(request).await?;
+    send.finish();
+    recv.recv::<Result<A, WireError>>().await?.map_err(RpcError::Refused)
 }
 
 /// As `call`, for messages up to `limits::RAFT_FRAME_MAX`.

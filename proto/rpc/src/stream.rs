@@ -18,7 +18,7 @@ use crate::trace::{self, TraceId};
 use crate::{memory, runs};
 
 /// Set in the length of a request that has a request ID. The ID's eight bytes follow the length and do not count in it.
-pub(crate) const HAS_ID: u32 = 1 << 31;
+const HAS_ID: u32 = 1 << 31;
 
 /// A message as it goes over a stream: its length in four little-endian bytes, then the codec's bytes.
 pub fn framed<T: Serialize>(value: &T) -> Result<Bytes, RpcError> {
@@ -80,7 +80,7 @@ impl SendStream {
 
     /// Sends the first message of a stream, with the current request ID if there is one.
     pub async fn send_request<T: Serialize>(&mut self, value: &T) -> Result<(), RpcError> {
-        self.send_raw(framed_with(value, trace::outgoing())?).await
+        self.send_raw(framed_with(value, trace::current())?).await
     }
 
     /// Sends bulk bytes as they are, without a copy.

@@ -2,9 +2,8 @@
 
 use std::fmt;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use dfs_proto::{ErrorKind, WireError};
 use tokio::task::futures::TaskLocalFuture;
 use tracing::field::{DisplayValue, display};
 
@@ -15,9 +14,6 @@ pub struct TraceId(pub u64);
 tokio::task_local! {
     static CURRENT: Option<TraceId>;
 }
-
-/// Set when a namenode has shown that it is too old to accept IDs.
-static UNSUPPORTED: AtomicBool = AtomicBool::new(false);
 
 impl TraceId {
     /// A new ID. Each process counts up from a random number.
@@ -51,19 +47,4 @@ pub fn inherit<F: Future>(work: F) -> TaskLocalFuture<Option<TraceId>, F> {
 /// The value of a `request_id` field. Logs omit the field if there is no ID.
 pub fn field(id: Option<TraceId>) -> Option<DisplayValue<TraceId>> {
     id.map(display)
-}
-
-/// The ID to send with a request.
-pub(crate) fn outgoing() -> Option<TraceId> {
-    current().filter(|_| !UNSUPPORTED.load(Ordering::Relaxed))
-}
-
-/// Whether `error`, the answer to a request with an ID, comes from a namenode that took the ID's flag for part of the
-/// length. This process then sends no more IDs.
-pub(crate) fn learn_unsupported(error: &WireError) -> bool {
-    let length = error.message.split_once("message of ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
-    let unsupported =
-        error.kind == ErrorKind::Malformed && length.is_some_and(|length: u32| length >= crate::stream::HAS_ID);
-    UNSUPPORTED.fetch_or(unsupported, Ordering::Relaxed);
-    unsupported
 }

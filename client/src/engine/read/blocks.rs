@@ -8,6 +8,7 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use dfs_proto::ErrorKind;
+use dfs_rpc::trace;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use tokio::sync::OwnedSemaphorePermit;
@@ -160,7 +161,7 @@ impl Client {
         let (client, of) = (self.clone(), file.clone());
         let turn = inner.blocks.turn(index);
         let over = turn.end();
-        let task = tokio::spawn(async move { client.read_in_turn(&of, start, end, Some(turn)).await });
+        let task = tokio::spawn(trace::inherit(async move { client.read_in_turn(&of, start, end, Some(turn)).await }));
         let stopped = |_| Err(Error::new(ErrorKind::Internal, "reading ahead was broken off"));
         let reading = task.map(move |outcome| outcome.unwrap_or_else(stopped)).boxed().shared();
         inner.blocks.insert(index, reading.clone(), over, room);

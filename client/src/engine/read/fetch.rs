@@ -306,7 +306,7 @@ impl Client {
             let connection = self.data.get(&target).await?;
             let is_bulk = extent.len >= BULK_MIN;
             let (mut send, mut recv) = if is_bulk { connection.open_bulk().await? } else { connection.open().await? };
-            send.send(&request).await?;
+            send.send_request(&request).await?;
             send.finish();
             recv.recv::<Result<ReadReply, WireError>>().await?.map_err(RpcError::Refused)?;
             Ok(recv)

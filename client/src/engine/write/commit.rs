@@ -14,6 +14,7 @@ use std::time::Duration;
 use dfs_proto::limits::COMMIT_CHUNKS_MAX;
 use dfs_proto::msg::meta::{FileCommit, OpReply};
 use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, Grant, InodeId, Timestamp};
+use dfs_rpc::trace::{self, TraceId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -44,6 +45,8 @@ pub(crate) struct Committer {
     pub(super) turn: Arc<tokio::sync::Mutex<()>>,
     /// Bounded by the appending files: each has one at a time.
     appends: Mutex<VecDeque<Append>>,
+    /// The request ID of the latest call that waits for a commit. The next commit is sent with it.
+    pub(super) waiting_call: Mutex<Option<TraceId>>,
 }
 
 /// An append to the end of a file, wherever that is by then.
@@ -143,7 +146,8 @@ impl Client {
                 }
             }
             let span = info_span!("commit", files = batch.entries.len(), chunks = batch.used.len());
-            let outcome = self.send(&session, &batch).instrument(span).await;
+            let id = self.writes.committer.waiting_call.lock().take();
+            let outcome = trace::scope(id, self.send(&session, &batch)).instrument(span).await;
             match outcome {
                 Ok(attrs) => self.committed(batch, attrs),
                 Err(_) if self.stopped.is_cancelled() => return false,

@@ -66,6 +66,9 @@ impl Client {
 
     /// Everything written so far is synced on enough datanodes and committed.
     pub async fn flush(self: &Arc<Self>, file: &Arc<FileState>, deadline: Deadline) -> Result<()> {
+        if !file.inner.lock().writes.is_empty() {
+            *self.writes.committer.waiting_call.lock() = dfs_rpc::trace::current();
+        }
         let (mark, failures) = self.force(file);
         file.inner.lock().commit_up_to(mark);
         let stored = |inner: &Inner| inner.writes.is_done(mark);

@@ -107,7 +107,7 @@ impl Client {
         };
         if start {
             let (client, file) = (self.clone(), file.clone());
-            tokio::spawn(async move { client.upload(&file).await });
+            tokio::spawn(dfs_rpc::trace::inherit(async move { client.upload(&file).await }));
         }
     }
 
