@@ -112,7 +112,11 @@ pub fn create(
         raft: addrs(&machines[..namenodes], ports::RAFT),
         data: addrs(machines, ports::DATA),
     };
-    let founded = Founded { bulk_tcp: setup.bulk_tcp, ..scaffold::found(&layout.dir, replication, &ports)? };
+    let founded = Founded {
+        bulk_tcp: setup.bulk_tcp,
+        public_http: setup.public_http,
+        ..scaffold::found(&layout.dir, replication, &ports)?
+    };
     for machine in machines {
         make_private_dir(&layout.dir.join(&machine.name))?;
     }
@@ -146,7 +150,8 @@ pub fn add(layout: &Layout, config: ClusterConfig, machines: &[Machine], setup: 
         return Err(Failure::usage(format!("a cluster has at most {DATANODES_MAX} datanodes")));
     }
     let authority = Authority::load(&layout.pki())?;
-    let mut founded = Founded { authority, config, peers: Vec::new(), bulk_tcp: setup.bulk_tcp };
+    let mut founded =
+        Founded { authority, config, peers: Vec::new(), bulk_tcp: setup.bulk_tcp, public_http: setup.public_http };
     for machine in machines {
         let member = Member { kind: Kind::Datanode, index: founded.config.datanodes.len() + 1 };
         let addr = SocketAddr::new(machine.ip, ports::DATA);
@@ -177,7 +182,7 @@ pub fn add_namenode(
     let own = NamenodeAddr { node: member.id(), name: member.name(), addr, raft_addr };
     make_private_dir(&folder.dir)?;
     make_private_dir(&folder.folder(member))?;
-    namenodes::configure(&folder, &Authority::load(&layout.pki())?, config, group, &own, member)?;
+    namenodes::configure(&folder, &Authority::load(&layout.pki())?, config, group, &own, member, setup.public_http)?;
     write_unit(&folder, member, setup)?;
     Ok(own)
 }
@@ -296,7 +301,7 @@ mod tests {
     }
 
     fn setup() -> Setup {
-        Setup { home: "/srv/dfs".into(), program: "/opt/dfs".into(), bulk_tcp: false }
+        Setup { home: "/srv/dfs".into(), program: "/opt/dfs".into(), bulk_tcp: false, public_http: false }
     }
 
     #[test]
@@ -326,10 +331,13 @@ mod tests {
 
         let taken = add(&layout, config.clone(), &machines(1), &setup());
         assert_eq!(taken.unwrap_err().exit, crate::error::Exit::Usage);
-        let with_tcp = Setup { bulk_tcp: true, ..setup() };
+        let with_tcp = Setup { bulk_tcp: true, public_http: true, ..setup() };
         let grown = add(&layout, config, &["b2/10.0.0.9".parse().unwrap()], &with_tcp).unwrap();
         let offers_tcp = |node: &str| dfs_datanode::Config::load(&layout.dir.join(node)).unwrap().bulk_tcp;
         assert!(offers_tcp("10.0.0.9/dn5/datanode.toml") && !offers_tcp("10.0.0.3/dn3/datanode.toml"));
+        let http = |node: &str| dfs_datanode::Config::load_monitored(&layout.dir.join(node)).unwrap().1.http_listen;
+        assert_eq!(http("10.0.0.9/dn5/datanode.toml"), "10.0.0.9:9891".parse().unwrap());
+        assert_eq!(http("10.0.0.3/dn3/datanode.toml"), "127.0.0.1:9891".parse().unwrap());
         let rack = |node: &str| dfs_datanode::Config::load(&layout.dir.join(node)).unwrap().rack;
         assert_eq!([rack("10.0.0.9/dn5/datanode.toml"), rack("10.0.0.3/dn3/datanode.toml")], ["b2", ""]);
         assert_eq!((grown.datanodes[4].id, grown.datanodes[4].name.as_str()), (NodeId(105), "dn5"));

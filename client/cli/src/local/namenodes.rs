@@ -61,7 +61,7 @@ fn make(layout: &Layout, config: &ClusterConfig, group: &GroupStatus, settings: 
         None => {}
     }
     let own = NamenodeAddr { node: member.id(), name: member.name(), addr, raft_addr };
-    configure(layout, &Authority::load(&layout.pki())?, config, group, &own, member)
+    configure(layout, &Authority::load(&layout.pki())?, config, group, &own, member, false)
 }
 
 /// Gives a further namenode, whose folder is there, all that it starts from.
@@ -72,11 +72,12 @@ pub fn configure(
     group: &GroupStatus,
     own: &NamenodeAddr,
     member: Member,
+    public_http: bool,
 ) -> Result {
     scaffold::give_certificate(layout, authority, member)?;
     let mut peers = known(group);
     peers.push(own.clone());
-    let text = scaffold::namenode_toml(config, own, &peers, member);
+    let text = scaffold::namenode_toml(config, own, &peers, member, public_http);
     let path = layout.config(member);
     let temporary = path.with_extension("toml.new");
     // Whole or not at all: its presence says that the rest is there.

@@ -119,9 +119,12 @@ pub fn check_free(addr: SocketAddr) -> Result {
 /// Whether a new node would get this UDP port and the HTTP port that goes with it.
 fn check_both_free(addr: SocketAddr) -> Result {
     check_free(addr)?;
-    let http = dfs_metrics::default_addr(addr);
-    let taken = |error| Failure::io(format!("cannot use TCP port {} for HTTP", http.port()), &error);
-    TcpListener::bind(http).map(drop).map_err(taken)
+    check_http_free(dfs_metrics::default_addr(addr))
+}
+
+pub fn check_http_free(addr: SocketAddr) -> Result {
+    let taken = |error| Failure::io(format!("cannot use TCP port {} for HTTP", addr.port()), &error);
+    TcpListener::bind(addr).map(drop).map_err(taken)
 }
 
 fn taken(port: u16, error: &io::Error) -> Failure {

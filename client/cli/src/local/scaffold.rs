@@ -7,6 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use dfs_client::{ClusterConfig, MountDir, NodeAddr, TlsFiles};
+use dfs_metrics::Listen;
 use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::{ClusterId, Role};
 use dfs_rpc::pki::{Authority, PkiError};
@@ -26,7 +27,9 @@ impl From<PkiError> for Failure {
 /// Makes a new cluster in an empty folder; nothing is started. `cluster.toml` comes last.
 pub fn create(layout: &Layout, settings: &Settings, ports: &Ports) -> Result<ClusterConfig> {
     settings.save(layout)?;
-    let founded = found(&layout.dir, settings.replication, ports)?;
+    // The loopback address of a node's own network namespace is out of this machine's reach.
+    let founded =
+        Founded { public_http: settings.network.is_some(), ..found(&layout.dir, settings.replication, ports)? };
     for member in nodes(&founded.config) {
         make_node(layout, settings.fs, &founded, member, "")?;
     }
@@ -42,6 +45,8 @@ pub struct Founded {
     pub peers: Vec<NamenodeAddr>,
     /// Whether datanodes offer TCP for bulk bytes.
     pub bulk_tcp: bool,
+    /// Whether nodes serve HTTP on their own addresses instead of loopback.
+    pub public_http: bool,
 }
 
 /// Makes a cluster's authority and its administrator's certificate in `dir`, and gives everybody a number and a name.
@@ -75,7 +80,7 @@ pub fn found(dir: &Path, replication: u8, ports: &Ports) -> Result<Founded> {
         raft_addr: *raft,
     };
     let peers = config.namenodes.iter().zip(&ports.raft).map(peer).collect();
-    Ok(Founded { authority, config, peers, bulk_tcp: false })
+    Ok(Founded { authority, config, peers, bulk_tcp: false, public_http: false })
 }
 
 /// A node with a file system of its own is there to have its power cut. Its certificate and its configuration must
@@ -88,15 +93,15 @@ fn sync(folder: &Path) -> Result {
 /// Makes a node's folder, certificate and configuration. A datanode needs no `peers`; `rack` is where it stands, if
 /// anywhere.
 pub fn make_node(layout: &Layout, fs: Option<Filesystem>, founded: &Founded, member: Member, rack: &str) -> Result {
-    let Founded { authority, config, peers, bulk_tcp } = founded;
+    let Founded { authority, config, peers, public_http, .. } = founded;
     match fs {
         Some(fs) => images::make(layout, member, fs)?,
         None => make_private_dir(&layout.folder(member))?,
     }
     give_certificate(layout, authority, member)?;
     let text = match member.kind {
-        Kind::Namenode => namenode_toml(config, &peers[member.index - 1], peers, member),
-        _ => datanode_toml(config, member, *bulk_tcp, rack),
+        Kind::Namenode => namenode_toml(config, &peers[member.index - 1], peers, member, *public_http),
+        _ => datanode_toml(founded, member, rack),
     };
     let path = layout.config(member);
     fs::write(&path, text).map_err(|error| Failure::local(&path, &error))?;
@@ -113,7 +118,8 @@ pub fn make_node(layout: &Layout, fs: Option<Filesystem>, founded: &Founded, mem
 /// numbers follow those that were ever given out, so that none is used twice.
 pub fn add_datanodes(layout: &Layout, settings: &mut Settings, config: &mut ClusterConfig, count: usize) -> Result {
     let authority = Authority::load(&layout.pki())?;
-    let mut founded = Founded { authority, config: config.clone(), peers: Vec::new(), bulk_tcp: false };
+    let mut founded =
+        Founded { authority, config: config.clone(), peers: Vec::new(), bulk_tcp: false, public_http: false };
     while config.datanodes.len() < count {
         let member = Member { kind: Kind::Datanode, index: config.datanodes.len() + 1 };
         let folder = layout.folder(member);
@@ -169,6 +175,28 @@ pub fn add_mount(layout: &Layout, config: &mut ClusterConfig, dir: PathBuf, opti
     write_mount_config(layout, config, member)?;
     config.save(&layout.cluster_toml())?;
     Ok(())
+}
+
+/// A node's UDP address and monitoring keys, if its configuration file can be read.
+fn monitoring(layout: &Layout, member: Member) -> Option<(SocketAddr, dfs_metrics::Settings)> {
+    let path = layout.config(member);
+    match member.kind {
+        Kind::Namenode => dfs_namenode::Config::load_monitored(&path).map(|(node, keys)| (node.listen, keys)).ok(),
+        Kind::Datanode => dfs_datanode::Config::load_monitored(&path).map(|(node, keys)| (node.listen, keys)).ok(),
+        Kind::Mount => None,
+    }
+}
+
+/// Where a node serves HTTP, according to its configuration file.
+pub fn http_addr(layout: &Layout, member: Member) -> Option<SocketAddr> {
+    monitoring(layout, member).and_then(|(listen, keys)| keys.addr(listen))
+}
+
+/// Whether a node that is about to start will get the HTTP port that its file demands.
+pub fn check_http_free(layout: &Layout, member: Member) -> Result {
+    let Some(Listen::At(addr)) = monitoring(layout, member).map(|(_, keys)| keys.http_listen) else { return Ok(()) };
+    let hint = || format!("change http_listen in {}", layout.config(member).display());
+    ports::check_http_free(addr).map_err(|failure| failure.at(member.name()).hint(hint()))
 }
 
 /// Every namenode and datanode.
@@ -287,8 +315,14 @@ done
     )
 }
 
-pub fn namenode_toml(config: &ClusterConfig, own: &NamenodeAddr, peers: &[NamenodeAddr], member: Member) -> String {
-    let mut text = node_head(config, member, own.addr);
+pub fn namenode_toml(
+    config: &ClusterConfig,
+    own: &NamenodeAddr,
+    peers: &[NamenodeAddr],
+    member: Member,
+    public_http: bool,
+) -> String {
+    let mut text = node_head(config, member, own.addr, public_http);
     let _ = writeln!(text, "raft_listen = \"{}\"", own.raft_addr);
     text.push_str(&tls_section(member));
     text.push_str(&peers_section(peers));
@@ -307,10 +341,11 @@ pub fn peers_section(peers: &[NamenodeAddr]) -> String {
     text
 }
 
-fn datanode_toml(config: &ClusterConfig, member: Member, bulk_tcp: bool, rack: &str) -> String {
-    let mut text = node_head(config, member, config.datanodes[member.index - 1].addr);
+fn datanode_toml(founded: &Founded, member: Member, rack: &str) -> String {
+    let config = &founded.config;
+    let mut text = node_head(config, member, config.datanodes[member.index - 1].addr, founded.public_http);
     text.push_str("must_exist = true\n");
-    if bulk_tcp {
+    if founded.bulk_tcp {
         text.push_str("bulk_tcp = true\n");
     }
     if !rack.is_empty() {
@@ -332,13 +367,16 @@ pub fn namenodes_section(namenodes: &[NodeAddr]) -> String {
 }
 
 /// Relative paths are meant relative to the file: the folder may be moved as a whole.
-fn node_head(config: &ClusterConfig, member: Member, listen: SocketAddr) -> String {
+fn node_head(config: &ClusterConfig, member: Member, listen: SocketAddr, public_http: bool) -> String {
+    let mut http = dfs_metrics::default_addr(listen);
+    if public_http {
+        http.set_ip(listen.ip());
+    }
     format!(
-        "node = {}\nname = \"{}\"\ncluster = \"{}\"\ndata_dir = \"data\"\nlisten = \"{listen}\"\nhttp_listen = \"{}\"\n",
+        "node = {}\nname = \"{}\"\ncluster = \"{}\"\ndata_dir = \"data\"\nlisten = \"{listen}\"\nhttp_listen = \"{http}\"\n",
         member.id(),
         member.name(),
-        config.cluster,
-        dfs_metrics::default_addr(listen)
+        config.cluster
     )
 }
 

@@ -19,6 +19,8 @@ pub struct Setup {
     pub program: PathBuf,
     #[serde(default)]
     pub bulk_tcp: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub public_http: bool,
 }
 
 /// What was typed; `None` where nothing was.
@@ -34,6 +36,10 @@ pub struct Wishes {
     /// a TCP port; `add` inherits this from `new`
     #[arg(long)]
     pub bulk_tcp: bool,
+    /// Serve metrics and the console on each machine's address (TCP ports 9890 and 9891) instead of loopback; `add`
+    /// inherits this from `new`
+    #[arg(long)]
+    pub public_http: bool,
 }
 
 /// A path that stands in a unit as it is: systemd gives a meaning to spaces, quotes, `%` and `$`.
@@ -48,7 +54,7 @@ fn absolute(text: &str) -> std::result::Result<PathBuf, String> {
 impl Setup {
     /// For a new cluster.
     pub fn new(wishes: &Wishes) -> Setup {
-        Setup { home: HOME.into(), program: PROGRAM.into(), bulk_tcp: false }.with(wishes)
+        Setup { home: HOME.into(), program: PROGRAM.into(), bulk_tcp: false, public_http: false }.with(wishes)
     }
 
     /// For machines that come later.
@@ -73,6 +79,7 @@ impl Setup {
             home: wishes.home.clone().unwrap_or(self.home),
             program: wishes.program.clone().unwrap_or(self.program),
             bulk_tcp: wishes.bulk_tcp || self.bulk_tcp,
+            public_http: wishes.public_http || self.public_http,
         }
     }
 
@@ -94,7 +101,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::of(Some(dir.path()), Path::new("")).unwrap();
         let nothing = Wishes::default();
-        let usual = Setup { home: HOME.into(), program: PROGRAM.into(), bulk_tcp: false };
+        let usual = Setup { home: HOME.into(), program: PROGRAM.into(), bulk_tcp: false, public_http: false };
         assert_eq!(Setup::of(&layout, &nothing).unwrap(), usual);
 
         let first = Setup::new(&Wishes { home: Some("/srv/dfs".into()), bulk_tcp: true, ..Wishes::default() });

@@ -287,6 +287,9 @@ impl Made<'_> {
         out.note(format!(
             "firewalls have to let UDP ports 8020 and 8030 (namenodes) and 9866 (datanodes) through{tcp}"
         ));
+        if self.setup.public_http {
+            out.note("metrics and the console use TCP ports 9890 (namenodes) and 9891 (datanodes)");
+        }
         Ok(())
     }
 

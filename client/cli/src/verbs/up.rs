@@ -49,7 +49,8 @@ pub struct Args {
     /// Run each process in its own network namespace with its own address, to test network partitions; requires root
     #[arg(long, conflicts_with = "base_port")]
     netns: bool,
-    /// First UDP port; namenode ports start at N, Raft ports at N+10 and datanode ports at N+20
+    /// First UDP port; namenode ports start at N, Raft ports at N+10 and datanode ports at N+20; each
+    /// node serves HTTP on the TCP port 1870 above its own
     #[arg(long, value_name = "N")]
     base_port: Option<u16>,
 }
@@ -220,6 +221,7 @@ pub fn start_member(
     } else if let Some(addr) = address(config, member) {
         ports::check_free(addr)
             .map_err(|failure| failure.at(member.name()).hint("end that program, then try again"))?;
+        scaffold::check_http_free(layout, member)?;
     }
     scaffold::write_start_script(layout, settings, config, member, log)?;
     process::start(layout, member)?;
@@ -311,9 +313,10 @@ impl Report<'_> {
             let members = scaffold::members(self.config, kind);
             let pairs = nodes.iter().zip(members);
             pairs
-                .map(
-                    |(node, member)| json!({"name": node.name, "node": node.id, "addr": node.addr, "pid": pid(member)}),
-                )
+                .map(|(node, member)| {
+                    let http = scaffold::http_addr(self.layout, member);
+                    json!({"name": node.name, "node": node.id, "addr": node.addr, "http": http, "pid": pid(member)})
+                })
                 .collect()
         };
         let mounts = self.config.mounts.iter().zip(Member::all(Kind::Mount, self.config.mounts.len()));
