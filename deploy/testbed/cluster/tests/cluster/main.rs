@@ -11,6 +11,7 @@ mod fixtures;
 mod links;
 mod machines;
 mod memory;
+mod monitoring;
 mod mounting;
 mod racks;
 mod snapshots;

@@ -1,0 +1,258 @@
+# For each alert, one moment at which it is quiet and one at which it fires. A sample is one minute.
+rule_files:
+  - rules.yml
+
+tests:
+  - interval: 1m
+    input_series:
+      - series: 'dfs_raft_leader{cluster="c",instance="nn1"}'
+        values: 1x4 0x60
+      - series: 'dfs_raft_leader{cluster="c",instance="nn2"}'
+        values: 0x4 1x4 0x55
+    alert_rule_test:
+      - {alertname: DfsNoLeader, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsNoLeader
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", severity: "critical"}
+            exp_annotations:
+              summary: "Cluster c has no leader and serves no requests."
+              runbook_url: docs/operations.md#dfsnoleader
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_raft_leader{cluster="c",instance="nn1"}'
+        values: 1x60
+      - series: 'dfs_raft_voters{cluster="c",instance="nn1"}'
+        values: 5x60
+      - series: 'dfs_raft_reachable_voters{cluster="c",instance="nn1"}'
+        values: 4x9 3x50
+    alert_rule_test:
+      - {alertname: DfsQuorumAtRisk, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsQuorumAtRisk
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", severity: "warning"}
+            exp_annotations:
+              summary: "Cluster c stops if one more namenode fails."
+              runbook_url: docs/operations.md#dfsquorumatrisk
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_raft_term{cluster="c",instance="nn1"}'
+        values: 1x4 2x4 3+1x50
+    alert_rule_test:
+      - {alertname: DfsFrequentElections, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsFrequentElections
+        eval_time: 14m
+        exp_alerts:
+          - exp_labels: {cluster: "c", severity: "warning"}
+            exp_annotations:
+              summary: "Cluster c had more than three elections in 15 minutes."
+              runbook_url: docs/operations.md#dfsfrequentelections
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_raft_follower_lag_entries{cluster="c",instance="nn1",follower="2"}'
+        values: 5000x2 10x6 5000x50
+    alert_rule_test:
+      - {alertname: DfsNamenodeLagging, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsNamenodeLagging
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {cluster: "c", follower: "2", severity: "warning"}
+            exp_annotations:
+              summary: "Namenode 2 is more than 1024 log entries behind the leader."
+              runbook_url: docs/operations.md#dfsnamenodelagging
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_namenode_disk_size_bytes{cluster="c",instance="nn1"}'
+        values: 1e12x60
+      - series: 'dfs_namenode_disk_free_bytes{cluster="c",instance="nn1"}'
+        values: 1e10x9 1e9x50
+    alert_rule_test:
+      - {alertname: DfsNamenodeDiskLow, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsNamenodeDiskLow
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", instance: "nn1", severity: "critical"}
+            exp_annotations:
+              summary: "The disk of namenode nn1 is nearly full."
+              runbook_url: docs/operations.md#dfsnamenodedisklow
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_cluster_datanode_live{cluster="c",instance="nn1",datanode="101",addr="10.0.0.1:9866"}'
+        values: 1x9 0x50
+      - series: 'dfs_cluster_datanode_expected{cluster="c",instance="nn1",datanode="101",addr="10.0.0.1:9866"}'
+        values: 1x60
+      - series: 'dfs_cluster_datanode_live{cluster="c",instance="nn1",datanode="102",addr="10.0.0.2:9866"}'
+        values: 0x60
+      - series: 'dfs_cluster_datanode_expected{cluster="c",instance="nn1",datanode="102",addr="10.0.0.2:9866"}'
+        values: 0x60
+    alert_rule_test:
+      - {alertname: DfsDatanodeDown, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsDatanodeDown
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", datanode: "101", addr: "10.0.0.1:9866", severity: "warning"}
+            exp_annotations:
+              summary: "Datanode 101 at 10.0.0.1:9866 sends no heartbeats."
+              runbook_url: docs/operations.md#dfsdatanodedown
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_cluster_missing_chunks{cluster="c",instance="nn1"}'
+        values: 0x9 7x50
+    alert_rule_test:
+      - {alertname: DfsChunksMissing, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsChunksMissing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", severity: "critical"}
+            exp_annotations:
+              summary: "7 chunks have no live replica, so some files cannot be read."
+              runbook_url: docs/operations.md#dfschunksmissing
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_cluster_under_replicated_chunks{cluster="c",instance="nn1"}'
+        values: 9x60
+      - series: 'dfs_repair_copied_chunks_total{cluster="c",instance="nn1"}'
+        values: 0+1x20 20x40
+    alert_rule_test:
+      - {alertname: DfsRepairStalled, eval_time: 20m, exp_alerts: []}
+      - alertname: DfsRepairStalled
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {cluster: "c", severity: "warning"}
+            exp_annotations:
+              summary: "9 chunks are under-replicated and repair makes no progress."
+              runbook_url: docs/operations.md#dfsrepairstalled
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_datanode_damaged_replicas_total{cluster="c",instance="dn1"}'
+        values: 2x9 3x50
+    alert_rule_test:
+      - {alertname: DfsReplicasDamaged, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsReplicasDamaged
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", instance: "dn1", severity: "warning"}
+            exp_annotations:
+              summary: "Datanode dn1 found damaged replicas in the last hour."
+              runbook_url: docs/operations.md#dfsreplicasdamaged
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_volume_failed{cluster="c",instance="dn1",volume="/a"}'
+        values: 0x9 1x50
+    alert_rule_test:
+      - {alertname: DfsVolumeFailed, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsVolumeFailed
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", instance: "dn1", volume: "/a", severity: "critical"}
+            exp_annotations:
+              summary: "Volume /a of datanode dn1 has failed."
+              runbook_url: docs/operations.md#dfsvolumefailed
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_volume_size_bytes{cluster="c",instance="dn1",volume="/a"}'
+        values: 100x60
+      - series: 'dfs_volume_size_bytes{cluster="c",instance="dn1",volume="/b"}'
+        values: 100x60
+      - series: 'dfs_volume_free_bytes{cluster="c",instance="dn1",volume="/a"}'
+        values: 1x60
+      - series: 'dfs_volume_free_bytes{cluster="c",instance="dn1",volume="/b"}'
+        values: 50x9 5x50
+    alert_rule_test:
+      - {alertname: DfsCapacityLow, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsCapacityLow
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {cluster: "c", severity: "warning"}
+            exp_annotations:
+              summary: "Less than 10 % of the capacity of cluster c is free."
+              runbook_url: docs/operations.md#dfscapacitylow
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_raft_log_sync_duration_seconds_bucket{cluster="c",instance="nn1",le="0.1"}'
+        values: 0+60x20 1200x40
+      - series: 'dfs_raft_log_sync_duration_seconds_bucket{cluster="c",instance="nn1",le="1"}'
+        values: 0+60x61
+      - series: 'dfs_raft_log_sync_duration_seconds_bucket{cluster="c",instance="nn1",le="+Inf"}'
+        values: 0+60x61
+    alert_rule_test:
+      - {alertname: DfsSlowDisk, eval_time: 20m, exp_alerts: []}
+      - alertname: DfsSlowDisk
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {cluster: "c", instance: "nn1", severity: "warning"}
+            exp_annotations:
+              summary: "Disk syncs on nn1 are slow."
+              runbook_url: docs/operations.md#dfsslowdisk
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_cluster_datanode_clock_skew_seconds{cluster="c",instance="nn1",datanode="101",addr="10.0.0.1:9866"}'
+        values: 0.1x9 -2x50
+    alert_rule_test:
+      - {alertname: DfsClockSkew, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsClockSkew
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {cluster: "c", datanode: "101", addr: "10.0.0.1:9866", severity: "warning"}
+            exp_annotations:
+              summary: "The clock of datanode 101 is more than 500 ms off the leader's."
+              runbook_url: docs/operations.md#dfsclockskew
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_scrub_period_seconds{cluster="c",instance="dn1"}'
+        values: 1000x120
+      - series: 'dfs_scrub_oldest_age_seconds{cluster="c",instance="dn1"}'
+        values: 1050x40 1200x80
+    alert_rule_test:
+      - {alertname: DfsScrubOverdue, eval_time: 40m, exp_alerts: []}
+      - alertname: DfsScrubOverdue
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: {cluster: "c", instance: "dn1", severity: "warning"}
+            exp_annotations:
+              summary: "Datanode dn1 has not verified all its replicas within the scrub period."
+              runbook_url: docs/operations.md#dfsscruboverdue
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_mount_operation_errors_total{cluster="c",instance="m1",op="read"}'
+        values: 0x9 4x50
+    alert_rule_test:
+      - {alertname: DfsMountErrors, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsMountErrors
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {cluster: "c", instance: "m1", severity: "warning"}
+            exp_annotations:
+              summary: "Mount m1 returned I/O errors to applications."
+              runbook_url: docs/operations.md#dfsmounterrors
+
+  - interval: 1m
+    input_series:
+      - series: 'up{cluster="c",instance="dn1",job="dfs-datanode"}'
+        values: 1x9 0x50
+      - series: 'up{job="other"}'
+        values: 0x60
+    alert_rule_test:
+      - {alertname: DfsTargetDown, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsTargetDown
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: {cluster: "c", instance: "dn1", job: "dfs-datanode", severity: "warning"}
+            exp_annotations:
+              summary: "Prometheus cannot scrape dfs-datanode at dn1."
+              runbook_url: docs/operations.md#dfstargetdown

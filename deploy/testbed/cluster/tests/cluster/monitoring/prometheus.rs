@@ -1,0 +1,139 @@
+//! The files in `deploy/monitoring`, checked with Prometheus and `promtool`.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::process::{Child, Command};
+
+use serde_json::Value;
+
+use super::http::get;
+use super::{Monitored, free_addr, wait_until};
+
+const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring");
+const SCRAPE: &str = include_str!("../../../../../monitoring/prometheus.yml");
+const RULES: &str = include_str!("../../../../../monitoring/rules.yml");
+const RULE_TESTS: &str = include_str!("../../../../../monitoring/rules_test.yml");
+const DASHBOARD: &str = include_str!("../../../../../monitoring/dashboard.json");
+const MONITORING: &str = include_str!("../../../../../../docs/monitoring.md");
+const OPERATIONS: &str = include_str!("../../../../../../docs/operations.md");
+
+const MISSING: &str = "these tests need Debian's package `prometheus`";
+
+fn promtool(command: &mut Command) {
+    let output = command.output().expect(MISSING);
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {said}");
+}
+
+#[test]
+fn every_alert_passes_its_test_and_has_a_runbook() {
+    promtool(Command::new("promtool").args(["check", "config", "prometheus.yml"]).current_dir(DIR));
+    promtool(Command::new("promtool").args(["test", "rules", "rules_test.yml"]).current_dir(DIR));
+    let alerts: Vec<_> = RULES.split("- alert: ").skip(1).collect();
+    assert!(!alerts.is_empty());
+    for alert in alerts {
+        let name = alert.lines().next().unwrap();
+        assert!(alert.contains(&format!("runbook_url: docs/operations.md#{}\n", name.to_lowercase())), "{name}");
+        assert!(OPERATIONS.contains(&format!("\n### {name}\n")), "operations.md has no heading {name}");
+        assert!(RULE_TESTS.contains(&format!("- alertname: {name}\n")), "{name} has no test");
+    }
+}
+
+/// The words of a text that look like the name of a metric.
+fn names_in(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    words.filter(|word| word.starts_with("dfs_") || word.starts_with("process_")).collect()
+}
+
+pub fn files_name_exactly_what_is_exported(bed: &Monitored) {
+    let mut pages = String::new();
+    for name in bed.processes() {
+        let (page, path) = (get(bed.addr(&name), "/metrics").unwrap().1, bed.dir.path().join("page"));
+        fs::write(&path, &page).unwrap();
+        promtool(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(&path).unwrap()));
+        pages += &page;
+    }
+    let series: BTreeSet<_> =
+        pages.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(['{', ' ']).next()).collect();
+    for (file, text) in [("rules.yml", RULES), ("dashboard.json", DASHBOARD)] {
+        let unknown: Vec<_> = names_in(text).difference(&series).copied().collect();
+        assert!(unknown.is_empty(), "{file} names metrics that no process exports: {unknown:?}");
+    }
+    let exported: BTreeSet<_> =
+        pages.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
+    let tables: String = MONITORING.lines().filter(|line| line.starts_with('|')).collect();
+    let differing: Vec<_> = names_in(&tables).symmetric_difference(&exported).copied().collect();
+    assert!(differing.is_empty(), "either exported or in docs/monitoring.md, but not both: {differing:?}");
+}
+
+/// A server with the shipped files, but the test cluster's addresses and short intervals. Dropping it kills it.
+pub struct Prometheus {
+    process: Child,
+    addr: SocketAddr,
+}
+
+impl Prometheus {
+    pub fn start(bed: &Monitored) -> Prometheus {
+        let mut jobs = [bed.cluster.namenodes(), bed.cluster.datanodes(), vec!["m1".to_owned()]].into_iter();
+        let retarget = |line: &str| match line.split_once("- targets:") {
+            Some((indent, _)) => {
+                let addrs: Vec<_> = jobs.next().unwrap().iter().map(|name| bed.addr(name).to_string()).collect();
+                format!("{indent}- targets: {addrs:?}\n")
+            }
+            None => line.replace("15s", "1s").replace("10s", "1s") + "\n",
+        };
+        let (dir, addr) = (bed.dir.path().join("prometheus"), free_addr());
+        fs::create_dir(&dir).unwrap();
+        fs::write(dir.join("prometheus.yml"), SCRAPE.lines().map(retarget).collect::<String>()).unwrap();
+        fs::write(dir.join("rules.yml"), RULES.replace("for: 30s", "for: 1s")).unwrap();
+        let process = Command::new("prometheus")
+            .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=warn"])
+            .arg(format!("--web.listen-address={addr}"))
+            .current_dir(&dir)
+            .spawn()
+            .expect(MISSING);
+        Prometheus { process, addr }
+    }
+
+    /// `Null` until the server is up.
+    fn api(&self, path: &str) -> Value {
+        let body = get(self.addr, &format!("/api/v1/{path}")).map(|(_, body)| body).unwrap_or_default();
+        serde_json::from_str(&body).unwrap_or_default()
+    }
+
+    pub fn every_panel_has_data(&self) {
+        let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+        let targets = dashboard["panels"].as_array().unwrap().iter().filter_map(|panel| panel["targets"].as_array());
+        for target in targets.flatten() {
+            let query = target["expr"].as_str().unwrap().replace("$cluster", "dfs").replace("$__rate_interval", "1m");
+            let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
+            wait_until(&format!("{query} has a result"), || {
+                let answer = self.api(&format!("query?query={encoded}"));
+                assert_ne!(answer["status"], "error", "{query}: {answer}");
+                answer["data"]["result"][0].is_object()
+            });
+        }
+    }
+
+    pub fn wait_for_alert(&self, name: &str, datanode: &str) -> Value {
+        let mut found = None;
+        wait_until(&format!("{name} fires"), || {
+            let is_wanted = |alert: &&Value| {
+                alert["state"] == "firing"
+                    && alert["labels"]["alertname"] == name
+                    && alert["labels"]["datanode"] == datanode
+            };
+            found = self.api("alerts")["data"]["alerts"].as_array().into_iter().flatten().find(is_wanted).cloned();
+            found.is_some()
+        });
+        found.unwrap()
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
