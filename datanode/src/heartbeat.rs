@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
+use crate::activity::Reporter;
 use crate::clock;
 use crate::config::NamenodeAddr;
 use crate::node::Node;
@@ -69,6 +70,7 @@ struct Link {
     /// Whether the last heartbeat was answered; `None` before the first.
     reached: Option<bool>,
     clocks: Samples,
+    activity: Reporter,
     /// The shard reports under way, at most one batch of them: a heartbeat does not wait for them.
     reporting: Option<AbortOnDropHandle<()>>,
     /// Heartbeats that a leader has answered here.
@@ -94,6 +96,7 @@ impl Link {
             configured,
             reached: None,
             clocks,
+            activity: Reporter::default(),
             reporting: None,
             obeyed: 0,
             leads: false,
@@ -112,6 +115,7 @@ impl Link {
                 Err(error) => warn!(namenode = self.name, %error, "namenode is not responding"),
             }
         }
+        self.activity.after_heartbeat(&self.node, result.as_ref().ok().map(|(connection, ..)| connection));
         self.leads = matches!(&result, Ok((_, reply, _)) if reply.leading);
         match result {
             Ok((connection, reply, carried)) if reply.leading => self.obey(connection, reply, carried),

@@ -9,6 +9,7 @@
 //!
 //! The formats on disk are drawn in `FORMAT.md`.
 
+mod activity;
 mod clock;
 mod config;
 mod drain;

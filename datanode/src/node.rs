@@ -14,6 +14,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::activity::Meter;
 use crate::clock;
 use crate::config::{Config, NamenodeAddr};
 use crate::heartbeat::{Outcomes, group};
@@ -44,6 +45,7 @@ pub struct Node {
     pub orders: Orders,
     pub outcomes: Outcomes,
     pub scrub: Wish,
+    pub meter: Meter,
     pub read_memory: Semaphore,
     pub append_streams: Semaphore,
     pub append_spare: Arc<Semaphore>,
@@ -80,6 +82,7 @@ impl Node {
             pool,
             orders,
             outcomes: Outcomes::default(),
+            meter: Meter::default(),
             read_memory: Semaphore::new(READ_MEMORY_BYTES),
             append_streams: Semaphore::new(APPEND_STREAMS_MAX),
             append_spare: Arc::new(Semaphore::new(APPEND_SPARE_BYTES)),

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use dfs_proto::msg::activity::Load;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Outcome;
 use dfs_proto::{Capability, ChunkId, Epoch, NodeId};
@@ -41,6 +42,7 @@ pub async fn copy(node: &Arc<Node>, order: CopyOrder) -> Outcome {
     match fetched {
         Ok(()) => {
             events::TOTALS.written_bytes.increment(len.into());
+            node.meter.add(Load { operations: 1, written_bytes: len.into(), ..Load::default() });
             info!(%epoch, len, "chunk copied");
             Outcome::Copied { chunk, epoch, len }
         }

@@ -76,7 +76,7 @@ impl Handler for DataService {
                 send.finish();
             }
             DataRequest::Manage(request) => {
-                manage::serve(node, peer, request, send).instrument(info_span!("manage")).await;
+                manage::serve(node, connection, request, send).instrument(info_span!("manage")).await;
             }
         }
     }

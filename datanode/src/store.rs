@@ -24,6 +24,7 @@ mod recover;
 mod register;
 mod scan;
 mod seal;
+mod trash;
 mod verify;
 mod volume;
 mod volumes;

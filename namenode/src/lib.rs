@@ -4,6 +4,7 @@
 //! requests (`server`), and while it leads it watches over sessions, datanodes and replicas (`leader`,
 //! `workers`).
 
+mod activity;
 mod config;
 mod fail_stop;
 mod group;

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+use crate::activity::Accounts;
 use crate::config::Config;
 use crate::fail_stop::FailStop;
 use crate::group::Changes;
@@ -50,6 +51,9 @@ pub struct Namenode {
     pub snapshots: Snapshots,
     pub opens: Arc<Opens>,
     pub changes: Changes,
+    pub accounts: Accounts,
+    /// Limits the scans for `dfs risk` and `dfs what-if` that run at the same time.
+    pub diagnosing: Arc<Semaphore>,
     /// Held by who looks at every row: that takes memory for all of them, and a thread.
     pub checking: Arc<Semaphore>,
     /// Something may need a copy or a drop: look now rather than at the next tick.
@@ -99,6 +103,8 @@ impl Namenode {
             snapshots: Snapshots::default(),
             opens: Arc::default(),
             changes: Changes::default(),
+            accounts: Accounts::new(Instant::now()),
+            diagnosing: Arc::new(Semaphore::new(2)),
             checking: Arc::new(Semaphore::new(1)),
             repair_wanted: Notify::new(),
             reclaim_wanted: Notify::new(),

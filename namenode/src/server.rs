@@ -1,8 +1,10 @@
 //! The meta plane: requests of clients, administrators and datanodes.
 
+pub mod activity;
 mod admin;
 mod client;
 mod datanode;
+mod diagnose;
 mod duties;
 mod group;
 mod locks;
@@ -15,9 +17,10 @@ use std::time::Duration;
 
 use dfs_meta::rows;
 use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
-use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError};
+use dfs_proto::{ErrorKind, InodeId, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
 use tokio::time::Instant;
@@ -60,10 +63,11 @@ impl Server {
     ) -> Result<MetaReply, WireError> {
         let span = span_of(&request, id);
         let (operation, (_, session, inode), began) = (events::operation_of(&request), about(&request), Instant::now());
+        let pending = activity::Pending::of(&request);
         let reply = async {
             self.check_peer(connection.peer(), &request)?;
             let deadline = match request {
-                MetaRequest::Admin(AdminRequest::Fsck { .. }) => CHECK_DEADLINE,
+                MetaRequest::Admin(AdminRequest::Fsck { .. } | AdminRequest::Diagnose(_)) => CHECK_DEADLINE,
                 _ => ANSWER_DEADLINE,
             };
             tokio::time::timeout(deadline, self.dispatch(connection, request))
@@ -73,6 +77,9 @@ impl Server {
         .instrument(span)
         .await;
         let took = began.elapsed();
+        if let Some(pending) = pending {
+            pending.record(&self.namenode, connection, &reply, took);
+        }
         if let Some(operation) = operation {
             let failed = reply.as_ref().is_err_and(events::is_failure);
             dfs_metrics::finish!(operation, took, failed, request_id = trace::field(id), session, inode);
@@ -156,9 +163,12 @@ impl Server {
                 namenode.snapshots.stored(session, number);
                 Ok(MetaReply::Done)
             }
+            MetaRequest::ReportReads { session, report } => {
+                activity::reads_reported(namenode, connection, session, report).await
+            }
             MetaRequest::Node(request) => datanode::answer(namenode, peer.id, request).await.map(MetaReply::Node),
             MetaRequest::Admin(request) => {
-                admin::answer(namenode, request).await.map(|reply| MetaReply::Admin(Box::new(reply)))
+                admin::answer(namenode, connection, request).await.map(|reply| MetaReply::Admin(Box::new(reply)))
             }
         }
     }
@@ -205,13 +215,18 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         | MetaRequest::Closed { .. }
         | MetaRequest::Announce { .. }
         | MetaRequest::Stored { .. }
+        | MetaRequest::ReportReads { .. }
         | MetaRequest::ReportBad { .. } => matches!(role, Role::Client | Role::Admin),
         MetaRequest::Node(_) => role == Role::Datanode,
-        MetaRequest::Admin(AdminRequest::Status | AdminRequest::StatusPage { .. }) => {
+        MetaRequest::Admin(AdminRequest::Status | AdminRequest::StatusPage { .. } | AdminRequest::Activity { .. }) => {
             matches!(role, Role::Client | Role::Admin | Role::Namenode)
         }
+        MetaRequest::Admin(AdminRequest::Diagnose(
+            DiagnoseRequest::Paths { .. } | DiagnoseRequest::Probe { disks: true },
+        )) => role == Role::Admin,
         MetaRequest::Admin(
             AdminRequest::Fsck { .. }
+            | AdminRequest::Diagnose(_)
             | AdminRequest::FileInfo { .. }
             | AdminRequest::FileInfoPage { .. }
             | AdminRequest::Snapshots
@@ -254,13 +269,14 @@ fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
         MetaRequest::OpenSession { .. } => ("open session", None, None),
         MetaRequest::Renew { session } => ("renew", Some(session), None),
         MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } => {
-            (client::op_name(op), Some(&id.session), inode_of_op(op))
+            (client::op_name(op), Some(&id.session), inode_of_op(op).map(|inode| inode.0))
         }
         MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => {
             ("query", Some(session), query.inode().map(|inode| inode.0))
         }
         MetaRequest::Watch { session } => ("watch", Some(session), None),
         MetaRequest::Stored { session, .. } => ("flush done", Some(session), None),
+        MetaRequest::ReportReads { session, .. } => ("report reads", Some(session), None),
         MetaRequest::ReportBad { .. } => ("report bad replica", None, None),
         MetaRequest::AwaitLock { session, inode, .. } => ("await lock", Some(session), Some(inode.0)),
         MetaRequest::Closed { session, .. } | MetaRequest::Announce { session, .. } => {
@@ -272,13 +288,13 @@ fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
     (kind, session.map(|session| session.0), inode)
 }
 
-fn inode_of_op(op: &Op) -> Option<u64> {
+fn inode_of_op(op: &Op) -> Option<InodeId> {
     match op {
         Op::Make { parent, .. }
         | Op::MakeMasked { parent, .. }
         | Op::Unlink { parent, .. }
-        | Op::Rmdir { parent, .. } => Some(parent.0),
-        Op::Rename { from_parent, .. } => Some(from_parent.0),
+        | Op::Rmdir { parent, .. } => Some(*parent),
+        Op::Rename { from_parent, .. } => Some(*from_parent),
         Op::Link { inode, .. }
         | Op::SetAttr { inode, .. }
         | Op::Fallocate { inode, .. }
@@ -289,9 +305,9 @@ fn inode_of_op(op: &Op) -> Option<u64> {
         | Op::SetXattr { inode, .. }
         | Op::RemoveXattr { inode, .. }
         | Op::BeginJournal { inode, .. }
-        | Op::Passed { directory: inode, .. } => Some(inode.0),
-        Op::Commit { files, .. } => files.first().map(|file| file.inode.0),
-        Op::Share { inodes } => inodes.first().map(|inode| inode.0),
+        | Op::Passed { directory: inode, .. } => Some(*inode),
+        Op::Commit { files, .. } => files.first().map(|file| file.inode),
+        Op::Share { inodes } => inodes.first().copied(),
         Op::Release { .. }
         | Op::AllocateChunks { .. }
         | Op::CloseSession

@@ -25,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::namenode::Namenode;
 
+pub use repair::PASS_EVERY as REPAIR_PASS_EVERY;
+
 /// Starts all workers; they end at `shutdown`.
 pub fn start(namenode: &Arc<Namenode>, events: mpsc::Receiver<Event>, shutdown: &CancellationToken) -> JoinSet<()> {
     let mut workers = JoinSet::new();

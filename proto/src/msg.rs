@@ -2,8 +2,10 @@
 //!
 //! Every message is an enum whose variants are only ever added at the end.
 
+pub mod activity;
 pub mod admin;
 pub mod data;
+pub mod diagnose;
 pub mod group;
 pub mod meta;
 pub mod node;

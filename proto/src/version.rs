@@ -3,6 +3,9 @@
 //! A plane's version is part of its ALPN name (`identity::Plane`), so two programs that share none
 //! fail at the handshake with a clear error instead of misreading each other.
 
+/// The version of this program, as nodes report it.
+pub const PROGRAM: &str = env!("CARGO_PKG_VERSION");
+
 /// Version of the rows in the namenode's state, stored beside them; a reader refuses a higher one.
 ///
 /// 1: first layout. 2: the table of extended attributes, and their kinds above the bits of the mode. Rows of 1 are rows

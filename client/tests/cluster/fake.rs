@@ -509,6 +509,7 @@ impl Namenode {
                 self.closed.fetch_add(1, Ordering::SeqCst);
                 MetaReply::Done
             }
+            MetaRequest::ReportReads { .. } => MetaReply::Done,
             MetaRequest::Stored { .. } => {
                 self.wants_stored.store(false, Ordering::SeqCst);
                 MetaReply::Done

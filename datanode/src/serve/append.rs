@@ -274,14 +274,16 @@ async fn write_local(
             is_disk_quick =
                 (local.0.past_cache() - past_cache) as f64 > QUICK_DISK_RATE * began.elapsed().as_secs_f64();
             progress.written.store(end, Ordering::Release);
+            node.meter.wrote(end.saturating_sub(progress_before).into(), began);
             if local.0.is_due_early() && early.as_ref().is_none_or(JoinHandle::is_finished) {
                 let (store, open) = (node.store.clone(), local.0.clone());
                 // Of an error hears who syncs next.
                 early = Some(tokio::task::spawn_blocking(move || drop(store.sync_open(&open))));
             }
         } else if syncs > 0 && !local.0.is_late() {
-            let open = local.0.clone();
+            let (open, began) = (local.0.clone(), Instant::now());
             disk(node.id(), SYNC_DEADLINE, node.store.blocking(move |store| store.sync_open(&open))).await?;
+            node.meter.wrote(0, began);
         }
         drop(items);
         progress.syncs.fetch_add(syncs, Ordering::AcqRel);

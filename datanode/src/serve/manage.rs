@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dfs_proto::limits::{PATH_MAX, SHARD_PAGE_MAX};
 use dfs_proto::msg::data::{Manage, ManageReply};
-use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError};
-use dfs_rpc::{HomeError, SendStream};
+use dfs_proto::{ErrorKind, Role, WireError};
+use dfs_rpc::{Connection, HomeError, SendStream, probe};
 use tracing::info;
 
 use crate::node::Node;
@@ -15,8 +15,8 @@ use crate::store::VolumeError;
 
 const SEND_DEADLINE: Duration = Duration::from_secs(5);
 
-pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, request: Manage, mut send: SendStream) {
-    let reply = answer(node, peer, request).await;
+pub async fn serve(node: &Arc<Node>, connection: &Connection, request: Manage, mut send: SendStream) {
+    let reply = answer(node, connection, request).await;
     if let Err(error) = &reply {
         info!(kind = ?error.kind, error = error.message, "request refused");
     }
@@ -24,12 +24,16 @@ pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, request: Manage, mut se
     send.finish();
 }
 
-async fn answer(node: &Arc<Node>, peer: PeerIdentity, request: Manage) -> Result<ManageReply, WireError> {
+async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> Result<ManageReply, WireError> {
+    let peer = connection.peer();
     let (allowed, path) = match &request {
         Manage::AddVolume { path } | Manage::DrainVolume { path } | Manage::ReplaceVolume { path } => {
             (peer.role == Role::Admin, path.as_str())
         }
-        Manage::Replicas { .. } => (matches!(peer.role, Role::Admin | Role::Client), ""),
+        Manage::EmptyTrash | Manage::Probe { disks: true } => (peer.role == Role::Admin, ""),
+        Manage::Replicas { .. } | Manage::Probe { disks: false } => {
+            (matches!(peer.role, Role::Admin | Role::Client), "")
+        }
     };
     if !allowed {
         let role = peer.role.as_str();
@@ -44,6 +48,19 @@ async fn answer(node: &Arc<Node>, peer: PeerIdentity, request: Manage) -> Result
                 return Err(WireError::new(ErrorKind::InvalidArgument, "too many replicas in one request"));
             }
             Ok(ManageReply::Replicas(node.store.describe(&chunks)))
+        }
+        Manage::EmptyTrash => {
+            let emptied = node.store.blocking(|store| store.empty_trash()).await;
+            let freed_bytes = emptied.and_then(|emptied| emptied).map_err(|error| error.to_wire())?;
+            info!(target: "audit", %peer, freed_bytes, "trash emptied");
+            Ok(ManageReply::TrashEmptied { freed_bytes })
+        }
+        Manage::Probe { disks } => {
+            let directories = if disks { node.store.scratch_directories() } else { Vec::new() };
+            let mut probe = probe::machine(connection.peer_ip(), directories).await;
+            // Administrators know a volume by its own path.
+            probe.disks.iter_mut().for_each(|disk| disk.path.truncate(disk.path.rfind('/').unwrap_or(0)));
+            Ok(ManageReply::Probe(probe))
         }
         Manage::AddVolume { path } => {
             info!(target: "audit", %peer, path, "adding a volume");

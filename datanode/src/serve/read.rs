@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX};
+use dfs_proto::msg::activity::Load;
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, PeerIdentity, WireError};
 use dfs_rpc::{SendStream, framed};
@@ -60,6 +61,7 @@ pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, request: Request, mut s
             return send.finish();
         }
     };
+    node.meter.add(Load::request(began.elapsed()));
     stream(node, &request, reader, first, send).await;
 }
 
@@ -82,8 +84,9 @@ async fn stream(node: &Arc<Node>, request: &Request, mut reader: Reader, first: 
                 (reader, next)
             })
         });
+        let read_bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
         match tokio::time::timeout(SEND_DEADLINE, send.send_raw_all(&mut pieces)).await {
-            Ok(Ok(())) => {}
+            Ok(Ok(())) => node.meter.add(Load { read_bytes, ..Load::default() }),
             Ok(Err(error)) => return debug!(%error, "the reader disconnected"),
             Err(_) => {
                 info!("timed out sending data to the reader");

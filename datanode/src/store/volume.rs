@@ -299,13 +299,23 @@ impl Volume {
         Ok(())
     }
 
-    /// Removes what has lain in the trash since before `before_s`.
-    pub fn empty_trash(&self, before_s: u64) -> io::Result<()> {
+    /// Removes what has lain in the trash since before `before_s`. Returns the bytes freed.
+    pub fn empty_trash(&self, before_s: u64) -> io::Result<u64> {
         let _purging = self.purging.lock();
+        let mut freed = 0;
         for trashed in self.trashed()?.iter().filter(|trashed| trashed.at_s <= before_s) {
             self.remove(trashed)?;
+            freed += trashed.bytes;
         }
-        Ok(())
+        if freed > 0 {
+            // `free_bytes` counted these bytes as trash, and must now count them as free on the file system.
+            self.refresh_room()?;
+        }
+        Ok(freed)
+    }
+
+    pub fn trash_bytes(&self) -> u64 {
+        self.trash_bytes.load(Ordering::Relaxed)
     }
 
     /// Empties the trash, oldest first, until `bytes` are free.

@@ -472,6 +472,7 @@ impl Handler for Namenode {
                 self.heard.lock().reports.insert((peer.id.0, shard), replicas);
                 NodeReply::Done
             }
+            NodeRequest::Report(_) => NodeReply::Done,
             NodeRequest::AwaitOrders => {
                 self.pressed.notified().await;
                 NodeReply::Done

@@ -17,9 +17,11 @@ pub mod private;
 pub mod query;
 pub mod reconcile;
 pub mod repair;
+pub mod risk;
 pub mod rows;
 pub mod rules;
 pub mod spread;
+pub mod top_level;
 pub mod trash;
 pub mod view;
 

@@ -26,11 +26,13 @@
 pub mod balance;
 mod check;
 mod crowded;
+mod forecast;
 mod plan;
 mod survey;
 mod view;
 
 pub use check::check;
+pub use forecast::forecast;
 pub use plan::plan;
 pub use survey::{Shortlist, survey};
 pub(crate) use view::count;

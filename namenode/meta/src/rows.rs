@@ -57,8 +57,8 @@ use crate::view::{Fault, Table, View};
 
 pub use chunks::{
     AttentionRow, ChunkFileRow, ChunkRow, ChunkState, DatanodeRow, LostEndRow, NodeChunkRow, NodeDigestRow, attention,
-    attention_from, chunk, chunk_files, chunks, datanode, datanodes, lost_end, lost_ends, node_chunks,
-    node_chunks_of_shard, node_digests,
+    attention_from, chunk, chunk_files, chunk_files_from, chunks, chunks_from, datanode, datanodes, lost_end,
+    lost_ends, node_chunks, node_chunks_of_shard, node_digests,
 };
 pub use cluster::{
     BalanceRow, CapabilityKeys, Config, NamenodeIdRow, NamenodeIds, RevokedRow, RulesRow, Totals, TrashRow, balance,
@@ -67,8 +67,8 @@ pub use cluster::{
 pub use compactions::{CompactionRow, compaction, compactions};
 pub use duties::{DutyRow, duties, duty};
 pub use files::{
-    Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, dentry, extents_back, extents_past,
-    extents_touching, has_entries, inode, inodes, list_dir,
+    Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,
+    extents_past, extents_touching, has_entries, inode, inodes, list_dir,
 };
 pub use journals::{JournalRow, journal, journals};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};

@@ -31,6 +31,11 @@ const HOPELESS: Duration = Duration::from_secs(600);
 const STUCK: Duration = Duration::from_secs(15);
 /// Replicas remembered as bad. More than that is a node that has lost everything, and the digests say so too.
 const BAD_MAX: usize = 65_536;
+/// A shorter copy measures the latency of orders, not the bandwidth.
+const TIMED_COPY_MIN: u32 = 4 << 20;
+/// The copy rate needs this many bytes. Beyond the maximum, the older copies lose half their weight.
+const TIMED_BYTES_MIN: u64 = 64 << 20;
+const TIMED_BYTES_MAX: u64 = 64 << 30;
 
 #[derive(Default)]
 pub struct Board(Mutex<Inner>);
@@ -60,6 +65,8 @@ struct Inner {
     copied_bytes: u64,
     damaged_found: u64,
     healed: u64,
+    /// The bytes of recent copies, and the sum of their durations from order to commit.
+    timed_copies: (u64, Duration),
     moves: Moves,
 }
 
@@ -143,13 +150,25 @@ impl Board {
     /// Counts a copy that is in the rows now.
     pub fn copied(&self, chunk: ChunkId, target: NodeId, len: u32) {
         let mut inner = self.0.lock();
-        let moves = inner.flights.get(&(chunk, target)).is_some_and(|copy| copy.moves);
+        let flight = inner.flights.get(&(chunk, target)).copied();
+        if let Some(flight) = flight.filter(|flight| flight.source.is_some() && len >= TIMED_COPY_MIN) {
+            let (bytes, took) = inner.timed_copies;
+            let older = if bytes > TIMED_BYTES_MAX { 2 } else { 1 };
+            inner.timed_copies = (bytes / u64::from(older) + u64::from(len), took / older + flight.since.elapsed());
+        }
+        let moves = flight.is_some_and(|copy| copy.moves);
         let Inner {
             moves: Moves { chunks: moved_chunks, bytes: moved_bytes, .. }, copied_chunks, copied_bytes, ..
         } = &mut *inner;
         let (chunks, bytes) = if moves { (moved_chunks, moved_bytes) } else { (copied_chunks, copied_bytes) };
         *chunks += 1;
         *bytes += u64::from(len);
+    }
+
+    /// The bytes per second of a single copy; `None` until enough have been timed.
+    pub fn copy_rate(&self) -> Option<u64> {
+        let (bytes, took) = self.0.lock().timed_copies;
+        (bytes >= TIMED_BYTES_MIN).then(|| (bytes as f64 / took.as_secs_f64().max(0.001)) as u64)
     }
 
     /// Chunks of which a copy is under way.

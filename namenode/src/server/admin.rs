@@ -9,11 +9,12 @@ use dfs_meta::rows::{self, SessionRow};
 use dfs_meta::{Body, fsck, query};
 use dfs_proto::limits::{CLIENTS_MAX, CONTROL_FRAME_MAX, NAMENODES_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, FileInfo, Liveness, Member, Problem, ProblemKind};
-use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, SessionId, WireError, codec};
+use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, Role, SessionId, WireError, codec};
+use dfs_rpc::Connection;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{duties, group, snapshots, status};
+use super::{activity, diagnose, duties, group, snapshots, status};
 use crate::namenode::Namenode;
 use crate::raft;
 use crate::store::StoreError;
@@ -31,7 +32,11 @@ const PROBLEMS_MAX: usize = 1000;
 /// The tags of `Ok` and `MetaReply::Admin` around a reply.
 const ENVELOPE_BYTES: usize = 8;
 
-pub async fn answer(namenode: &Arc<Namenode>, request: AdminRequest) -> Result<AdminReply, WireError> {
+pub async fn answer(
+    namenode: &Arc<Namenode>,
+    connection: &Connection,
+    request: AdminRequest,
+) -> Result<AdminReply, WireError> {
     match request {
         AdminRequest::Initialize { cluster, members, default_replication, min_copies } => {
             initialize(namenode, cluster, members, default_replication, min_copies).await?;
@@ -127,6 +132,13 @@ pub async fn answer(namenode: &Arc<Namenode>, request: AdminRequest) -> Result<A
             namenode.sessions.cut_short(&[client]);
             Ok(AdminReply::Done)
         }
+        AdminRequest::Activity { detail } => {
+            let directories = detail && connection.peer().role == Role::Admin;
+            Ok(AdminReply::Activity(Box::new(activity::report(namenode, detail, directories).await?)))
+        }
+        AdminRequest::Diagnose(request) => {
+            diagnose::answer(namenode, connection.peer_ip(), request).await.map(AdminReply::Diagnose)
+        }
         AdminRequest::Group(request) => group::answer(namenode, request).await.map(AdminReply::Group),
     }
 }
@@ -164,7 +176,7 @@ async fn clients(namenode: &Namenode) -> Result<Vec<ClientStatus>, WireError> {
 
 /// Waits until this namenode has heard the datanodes, or takes them for dead: before that every replica would seem to
 /// be away to one that has just started, and leads.
-async fn datanodes_are_known(namenode: &Namenode) -> Result<(), WireError> {
+pub async fn datanodes_are_known(namenode: &Namenode) -> Result<(), WireError> {
     loop {
         let datanodes = namenode.read(|view| namenode.datanodes(view))?;
         if namenode.nodes.are_known(&datanodes, Instant::now()) {

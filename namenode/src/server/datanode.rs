@@ -49,6 +49,9 @@ pub async fn answer(namenode: &Arc<Namenode>, node: NodeId, request: NodeRequest
             }
             Ok(NodeReply::Done)
         }
+        NodeRequest::Report(report) => {
+            super::activity::datanode_reported(namenode, node, report).map(|()| NodeReply::Done)
+        }
         NodeRequest::AwaitOrders => {
             namenode.leading()?;
             let _ = tokio::time::timeout(AWAIT_ORDERS, namenode.orders.pressing(node)).await;

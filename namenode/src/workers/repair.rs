@@ -23,7 +23,7 @@ use crate::namenode::Namenode;
 /// Time between two passes without a hint.
 const TICK: Duration = Duration::from_secs(1);
 /// Hints that come in a crowd share a pass.
-const PASS_EVERY: Duration = Duration::from_millis(100);
+pub const PASS_EVERY: Duration = Duration::from_millis(100);
 /// The size of the shortlist's queues; see [`repair::survey`].
 const SHORTLIST_LIMIT: usize = 16_384;
 /// A survey is followed by a pause of this many times its duration, in which passes work from its shortlist.

@@ -19,6 +19,7 @@ mod near;
 mod network;
 pub mod pki;
 mod pool;
+pub mod probe;
 mod quic;
 mod readiness;
 mod ring;

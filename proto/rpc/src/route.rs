@@ -21,11 +21,14 @@ pub(crate) fn is_own(ip: IpAddr) -> bool {
 /// Bytes that a datagram to `ip` may have, at least [`DATAGRAM_MIN`]. A link further on may carry fewer.
 pub(crate) fn datagram_max(ip: IpAddr) -> usize {
     let ip = ip.to_canonical();
-    let known = aimed_at(ip).and_then(|socket| match ip {
-        IpAddr::V4(_) => Ok((ip_mtu(&socket)? as usize).saturating_sub(HEADERS_V4)),
-        IpAddr::V6(_) => Ok((ipv6_mtu(&socket)? as usize).saturating_sub(HEADERS_V6)),
-    });
-    known.unwrap_or_default().max(DATAGRAM_MIN)
+    let headers = if ip.is_ipv4() { HEADERS_V4 } else { HEADERS_V6 };
+    (mtu(ip).unwrap_or_default() as usize).saturating_sub(headers).max(DATAGRAM_MIN)
+}
+
+/// The MTU of the route to a canonical address.
+pub(crate) fn mtu(ip: IpAddr) -> io::Result<u32> {
+    let socket = aimed_at(ip)?;
+    Ok(if ip.is_ipv4() { ip_mtu(&socket)? } else { ipv6_mtu(&socket)? })
 }
 
 fn aimed_at(ip: IpAddr) -> io::Result<UdpSocket> {

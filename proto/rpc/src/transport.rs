@@ -52,8 +52,8 @@ const ACK_EVERY_OF_LONG: u32 = 2;
 
 /// Kernel buffers of a socket; the default of 208 KiB drops packets even on loopback. What arrives may be all that a stream has
 /// under way, while this process waits for a processor: dropped, it would be sent again, and taken for a crowded network.
-const SEND_BUFFER: usize = 4 << 20;
-const RECEIVE_BUFFER: usize = STREAM_WINDOW as usize;
+pub(crate) const SEND_BUFFER: usize = 4 << 20;
+pub(crate) const RECEIVE_BUFFER: usize = STREAM_WINDOW as usize;
 
 /// How long a connection may be silent: the shorter time of the two sides is valid, which is that of the one who
 /// dialled.

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::attr::Timestamp;
 use crate::ids::{ChunkId, ClusterId, InodeId, NodeId, SessionId};
+use crate::msg::activity::Activity;
+use crate::msg::diagnose::{DiagnoseReply, DiagnoseRequest};
 use crate::msg::group::{GroupReply, GroupRequest};
 use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use crate::msg::pages::StatusCursor;
@@ -54,6 +56,11 @@ pub enum AdminRequest {
     StatusPage { from: StatusCursor },
     /// As `FileInfo`, for a file of any size: the extents from the file offset `from` on. Answer: `FileInfoPage`.
     FileInfoPage { inode: InodeId, from: u64 },
+    /// Answered by any namenode with its own counters. Without `detail` it leaves out clients and directories. Answer:
+    /// `Activity`.
+    Activity { detail: bool },
+    /// Answer: `Diagnose`.
+    Diagnose(DiagnoseRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -83,6 +90,8 @@ pub enum AdminReply {
         info: FileInfo,
         next: Option<u64>,
     },
+    Activity(Box<Activity>),
+    Diagnose(DiagnoseReply),
 }
 
 /// The snapshots that there are.

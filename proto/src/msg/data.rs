@@ -10,6 +10,7 @@ use crate::chunk::FrameHeader;
 use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, NodeId};
 use crate::limits::{CHUNK_MAX, FRAME_MAX};
+use crate::msg::diagnose::Probe;
 use crate::msg::meta::ReplicaAt;
 
 /// First message on a stream of the data plane.
@@ -116,6 +117,10 @@ pub enum Manage {
     /// How these replicas stand, at most `limits::SHARD_PAGE_MAX` of them. Clients may ask this too. Answer:
     /// `Replicas`.
     Replicas { chunks: Vec<ChunkId> },
+    /// Purges the deleted replicas that wait in the volumes' trash. Answer: `TrashEmptied`.
+    EmptyTrash,
+    /// Measures the node's machine. Clients may ask without `disks`, which times syncs on each volume. Answer: `Probe`.
+    Probe { disks: bool },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -123,6 +128,10 @@ pub enum ManageReply {
     Done,
     /// Those that are here, in the order in which they were asked for.
     Replicas(Vec<ReplicaStatus>),
+    TrashEmptied {
+        freed_bytes: u64,
+    },
+    Probe(Probe),
 }
 
 /// One replica as its node knows it.

@@ -10,7 +10,7 @@ use crate::capability::{Capability, Grant};
 use crate::chunk::Extent;
 use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, InodeId, NodeId, RequestId, SessionId};
-use crate::msg::{admin, node};
+use crate::msg::{activity, admin, node};
 use crate::name::Name;
 use crate::xattr::{XattrMode, XattrName, XattrValue};
 
@@ -101,6 +101,11 @@ pub enum MetaRequest {
         caller: Caller,
         op: Op,
         life: u64,
+    },
+    /// For activity accounting; sent about once a second while the session reads. Answered with `Done`.
+    ReportReads {
+        session: SessionId,
+        report: activity::ReadReport,
     },
 }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::attr::Timestamp;
 use crate::capability::{Capability, CapabilityKey};
 use crate::ids::{ChunkId, Epoch, NodeId};
+use crate::msg::activity::DatanodeReport;
 use crate::msg::meta::ReplicaAt;
 use crate::note::Noted;
 
@@ -30,6 +31,8 @@ pub enum NodeRequest {
     /// Has the leader say when there are orders that should not wait for the next heartbeat. They come with the one that
     /// is sent then. Answer: `Done`, after ten seconds also without any.
     AwaitOrders,
+    /// After a heartbeat if it has changed, and otherwise after every tenth. Answer: `Done`.
+    Report(DatanodeReport),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

@@ -74,8 +74,11 @@ pub struct NodeView {
 impl ChunkView {
     /// One sealed chunk, or `None` if it is open or gone.
     pub fn load(view: &dyn View, chunk: ChunkId) -> Result<Option<ChunkView>, Fault> {
-        let row = rows::chunk(view, chunk)?.filter(ChunkRow::is_sealed);
-        Ok(row.map(|row| ChunkView {
+        Ok(rows::chunk(view, chunk)?.filter(ChunkRow::is_sealed).map(|row| ChunkView::of(chunk, row)))
+    }
+
+    pub(super) fn of(chunk: ChunkId, row: ChunkRow) -> ChunkView {
+        ChunkView {
             chunk,
             epoch: row.epoch,
             len: row.len,
@@ -90,7 +93,7 @@ impl ChunkView {
             in_flight: Vec::new(),
             failed: Vec::new(),
             busy: Vec::new(),
-        }))
+        }
     }
 
     /// Marks the replicas on nodes that are to leave. One that is being removed and does not answer has nothing that

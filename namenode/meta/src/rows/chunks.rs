@@ -171,6 +171,32 @@ pub fn chunks(view: &dyn View, visit: &mut dyn FnMut(ChunkId, ChunkRow)) -> Resu
     fault.map_or(Ok(()), Err)
 }
 
+/// Chunks by id, and the id at which the next page begins.
+pub type ChunkPage = (Vec<(ChunkId, ChunkRow)>, Option<ChunkId>);
+
+/// At most `limit` chunks from the id `first` on.
+pub fn chunks_from(view: &dyn View, first: ChunkId, limit: usize) -> Result<ChunkPage, Fault> {
+    let mut found = Vec::new();
+    super::scan::<ChunkRow>(view, &first.0.to_be_bytes(), &super::prefix_end(&[]), &mut |key, row| {
+        found.push(number_at(Table::Chunks, key, 0).map(|chunk| (ChunkId(chunk), row)));
+        found.len() <= limit
+    })?;
+    let mut found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let next = found.get(limit).map(|(chunk, _)| *chunk);
+    found.truncate(limit);
+    Ok((found, next))
+}
+
+/// At most `limit` of the files that use a chunk, from the inode `first` on.
+pub fn chunk_files_from(view: &dyn View, chunk: ChunkId, first: InodeId, limit: usize) -> Result<Vec<InodeId>, Fault> {
+    let (mut found, end) = (Vec::new(), super::prefix_end(&chunk.0.to_be_bytes()));
+    super::scan::<ChunkFileRow>(view, &pair(chunk.0, first.0), &end, &mut |key, _| {
+        found.push(number_at(Table::ChunkFiles, key, 8).map(InodeId));
+        found.len() < limit
+    })?;
+    found.into_iter().take(limit).collect()
+}
+
 /// How many committed bytes behind the chunk's end are lost: 0 for nearly every chunk.
 pub fn lost_end(view: &dyn View, chunk: ChunkId) -> Result<u32, Fault> {
     Ok(get(view, &LostEndRow::key(chunk))?.map_or(0, |row| row.lost))

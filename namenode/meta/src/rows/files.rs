@@ -327,6 +327,19 @@ pub fn list_dir(view: &dyn View, parent: InodeId, after: u64, limit: usize) -> R
     fault.map_or(Ok(entries), Err)
 }
 
+/// Visits the entries of all directories, each with its directory, until `visit` returns false.
+pub fn all_entries(view: &dyn View, visit: &mut dyn FnMut(InodeId, DirIndexRow) -> bool) -> Result<(), Fault> {
+    let mut fault = None;
+    scan_prefix::<DirIndexRow>(view, &[], &mut |key, row| match number_at(Table::DirIndex, key, 0) {
+        Ok(parent) => visit(InodeId(parent), row),
+        Err(damage) => {
+            fault = Some(damage);
+            false
+        }
+    })?;
+    fault.map_or(Ok(()), Err)
+}
+
 pub fn has_entries(view: &dyn View, parent: InodeId) -> Result<bool, Fault> {
     Ok(!list_dir(view, parent, 0, 1)?.is_empty())
 }

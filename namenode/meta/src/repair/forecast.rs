@@ -1,0 +1,169 @@
+//! Predicts a repair: runs the planner pass after pass on a window of chunks, and treats each planned copy as done.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::diagnose::Forecast;
+use dfs_proto::{ChunkId, NodeId};
+
+use super::{ChunkView, NodeView, Policy, Reason, plan};
+use crate::rows::{self, ChunkState};
+use crate::view::{Fault, View};
+
+/// Chunk rows that are read at a time.
+const PAGE: usize = if cfg!(test) { 3 } else { 4096 };
+/// Chunks in the window for each datanode: enough to use up every budget in each pass.
+const WINDOW_PER_NODE: usize = 8;
+
+/// `nodes` already show the failed datanodes as dead. `annotate` adds what the leader knows beyond the rows. Returns the
+/// forecast without its times, and the number of passes that ordered a copy.
+pub fn forecast(
+    view: &dyn View,
+    nodes: Vec<NodeView>,
+    policy: &Policy,
+    annotate: &dyn Fn(&mut ChunkView),
+) -> Result<(Forecast, u64), Fault> {
+    let policy = Policy { uneven_above: None, ..*policy };
+    let live: Vec<NodeId> = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
+    let window_len = WINDOW_PER_NODE * nodes.len().max(1);
+    let mut run =
+        Run { nodes, policy, window: Vec::new(), traffic: BTreeMap::new(), passes: 0, result: Forecast::default() };
+    let mut next = Some(ChunkId(0));
+    while let Some(from) = next {
+        let page;
+        (page, next) = rows::chunks_from(view, from, PAGE)?;
+        // An open chunk that loses a replica is sealed, and then repaired like any other.
+        for (id, row) in page.into_iter().filter(|(_, row)| row.live_bytes > 0 && row.state != ChunkState::Gathering) {
+            let mut chunk = ChunkView::of(id, row);
+            annotate(&mut chunk);
+            let chunk = settled(chunk);
+            let readable = || chunk.replicas.iter().filter(|node| live.contains(node));
+            let (copies, target) = (readable().count(), usize::from(chunk.target));
+            if copies == 0 || readable().filter(|node| !chunk.leaving.contains(node)).count() >= target {
+                continue;
+            }
+            if copies < target {
+                run.result.degraded.add_chunk(chunk.len.into());
+                if copies == 1 {
+                    run.result.one_replica.add_chunk(chunk.len.into());
+                }
+            }
+            run.window.push(chunk);
+            while run.window.len() >= window_len {
+                run.pass();
+            }
+        }
+    }
+    while !run.window.is_empty() {
+        run.pass();
+    }
+    let busiest = run.traffic.values().map(|traffic| traffic.sent.max(traffic.received)).max();
+    Ok((Forecast { busiest_bytes: busiest.unwrap_or(0), ..run.result }, run.passes))
+}
+
+/// The chunk once its damaged replicas are dropped. A copy in flight counts as one still to be made.
+fn settled(mut chunk: ChunkView) -> ChunkView {
+    let bad = std::mem::take(&mut chunk.bad);
+    chunk.replicas.retain(|node| !bad.contains(node));
+    ChunkView { unproven: Vec::new(), in_flight: Vec::new(), busy: Vec::new(), ..chunk }
+}
+
+#[derive(Default)]
+struct Traffic {
+    sent: u64,
+    received: u64,
+}
+
+struct Run {
+    nodes: Vec<NodeView>,
+    policy: Policy,
+    /// By id.
+    window: Vec<ChunkView>,
+    traffic: BTreeMap<NodeId, Traffic>,
+    passes: u64,
+    result: Forecast,
+}
+
+impl Run {
+    /// Every pass either adds a replica or removes a chunk from the window.
+    fn pass(&mut self) {
+        let plan = plan(&self.window, &[], &self.nodes, &self.policy);
+        self.passes += u64::from(!plan.copies.is_empty());
+        for copy in &plan.copies {
+            let len = u64::from(copy.len);
+            self.result.copies.add_chunk(len);
+            self.traffic.entry(copy.sources[0]).or_default().sent += len;
+            self.traffic.entry(copy.target).or_default().received += len;
+            if let Some(node) = self.nodes.iter_mut().find(|node| node.node == copy.target) {
+                node.free_bytes = node.free_bytes.saturating_sub(len);
+            }
+            if let Ok(at) = self.window.binary_search_by_key(&copy.chunk, |chunk| chunk.chunk) {
+                self.window[at].replicas.push(copy.target);
+            }
+        }
+        let waits: BTreeMap<ChunkId, Reason> = plan.waits.iter().map(|wait| (wait.chunk, wait.reason)).collect();
+        let result = &mut self.result;
+        self.window.retain(|chunk| {
+            match waits.get(&chunk.chunk) {
+                Some(Reason::BudgetUsedUp(_)) => return !plan.copies.is_empty(),
+                Some(Reason::NoNodeWithoutReplica) => result.lacking_nodes.add_chunk(chunk.len.into()),
+                Some(Reason::NoRoom) => result.lacking_space.add_chunk(chunk.len.into()),
+                _ => {}
+            }
+            false
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::InodeId;
+    use dfs_proto::msg::diagnose::Amount;
+
+    use super::*;
+    use crate::spread::Place;
+    use crate::testing::{NODES, Rig};
+
+    /// 50 chunks of 1000 bytes on the first three of four nodes; the last node has `free_bytes`.
+    fn after(dead: &[usize], free_bytes: u64) -> (Forecast, u64) {
+        let mut rig = Rig::new();
+        for number in 0..50 {
+            rig.write_new(InodeId::ROOT, &number.to_string(), 1000);
+        }
+        let node = |(index, node)| NodeView {
+            node,
+            liveness: if dead.contains(&index) { Liveness::Dead } else { Liveness::Live },
+            since_ms: 0,
+            free_bytes,
+            total_bytes: 1 << 30,
+            roomiest_bytes: free_bytes,
+            writable: true,
+            excused: false,
+            scanned: true,
+            place: Place::default(),
+        };
+        forecast(&rig.state, NODES.into_iter().enumerate().map(node).collect(), &Policy::default(), &|_| {}).unwrap()
+    }
+
+    fn amount(chunks: u64) -> Amount {
+        Amount { chunks, bytes: chunks * 1000 }
+    }
+
+    #[test]
+    fn each_lost_replica_is_copied_within_the_budget_of_its_target() {
+        let (forecast, passes) = after(&[0], 1 << 20);
+        let expected =
+            Forecast { degraded: amount(50), copies: amount(50), busiest_bytes: 50_000, ..Forecast::default() };
+        assert_eq!((forecast, passes), (expected, 25));
+        assert_eq!(after(&[3], 1 << 20), (Forecast::default(), 0));
+        assert_eq!(after(&[0, 1, 2], 1 << 20), (Forecast::default(), 0), "nothing can be copied");
+    }
+
+    #[test]
+    fn chunks_stay_degraded_without_enough_nodes_or_space() {
+        let (two_dead, _) = after(&[0, 1], 1 << 20);
+        assert_eq!([two_dead.one_replica, two_dead.copies, two_dead.lacking_nodes], [amount(50); 3]);
+        let (full, _) = after(&[0], 20_500);
+        assert_eq!((full.copies, full.lacking_space), (amount(20), amount(30)));
+    }
+}

@@ -1,0 +1,123 @@
+//! Answers `dfs risk`, `dfs what-if` and `dfs doctor`. The work runs on blocking threads, two requests at a time.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use dfs_meta::repair::{self, ChunkView, Known, NodeView, Policy};
+use dfs_meta::{Fault, View, risk, rows};
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, FAILED_MAX, Forecast, INODES_MAX};
+use dfs_proto::{ErrorKind, NodeId, WireError};
+use dfs_rpc::probe;
+use tokio::time::Instant;
+
+use super::admin::datanodes_are_known;
+use crate::namenode::Namenode;
+use crate::workers::REPAIR_PASS_EVERY;
+
+pub async fn answer(
+    namenode: &Arc<Namenode>,
+    caller: IpAddr,
+    request: DiagnoseRequest,
+) -> Result<DiagnoseReply, WireError> {
+    match request {
+        DiagnoseRequest::Exposed { failed, from } => {
+            let failed = registered(namenode, failed)?;
+            scan(namenode, move |namenode, view| {
+                let nodes = nodes(namenode, view)?;
+                let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
+                let places = nodes.into_iter().map(|node| (node.node, node.place)).collect();
+                let known = Known {
+                    live: &|node| live.contains(&node),
+                    bad: &|chunk, node| namenode.board.is_bad(chunk, node),
+                };
+                let (chunks, next) = risk::exposed(view, known, &places, &failed, from)?;
+                Ok(DiagnoseReply::Exposed { chunks, next })
+            })
+            .await
+        }
+        DiagnoseRequest::Files { chunks, from } => {
+            at_most(chunks.len(), CHUNKS_MAX, "chunks")?;
+            let (inodes, next) = scan(namenode, move |_, view| risk::files(view, &chunks, from)).await?;
+            Ok(DiagnoseReply::Files { inodes, next })
+        }
+        DiagnoseRequest::Paths { inodes } => {
+            at_most(inodes.len(), INODES_MAX, "inodes")?;
+            scan(namenode, move |_, view| risk::paths(view, &inodes)).await.map(DiagnoseReply::Paths)
+        }
+        DiagnoseRequest::Forecast { failed } => {
+            let failed = registered(namenode, failed)?;
+            scan(namenode, move |namenode, view| forecast(namenode, view, &failed)).await.map(DiagnoseReply::Forecast)
+        }
+        DiagnoseRequest::Probe { disks } => {
+            let directories = Vec::from_iter(disks.then(|| namenode.config.data_dir.clone()));
+            Ok(DiagnoseReply::Probe(probe::machine(caller, directories).await))
+        }
+    }
+}
+
+fn at_most(count: usize, max: usize, what: &str) -> Result<(), WireError> {
+    let too_many = || WireError::new(ErrorKind::InvalidArgument, format!("more than {max} {what} in one request"));
+    (count <= max).then_some(()).ok_or_else(too_many)
+}
+
+fn registered(namenode: &Namenode, failed: Vec<NodeId>) -> Result<BTreeSet<NodeId>, WireError> {
+    at_most(failed.len(), FAILED_MAX, "datanodes")?;
+    namenode.leading()?;
+    let known = namenode.read(|view| namenode.datanodes(view))?;
+    match failed.iter().find(|node| !known.contains(node)) {
+        Some(node) => Err(WireError::new(ErrorKind::NotFound, format!("there is no datanode {node}"))),
+        None => Ok(failed.into_iter().collect()),
+    }
+}
+
+/// Reads the leader's rows on a blocking thread.
+async fn scan<T: Send + 'static>(
+    namenode: &Arc<Namenode>,
+    read: impl FnOnce(&Namenode, &dyn View) -> Result<T, Fault> + Send + 'static,
+) -> Result<T, WireError> {
+    namenode.leading()?;
+    let permit = namenode.diagnosing.clone().acquire_owned().await;
+    datanodes_are_known(namenode).await?;
+    namenode.leading()?;
+    namenode.read_barrier().await?;
+    let me = namenode.clone();
+    namenode
+        .read_long(move |view| {
+            // Held until the thread is done, even if the caller has gone.
+            let _permit = permit;
+            read(&me, view)
+        })
+        .await
+}
+
+fn nodes(namenode: &Namenode, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
+    Ok(namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::duties(view)?, Instant::now()))
+}
+
+fn is_live(node: &NodeView) -> bool {
+    node.liveness == Liveness::Live
+}
+
+fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> Result<Forecast, Fault> {
+    let (mut nodes, duties) = (nodes(namenode, view)?, rows::duties(view)?);
+    for node in nodes.iter_mut().filter(|node| failed.contains(&node.node)) {
+        (node.liveness, node.excused) = (Liveness::Dead, false);
+    }
+    let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
+    let policy = Policy { min_copies: rows::config(view)?.map_or(1, |config| config.min_copies), ..Policy::default() };
+    let annotate = |chunk: &mut ChunkView| {
+        namenode.board.annotate(chunk);
+        chunk.mark_leaving(&duties, &|node| live.contains(&node));
+    };
+    let (forecast, passes) = repair::forecast(view, nodes, &policy, &annotate)?;
+    let timers = &namenode.config.timers;
+    Ok(Forecast {
+        planning_ms: passes * REPAIR_PASS_EVERY.as_millis() as u64,
+        measured_bytes_per_s: namenode.board.copy_rate().map(|rate| rate * u64::from(policy.copies_in_per_node)),
+        process_detection_ms: timers.datanode_vanished_ms.min(timers.datanode_dead_ms),
+        machine_detection_ms: timers.datanode_dead_ms,
+        ..forecast
+    })
+}
