@@ -215,3 +215,75 @@ async fn answer(request: Request<Incoming>, peer: SocketAddr, router: Router) ->
         Err(_) => refuse(StatusCode::SERVICE_UNAVAILABLE, "The request took longer than 10 s.\n"),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+
+    use axum::routing::get;
+    use rustls::pki_types::PrivatePkcs8KeyDer;
+    use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+
+    use super::*;
+    use crate::{Probe, Sample, routes};
+
+    fn bind() -> Listener {
+        Listener::bind(([127, 0, 0, 1], 0).into(), "the test").unwrap()
+    }
+
+    fn fetch(mut stream: impl Read + Write, path: &str) -> String {
+        write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    }
+
+    #[test]
+    fn with_tls_plain_http_reaches_only_the_endpoints() {
+        let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let key = PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
+        let tls = ServerConfig::builder().with_no_client_auth();
+        let tls = tls.with_single_cert(vec![issued.cert.der().clone()], key.into()).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(issued.cert.der().clone()).unwrap();
+        let client = Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+
+        let listener = bind();
+        let addr = listener.addr();
+        let endpoints = Router::new().route("/metrics", get(async || "numbers"));
+        let app = Router::new().route("/files", get(async || "secret"));
+        let _server = listener.serve(endpoints, app, Some(Arc::new(tls))).unwrap();
+        let plain = || TcpStream::connect(addr).unwrap();
+        let secure = || {
+            StreamOwned::new(ClientConnection::new(client.clone(), "localhost".try_into().unwrap()).unwrap(), plain())
+        };
+        assert!(fetch(plain(), "/metrics").ends_with("numbers") && fetch(secure(), "/metrics").ends_with("numbers"));
+        assert!(fetch(secure(), "/files").ends_with("secret"));
+        let refused = fetch(plain(), "/files");
+        assert!(refused.starts_with("HTTP/1.0 400") && refused.contains("https://"), "{refused}");
+    }
+
+    struct Idle;
+
+    impl Probe for Idle {
+        const ROLE: &'static str = "idle";
+
+        async fn ready(&self) -> Result<(), String> {
+            Ok(())
+        }
+
+        async fn sample(&self, _: &Sample) {}
+    }
+
+    #[test]
+    fn a_role_that_hangs_is_unhealthy_and_can_still_be_scraped() {
+        let never_driven = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let _role = never_driven.enter();
+        let listener = bind();
+        let addr = listener.addr();
+        let _server = listener.serve(routes("one", Idle), Router::new(), None).unwrap();
+        assert!(fetch(TcpStream::connect(addr).unwrap(), "/metrics").contains("role=\"idle\",name=\"one\"} 1"));
+        assert!(fetch(TcpStream::connect(addr).unwrap(), "/healthz").starts_with("HTTP/1.0 503"));
+    }
+}

@@ -47,13 +47,19 @@ fn names_in(text: &str) -> BTreeSet<&str> {
 }
 
 pub fn files_name_exactly_what_is_exported(bed: &Monitored) {
-    let mut pages = String::new();
-    for name in bed.processes() {
-        let (page, path) = (get(bed.addr(&name), "/metrics").unwrap().1, bed.dir.path().join("page"));
-        fs::write(&path, &page).unwrap();
+    let mut pages = Vec::<String>::new();
+    // During an election no namenode exports the leader's metrics.
+    wait_until("a scrape finds a leader", || {
+        pages = bed.processes().iter().map(|name| get(bed.addr(name), "/metrics").unwrap().1).collect();
+        let has = |line: &str| pages.iter().any(|page| page.contains(line));
+        has("\ndfs_raft_leader 1") && has("\ndfs_raft_follower_lag_entries") && !has("\ndfs_scrape_complete 0")
+    });
+    let path = bed.dir.path().join("page");
+    for page in &pages {
+        fs::write(&path, page).unwrap();
         promtool(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(&path).unwrap()));
-        pages += &page;
     }
+    let pages = pages.concat();
     let series: BTreeSet<_> =
         pages.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split(['{', ' ']).next()).collect();
     for (file, text) in [("rules.yml", RULES), ("dashboard.json", DASHBOARD)] {
