@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod dfs;
 pub(crate) mod file;
+mod kernel_cache;
 pub(crate) mod locks;
 pub(crate) mod namespace;
 pub(crate) mod paths;

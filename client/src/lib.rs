@@ -5,6 +5,7 @@
 
 mod api;
 mod chunk;
+mod clock;
 mod cluster;
 mod config;
 mod deadline;
@@ -13,10 +14,11 @@ mod error;
 mod heat;
 mod inode;
 mod metrics;
+mod mode;
 mod ranges;
 
 pub use api::dfs::Dfs;
-pub use api::file::{Fallocate, File, OpenMode};
+pub use api::file::File;
 pub use api::locks::Chance;
 pub use api::namespace::{Made, MakeOptions};
 pub use api::paths::{Walk, WalkEntry};
@@ -24,3 +26,4 @@ pub use config::{ClusterConfig, MountDir, NodeAddr, Options};
 pub use dfs_rpc::TlsFiles;
 pub use engine::kernel_cache::{Mark, TakeBack};
 pub use error::{Error, Result};
+pub use mode::{Fallocate, OpenMode};

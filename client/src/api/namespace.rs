@@ -4,9 +4,10 @@ use dfs_proto::msg::meta::{Answer, DirPage, NewNode, Op, OpReply, Query, RenameM
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
 
 use crate::api::dfs::Dfs;
-use crate::api::file::{File, OpenMode};
+use crate::api::file::File;
 use crate::engine::write::file::is_part;
 use crate::error::{Result, unexpected_answer};
+use crate::mode::OpenMode;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MakeOptions {

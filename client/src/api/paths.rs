@@ -8,9 +8,9 @@ use dfs_proto::msg::meta::{DirEntry, NewNode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use crate::api::dfs::Dfs;
-use crate::api::file::OpenMode;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
+use crate::mode::OpenMode;
 
 /// Symlinks followed in one path, as Linux has it.
 const SYMLINKS_MAX: usize = 40;

@@ -18,8 +18,8 @@ use tracing::{Instrument, debug, info, info_span, warn};
 use crate::chunk::append::{AppendState, PieceId, Settled};
 use crate::chunk::frames::{self, Frames};
 use crate::engine::client::Client;
-use crate::engine::open::FileState;
 use crate::inode::dirty::UploadId;
+use crate::inode::state::FileState;
 
 /// Bytes placed in one chunk and not acknowledged. Enough for each node of a chain to have a long write under way and
 /// the next one here; it also bounds the lanes' queues, as every piece counts for at least `PIECE_COST_MIN`.

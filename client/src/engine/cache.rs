@@ -23,8 +23,6 @@ use crate::engine::kernel_cache::Lent;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::metrics;
 pub(crate) use memory::Asked;
-#[cfg(test)]
-pub(crate) use memory::tests::attr as test_attr;
 use memory::{Concerned, Memory};
 
 /// Pause before the stream is opened again.

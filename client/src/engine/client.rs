@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
-use dfs_proto::{Caller, ErrorKind, NodeId, SessionId, Timestamp};
+use dfs_proto::{Caller, ErrorKind, NodeId, SessionId};
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -18,13 +18,13 @@ use crate::config::{ClusterConfig, Options};
 use crate::deadline::Deadline;
 use crate::engine::cache::Watch;
 use crate::engine::locks::Books;
-use crate::engine::open::Files;
 use crate::engine::open::prefetch::OpenedAhead;
 use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
 use crate::engine::read::Reads;
 use crate::engine::write::Writes;
 use crate::error::{Error, Result, unexpected_answer};
+use crate::inode::table::Files;
 
 pub(crate) struct Client {
     pub config: ClusterConfig,
@@ -309,12 +309,6 @@ const REPORT: Duration = Duration::from_secs(10);
 
 /// So much later than it should a lease is renewed at most after the machine was suspended.
 const LATE: Duration = Duration::from_millis(500);
-
-/// This client's clock.
-pub(crate) fn now() -> Timestamp {
-    let since = dfs_rpc::since_1970();
-    Timestamp { secs: since.as_secs() as i64, nanos: since.subsec_nanos() }
-}
 
 /// As `sleep`, by the clock that goes on while the machine is suspended: when it wakes up, much waits for the renewal.
 async fn pause(time: Duration) {

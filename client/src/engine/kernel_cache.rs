@@ -20,7 +20,6 @@ use dfs_rpc::Moment;
 use parking_lot::Mutex;
 use tracing::debug;
 
-use crate::api::dfs::Dfs;
 use crate::engine::cache::Asked;
 use crate::engine::client::Client;
 use listed::Listed;
@@ -59,13 +58,13 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Nobody waits for that, and the next one who looks asks by himself.
 const RENEWAL_DEADLINE: Duration = Duration::from_secs(1);
 
-/// A moment between what this client was told; see [`Dfs::mark`].
+/// A moment between what this client was told; see [`Dfs::mark`](crate::Dfs::mark).
 #[derive(Clone, Copy, Debug)]
-pub struct Mark(Asked);
+pub struct Mark(pub(crate) Asked);
 
 #[derive(Default)]
 pub(crate) struct Lent {
-    take_back: OnceLock<TakeBack>,
+    pub take_back: OnceLock<TakeBack>,
     attributes: Mutex<Attributes>,
     /// Private directories, and until when names in them are believed.
     names: Mutex<HashMap<InodeId, Moment>>,
@@ -276,7 +275,7 @@ async fn wait_until(over: Option<Moment>) {
 }
 
 impl Client {
-    fn lend(&self, attr: &Attr, at_most: Duration) -> Duration {
+    pub fn lend(&self, attr: &Attr, at_most: Duration) -> Duration {
         let now = Moment::now();
         let lend = |believed| self.watch.lent.lend(attr.inode, now, believed, at_most);
         match self.private.while_held(attr, &self.files, || lend(self.lease_ends(now))) {
@@ -291,14 +290,14 @@ impl Client {
         self.private.while_named(parent, name, attr.inode, lend)
     }
 
-    fn is_latest(&self, attr: &Attr, since: Mark) -> bool {
+    pub fn is_latest(&self, attr: &Attr, since: Mark) -> bool {
         match self.private.while_held(attr, &self.files, || ()) {
             Some(latest) => latest.is_some(),
             None => self.watch.may_learn(since.0, attr.inode),
         }
     }
 
-    fn lend_name(self: &Arc<Self>, parent: InodeId, name: &Name, attr: &Attr, usual: Duration) -> Duration {
+    pub fn lend_name(self: &Arc<Self>, parent: InodeId, name: &Name, attr: &Attr, usual: Duration) -> Duration {
         let lent = &self.watch.lent;
         if let Some(term) = self.lend_private_name(parent, name, attr, lent.busy_term(parent, Moment::now(), usual)) {
             return term;
@@ -339,57 +338,13 @@ impl Client {
         });
     }
 
-    fn lend_listed_name(&self, parent: InodeId, name: &Name, attr: &Attr, at_most: Duration) -> Duration {
+    pub fn lend_listed_name(&self, parent: InodeId, name: &Name, attr: &Attr, at_most: Duration) -> Duration {
         if let Some(lent) = self.lend_private_name(parent, name, attr, at_most) {
             return lent;
         }
         let now = Moment::now();
         let lend = |believed| self.watch.lent.lend_listed(parent, now, believed, at_most);
         self.watch.while_named((parent, name), attr.inode, now, lend).unwrap_or_default()
-    }
-}
-
-impl Dfs {
-    /// Whom to ask to forget what was lent. Nothing is lent before; can be set once.
-    pub fn set_take_back(&self, take_back: TakeBack) {
-        // The first one stays.
-        let _ = self.client.watch.lent.take_back.set(take_back);
-    }
-
-    /// Returns when attributes that were lent of the inode are believed no more: something has changed them without a
-    /// request of the one to whom they were lent.
-    pub async fn take_back(&self, inode: InodeId) {
-        self.client.watch.lent.take_back(&[inode]).await;
-    }
-
-    /// Before a question: to tell later what has changed since.
-    pub fn mark(&self) -> Mark {
-        Mark(self.client.watch.asked())
-    }
-
-    /// Whether attributes in the answer to a question that was asked after `since` are the latest, as far as this
-    /// client was told.
-    pub fn is_latest(&self, attr: &Attr, since: Mark) -> bool {
-        self.client.is_latest(attr, since)
-    }
-
-    /// For how long from now on, `at_most`, attributes that this client has just answered may be believed: zero if they
-    /// are not the latest any more, or nobody tells this client of changes.
-    pub fn lend(&self, attr: &Attr, at_most: Duration) -> Duration {
-        self.client.lend(attr, at_most)
-    }
-
-    /// As `lend`, that the name, which was just looked up, leads to this inode; only in private directories, and of
-    /// directories that are looked up all the time. No longer than `usual`, but up to half a second in a private
-    /// directory of which hundreds of names have just been lent.
-    pub fn lend_name(&self, parent: InodeId, name: &Name, attr: &Attr, usual: Duration) -> Duration {
-        self.client.lend_name(parent, name, attr, usual)
-    }
-
-    /// As `lend`, of a name that was listed; only in private directories, and to programs that look at what they
-    /// list.
-    pub fn lend_listed_name(&self, parent: InodeId, name: &Name, attr: &Attr, at_most: Duration) -> Duration {
-        self.client.lend_listed_name(parent, name, attr, at_most)
     }
 }
 

@@ -25,8 +25,9 @@ use tracing::debug;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::open::{FileState, Files};
 use crate::error::{Error, Result};
+use crate::inode::state::FileState;
+use crate::inode::table::Files;
 use state::{Answered, Decided, Opens, State};
 
 pub(crate) struct Private {

@@ -2,7 +2,6 @@
 //! datanodes, ahead of need where a handle reads in sequence. Lost bytes are an error, never zeros.
 
 pub(crate) mod atime;
-pub(crate) mod blocks;
 mod fetch;
 mod locate;
 mod neighbours;
@@ -17,7 +16,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dfs_proto::msg::meta::ChunkLocation;
 use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId};
-use futures::{StreamExt, stream};
+use dfs_rpc::trace;
+use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -26,11 +26,12 @@ use crate::chunk::short_circuit::Local;
 use crate::config::Options;
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
-use crate::engine::open::{FileState, Handle};
-use crate::engine::read::blocks::BLOCK;
+use crate::engine::open::Handle;
 use crate::engine::read::fetch::Moved;
 use crate::engine::read::neighbours::Neighbours;
 use crate::error::{Error, Result};
+use crate::inode::readahead::{BLOCK, Front, Reading};
+use crate::inode::state::FileState;
 
 /// Locations remembered; when there are more all are forgotten and asked again. About 20 MiB.
 const LOCATIONS_MAX: usize = 64 << 10;
@@ -40,47 +41,6 @@ const FETCHES: usize = 16;
 
 /// Before looking again where the bytes are, after their chunk was found gone.
 const PAUSE: Duration = Duration::from_millis(50);
-
-/// The bytes of a range from its start on: all of them, or those in front of the first that cannot be read.
-#[derive(Clone, Debug)]
-pub(crate) struct Front {
-    pub bytes: Bytes,
-    /// Why there are no more.
-    pub rest: Option<Error>,
-}
-
-impl Front {
-    pub fn all(bytes: Bytes) -> Front {
-        Front { bytes, rest: None }
-    }
-
-    /// The whole range, or what is wrong with it.
-    pub fn complete(self) -> Result<Bytes> {
-        self.rest.map_or(Ok(self.bytes), Err)
-    }
-
-    /// What there is of it; an error if that is nothing.
-    pub fn some(self) -> Result<Bytes> {
-        match self.rest {
-            Some(error) if self.bytes.is_empty() => Err(error),
-            _ => Ok(self.bytes),
-        }
-    }
-
-    /// At most the first `len` bytes.
-    fn cut(self, len: u64) -> Front {
-        if len > self.bytes.len() as u64 { self } else { Front::all(self.bytes.slice(..len as usize)) }
-    }
-
-    /// Several that lie one behind the other, up to the first that is not complete.
-    fn join(fronts: Vec<Front>) -> Front {
-        let rest = fronts.iter().find_map(|front| front.rest.clone());
-        let many = fronts.iter().position(|front| front.rest.is_some()).map_or(fronts.len(), |at| at + 1);
-        let mut parts: Vec<Bytes> = fronts.into_iter().take(many).map(|front| front.bytes).collect();
-        let bytes = if parts.len() == 1 { parts.swap_remove(0) } else { Bytes::from(parts.concat()) };
-        Front { bytes, rest }
-    }
-}
 
 /// The read side of one client.
 pub(crate) struct Reads {
@@ -250,6 +210,29 @@ impl Client {
             }
         }
         Ok(Front::join(parts))
+    }
+
+    /// The block, whose reading starts if it has not. `None` behind the end of the file, or if there is no
+    /// room to read ahead.
+    fn block(self: &Arc<Self>, file: &Arc<FileState>, index: u64) -> Option<Reading> {
+        let mut inner = file.inner.lock();
+        if let Some(reading) = inner.blocks.get(index) {
+            return Some(reading);
+        }
+        let start = index * BLOCK;
+        let end = inner.attr.size_bytes.min(start + BLOCK);
+        if start >= end {
+            return None;
+        }
+        let room = self.reads.ahead.clone().try_acquire_many_owned((end - start) as u32).ok()?;
+        let (client, of) = (self.clone(), file.clone());
+        let turn = inner.blocks.turn(index);
+        let over = turn.end();
+        let task = tokio::spawn(trace::inherit(async move { client.read_in_turn(&of, start, end, Some(turn)).await }));
+        let stopped = |_| Err(Error::new(ErrorKind::Internal, "reading ahead was broken off"));
+        let reading = task.map(move |outcome| outcome.unwrap_or_else(stopped)).boxed().shared();
+        inner.blocks.insert(index, reading.clone(), over, room);
+        Some(reading)
     }
 
     /// The committed bytes of exactly `[start, end)`, or those in front of what cannot be read; zeros where nothing was

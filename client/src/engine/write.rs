@@ -13,7 +13,7 @@ pub(crate) mod file;
 pub(crate) mod joint;
 pub(crate) mod journal;
 mod reshape;
-pub(crate) mod slot;
+mod slot;
 mod stock;
 mod upload;
 
@@ -28,12 +28,11 @@ use tokio::sync::Semaphore;
 use crate::chunk::frames::Rings;
 use crate::chunk::writer::ChunkWriter;
 use crate::config::Options;
-use crate::engine::open::FileState;
 use crate::engine::write::commit::Committer;
 use crate::engine::write::failing::Failing;
 use crate::engine::write::journal::Journals;
-use crate::engine::write::slot::Slot;
 use crate::engine::write::stock::Stock;
+use crate::inode::state::{FileState, Slot};
 
 /// The write side of one client. None of its locks is held while another of them, or an `await`, is
 /// waited for; a file's `inner` may be held while `dirty` or `writers` is taken, never the other way round.

@@ -295,34 +295,12 @@ fn mark_of(inode: InodeId) -> usize {
 }
 
 #[cfg(test)]
-pub mod tests {
+mod tests {
     use super::*;
-    use dfs_proto::{Timestamp, XattrKinds};
+    use crate::inode::test_attr as attr;
 
     const DIR: InodeId = InodeId(1);
     const FILE: InodeId = InodeId(2);
-
-    pub fn attr(inode: InodeId) -> Attr {
-        let epoch = Timestamp::default();
-        Attr {
-            inode,
-            kind: FileKind::File,
-            mode: 0o644,
-            nlink: 1,
-            uid: 0,
-            gid: 0,
-            rdev: 0,
-            size_bytes: 0,
-            mapped_bytes: 0,
-            atime: epoch,
-            mtime: epoch,
-            ctime: epoch,
-            crtime: epoch,
-            version: 1,
-            replication: 3,
-            xattrs: XattrKinds::default(),
-        }
-    }
 
     fn at(ms: u64) -> Moment {
         Moment::from_boot(Duration::from_millis(ms))

@@ -12,11 +12,12 @@ use dfs_proto::{Attr, Caller, FileKind, Grant, InodeId, SessionId};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;
 
-use crate::api::file::OpenMode;
 use crate::engine::client::Client;
+use crate::engine::open::Handle;
 use crate::engine::open::tracking::Opening;
-use crate::engine::open::{FileState, Handle};
 use crate::error::{Result, unexpected_answer};
+use crate::inode::state::FileState;
+use crate::mode::OpenMode;
 
 /// A file that was opened ahead is closed after so long. If it loses its name meanwhile it is kept for so much longer.
 const KEPT: Duration = Duration::from_secs(1);
@@ -396,7 +397,7 @@ mod tests {
     fn file(inode: u64) -> OpenedFile {
         let inode = InodeId(inode);
         let grant = Grant { inode, session: SESSION, read: true, write: false, key: 1, mac: [0; 32] };
-        OpenedFile { attr: crate::engine::cache::test_attr(inode), grant, front: None }
+        OpenedFile { attr: crate::inode::test_attr(inode), grant, front: None }
     }
 
     fn at(ms: u64) -> Moment {

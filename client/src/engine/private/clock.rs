@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_proto::Timestamp;
 use dfs_rpc::Moment;
 
-use crate::engine::client::now as wall_clock;
+use crate::clock::now as wall_clock;
 
 #[derive(Default)]
 pub(super) struct Clock {

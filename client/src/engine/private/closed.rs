@@ -13,10 +13,10 @@ use super::Busy;
 use super::queue::Close;
 use super::state::Sending;
 use crate::engine::client::Client;
-use crate::engine::open::FileState;
 use crate::engine::write::joint::JointCommit;
 use crate::error::{Result, unexpected_answer};
 use crate::inode::dirty::Mark;
+use crate::inode::state::FileState;
 
 /// The pause before the next attempt, if the first close in the queue had nothing to commit yet.
 const RETRY: Duration = Duration::from_millis(5);

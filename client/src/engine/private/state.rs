@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::clock::Clock;
 use super::queue::Queue;
-use crate::engine::client::now as wall_clock;
+use crate::clock::now as wall_clock;
 use crate::error::Error;
 use crate::inode::write_errors::Failures;
 

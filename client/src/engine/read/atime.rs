@@ -7,32 +7,18 @@ use std::sync::atomic::Ordering;
 use dfs_proto::attr::ATIME_SECS;
 use dfs_proto::limits::READS_MAX;
 use dfs_proto::msg::meta::{FileRead, Op};
-use dfs_proto::{Caller, InodeId, Timestamp};
+use dfs_proto::{Caller, InodeId};
 use tracing::debug;
 
-use crate::engine::client::{Client, now};
-use crate::engine::open::{FileState, Inner};
+use crate::clock::now;
+use crate::engine::client::Client;
+use crate::inode::state::{FileState, ReadNote};
 
 /// Files whose reads wait to be told. The atime of more is not worth their memory.
 const NOTED_MAX: usize = 4 * READS_MAX;
 
 /// A read that cannot be told for so long, because the namenode does not know of the open, is told no more.
 const UNPROVEN_SECS: i64 = 10;
-
-/// That this client has read the file, and how it was then.
-#[derive(Clone, Copy)]
-pub(crate) struct ReadNote {
-    /// A file with another ctime has changed since, or its times were set.
-    pub seen_ctime: Timestamp,
-    pub at: Timestamp,
-}
-
-impl Inner {
-    /// When this client has read the file as it is.
-    pub fn read_at(&self) -> Option<Timestamp> {
-        self.read_note.filter(|note| note.seen_ctime == self.attr.ctime).map(|note| note.at)
-    }
-}
 
 impl Client {
     pub(super) fn note_read(&self, file: &Arc<FileState>) {

@@ -19,9 +19,10 @@ use tracing::{debug, warn};
 use crate::chunk::read_order::Turn;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::open::FileState;
-use crate::engine::read::{Front, is_outdated};
+use crate::engine::read::is_outdated;
 use crate::error::Error;
+use crate::inode::readahead::Front;
+use crate::inode::state::FileState;
 
 /// A replica that delivers nothing for so long is given up.
 const PROGRESS: Duration = Duration::from_secs(5);

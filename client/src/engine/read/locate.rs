@@ -7,8 +7,8 @@ use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, Grant};
 
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
-use crate::engine::open::FileState;
 use crate::error::{Result, unexpected_answer};
+use crate::inode::state::FileState;
 
 /// Bytes of the file that one question covers, if the read does not want more: four chunks.
 const LOCATE_BYTES: u64 = 256 << 20;

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::open::FileState;
+use crate::inode::state::FileState;
 
 /// Bytes of a stretch, which begins at a multiple of them: two milliseconds of a gigabit link.
 const STRETCH: u32 = 256 << 10;

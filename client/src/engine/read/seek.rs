@@ -7,8 +7,8 @@ use dfs_proto::msg::meta::{Answer, Query};
 
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
-use crate::engine::open::FileState;
 use crate::error::{Result, unexpected_answer};
+use crate::inode::state::FileState;
 
 /// Extents looked at in one go: most seeks end at the first.
 const EXTENTS_MAX: usize = 64;

@@ -8,9 +8,9 @@ use dfs_proto::limits::{COMMIT_CHUNKS_MAX, COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX}
 use dfs_proto::msg::meta::{FileCommit, Op};
 
 use crate::chunk::writer::ChunkWriter;
-use crate::engine::open::FileState;
 use crate::engine::private::Busy;
 use crate::engine::write::commit::Append;
+use crate::inode::state::FileState;
 
 /// What one operation commits.
 #[derive(Default)]

@@ -24,12 +24,12 @@ use crate::chunk::writer::{ChunkWriter, Stored};
 use crate::cluster::session::{Session, session_lost};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::open::{FileState, Inner};
 use crate::engine::private::Busy;
 use crate::engine::write::batch::{Batch, Entry, chunk_lens};
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::Limits;
+use crate::inode::state::{FileState, Inner};
 
 /// Before a grant is asked for again that nobody has given or refused.
 const GRANT_PAUSE: Duration = Duration::from_millis(500);

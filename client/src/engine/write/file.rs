@@ -10,12 +10,13 @@ use dfs_proto::{Attr, Caller, ErrorKind, Extent, SetAttr, Timestamp};
 use tokio::sync::oneshot;
 
 use crate::chunk::writer::{Owner, Piece, Stored};
+use crate::clock::now;
 use crate::deadline::{Deadline, timed_out};
-use crate::engine::client::{Client, now};
-use crate::engine::open::{FileState, Inner};
+use crate::engine::client::Client;
 use crate::engine::write::commit::Append;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::{Lane, Mark, STREAM_MIN, UPLOAD_MAX};
+use crate::inode::state::{FileState, Inner};
 
 /// How long a write waits at most so that bytes it would replace are stored, for which somebody else waits.
 const LET_THROUGH: Duration = Duration::from_secs(1);

@@ -10,11 +10,11 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::open::{FileState, Inner};
 use crate::engine::private::Busy;
 use crate::engine::write::batch::{Batch, chunk_lens};
 use crate::error::Result;
 use crate::inode::dirty::Mark;
+use crate::inode::state::{FileState, Inner};
 
 /// The client makes no other commit while this exists.
 pub(crate) struct JointCommit {

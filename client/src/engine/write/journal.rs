@@ -9,26 +9,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::msg::meta::{Op, OpReply};
-use dfs_proto::{Caller, ErrorKind, InodeId, Note, SessionId};
+use dfs_proto::{Caller, ErrorKind, InodeId, Note};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use crate::chunk::writer::{ChunkWriter, Shape};
+use crate::clock::now;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
-use crate::engine::client::{Client, now};
-use crate::engine::open::FileState;
+use crate::engine::client::Client;
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Error, Result, unexpected_answer};
-use crate::heat::Heat;
 use crate::inode::dirty::{Noting, UploadId};
+use crate::inode::state::{FileState, Journal, Keeping};
 
 /// Files with a journal at one time: each has append streams of its own.
 const JOURNALS_MAX: usize = 16;
-
-/// Syncs in a short time after which a file gets a journal: to begin and to end one costs as much as a few of them.
-const SYNCS_MIN: u32 = 4;
 
 /// Between two attempts to give a file back to everybody.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -36,24 +33,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The files with a journal.
 #[derive(Default)]
 pub(crate) struct Journals(Mutex<BTreeMap<InodeId, Arc<FileState>>>);
-
-/// What one file has of it. Held locked while a note is on its way, and while a journal begins or ends.
-pub(crate) struct Keeping {
-    journal: Option<Journal>,
-    heat: Heat,
-}
-
-impl Default for Keeping {
-    fn default() -> Keeping {
-        Keeping { journal: None, heat: Heat::new(SYNCS_MIN) }
-    }
-}
-
-struct Journal {
-    session: SessionId,
-    writer: Arc<ChunkWriter>,
-    notes: u32,
-}
 
 impl Journals {
     pub fn has(&self, inode: InodeId) -> bool {

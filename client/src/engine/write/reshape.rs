@@ -7,13 +7,14 @@ use std::sync::Arc;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind};
 
-use crate::api::file::Fallocate;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::open::{FileState, Handle};
+use crate::engine::open::Handle;
 use crate::engine::write::file::{is_outdated, require_size};
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::UPLOAD_MAX;
+use crate::inode::state::FileState;
+use crate::mode::Fallocate;
 
 /// Ranges shorter than this are copied: an extent for good costs more than writing the bytes again.
 const SHARE_MIN: u64 = 4 << 10;

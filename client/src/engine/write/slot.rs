@@ -6,14 +6,9 @@ use tokio::time::Instant;
 
 use crate::chunk::writer::{ChunkWriter, Piece, Shape};
 use crate::engine::client::Client;
-use crate::engine::open::FileState;
 use crate::error::Result;
 use crate::inode::dirty::Lane;
-
-#[derive(Default)]
-pub(crate) struct Slot {
-    writer: tokio::sync::Mutex<Option<Arc<ChunkWriter>>>,
-}
+use crate::inode::state::{FileState, Slot};
 
 impl Slot {
     /// Appends a piece to the slot's chunk, or to a new one if that takes no more. On an error it is

@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::clock::now;
 use crate::deadline::Deadline;
-use crate::engine::client::{Client, now};
+use crate::engine::client::Client;
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Error, Result, unexpected_answer};
 

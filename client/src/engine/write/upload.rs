@@ -12,9 +12,9 @@ use tracing::{debug, warn};
 use crate::chunk::writer::{ChunkWriter, Owner, Piece};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::open::{FileState, Inner};
 use crate::error::{Error, Result};
 use crate::inode::dirty::{Lane, Mark, UploadId};
+use crate::inode::state::{FileState, Inner};
 
 /// How often files with uncommitted bytes are looked at: what was there already at the last look is
 /// stored. So a crash of the client loses at most two seconds of writes that nobody flushed.

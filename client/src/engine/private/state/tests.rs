@@ -8,7 +8,7 @@ use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{RequestId, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue};
 
 use super::*;
-use crate::engine::cache::test_attr;
+use crate::inode::test_attr;
 
 const TOP: InodeId = InodeId(2);
 

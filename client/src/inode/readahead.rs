@@ -7,16 +7,11 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
-use dfs_proto::ErrorKind;
-use dfs_rpc::trace;
-use futures::FutureExt;
+use bytes::Bytes;
 use futures::future::{BoxFuture, Shared};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::chunk::read_order::{End, Turn};
-use crate::engine::client::Client;
-use crate::engine::open::FileState;
-use crate::engine::read::Front;
 use crate::error::{Error, Result};
 
 /// Bytes of a block: one stream's worth of a datanode's time, and what the kernel asks for at once.
@@ -41,6 +36,47 @@ const DOUBTS: u32 = 3;
 const SMALL: u64 = 128 << 10;
 
 pub(crate) type Reading = Shared<BoxFuture<'static, Result<Front>>>;
+
+/// The bytes of a range from its start on: all of them, or those in front of the first that cannot be read.
+#[derive(Clone, Debug)]
+pub(crate) struct Front {
+    pub bytes: Bytes,
+    /// Why there are no more.
+    pub rest: Option<Error>,
+}
+
+impl Front {
+    pub fn all(bytes: Bytes) -> Front {
+        Front { bytes, rest: None }
+    }
+
+    /// The whole range, or what is wrong with it.
+    pub fn complete(self) -> Result<Bytes> {
+        self.rest.map_or(Ok(self.bytes), Err)
+    }
+
+    /// What there is of it; an error if that is nothing.
+    pub fn some(self) -> Result<Bytes> {
+        match self.rest {
+            Some(error) if self.bytes.is_empty() => Err(error),
+            _ => Ok(self.bytes),
+        }
+    }
+
+    /// At most the first `len` bytes.
+    pub fn cut(self, len: u64) -> Front {
+        if len > self.bytes.len() as u64 { self } else { Front::all(self.bytes.slice(..len as usize)) }
+    }
+
+    /// Several that lie one behind the other, up to the first that is not complete.
+    pub fn join(fronts: Vec<Front>) -> Front {
+        let rest = fronts.iter().find_map(|front| front.rest.clone());
+        let many = fronts.iter().position(|front| front.rest.is_some()).map_or(fronts.len(), |at| at + 1);
+        let mut parts: Vec<Bytes> = fronts.into_iter().take(many).map(|front| front.bytes).collect();
+        let bytes = if parts.len() == 1 { parts.swap_remove(0) } else { Bytes::from(parts.concat()) };
+        Front { bytes, rest }
+    }
+}
 
 /// Where a handle has been reading.
 #[derive(Default, Debug)]
@@ -110,7 +146,7 @@ impl Blocks {
         !self.blocks.is_empty() && wanted.all(|index| self.blocks.contains_key(&index))
     }
 
-    fn get(&mut self, index: u64) -> Option<Reading> {
+    pub fn get(&mut self, index: u64) -> Option<Reading> {
         self.clock += 1;
         let block = self.blocks.get_mut(&index)?;
         block.used = self.clock;
@@ -128,12 +164,12 @@ impl Blocks {
     }
 
     /// For who reads the block: behind the one in front of it.
-    fn turn(&self, index: u64) -> Turn {
+    pub fn turn(&self, index: u64) -> Turn {
         let before = index.checked_sub(1).and_then(|before| self.blocks.get(&before));
         Turn::behind(before.map(|block| block.end.clone()))
     }
 
-    fn insert(&mut self, index: u64, reading: Reading, end: Arc<End>, room: OwnedSemaphorePermit) {
+    pub fn insert(&mut self, index: u64, reading: Reading, end: Arc<End>, room: OwnedSemaphorePermit) {
         if self.blocks.len() >= KEPT_MAX
             && let Some(oldest) = self.blocks.iter().min_by_key(|(_, block)| block.used).map(|(&index, _)| index)
         {
@@ -144,34 +180,9 @@ impl Blocks {
     }
 }
 
-impl Client {
-    /// The block, whose reading starts if it has not. `None` behind the end of the file, or if there is no
-    /// room to read ahead.
-    pub(super) fn block(self: &Arc<Self>, file: &Arc<FileState>, index: u64) -> Option<Reading> {
-        let mut inner = file.inner.lock();
-        if let Some(reading) = inner.blocks.get(index) {
-            return Some(reading);
-        }
-        let start = index * BLOCK;
-        let end = inner.attr.size_bytes.min(start + BLOCK);
-        if start >= end {
-            return None;
-        }
-        let room = self.reads.ahead.clone().try_acquire_many_owned((end - start) as u32).ok()?;
-        let (client, of) = (self.clone(), file.clone());
-        let turn = inner.blocks.turn(index);
-        let over = turn.end();
-        let task = tokio::spawn(trace::inherit(async move { client.read_in_turn(&of, start, end, Some(turn)).await }));
-        let stopped = |_| Err(Error::new(ErrorKind::Internal, "reading ahead was broken off"));
-        let reading = task.map(move |outcome| outcome.unwrap_or_else(stopped)).boxed().shared();
-        inner.blocks.insert(index, reading.clone(), over, room);
-        Some(reading)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+    use futures::FutureExt;
 
     use super::*;
 

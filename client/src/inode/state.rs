@@ -1,0 +1,322 @@
+//! The state of one inode, shared by all of this client's handles on it.
+
+use std::collections::VecDeque;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Weak};
+
+use dfs_proto::{Attr, Caller, ChunkId, Extent, Grant, InodeId, SessionId, Timestamp};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use crate::chunk::writer::ChunkWriter;
+use crate::heat::Heat;
+use crate::inode::dirty::{Mark, WriteState};
+use crate::inode::extent_map::ExtentMap;
+use crate::inode::readahead::Blocks;
+use crate::inode::write_errors::Failures;
+
+/// Syncs in a short time after which a file gets a journal: to begin and to end one costs as much as a few of them.
+const SYNCS_MIN: u32 = 4;
+
+/// What this client knows of one inode and has under way for it.
+pub(crate) struct FileState {
+    pub inode: InodeId,
+    pub inner: Mutex<Inner>,
+    /// Something was acknowledged, committed or failed.
+    pub progress: Notify,
+    /// Writes share it; a change of size has it alone.
+    pub resize: tokio::sync::RwLock<()>,
+    /// One append at a time.
+    pub appending: tokio::sync::Mutex<()>,
+    /// Appends that may still be committed.
+    pub appends: AtomicUsize,
+    /// The file's own chunk.
+    pub stream: Slot,
+    /// The file's journal, if it has one. Locked while a note is on its way.
+    pub keeping: tokio::sync::Mutex<Keeping>,
+}
+
+pub(crate) struct Inner {
+    /// As the namenode showed it last.
+    pub attr: Attr,
+    pub map: ExtentMap,
+    pub blocks: Blocks,
+    pub writes: WriteState,
+    /// Bytes that were lost.
+    pub failures: Failures,
+    pub handles: usize,
+    /// How often a version was seen that this client has not made, or not alone.
+    pub foreign_changes: u64,
+    /// Without a name and held for us by the namenode: to be released at the last close.
+    pub nameless: bool,
+    read: Permit,
+    write: Permit,
+    /// An uploader task runs.
+    pub uploading: bool,
+    /// A grant to commit with is being asked for.
+    pub granting: bool,
+    /// What was written up to these moments is to be committed as soon as it is acknowledged; oldest first.
+    pub commit_marks: VecDeque<Mark>,
+    /// Syncs that wait until bytes are acknowledged.
+    pub syncing: usize,
+    /// What had been written by a tick of the writeback clock, and when that was: the last one at which all that an
+    /// earlier one had found was committed. `None` if there was nothing at the last tick.
+    pub aged: Option<(Mark, Instant)>,
+    /// It has had bytes that were cut away: until its last handle is closed, a close waits for those that take their
+    /// place.
+    pub cut: bool,
+    /// In the client's list of files with uncommitted bytes.
+    pub listed: bool,
+    pub read_note: Option<ReadNote>,
+    /// The version that the file had at the namenode after the last change of this client's.
+    pub stored_version: u64,
+    /// What notes promised is to be committed as soon as it can be: the file's journal ends.
+    pub journal_ends: bool,
+    /// The journal of the last promise.
+    pub promised_by: Weak<ChunkWriter>,
+    /// Another client has the file for itself: until then it is not committed again.
+    pub commit_after: Option<Instant>,
+    /// Another client waits for the end of the journal.
+    pub recalled: bool,
+    /// The file has lost its last name, and keeps its uncommitted bytes only until its queued close is sent.
+    pub removed: bool,
+    /// The next commit waits until these chunks are synced up to these offsets.
+    pub awaits_sync: Vec<(ChunkId, u32)>,
+}
+
+/// A permission from an open: in whose name, and the namenode's proof.
+#[derive(Default)]
+struct Permit {
+    caller: Option<Caller>,
+    grant: Option<Grant>,
+    /// A proof of an open that the namenode has not heard of is on its way.
+    asked: bool,
+    /// It was proven once: a descriptor keeps its access, whatever becomes of the file's mode.
+    proven: bool,
+}
+
+impl Permit {
+    /// In whose name the file is opened again when the proof is good no longer.
+    fn successor(&self) -> Option<Caller> {
+        if self.proven { Some(Caller::ROOT) } else { self.caller.clone() }
+    }
+}
+
+impl Inner {
+    /// The attributes as this client's applications see them: with what they have written.
+    pub fn merged_attr(&self) -> Attr {
+        let mut attr = self.attr.clone();
+        attr.size_bytes = attr.size_bytes.max(self.writes.end());
+        // What replaces stored bytes is counted twice until then, but never beyond the size: programs take a file
+        // that uses less for one with holes.
+        attr.mapped_bytes = (attr.mapped_bytes + self.writes.bytes()).min(attr.size_bytes).max(attr.mapped_bytes);
+        if let Some(read_at) = self.read_at() {
+            attr.atime = attr.atime.max(read_at);
+        }
+        if let Some(mtime) = self.writes.mtime() {
+            attr.mtime = attr.mtime.max(mtime);
+            attr.ctime = attr.ctime.max(mtime);
+        }
+        attr
+    }
+
+    /// Takes newer attributes; what was cached of older content is dropped.
+    pub fn observe(&mut self, attr: &Attr) {
+        if attr.version < self.attr.version {
+            return;
+        }
+        if attr.version > self.attr.version {
+            self.foreign_changes += 1;
+            self.map.clear();
+            self.blocks.clear();
+        }
+        self.attr = attr.clone();
+    }
+
+    /// Takes the attributes after a commit of our own. The map is kept if nobody else changed the file.
+    pub fn observe_own(&mut self, attr: &Attr, extents: &[Extent]) {
+        // Read before it was committed is read before it changed; that this client has read it stays true.
+        if let Some(note) = self.read_note.as_mut().filter(|note| note.seen_ctime == self.attr.ctime) {
+            note.seen_ctime = attr.ctime;
+        }
+        if attr.version == self.attr.version + 1 {
+            self.map.overwrite(self.attr.version, attr.version, extents);
+            self.blocks.clear();
+            self.attr = attr.clone();
+        } else {
+            self.observe(attr);
+        }
+    }
+
+    /// When this client has read the file as it is.
+    pub fn read_at(&self) -> Option<Timestamp> {
+        self.read_note.filter(|note| note.seen_ctime == self.attr.ctime).map(|note| note.at)
+    }
+
+    /// The caller in whose name the client reopens the file to get a new grant.
+    pub fn reopener(&mut self, write: bool) -> Option<Caller> {
+        self.permit(write).successor()
+    }
+
+    fn permit(&mut self, write: bool) -> &mut Permit {
+        if write { &mut self.write } else { &mut self.read }
+    }
+
+    pub fn grant(&self, write: bool, session: SessionId) -> Option<Grant> {
+        let permit = if write { &self.write } else { &self.read };
+        permit.grant.clone().filter(|grant| grant.session == session)
+    }
+
+    /// Lets the client itself read the file's extents. Handles check their own mode.
+    pub fn allow_own_reads(&mut self) {
+        self.read.caller.get_or_insert(Caller::ROOT);
+    }
+
+    /// The namenode takes the grants no longer: their key has been retired.
+    pub fn drop_grants(&mut self) {
+        for permit in [&mut self.read, &mut self.write] {
+            permit.grant = None;
+            permit.asked = false;
+        }
+    }
+
+    /// Takes a grant that came later than the open which it proves.
+    pub fn prove(&mut self, grant: Grant) {
+        for (allowed, write) in [(grant.read, false), (grant.write, true)] {
+            let permit = self.permit(write);
+            if allowed && permit.caller.is_some() {
+                (permit.grant, permit.proven) = (Some(grant.clone()), true);
+            }
+        }
+    }
+
+    /// In whose names it is open without a grant, which has not been asked for: for reading, for writing. What was
+    /// written or read through a handle that is closed now is committed and told in the name of whoever had it.
+    pub fn take_unproven(&mut self) -> Vec<(Caller, bool, bool)> {
+        let mut unproven = Vec::new();
+        let is_open = self.handles > 0;
+        let (reads, writes) = (is_open || self.read_note.is_some(), is_open || !self.writes.is_empty());
+        for (permit, read, write) in [(&mut self.read, reads, false), (&mut self.write, false, writes)] {
+            if (read || write)
+                && let Some(caller) = permit.caller.clone().filter(|_| permit.grant.is_none() && !permit.asked)
+            {
+                permit.asked = true;
+                unproven.push((caller, read, write));
+            }
+        }
+        unproven
+    }
+
+    /// Where a read of `len` bytes ends: with the file at the latest.
+    pub fn end_of_read(&self, offset: u64, len: usize) -> u64 {
+        self.attr.size_bytes.max(self.writes.end()).min(offset.saturating_add(len as u64))
+    }
+
+    /// Whether all of `[start, end)` are bytes written here that are not committed.
+    pub fn has_written(&self, start: u64, end: u64) -> bool {
+        start < end
+            && matches!(&self.writes.overlay(start, end)[..], [(at, bytes)] if *at == start && bytes.len() as u64 == end - start)
+    }
+
+    /// Whether a handle was opened for reading, proven or not.
+    pub fn is_readable(&self) -> bool {
+        self.read.caller.is_some()
+    }
+
+    /// Whether a handle was opened for writing, proven or not.
+    pub fn is_writable(&self) -> bool {
+        self.write.caller.is_some()
+    }
+
+    /// Takes an open that is not proven yet. Whoever came first may have lost his permission since he closed the file;
+    /// and a proof that is on its way for him, or for an earlier open of this caller, may be refused.
+    pub fn take_unproven_open(&mut self, caller: &Caller, write: bool) {
+        let permit = self.permit(write);
+        if permit.grant.is_none() {
+            *permit = Permit { caller: Some(caller.clone()), ..Permit::default() };
+        }
+    }
+
+    pub fn take_grant(&mut self, caller: &Caller, grant: &Grant) {
+        for (allowed, write) in [(grant.read, false), (grant.write, true)] {
+            if allowed {
+                *self.permit(write) =
+                    Permit { caller: Some(caller.clone()), grant: Some(grant.clone()), asked: false, proven: true };
+            }
+        }
+    }
+}
+
+impl FileState {
+    pub fn new(attr: Attr) -> FileState {
+        FileState {
+            inode: attr.inode,
+            inner: Mutex::new(Inner {
+                map: ExtentMap::default(),
+                blocks: Blocks::default(),
+                attr,
+                writes: WriteState::default(),
+                failures: Failures::default(),
+                handles: 0,
+                foreign_changes: 0,
+                nameless: false,
+                read: Permit::default(),
+                write: Permit::default(),
+                uploading: false,
+                granting: false,
+                commit_marks: VecDeque::new(),
+                syncing: 0,
+                aged: None,
+                cut: false,
+                listed: false,
+                read_note: None,
+                stored_version: 0,
+                journal_ends: false,
+                promised_by: Weak::new(),
+                commit_after: None,
+                recalled: false,
+                removed: false,
+                awaits_sync: Vec::new(),
+            }),
+            progress: Notify::new(),
+            resize: tokio::sync::RwLock::new(()),
+            appending: tokio::sync::Mutex::new(()),
+            appends: AtomicUsize::new(0),
+            stream: Slot::default(),
+            keeping: tokio::sync::Mutex::default(),
+        }
+    }
+}
+
+/// That this client has read the file, and how it was then.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadNote {
+    /// A file with another ctime has changed since, or its times were set.
+    pub seen_ctime: Timestamp,
+    pub at: Timestamp,
+}
+
+/// A file's journal, if it has one. Locked while a record is being written, and while the journal begins or ends.
+pub(crate) struct Keeping {
+    pub journal: Option<Journal>,
+    pub heat: Heat,
+}
+
+impl Default for Keeping {
+    fn default() -> Keeping {
+        Keeping { journal: None, heat: Heat::new(SYNCS_MIN) }
+    }
+}
+
+pub(crate) struct Journal {
+    pub session: SessionId,
+    pub writer: Arc<ChunkWriter>,
+    pub notes: u32,
+}
+
+/// The open chunk that uploads of one kind go to.
+#[derive(Default)]
+pub(crate) struct Slot {
+    pub writer: tokio::sync::Mutex<Option<Arc<ChunkWriter>>>,
+}

@@ -1,0 +1,155 @@
+//! The table of inodes that this client has open or has closed recently.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use dfs_proto::{Attr, Caller, Grant, InodeId};
+use parking_lot::Mutex;
+
+use crate::inode::state::{FileState, Inner};
+use crate::mode::OpenMode;
+
+/// Files that are closed and remembered for their extent maps; when there are more all are forgotten.
+const CLOSED_MAX: usize = 1024;
+
+/// Closed files that are remembered longer, because nobody has been told yet that bytes of them were lost.
+const UNTOLD_MAX: usize = 16_384;
+
+#[derive(Default)]
+pub(crate) struct Files {
+    /// Lock order: this, then a file's `inner`.
+    table: Mutex<HashMap<InodeId, Arc<FileState>>>,
+    /// Handles that are open.
+    open: AtomicUsize,
+}
+
+impl Files {
+    pub fn get(&self, inode: InodeId) -> Option<Arc<FileState>> {
+        self.table.lock().get(&inode).cloned()
+    }
+
+    pub fn any_open(&self) -> bool {
+        self.open.load(Ordering::Relaxed) > 0
+    }
+
+    /// Every inode with a handle.
+    pub fn open_inodes(&self) -> Vec<InodeId> {
+        let table = self.table.lock();
+        table.values().filter(|file| file.inner.lock().handles > 0).map(|file| file.inode).collect()
+    }
+
+    pub fn is_open(&self, inode: InodeId) -> bool {
+        self.get(inode).is_some_and(|file| file.inner.lock().handles > 0)
+    }
+
+    /// The attributes with this client's uncommitted changes, which are noted if they are newer.
+    pub fn merge(&self, attr: Attr) -> Attr {
+        match self.get(attr.inode) {
+            Some(file) => {
+                let mut inner = file.inner.lock();
+                inner.observe(&attr);
+                // An older answer that arrives late must not show older bytes.
+                if attr.version < inner.attr.version { inner.merged_attr() } else { with_writes(attr, &inner) }
+            }
+            None => attr,
+        }
+    }
+
+    /// A handle on a file of which the namenode may not know yet: the grant comes when it does.
+    pub fn attach_unproven(&self, attr: &Attr, caller: &Caller, mode: OpenMode) -> Arc<FileState> {
+        self.attach_with(attr, |inner| {
+            for (wanted, write) in [(mode.read, false), (mode.write, true)] {
+                if wanted {
+                    inner.take_unproven_open(caller, write);
+                }
+            }
+        })
+    }
+
+    pub fn attach(&self, attr: &Attr, caller: &Caller, grant: &Grant) -> Arc<FileState> {
+        self.attach_with(attr, |inner| inner.take_grant(caller, grant))
+    }
+
+    fn attach_with(&self, attr: &Attr, permit: impl FnOnce(&mut Inner)) -> Arc<FileState> {
+        let mut table = self.table.lock();
+        let file = table.entry(attr.inode).or_insert_with(|| Arc::new(FileState::new(attr.clone()))).clone();
+        let mut inner = file.inner.lock();
+        inner.observe(attr);
+        permit(&mut inner);
+        inner.handles += 1;
+        drop(inner);
+        self.open.fetch_add(1, Ordering::Relaxed);
+        file
+    }
+
+    /// Gives a handle back. `true` if it was the file's last.
+    pub fn detach(&self, file: &Arc<FileState>) -> bool {
+        let _table = self.table.lock();
+        self.open.fetch_sub(1, Ordering::Relaxed);
+        let mut inner = file.inner.lock();
+        inner.handles -= 1;
+        if inner.handles > 0 {
+            return false;
+        }
+        inner.blocks.clear();
+        inner.cut = false;
+        true
+    }
+
+    /// Forgets a file unless somebody has it open.
+    pub fn forget(&self, inode: InodeId) {
+        let mut table = self.table.lock();
+        if table.get(&inode).is_some_and(|file| file.inner.lock().handles == 0) {
+            table.remove(&inode);
+        }
+    }
+
+    /// Forgets the closed files if there are too many.
+    pub fn sweep(&self) {
+        let mut table = self.table.lock();
+        if table.len() > self.open.load(Ordering::Relaxed) + CLOSED_MAX {
+            let mut untold = 0;
+            table.retain(|_, file| {
+                let inner = file.inner.lock();
+                untold += usize::from(inner.failures.is_untold());
+                let has_to_tell = inner.failures.is_untold() && untold <= UNTOLD_MAX;
+                inner.handles > 0 || !inner.writes.is_empty() || has_to_tell
+            });
+        }
+    }
+}
+
+fn with_writes(attr: Attr, inner: &Inner) -> Attr {
+    let merged = inner.merged_attr();
+    let Attr { size_bytes, mapped_bytes, atime, mtime, ctime, .. } = merged;
+    Attr { size_bytes, mapped_bytes, atime, mtime, ctime, ..attr }
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::ErrorKind;
+
+    use super::*;
+    use crate::error::Error;
+    use crate::inode::test_attr;
+
+    #[test]
+    fn a_closed_file_that_has_lost_bytes_is_remembered_until_somebody_is_told() {
+        let files = Files::default();
+        let error = Error::new(ErrorKind::NoSpace, "no room");
+        let (lost, told) = (InodeId(10), InodeId(11));
+        for number in 10..20 + CLOSED_MAX as u64 {
+            let file = files.attach_unproven(&test_attr(InodeId(number)), &Caller::ROOT, OpenMode::WRITE);
+            if [lost, told].contains(&file.inode) {
+                file.inner.lock().failures.note(error.clone());
+            }
+            files.detach(&file);
+        }
+        let known = |inode| files.get(inode).is_some();
+        let heard = files.get(told).unwrap().inner.lock().failures.heard();
+        files.get(told).unwrap().inner.lock().failures.tell_close(&heard).unwrap();
+        files.sweep();
+        assert!(known(lost) && !known(told) && !known(InodeId(12)));
+    }
+}
