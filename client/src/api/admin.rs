@@ -11,8 +11,8 @@ use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
 use dfs_proto::msg::pages::StatusCursor;
-use dfs_proto::{ErrorKind, InodeId, Name, NodeId, Plane, Role};
-use dfs_rpc::{Target, call};
+use dfs_proto::{ErrorKind, InodeId, Name, NodeId};
+use dfs_rpc::call;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -354,9 +354,8 @@ impl Dfs {
     /// # Errors
     /// `Unavailable` or `Timeout` if it does not answer; otherwise its refusal.
     pub async fn manage(&self, node: ReplicaAt, request: Manage) -> Result<ManageReply> {
-        let target = Target { plane: Plane::Data, role: Role::Datanode, node: node.node, addr: node.addr };
         let asked = async {
-            let connection = self.client.data.get(&target).await?;
+            let connection = self.client.datanodes.connect(&node).await?;
             call(&connection, &DataRequest::Manage(request), MANAGE).await
         };
         asked.await.map_err(Error::from)

@@ -16,9 +16,9 @@ use bytes::Bytes;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse};
 use dfs_proto::msg::meta::{ChunkLocation, ReplicaAt};
-use dfs_proto::{Capability, ChunkId, Extent, FrameHeader, NodeId, Plane, Role, WireError};
+use dfs_proto::{Capability, ChunkId, Extent, FrameHeader, NodeId, WireError};
 use dfs_rpc::cold::{self, COLD_MIN};
-use dfs_rpc::{LocalStream, RpcError, Target, buffers};
+use dfs_rpc::{LocalStream, RpcError, buffers};
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, fadvise, fstat};
@@ -389,8 +389,7 @@ impl Client {
 
     /// A connection to a datanode of this machine; `None` if it is elsewhere.
     async fn enter(&self, replica: &ReplicaAt) -> Result<Option<LocalStream>, RpcError> {
-        let target = Target { plane: Plane::Data, role: Role::Datanode, node: replica.node, addr: replica.addr };
-        let connection = self.data.get(&target).await?;
+        let connection = self.datanodes.connect(replica).await?;
         if !connection.is_local() {
             return Ok(None);
         }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, append_item};
 use dfs_proto::msg::meta::{ChunkCommit, ChunkLocation, ReplicaAt};
-use dfs_proto::{ChunkId, NodeId, Plane, Role};
-use dfs_rpc::{Connection, RecvStream, Ring, RpcError, SendStream, Target, trace};
+use dfs_proto::{ChunkId, NodeId};
+use dfs_rpc::{Connection, RecvStream, Ring, RpcError, SendStream, trace};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
@@ -186,7 +186,7 @@ impl ChunkWriter {
         let replicas = &location.replicas;
         let routes: Vec<(ReplicaAt, Vec<ReplicaAt>)> = match shape {
             Shape::Chain => {
-                let chain = client.nodes.chain(replicas, |ip| client.data.endpoint().is_own(ip));
+                let chain = client.datanodes.chain(replicas);
                 chain.split_first().map(|(&head, rest)| (head, rest.to_vec())).into_iter().collect()
             }
             Shape::FanOut => replicas.iter().map(|&replica| (replica, Vec::new())).collect(),
@@ -451,7 +451,7 @@ impl ChunkWriter {
         if had_ended {
             return self.settle(client, settled);
         }
-        client.nodes.suspect(failure.node);
+        client.datanodes.health.suspect(failure.node);
         warn!(
             chunk = %self.chunk(),
             node = %failure.node,
@@ -518,7 +518,7 @@ async fn run_lane(
     let work = async {
         let blame = |error: RpcError| LaneFailure { node: head.node, reason: error.to_string() };
         // Small writes gain nothing by one.
-        let wants_ring = writer.shape == Shape::Chain && client.data.endpoint().is_own(head.addr.ip());
+        let wants_ring = writer.shape == Shape::Chain && client.datanodes.is_local(head.addr.ip());
         let (ring, place) = wants_ring.then(|| client.writes.rings.take()).flatten().unzip();
         let started = start(&client, &writer, lane, head, chain.clone(), ring.as_ref()).await;
         let (connection, send, recv) = started.map_err(blame)?;
@@ -546,7 +546,6 @@ async fn start(
     chain: Vec<ReplicaAt>,
     ring: Option<&Arc<Ring>>,
 ) -> Result<(Connection, SendStream, RecvStream), RpcError> {
-    let target = Target { plane: Plane::Data, role: Role::Datanode, node: head.node, addr: head.addr };
     let capability = writer
         .location
         .capability
@@ -555,9 +554,9 @@ async fn start(
     let (chunk, epoch) = (writer.chunk(), writer.location.epoch);
     let prompt = writer.state.lock().append.prompt(lane) as u8;
     let request = DataRequest::Append { chunk, epoch, capability, chain, prompt };
-    let patience = if client.nodes.is_suspect(head.node) { PROGRESS_SUSPECT } else { PROGRESS };
+    let patience = if client.datanodes.health.is_suspect(head.node) { PROGRESS_SUSPECT } else { PROGRESS };
     tokio::time::timeout(patience, async {
-        let connection = client.data.get(&target).await?;
+        let connection = client.datanodes.connect(&head).await?;
         let (mut send, recv) = connection.open_bulk_with(ring).await?;
         send.send_request(&request).await?;
         Ok((connection, send, recv))
@@ -630,7 +629,7 @@ async fn receive_events(
             (false, false, _) => None,
         };
         let patience = match patience {
-            Some(patience) if client.nodes.is_suspect(head) => Some(patience.min(PROGRESS_SUSPECT)),
+            Some(patience) if client.datanodes.health.is_suspect(head) => Some(patience.min(PROGRESS_SUSPECT)),
             patience => patience,
         };
         let check = async {
@@ -647,7 +646,7 @@ async fn receive_events(
             (received, recv) = &mut event => {
                 match received {
                     // They have made the chunk and synced it: whatever they were suspected of is over.
-                    Ok(Some(AppendEvent::Ready)) => route.iter().for_each(|replica| client.nodes.trust(replica.node)),
+                    Ok(Some(AppendEvent::Ready)) => route.iter().for_each(|replica| client.datanodes.health.trust(replica.node)),
                     Ok(Some(AppendEvent::Ack { written, synced })) => writer.handle_ack(client, lane, written, synced),
                     Ok(Some(AppendEvent::Failed { node, error })) => {
                         return Err(LaneFailure { node, reason: error.to_string() });

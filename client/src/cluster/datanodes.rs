@@ -1,245 +1,49 @@
-//! What this client has seen of the datanodes lately: who is busy, who has just failed, how long reads take.
+//! The client's connections to datanodes, and what it has observed of each.
 
-use std::cmp::Reverse;
-use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher, RandomState};
+mod health;
+
 use std::net::IpAddr;
-use std::time::Duration;
 
 use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::{ChunkId, NodeId};
-use parking_lot::Mutex;
-use tokio::time::Instant;
+use dfs_proto::{ChunkId, Plane, Role};
+use dfs_rpc::{Connection, Pool, RpcError, Target};
 
-/// How long a node that failed is used only if there is no other, or until it has served again. By then the namenode
-/// knows too.
-const SUSPICION: Duration = Duration::from_secs(30);
+use health::Nodes;
 
-/// Reads that are remembered, of all nodes together: enough for a twentieth of them to mean something.
-const READS_KEPT: usize = 100;
-/// Below so many nothing is known of what is usual.
-const READS_MIN: usize = 20;
-
-/// A second node is asked when a read takes twice as long as nineteen of twenty do; but never as soon as a slight delay
-/// of the scheduler, and always when somebody begins to notice. After Dean and Barroso, "The Tail at Scale", 2013.
-const HEDGE_MIN: Duration = Duration::from_millis(20);
-const HEDGE_MAX: Duration = Duration::from_millis(500);
-
-/// So many reads more under way at one node than at another one count.
-const MUCH_BUSIER: u32 = 8;
-/// The same on this host: more than several readers of one file have under way, with what the kernel reads ahead.
-const MUCH_BUSIER_HERE: u32 = 64;
-
-#[derive(Default)]
-pub(crate) struct Nodes {
-    /// Bounded by the number of nodes there are.
-    seen: Mutex<HashMap<NodeId, Seen>>,
-    /// How long the last reads took.
-    reads: Mutex<VecDeque<Duration>>,
-    /// Which of several equal replicas of a chunk this client prefers.
-    taste: RandomState,
+/// Everything that the chunk layer needs to reach datanodes.
+pub(crate) struct Datanodes {
+    pool: Pool,
+    pub health: Nodes,
 }
 
-#[derive(Default)]
-struct Seen {
-    reading: u32,
-    failed: Option<Instant>,
-    /// Its address, and whether that is one of this host.
-    place: Option<(IpAddr, bool)>,
-}
-
-impl Seen {
-    fn is_suspect(&self) -> bool {
-        self.failed.is_some_and(|at| at.elapsed() < SUSPICION)
+impl Datanodes {
+    pub fn new(pool: Pool) -> Datanodes {
+        Datanodes { pool, health: Nodes::default() }
     }
 
-    fn is_here(&mut self, ip: IpAddr, ask: impl Fn(IpAddr) -> bool) -> bool {
-        match self.place {
-            Some((known, here)) if known == ip => here,
-            _ => self.place.insert((ip, ask(ip))).1,
-        }
-    }
-}
-
-impl Nodes {
-    pub fn suspect(&self, node: NodeId) {
-        self.seen.lock().entry(node).or_default().failed = Some(Instant::now());
+    /// The pooled connection to a datanode, opened if there is none.
+    pub async fn connect(&self, replica: &ReplicaAt) -> Result<Connection, RpcError> {
+        self.pool
+            .get(&Target { plane: Plane::Data, role: Role::Datanode, node: replica.node, addr: replica.addr })
+            .await
     }
 
-    pub fn trust(&self, node: NodeId) {
-        if let Some(seen) = self.seen.lock().get_mut(&node) {
-            seen.failed = None;
-        }
+    /// Whether the address belongs to this host.
+    pub fn is_local(&self, ip: IpAddr) -> bool {
+        self.pool.endpoint().is_own(ip)
     }
 
-    pub fn is_suspect(&self, node: NodeId) -> bool {
-        self.seen.lock().get(&node).is_some_and(Seen::is_suspect)
+    /// The order in which to ask replicas for the bytes from `start` on.
+    pub fn read_order(&self, chunk: ChunkId, start: u32, replicas: &[ReplicaAt]) -> Vec<ReplicaAt> {
+        self.health.order(chunk, start, replicas, |ip| self.is_local(ip))
     }
 
-    /// The one that failed last comes first: it is the least likely to be back.
-    pub fn suspects(&self) -> Vec<NodeId> {
-        let seen = self.seen.lock();
-        let mut suspects: Vec<_> = seen.iter().filter(|(_, seen)| seen.is_suspect()).collect();
-        suspects.sort_unstable_by_key(|&(node, seen)| (Reverse(seen.failed), *node));
-        suspects.into_iter().map(|(&node, _)| node).collect()
+    /// The order in which a write pipeline passes through the replicas.
+    pub fn chain(&self, replicas: &[ReplicaAt]) -> Vec<ReplicaAt> {
+        self.health.chain(replicas, |ip| self.is_local(ip))
     }
 
-    /// Notes how long a read took that succeeded.
-    pub fn read_took(&self, took: Duration) {
-        let mut reads = self.reads.lock();
-        if reads.len() == READS_KEPT {
-            reads.pop_front();
-        }
-        reads.push_back(took);
-    }
-
-    /// How long a read may take before another node is asked as well.
-    pub fn patience(&self) -> Duration {
-        let mut times: Vec<Duration> = self.reads.lock().iter().copied().collect();
-        if times.len() < READS_MIN {
-            return HEDGE_MAX;
-        }
-        let at = times.len() * 19 / 20;
-        let (_, slowest_usual, _) = times.select_nth_unstable(at);
-        (2 * *slowest_usual).clamp(HEDGE_MIN, HEDGE_MAX)
-    }
-
-    /// Replicas in the order in which to ask them for bytes from `start` on: not those that just failed, rather this
-    /// host's, then those that are less busy by far. Among equals it is the same one each time for a mebibyte of the
-    /// chunk, so that it is in the cache of one node and not of three, and another one for the next, so that several
-    /// work for one file. On this host it is the same one for the whole chunk: the kernel reads ahead in its file, and
-    /// would do so in each that somebody begins with.
-    ///
-    /// `is_here` says whether an address is one of this host, and is asked once for each.
-    pub fn order(
-        &self,
-        chunk: ChunkId,
-        start: u32,
-        replicas: &[ReplicaAt],
-        is_here: impl Fn(IpAddr) -> bool,
-    ) -> Vec<ReplicaAt> {
-        let mut seen = self.seen.lock();
-        let mut order = replicas.to_vec();
-        order.sort_by_cached_key(|replica| {
-            let node = seen.entry(replica.node).or_default();
-            let here = node.is_here(replica.addr.ip(), &is_here);
-            let part = if here { 0 } else { start >> 20 };
-            let busy = node.reading / if here { MUCH_BUSIER_HERE } else { MUCH_BUSIER };
-            (node.is_suspect(), !here, busy, self.taste.hash_one((chunk, part, replica.node)))
-        });
-        order
-    }
-
-    /// Replicas in the order in which a chain passes on what is written: this host's first, so that no byte crosses the
-    /// network on its way to a node from which it would come back. `is_here` as for `order`.
-    pub fn chain(&self, replicas: &[ReplicaAt], is_here: impl Fn(IpAddr) -> bool) -> Vec<ReplicaAt> {
-        let mut seen = self.seen.lock();
-        let mut chain = replicas.to_vec();
-        chain.sort_by_cached_key(|replica| !seen.entry(replica.node).or_default().is_here(replica.addr.ip(), &is_here));
-        chain
-    }
-
-    /// Counts a read for as long as the guard lives.
-    pub fn reading(&self, node: NodeId) -> Reading<'_> {
-        let mut seen = self.seen.lock();
-        seen.entry(node).or_default().reading += 1;
-        Reading { nodes: self, node }
-    }
-}
-
-pub(crate) struct Reading<'a> {
-    nodes: &'a Nodes,
-    node: NodeId,
-}
-
-impl Drop for Reading<'_> {
-    fn drop(&mut self) {
-        if let Some(seen) = self.nodes.seen.lock().get_mut(&self.node) {
-            seen.reading -= 1;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::HashSet;
-
-    use super::*;
-
-    fn at(node: u64) -> ReplicaAt {
-        ReplicaAt { node: NodeId(node), addr: ([10, 0, 0, node as u8], 1).into() }
-    }
-
-    const ELSEWHERE: fn(IpAddr) -> bool = |_| false;
-
-    #[test]
-    fn company_comes_after_twice_what_reads_usually_take() {
-        let nodes = Nodes::default();
-        let ms = Duration::from_millis;
-        (1..READS_MIN).for_each(|_| nodes.read_took(ms(1)));
-        assert_eq!(nodes.patience(), HEDGE_MAX, "too few to know");
-        nodes.read_took(ms(1));
-        assert_eq!(nodes.patience(), HEDGE_MIN);
-        (0..READS_KEPT).for_each(|_| nodes.read_took(ms(40)));
-        assert_eq!(nodes.patience(), ms(80), "those before are forgotten");
-        (0..4).for_each(|_| nodes.read_took(ms(300)));
-        assert_eq!(nodes.patience(), ms(80), "four in a hundred are no rule");
-        (0..4).for_each(|_| nodes.read_took(ms(400)));
-        assert_eq!(nodes.patience(), HEDGE_MAX);
-    }
-
-    #[tokio::test]
-    async fn a_node_that_failed_is_asked_last_and_load_is_spread() {
-        let nodes = Nodes::default();
-        let replicas = [at(1), at(2), at(3)];
-        let order = |chunk| nodes.order(ChunkId(chunk), 0, &replicas, ELSEWHERE);
-        nodes.suspect(NodeId(1));
-        assert_eq!(order(1)[2], at(1));
-        let busy: Vec<_> = (0..MUCH_BUSIER).map(|_| nodes.reading(NodeId(2))).collect();
-        assert_eq!(order(1), [at(3), at(2), at(1)]);
-        drop(busy);
-        nodes.suspect(NodeId(3));
-        assert_eq!(nodes.suspects(), [NodeId(3), NodeId(1)]);
-        assert_eq!(order(1)[0], at(2));
-        nodes.trust(NodeId(1));
-        nodes.trust(NodeId(3));
-        assert!(nodes.suspects().is_empty());
-        assert_eq!(order(1), order(1), "where all are equal");
-        let mebibyte = |number: u32| nodes.order(ChunkId(1), (number << 20) + 5, &replicas, ELSEWHERE)[0].node;
-        let firsts: HashSet<NodeId> = (0..64).map(mebibyte).collect();
-        assert_eq!(firsts.len(), 3, "each has a part of the chunk to serve");
-    }
-
-    #[test]
-    fn a_replica_on_this_host_is_read_first_and_one_of_several_to_its_end() {
-        let replicas = [at(1), at(2), at(3)];
-        let firsts = |here: &[u8]| -> HashSet<NodeId> {
-            let nodes = Nodes::default();
-            let is_here = |ip| here.iter().any(|last| ip == IpAddr::from([10, 0, 0, *last]));
-            // Each is still under way when the next begins.
-            let mut reading = Vec::new();
-            let mut first = |number: u32| {
-                let node = nodes.order(ChunkId(1), number << 20, &replicas, is_here)[0].node;
-                reading.push(nodes.reading(node));
-                node
-            };
-            (0..64).map(&mut first).collect()
-        };
-        assert_eq!(firsts(&[2]), [NodeId(2)].into());
-        let of_two = firsts(&[2, 3]);
-        assert!(of_two.len() == 1 && !of_two.contains(&NodeId(1)), "{of_two:?}");
-        assert_eq!(firsts(&[]).len(), 3);
-    }
-
-    #[test]
-    fn a_chain_begins_on_this_host_and_is_else_as_it_was_chosen() {
-        let replicas = [at(3), at(1), at(2)];
-        let chain = |here: &[u8]| {
-            let is_here = |ip| here.iter().any(|last| ip == IpAddr::from([10, 0, 0, *last]));
-            Nodes::default().chain(&replicas, is_here)
-        };
-        assert_eq!(chain(&[2]), [at(2), at(3), at(1)]);
-        assert_eq!(chain(&[]), replicas);
-        assert_eq!(chain(&[1, 2, 3]), replicas);
+    pub async fn close(&self) {
+        self.pool.endpoint().close().await;
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use crate::cluster::datanodes::Nodes;
+use crate::cluster::datanodes::Datanodes;
 use crate::cluster::leader::{ATTEMPT, Answered, CallError, Group};
 use crate::cluster::session::{Renewed, Session, Sessions, Ticket, session_lost};
 use crate::cluster::session_file::SessionFiles;
@@ -32,12 +32,10 @@ pub(crate) struct Client {
     /// Connections to namenodes. They have a UDP socket of their own, so that a small request does not
     /// queue behind bulk bytes.
     meta: Pool,
-    /// Connections to datanodes.
-    pub data: Pool,
+    pub datanodes: Arc<Datanodes>,
     pub group: Arc<Group>,
     pub sessions: Sessions,
     pub session_files: SessionFiles,
-    pub nodes: Nodes,
     pub files: Files,
     pub holding: Arc<Holding>,
     pub ahead: OpenedAhead,
@@ -61,13 +59,12 @@ impl Client {
             ));
         }
         let meta = Pool::new(Endpoint::client_on(&options.network, &tls)?);
-        let data = Pool::new(Endpoint::client_on(&options.network, &tls)?);
+        let datanodes = Arc::new(Datanodes::new(Pool::new(Endpoint::client_on(&options.network, &tls)?)));
         let namenodes = config.namenodes.iter().map(|node| (node.id, node.addr));
         let group = Arc::new(Group::new(meta.clone(), namenodes));
         let client = Arc::new(Client {
             sessions: Sessions::new(group.clone(), &options.description),
             session_files: SessionFiles::new(options.session_folder.clone(), &tls.identity()),
-            nodes: Nodes::default(),
             files: Files::default(),
             holding: Arc::default(),
             ahead: OpenedAhead::default(),
@@ -80,7 +77,7 @@ impl Client {
             config: config.clone(),
             options,
             meta,
-            data,
+            datanodes,
             group,
             stopped: CancellationToken::new(),
         });
@@ -284,7 +281,7 @@ impl Client {
     }
 
     pub async fn close_connections(&self) {
-        self.data.endpoint().close().await;
+        self.datanodes.close().await;
         self.meta.endpoint().close().await;
     }
 }

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::data::{DataRequest, FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::msg::meta::{ChunkLocation, ReplicaAt};
-use dfs_proto::{Capability, ChunkId, Epoch, ErrorKind, Extent, FrameHeader, NodeId, Plane, Role, WireError};
+use dfs_proto::{Capability, ChunkId, Epoch, ErrorKind, Extent, FrameHeader, NodeId, WireError};
 use dfs_rpc::buffers::Buffer;
-use dfs_rpc::{RecvStream, RpcError, Target};
+use dfs_rpc::{RecvStream, RpcError};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
@@ -191,12 +191,11 @@ impl Client {
             round.last = "no capability for it is known".into();
             return Err(round);
         };
-        let is_here = |ip| self.data.endpoint().is_own(ip);
-        let mut candidates = self.nodes.order(chunk, extent.chunk_offset, &location.replicas, is_here).into_iter();
+        let mut candidates = self.datanodes.read_order(chunk, extent.chunk_offset, &location.replicas).into_iter();
         let (flows, mut racing) = (AtomicBool::new(false), None);
         let mut asked = FuturesUnordered::new();
         // A replica that has not delivered everything by then gets company; the first to finish wins.
-        let (patience, started) = (self.nodes.patience(), Instant::now());
+        let (patience, started) = (self.datanodes.health.patience(), Instant::now());
         let ask = |replica| self.ask_replica(replica, chunk, extent, capability.clone(), None, &flows);
         let first = candidates.next();
         asked.extend(first.map(|replica| self.ask_replica(replica, chunk, extent, capability.clone(), turn, &flows)));
@@ -205,8 +204,8 @@ impl Client {
             tokio::select! {
                 answer = asked.next() => match answer {
                     Some((replica, Ok(bytes))) => {
-                        self.nodes.trust(replica.node);
-                        self.nodes.read_took(started.elapsed());
+                        self.datanodes.health.trust(replica.node);
+                        self.datanodes.health.read_took(started.elapsed());
                         self.report(location, &round);
                         return Ok(bytes);
                     }
@@ -248,7 +247,7 @@ impl Client {
             }
             Miss::Outdated(reason) => reason,
             Miss::Away(reason) => {
-                self.nodes.suspect(node);
+                self.datanodes.health.suspect(node);
                 reason
             }
         };
@@ -271,7 +270,7 @@ impl Client {
         turn: Option<Turn>,
         flows: &AtomicBool,
     ) -> (ReplicaAt, Result<Bytes, (Bytes, Miss)>) {
-        let _reading = self.nodes.reading(replica.node);
+        let _reading = self.datanodes.health.reading(replica.node);
         if let Some(file) = self.local_file(&replica, chunk, extent.chunk_end(), &capability).await {
             let (offset, len) = (extent.chunk_offset, extent.len);
             let read = tokio::task::spawn_blocking(move || {
@@ -302,9 +301,8 @@ impl Client {
             len: extent.len,
             capability,
         };
-        let target = Target { plane: Plane::Data, role: Role::Datanode, node: replica.node, addr: replica.addr };
         let started = within_progress(async {
-            let connection = self.data.get(&target).await?;
+            let connection = self.datanodes.connect(&replica).await?;
             let is_bulk = extent.len >= BULK_MIN;
             let (mut send, mut recv) = if is_bulk { connection.open_bulk().await? } else { connection.open().await? };
             send.send_request(&request).await?;

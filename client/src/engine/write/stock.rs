@@ -101,7 +101,7 @@ impl Client {
     /// A new chunk for `replication` copies on at least as many nodes as an acknowledgement needs. Goes on
     /// trying while there are too few.
     pub async fn new_chunk(self: &Arc<Self>, replication: u8, ahead: bool) -> Result<ChunkLocation> {
-        let suspects = self.nodes.suspects();
+        let suspects = self.datanodes.health.suspects();
         let (chunk, unfit) = self.writes.stock.take(replication, &suspects);
         self.give_back(unfit);
         let chunk = match chunk {
@@ -137,7 +137,7 @@ impl Client {
     }
 
     async fn allocate(self: &Arc<Self>, replication: u8) -> Result<ChunkLocation> {
-        let avoid = self.nodes.suspects();
+        let avoid = self.datanodes.health.suspects();
         let op = Op::AllocateChunks { count: 1, replication, avoid };
         let OpReply::Chunks(mut chunks) = self.mutate(&Caller::ROOT, op).await? else {
             return Err(unexpected_answer("AllocateChunks"));
