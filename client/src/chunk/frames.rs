@@ -23,6 +23,7 @@ pub(crate) struct Frames {
 /// Rings in use at a time: each takes memory beside the writer's budget. Who finds none left sends its bytes.
 const RINGS: usize = 8;
 
+#[derive(Clone)]
 pub(crate) struct Rings(Arc<Semaphore>);
 
 impl Default for Rings {

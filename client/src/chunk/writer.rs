@@ -1,7 +1,7 @@
 //! Drives one open chunk: a task per append stream, around the `AppendState` that decides.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,10 +16,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info, info_span, warn};
 
 use crate::chunk::append::{AppendState, PieceId, Settled};
-use crate::chunk::frames::{self, Frames};
-use crate::engine::client::Client;
-use crate::inode::dirty::UploadId;
-use crate::inode::state::FileState;
+use crate::chunk::frames::{self, Frames, Rings};
+use crate::cluster::datanodes::Datanodes;
 
 /// Bytes placed in one chunk and not acknowledged. Enough for each node of a chain to have a long write under way and
 /// the next one here; it also bounds the lanes' queues, as every piece counts for at least `PIECE_COST_MIN`.
@@ -58,12 +56,31 @@ pub(crate) enum Shape {
     FanOut,
 }
 
-/// Who is told what becomes of a piece.
+/// Receives the events of a whole chunk. The writer calls it synchronously and holds none of its own locks meanwhile.
+pub(crate) trait ChunkListener: Send + Sync {
+    /// The chunk takes no more appends. Called after the pieces that the same event acknowledged have been reported,
+    /// and before those that it failed.
+    fn ended(self: Arc<Self>, writer: &Arc<ChunkWriter>);
+
+    /// A commit that was waiting for this chunk may be able to proceed.
+    fn commit_unblocked(&self);
+}
+
+/// Receives the outcome of one piece, under the same rules as a [`ChunkListener`].
+pub(crate) trait PieceListener: Send + Sync {
+    /// Every live replica has the piece, at offset `at`. The chunk is not sealed before this call returns.
+    fn acked(self: Box<Self>, writer: &Arc<ChunkWriter>, at: u32);
+
+    /// The piece has to be written to another chunk.
+    fn failed(self: Box<Self>);
+}
+
+/// Where the outcome of a piece is reported.
 pub(crate) enum Owner {
-    File(Arc<FileState>, UploadId),
-    /// Hears where the piece is; the sender is dropped if the piece failed.
+    Listener(Box<dyn PieceListener>),
+    /// Receives the piece's position. The sender is dropped if the piece fails.
     Direct(oneshot::Sender<Stored>),
-    /// Nobody: its writer asks for a promise.
+    /// A journal record. Nothing is reported: the caller waits with `sync_note`.
     Note,
 }
 
@@ -92,6 +109,8 @@ pub(crate) struct Piece {
 pub(crate) struct ChunkWriter {
     pub location: ChunkLocation,
     pub shape: Shape,
+    /// Weak, because the listener owns the writer. The lanes keep it alive while they run.
+    listener: Weak<dyn ChunkListener>,
     state: Mutex<State>,
     /// Held while a piece is placed, hashed and queued, so that lanes get pieces in chunk order.
     order: tokio::sync::Mutex<()>,
@@ -182,11 +201,18 @@ struct LaneFailure {
 
 impl ChunkWriter {
     /// Starts the append streams of a chunk just allocated.
-    pub fn open(client: &Arc<Client>, location: ChunkLocation, shape: Shape, required: usize) -> Arc<ChunkWriter> {
+    pub fn open(
+        datanodes: &Arc<Datanodes>,
+        rings: &Rings,
+        listener: Arc<dyn ChunkListener>,
+        location: ChunkLocation,
+        shape: Shape,
+        required: usize,
+    ) -> Arc<ChunkWriter> {
         let replicas = &location.replicas;
         let routes: Vec<(ReplicaAt, Vec<ReplicaAt>)> = match shape {
             Shape::Chain => {
-                let chain = client.datanodes.chain(replicas);
+                let chain = datanodes.chain(replicas);
                 chain.split_first().map(|(&head, rest)| (head, rest.to_vec())).into_iter().collect()
             }
             Shape::FanOut => replicas.iter().map(|&replica| (replica, Vec::new())).collect(),
@@ -203,6 +229,7 @@ impl ChunkWriter {
         let writer = Arc::new(ChunkWriter {
             location,
             shape,
+            listener: Arc::downgrade(&listener),
             state: Mutex::new(State {
                 append,
                 owners: HashMap::new(),
@@ -220,7 +247,8 @@ impl ChunkWriter {
         });
         for (lane, (route, items)) in routes.into_iter().zip(queues).enumerate() {
             let span = info_span!("append", chunk = %writer.chunk(), node = %route.0.node);
-            tokio::spawn(trace::inherit(run_lane(client.clone(), writer.clone(), lane, route, items)).instrument(span));
+            let run = run_lane(datanodes.clone(), rings.clone(), listener.clone(), writer.clone(), lane, route, items);
+            tokio::spawn(trace::inherit(run).instrument(span));
         }
         writer
     }
@@ -245,8 +273,8 @@ impl ChunkWriter {
 
     /// Returns where the piece starts in the chunk.
     async fn place(&self, piece: Piece) -> Result<u32, Piece> {
-        let lens: Vec<usize> = piece.runs.iter().map(|run| run.iter().map(Bytes::len).sum()).collect();
-        let len: usize = lens.iter().sum();
+        let run_len = |run: &Vec<Bytes>| run.iter().map(Bytes::len).sum::<usize>();
+        let len: usize = piece.runs.iter().map(run_len).sum();
         let cost = len.clamp(PIECE_COST_MIN, WINDOW) as u32;
         // Closed when the chunk takes no more.
         let Ok(permit) = self.window.clone().acquire_many_owned(cost).await else {
@@ -255,7 +283,7 @@ impl ChunkWriter {
         let _order = self.order.lock().await;
         let (at, sync, others) = {
             let mut state = self.state.lock();
-            let Some((id, at)) = state.append.place(lens.iter().map(|&len| len as u32)) else {
+            let Some((id, at)) = state.append.place(piece.runs.iter().map(|run| run_len(run) as u32)) else {
                 return Err(piece);
             };
             state.last_used = Instant::now();
@@ -305,17 +333,17 @@ impl ChunkWriter {
 
     /// Whether a commit of bytes up to `end` has to wait for the disks. If so, this starts one sync for all files in the
     /// chunk, and wakes the committer after it.
-    pub fn sync_for_commit(self: &Arc<Self>, client: &Arc<Client>, end: u32) -> bool {
+    pub fn sync_for_commit(self: &Arc<Self>, stopped: &CancellationToken, end: u32) -> bool {
         let mut state = self.state.lock();
         if state.append.commit_limit() >= end || state.append.end().is_some() {
             return false;
         }
         if !std::mem::replace(&mut state.syncs_for_commit, true) {
-            let (writer, client) = (self.clone(), client.clone());
+            let (writer, stopped) = (self.clone(), stopped.clone());
             tokio::spawn(async move {
-                client.stopped.run_until_cancelled(writer.sync(writer.acked())).await;
+                stopped.run_until_cancelled(writer.sync(writer.acked())).await;
                 writer.state.lock().syncs_for_commit = false;
-                client.commit_soon();
+                writer.unblock_commit();
             });
         }
         true
@@ -424,24 +452,24 @@ impl ChunkWriter {
     }
 
     /// The namenode no longer lets this client write here: as if too few replicas were left.
-    pub fn abandon(self: &Arc<Self>, client: &Arc<Client>, reason: &str) {
+    pub fn abandon(self: &Arc<Self>, reason: &str) {
         let settled = self.state.lock().append.abandon();
         if settled.ended {
             info!(chunk = %self.chunk(), reason, "chunk abandoned");
-            self.settle(client, settled);
+            self.settle(settled);
         }
     }
 
-    fn handle_ack(self: &Arc<Self>, client: &Arc<Client>, lane: usize, written: u32, synced: u32) {
+    fn handle_ack(self: &Arc<Self>, lane: usize, written: u32, synced: u32) {
         let settled = {
             let mut state = self.state.lock();
             let settled = state.append.handle_ack(lane, written, synced);
             state.note(settled)
         };
-        self.settle(client, settled);
+        self.settle(settled);
     }
 
-    async fn handle_failure(self: &Arc<Self>, client: &Arc<Client>, lane: usize, failure: LaneFailure) {
+    async fn handle_failure(self: &Arc<Self>, datanodes: &Datanodes, lane: usize, failure: LaneFailure) {
         let (had_ended, settled) = {
             let mut state = self.state.lock();
             let had_ended = state.append.end().is_some();
@@ -449,9 +477,9 @@ impl ChunkWriter {
             (had_ended, state.note(settled))
         };
         if had_ended {
-            return self.settle(client, settled);
+            return self.settle(settled);
         }
-        client.datanodes.health.suspect(failure.node);
+        datanodes.health.suspect(failure.node);
         warn!(
             chunk = %self.chunk(),
             node = %failure.node,
@@ -464,11 +492,11 @@ impl ChunkWriter {
             let _order = self.order.lock().await;
             self.finish_lanes();
         }
-        self.settle(client, settled);
+        self.settle(settled);
     }
 
-    /// Tells the owners. No lock is held meanwhile: they have their own.
-    fn settle(self: &Arc<Self>, client: &Arc<Client>, settled: Settled) {
+    /// Reports to the listeners, with no lock held: they take their own. `untold` depends on the order of the calls.
+    fn settle(self: &Arc<Self>, settled: Settled) {
         if settled.ended {
             self.window.close();
             let append = &self.state.lock().append;
@@ -482,8 +510,8 @@ impl ChunkWriter {
         for id in settled.acked {
             let Some(placed) = self.state.lock().owners.remove(&id) else { continue };
             match placed.owner {
-                Owner::File(file, upload) => {
-                    client.upload_acked(&file, upload, self, placed.at);
+                Owner::Listener(listener) => {
+                    listener.acked(self, placed.at);
                     self.state.lock().untold -= 1;
                 }
                 // Comes back and is dropped if the receiver gave up waiting.
@@ -491,25 +519,36 @@ impl ChunkWriter {
                 Owner::Note => self.state.lock().untold -= 1,
             }
         }
-        if settled.ended {
-            client.chunk_ended(self);
+        if settled.ended
+            && let Some(listener) = self.listener.upgrade()
+        {
+            listener.ended(self);
         }
         for id in settled.failed {
             let Some(placed) = self.state.lock().owners.remove(&id) else { continue };
             match placed.owner {
-                Owner::File(file, upload) => client.upload_failed(&file, upload),
+                Owner::Listener(listener) => listener.failed(),
                 Owner::Direct(_) | Owner::Note => {}
             }
         }
         if std::mem::take(&mut self.state.lock().commit_waits) {
-            client.commit_soon();
+            self.unblock_commit();
         }
         self.progress.notify_waiters();
     }
+
+    fn unblock_commit(&self) {
+        if let Some(listener) = self.listener.upgrade() {
+            listener.commit_unblocked();
+        }
+    }
 }
 
+/// Runs one append stream to its end. Holding `_listener` keeps it alive until every piece has been reported.
 async fn run_lane(
-    client: Arc<Client>,
+    datanodes: Arc<Datanodes>,
+    rings: Rings,
+    _listener: Arc<dyn ChunkListener>,
     writer: Arc<ChunkWriter>,
     lane: usize,
     (head, chain): (ReplicaAt, Vec<ReplicaAt>),
@@ -518,28 +557,28 @@ async fn run_lane(
     let work = async {
         let blame = |error: RpcError| LaneFailure { node: head.node, reason: error.to_string() };
         // Small writes gain nothing by one.
-        let wants_ring = writer.shape == Shape::Chain && client.datanodes.is_local(head.addr.ip());
-        let (ring, place) = wants_ring.then(|| client.writes.rings.take()).flatten().unzip();
-        let started = start(&client, &writer, lane, head, chain.clone(), ring.as_ref()).await;
+        let wants_ring = writer.shape == Shape::Chain && datanodes.is_local(head.addr.ip());
+        let (ring, place) = wants_ring.then(|| rings.take()).flatten().unzip();
+        let started = start(&datanodes, &writer, lane, head, chain.clone(), ring.as_ref()).await;
         let (connection, send, recv) = started.map_err(blame)?;
         // A stream that came in another way leaves its place to others.
         let _place = place.filter(|_| send.ring().is_some());
         let sending = async { send_items(&writer, lane, send, items).await.map_err(blame) };
         let route: Vec<ReplicaAt> = std::iter::once(head).chain(chain).collect();
-        let receiving = receive_events(&client, &writer, lane, &route, &connection, recv);
+        let receiving = receive_events(&datanodes, &writer, lane, &route, &connection, recv);
         tokio::try_join!(sending, receiving).map(|_| ())
     };
     tokio::select! {
         () = writer.stop.cancelled() => debug!("append stream given up"),
         outcome = work => match outcome {
             Ok(()) => debug!("append stream finished"),
-            Err(failure) => writer.handle_failure(&client, lane, failure).await,
+            Err(failure) => writer.handle_failure(&datanodes, lane, failure).await,
         }
     }
 }
 
 async fn start(
-    client: &Client,
+    datanodes: &Datanodes,
     writer: &ChunkWriter,
     lane: usize,
     head: ReplicaAt,
@@ -554,9 +593,9 @@ async fn start(
     let (chunk, epoch) = (writer.chunk(), writer.location.epoch);
     let prompt = writer.state.lock().append.prompt(lane) as u8;
     let request = DataRequest::Append { chunk, epoch, capability, chain, prompt };
-    let patience = if client.datanodes.health.is_suspect(head.node) { PROGRESS_SUSPECT } else { PROGRESS };
+    let patience = if datanodes.health.is_suspect(head.node) { PROGRESS_SUSPECT } else { PROGRESS };
     tokio::time::timeout(patience, async {
-        let connection = client.datanodes.connect(&head).await?;
+        let connection = datanodes.connect(&head).await?;
         let (mut send, recv) = connection.open_bulk_with(ring).await?;
         send.send_request(&request).await?;
         Ok((connection, send, recv))
@@ -608,7 +647,7 @@ async fn send_items(
 }
 
 async fn receive_events(
-    client: &Arc<Client>,
+    datanodes: &Datanodes,
     writer: &Arc<ChunkWriter>,
     lane: usize,
     route: &[ReplicaAt],
@@ -629,7 +668,7 @@ async fn receive_events(
             (false, false, _) => None,
         };
         let patience = match patience {
-            Some(patience) if client.datanodes.health.is_suspect(head) => Some(patience.min(PROGRESS_SUSPECT)),
+            Some(patience) if datanodes.health.is_suspect(head) => Some(patience.min(PROGRESS_SUSPECT)),
             patience => patience,
         };
         let check = async {
@@ -646,8 +685,8 @@ async fn receive_events(
             (received, recv) = &mut event => {
                 match received {
                     // They have made the chunk and synced it: whatever they were suspected of is over.
-                    Ok(Some(AppendEvent::Ready)) => route.iter().for_each(|replica| client.datanodes.health.trust(replica.node)),
-                    Ok(Some(AppendEvent::Ack { written, synced })) => writer.handle_ack(client, lane, written, synced),
+                    Ok(Some(AppendEvent::Ready)) => route.iter().for_each(|replica| datanodes.health.trust(replica.node)),
+                    Ok(Some(AppendEvent::Ack { written, synced })) => writer.handle_ack(lane, written, synced),
                     Ok(Some(AppendEvent::Failed { node, error })) => {
                         return Err(LaneFailure { node, reason: error.to_string() });
                     }

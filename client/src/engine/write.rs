@@ -12,6 +12,7 @@ mod failing;
 pub(crate) mod file;
 pub(crate) mod joint;
 pub(crate) mod journal;
+mod listeners;
 mod reshape;
 mod slot;
 mod stock;

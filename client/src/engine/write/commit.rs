@@ -281,7 +281,7 @@ impl Client {
             inner.awaits_sync = inner.writes.acked_ends().into_iter().collect();
         }
         let waits = |&(chunk, end): &(ChunkId, u32)| {
-            self.writes.writer(chunk).is_some_and(|writer| writer.sync_for_commit(self, end))
+            self.writes.writer(chunk).is_some_and(|writer| writer.sync_for_commit(&self.stopped, end))
         };
         inner.awaits_sync.retain(waits);
         !inner.awaits_sync.is_empty()
@@ -480,7 +480,7 @@ impl Client {
         if stale || error.kind == ErrorKind::SessionExpired {
             for (chunk, writer) in batch.used {
                 self.writes.writers.lock().remove(&chunk);
-                writer.abandon(self, &error.message);
+                writer.abandon(&error.message);
             }
         }
         // If the namenode does not seal them for us it does so with the session.

@@ -151,8 +151,7 @@ impl Client {
         file.inner.lock().recalled = false;
         self.writes.journals.0.lock().insert(file.inode, file.clone());
         // Its nodes make it meanwhile.
-        let writer = ChunkWriter::open(self, location.clone(), Shape::FanOut, required);
-        self.writes.writers.lock().insert(writer.chunk(), writer.clone());
+        let writer = self.start_writer(location.clone(), Shape::FanOut, required);
         let begun = self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await;
         let attr = match begun {
             Ok(OpReply::Attr(attr)) => attr,

@@ -73,8 +73,6 @@ impl Client {
             Lane::Pack => Shape::FanOut,
         };
         self.reads.remember(location.clone());
-        let writer = ChunkWriter::open(self, location, shape, required);
-        self.writes.writers.lock().insert(writer.chunk(), writer.clone());
-        Ok(writer)
+        Ok(self.start_writer(location, shape, required))
     }
 }

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use crate::chunk::writer::{ChunkWriter, Owner, Piece};
+use crate::chunk::writer::Piece;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::error::{Error, Result};
@@ -185,7 +185,7 @@ impl Client {
                     }
                 }
             };
-            let owner = Owner::File(file.clone(), upload.id);
+            let owner = self.upload_owner(file, upload.id);
             let piece = Piece { owner, runs: upload.runs, sync };
             let appended = match upload.lane {
                 Lane::Stream => file.stream.append(self, upload.lane, replication, piece).await,
@@ -215,41 +215,6 @@ impl Client {
         }
     }
 
-    pub fn upload_acked(self: &Arc<Self>, file: &Arc<FileState>, upload: UploadId, writer: &Arc<ChunkWriter>, at: u32) {
-        self.writes.uploads_acked.fetch_add(1, Ordering::Relaxed);
-        let commit = {
-            let mut inner = file.inner.lock();
-            inner.writes.handle_ack(upload, writer.chunk(), at);
-            if writer.strands_bytes() {
-                inner.writes.handle_lost(writer.chunk());
-            }
-            inner.wants_commit()
-        };
-        if commit {
-            self.writes.committer.kick();
-        }
-        file.progress.notify_waiters();
-        self.kick_uploader(file);
-    }
-
-    pub fn upload_failed(self: &Arc<Self>, file: &Arc<FileState>, upload: UploadId) {
-        file.inner.lock().writes.handle_failure(upload);
-        self.kick_uploader(file);
-    }
-
-    /// A chunk takes no more appends: it is sealed by the next commit, and what it lost is sent again.
-    pub fn chunk_ended(self: &Arc<Self>, writer: &Arc<ChunkWriter>) {
-        let took = !writer.is_lost() || writer.acked() > 0;
-        self.writes.failing.lock().ended(took, Instant::now());
-        if writer.strands_bytes() {
-            for file in self.writes.dirty_files() {
-                file.inner.lock().writes.handle_lost(writer.chunk());
-                self.kick_uploader(&file);
-            }
-        }
-        self.writes.committer.kick();
-    }
-
     /// Everything under way is given up: the session that it belongs to is over.
     pub fn abandon_writes(self: &Arc<Self>, error: &Error) {
         let writers: Vec<_> = self.writes.writers.lock().drain().map(|(_, writer)| writer).collect();
@@ -261,7 +226,7 @@ impl Client {
             if left { self.discard(&file) } else { self.fail_file(&file, error) }
         }
         for writer in writers {
-            writer.abandon(self, &error.message);
+            writer.abandon(&error.message);
         }
     }
 
