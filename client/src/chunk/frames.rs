@@ -11,7 +11,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::debug;
 
 use crate::chunk::append::frame_bounds;
-use crate::chunk::writer::WINDOW;
+
+/// The most unacknowledged bytes in one chunk. Enough for each node of a chain to have a long write in progress while
+/// the client prepares the next.
+pub(crate) const WINDOW: usize = 16 << 20;
 
 /// Frames that follow each other, with their bytes.
 pub(crate) struct Frames {

@@ -1,0 +1,303 @@
+//! One append stream of a chunk: sends the queued frames, receives acknowledgements, and detects a stalled datanode.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_proto::NodeId;
+use dfs_proto::msg::data::{AppendEvent, DataRequest, append_item};
+use dfs_proto::msg::meta::ReplicaAt;
+use dfs_rpc::{Connection, RecvStream, Ring, RpcError, SendStream};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::{ChunkListener, ChunkWriter, Shape};
+use crate::chunk::frames::{self, Frames, Rings};
+use crate::cluster::datanodes::Datanodes;
+
+/// A lane that owes bytes and shows no progress for so long has failed. A chain gets more for each of
+/// its nodes, as its nodes do, so that the one nearest to the trouble speaks up first and names it.
+const PROGRESS: Duration = Duration::from_secs(5);
+const PROGRESS_HOP: Duration = Duration::from_secs(1);
+
+/// A lane that owes only a sync gets longer: a busy disk takes its time.
+const PROGRESS_SYNC: Duration = Duration::from_secs(30);
+
+/// How long a journal's notes wait for each other on their way to a node that is not asked to sync. Together they cost both
+/// ends hardly more than one does.
+const TRAIL: Duration = Duration::from_millis(10);
+
+/// A lane of a node that has just failed another lane gets no more than this, for bytes or a sync.
+const PROGRESS_SUSPECT: Duration = Duration::from_secs(3);
+
+/// How often a waiting lane looks whether its node has come under suspicion, and whether it is heard at all.
+const CHECK: Duration = Duration::from_millis(500);
+
+/// A node that owes something and is not heard at so many checks in a row is gone: who lives says something once a
+/// second, and may be late by as much again. Its connection would notice later. Checks are counted, and not time,
+/// because this process may have stood still itself.
+const SILENT_CHECKS: u32 = 4;
+
+pub(super) struct LaneHandle {
+    /// Unbounded as a type; `WINDOW` bounds what is in it.
+    pub queue: mpsc::UnboundedSender<LaneItem>,
+    /// The lane owes something from here on.
+    pub owing: Notify,
+    /// What is in the queue is not to wait for more.
+    pub hurry: Notify,
+}
+
+impl LaneHandle {
+    /// A lane that has ended does not hear it, and its pieces have been settled.
+    pub fn send(&self, item: LaneItem) {
+        let may_wait = item.may_wait();
+        let _ = self.queue.send(item);
+        self.owing.notify_one();
+        if !may_wait {
+            self.hurry.notify_one();
+        }
+    }
+}
+
+const SYNC: Bytes = Bytes::from_static(&[append_item::SYNC]);
+
+pub(super) enum LaneItem {
+    Frames(Arc<Frames>, Urgency),
+    Sync,
+    Finish,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// With a sync behind them.
+    Synced,
+    Now,
+    /// After `TRAIL`, or with the next item that cannot wait.
+    Trailing,
+}
+
+impl LaneItem {
+    fn may_wait(&self) -> bool {
+        matches!(self, LaneItem::Frames(_, Urgency::Trailing))
+    }
+}
+
+/// Why a lane ended, and whose fault it is.
+pub(super) struct LaneFailure {
+    pub node: NodeId,
+    pub reason: String,
+}
+
+/// Runs one append stream to its end. Holding `_listener` keeps it alive until every piece has been reported.
+pub(super) async fn run_lane(
+    datanodes: Arc<Datanodes>,
+    rings: Rings,
+    _listener: Arc<dyn ChunkListener>,
+    writer: Arc<ChunkWriter>,
+    lane: usize,
+    (head, chain): (ReplicaAt, Vec<ReplicaAt>),
+    items: mpsc::UnboundedReceiver<LaneItem>,
+) {
+    let work = async {
+        let blame = |error: RpcError| LaneFailure { node: head.node, reason: error.to_string() };
+        // Small writes gain nothing by one.
+        let wants_ring = writer.shape == Shape::Chain && datanodes.is_local(head.addr.ip());
+        let (ring, place) = wants_ring.then(|| rings.take()).flatten().unzip();
+        let started = start(&datanodes, &writer, lane, head, chain.clone(), ring.as_ref()).await;
+        let (connection, send, recv) = started.map_err(blame)?;
+        // A stream that came in another way leaves its place to others.
+        let _place = place.filter(|_| send.ring().is_some());
+        let sending = async { send_items(&writer, lane, send, items).await.map_err(blame) };
+        let route: Vec<ReplicaAt> = std::iter::once(head).chain(chain).collect();
+        let receiving = receive_events(&datanodes, &writer, lane, &route, &connection, recv);
+        tokio::try_join!(sending, receiving).map(|_| ())
+    };
+    tokio::select! {
+        () = writer.stop.cancelled() => debug!("append stream given up"),
+        outcome = work => match outcome {
+            Ok(()) => debug!("append stream finished"),
+            Err(failure) => writer.handle_failure(&datanodes, lane, failure).await,
+        }
+    }
+}
+
+async fn start(
+    datanodes: &Datanodes,
+    writer: &ChunkWriter,
+    lane: usize,
+    head: ReplicaAt,
+    chain: Vec<ReplicaAt>,
+    ring: Option<&Arc<Ring>>,
+) -> Result<(Connection, SendStream, RecvStream), RpcError> {
+    let capability = writer
+        .location
+        .capability
+        .clone()
+        .ok_or_else(|| RpcError::Malformed("the namenode sent no append capability".into()))?;
+    let (chunk, epoch) = (writer.chunk(), writer.location.epoch);
+    let prompt = writer.state.lock().append.prompt(lane) as u8;
+    let request = DataRequest::Append { chunk, epoch, capability, chain, prompt };
+    let patience = if datanodes.health.is_suspect(head.node) { PROGRESS_SUSPECT } else { PROGRESS };
+    tokio::time::timeout(patience, async {
+        let connection = datanodes.connect(&head).await?;
+        let (mut send, recv) = connection.open_bulk_with(ring).await?;
+        send.send_request(&request).await?;
+        Ok((connection, send, recv))
+    })
+    .await
+    .unwrap_or(Err(RpcError::Timeout(patience.as_millis())))
+}
+
+/// Whether the node keeps up is watched where its acknowledgements arrive.
+async fn send_items(
+    writer: &ChunkWriter,
+    lane: usize,
+    mut send: SendStream,
+    mut items: mpsc::UnboundedReceiver<LaneItem>,
+) -> Result<(), RpcError> {
+    let mut parts = Vec::new();
+    while let Some(first) = items.recv().await {
+        // What has waited for each other goes in one piece.
+        let mut others = 0;
+        if first.may_wait() {
+            let _ = tokio::time::timeout(TRAIL, writer.lanes[lane].hurry.notified()).await;
+            others = items.len();
+        }
+        let mut finished = false;
+        for item in std::iter::once(first).chain(std::iter::from_fn(|| items.try_recv().ok()).take(others)) {
+            match item {
+                LaneItem::Frames(frames, urgency) => {
+                    let written = writer.state.lock().append.written(lane);
+                    let announced = send.ring().and_then(|ring| frames::leave(ring, &frames, written));
+                    parts.extend(announced.unwrap_or_else(|| frames::items(&frames)));
+                    // In one go with the bytes: a node that finds both writes and syncs without a wait in between.
+                    parts.extend((urgency == Urgency::Synced).then_some(SYNC));
+                }
+                LaneItem::Sync => parts.push(SYNC),
+                LaneItem::Finish => {
+                    finished = true;
+                    break;
+                }
+            }
+        }
+        send.send_raw_all(&mut parts).await?;
+        parts.clear();
+        if finished {
+            send.finish();
+            break;
+        }
+    }
+    Ok(())
+}
+
+async fn receive_events(
+    datanodes: &Datanodes,
+    writer: &Arc<ChunkWriter>,
+    lane: usize,
+    route: &[ReplicaAt],
+    connection: &Connection,
+    recv: RecvStream,
+) -> Result<(), LaneFailure> {
+    let head = route[0].node;
+    let mut last_progress = Instant::now();
+    let mut silence = Silence::default();
+    let mut next_check = last_progress + CHECK;
+    let mut event = Box::pin(next_event(recv));
+    loop {
+        let (owes_bytes, owes_sync) = writer.state.lock().append.owes(lane);
+        let patience = match (owes_bytes, owes_sync, writer.shape) {
+            (true, _, Shape::FanOut) => Some(PROGRESS),
+            (true, _, Shape::Chain) => Some(PROGRESS + PROGRESS_HOP * writer.location.replicas.len() as u32),
+            (false, true, _) => Some(PROGRESS_SYNC),
+            (false, false, _) => None,
+        };
+        let patience = match patience {
+            Some(patience) if datanodes.health.is_suspect(head) => Some(patience.min(PROGRESS_SUSPECT)),
+            patience => patience,
+        };
+        let check = async {
+            match patience {
+                Some(patience) => {
+                    let too_late = last_progress + patience;
+                    tokio::time::sleep_until(too_late.min(next_check)).await;
+                    Instant::now() >= too_late
+                }
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            (received, recv) = &mut event => {
+                match received {
+                    // They have made the chunk and synced it: whatever they were suspected of is over.
+                    Ok(Some(AppendEvent::Ready)) => route.iter().for_each(|replica| datanodes.health.trust(replica.node)),
+                    Ok(Some(AppendEvent::Ack { written, synced })) => writer.handle_ack(lane, written, synced),
+                    Ok(Some(AppendEvent::Failed { node, error })) => {
+                        return Err(LaneFailure { node, reason: error.to_string() });
+                    }
+                    Ok(None) if writer.state.lock().append.is_over(lane) => return Ok(()),
+                    Ok(None) => {
+                        return Err(LaneFailure { node: head, reason: "append stream ended early".into() });
+                    }
+                    Err(error) => return Err(LaneFailure { node: head, reason: error.to_string() }),
+                }
+                last_progress = Instant::now();
+                // Within a machine it did not come by the connection.
+                silence = Silence::default();
+                event = Box::pin(next_event(recv));
+            }
+            // The clock starts when the lane begins to owe something.
+            () = writer.lanes[lane].owing.notified() => if patience.is_none() {
+                last_progress = Instant::now();
+                silence = Silence::default();
+                next_check = last_progress + CHECK;
+            },
+            too_late = check => {
+                if too_late {
+                    // In a chain, the first node would have named another one by now.
+                    return Err(LaneFailure { node: head, reason: "no progress within the deadline".into() });
+                }
+                next_check = Instant::now() + CHECK;
+                if silence.lasts(connection.received()) {
+                    // So that nobody else waits for it.
+                    connection.close();
+                    return Err(LaneFailure { node: head, reason: "not heard any more".into() });
+                }
+            }
+        }
+    }
+}
+
+/// Checks at which nothing new had been received.
+#[derive(Default)]
+struct Silence {
+    received: u64,
+    checks: u32,
+}
+
+impl Silence {
+    fn lasts(&mut self, received: u64) -> bool {
+        self.checks = if received == self.received { self.checks + 1 } else { 0 };
+        self.received = received;
+        self.checks >= SILENT_CHECKS
+    }
+}
+
+/// The next event together with the stream: receiving cannot be broken off and taken up again.
+async fn next_event(mut recv: RecvStream) -> (Result<Option<AppendEvent>, RpcError>, RecvStream) {
+    (recv.recv_optional().await, recv)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_gone_when_it_was_not_heard_at_four_checks_in_a_row() {
+        let mut silence = Silence::default();
+        let heard = [7, 7, 7, 7, 8, 8, 8, 8, 8, 9];
+        let gone = heard.map(|received| silence.lasts(received));
+        assert_eq!(gone.iter().position(|gone| *gone), Some(8));
+        assert!(!gone[9], "it has been heard");
+    }
+}
