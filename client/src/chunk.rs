@@ -1,8 +1,9 @@
 //! Reads and writes of one chunk.
 
 pub(crate) mod append;
-pub(crate) mod busy_poll;
+mod busy_poll;
 pub(crate) mod frames;
 pub(crate) mod read_order;
+pub(crate) mod reader;
 pub(crate) mod short_circuit;
 pub(crate) mod writer;

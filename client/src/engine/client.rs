@@ -4,12 +4,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
-use dfs_proto::{Caller, ErrorKind, NodeId, SessionId};
+use dfs_proto::{Caller, ErrorKind, SessionId};
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use crate::chunk::reader::Reader;
 use crate::cluster::datanodes::Datanodes;
 use crate::cluster::leader::{ATTEMPT, Answered, CallError, Group};
 use crate::cluster::session::{Renewed, Session, Sessions, Ticket, session_lost};
@@ -70,7 +71,7 @@ impl Client {
             ahead: OpenedAhead::default(),
             locks: Books::default(),
             writes: Writes::new(&options),
-            reads: Reads::new(&options),
+            reads: Reads::new(&options, Reader::new(datanodes.clone(), group.clone())),
             watch: Arc::new(Watch::new()),
             // Without the stream on which they are told nobody could ask for a directory.
             private: Private::new(options.write_behind && options.remember),
@@ -86,7 +87,7 @@ impl Client {
         client.start_watching();
         client.start_sending_names();
         client.start_telling();
-        client.start_closing_local_files();
+        client.reads.reader.local.start_closing_idle(client.stopped.clone());
         Ok(client)
     }
 
@@ -263,23 +264,6 @@ impl Client {
         }
     }
 
-    /// Tells the namenode of a bad replica, in the background.
-    pub fn report_bad(
-        self: &Arc<Self>,
-        chunk: dfs_proto::ChunkId,
-        epoch: dfs_proto::Epoch,
-        node: NodeId,
-        reason: String,
-    ) {
-        let client = self.clone();
-        tokio::spawn(async move {
-            let request = MetaRequest::ReportBad { chunk, epoch, node, reason };
-            if let Err(failed) = client.group.call(&request, ATTEMPT, Deadline::after(REPORT)).await {
-                debug!(%chunk, %node, error = %failed.error, "bad replica not reported");
-            }
-        });
-    }
-
     pub async fn close_connections(&self) {
         self.datanodes.close().await;
         self.meta.endpoint().close().await;
@@ -300,9 +284,6 @@ const TOO_FEW_PAUSE: Duration = Duration::from_millis(500);
 /// After so long a request that may have been carried out was, or never will be: its entry has been committed or written
 /// over by a new leader. If nobody led for all that time, a chunk may stay open until the session ends.
 const DECIDED: Duration = Duration::from_secs(30);
-
-/// A report that does not get through is no loss: the next reader reports again.
-const REPORT: Duration = Duration::from_secs(10);
 
 /// So much later than it should a lease is renewed at most after the machine was suspended.
 const LATE: Duration = Duration::from_millis(500);

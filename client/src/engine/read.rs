@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::chunk::read_order::Turn;
-use crate::chunk::short_circuit::Local;
+use crate::chunk::reader::Reader;
 use crate::config::Options;
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
@@ -48,27 +48,23 @@ pub(crate) struct Reads {
     /// Where chunks end whose end was cut off, as the namenode has said: what a file has behind that is lost. An end
     /// never comes back, so nothing here is ever out of date in a way that matters.
     ends: Mutex<HashMap<ChunkId, u32>>,
-    pub local: Local,
+    pub reader: Reader,
     neighbours: Mutex<Neighbours>,
     /// Bytes that may be read ahead.
     ahead: Arc<Semaphore>,
-    /// Of the reads that are slow although their bytes keep coming, one at a time asks another replica as well. Where all are so
-    /// it is this machine's link, which would else have to carry everything three times.
-    racing: Semaphore,
     /// Files whose atime the namenode is to be told. Taken while a file's `inner` is held, never the other way round.
     noted: Mutex<HashMap<InodeId, Arc<FileState>>>,
     telling: AtomicBool,
 }
 
 impl Reads {
-    pub fn new(options: &Options) -> Reads {
+    pub fn new(options: &Options, reader: Reader) -> Reads {
         Reads {
             locations: Mutex::default(),
             ends: Mutex::default(),
-            local: Local::default(),
+            reader,
             neighbours: Mutex::default(),
             ahead: Arc::new(Semaphore::new(options.readahead_max_bytes.min(Semaphore::MAX_PERMITS))),
-            racing: Semaphore::new(1),
             noted: Mutex::default(),
             telling: AtomicBool::new(false),
         }
@@ -296,9 +292,4 @@ impl Client {
             tokio::time::sleep(deadline.cap(PAUSE)).await;
         }
     }
-}
-
-/// Kinds that say "ask the namenode again", not "this replica is bad".
-fn is_outdated(kind: ErrorKind) -> bool {
-    matches!(kind, ErrorKind::CapabilityExpired | ErrorKind::StaleEpoch | ErrorKind::Forbidden)
 }

@@ -55,7 +55,7 @@ pub(crate) struct Writes {
     uploads_acked: AtomicU64,
     failing: Mutex<Failing>,
     committer: Committer,
-    pub rings: Rings,
+    rings: Rings,
     pub journals: Journals,
 }
 

@@ -81,14 +81,15 @@ impl Client {
         let end = (start + STRETCH).min(location.len).min(self.reads.end_of(extent.chunk).unwrap_or(u32::MAX));
         let is_small = file.inner.lock().attr.size_bytes <= FILE_MAX;
         // In a file of this machine the kernel reads ahead.
-        if !is_small || extent.chunk_end() > end || self.reads.local.has(location) {
+        if !is_small || extent.chunk_end() > end || self.reads.reader.local.has(location) {
             return None;
         }
         let fetched = self.reads.neighbours.lock().note(extent.chunk, extent.chunk_offset, Instant::now())?;
         let stretch = Extent { chunk_offset: start, len: end - start, ..*extent };
         let deadline = Deadline::after(deadline.cap(PATIENCE));
-        let fetch =
-            || async { Box::pin(self.fetch_from_any(location, &stretch, deadline, None)).await.unwrap_or_default() };
+        let fetch = || async {
+            Box::pin(self.reads.reader.fetch_from_any(location, &stretch, deadline, None)).await.unwrap_or_default()
+        };
         let wanted = (extent.chunk_offset - start) as usize..(extent.chunk_end() - start) as usize;
         // A copy: who keeps it is not to keep the whole stretch.
         fetched.get_or_init(fetch).await.get(wanted).map(Bytes::copy_from_slice)

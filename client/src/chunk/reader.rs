@@ -1,0 +1,315 @@
+//! Reads a range of one chunk from its replicas, and verifies every frame.
+//!
+//! The reader prefers a local replica, hedges a slow read with a second replica, and reports bad replicas to the
+//! leader. Retrying with new replica locations is left to the caller.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_proto::limits::FRAME_MAX;
+use dfs_proto::msg::data::{DataRequest, FRAME_HEADER_LEN, ReadReply};
+use dfs_proto::msg::meta::{ChunkLocation, MetaRequest, ReplicaAt};
+use dfs_proto::{Capability, ChunkId, Epoch, ErrorKind, Extent, FrameHeader, NodeId, WireError};
+use dfs_rpc::buffers::Buffer;
+use dfs_rpc::{RecvStream, RpcError};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tracing::{debug, warn};
+
+use crate::chunk::read_order::Turn;
+use crate::chunk::short_circuit::Local;
+use crate::cluster::datanodes::Datanodes;
+use crate::cluster::leader::{ATTEMPT, Group};
+use crate::deadline::Deadline;
+
+/// A replica that delivers nothing for so long is given up.
+const PROGRESS: Duration = Duration::from_secs(5);
+
+/// Smaller reads gain nothing from another way than QUIC.
+const BULK_MIN: u32 = 256 << 10;
+
+/// The deadline for reporting a bad replica. If the report is lost, the next reader sends another.
+const REPORT: Duration = Duration::from_secs(10);
+
+/// Why one replica did not deliver.
+#[derive(Debug)]
+enum Miss {
+    /// It is missing there, short, or its bytes are wrong.
+    Bad(String),
+    /// The location or the capability is out of date.
+    Outdated(String),
+    /// The node did not answer, or not now.
+    Away(String),
+}
+
+impl From<RpcError> for Miss {
+    fn from(error: RpcError) -> Miss {
+        match error {
+            RpcError::Refused(WireError { kind: ErrorKind::BadReplica | ErrorKind::Corrupt, message, .. }) => {
+                Miss::Bad(message)
+            }
+            RpcError::Refused(error) if is_outdated(error.kind) => Miss::Outdated(error.message),
+            RpcError::Malformed(message) => Miss::Bad(message),
+            other => Miss::Away(other.to_string()),
+        }
+    }
+}
+
+/// A round over all replicas in which none delivered everything.
+pub(crate) struct Round {
+    pub all_bad: bool,
+    pub outdated: bool,
+    /// The deadline came before all had answered.
+    pub cut_short: bool,
+    pub last: String,
+    /// The most that one of them delivered, verified.
+    pub front: Bytes,
+    /// Who had what wrong with it.
+    bad: Vec<(NodeId, String)>,
+}
+
+pub(crate) struct Reader {
+    datanodes: Arc<Datanodes>,
+    group: Arc<Group>,
+    pub local: Local,
+    /// Only one read at a time is hedged while its bytes are still arriving. If all reads are that slow, the bottleneck
+    /// is this machine's link, and hedging them all would triple its load.
+    racing: Semaphore,
+}
+
+impl Reader {
+    pub fn new(datanodes: Arc<Datanodes>, group: Arc<Group>) -> Reader {
+        Reader { datanodes, group, local: Local::default(), racing: Semaphore::new(1) }
+    }
+
+    /// Reads the extent from the first replica that delivers all of it, asking each at most once.
+    pub async fn fetch_from_any(
+        &self,
+        location: &ChunkLocation,
+        extent: &Extent,
+        deadline: Deadline,
+        turn: Option<Turn>,
+    ) -> Result<Bytes, Round> {
+        let chunk = location.chunk;
+        if let Some(bytes) = self.local.read_cached(location, extent) {
+            return Ok(bytes);
+        }
+        let mut round = Round {
+            all_bad: true,
+            outdated: false,
+            cut_short: false,
+            last: "it has no replica".into(),
+            front: Bytes::new(),
+            bad: Vec::new(),
+        };
+        let Some(capability) = &location.capability else {
+            round.all_bad = false;
+            round.outdated = true;
+            round.last = "no capability for it is known".into();
+            return Err(round);
+        };
+        let mut candidates = self.datanodes.read_order(chunk, extent.chunk_offset, &location.replicas).into_iter();
+        let (flows, mut racing) = (AtomicBool::new(false), None);
+        let mut asked = FuturesUnordered::new();
+        // A replica that has not delivered everything by then gets company; the first to finish wins.
+        let (patience, started) = (self.datanodes.health.patience(), Instant::now());
+        let ask = |replica| self.ask_replica(replica, chunk, extent, capability.clone(), None, &flows);
+        let first = candidates.next();
+        asked.extend(first.map(|replica| self.ask_replica(replica, chunk, extent, capability.clone(), turn, &flows)));
+        loop {
+            let wait = if candidates.len() > 0 { deadline.cap(patience) } else { deadline.cap(Duration::MAX / 4) };
+            tokio::select! {
+                answer = asked.next() => match answer {
+                    Some((replica, Ok(bytes))) => {
+                        self.datanodes.health.trust(replica.node);
+                        self.datanodes.health.read_took(started.elapsed());
+                        self.report(location, &round);
+                        return Ok(bytes);
+                    }
+                    Some((replica, Err((front, miss)))) => {
+                        self.note(&mut round, chunk, replica, miss);
+                        if front.len() > round.front.len() {
+                            round.front = front;
+                        }
+                        asked.extend(candidates.next().map(ask));
+                    }
+                    None => return Err(round),
+                },
+                () = tokio::time::sleep(wait) => {
+                    if deadline.passed() {
+                        round.all_bad = false;
+                        round.cut_short = true;
+                        round.last = "the deadline passed while it was read".into();
+                        return Err(round);
+                    }
+                    if flows.swap(false, Ordering::Relaxed) {
+                        let Ok(permit) = self.racing.try_acquire() else { continue };
+                        racing.replace(permit);
+                    }
+                    asked.extend(candidates.next().map(ask));
+                }
+            }
+        }
+    }
+
+    fn note(&self, round: &mut Round, chunk: ChunkId, replica: ReplicaAt, miss: Miss) {
+        let node = replica.node;
+        round.all_bad &= matches!(miss, Miss::Bad(_));
+        round.outdated |= matches!(miss, Miss::Outdated(_));
+        round.last = match miss {
+            Miss::Bad(reason) => {
+                warn!(%chunk, %node, reason, "bad replica");
+                round.bad.push((node, reason.clone()));
+                reason
+            }
+            Miss::Outdated(reason) => reason,
+            Miss::Away(reason) => {
+                self.datanodes.health.suspect(node);
+                reason
+            }
+        };
+    }
+
+    /// Reports the bad replicas of a round to the leader, in the background.
+    pub fn report(&self, location: &ChunkLocation, round: &Round) {
+        for (node, reason) in &round.bad {
+            let (group, chunk, node) = (self.group.clone(), location.chunk, *node);
+            let request = MetaRequest::ReportBad { chunk, epoch: location.epoch, node, reason: reason.clone() };
+            tokio::spawn(async move {
+                if let Err(failed) = group.call(&request, ATTEMPT, Deadline::after(REPORT)).await {
+                    debug!(%chunk, %node, error = %failed.error, "failed to report a bad replica");
+                }
+            });
+        }
+    }
+
+    /// `flows` is set whenever a frame has come over the network.
+    async fn ask_replica(
+        &self,
+        replica: ReplicaAt,
+        chunk: ChunkId,
+        extent: &Extent,
+        capability: Capability,
+        turn: Option<Turn>,
+        flows: &AtomicBool,
+    ) -> (ReplicaAt, Result<Bytes, (Bytes, Miss)>) {
+        let _reading = self.datanodes.health.reading(replica.node);
+        if let Some(file) = self.local.file(&self.datanodes, &replica, chunk, extent.chunk_end(), &capability).await {
+            let (offset, len) = (extent.chunk_offset, extent.len);
+            let read = tokio::task::spawn_blocking(move || {
+                let failed = |(front, reason)| {
+                    let miss = if file.is_removed() { Miss::Outdated(reason) } else { Miss::Bad(reason) };
+                    (front, miss)
+                };
+                file.read(offset, len, turn).map_err(failed)
+            });
+            let outcome = match read.await {
+                Ok(Ok(bytes)) => Ok(bytes),
+                Ok(Err(missed)) => {
+                    self.local.close_file(chunk, replica.node);
+                    Err(missed)
+                }
+                Err(error) => Err((Bytes::new(), Miss::Away(error.to_string()))),
+            };
+            return (replica, outcome);
+        }
+        // On the way through a network several at once are quicker.
+        drop(turn);
+        let request = DataRequest::Read {
+            chunk,
+            // A byte of a chunk is written once: a replica that has it has the right one, at any epoch.
+            // One that has not is short, which shows.
+            epoch: Epoch::FIRST,
+            offset: extent.chunk_offset,
+            len: extent.len,
+            capability,
+        };
+        let started = within_progress(async {
+            let connection = self.datanodes.connect(&replica).await?;
+            let is_bulk = extent.len >= BULK_MIN;
+            let (mut send, mut recv) = if is_bulk { connection.open_bulk().await? } else { connection.open().await? };
+            send.send_request(&request).await?;
+            send.finish();
+            recv.recv::<Result<ReadReply, WireError>>().await?.map_err(RpcError::Refused)?;
+            Ok(recv)
+        });
+        let outcome = match started.await {
+            Ok(recv) => receive(recv, chunk, extent.chunk_offset, extent.len, flows).await,
+            Err(error) => Err((Bytes::new(), error.into())),
+        };
+        (replica, outcome)
+    }
+}
+
+/// Receives frames until the range is complete; what there is of it comes with the reason why it is not.
+async fn receive(
+    mut recv: RecvStream,
+    chunk: ChunkId,
+    offset: u32,
+    len: u32,
+    flows: &AtomicBool,
+) -> Result<Bytes, (Bytes, Miss)> {
+    // The first and the last frame may reach beyond the range.
+    let mut frames = Buffer::with_capacity((len + 2 * FRAME_MAX) as usize);
+    let mut reached = None;
+    let complete = loop {
+        if reached.is_some_and(|reached| reached >= offset + len) {
+            break Ok(());
+        }
+        match receive_frame(&mut recv, chunk, offset, reached, &mut frames).await {
+            Ok(Some(end)) => reached = Some(end),
+            Ok(None) => break Err(Miss::Bad(format!("it ends before {}", offset + len))),
+            Err(miss) => break Err(miss),
+        }
+        flows.store(true, Ordering::Relaxed);
+    };
+    let frames = frames.freeze();
+    // Every frame in it was verified, and they end where the last one does.
+    let skip = reached.map_or(0, |reached| frames.len() - (reached - offset) as usize);
+    let range = frames.slice(skip..frames.len().min(skip + len as usize));
+    complete.map(|()| range.clone()).map_err(|miss| (range, miss))
+}
+
+/// Receives one frame behind `reached`, or the one with byte `offset`, and verifies it before the next is asked for;
+/// where it ends, or `None` if there is none.
+async fn receive_frame(
+    recv: &mut RecvStream,
+    chunk: ChunkId,
+    offset: u32,
+    reached: Option<u32>,
+    frames: &mut Buffer,
+) -> Result<Option<u32>, Miss> {
+    let mut head = [0; FRAME_HEADER_LEN];
+    if !within_progress(recv.read_exact_or_end(&mut head)).await? {
+        return Ok(None);
+    }
+    let header = FrameHeader::from_bytes(&head).ok_or_else(|| Miss::Bad("a frame header is not sound".into()))?;
+    let follows = match reached {
+        None => header.offset <= offset && offset < header.end(),
+        Some(reached) => header.offset == reached,
+    };
+    if !follows {
+        return Err(Miss::Bad(format!("the frame at {} does not follow", header.offset)));
+    }
+    let bytes = frames.grow(header.len as usize);
+    let received = within_progress(recv.read_exact(bytes)).await;
+    if received.is_ok() && header.matches(chunk, bytes) {
+        return Ok(Some(header.end()));
+    }
+    frames.shrink(header.len as usize);
+    received?;
+    Err(Miss::Bad(format!("the frame at {} does not match its digest", header.offset)))
+}
+
+async fn within_progress<T>(work: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
+    tokio::time::timeout(PROGRESS, work).await.unwrap_or(Err(RpcError::Timeout(PROGRESS.as_millis())))
+}
+
+/// Kinds that say "ask the namenode again", not "this replica is bad".
+fn is_outdated(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::CapabilityExpired | ErrorKind::StaleEpoch | ErrorKind::Forbidden)
+}
