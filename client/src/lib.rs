@@ -13,6 +13,8 @@ mod engine;
 mod error;
 mod heat;
 mod inode;
+#[cfg(test)]
+mod layers;
 mod metrics;
 mod mode;
 mod ranges;
