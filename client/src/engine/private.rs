@@ -266,7 +266,7 @@ impl Client {
 
     fn decide_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op) -> Decided {
         let mut state = self.private.state.write();
-        let decided = state.decide(caller, op, &self.files);
+        let decided = state.decide(caller, op, &self.files, Moment::now());
         if state.is_filling_up() {
             self.private.filling_up.notify_one();
         }

@@ -280,15 +280,16 @@ impl State {
         }
     }
 
-    /// Carries the change out if it is ours to decide. May say in `op` that the inode is to be held.
-    pub fn decide(&mut self, caller: &Caller, op: &mut Op, opens: &dyn Opens) -> Decided {
-        self.try_decide(caller, op, opens).unwrap_or_else(|fault| {
+    /// Carries the change out if it is ours to decide. May say in `op` that the inode is to be held. `now` decides
+    /// whether the queue has stalled.
+    pub fn decide(&mut self, caller: &Caller, op: &mut Op, opens: &dyn Opens, now: Moment) -> Decided {
+        self.try_decide(caller, op, opens, now).unwrap_or_else(|fault| {
             self.damaged(&fault);
             Decided::ask(0)
         })
     }
 
-    fn try_decide(&mut self, caller: &Caller, op: &mut Op, opens: &dyn Opens) -> Result<Decided, Fault> {
+    fn try_decide(&mut self, caller: &Caller, op: &mut Op, opens: &dyn Opens, now: Moment) -> Result<Decided, Fault> {
         let Some(tree) = &mut self.tree else { return Ok(Decided::ask(0)) };
         let makes = matches!(op, Op::MakeMasked { .. });
         let grown = makes && tree.len() >= ROWS_MAX;
@@ -302,7 +303,7 @@ impl State {
         {
             return Ok(Decided::Wait);
         }
-        if !self.queue.has_room(Moment::now()) {
+        if !self.queue.has_room(now) {
             return Ok(Decided::Wait);
         }
         if makes && tree.numbers_left() == 0 {

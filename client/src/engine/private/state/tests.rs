@@ -50,6 +50,11 @@ fn reserve(state: &mut State, reserving: Reserving) {
     state.give_numbers(reserving, InodeId(NEXT.fetch_add(reserving.count.into(), Ordering::Relaxed)));
 }
 
+/// A time that is never later than the queue's last progress, so the queue does not stall however slowly a test runs.
+fn frozen() -> Moment {
+    Moment::from_boot(Duration::ZERO)
+}
+
 fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
@@ -59,7 +64,7 @@ fn made(state: &mut State, parent: InodeId, text: &str, node: NewNode) -> Option
     if let Some(reserving) = state.numbers_wanted() {
         reserve(state, reserving);
     }
-    match state.decide(&Caller::ROOT, &mut make(parent, name(text), node), &CLOSED) {
+    match state.decide(&Caller::ROOT, &mut make(parent, name(text), node), &CLOSED, frozen()) {
         Decided::Done(OpReply::Made { attr, .. }) => Some(attr.inode),
         _ => None,
     }
@@ -131,7 +136,7 @@ fn what_was_in_a_directory_is_known_until_it_is_shared() {
         mode: RenameMode::Replace,
         hold: None,
     };
-    assert!(matches!(state.decide(&Caller::ROOT, &mut out, &CLOSED), Decided::Ask { .. }));
+    assert!(matches!(state.decide(&Caller::ROOT, &mut out, &CLOSED, frozen()), Decided::Ask { .. }));
     let recalled = state.recall(&[TOP], &CLOSED).unwrap();
     assert_eq!((recalled.directories, recalled.files), (vec![TOP], Some(vec![file])));
     let recalled = state.recall(&[below], &CLOSED).unwrap();
@@ -165,7 +170,7 @@ fn nothing_is_asked_about_names_that_were_given_up_before_the_namenode_knows_wha
     let file = made(&mut state, TOP, "file", NewNode::File).unwrap();
     let open = Open(vec![file]);
     state.recall(&[TOP], &open).unwrap();
-    let asked = |state: &mut State, mut op: Op| match state.decide(&Caller::ROOT, &mut op, &open) {
+    let asked = |state: &mut State, mut op: Op| match state.decide(&Caller::ROOT, &mut op, &open, frozen()) {
         Decided::Ask { after, left, open, .. } => (after, left, open),
         decided => panic!("{decided:?}"),
     };
@@ -200,7 +205,7 @@ fn many_files_that_were_replaced_leave_nothing_in_the_copy() {
         made(&mut state, TOP, "new", NewNode::File).unwrap_or_else(|| panic!("{number}"));
         let (from_name, to_name, mode) = (name("new"), name("kept"), RenameMode::Replace);
         let mut op = Op::Rename { from_parent: TOP, from_name, to_parent: TOP, to_name, mode, hold: None };
-        assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED), Decided::Done(_)));
+        assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, frozen()), Decided::Done(_)));
     }
     state.replaced.values_mut().for_each(|since| *since -= REPLACED_KEPT);
     loop {
@@ -208,7 +213,7 @@ fn many_files_that_were_replaced_leave_nothing_in_the_copy() {
         if inodes.is_empty() {
             break;
         }
-        let released = state.decide(&Caller::ROOT, &mut Op::Release { inodes }, &CLOSED);
+        let released = state.decide(&Caller::ROOT, &mut Op::Release { inodes }, &CLOSED, frozen());
         assert!(matches!(released, Decided::Done(_)));
     }
     assert_eq!(rows(&state), before);
@@ -271,10 +276,13 @@ fn who_makes_and_removes_files_need_not_wait_for_numbers_nor_for_room_in_the_que
                 state.done(sending);
             }
             let mut op = make(TOP, name(&number.to_string()), NewNode::File);
-            assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED), Decided::Done(_)), "{number}");
+            assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, frozen()), Decided::Done(_)), "{number}");
             if let Some(old) = number.checked_sub(after).filter(|old| old % removed == 0) {
                 let mut op = Op::Unlink { parent: TOP, name: name(&old.to_string()), hold: None };
-                assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED), Decided::Done(_)), "{number}");
+                assert!(
+                    matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, frozen()), Decided::Done(_)),
+                    "{number}"
+                );
             }
         }
     }
@@ -284,7 +292,7 @@ fn who_makes_and_removes_files_need_not_wait_for_numbers_nor_for_room_in_the_que
 fn pass(state: &mut State, parent: InodeId) {
     made(state, parent, "passing", NewNode::Directory).unwrap();
     let mut op = Op::Rmdir { parent, name: name("passing") };
-    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED), Decided::Done(_)));
+    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, frozen()), Decided::Done(_)));
 }
 
 #[test]
@@ -333,13 +341,24 @@ fn while_it_is_not_known_which_numbers_there_are_none_are_reserved_in_place_of_t
     for number in 1..RESERVE_MAX {
         assert_eq!(state.numbers_wanted(), None);
         let mut op = make(TOP, name(&number.to_string()), NewNode::File);
-        assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED), Decided::Done(_)), "{number}");
+        assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, frozen()), Decided::Done(_)), "{number}");
     }
     let mut op = make(TOP, name("last"), NewNode::File);
-    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED), Decided::Wait), "some are in the queue");
+    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, frozen()), Decided::Wait), "some are in the queue");
     send(&mut state);
-    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED), Decided::Numbers));
+    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, frozen()), Decided::Numbers));
     assert_eq!(state.numbers_wanted().map(|reserving| reserving.count), Some(RESERVE_MAX));
+}
+
+#[test]
+fn changes_wait_while_the_queue_is_stalled() {
+    let mut state = with_top();
+    made(&mut state, TOP, "first", NewNode::File).unwrap();
+    let later = Moment::now() + Duration::from_secs(4);
+    let mut op = make(TOP, name("second"), NewNode::File);
+    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, later), Decided::Wait));
+    send(&mut state);
+    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, later), Decided::Done(_)));
 }
 
 #[test]
@@ -351,7 +370,7 @@ fn numbers_that_come_after_everything_was_lost_are_not_used() {
     reserve(&mut state, reserving);
     assert_eq!(state.numbers_wanted().map(|reserving| reserving.count), Some(RESERVE_MAX));
     let mut op = make(TOP, name("file"), NewNode::File);
-    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED), Decided::Numbers));
+    assert!(matches!(state.decide(&Caller::ROOT, &mut op, &CLOSED, frozen()), Decided::Numbers));
 }
 
 #[test]
