@@ -7,3 +7,4 @@ mod kernel_cache;
 pub(crate) mod locks;
 pub(crate) mod namespace;
 pub(crate) mod paths;
+pub(crate) mod stream;

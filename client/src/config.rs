@@ -13,34 +13,45 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
-/// What `cluster.toml` says. Relative paths of certificates are resolved against the file's folder.
+/// The content of `cluster.toml`. Relative certificate paths are resolved against the file's directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterConfig {
+    /// The cluster's ID, which must match the certificates.
     pub cluster: ClusterId,
-    /// Copies that new files get.
+    /// The default number of replicas with which the cluster is initialized.
     pub replication: u8,
+    /// The client's certificate and key, and the cluster's CA certificate.
     pub tls: TlsFiles,
+    /// The namenodes to contact first. The client learns the current members from them.
     pub namenodes: Vec<NodeAddr>,
-    /// For tools that name nodes; data is found through the namenodes.
+    /// Used only to show datanodes by name. The client locates data through the namenodes.
     pub datanodes: Vec<NodeAddr>,
+    /// The mounts that `dfs up` starts.
     pub mounts: Vec<MountDir>,
 }
 
+/// A namenode or datanode.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct NodeAddr {
+    /// The ID in the node's certificate.
     pub id: NodeId,
+    /// The name shown to users, such as `dn2`.
     pub name: String,
+    /// The address at which clients reach the node.
     #[serde(with = "dfs_rpc::address")]
     pub addr: SocketAddr,
 }
 
+/// A mount that `dfs up` starts.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct MountDir {
+    /// The name shown to users.
     pub name: String,
+    /// The mount point.
     pub dir: PathBuf,
-    /// As `dfs mount -o` takes them.
+    /// Options in the form that `dfs mount -o` takes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<String>,
 }
@@ -60,7 +71,10 @@ struct ClusterToml {
 }
 
 impl ClusterConfig {
-    /// Reads the file. An unknown key is an error that names it.
+    /// Reads a `cluster.toml`.
+    ///
+    /// # Errors
+    /// `NotFound` or `AccessDenied` if the file cannot be read, and the errors of [`ClusterConfig::parse`].
     pub fn load(path: &Path) -> Result<ClusterConfig> {
         let text = std::fs::read_to_string(path).map_err(|e| {
             let kind = match e.kind() {
@@ -76,7 +90,10 @@ impl ClusterConfig {
         ClusterConfig::parse(&text, folder).map_err(|e| e.context(path.display()))
     }
 
-    /// Reads the text of a `cluster.toml` that lies in `folder`.
+    /// Parses the text of a `cluster.toml` that is in `folder`.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for bad syntax, an unknown key or an invalid value.
     pub fn parse(text: &str, folder: &Path) -> Result<ClusterConfig> {
         let invalid = |message: String| Error::new(ErrorKind::InvalidArgument, message);
         let toml: ClusterToml = toml::from_str(text).map_err(|e| invalid(e.to_string()))?;
@@ -110,7 +127,7 @@ impl ClusterConfig {
         })
     }
 
-    /// The text of the file; certificates inside `folder` are named relative to it.
+    /// Returns the text of the file. Paths of certificates inside `folder` are made relative to it.
     pub fn to_toml(&self, folder: &Path) -> Result<String> {
         let relative = |path: &PathBuf| path.strip_prefix(folder).unwrap_or(path).to_path_buf();
         let toml = ClusterToml {
@@ -124,7 +141,7 @@ impl ClusterConfig {
         toml::to_string(&toml).map_err(|e| Error::new(ErrorKind::Internal, format!("cannot write cluster.toml: {e}")))
     }
 
-    /// Writes the file through a temporary one beside it, so that a reader sees the old or the new.
+    /// Replaces the file atomically, through a temporary file in the same directory.
     pub fn save(&self, path: &Path) -> Result<()> {
         let text = self.to_toml(path.parent().unwrap_or(Path::new("")))?;
         let temporary = path.with_extension("toml.new");
@@ -133,37 +150,38 @@ impl ClusterConfig {
             .map_err(|e| Error::new(ErrorKind::Internal, format!("cannot write {}: {e}", path.display())))
     }
 
-    /// The namenode or datanode of that name, as in `dn2`.
+    /// Finds a namenode or datanode by its name, such as `dn2`.
     pub fn node(&self, name: &str) -> Option<&NodeAddr> {
         self.namenodes.iter().chain(&self.datanodes).find(|node| node.name == name)
     }
 }
 
-/// How one `Dfs` behaves.
+/// The settings of one [`Dfs`](crate::Dfs).
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How long one operation goes on trying while nodes are away. 30 s.
+    /// How long one operation retries while nodes are unreachable. Default: 30 s.
     pub op_deadline: Duration,
-    /// Go on trying for ever instead.
+    /// Retries without a deadline, like a hard NFS mount. Default: off.
     pub hard: bool,
-    /// Bytes written and not yet committed; writers wait when it is used up. 256 MiB.
+    /// The limit for written but uncommitted bytes; writers wait when it is reached. Default: 256 MiB.
     pub dirty_max_bytes: usize,
-    /// Bytes read ahead of sequential readers, over all files. 128 MiB.
+    /// The limit for bytes prefetched for sequential readers, over all files. Default: 128 MiB.
     pub readahead_max_bytes: usize,
-    /// Answer look-ups from memory while the namenode promises to tell of changes. Whoever asks then has to
-    /// check by itself that the caller may search the directory, as the kernel does under a mount.
+    /// Caches names and attributes, which the leader invalidates. The application must then check by itself that the
+    /// caller may search a directory, as the kernel does for a mount. Default: off.
     pub remember: bool,
-    /// Directories that are made are private until somebody else looks at them: what is done in them is answered at
-    /// once and sent a moment later. Only with `remember`. Off.
+    /// Has new directories delegated to this client until another client accesses them. The client applies changes in
+    /// them locally and sends them in batches. Requires `remember`. Default: off.
     pub write_behind: bool,
-    /// Reading sets atime. Off, but for mounts.
+    /// Updates access times on reads. Default: off; mounts turn it on.
     pub atime: bool,
-    /// Who this is, for people: host, process, mount point. Cut at 255 bytes.
+    /// Identifies the client to administrators, for example by host, process and mount point. Truncated to 255 bytes.
+    /// Default: the process ID.
     pub description: String,
-    /// A folder of this machine in which clients leave word of their sessions for those that come after them. It must be
-    /// nobody else's, and not outlive the machine's start. None.
+    /// A local directory in which clients record their sessions, so that a later client can close the session of a
+    /// killed one. It must be private to the user and must not survive a reboot. Default: none.
     pub session_folder: Option<PathBuf>,
-    /// What its connections go over.
+    /// The transport: UDP by default, or an in-memory network for simulations.
     pub network: Network,
 }
 

@@ -1,40 +1,113 @@
 //! The one error of this crate: what to do about it (`kind`), what happened (`message`), and, where
 //! there is something to try, a hint.
 
+use std::io;
+
 use dfs_proto::name::BadName;
+use dfs_proto::xattr::BadXattr;
 use dfs_proto::{ErrorKind, WireError};
 use dfs_rpc::RpcError;
 
+/// The result of this crate's methods.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// `kind` alone picks the errno at a mount and the exit code at the command line.
+/// An error of the client or the cluster. It converts to [`io::Error`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
+    /// The class of the error. It alone determines the `errno` of a mount and the exit code of a command.
     pub kind: ErrorKind,
+    /// What happened, for people to read. The wording can change between versions.
     pub message: String,
     hint: Option<String>,
 }
 
 impl Error {
+    /// Creates an error without a hint.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
         Error { kind, message: message.into(), hint: None }
     }
 
+    /// Adds advice for the user.
     pub fn with_hint(mut self, hint: impl Into<String>) -> Error {
         self.hint = Some(hint.into());
         self
     }
 
-    /// What the user may try.
+    /// What the user can try, if the client knows a remedy.
     pub fn hint(&self) -> Option<&str> {
         self.hint.as_deref()
     }
 
-    /// The same error, said to have happened while doing `what`.
+    /// Prefixes the message with `what`, such as a path.
     pub fn context(mut self, what: impl std::fmt::Display) -> Error {
         self.message = format!("{what}: {}", self.message);
         self
+    }
+
+    /// The `errno` value that a mount returns for this error.
+    pub fn errno(&self) -> i32 {
+        errno(self.kind)
+    }
+}
+
+/// The `errno` value for a kind of error. Mounts and the conversion to [`io::Error`] both use this table.
+pub fn errno(kind: ErrorKind) -> i32 {
+    match kind {
+        ErrorKind::NotFound => libc::ENOENT,
+        ErrorKind::Exists => libc::EEXIST,
+        ErrorKind::NotADirectory => libc::ENOTDIR,
+        ErrorKind::IsADirectory => libc::EISDIR,
+        ErrorKind::NotEmpty => libc::ENOTEMPTY,
+        ErrorKind::AccessDenied => libc::EACCES,
+        ErrorKind::NotPermitted => libc::EPERM,
+        ErrorKind::InvalidArgument => libc::EINVAL,
+        ErrorKind::NameTooLong => libc::ENAMETOOLONG,
+        ErrorKind::TooManyLinks => libc::EMLINK,
+        ErrorKind::TooManySymlinks => libc::ELOOP,
+        ErrorKind::FileTooLarge => libc::EFBIG,
+        ErrorKind::Stale => libc::ESTALE,
+        ErrorKind::NotSupported => libc::EOPNOTSUPP,
+        ErrorKind::NoSpace => libc::ENOSPC,
+        ErrorKind::NoAttribute => libc::ENODATA,
+        ErrorKind::TooBig => libc::E2BIG,
+        ErrorKind::ReadOnly => libc::EROFS,
+
+        // The client has retried these until its deadline.
+        ErrorKind::NotLeader
+        | ErrorKind::Unavailable
+        | ErrorKind::Timeout
+        | ErrorKind::Private
+        | ErrorKind::TooFewNodes => libc::ETIMEDOUT,
+
+        // The client renews or replaces what these name; if one gets here, that has failed.
+        ErrorKind::SessionExpired | ErrorKind::StaleEpoch | ErrorKind::CapabilityExpired => libc::EIO,
+
+        // The client's certificate does not allow it, for any caller.
+        ErrorKind::Forbidden => libc::EACCES,
+
+        // Lost or damaged data is an error, never zeros.
+        ErrorKind::BadReplica | ErrorKind::Corrupt => libc::EIO,
+
+        ErrorKind::Malformed | ErrorKind::Internal => libc::EIO,
+
+        ErrorKind::WouldBlock => libc::EAGAIN,
+        ErrorKind::Deadlock => libc::EDEADLK,
+        ErrorKind::NoLocks => libc::ENOLCK,
+        ErrorKind::TooManyOpen => libc::ENFILE,
+    }
+}
+
+/// The result has the [`io::ErrorKind`] of [`Error::errno`], except that damaged data is `InvalidData` and any other `EIO`
+/// is `Other`. It keeps the message, so its `raw_os_error` is `None`; [`io::Error::downcast`] returns the original.
+impl From<Error> for io::Error {
+    fn from(error: Error) -> io::Error {
+        let kind = match (error.kind, error.errno()) {
+            (ErrorKind::Corrupt | ErrorKind::BadReplica, _) => io::ErrorKind::InvalidData,
+            (_, libc::EIO) => io::ErrorKind::Other,
+            (_, errno) => io::Error::from_raw_os_error(errno).kind(),
+        };
+        io::Error::new(kind, error)
     }
 }
 
@@ -65,7 +138,43 @@ impl From<BadName> for Error {
     }
 }
 
-/// A peer of this cluster answered something that does not belong to the question.
+impl From<BadXattr> for Error {
+    fn from(error: BadXattr) -> Error {
+        let kind = match error {
+            BadXattr::Name => ErrorKind::InvalidArgument,
+            BadXattr::Value => ErrorKind::TooBig,
+        };
+        Error::new(kind, error.to_string())
+    }
+}
+
+/// The namenode's reply has the wrong type for the request `to`.
 pub(crate) fn unexpected_answer(to: &str) -> Error {
     Error::new(ErrorKind::Malformed, format!("the namenode's answer to {to} is of another kind"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_io_error_has_the_matching_kind_and_keeps_the_original() {
+        for (kind, number, io_kind) in [
+            (ErrorKind::NotFound, libc::ENOENT, io::ErrorKind::NotFound),
+            (ErrorKind::Exists, libc::EEXIST, io::ErrorKind::AlreadyExists),
+            (ErrorKind::NotEmpty, libc::ENOTEMPTY, io::ErrorKind::DirectoryNotEmpty),
+            (ErrorKind::AccessDenied, libc::EACCES, io::ErrorKind::PermissionDenied),
+            (ErrorKind::NoSpace, libc::ENOSPC, io::ErrorKind::StorageFull),
+            (ErrorKind::ReadOnly, libc::EROFS, io::ErrorKind::ReadOnlyFilesystem),
+            (ErrorKind::Unavailable, libc::ETIMEDOUT, io::ErrorKind::TimedOut),
+            (ErrorKind::Corrupt, libc::EIO, io::ErrorKind::InvalidData),
+            (ErrorKind::SessionExpired, libc::EIO, io::ErrorKind::Other),
+        ] {
+            let error = Error::new(kind, "the cause").with_hint("the remedy");
+            let converted = io::Error::from(error.clone());
+            assert_eq!((error.errno(), converted.kind()), (number, io_kind));
+            assert_eq!(converted.to_string(), "the cause");
+            assert_eq!(converted.downcast::<Error>().unwrap(), error);
+        }
+    }
 }

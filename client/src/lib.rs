@@ -1,7 +1,40 @@
-//! Reads and writes files of a cluster: `Dfs` is the file system, `File` an open file.
+//! The client library of dfs, a distributed file system. [`Dfs`] is a connection to a cluster, [`File`] is an open
+//! file, and [`FileStream`] adapts a file to tokio's I/O traits. All methods must be called inside a tokio runtime.
 //!
-//! Everything here runs inside a tokio runtime. Bytes written are kept in memory until they are
-//! committed, uploaded in the background, and overlaid on what is read.
+//! # Example
+//!
+//! Start a cluster with `dfs up`, then run `cargo run --release -p dfs-client --example hello dfs-data/cluster.toml`.
+//! `examples/copy.rs` streams files into and out of a cluster.
+//!
+#![doc = concat!("```no_run\n", include_str!("../examples/hello.rs"), "```")]
+//!
+//! # Writing
+//!
+//! The client buffers writes in memory and uploads them in the background. [`File`] has a table of the methods that
+//! wait for them. Call [`Dfs::shutdown`] before the process exits, or buffered writes can be lost.
+//!
+//! # Permissions
+//!
+//! Most methods take a [`Caller`]: the user and groups that the namenode checks permissions for. The cluster
+//! authenticates the client's certificate and trusts the client to name the caller.
+//!
+//! # Errors
+//!
+//! Match on [`Error::kind`], never on the message. `?` converts an [`Error`] to a [`std::io::Error`]. The `Errors`
+//! section of a method lists its own errors. In addition, any method that contacts the cluster can return these:
+//!
+//! | Kind | Cause |
+//! |---|---|
+//! | `Timeout`, `Unavailable` | The cluster did not answer within [`Options::op_deadline`]. A change may still take effect. |
+//! | `SessionExpired` | The client lost contact for longer than its lease. Its locks and uncommitted writes are gone. The next call opens a new session. |
+//! | `Forbidden` | The certificate is revoked, belongs to another cluster, or lacks the required role. |
+//! | `AccessDenied` | The caller lacks permission. |
+//! | `Stale` | The inode no longer exists. |
+//! | `ReadOnly` | The call would change a snapshot. |
+//!
+//! This crate re-exports every type that its signatures use, so an application needs only `dfs-client` and `tokio`.
+
+#![warn(missing_docs)]
 
 mod api;
 mod chunk;
@@ -24,8 +57,30 @@ pub use api::file::File;
 pub use api::locks::Chance;
 pub use api::namespace::{Made, MakeOptions};
 pub use api::paths::{Walk, WalkEntry};
+pub use api::stream::FileStream;
 pub use config::{ClusterConfig, MountDir, NodeAddr, Options};
-pub use dfs_rpc::TlsFiles;
 pub use engine::kernel_cache::{Mark, TakeBack};
-pub use error::{Error, Result};
+pub use error::{Error, Result, errno};
 pub use mode::{Fallocate, OpenMode};
+
+pub use bytes::Bytes;
+/// The wire protocol, for limits and for the types nested inside replies.
+pub use dfs_proto as proto;
+pub use dfs_proto::msg::meta::{
+    DirEntry, DirPage, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode, StatFs,
+};
+pub use dfs_proto::name::BadName;
+pub use dfs_proto::xattr::BadXattr;
+pub use dfs_proto::{
+    Attr, Caller, ChunkId, ClusterId, ErrorKind, Extent, FileKind, InodeId, Name, NodeId, SessionId, SetAttr, SetTime,
+    Timestamp, WireError, XattrKinds, XattrMode, XattrName, XattrValue,
+};
+pub use dfs_rpc::{Fabric, Host, Network, RpcError, TlsFiles};
+
+/// The arguments and results of the administrative methods of [`Dfs`].
+pub mod admin {
+    pub use dfs_proto::msg::admin::*;
+    pub use dfs_proto::msg::data::{Manage, ManageReply};
+    pub use dfs_proto::msg::group::*;
+    pub use dfs_proto::msg::meta::ReplicaAt;
+}

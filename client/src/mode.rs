@@ -3,19 +3,25 @@
 /// What a handle may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct OpenMode {
+    /// The handle may read.
     pub read: bool,
+    /// The handle may write.
     pub write: bool,
-    /// O_APPEND: every write goes to the end of the file as it is when it is committed, across mounts.
+    /// `O_APPEND`: every write goes to the end of the file, atomically across clients.
     pub append: bool,
-    /// O_NOATIME: reading leaves the file's atime alone.
+    /// `O_NOATIME`: reads do not update the access time.
     pub no_atime: bool,
 }
 
 impl OpenMode {
     const NOTHING: OpenMode = OpenMode { read: false, write: false, append: false, no_atime: false };
+    /// Like `O_RDONLY`.
     pub const READ: OpenMode = OpenMode { read: true, ..OpenMode::NOTHING };
+    /// Like `O_WRONLY`.
     pub const WRITE: OpenMode = OpenMode { write: true, ..OpenMode::NOTHING };
+    /// Like `O_RDWR`.
     pub const READ_WRITE: OpenMode = OpenMode { read: true, write: true, ..OpenMode::NOTHING };
+    /// Like `O_WRONLY | O_APPEND`.
     pub const APPEND: OpenMode = OpenMode { write: true, append: true, ..OpenMode::NOTHING };
 
     /// The access that it asks for: 4 to read, 2 to write.
@@ -24,11 +30,11 @@ impl OpenMode {
     }
 }
 
-/// What becomes of a range of a file.
+/// What [`File::fallocate`](crate::File::fallocate) does to a range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Fallocate {
-    /// Its bytes go: it reads as zeros.
+    /// Discards the data in the range, which then reads as zeros.
     pub zero: bool,
-    /// The file does not grow to the end of the range.
+    /// Does not extend the file to the end of the range.
     pub keep_size: bool,
 }

@@ -10,6 +10,8 @@ mod journal;
 mod private;
 #[path = "cluster/ranges.rs"]
 mod ranges;
+#[path = "cluster/streams.rs"]
+mod streams;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

@@ -49,7 +49,10 @@ const CHANGE: Duration = Duration::from_secs(25);
 const PAUSE: Duration = Duration::from_millis(200);
 
 impl Dfs {
-    /// The status as the leader sees it, or, without one, as any namenode that answers within 5 s does.
+    /// Returns the cluster's status from the leader or, without a leader, from any namenode.
+    ///
+    /// # Errors
+    /// `Unavailable` if no namenode answers within 5 s.
     pub async fn status_any(&self) -> Result<Status> {
         let group = &self.client.group;
         let known = group.targets();
@@ -127,7 +130,7 @@ impl Dfs {
         }
     }
 
-    /// How much room the namenodes have for their logs and states; those that do not answer within 1 s are left out.
+    /// Returns the disk space of each namenode that answers within 1 s.
     pub async fn namenode_disks(&self) -> Vec<NamenodeDisk> {
         let group = &self.client.group;
         let request = MetaRequest::Admin(AdminRequest::Disk);
@@ -143,7 +146,10 @@ impl Dfs {
         answers.into_iter().filter_map(disk).collect()
     }
 
-    /// The leading namenode, waited for until the deadline.
+    /// Returns the leader, waiting for an election if necessary.
+    ///
+    /// # Errors
+    /// `Unavailable` if there is no leader before the deadline.
     pub async fn leader(&self) -> Result<NodeAddr> {
         let deadline = self.client.deadline();
         loop {
@@ -167,8 +173,11 @@ impl Dfs {
         }
     }
 
-    /// Who the namenodes are, as the one sees it that leads; or, without one, as any does that answers within 5 s.
-    /// The client goes by that from then on.
+    /// Returns the members of the namenode group from the leader or, without a leader, from any namenode. The client
+    /// uses these addresses from then on.
+    ///
+    /// # Errors
+    /// `Unavailable` if no namenode answers within 5 s.
     pub async fn group_members(&self) -> Result<GroupStatus> {
         let group = &self.client.group;
         let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
@@ -202,7 +211,7 @@ impl Dfs {
         best.ok_or_else(|| Error::new(ErrorKind::Unavailable, "no namenode answers"))
     }
 
-    /// What each namenode says of the group and of itself; those that do not answer are missing.
+    /// Returns each namenode's own view of the group, leaving out those that do not answer within 1 s.
     pub async fn each_namenode(&self) -> Vec<GroupStatus> {
         let group = &self.client.group;
         let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
@@ -222,7 +231,10 @@ impl Dfs {
         futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Changes the group of namenodes, and returns when that is done.
+    /// Changes the namenode group, and waits up to ten minutes for the change to complete.
+    ///
+    /// # Errors
+    /// The leader's reason if it refuses the change.
     pub async fn change_group(&self, request: GroupRequest) -> Result<GroupReply> {
         let request = MetaRequest::Admin(AdminRequest::Group(request));
         let deadline = Deadline::after(THOROUGH);
@@ -235,7 +247,7 @@ impl Dfs {
         }
     }
 
-    /// Checks everything at and below `root`.
+    /// Checks `root` and everything below it. Problems are listed in the report; they are not errors.
     pub async fn fsck(&self, root: InodeId) -> Result<FsckReport> {
         match self.admin(AdminRequest::Fsck { root }, THOROUGH).await? {
             AdminReply::Fsck(report) => Ok(report),
@@ -243,7 +255,7 @@ impl Dfs {
         }
     }
 
-    /// Extents of a file and the replicas behind them. They are read in pages, so the result for a large file that is
+    /// Returns a file's extents and their replicas. They are read in pages, so the result for a large file that is
     /// being written is not a snapshot.
     pub async fn file_info(&self, inode: InodeId) -> Result<FileInfo> {
         let (mut extents, mut chunks) = (Vec::new(), BTreeMap::new());
@@ -268,15 +280,15 @@ impl Dfs {
         Ok(FileInfo { extents, chunks: chunks.into_values().collect() })
     }
 
-    /// Makes the leader write its state down and purge its log.
+    /// Makes the leader take a Raft snapshot and purge its log.
     pub async fn purge_log(&self) -> Result<()> {
         self.admin(AdminRequest::PurgeLog, THOROUGH).await.map(|_| ())
     }
 
-    /// Gives a datanode another duty, or only says what that would mean.
+    /// Changes a datanode's admin state. With `dry_run`, only returns the plan.
     ///
     /// # Errors
-    /// `NotFound` without such a datanode, `InvalidArgument` for a step that cannot be taken from where it is,
+    /// `NotFound` for an unknown datanode, `InvalidArgument` if its current state does not allow the change, and
     /// `NotEmpty` for a removal that would lose data.
     pub async fn change_duty(&self, node: NodeId, change: DutyChange, dry_run: bool) -> Result<DutyPlan> {
         match self.admin(AdminRequest::ChangeDuty { node, change, dry_run }, THOROUGH).await? {
@@ -285,12 +297,13 @@ impl Dfs {
         }
     }
 
-    /// Has datanodes (none: all that are live) verify every replica again; `status_any` shows how far they are.
+    /// Starts a verification of every replica on `nodes`, or on all live datanodes if the list is empty.
+    /// [`Dfs::status_any`] shows the progress.
     pub async fn scrub(&self, nodes: Vec<NodeId>) -> Result<()> {
         self.admin(AdminRequest::Scrub { nodes }, STATUS).await.map(|_| ())
     }
 
-    /// Who has a session.
+    /// Lists the clients that have a session.
     pub async fn clients(&self) -> Result<Vec<ClientStatus>> {
         match self.admin(AdminRequest::Clients, STATUS).await? {
             AdminReply::Clients(clients) => Ok(clients),
@@ -298,28 +311,28 @@ impl Dfs {
         }
     }
 
-    /// Has a client's or administrator's certificate refused for ever. Its sessions end; what it was permitted to read or to
-    /// write of single chunks it may for another ten minutes.
+    /// Permanently revokes the certificate of a client or administrator, and ends its sessions. Chunk capabilities that
+    /// it already holds stay valid for up to ten minutes.
     pub async fn revoke(&self, client: NodeId) -> Result<()> {
         self.admin(AdminRequest::Revoke { client }, STATUS).await.map(|_| ())
     }
 
-    /// Says whether and from when on chunks are moved from full datanodes to empty ones; `status_any` shows how far
-    /// that is.
+    /// Configures the balancer, which moves chunks from full datanodes to emptier ones. [`Dfs::status_any`] shows the
+    /// progress.
     pub async fn set_balance(&self, wanted: Balance) -> Result<()> {
         self.admin(AdminRequest::SetBalance(wanted), STATUS).await.map(|_| ())
     }
 
-    /// Says whether and for how long what is removed is kept; `status_any` shows it.
+    /// Sets whether removed files are kept in the trash, and for how long.
     pub async fn set_trash(&self, wanted: Trash) -> Result<()> {
         self.admin(AdminRequest::SetTrash(wanted), STATUS).await.map(|_| ())
     }
 
-    /// Takes a snapshot of the whole tree, of which everything is part that clients had done before. Answers how many of them
-    /// did not say in time that they had stored it.
+    /// Takes a snapshot of the whole tree, after asking all clients to store their pending changes. Returns the number
+    /// of clients that did not confirm in time.
     ///
     /// # Errors
-    /// `Exists` for a name that another one has.
+    /// `Exists` if a snapshot has that name.
     pub async fn take_snapshot(&self, name: &Name) -> Result<u32> {
         let request = AdminRequest::TakeSnapshot { name: name.clone(), mark: rand::random() };
         // A leader that dies meanwhile says nothing: soon asked again, whoever leads then knows the request by its mark.
@@ -329,10 +342,10 @@ impl Dfs {
         }
     }
 
-    /// Removes a snapshot, and a little later what only it had.
+    /// Removes a snapshot. Data that only it referenced is freed shortly afterwards.
     ///
     /// # Errors
-    /// `NotFound` if there is none of that name.
+    /// `NotFound` if no snapshot has that name.
     pub async fn remove_snapshot(&self, name: &Name) -> Result<()> {
         let was_there = self.snapshots().await?.list.iter().any(|snapshot| snapshot.name == *name);
         match self.admin(AdminRequest::RemoveSnapshot { name: name.clone() }, STATUS).await {
@@ -342,6 +355,7 @@ impl Dfs {
         }
     }
 
+    /// Lists the snapshots.
     pub async fn snapshots(&self) -> Result<Snapshots> {
         match self.admin(AdminRequest::Snapshots, STATUS).await? {
             AdminReply::Snapshots(snapshots) => Ok(snapshots),
@@ -349,10 +363,10 @@ impl Dfs {
         }
     }
 
-    /// Asks one datanode something that concerns it alone.
+    /// Sends a management request directly to one datanode.
     ///
     /// # Errors
-    /// `Unavailable` or `Timeout` if it does not answer; otherwise its refusal.
+    /// `Unavailable` or `Timeout` if the datanode does not answer, or its reason for refusing.
     pub async fn manage(&self, node: ReplicaAt, request: Manage) -> Result<ManageReply> {
         let asked = async {
             let connection = self.client.datanodes.connect(&node).await?;
@@ -361,8 +375,11 @@ impl Dfs {
         asked.await.map_err(Error::from)
     }
 
-    /// Once in a cluster's life: forms the namenode group of `members`. Sent to the first namenode of the
-    /// configuration; tried again until it answers or the deadline passes.
+    /// Forms the namenode group of a new cluster from `members`. The request goes to the first namenode in the
+    /// configuration, and is retried until the deadline.
+    ///
+    /// # Errors
+    /// The namenode's reason if it refuses, or the last connection error.
     pub async fn initialize(&self, members: Vec<Member>, default_replication: u8, min_copies: u8) -> Result<()> {
         let cluster = self.client.config.cluster;
         let request =

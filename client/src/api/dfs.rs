@@ -16,21 +16,26 @@ use crate::error::Result;
 /// How long `shutdown` waits for the namenode to close the session; it expires by itself otherwise.
 const CLOSE_SESSION: Duration = Duration::from_secs(5);
 
-/// A client of one cluster. Clones share everything.
+/// A connection to one cluster. Clones are cheap and share the session, caches and write buffer.
 #[derive(Clone)]
 pub struct Dfs {
     pub(crate) client: Arc<Client>,
 }
 
 impl Dfs {
-    /// Loads the certificates and gets ready. Nothing is asked of the cluster yet: the session is opened
-    /// by the first operation that needs one, so that `status_any` and `initialize` work without a leader.
+    /// Loads the certificates and starts the client's background tasks. It does not contact the cluster: the first
+    /// operation that needs a session opens one, so [`Dfs::status_any`] and [`Dfs::initialize`] work without a leader.
+    ///
+    /// # Errors
+    /// `Forbidden` if the certificates are unusable or belong to another cluster.
     pub async fn connect(config: &ClusterConfig, options: Options) -> Result<Dfs> {
         Ok(Dfs { client: Client::new(config, options)? })
     }
 
-    /// Waits until the cluster answers: opens the session, or fails at the deadline. Closes those that killed processes of
-    /// this machine have left (`Options::session_folder`).
+    /// Opens the session, and closes those that killed processes on this machine left in [`Options::session_folder`].
+    ///
+    /// # Errors
+    /// `Timeout` if no leader answers before the deadline.
     pub async fn ready(&self) -> Result<()> {
         self.client.session(self.client.deadline()).await?;
         self.close_left_sessions().await;
@@ -50,13 +55,19 @@ impl Dfs {
         }
     }
 
-    /// Everything that was written and done to names so far is stored, as `shutdown` would leave it.
+    /// Flushes every file and commits all pending namespace changes.
+    ///
+    /// # Errors
+    /// The first error of [`File::flush`](crate::File::flush) or [`Dfs::sync_names`].
     pub async fn store_all(&self) -> Result<()> {
         self.client.flush_all(self.client.deadline()).await.and(self.client.told_of_all().await)
     }
 
-    /// Flushes every open file, closes the session and the connections. The first error that lost bytes
-    /// is returned.
+    /// Stores everything like [`Dfs::store_all`], then closes the session and the connections. Clones of this `Dfs` and
+    /// its open files must not be used afterwards.
+    ///
+    /// # Errors
+    /// The first error that lost data. The connections are closed in any case.
     pub async fn shutdown(self) -> Result<()> {
         let drained = self.client.drain_writes().await;
         let tell_reads =

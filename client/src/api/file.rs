@@ -11,8 +11,26 @@ use crate::error::{Error, Result};
 use crate::inode::write_errors::Failures;
 use crate::mode::{Fallocate, OpenMode};
 
-/// An open file. Clones are the same handle; it ends when the last one is closed or dropped. What a
-/// handle dropped without `close` has written is stored in the background.
+/// An open file, read and written at explicit offsets. [`File::into_stream`] adds a position and tokio's I/O traits.
+///
+/// Clones are the same handle, which closes when the last clone is closed or dropped. If it is dropped without
+/// [`close`](File::close), the client stores its writes in the background and cannot report errors.
+///
+/// # Waiting for writes
+///
+/// Data is *durable* when `min_copies` datanodes have synced it, and *committed* when the namenodes have made it part
+/// of the file. Other clients read only committed data.
+///
+/// | Method | Waits until earlier writes are | Reports an earlier write error |
+/// |---|---|---|
+/// | [`flush`](File::flush) | durable and committed | on every call, until `sync` has reported it |
+/// | [`close`](File::close) | as for `flush`; then drops the handle | as `flush` does |
+/// | [`settle`](File::settle) | as for `flush`, but does not wait in a delegated directory | as `flush` does |
+/// | [`store`](File::store) | as for `settle` | no; a later call does |
+/// | [`sync`](File::sync) | durable together with the file's name, and committed or journaled | once |
+///
+/// Delegated directories and journals exist only with [`Options::write_behind`](crate::Options::write_behind). Without
+/// it, all five methods wait for the same thing.
 #[derive(Clone)]
 pub struct File {
     pub(crate) handle: Arc<Handle>,
@@ -23,43 +41,57 @@ impl File {
         File { handle: Arc::new(handle) }
     }
 
+    /// The file's inode number.
     pub fn inode(&self) -> InodeId {
         self.handle.file.inode
     }
 
+    /// The mode with which the handle was opened.
     pub fn mode(&self) -> OpenMode {
         self.handle.mode
     }
 
-    /// The attributes as this client knows them, with its own uncommitted size and mtime.
+    /// The attributes as this client last saw them, including the size and mtime of its uncommitted writes. Does not
+    /// contact the cluster.
     pub fn attr(&self) -> Attr {
         self.handle.file.inner.lock().merged_attr()
     }
 
-    /// Counts the changes of the file's bytes by others that this client has heard of.
+    /// How many times this client has noticed that another client changed the file's content.
     pub fn foreign_changes(&self) -> u64 {
         self.handle.file.inner.lock().foreign_changes
     }
 
-    /// The bytes at `offset`, `len` of them; fewer only at the end of the file. `Corrupt` if no good
-    /// replica is left, `Timeout` if none could be reached in time.
+    /// Reads `len` bytes at `offset`, or fewer at the end of the file. The result includes this client's uncommitted
+    /// writes.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the handle is not open for reading, `Corrupt` if no good replica is left, and `Timeout` if
+    /// none answers in time.
     pub async fn read(&self, offset: u64, len: usize) -> Result<Bytes> {
         self.require(self.handle.mode.read, "reading")?;
         let span = debug_span!("read", inode = %self.inode(), offset, len);
         self.handle.client.read(&self.handle, offset, len).instrument(span).await?.complete()
     }
 
-    /// As `read`, but where some of the bytes cannot be read it gives those in front of them, if there are any: fewer
-    /// than asked for are not always the end of the file.
+    /// Like [`File::read`], but if only the start of the range is readable, returns that part. Only an empty result
+    /// means the end of the file.
+    ///
+    /// # Errors
+    /// Those of [`File::read`], if the first byte is unreadable.
     pub async fn read_front(&self, offset: u64, len: usize) -> Result<Bytes> {
         self.require(self.handle.mode.read, "reading")?;
         let span = debug_span!("read front", inode = %self.inode(), offset, len);
         self.handle.client.read(&self.handle, offset, len).instrument(span).await?.some()
     }
 
-    /// Takes the bytes; waits only while too many are not yet stored. On an append handle they go to
-    /// the end of the file whatever `offset` says, and are committed. Also reports that bytes written earlier were
-    /// lost, through each handle until two writes in a row have failed with it.
+    /// Buffers `bytes` for writing at `offset`, and waits only while the client's write buffer is full. On an append
+    /// handle it ignores `offset` and calls [`File::append`].
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the handle is not open for writing, and `FileTooLarge` beyond the maximum file size. If
+    /// earlier writes to the file were lost, each handle returns that error until two writes in a row have failed with
+    /// it.
     pub async fn write(&self, offset: u64, bytes: Bytes) -> Result<()> {
         if self.handle.mode.append {
             return Box::pin(self.append(bytes)).await.map(|_| ());
@@ -70,7 +102,11 @@ impl File {
         self.handle.client.write(&self.handle.file, offset, bytes).instrument(span).await
     }
 
-    /// Appends, committed when it returns; the file offset that the bytes got.
+    /// Appends atomically across clients, and returns the offset at which the bytes were placed. They are durable and
+    /// committed on return.
+    ///
+    /// # Errors
+    /// Those of [`File::write`] and [`File::flush`]. After `Timeout` the bytes may still have been appended.
     pub async fn append(&self, bytes: Bytes) -> Result<u64> {
         self.require(self.handle.mode.write, "writing")?;
         self.handle.tell(Failures::tell_write)?;
@@ -78,24 +114,33 @@ impl File {
         self.handle.client.append(&self.handle.file, bytes).instrument(span).await
     }
 
-    /// Everything written before is synced on `min_copies` datanodes and committed. Fails with bytes that were lost earlier,
-    /// until a `sync` has.
+    /// Waits until all earlier writes are durable and committed.
+    ///
+    /// # Errors
+    /// `NoSpace` if the datanodes are full, and `Timeout` if the upload stalls; after a timeout the client keeps
+    /// trying. If earlier writes were lost, every call returns that error until [`File::sync`] has reported it.
     pub async fn flush(&self) -> Result<()> {
         let flushed = self.flush_bytes().await;
         self.handle.tell(|failures, heard| failures.tell_close(heard))?;
         flushed
     }
 
-    /// What `close(2)` promises on a mount. In a private directory this returns at once, with any earlier write error: the
-    /// client commits the bytes later, but before or with any name that it changes afterwards. It is a `flush` elsewhere, after
-    /// a truncation, and while the cluster does not keep up.
+    /// What `close(2)` does on a mount. In a delegated directory it returns at once, and the client commits the data
+    /// before, or together with, any later namespace change. Elsewhere, after a truncation, and while uploads are
+    /// falling behind, it is a [`File::flush`].
+    ///
+    /// # Errors
+    /// Those of [`File::flush`].
     pub async fn settle(&self) -> Result<()> {
         let settled = self.store().await;
         self.handle.tell(|failures, heard| failures.tell_close(heard))?;
         settled
     }
 
-    /// As `settle`, but bytes that were lost earlier are left to be told.
+    /// Like [`File::settle`], but leaves earlier write errors for a later call to report.
+    ///
+    /// # Errors
+    /// Those of [`File::flush`] that occur during this call.
     pub async fn store(&self) -> Result<()> {
         let (client, file) = (&self.handle.client, &self.handle.file);
         // What others do to such a file's bytes shows in its attributes, once they are there.
@@ -114,8 +159,10 @@ impl File {
         flushed.instrument(debug_span!("flush", inode = %self.inode())).await
     }
 
-    /// Everything written before is synced to disk on `min_copies` datanodes, and part of the file for every client. Fails once with bytes that were lost
-    /// earlier.
+    /// Like `fsync(2)`: waits until all earlier writes and this client's namespace changes are durable.
+    ///
+    /// # Errors
+    /// Those of [`File::flush`] and [`Dfs::sync_names`](crate::Dfs::sync_names). Each handle reports lost writes once.
     pub async fn sync(&self) -> Result<()> {
         let synced = self.handle.client.sync(&self.handle.file);
         let synced = synced.instrument(debug_span!("sync", inode = %self.inode())).await;
@@ -123,35 +170,46 @@ impl File {
         synced
     }
 
-    /// Cuts or extends the file.
+    /// Truncates or extends the file, and returns its new attributes.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the handle is not open for writing, `FileTooLarge`, and the errors of [`File::flush`].
     pub async fn set_size(&self, size_bytes: u64) -> Result<Attr> {
         self.require(self.handle.mode.write, "writing")?;
         let set = SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() };
         self.handle.client.set_size(&Caller::ROOT, &self.handle.file, set, true).await
     }
 
-    /// Makes `[offset, offset + len)` part of the file, or a hole of it. On behalf of `caller`, who if not
-    /// root takes set-id bits away.
+    /// Extends the file to cover `len` bytes at `offset`, or zeroes that range. Clears the set-user-ID and set-group-ID
+    /// bits unless `caller` is root.
+    ///
+    /// # Errors
+    /// Those of [`File::set_size`].
     pub async fn fallocate(&self, caller: &Caller, offset: u64, len: u64, how: Fallocate) -> Result<()> {
         self.require(self.handle.mode.write, "writing")?;
         let span = debug_span!("fallocate", inode = %self.inode(), offset, len, ?how);
         self.handle.client.fallocate(caller, &self.handle.file, offset, len, how).instrument(span).await
     }
 
-    /// The first byte at or behind `offset` that is no hole; `None` if only holes follow.
+    /// Like `SEEK_DATA`: the first offset at or after `offset` that is not in a hole, or `None` if only holes follow.
     pub async fn seek_data(&self, offset: u64) -> Result<Option<u64>> {
         let span = debug_span!("seek data", inode = %self.inode(), offset);
         self.handle.client.seek_data(&self.handle.file, offset).instrument(span).await
     }
 
-    /// The first hole at or behind `offset`, where the end of the file counts as one; `None` behind the end.
+    /// Like `SEEK_HOLE`: the first hole at or after `offset`, or `None` past the end. The end of the file counts as a
+    /// hole.
     pub async fn seek_hole(&self, offset: u64) -> Result<Option<u64>> {
         let span = debug_span!("seek hole", inode = %self.inode(), offset);
         self.handle.client.seek_hole(&self.handle.file, offset).instrument(span).await
     }
 
-    /// Lets `[offset, offset + len)` have the bytes of `source` from `source_offset` on: shared where that
-    /// can be, copied where not. How many bytes are done: some, or 0 at the end of the source.
+    /// Like `copy_file_range(2)`: copies up to `len` bytes from `source`, sharing chunks where possible. Returns the
+    /// number of bytes copied, which can be less than `len` and is 0 at the end of the source.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the ranges overlap in one file or a handle has the wrong mode, and the errors of
+    /// [`File::read`] and [`File::flush`].
     pub async fn copy_from(
         &self,
         caller: &Caller,
@@ -167,7 +225,10 @@ impl File {
         self.handle.client.copy_range(caller, from, source_offset, to, offset, len).instrument(span).await
     }
 
-    /// `flush`, and the handle is given back.
+    /// Flushes the file and drops this handle.
+    ///
+    /// # Errors
+    /// Those of [`File::flush`].
     pub async fn close(self) -> Result<()> {
         self.flush().await
     }

@@ -18,24 +18,28 @@ use crate::deadline::Deadline;
 use crate::engine::locks::book::Book;
 use crate::error::{Error, Result, unexpected_answer};
 
-/// What came of waiting for a lock.
+/// The result of [`Dfs::await_lock`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Chance {
-    /// Ask for the lock now.
+    /// Try to take the lock now.
     Now,
-    /// As `Now`, and there is no place in the queue: the cluster was not asked.
+    /// Try to take the lock now. The client decided this locally, so the caller has no place in the leader's queue.
     Here,
-    /// Wait again: the place in the queue is kept for a moment.
+    /// Wait again. The leader keeps the caller's place in the queue for a short time.
     NotYet,
 }
 
 impl Dfs {
-    /// The session that locks are taken in from now on.
+    /// Returns the session in which to take locks, and opens one if necessary. Locks end with their session, so check
+    /// [`Dfs::holds_session`] before relying on one.
     pub async fn lock_session(&self) -> Result<SessionId> {
         self.client.session(self.client.deadline()).await.map(|session| session.id())
     }
 
-    /// Takes a lock in this very session, or fails with `WouldBlock`. Says whether the cluster was not asked for it.
+    /// Takes a lock without waiting. Returns `true` if the client granted it locally, under a delegation.
+    ///
+    /// # Errors
+    /// `WouldBlock` if a conflicting lock is held, and `NoLocks` if `session` has ended or holds too many locks.
     pub async fn lock(&self, session: SessionId, inode: InodeId, claim: LockClaim) -> Result<bool> {
         let current = self.current(session)?;
         let Some(mut book) = self.book(session, inode).await? else {
@@ -60,7 +64,10 @@ impl Dfs {
         Ok(book.decides())
     }
 
-    /// Gives locks of this very session back.
+    /// Releases the locks of `owner` in `range`.
+    ///
+    /// # Errors
+    /// `NoLocks` if `session` has ended.
     pub async fn unlock(&self, session: SessionId, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<()> {
         let current = self.current(session)?;
         let Some(mut book) = self.book(session, inode).await? else {
@@ -76,13 +83,13 @@ impl Dfs {
         Ok(())
     }
 
-    /// Whether this client gives the file's locks by itself: then nobody else gets one before everything is stored that has
-    /// been written by now, and unlocking need not see to it.
+    /// Whether the file's locks are delegated to this client. If so, the caller need not flush before unlocking: the
+    /// client stores the file's data before it returns the delegation.
     pub fn gives_locks(&self, inode: InodeId) -> bool {
         self.client.locks.decide(inode)
     }
 
-    /// The first lock in the way of a claim, and whether it is this client's.
+    /// Returns the first lock that conflicts with `claim`, and whether this client holds it.
     pub async fn test_lock(&self, inode: InodeId, claim: LockClaim) -> Result<Option<(LockClaim, bool)>> {
         let own = self.client.sessions.current().map(|session| session.id());
         // Held until there is an answer: with a delegation the cluster no longer knows of locks here.
@@ -102,8 +109,11 @@ impl Dfs {
         }
     }
 
-    /// Waits until a claim has a chance, some seconds at most. Dropped in the middle, it leaves a place in
-    /// the queue that is soon given up; `stop_waiting` gives it up at once.
+    /// Waits for up to a few seconds until `claim` may succeed. It does not take the lock. If the future is dropped,
+    /// the place in the queue expires soon; [`Dfs::stop_waiting`] releases it at once.
+    ///
+    /// # Errors
+    /// `Deadlock` if `detect_deadlock` is set and waiting would close a cycle, and `NoLocks` if `session` has ended.
     pub async fn await_lock(
         &self,
         session: SessionId,
@@ -135,7 +145,7 @@ impl Dfs {
         }
     }
 
-    /// Says, in the background, that nobody waits for a claim any more.
+    /// Tells the leader, in the background, that the caller no longer waits for `claim`.
     pub fn stop_waiting(&self, session: SessionId, inode: InodeId, claim: LockClaim) {
         let client = self.client.clone();
         tokio::spawn(async move {
@@ -146,8 +156,11 @@ impl Dfs {
         });
     }
 
-    /// Whether what this session holds is certainly still held. Costs nothing while the lease is fresh; a
-    /// client that was cut off for longer asks first.
+    /// Whether `session`, and therefore its locks, is certainly still valid. The client contacts the leader only if the
+    /// lease may have expired.
+    ///
+    /// # Errors
+    /// `Timeout` if the lease may have expired and the leader does not answer.
     pub async fn holds_session(&self, session: SessionId) -> Result<bool> {
         let Some(current) = self.client.sessions.current().filter(|current| current.id() == session) else {
             return Ok(false);

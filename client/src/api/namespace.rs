@@ -9,36 +9,48 @@ use crate::engine::write::file::is_part;
 use crate::error::{Result, unexpected_answer};
 use crate::mode::OpenMode;
 
+/// The options of [`Dfs::make`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct MakeOptions {
-    /// Fail with `Exists` instead of returning the file that is there.
+    /// Fails with `Exists` instead of returning an existing file.
     pub exclusive: bool,
-    /// Open the file in the same step.
+    /// Opens the file in the same request.
     pub open: Option<OpenMode>,
-    /// Copies of its chunks; the cluster's default if `None`.
+    /// The number of replicas, or `None` for the default.
     pub replication: Option<u8>,
-    /// Taken away from the mode, unless the parent has a default ACL.
+    /// Bits to clear in the mode, unless the parent has a default ACL.
     pub umask: u16,
 }
 
+/// The result of [`Dfs::make`].
 pub struct Made {
+    /// The attributes of the new or existing inode.
     pub attr: Attr,
-    /// `false` if it was there before.
+    /// `false` if the file already existed.
     pub created: bool,
+    /// The handle, if [`MakeOptions::open`] was set.
     pub file: Option<File>,
 }
 
 impl Dfs {
+    /// Returns the attributes of `name` in the directory `parent`. Does not follow a symlink.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such name, and `NotADirectory` if `parent` is not a directory.
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Attr> {
         self.client.lookup(caller, parent, name).await
     }
 
+    /// Returns the attributes of an inode, including the effect of this client's uncommitted writes.
     pub async fn getattr(&self, caller: &Caller, inode: InodeId) -> Result<Attr> {
         self.client.getattr(caller, inode).await
     }
 
-    /// Changes attributes. `handle` is the open file through which the caller asks, which carries the
-    /// permission to change the size.
+    /// Changes attributes and returns the new ones. If `handle` is open for writing, it permits a change of size
+    /// whatever the file's mode is now.
+    ///
+    /// # Errors
+    /// `NotPermitted` if the change is reserved for the owner or root.
     pub async fn setattr(&self, caller: &Caller, inode: InodeId, set: SetAttr, handle: Option<&File>) -> Result<Attr> {
         let touches_bytes = set.size_bytes.is_some() || set.mtime.is_some();
         if set.size_bytes.is_none() && self.client.private.holds(inode) {
@@ -58,12 +70,19 @@ impl Dfs {
         }
     }
 
-    /// Whether `caller` may access with these bits (4 read, 2 write, 1 execute).
+    /// Checks the caller's permissions. `mask` is a sum of 4 (read), 2 (write) and 1 (execute).
+    ///
+    /// # Errors
+    /// `AccessDenied` if a permission is missing.
     pub async fn access(&self, caller: &Caller, inode: InodeId, mask: u8) -> Result<()> {
         self.attr_answer(caller, Query::Access { inode, mask }).await.map(|_| ())
     }
 
-    /// Makes a file, directory, symlink or special file.
+    /// Creates a file, directory, symlink or special file.
+    ///
+    /// # Errors
+    /// `Exists` if the name is taken, unless it is a file and [`MakeOptions::exclusive`] is off. `NotADirectory` if
+    /// `parent` is not a directory.
     pub async fn make(
         &self,
         caller: &Caller,
@@ -103,7 +122,10 @@ impl Dfs {
         Ok(Made { attr: self.client.merged(attr), created, file })
     }
 
-    /// Sets an extended attribute; an ACL in the kernel's binary form.
+    /// Sets an extended attribute. An ACL must be in the kernel's binary format.
+    ///
+    /// # Errors
+    /// `Exists` or `NoAttribute` if `mode` requires the attribute to be absent or present.
     pub async fn set_xattr(
         &self,
         caller: &Caller,
@@ -121,10 +143,18 @@ impl Dfs {
         self.attr_reply(caller, Op::SetXattr { inode, name: name.clone(), value, mode }).await
     }
 
+    /// Removes an extended attribute.
+    ///
+    /// # Errors
+    /// `NoAttribute` if it does not exist.
     pub async fn remove_xattr(&self, caller: &Caller, inode: InodeId, name: &XattrName) -> Result<Attr> {
         self.attr_reply(caller, Op::RemoveXattr { inode, name: name.clone() }).await
     }
 
+    /// Returns the value of an extended attribute.
+    ///
+    /// # Errors
+    /// `NoAttribute` if it does not exist.
     pub async fn get_xattr(&self, caller: &Caller, inode: InodeId, name: &XattrName) -> Result<XattrValue> {
         match self.client.query(caller, Query::GetXattr { inode, name: name.clone() }).await? {
             Answer::Xattr(value) => Ok(value),
@@ -132,7 +162,7 @@ impl Dfs {
         }
     }
 
-    /// The names of the extended attributes that the caller may know of.
+    /// Lists the extended attributes that the caller may see.
     pub async fn list_xattrs(&self, caller: &Caller, inode: InodeId) -> Result<Vec<XattrName>> {
         match self.client.query(caller, Query::ListXattrs { inode }).await? {
             Answer::XattrNames(names) => Ok(names),
@@ -140,21 +170,36 @@ impl Dfs {
         }
     }
 
+    /// Creates a hard link to `inode`.
+    ///
+    /// # Errors
+    /// `Exists` if the name is taken, and `TooManyLinks` at the link limit.
     pub async fn link(&self, caller: &Caller, inode: InodeId, parent: InodeId, name: &Name) -> Result<Attr> {
         self.attr_reply(caller, Op::Link { inode, parent, name: name.clone() }).await
     }
 
-    /// Removes a name. A file that is open, here or elsewhere, lives on until its last handle closes. Returns
-    /// the inode as it is afterwards.
+    /// Removes a name, and returns the inode's attributes afterwards. A file that any client has open stays until its
+    /// last handle is closed.
+    ///
+    /// # Errors
+    /// `NotFound` if there is no such name, and `IsADirectory` for a directory.
     pub async fn unlink(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
         self.removed(caller, Op::Unlink { parent, name: name.clone(), hold: None }).await
     }
 
+    /// Removes an empty directory.
+    ///
+    /// # Errors
+    /// `NotFound`, `NotADirectory` or `NotEmpty`.
     pub async fn rmdir(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
         self.client.mutate(caller, Op::Rmdir { parent, name: name.clone() }).await.map(|_| ())
     }
 
-    /// Renames. Returns what the new name pointed to before, if anything.
+    /// Renames atomically. Returns the attributes of the inode that was replaced, if any.
+    ///
+    /// # Errors
+    /// `NotFound` if the source is missing, `Exists` if `mode` forbids replacing the target, `NotEmpty` if the target
+    /// is a directory with entries, and `InvalidArgument` for a move of a directory into itself.
     pub async fn rename(
         &self,
         caller: &Caller,
@@ -172,6 +217,10 @@ impl Dfs {
         self.removed(caller, Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None }).await
     }
 
+    /// Returns the target of a symlink.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the inode is not a symlink.
     pub async fn readlink(&self, caller: &Caller, inode: InodeId) -> Result<Vec<u8>> {
         match self.client.query(caller, Query::ReadLink { inode }).await? {
             Answer::Target(target) => Ok(target),
@@ -179,7 +228,12 @@ impl Dfs {
         }
     }
 
-    /// Entries after the cookie `after` (0 to start), at most `limit` (and `limits::READDIR_PAGE_MAX`).
+    /// Returns one page of a directory: the entries after the cookie `after`, which is 0 for the first page. A page has
+    /// at most `limit` entries, and at most [`READDIR_PAGE_MAX`](dfs_proto::limits::READDIR_PAGE_MAX). `attrs` asks for
+    /// their attributes too.
+    ///
+    /// # Errors
+    /// `NotADirectory` if the inode is not a directory.
     pub async fn read_dir(
         &self,
         caller: &Caller,
@@ -199,10 +253,15 @@ impl Dfs {
         Ok(page)
     }
 
+    /// Opens a regular file by its inode number. [`Dfs::open_file`] takes a path.
+    ///
+    /// # Errors
+    /// `IsADirectory` for a directory, and `TooManyOpen` at the limit of open files.
     pub async fn open(&self, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<File> {
         self.client.open(caller, inode, mode).await.map(File::new)
     }
 
+    /// Returns the cluster's capacity, free space and number of files.
     pub async fn statfs(&self) -> Result<StatFs> {
         match self.client.query(&Caller::ROOT, Query::StatFs).await? {
             Answer::StatFs(statfs) => Ok(statfs),
@@ -227,7 +286,10 @@ impl Dfs {
         changed
     }
 
-    /// Everything that was done to names is stored, as after `fsync` of a directory.
+    /// Like `fsync(2)` on a directory: waits until all of this client's namespace changes are committed.
+    ///
+    /// # Errors
+    /// The error with which changes in a delegated directory were lost.
     pub async fn sync_names(&self) -> Result<()> {
         self.client.told_of_all().await
     }

@@ -8,6 +8,7 @@ use dfs_proto::msg::meta::{DirEntry, NewNode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use crate::api::dfs::Dfs;
+use crate::api::file::File;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
 use crate::mode::OpenMode;
@@ -16,20 +17,29 @@ use crate::mode::OpenMode;
 const SYMLINKS_MAX: usize = 40;
 
 impl Dfs {
-    /// What an absolute path leads to, symlinks followed (at most 40).
+    /// Returns the attributes at an absolute path, following symlinks.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for a relative path, `TooManySymlinks` after 40 symlinks, `NameTooLong`, `NotFound` and
+    /// `NotADirectory`.
     pub async fn resolve(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<Attr> {
         Walker::new(self, caller, path.as_ref())?.finish(true).await
     }
 
-    /// As `resolve`, but a symlink at the end is not followed.
+    /// Like [`Dfs::resolve`], but does not follow a symlink in the last component.
+    ///
+    /// # Errors
+    /// Those of [`Dfs::resolve`].
     pub async fn resolve_nofollow(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<Attr> {
         let path = path.as_ref();
         // A slash at the end asks for a directory, so for what the symlink leads to.
         Walker::new(self, caller, path)?.finish(path.ends_with(b"/")).await
     }
 
-    /// The directory that holds the last component, and that component, which need not exist. The
-    /// root and `..` have no such name: `InvalidArgument`.
+    /// Returns the directory that holds the last component of `path`, and that component, which need not exist.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the path is `/` or ends in `..`, and the errors of [`Dfs::resolve`].
     pub async fn parent_and_name(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<(InodeId, Name)> {
         let path = path.as_ref();
         let mut walker = Walker::new(self, caller, path)?;
@@ -42,7 +52,10 @@ impl Dfs {
         Ok((parent.inode, name))
     }
 
-    /// `mkdir -p`.
+    /// Creates a directory and its missing parents, like `mkdir -p`.
+    ///
+    /// # Errors
+    /// `NotADirectory` if a component exists and is not a directory, and the errors of [`Dfs::resolve`].
     pub async fn mkdir_all(&self, caller: &Caller, path: impl AsRef<[u8]>, mode: u16) -> Result<Attr> {
         let path = path.as_ref();
         let mut at = self.getattr(caller, InodeId::ROOT).await?;
@@ -69,25 +82,27 @@ impl Dfs {
         Ok(at)
     }
 
-    /// Everything at and below an inode, parents before children, symlinks not followed.
+    /// Iterates over `start` and everything below it, parents before children, without following symlinks.
     pub fn walk(&self, caller: &Caller, start: &Attr) -> Walk {
         let start = WalkEntry { path: Vec::new(), attr: start.clone() };
         Walk { dfs: self.clone(), caller: caller.clone(), start: Some(start), into: None, open: Vec::new() }
     }
 
-    /// The whole file. For small ones: it is held in memory.
-    pub async fn read_file(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<Bytes> {
+    /// Opens the existing file at `path`.
+    ///
+    /// # Errors
+    /// Those of [`Dfs::resolve`] and [`Dfs::open`].
+    pub async fn open_file(&self, caller: &Caller, path: impl AsRef<[u8]>, mode: OpenMode) -> Result<File> {
         let path = path.as_ref();
         let attr = self.resolve(caller, path).await?;
-        let file = self.open(caller, attr.inode, OpenMode::READ).await.map_err(|error| error.context(shown(path)))?;
-        let len = usize::try_from(file.attr().size_bytes).unwrap_or(usize::MAX);
-        let bytes = file.read(0, len).await?;
-        file.close().await?;
-        Ok(bytes)
+        self.open(caller, attr.inode, mode).await.map_err(|error| error.context(shown(path)))
     }
 
-    /// Replaces the file's content, making the file with mode 0644 if there is none.
-    pub async fn write_file(&self, caller: &Caller, path: impl AsRef<[u8]>, bytes: Bytes) -> Result<Attr> {
+    /// Opens the file at `path` for writing and truncates it, or creates it with mode 0644.
+    ///
+    /// # Errors
+    /// Those of [`Dfs::parent_and_name`] and [`Dfs::make`].
+    pub async fn create_file(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<File> {
         let (parent, name) = self.parent_and_name(caller, path).await?;
         let options = MakeOptions { open: Some(OpenMode::WRITE), ..MakeOptions::default() };
         let made = self.make(caller, parent, &name, NewNode::File, 0o644, options).await?;
@@ -95,6 +110,27 @@ impl Dfs {
         if !made.created && made.attr.size_bytes > 0 {
             file.set_size(0).await?;
         }
+        Ok(file)
+    }
+
+    /// Reads a whole file into memory.
+    ///
+    /// # Errors
+    /// Those of [`Dfs::open_file`] and [`File::read`].
+    pub async fn read_file(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<Bytes> {
+        let file = self.open_file(caller, path, OpenMode::READ).await?;
+        let len = usize::try_from(file.attr().size_bytes).unwrap_or(usize::MAX);
+        let bytes = file.read(0, len).await?;
+        file.close().await?;
+        Ok(bytes)
+    }
+
+    /// Creates or truncates a file, writes `bytes` and flushes them. Other clients can see the file empty in between.
+    ///
+    /// # Errors
+    /// Those of [`Dfs::create_file`] and [`File::flush`].
+    pub async fn write_file(&self, caller: &Caller, path: impl AsRef<[u8]>, bytes: Bytes) -> Result<Attr> {
+        let file = self.create_file(caller, path).await?;
         file.write(0, bytes).await?;
         file.flush().await?;
         let attr = file.attr();
@@ -103,7 +139,7 @@ impl Dfs {
     }
 }
 
-/// One path on its way to an inode.
+/// Resolves one path to an inode.
 struct Walker<'a> {
     dfs: &'a Dfs,
     caller: &'a Caller,
@@ -183,15 +219,16 @@ fn shown(path: &[u8]) -> String {
     String::from_utf8_lossy(path).chars().flat_map(char::escape_debug).collect()
 }
 
-/// One step of `Dfs::walk`.
+/// One entry of a [`Walk`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WalkEntry {
-    /// From the start of the walk, without a leading `/`; empty for the start itself.
+    /// The path relative to the start of the walk; empty for the start itself.
     pub path: Vec<u8>,
+    /// The entry's attributes.
     pub attr: Attr,
 }
 
-/// A walk under way: `while let Some(entry) = walk.next().await? { .. }`.
+/// A traversal started by [`Dfs::walk`]. Use it as `while let Some(entry) = walk.next().await? { .. }`.
 pub struct Walk {
     dfs: Dfs,
     caller: Caller,
@@ -211,7 +248,10 @@ struct Level {
 }
 
 impl Walk {
-    /// The next entry; `None` at the end. What vanishes meanwhile is passed over.
+    /// Returns the next entry, or `None` at the end. Skips entries that are removed during the walk.
+    ///
+    /// # Errors
+    /// `AccessDenied` for a directory that the caller may not list.
     pub async fn next(&mut self) -> Result<Option<WalkEntry>> {
         if let Some(start) = self.start.take() {
             self.into = Level::of(&start);
@@ -243,7 +283,7 @@ impl Walk {
         Ok(None)
     }
 
-    /// Does not go into the directory that `next` returned last.
+    /// Does not descend into the directory that [`Walk::next`] returned last.
     pub fn skip(&mut self) {
         self.into = None;
     }

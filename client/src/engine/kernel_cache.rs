@@ -48,8 +48,8 @@ const LENT_MAX: usize = 64 << 10;
 /// So much earlier than this client the kernel stops to believe: it rounds times up.
 const MARGIN: Duration = Duration::from_millis(20);
 
-/// Has the kernel forget the attributes of an inode. `false` if it does not know the inode: it has dropped it, or the
-/// answer that brings it is still on its way.
+/// A callback that invalidates the kernel's cached attributes of an inode. It returns `false` if the kernel does not
+/// know the inode, because it has evicted it or has not received the reply yet.
 pub type TakeBack = Box<dyn Fn(InodeId) -> bool + Send + Sync>;
 
 /// Attributes that were taken back are not lent again for so long: to take them back is a matter of two threads.
@@ -58,7 +58,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Nobody waits for that, and the next one who looks asks by himself.
 const RENEWAL_DEADLINE: Duration = Duration::from_secs(1);
 
-/// A moment between what this client was told; see [`Dfs::mark`](crate::Dfs::mark).
+/// A generation of the metadata cache; see [`Dfs::mark`](crate::Dfs::mark).
 #[derive(Clone, Copy, Debug)]
 pub struct Mark(pub(crate) Asked);
 

@@ -1,4 +1,4 @@
-//! The one table from errors to errno.
+//! Error numbers for the kernel. `dfs_client::errno` maps the errors of the cluster.
 
 use dfs_proto::ErrorKind;
 use dfs_proto::name::BadName;
@@ -33,49 +33,7 @@ impl Errno {
 
 impl From<ErrorKind> for Errno {
     fn from(kind: ErrorKind) -> Errno {
-        Errno(match kind {
-            ErrorKind::NotFound => libc::ENOENT,
-            ErrorKind::Exists => libc::EEXIST,
-            ErrorKind::NotADirectory => libc::ENOTDIR,
-            ErrorKind::IsADirectory => libc::EISDIR,
-            ErrorKind::NotEmpty => libc::ENOTEMPTY,
-            ErrorKind::AccessDenied => libc::EACCES,
-            ErrorKind::NotPermitted => libc::EPERM,
-            ErrorKind::InvalidArgument => libc::EINVAL,
-            ErrorKind::NameTooLong => libc::ENAMETOOLONG,
-            ErrorKind::TooManyLinks => libc::EMLINK,
-            ErrorKind::TooManySymlinks => libc::ELOOP,
-            ErrorKind::FileTooLarge => libc::EFBIG,
-            ErrorKind::Stale => libc::ESTALE,
-            ErrorKind::NotSupported => libc::EOPNOTSUPP,
-            ErrorKind::NoSpace => libc::ENOSPC,
-            ErrorKind::NoAttribute => libc::ENODATA,
-            ErrorKind::TooBig => libc::E2BIG,
-            ErrorKind::ReadOnly => libc::EROFS,
-
-            // The client has retried these until its deadline.
-            ErrorKind::NotLeader
-            | ErrorKind::Unavailable
-            | ErrorKind::Timeout
-            | ErrorKind::Private
-            | ErrorKind::TooFewNodes => libc::ETIMEDOUT,
-
-            // The client renews or replaces what these name; one that still gets here could not be mended.
-            ErrorKind::SessionExpired | ErrorKind::StaleEpoch | ErrorKind::CapabilityExpired => libc::EIO,
-
-            // This mount's certificate may not do it, whoever the caller is.
-            ErrorKind::Forbidden => libc::EACCES,
-
-            // Lost or damaged data is an error, never zeros.
-            ErrorKind::BadReplica | ErrorKind::Corrupt => libc::EIO,
-
-            ErrorKind::Malformed | ErrorKind::Internal => libc::EIO,
-
-            ErrorKind::WouldBlock => libc::EAGAIN,
-            ErrorKind::Deadlock => libc::EDEADLK,
-            ErrorKind::NoLocks => libc::ENOLCK,
-            ErrorKind::TooManyOpen => libc::ENFILE,
-        })
+        Errno(dfs_client::errno(kind))
     }
 }
 
