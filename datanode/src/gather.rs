@@ -45,7 +45,7 @@ pub async fn gather(node: &Arc<Node>, order: GatherOrder) -> Outcome {
     match make(node, order).await {
         Ok(hash) => Outcome::Gathered { chunk, epoch, hash },
         Err(reason) => {
-            warn!(%epoch, reason, "failed to write a compacted chunk");
+            info!(%epoch, reason, "failed to write a compacted chunk");
             Outcome::GatherFailed { chunk, epoch, reason }
         }
     }

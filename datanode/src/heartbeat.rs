@@ -13,7 +13,7 @@ use dfs_proto::limits::SHARD_PAGE_MAX;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
 use dfs_proto::{Plane, Role};
-use dfs_rpc::{Connection, RpcError, Target, call};
+use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -67,8 +67,9 @@ struct Link {
     target: Target,
     /// Where the configuration says that it is, if that is elsewhere: what the group says of itself may be older.
     configured: Option<SocketAddr>,
-    /// Whether the last heartbeat was answered; `None` before the first.
-    reached: Option<bool>,
+    /// Whether the last heartbeat was answered.
+    reached: bool,
+    outage: Outage,
     clocks: Samples,
     activity: Reporter,
     /// The shard reports under way, at most one batch of them: a heartbeat does not wait for them.
@@ -94,7 +95,8 @@ impl Link {
             name,
             target,
             configured,
-            reached: None,
+            reached: false,
+            outage: Outage::default(),
             clocks,
             activity: Reporter::default(),
             reporting: None,
@@ -108,13 +110,7 @@ impl Link {
     /// Sends one heartbeat and does what the answer says.
     async fn beat(&mut self) {
         let result = self.send().await;
-        if self.reached != Some(result.is_ok()) {
-            self.reached = Some(result.is_ok());
-            match &result {
-                Ok(_) => info!(namenode = self.name, "connected to namenode"),
-                Err(error) => warn!(namenode = self.name, %error, "namenode is not responding"),
-            }
-        }
+        self.log_reachability(result.as_ref().err());
         self.activity.after_heartbeat(&self.node, result.as_ref().ok().map(|(connection, ..)| connection));
         self.leads = matches!(&result, Ok((_, reply, _)) if reply.leading);
         match result {
@@ -132,6 +128,25 @@ impl Link {
                 }
             }
         }
+    }
+
+    fn log_reachability(&mut self, error: Option<&RpcError>) {
+        let namenode = self.name.as_str();
+        match error {
+            None if self.reached => {}
+            None => {
+                self.outage.end();
+                info!(namenode, "connected to namenode");
+            }
+            Some(error) => match self.outage.failed(Instant::now()) {
+                OutageReport::Began => info!(namenode, %error, "namenode is not responding; retrying"),
+                OutageReport::Persists { seconds } => {
+                    warn!(namenode, seconds, %error, "namenode is still not responding")
+                }
+                OutageReport::Repeated => {}
+            },
+        }
+        self.reached = error.is_none();
     }
 
     /// Waits until the next heartbeat is due: an interval behind the last one, as there is nothing to make up for after a

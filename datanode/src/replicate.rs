@@ -9,7 +9,7 @@ use dfs_proto::msg::activity::Load;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Outcome;
 use dfs_proto::{Capability, ChunkId, Epoch, NodeId};
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use crate::monitoring::events;
 use crate::node::Node;
@@ -47,7 +47,8 @@ pub async fn copy(node: &Arc<Node>, order: CopyOrder) -> Outcome {
             Outcome::Copied { chunk, epoch, len }
         }
         Err(reason) => {
-            warn!(%epoch, reason, ?bad_sources, "failed to copy a chunk");
+            // The leader warns: only it knows whether the chunk was deleted meanwhile.
+            info!(%epoch, reason, ?bad_sources, "failed to copy a chunk");
             Outcome::CopyFailed { chunk, epoch, reason, bad_sources }
         }
     }

@@ -19,13 +19,23 @@ mod trash;
 use std::sync::Arc;
 
 use dfs_meta::Event;
+use dfs_proto::WireError;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
 
 use crate::namenode::Namenode;
 
 pub use repair::PASS_EVERY as REPAIR_PASS_EVERY;
+
+/// Logs a failed background step that will be retried. Retryable errors are normal in an election or a shutdown.
+pub(crate) fn log_retry(what: &str, error: &WireError) {
+    match error.kind.retryable() {
+        true => info!(%error, "{what}; will retry"),
+        false => warn!(%error, "{what}; will retry"),
+    }
+}
 
 /// Starts all workers; they end at `shutdown`.
 pub fn start(namenode: &Arc<Namenode>, events: mpsc::Receiver<Event>, shutdown: &CancellationToken) -> JoinSet<()> {

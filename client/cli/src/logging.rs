@@ -21,10 +21,18 @@ pub fn format_flag() -> Option<&'static str> {
     (FORMAT.get() == Some(&Format::Json)).then_some("--log-format=json")
 }
 
+/// The default filter of nodes and mounts.
+///
+/// * openraft logs several errors per heartbeat while a peer is down. The namenode itself logs elections, unreachable
+///   peers and every fatal Raft error.
+/// * quinn warns about single packets that it discards.
+/// * fuser logs an error when the kernel no longer waits for a reply, which is normal for interrupted requests.
+const ROLE_FILTER: &str = "info,openraft=off,quinn_proto=error,fuser::reply=off";
+
 /// Installs the subscriber. A role's log goes to a file that others read, so its lines carry the time;
 /// a command's go to somebody who sees them at once.
 pub fn start(global: &Global, role: bool) -> Result {
-    let default = if role { "info" } else { "warn" };
+    let default = if role { ROLE_FILTER } else { "warn" };
     let text = global.log.as_deref().unwrap_or(default);
     let filter = EnvFilter::try_new(text).map_err(|error| {
         Failure::usage(format!("--log `{text}`: {error}")).hint("for example --log dfs_client=debug,warn")

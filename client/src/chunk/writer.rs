@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, info, info_span, warn};
+use tracing::{Instrument, info, info_span};
 
 use crate::chunk::append::{AppendState, PieceId, Settled};
 use crate::chunk::frames::{self, Rings, WINDOW};
@@ -359,12 +359,12 @@ impl ChunkWriter {
             return self.settle(settled);
         }
         datanodes.health.suspect(failure.node);
-        warn!(
+        info!(
             chunk = %self.chunk(),
             node = %failure.node,
             reason = failure.reason,
             resent = settled.failed.len(),
-            "append failed: seal and switch"
+            "append failed; continuing in a new chunk"
         );
         if settled.closed {
             // Behind whoever is placing a piece, as in `close`.

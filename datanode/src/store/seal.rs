@@ -130,7 +130,11 @@ impl Store {
                 self.condemn(chunk, &Replica { frames, len: end, ..*replica }, walk.len, &reason);
                 return Err(StoreError::Damaged { chunk, reason });
             }
-            warn!(%chunk, len = walk.len, expected = len, "replica is shorter than the length to seal");
+            match replica.state {
+                // One replica of an open chunk may lag when its writer crashes.
+                State::Open => info!(%chunk, len = walk.len, expected = len, "open replica is too short to seal"),
+                _ => warn!(%chunk, len = walk.len, expected = len, "replica is shorter than expected"),
+            }
             self.open.lock().remove(&chunk);
         }
         self.chunks.update(chunk, |replica| *replica = found);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dfs_proto::{ErrorKind, WireError};
 use tokio::time::Instant;
-use tracing::{info, warn};
+use tracing::{debug, info};
 
 use super::network::{RaftReply, RaftRequest};
 use super::node::{Consensus, Standing};
@@ -128,7 +128,7 @@ impl Consensus {
             return Ok(to);
         }
         let failed = |text: &str| {
-            warn!(to, reason = text, "leadership transfer failed");
+            info!(to, reason = text, "leadership transfer failed");
             Err(WireError::new(ErrorKind::Unavailable, text))
         };
         info!(to, term = standing.term, "transferring leadership");
@@ -158,7 +158,7 @@ impl Consensus {
         while Instant::now() < deadline {
             let asked = self.call(to, &RaftRequest::Stand { term: standing.term }, STAND).await;
             if let Err(error) = asked.as_ref().map(|reply| matches!(reply, RaftReply::Standing)) {
-                warn!(to, %error, "the successor did not start an election");
+                debug!(to, %error, "the successor did not start an election");
             }
             if self.comes_true(STAND, |now| now.leader.is_some_and(|leader| leader != now.node)).await {
                 drop((closed, paused, silence));

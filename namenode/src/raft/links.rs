@@ -7,15 +7,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use dfs_proto::{NodeId, Plane, Role};
-use dfs_rpc::{Connection, Endpoint, RpcError, Target};
+use dfs_rpc::{Connection, Endpoint, Outage, OutageReport, RpcError, Target};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 /// Pause after a failed dial, doubled up to the second value.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -37,6 +38,8 @@ pub struct Link {
     connection: Mutex<Option<Connection>>,
     /// Calls in a row without an answer.
     silences: AtomicU32,
+    /// False for a configured peer that has not joined or was removed; it is expected to be down.
+    is_member: AtomicBool,
     wake: Notify,
 }
 
@@ -59,6 +62,7 @@ impl Link {
     async fn keep_up(&self, endpoint: Endpoint, shutdown: CancellationToken) {
         let mut pause = PAUSE;
         let mut tries = 0;
+        let mut outage = Outage::default();
         loop {
             if let Some(target) = self.target(tries).filter(|_| self.needs_dialling()) {
                 let dial = tokio::time::timeout(DIAL_DEADLINE, endpoint.connect(&target));
@@ -69,13 +73,14 @@ impl Link {
                 match dialled.unwrap_or(Err(RpcError::Timeout(DIAL_DEADLINE.as_millis()))) {
                     Ok(connection) => {
                         info!(peer = self.node, addr = %target.addr, "connected to namenode");
+                        outage.end();
                         self.silences.store(0, Ordering::Relaxed);
                         // The old one is not closed but dropped: a snapshot may still be moving on it.
                         *self.connection.lock() = Some(connection);
                         pause = PAUSE;
                     }
                     Err(error) => {
-                        debug!(peer = self.node, %error, "cannot connect to namenode");
+                        self.log_failure(&mut outage, &error);
                         tries += 1;
                         tokio::select! {
                             () = shutdown.cancelled() => return,
@@ -91,6 +96,17 @@ impl Link {
                 () = self.wake.notified() => {}
                 () = tokio::time::sleep(CHECK) => {}
             }
+        }
+    }
+
+    fn log_failure(&self, outage: &mut Outage, error: &RpcError) {
+        let peer = self.node;
+        match self.is_member.load(Ordering::Relaxed).then(|| outage.failed(Instant::now())) {
+            Some(OutageReport::Began) => info!(peer, %error, "namenode is not responding; retrying"),
+            Some(OutageReport::Persists { seconds }) => {
+                warn!(peer, seconds, %error, "namenode is still not responding")
+            }
+            Some(OutageReport::Repeated) | None => debug!(peer, %error, "cannot connect to namenode"),
         }
     }
 
@@ -183,6 +199,7 @@ impl Links {
             addrs: Mutex::new(addrs),
             connection: Mutex::new(None),
             silences: AtomicU32::new(0),
+            is_member: AtomicBool::new(false),
             wake: Notify::new(),
         });
         let end = inner.shutdown.child_token();
@@ -194,7 +211,8 @@ impl Links {
 
     /// Ends the links to nodes that are neither among `members` nor configured.
     pub fn forget_all_but(&self, members: &BTreeSet<u64>) {
-        self.0.links.lock().retain(|node, (_, end)| {
+        self.0.links.lock().retain(|node, (link, end)| {
+            link.is_member.store(members.contains(node), Ordering::Relaxed);
             let stays = members.contains(node) || self.0.configured.contains_key(node);
             if !stays {
                 end.cancel();

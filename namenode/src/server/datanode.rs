@@ -267,7 +267,10 @@ async fn outcome_came(namenode: &Arc<Namenode>, node: NodeId, outcome: Outcome) 
             namenode.board.copy_ended(chunk, node);
         }
         Outcome::CopyFailed { chunk, epoch, reason, bad_sources } => {
-            warn!(%chunk, %node, reason, "replica copy failed");
+            match namenode.read(|view| rows::chunk(view, chunk)) {
+                Ok(None) => debug!(%chunk, %node, reason, "the chunk was deleted while it was being copied"),
+                _ => warn!(%chunk, %node, reason, "replica copy failed"),
+            }
             namenode.board.copy_ended(chunk, node);
             match bad_sources.is_empty() {
                 true => namenode.board.copy_failed(chunk, node, Instant::now()),
@@ -286,7 +289,8 @@ async fn outcome_came(namenode: &Arc<Namenode>, node: NodeId, outcome: Outcome) 
         }
         Outcome::Short { chunk, epoch, len } => {
             if counts(namenode, node, chunk, epoch) {
-                warn!(%chunk, %node, len, "replica is shorter than the committed length");
+                // Expected after a client crash. If no replica has the missing bytes, repair logs the loss.
+                info!(%chunk, %node, len, "replica is shorter than the committed length and will be replaced");
                 namenode.board.found_bad(chunk, node, epoch, Some(len));
             }
         }
@@ -390,7 +394,7 @@ async fn report_came(
             Ok((verdicts, reconcile::missing(view, node, usize::from(shard), &reported)?))
         })
         .await?;
-    info!(%node, shard, replicas = verdicts.len(), missing = missing.len(), "block report processed");
+    debug!(%node, shard, replicas = verdicts.len(), missing = missing.len(), "block report processed");
     let mut whole = Vec::new();
     for (replica, verdict) in verdicts {
         let ReplicaReport { chunk, epoch: own_epoch, len, .. } = replica;

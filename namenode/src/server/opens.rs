@@ -6,7 +6,6 @@ use dfs_meta::rows::{self, UNDECIDED};
 use dfs_meta::{Body, HolderChange, query};
 use dfs_proto::msg::meta::MetaReply;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
-use tracing::warn;
 
 use crate::leader::{Leaving, Removing};
 use crate::namenode::Namenode;
@@ -114,7 +113,7 @@ fn recheck(namenode: &Arc<Namenode>, inode: InodeId, holders: Vec<SessionId>) {
     runtime.spawn(async move {
         if let Err(error) = let_go(&namenode, leaving).await {
             // The next announcement of the session, or its end, does it.
-            warn!(%inode, %error, "cannot release an unlinked inode; will retry");
+            crate::workers::log_retry(&format!("cannot release unlinked inode {inode}"), &error);
         }
     });
 }

@@ -16,7 +16,7 @@ use dfs_proto::msg::node::{GatherSource, Order};
 use dfs_proto::{Access, Capability, ChunkId, ErrorKind, NodeId, Timestamp, WireError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::leader::Next;
 use crate::namenode::Namenode;
@@ -52,7 +52,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if namenode.leading().is_ok()
             && let Err(error) = step(&namenode, &mut search).await
         {
-            warn!(%error, "compaction failed; will retry");
+            super::log_retry("compaction failed", &error);
         }
     }
 }
@@ -131,7 +131,7 @@ async fn advance(
             relocate(namenode, chunk, compaction, row).await
         }
         Next::GiveUp(reason) => {
-            warn!(%chunk, reason, "compaction of a chunk was abandoned");
+            info!(%chunk, reason, "compaction of a chunk was abandoned");
             let now = Instant::now();
             search.given_up.extend(compaction.sources.iter().map(|(source, _)| (*source, now)));
             search.failures += 1;

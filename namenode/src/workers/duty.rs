@@ -13,7 +13,7 @@ use dfs_proto::msg::node::Order;
 use dfs_proto::{NodeId, WireError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::namenode::Namenode;
 
@@ -30,7 +30,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if namenode.leading().is_ok()
             && let Err(error) = step(&namenode).await
         {
-            warn!(%error, "cannot update datanode admin states; will retry");
+            super::log_retry("cannot update datanode admin states", &error);
         }
     }
 }

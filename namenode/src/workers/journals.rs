@@ -12,7 +12,7 @@ use dfs_proto::msg::node::Order;
 use dfs_proto::{ChunkId, InodeId, WireError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::leader::Told;
 use crate::namenode::Namenode;
@@ -44,9 +44,9 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         let Ok(left) = namenode.read(left) else { continue };
         for journal in left {
             if let Err(error) = roll_forward(&namenode, &journal).await {
-                warn!(
-                    inode = %journal.inode, chunk = %journal.chunk, %error,
-                    "cannot replay a journal yet; will retry"
+                super::log_retry(
+                    &format!("cannot replay journal {} of inode {}", journal.chunk, journal.inode),
+                    &error,
                 );
             }
         }

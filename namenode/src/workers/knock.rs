@@ -16,7 +16,7 @@ use futures::StreamExt;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use crate::namenode::Namenode;
 
@@ -36,7 +36,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if namenode.leading().is_err() {
             dead.clear();
         } else if let Err(error) = round(&namenode, &mut dead).await {
-            warn!(%error, "cannot probe unresponsive datanodes; will retry");
+            super::log_retry("cannot probe unresponsive datanodes", &error);
         }
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use dfs_meta::{Body, rows};
 use dfs_proto::WireError;
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
 
 use crate::namenode::Namenode;
 
@@ -28,7 +27,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
                 Ok(true) => {}
                 Ok(false) => break,
                 Err(error) => {
-                    warn!(%error, "cannot reclaim deleted data; will retry");
+                    super::log_retry("cannot reclaim deleted data", &error);
                     break;
                 }
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dfs_meta::{Body, rows, rules};
 use dfs_proto::WireError;
+use dfs_rpc::{Outage, OutageReport};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -19,6 +20,7 @@ const CLOCK_WAIT: Duration = Duration::from_secs(5);
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut standing = namenode.consensus.watch();
     let clock_deadline = Instant::now() + CLOCK_WAIT;
+    let mut outage = Outage::default();
     loop {
         let current = standing.borrow_and_update().clone();
         let reigning = namenode.reign.term();
@@ -31,10 +33,19 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             match begin(&namenode, current.term, clock_deadline).await {
                 Ok(true) => info!(term = current.term, "this namenode is now the leader"),
                 Ok(false) => {}
-                Err(error) => warn!(term = current.term, %error, "elected leader but not ready to serve yet"),
+                Err(error) => match outage.failed(Instant::now()) {
+                    OutageReport::Began => info!(term = current.term, %error, "elected leader but not ready yet"),
+                    OutageReport::Persists { seconds } => {
+                        warn!(term = current.term, seconds, %error, "elected leader but still not ready")
+                    }
+                    OutageReport::Repeated => {}
+                },
             }
-        } else if reigning.is_some() && !current.leads() {
-            info!(term = current.term, leader = ?current.leader, "this namenode is no longer the leader");
+        } else {
+            outage.end();
+            if reigning.is_some() && !current.leads() {
+                info!(term = current.term, leader = ?current.leader, "this namenode is no longer the leader");
+            }
         }
         tokio::select! {
             () = shutdown.cancelled() => return,

@@ -50,7 +50,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if namenode.leading().is_ok() {
             match pass(&namenode, &mut next_census, &mut survey).await {
                 Ok(()) => next_pass = next_pass.min(next_census),
-                Err(error) => warn!(%error, "re-replication round failed; will retry"),
+                Err(error) => super::log_retry("re-replication round failed", &error),
             }
         }
         tokio::time::sleep(PASS_EVERY).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_meta::{Body, rows};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::namenode::Namenode;
 use crate::server::opens;
@@ -51,7 +51,7 @@ async fn settle(namenode: &Arc<Namenode>) {
         match opens::settle(namenode).await {
             Ok(true) => {}
             Ok(false) => return,
-            Err(error) => return warn!(%error, "cannot release unlinked inodes; will retry"),
+            Err(error) => return super::log_retry("cannot release unlinked inodes", &error),
         }
     }
 }
@@ -70,6 +70,6 @@ async fn expire(namenode: &Namenode) {
             }
             namenode.recalls.shared();
         }
-        Err(error) => warn!(%error, "cannot expire sessions; will retry"),
+        Err(error) => super::log_retry("cannot expire sessions", &error),
     }
 }

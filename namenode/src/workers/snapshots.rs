@@ -8,7 +8,7 @@ use dfs_meta::{Body, rows};
 use dfs_proto::WireError;
 use dfs_proto::limits::PAST_FORGOTTEN_MAX;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::namenode::Namenode;
 
@@ -26,7 +26,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             continue;
         }
         if let Err(error) = sweep(&namenode, &shutdown).await {
-            warn!(%error, "cannot clean up after removed snapshots; will retry");
+            super::log_retry("cannot clean up after removed snapshots", &error);
         }
     }
 }

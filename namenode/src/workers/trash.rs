@@ -10,7 +10,7 @@ use dfs_proto::{Timestamp, WireError};
 use dfs_rpc::Moment;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
 use crate::namenode::Namenode;
 
@@ -60,7 +60,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         }
         namenode.trash_is_short.store(scarce > 0, Ordering::Relaxed);
         if let Err(error) = pass(&namenode, now, scarce, &shutdown).await {
-            warn!(%error, "cannot purge the trash; will retry");
+            super::log_retry("cannot purge the trash", &error);
         }
     }
 }

@@ -9,6 +9,7 @@ mod disks;
 mod faults;
 mod fixtures;
 mod links;
+mod logs;
 mod machines;
 mod memory;
 mod monitoring;
