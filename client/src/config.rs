@@ -76,7 +76,7 @@ impl ClusterConfig {
     /// # Errors
     /// `NotFound` or `AccessDenied` if the file cannot be read, and the errors of [`ClusterConfig::parse`].
     pub fn load(path: &Path) -> Result<ClusterConfig> {
-        let text = std::fs::read_to_string(path).map_err(|e| {
+        let text = dfs_rpc::config_file::read(path).map_err(|e| {
             let kind = match e.kind() {
                 std::io::ErrorKind::NotFound => ErrorKind::NotFound,
                 std::io::ErrorKind::PermissionDenied => ErrorKind::AccessDenied,
@@ -96,7 +96,7 @@ impl ClusterConfig {
     /// `InvalidArgument` for bad syntax, an unknown key or an invalid value.
     pub fn parse(text: &str, folder: &Path) -> Result<ClusterConfig> {
         let invalid = |message: String| Error::new(ErrorKind::InvalidArgument, message);
-        let toml: ClusterToml = toml::from_str(text).map_err(|e| invalid(e.to_string()))?;
+        let toml: ClusterToml = dfs_rpc::config_file::parse(text).map_err(invalid)?;
         if toml.namenodes.is_empty() {
             return Err(invalid("it names no namenode".into()));
         }

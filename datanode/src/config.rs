@@ -148,7 +148,7 @@ impl Config {
 
     /// As [`Config::load`], with the file's monitoring keys.
     pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
-        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         // Absolute, so that what is noted about a volume does not depend on where the node is started.
         let path = std::path::absolute(path)?;
         let (base, place) =

@@ -9,4 +9,4 @@ mod fs;
 mod mount;
 
 pub use fs::caller::{Identity, Squash};
-pub use mount::{MountOptions, run};
+pub use mount::{MountOptions, fusermount, mountinfo, run};

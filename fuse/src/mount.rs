@@ -1,7 +1,9 @@
 //! One mount from its beginning to its end.
 
-mod mountinfo;
+pub mod mountinfo;
 mod point;
+
+pub use point::fusermount;
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt;

@@ -131,7 +131,7 @@ impl Config {
 
     /// As [`Config::load`], with the file's monitoring keys.
     pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
-        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         let base = path.parent().unwrap_or(Path::new("."));
         let (mut config, settings): (Config, _) = Settings::split(&text, base)
             .with_context(|| format!("{} is not a valid namenode configuration", path.display()))?;

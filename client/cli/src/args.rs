@@ -1,10 +1,13 @@
 //! The command line as typed. Each verb declares its own flags beside its code.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser};
 
 use crate::global::Global;
+use crate::units;
 use crate::verbs::Verb;
 
 const EXAMPLES: &str = "\
@@ -36,10 +39,48 @@ pub fn command() -> Command {
     with_help(Cli::command())
 }
 
+/// Where `dfs cluster key` tells the administrator to install a machine's cluster file.
+const SYSTEM_CLUSTER_FILE: &str = "/etc/dfs/cluster.toml";
+
 pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let typed = with_long_names(typed);
     let mut command = command();
-    let mut matches = command.try_get_matches_from_mut(with_long_names(typed))?;
-    Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+    let mut matches = command.try_get_matches_from_mut(&typed).or_else(|error| match with_units_joined(&typed) {
+        joined if joined.len() < typed.len() => self::command().try_get_matches_from(joined),
+        _ => Err(error),
+    })?;
+    let is_default = matches.value_source("cluster") == Some(ValueSource::DefaultValue);
+    let mut cli = Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))?;
+    let system = Path::new(SYSTEM_CLUSTER_FILE);
+    if is_default && !cli.verb.manages_directory() && !cli.global.cluster.exists() && system.exists() {
+        cli.global.cluster = system.into();
+    }
+    Ok(cli)
+}
+
+/// Joins a value that was typed without quotes, as in `--for 2 hours` or `keep 7 days`. This is tried only if the line
+/// is not valid as typed.
+fn with_units_joined(typed: &[OsString]) -> Vec<OsString> {
+    let is_quantity = |pair: &[OsString]| {
+        let [Some(number), Some(unit)] = [pair[0].to_str(), pair[1].to_str()] else { return false };
+        let sample = format!("1{unit}");
+        !number.is_empty()
+            && number.chars().all(|c| c.is_ascii_digit() || c == '.' || c == ',')
+            && !unit.is_empty()
+            && unit.chars().all(|c| c.is_ascii_alphabetic() || c == '%')
+            && (unit == "%" || units::parse_duration(&sample).is_ok() || units::parse_size(&sample).is_ok())
+    };
+    let (mut joined, mut rest) = (Vec::new(), typed);
+    while let Some((word, tail)) = rest.split_first() {
+        joined.push(word.clone());
+        let takes_value = word == "keep" || (word != "--" && word.as_encoded_bytes().starts_with(b"-"));
+        let words = if takes_value { 2 * tail.chunks_exact(2).take_while(|pair| is_quantity(pair)).count() } else { 0 };
+        if words > 0 {
+            joined.push(tail[..words].join(OsStr::new(" ")));
+        }
+        rest = &tail[words..];
+    }
+    joined
 }
 
 /// Gives every command `--help`, and `-h` unless the command uses that for human-readable sizes.
@@ -154,6 +195,27 @@ mod tests {
                 panic!("{line}: {error}");
             }
         }
+    }
+
+    #[test]
+    fn values_are_accepted_as_people_type_them() {
+        for (typed, plain) in [
+            ("trash keep 7D", "trash keep 7d"),
+            ("trash keep 7 days", "trash keep 7d"),
+            ("trash keep 1 day 12 hours --min-age 1 Minute", "trash keep 36h --min-age 60s"),
+            ("trash keep OFF", "trash keep 0"),
+            ("datanode maintenance --for 2 hours dn1", "datanode maintenance dn1 --for 2H"),
+            ("balance OFF --threshold 10%", "balance off --threshold 10"),
+            ("balance --threshold 10 %", "balance --threshold 10"),
+            ("wait-healthy --timeout 2 min", "wait-healthy --timeout 120"),
+            ("up --fs XFS:1.5G", "up --fs xfs:1536M"),
+            ("--cluster /usr status --color NEVER", "--cluster /usr/cluster.toml status --color never"),
+        ] {
+            let parsed = |line| format!("{:?}", parse(words(&format!("dfs {line}"))).unwrap_or_else(|e| panic!("{e}")));
+            assert_eq!(parsed(typed), parsed(plain));
+        }
+        let error = parse(words("dfs trash keep 1,5 days")).unwrap_err().to_string();
+        assert!(error.contains("a comma is ambiguous"), "{error}");
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub const DEADLINE: Duration = Duration::from_secs(5);
 pub async fn ask(dfs: &Dfs) -> Result<Status> {
     match tokio::time::timeout(DEADLINE, dfs.status_any()).await {
         Ok(answer) => answer.map_err(Failure::from),
-        Err(_) => Err(Failure::temporary("no namenode answered within 5 s")),
+        Err(_) => Err(Failure::temporary("no namenode responded within 5 s")),
     }
 }
 
@@ -22,9 +22,8 @@ pub async fn ask(dfs: &Dfs) -> Result<Status> {
 pub async fn ask_leader(dfs: &Dfs) -> Result<Status> {
     let status = ask(dfs).await?;
     if status.leader != Some(status.from) {
-        return Err(
-            Failure::temporary("the leader does not answer, and only it knows the datanodes").hint("dfs status")
-        );
+        return Err(Failure::temporary("no leader responded, and only the leader knows the state of the datanodes")
+            .hint("check the namenodes with `dfs status`"));
     }
     Ok(status)
 }

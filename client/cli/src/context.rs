@@ -1,32 +1,48 @@
 //! What every verb is given: the common flags, the way out for its answer, the way to the cluster.
 
 use std::path::Path;
+use std::sync::OnceLock;
 
 use dfs_client::{ClusterConfig, Dfs, Options};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{Failure, Result};
 use crate::global::Global;
+use crate::node_names::NodeNames;
 use crate::output::Output;
 use crate::remote::Remote;
-use crate::users;
+use crate::{role, users};
 
 pub struct Context {
     pub global: Global,
     pub out: Output,
     /// Cancelled by Ctrl-C, SIGTERM, and the end of the terminal.
     pub interrupt: CancellationToken,
+    config: OnceLock<ClusterConfig>,
 }
 
 impl Context {
     pub fn new(global: Global) -> Context {
         let out = Output::new(&global);
-        Context { global, out, interrupt: CancellationToken::new() }
+        Context { global, out, interrupt: CancellationToken::new(), config: OnceLock::new() }
     }
 
     /// Reads the cluster file.
     pub fn config(&self) -> Result<ClusterConfig> {
-        load_config(&self.global.cluster)
+        self.config_at(&self.global.cluster)
+    }
+
+    /// Reads the file of the cluster that the command works on.
+    pub fn config_at(&self, path: &Path) -> Result<ClusterConfig> {
+        let config = load_config(path)?;
+        self.config.get_or_init(|| config.clone());
+        self.out.use_node_names(NodeNames::new(&config));
+        Ok(config)
+    }
+
+    /// The cluster that the command works on, once it has read the cluster file.
+    pub fn loaded_config(&self) -> Option<&ClusterConfig> {
+        self.config.get()
     }
 
     /// Whether commands that are given like this one would use that cluster file.
@@ -34,7 +50,7 @@ impl Context {
         matches!((cluster_file.canonicalize(), self.global.cluster.canonicalize()), (Ok(a), Ok(b)) if a == b)
     }
 
-    /// A session with the cluster on behalf of whoever runs the command.
+    /// A session with the cluster on behalf of the user.
     pub async fn connect(&self) -> Result<Remote> {
         let description = format!("command on {}, process {}", host_name(), std::process::id());
         let dfs = Dfs::connect(&self.config()?, Options { description, ..Options::default() }).await?;
@@ -52,18 +68,19 @@ impl Context {
     }
 }
 
-/// As which this machine is known to its administrator.
+/// This machine's host name.
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
 /// Reads a cluster file; what is wrong with it is a matter of configuration.
 pub fn load_config(path: &Path) -> Result<ClusterConfig> {
-    if !path.exists() {
-        return Err(Failure::usage(format!("there is no cluster file {}", path.display()))
-            .hint("name it with --cluster FILE or DFS_CLUSTER, or start a cluster here with `dfs up`"));
+    if path.try_exists().is_ok_and(|exists| !exists) {
+        return Err(Failure::usage(format!("the cluster file {} does not exist", path.display()))
+            .hint("pass `--cluster FILE`, set DFS_CLUSTER, or start a cluster here with `dfs up`"));
     }
     ClusterConfig::load(path).map_err(|error| {
-        Failure::usage(format!("cannot use the cluster file {}", path.display())).cause(error.to_string())
+        Failure::usage(format!("cannot use the cluster file {}", path.display()))
+            .cause(role::without_path(&error.to_string(), path))
     })
 }

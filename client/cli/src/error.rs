@@ -1,5 +1,5 @@
 //! What a command ends with when it does not end well: the text for people, the object for `--json`,
-//! and the exit code. The kind of an error alone picks the code; nobody matches on a message.
+//! and the exit code. The kind of an error alone picks the code.
 
 use std::fmt;
 use std::io;
@@ -132,6 +132,8 @@ pub struct Failure {
     /// Snake case, for `--json`.
     kind: &'static str,
     message: String,
+    /// How many bytes `at` has put in front of the message.
+    subject_len: usize,
     causes: Vec<String>,
     hint: Option<String>,
     /// The cluster's own kind, where the error came from there.
@@ -144,7 +146,16 @@ pub type Result<T = ()> = std::result::Result<T, Failure>;
 
 impl Failure {
     fn new(exit: Exit, kind: &'static str, message: impl Into<String>) -> Failure {
-        Failure { exit, kind, message: message.into(), causes: Vec::new(), hint: None, wire: None, silent: false }
+        Failure {
+            exit,
+            kind,
+            message: message.into(),
+            subject_len: 0,
+            causes: Vec::new(),
+            hint: None,
+            wire: None,
+            silent: false,
+        }
     }
 
     /// Something went wrong that no other constructor names.
@@ -164,7 +175,12 @@ impl Failure {
 
     /// An error with one of the cluster's kinds.
     pub fn of(kind: ErrorKind, message: impl Into<String>) -> Failure {
-        Failure { hint: hint_for(kind), wire: Some(kind), ..Failure::new(Exit::of(kind), kind_name(kind), message) }
+        let message = message.into();
+        Failure {
+            hint: hint_for(kind, &message),
+            wire: Some(kind),
+            ..Failure::new(Exit::of(kind), kind_name(kind), message)
+        }
     }
 
     /// A local file or socket failed; `what` names it.
@@ -205,6 +221,7 @@ impl Failure {
         let what = format!("{what}: ");
         if !self.silent && !self.message.starts_with(&what) {
             self.message.insert_str(0, &what);
+            self.subject_len += what.len();
         }
         self
     }
@@ -216,6 +233,15 @@ impl Failure {
 
     pub fn hint(mut self, hint: impl Into<String>) -> Failure {
         self.hint = Some(hint.into());
+        self
+    }
+
+    /// Rewrites the part of the message that came from the cluster.
+    pub fn map_cluster_text(mut self, rewrite: impl FnOnce(&str) -> String) -> Failure {
+        if self.wire.is_some() {
+            let rewritten = rewrite(&self.message[self.subject_len..]);
+            self.message.replace_range(self.subject_len.., &rewritten);
+        }
         self
     }
 
@@ -262,14 +288,17 @@ impl Failure {
 }
 
 /// What to do about an error of this kind, where that is not plain from the message.
-fn hint_for(kind: ErrorKind) -> Option<String> {
+fn hint_for(kind: ErrorKind, message: &str) -> Option<String> {
     let hint = match kind {
         ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::NotLeader | ErrorKind::TooFewNodes => {
-            "`dfs status` shows which nodes answer; the same command may be given again"
+            "check the nodes with `dfs status`, then run the command again"
         }
-        ErrorKind::Corrupt => "`dfs fsck --files` names the files that are hurt",
-        ErrorKind::Forbidden => "use the cluster file whose certificate has the role that is needed (--cluster FILE)",
-        ErrorKind::NoSpace => "`dfs status` shows whose disk is full, `dfs df -h` how much room there is",
+        ErrorKind::Corrupt => "`dfs fsck --files` lists the damaged files",
+        ErrorKind::Forbidden if message.contains("revoked") => {
+            "ask an administrator for a new key: `dfs cluster key NAME`"
+        }
+        ErrorKind::Forbidden => "this needs an administrator's key: pass its cluster file with `--cluster FILE`",
+        ErrorKind::NoSpace => "`dfs status` shows which disks are full, and `dfs df -h` the free space",
         _ => return None,
     };
     Some(hint.to_owned())
@@ -357,7 +386,7 @@ mod tests {
         assert_eq!(
             failure.render(false),
             "error: /a: no answer in 30 s\ncause: nn1: refused\n\
-             hint: `dfs status` shows which nodes answer; the same command may be given again\n"
+             hint: check the nodes with `dfs status`, then run the command again\n"
         );
         let object: serde_json::Value = serde_json::from_str(&failure.render(true)).unwrap();
         assert_eq!(object["kind"], "timeout");
@@ -369,6 +398,19 @@ mod tests {
     fn what_it_was_about_is_named_once() {
         assert_eq!(Failure::failed("broken").at("/a").at("/a").message(), "/a: broken");
         assert_eq!(Failure::failed("broken").at("/a").at("/b").message(), "/b: /a: broken");
+    }
+
+    #[test]
+    fn user_text_cannot_forge_a_line_or_control_the_terminal() {
+        let name = "a\x1b[2J\nerror: b";
+        let text = Failure::failed("x").at(name).cause(name).hint(name).render(false);
+        assert!(!text.contains('\x1b'), "{text}");
+        assert_eq!(text.lines().filter(|line| line.starts_with("error: ")).count(), 1, "{text}");
+    }
+
+    #[test]
+    fn a_revoked_key_gets_its_own_hint() {
+        assert!(Failure::of(ErrorKind::Forbidden, "this key was revoked").render(false).contains("a new key"));
     }
 
     #[test]

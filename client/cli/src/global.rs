@@ -4,12 +4,15 @@ use std::path::PathBuf;
 
 use anstream::stream::RawStream;
 use anstream::{AutoStream, ColorChoice};
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Cluster file written by `dfs up` or `dfs cluster`, or its directory
+    /// Cluster file written by `dfs up` or `dfs cluster`, or its directory; if the default does not exist,
+    /// /etc/dfs/cluster.toml is used
+    #[arg(value_parser = PathBufValueParser::new().map(cluster_file))]
     #[arg(long, global = true, env = "DFS_CLUSTER", value_name = "FILE", default_value = "./dfs-data/cluster.toml")]
     pub cluster: PathBuf,
     /// Print one JSON object, or one per line for a stream of results
@@ -22,7 +25,7 @@ pub struct Global {
     #[arg(short, long, global = true)]
     pub verbose: bool,
     /// When to colour the output
-    #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
+    #[arg(long, global = true, value_name = "WHEN", default_value = "auto", ignore_case = true)]
     pub color: Color,
     /// Log filter, such as `debug` or `dfs_client=trace,warn`
     #[arg(long, global = true, env = "DFS_LOG", value_name = "FILTER")]
@@ -30,6 +33,11 @@ pub struct Global {
     /// Log format; `json` writes one object per line
     #[arg(long, global = true, env = "DFS_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
     pub log_format: crate::logging::Format,
+}
+
+/// The cluster file that `path` names: `path` itself, or `cluster.toml` in it if it is a directory.
+pub fn cluster_file(path: PathBuf) -> PathBuf {
+    if path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir() { path.join("cluster.toml") } else { path }
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,4 +1,4 @@
-//! The log: warnings of a command, everything of note of a role, on stderr.
+//! The log, on stderr. A command logs nothing unless `--log` or `DFS_LOG` asks for it.
 
 use std::io;
 use std::sync::OnceLock;
@@ -32,7 +32,7 @@ const ROLE_FILTER: &str = "info,openraft=off,quinn_proto=error,fuser::reply=off"
 /// Installs the subscriber. A role's log goes to a file that others read, so its lines carry the time;
 /// a command's go to somebody who sees them at once.
 pub fn start(global: &Global, role: bool) -> Result {
-    let default = if role { ROLE_FILTER } else { "warn" };
+    let default = if role { ROLE_FILTER } else { "off" };
     let text = global.log.as_deref().unwrap_or(default);
     let filter = EnvFilter::try_new(text).map_err(|error| {
         Failure::usage(format!("--log `{text}`: {error}")).hint("for example --log dfs_client=debug,warn")

@@ -26,10 +26,11 @@ use dfs_rpc::pki::Authority;
 
 use crate::context::load_config;
 use crate::error::{Failure, Result};
-use crate::local::layout::{ADMIN_ID, Kind, Layout, Member};
+use crate::local::layout::{ADMIN_ID, Kind, Layout, Member, PKI};
 use crate::local::namenodes;
 use crate::local::ports::{self, Ports};
 use crate::local::scaffold::{self, Founded, make_private_dir};
+use crate::text;
 
 pub use setup::{Setup, Wishes};
 
@@ -65,15 +66,16 @@ impl FromStr for Machine {
         let (name, rack) = (text.to_owned(), rack.to_owned());
         if let Ok(ip) = text.parse::<IpAddr>() {
             return match ip.is_unspecified() || ip.is_multicast() {
-                true => Err("this is no address of one machine".to_owned()),
+                true => Err("this is not the address of a single machine".to_owned()),
                 false => Ok(Machine { name, ip, rack }),
             };
         }
         check_name(text)?;
-        let found = (text, 0).to_socket_addrs().map_err(|error| format!("no address is known for it: {error}"))?;
+        let found = (text, 0).to_socket_addrs().map_err(|error| format!("cannot resolve the host name: {error}"))?;
         // Debian has a machine's own name mean 127.0.1.1.
         let ip = found.map(|addr| addr.ip()).find(|ip| !ip.is_loopback());
-        let ip = ip.ok_or("here this name means the machine itself, which is no use to others: give its address")?;
+        let ip =
+            ip.ok_or("this name resolves to a loopback address, which other machines cannot reach: give its address")?;
         Ok(Machine { name, ip, rack })
     }
 }
@@ -81,7 +83,7 @@ impl FromStr for Machine {
 fn check_rack(name: &str) -> std::result::Result<&str, String> {
     match check_name(name).is_ok() && name.len() <= NODE_NAME_MAX {
         true => Ok(name),
-        false => Err(format!("`{name}` is no name of a rack")),
+        false => Err(format!("`{name}` is not a valid rack name: use letters, digits and -_.")),
     }
 }
 
@@ -90,7 +92,7 @@ pub fn check_name(name: &str) -> std::result::Result<(), String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     match name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(plain) && name != "pki" {
         true => Ok(()),
-        false => Err("this is no name of a machine".to_owned()),
+        false => Err("use letters, digits and -_., starting with a letter or digit; `pki` is reserved".to_owned()),
     }
 }
 
@@ -203,8 +205,8 @@ fn has_folder(layout: &Layout, member: Member) -> Result<bool> {
 pub fn make_key(layout: &Layout, config: &ClusterConfig, name: &str, role: Role) -> Result<PathBuf> {
     let folder = layout.dir.join(name);
     if folder.exists() && !folder.join("client.pem").exists() {
-        return Err(Failure::usage(format!("{} is the folder of a machine's nodes", folder.display()))
-            .hint(format!("call the key with which it mounts the cluster otherwise: dfs cluster key {name}-mount")));
+        return Err(Failure::usage(format!("{} is already the directory of a machine's nodes", folder.display()))
+            .hint(format!("give the key another name: `dfs cluster key {name}-mount`")));
     }
     check_absent(&folder)?;
     let authority = Authority::load(&layout.pki())?;
@@ -212,18 +214,19 @@ pub fn make_key(layout: &Layout, config: &ClusterConfig, name: &str, role: Role)
     authority.issue(role, NodeId(KEYS_FROM + u64::from(rand::random::<u32>())))?.save(&folder, "client")?;
     let tls = TlsFiles { ca: folder.join("ca.pem"), cert: folder.join("client.pem"), key: folder.join("client.key") };
     fs::write(&tls.ca, authority.cert_pem()).map_err(|error| Failure::local(&tls.ca, &error))?;
-    ClusterConfig { tls, mounts: Vec::new(), ..config.clone() }.save(&folder.join("cluster.toml"))?;
+    let datanodes = config.datanodes.iter().filter(|node| node.addr != NOWHERE).cloned().collect();
+    ClusterConfig { tls, datanodes, mounts: Vec::new(), ..config.clone() }.save(&folder.join("cluster.toml"))?;
     Ok(folder)
 }
 
 /// The number of a key that `make_key` made.
 pub fn key_of(layout: &Layout, name: &str) -> Result<NodeId> {
     let config = load_config(&layout.dir.join(name).join("cluster.toml"))
-        .map_err(|failure| failure.hint("`dfs clients` shows the numbers of keys; a number is a name too"))?;
+        .map_err(|failure| failure.hint("you can also give the key's ID, which `dfs clients` shows"))?;
     let identity = dfs_rpc::Tls::load(&config.tls).map_err(|error| Failure::usage(error.to_string()))?.identity();
     match identity.role {
         Role::Client | Role::Admin => Ok(identity.id),
-        Role::Namenode | Role::Datanode => Err(Failure::usage(format!("{name} is the folder of a node"))),
+        Role::Namenode | Role::Datanode => Err(Failure::usage(format!("{name} belongs to a node, not to a client"))),
     }
 }
 
@@ -231,7 +234,10 @@ pub fn key_of(layout: &Layout, name: &str) -> Result<NodeId> {
 fn check_new(layout: &Layout, machines: &[Machine]) -> Result {
     for (at, machine) in machines.iter().enumerate() {
         if machines[..at].iter().any(|other| other.ip == machine.ip) {
-            return Err(Failure::usage(format!("{} is named twice, by {}", machine.ip, machine.name)));
+            return Err(Failure::usage(format!(
+                "the address {} is given twice, the second time as {}",
+                machine.ip, machine.name
+            )));
         }
         check_absent(&layout.dir.join(&machine.name))?;
     }
@@ -241,34 +247,50 @@ fn check_new(layout: &Layout, machines: &[Machine]) -> Result {
 fn check_absent(folder: &Path) -> Result {
     match folder.exists() {
         false => Ok(()),
-        true => Err(Failure::usage(format!("{} is there already", folder.display()))
-            .hint("if the machine has lost what it was given, or never got it, move that folder away")),
+        true => Err(Failure::usage(format!("{} already exists", folder.display()))
+            .hint("to generate new files for the machine, move that directory away first")),
     }
 }
 
-/// What an administrator types to bring machines their folders, which are at `folder` with `$m` for the name of each, and
-/// `program`, and to start what is in them. It can be repeated: what is there already stays.
-pub fn installation(layout: &Layout, machines: &[Machine], folder: &Path, program: &Path, setup: &Setup) -> String {
+/// The commands that copy `program` and each machine's directory, `DIR/MACHINE{suffix}`, to the machines and start their
+/// services. They can be repeated: files that are already there are kept.
+pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program: &Path, setup: &Setup) -> String {
     let names: Vec<_> = machines.iter().map(|machine| machine.name.as_str()).collect();
+    let each = text::command("  ", &format!("for m in {}; do", names.join(" ")), Some(80));
     // `scp` takes what is behind the first colon for the path.
     let host = if machines.iter().any(|machine| machine.name.contains(':')) { "[$m]" } else { "$m" };
-    let (names, ca, folder, program) =
-        (names.join(" "), layout.pki().join("ca.pem"), folder.display(), program.display());
-    let (ca, home, place) = (ca.display(), setup.home.display(), setup.program.display());
-    // Nodes of one cluster have the same ca.pem. `$ca` and `$units` are filled in here, the rest is run there.
+    let (dir, program) = (text::quote_path(&layout.dir), text::quote_path(program));
+    let (home, place) = (setup.home.display(), setup.program.display());
+    // Nodes of one cluster have the same ca.pem. The local shell expands `$ca` and `$units`; the rest runs remotely.
     format!(
-        "  ca=$(cksum <{ca})
-  for m in {names}; do
-    units=$(cd {folder} && echo *.service)
-    scp {program} \"root@{host}:{place}\"
-    tar -C {folder} -c . | ssh root@$m \"mkdir -p {home} && cd {home} || exit
+        r#"  dir={dir}
+  program={program}
+  ca=$(cksum <"$dir/{PKI}/ca.pem")
+{each}
+    units=$(cd "$dir/$m{suffix}" && echo *.service)
+    scp "$program" "root@{host}:{place}"
+    (cd "$dir/$m{suffix}" && tar -c .) | ssh "root@$m" "
+      mkdir -p {home} && cd {home} || exit
       if cksum */ca.pem 2>/dev/null | grep -v '^$ca '; then
-        echo 'these in {home} are of another cluster: stop its services, and move its files away' >&2; exit 1
+        echo 'these files in {home} belong to another cluster:' >&2
+        echo 'stop its services and move its files away' >&2; exit 1
       fi
       tar --no-same-owner --skip-old-files -x &&
-      cp $units /etc/systemd/system/ && systemctl enable --now $units\"
-  done"
+      cp $units /etc/systemd/system/ && systemctl enable --now $units"
+  done"#
     )
+}
+
+/// Takes the address of a removed datanode out of the cluster file of `dfs cluster new`. The entry stays, so that its ID
+/// is not given out again.
+pub fn retire(layout: &Layout, node: NodeId) -> Result {
+    if layout.up_toml().exists() || !layout.pki().exists() || !layout.exists() {
+        return Ok(());
+    }
+    let _lock = layout.lock_folder()?;
+    let mut config = load_config(&layout.cluster_toml())?;
+    config.datanodes.iter_mut().filter(|entry| entry.id == node).for_each(|entry| entry.addr = NOWHERE);
+    Ok(config.save(&layout.cluster_toml())?)
 }
 
 fn make_node(layout: &Layout, founded: &Founded, machine: &Machine, member: Member, setup: &Setup) -> Result {
@@ -360,7 +382,7 @@ mod tests {
         }
         fs::write(&log, "").unwrap();
         let machines = std::slice::from_ref(machine);
-        let text = installation(layout, machines, &layout.dir.join("$m"), Path::new("/here/dfs"), setup);
+        let text = installation(layout, machines, "", Path::new("/my $(programs)/dfs"), setup);
         let path = format!("{}:{}", stubs.display(), std::env::var("PATH").unwrap());
         let mut shell = std::process::Command::new("sh");
         let ended = shell.args(["-c", &text]).env("PATH", path).env("LOG", &log).output().unwrap();
@@ -374,14 +396,14 @@ mod tests {
         let home = dir.path().join("home");
         let setup = Setup { home: home.clone(), ..setup() };
         let machine: Machine = "::1".parse().unwrap();
-        let [first, second] = ["first", "second"].map(|name| {
+        let [first, second] = ["my cluster", r"it's $(exit) `x` \n"].map(|name| {
             let layout = Layout::of(Some(&dir.path().join(name)), Path::new("")).unwrap();
             fs::create_dir(&layout.dir).unwrap();
             create(&layout, std::slice::from_ref(&machine), 1, 1, &setup).unwrap();
             layout
         });
         let install = |layout: &Layout| install(dir.path(), layout, &machine, &setup);
-        let done = "scp /here/dfs root@[::1]:/opt/dfs\n\
+        let done = "scp /my $(programs)/dfs root@[::1]:/opt/dfs\n\
                     cp dfs-dn1.service dfs-nn1.service /etc/systemd/system/\n\
                     systemctl enable --now dfs-dn1.service dfs-nn1.service\n";
         assert_eq!(install(&first), (true, done.to_owned()));
@@ -391,7 +413,7 @@ mod tests {
 
         let key = |dir: &Path| fs::read(dir.join("dn1/dn1.key")).unwrap();
         let (succeeded, said) = install(&second);
-        assert!(!succeeded && said.contains("are of another cluster") && !said.contains("systemctl"), "{said}");
+        assert!(!succeeded && said.contains("belong to another cluster") && !said.contains("systemctl"), "{said}");
         assert_eq!(key(&home), key(&first.dir.join("::1")));
         fs::remove_dir_all(&home).unwrap();
         assert_eq!(install(&second), (true, done.to_owned()));
@@ -424,6 +446,11 @@ mod tests {
         assert!(make_key(&layout, &config, "laptop", Role::Client).is_err());
         assert_eq!(key_of(&layout, "laptop").unwrap(), identity.id);
         assert!(key_of(&layout, "10.0.0.1").is_err());
+
+        retire(&layout, NodeId(101)).unwrap();
+        let config = load_config(&layout.cluster_toml()).unwrap();
+        let folder = make_key(&layout, &config, "later", Role::Client).unwrap();
+        assert_eq!(load_config(&folder.join("cluster.toml")).unwrap().datanodes, [], "removed datanodes are left out");
     }
 
     #[test]

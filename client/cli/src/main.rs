@@ -5,9 +5,11 @@ mod cluster_status;
 mod context;
 mod error;
 mod global;
+mod leader_notice;
 mod local;
 mod logging;
 mod machines;
+mod node_names;
 mod output;
 mod path;
 mod remote;
@@ -19,6 +21,7 @@ mod units;
 mod users;
 mod verbs;
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -27,7 +30,7 @@ use tracing::warn;
 
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
-use crate::global::Global;
+use crate::global::{Color, Global};
 use crate::verbs::Verb;
 use crate::verbs::mount::helper::{self, Helper};
 
@@ -97,8 +100,10 @@ async fn run(context: &Context, verb: Verb) -> Result {
         return verb.run(context, args::command).await;
     }
     let grace = verb.interrupt_grace();
+    let announces = !verb.reports_outages() && !context.out.quiet && !context.out.json;
     role::interrupt_by_signals(&context.interrupt)?;
     tokio::select! {
+        never = leader_notice::announce_outages(context), if announces => match never {},
         ended = verb.run(context, args::command) => ended,
         () = async { context.interrupt.cancelled().await; tokio::time::sleep(grace).await } => Err(Failure::interrupted()),
     }
@@ -114,6 +119,17 @@ fn refused(error: &clap::Error, json: bool) -> ExitCode {
         let text = error.to_string();
         let message = text.trim_start_matches("error: ").lines().next().unwrap_or_default().to_owned();
         output::tell(&Failure::usage(message).hint("dfs --help").render(true));
+    } else if std::io::stderr().is_terminal() {
+        // clap wraps help but not errors.
+        let rendered = error.render();
+        let text =
+            if Color::Auto.applies_to(&std::io::stderr()) { rendered.ansi().to_string() } else { rendered.to_string() };
+        for line in text.lines() {
+            let words = line.trim_start();
+            output::tell(
+                &(text::wrap(&line[..line.len() - words.len()], words, Some(output::terminal_columns())) + "\n"),
+            );
+        }
     } else {
         let _ = error.print();
     }

@@ -1,6 +1,8 @@
 //! Output: results on stdout, everything else on stderr. Text is coloured and wrapped only for a terminal.
 
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use anstyle::AnsiColor;
 use parking_lot::Mutex;
@@ -8,8 +10,10 @@ use serde_json::Value;
 
 use crate::error::{Failure, Result, Tally};
 use crate::global::Global;
+use crate::node_names::NodeNames;
 use crate::table::Table;
 use crate::text;
+use crate::units::TypedDuration;
 
 /// Where a listing of thousands of lines is gathered before it is written to a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -21,6 +25,7 @@ pub struct Output {
     pub stdout_is_terminal: bool,
     pub stderr_is_terminal: bool,
     colour: bool,
+    node_names: OnceLock<NodeNames>,
     stdout: Mutex<BufWriter<Stdout>>,
 }
 
@@ -41,6 +46,7 @@ impl Output {
             stdout_is_terminal,
             stderr_is_terminal: io::stderr().is_terminal(),
             colour: global.color.applies_to(&io::stdout()),
+            node_names: OnceLock::new(),
             stdout: Mutex::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout())),
         }
     }
@@ -71,6 +77,16 @@ impl Output {
     /// Sentences of the result, escaped and wrapped as `text::block` does.
     pub fn say(&self, text: impl AsRef<str>) -> Result {
         self.line(text::block("", text.as_ref(), self.columns()))
+    }
+
+    /// A row of a two-column report. `text` is wrapped, and must be escaped already because it may be coloured.
+    pub fn field(&self, title: &str, text: &str) -> String {
+        text::wrap(&format!("{title:12} "), text, self.columns())
+    }
+
+    /// A shell command to copy, indented and continued with backslashes if it is too long.
+    pub fn command(&self, command: impl AsRef<str>) -> Result {
+        self.line(text::command("  ", command.as_ref(), self.columns()))
     }
 
     pub fn table(&self, table: &Table) -> Result {
@@ -126,7 +142,20 @@ impl Output {
         }
     }
 
+    /// The duration, after a warning if it may not be what the user meant.
+    pub fn checked(&self, typed: &TypedDuration) -> Duration {
+        typed.doubt.iter().for_each(|doubt| self.warning(doubt));
+        typed.time
+    }
+
+    /// Makes errors from the cluster, which knows nodes by ID, show their names.
+    pub fn use_node_names(&self, names: NodeNames) {
+        self.node_names.get_or_init(|| names);
+    }
+
     pub fn failure(&self, failure: &Failure) {
+        let named = self.node_names.get().map(|names| failure.clone().map_cluster_text(|text| names.in_text(text)));
+        let failure = named.as_ref().unwrap_or(failure);
         tell(&if self.json { failure.render(true) } else { failure.text(self.stderr_columns()) });
     }
 
@@ -170,7 +199,7 @@ impl Output {
 }
 
 /// The width of the terminal, or 80 if it does not report one.
-fn terminal_columns() -> usize {
+pub fn terminal_columns() -> usize {
     let size = ratatui::crossterm::terminal::window_size().ok();
     size.map(|size| usize::from(size.columns)).filter(|columns| *columns > 0).unwrap_or(80)
 }

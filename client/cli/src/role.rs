@@ -41,7 +41,7 @@ fn stop_by_signals(on_hangup: bool) -> Result<CancellationToken> {
                 _ = interrupt.recv() => "SIGINT",
             };
             if last {
-                tracing::warn!(signal = name, "stopping at once");
+                tracing::warn!(signal = name, "stopping immediately");
                 std::process::exit(Exit::Interrupted.code().into());
             }
             tracing::info!(signal = name, "stopping");
@@ -85,8 +85,15 @@ pub fn failed(what: &str, error: &anyhow::Error) -> Failure {
 
 /// A configuration file that cannot be used.
 pub fn bad_config(path: &Path, error: &anyhow::Error) -> Failure {
-    let failure = Failure::usage(format!("cannot use the configuration {}", path.display()));
-    error.chain().fold(failure, |failure, cause| failure.cause(cause.to_string()))
+    let failure = Failure::usage(format!("cannot use the configuration file {}", path.display()));
+    // The outermost layer only names the file.
+    let causes = error.chain().skip(usize::from(error.chain().len() > 1));
+    causes.fold(failure, |failure, cause| failure.cause(cause.to_string()))
+}
+
+/// A cause without the file's name at its start, for an error that names the file already.
+pub fn without_path(cause: &str, path: &Path) -> String {
+    cause.split_once(&format!("{}: ", path.display())).map_or(cause, |(_, rest)| rest).to_owned()
 }
 
 #[cfg(test)]

@@ -107,6 +107,24 @@ fn words(line: &str) -> Vec<&str> {
     words
 }
 
+/// Wraps a shell command between its words, with backslashes, so that it can still be copied and run.
+pub fn command(indent: &str, command: &str, columns: Option<usize>) -> String {
+    let (mut text, mut used, mut start) = (indent.to_owned(), width(indent), 0);
+    // A space separates words if the text before it is complete: no quote is open.
+    let spaces = command.match_indices(' ').map(|(at, _)| at).filter(|at| shlex::split(&command[..*at]).is_some());
+    for end in spaces.chain([command.len()]) {
+        let word = &command[start..end];
+        let continuation = if end < command.len() { 2 } else { 0 };
+        if start > 0 && columns.is_some_and(|columns| used + width(word) + continuation > columns) {
+            let _ = write!(text, " \\\n{indent} ");
+            used = width(indent) + 1;
+        }
+        text.push_str(word);
+        (used, start) = (used + width(word), end);
+    }
+    text
+}
+
 /// Escapes and wraps text of several lines under one label. A line that starts with a space is preformatted, such as a
 /// command or an excerpt of a file, and is not wrapped.
 pub fn block(label: &str, text: &str, columns: Option<usize>) -> String {
@@ -145,6 +163,16 @@ mod tests {
     fn nouns_agree_with_their_count() {
         assert_eq!([plural(0, "file"), plural(1, "file"), plural(1200, "file")], ["0 files", "1 file", "1,200 files"]);
         assert_eq!([plural(2, "copy"), plural(2, "day"), plural(2, "process")], ["2 copies", "2 days", "2 processes"]);
+    }
+
+    #[test]
+    fn a_wrapped_command_has_the_same_words() {
+        let line = "dfs volume replace dn1 '/mnt/my new disk' --id 4";
+        for columns in 24..60 {
+            let wrapped = command("  ", line, Some(columns));
+            assert!(wrapped.lines().all(|line| width(line) <= columns), "{wrapped}");
+            assert_eq!(shlex::split(&wrapped.replace("\\\n", "")), shlex::split(line));
+        }
     }
 
     #[test]

@@ -1,28 +1,47 @@
 //! Sizes and times as people write and read them.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use dfs_proto::Timestamp;
+use dfs_rpc::quantity;
+pub use dfs_rpc::quantity::{parse_duration, parse_size};
 
 const STEPS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 
-/// `400M`, `1GiB`, `10k`, `512`: bytes, each step 1024.
-pub fn parse_size(text: &str) -> Result<u64, String> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().map_err(|_| format!("`{text}` is not a size: give a number and K, M, G or T"))?;
-    let unit = unit.to_ascii_lowercase();
-    let unit = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(&unit);
-    let shift = match unit {
-        "" | "c" => 0,
-        "k" => 10,
-        "m" => 20,
-        "g" => 30,
-        "t" => 40,
-        "p" => 50,
-        _ => return Err(format!("`{text}` is not a size: the unit is K, M, G, T or P")),
-    };
-    number.checked_mul(1 << shift).ok_or_else(|| format!("`{text}` is too large"))
+/// A duration from the command line.
+#[derive(Clone, Debug)]
+pub struct TypedDuration {
+    pub time: Duration,
+    /// Set if the text has an `M` that was read as months.
+    pub doubt: Option<String>,
+}
+
+impl FromStr for TypedDuration {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<TypedDuration, String> {
+        let time = parse_duration(text)?;
+        let doubt = quantity::reads_m_as_months(text)
+            .then(|| format!("`{text}` is read as {}: `M` means months; write `m` for minutes", duration(time)));
+        Ok(TypedDuration { time, doubt })
+    }
+}
+
+/// A duration in which a number without a unit means seconds.
+pub fn parse_seconds(text: &str) -> Result<TypedDuration, String> {
+    match text.trim().parse() {
+        Ok(secs) => Ok(TypedDuration { time: Duration::from_secs(secs), doubt: None }),
+        Err(_) => text.parse(),
+    }
+}
+
+/// `10` or `10%`, from 1 to `max`.
+pub fn parse_percent(text: &str, max: u8) -> Result<u8, String> {
+    let number = text.trim().trim_end_matches('%').trim_end().parse().ok();
+    number
+        .filter(|number| (1..=max).contains(number))
+        .ok_or_else(|| format!("write a whole number from 1 to {max}, such as 10 or 10%"))
 }
 
 /// Bytes for people: `512 B`, `1.5 KiB`, `64 MiB`.
@@ -54,11 +73,12 @@ pub fn duration(time: Duration) -> String {
         0..60 => format!("{:.1} s", time.as_secs_f64()),
         60..3600 => format!("{} min {} s", secs / 60, secs % 60),
         3600..86_400 => format!("{} h {} min", secs / 3600, secs % 3600 / 60),
+        86_400..172_800 => format!("1 day {} h", secs % 86_400 / 3600),
         _ => format!("{} days {} h", secs / 86_400, secs % 86_400 / 3600),
     }
 }
 
-/// `7 days`, `1 hour`, `90 minutes`: a time that somebody has set, in the largest unit that says it exactly.
+/// `7 days`, `1 hour`, `90 minutes`: a configured time, in the largest unit that expresses it exactly.
 pub fn span(secs: u64) -> String {
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
     let (each, unit) = units.into_iter().find(|(each, _)| secs.is_multiple_of(*each)).unwrap_or((1, "second"));
@@ -118,15 +138,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_in_steps_of_1024() {
-        assert_eq!(parse_size("512"), Ok(512));
-        assert_eq!(parse_size("10k"), Ok(10 << 10));
-        assert_eq!(parse_size("400M"), Ok(400 << 20));
-        assert_eq!(parse_size("1GiB"), Ok(1 << 30));
-        assert_eq!(parse_size("2TB"), Ok(2 << 40));
-        for bad in ["", "M", "1.5G", "-1", "1X", "99999999999999999999", "99999999P"] {
-            assert!(parse_size(bad).is_err(), "{bad}");
-        }
+    fn percentages_and_timeouts_are_read_as_typed() {
+        assert_eq!(["10", "10%", "10 %", "+10"].map(|text| parse_percent(text, 50)), [const { Ok(10) }; 4]);
+        assert!(["0", "51%", "0.1", "%"].iter().all(|text| parse_percent(text, 50).is_err()));
+        assert_eq!(["120", "2m", "2 Min"].map(|text| parse_seconds(text).unwrap().time.as_secs()), [120; 3]);
+        assert!(parse_seconds("1M").unwrap().doubt.unwrap().contains("30 days 10 h: `M` means months"));
     }
 
     #[test]
@@ -145,7 +161,7 @@ mod tests {
         assert_eq!(duration(Duration::from_millis(4)), "4 ms");
         assert_eq!(duration(Duration::from_millis(1300)), "1.3 s");
         assert_eq!(duration(Duration::from_secs(250)), "4 min 10 s");
-        assert_eq!(duration(Duration::from_secs(90_000)), "1 days 1 h");
+        assert_eq!(duration(Duration::from_secs(90_000)), "1 day 1 h");
         assert_eq!([span(604_800), span(3600), span(5400), span(61)], ["7 days", "1 hour", "90 minutes", "61 seconds"]);
         assert_eq!(count(1_204_000), "1,204,000");
         assert_eq!(count(12), "12");

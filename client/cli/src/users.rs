@@ -1,10 +1,11 @@
-//! Users and groups of this machine: who runs the command, and names for numbers.
+//! Users and groups of this machine: the caller's identity, and names looked up through NSS.
 
-use std::collections::HashMap;
-use std::fs;
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use dfs_proto::{Caller, limits};
+use nix::unistd::{Gid, Group, Uid, User};
+use parking_lot::Mutex;
 
 use crate::error::{Failure, Result};
 
@@ -30,62 +31,52 @@ pub fn umask() -> u16 {
 /// `OWNER`, `OWNER:GROUP`, `:GROUP`, `OWNER:`; names or numbers.
 pub fn parse_owner(text: &str) -> Result<(Option<u32>, Option<u32>)> {
     let (owner, group) = text.split_once(':').unwrap_or((text, ""));
-    let uid = if owner.is_empty() { None } else { Some(id_of(users(), owner, "user")?) };
-    let gid = if group.is_empty() { None } else { Some(id_of(groups(), group, "group")?) };
+    let uid = if owner.is_empty() { None } else { Some(user_id(owner)?) };
+    let gid = if group.is_empty() { None } else { Some(group_id(group)?) };
     if uid.is_none() && gid.is_none() {
         return Err(Failure::usage(format!("`{text}` names neither a user nor a group")));
     }
     Ok((uid, gid))
 }
 
+/// The user's name, or the number if it has none.
 pub fn user_name(uid: u32) -> String {
-    users().by_id.get(&uid).cloned().unwrap_or_else(|| uid.to_string())
+    static NAMES: Names = Mutex::new(BTreeMap::new());
+    name_of(&NAMES, uid, || Some(User::from_uid(Uid::from_raw(uid)).ok()??.name))
 }
 
+/// The group's name, or the number if it has none.
 pub fn group_name(gid: u32) -> String {
-    groups().by_id.get(&gid).cloned().unwrap_or_else(|| gid.to_string())
+    static NAMES: Names = Mutex::new(BTreeMap::new());
+    name_of(&NAMES, gid, || Some(Group::from_gid(Gid::from_raw(gid)).ok()??.name))
 }
 
-/// The lines of `/etc/passwd` or `/etc/group`. Users of a directory service are given by number.
-#[derive(Default)]
-struct Table {
-    by_id: HashMap<u32, String>,
-    by_name: HashMap<String, u32>,
+/// The ID of a user given by name or number.
+pub fn user_id(text: &str) -> Result<u32> {
+    id_of(User::from_name(text).ok().flatten().map(|user| user.uid.as_raw()), text, "user")
 }
 
-fn users() -> &'static Table {
-    static TABLE: OnceLock<Table> = OnceLock::new();
-    TABLE.get_or_init(|| Table::parse(&fs::read_to_string("/etc/passwd").unwrap_or_default()))
+/// The ID of a group given by name or number.
+pub fn group_id(text: &str) -> Result<u32> {
+    id_of(Group::from_name(text).ok().flatten().map(|group| group.gid.as_raw()), text, "group")
 }
 
-fn groups() -> &'static Table {
-    static TABLE: OnceLock<Table> = OnceLock::new();
-    TABLE.get_or_init(|| Table::parse(&fs::read_to_string("/etc/group").unwrap_or_default()))
-}
+/// A listing asks for the same few IDs many times, and each lookup may go to a directory server.
+type Names = Mutex<BTreeMap<u32, String>>;
+const NAMES_MAX: usize = 65_536;
 
-fn id_of(table: &Table, text: &str, what: &str) -> Result<u32> {
-    match table.by_name.get(text) {
-        Some(id) => Ok(*id),
-        None => text.parse().map_err(|_| {
-            Failure::usage(format!("there is no {what} `{text}` on this machine")).hint("numbers work too")
-        }),
+fn name_of(cache: &Names, id: u32, look_up: impl FnOnce() -> Option<String>) -> String {
+    let mut cache = cache.lock();
+    if cache.len() >= NAMES_MAX {
+        cache.clear();
     }
+    cache.entry(id).or_insert_with(|| look_up().unwrap_or_else(|| id.to_string())).clone()
 }
 
-impl Table {
-    /// Both files have the name first and the number third.
-    fn parse(text: &str) -> Table {
-        let mut table = Table::default();
-        for line in text.lines() {
-            let mut fields = line.split(':');
-            if let (Some(name), _, Some(Ok(id))) = (fields.next(), fields.next(), fields.next().map(str::parse)) {
-                // The first line of a number or a name counts.
-                table.by_id.entry(id).or_insert_with(|| name.to_owned());
-                table.by_name.entry(name.to_owned()).or_insert(id);
-            }
-        }
-        table
-    }
+fn id_of(named: Option<u32>, text: &str, what: &str) -> Result<u32> {
+    named.or_else(|| text.parse().ok()).ok_or_else(|| {
+        Failure::usage(format!("there is no {what} `{text}` on this machine")).hint("you can also give a numeric ID")
+    })
 }
 
 #[cfg(test)]
@@ -95,6 +86,7 @@ mod tests {
     #[test]
     fn owners_are_names_or_numbers() {
         assert_eq!(parse_owner("0:7").unwrap(), (Some(0), Some(7)));
+        assert_eq!(parse_owner("root:root").unwrap(), (Some(0), Some(0)));
         assert_eq!(parse_owner("12").unwrap(), (Some(12), None));
         assert_eq!(parse_owner(":12").unwrap(), (None, Some(12)));
         assert_eq!(parse_owner("12:").unwrap(), (Some(12), None));
@@ -103,9 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_of_a_number_gives_its_name() {
-        let table = Table::parse("root:x:0:0::/root:/bin/sh\ntoor:x:0:0::/root:/bin/sh\nbroken\n");
-        assert_eq!(table.by_id[&0], "root");
-        assert_eq!(table.by_name["toor"], 0);
+    fn an_id_without_a_name_is_shown_as_a_number() {
+        assert_eq!([user_name(0), group_name(0), user_name(3_999_999)], ["root", "root", "3999999"]);
     }
 }

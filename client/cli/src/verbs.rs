@@ -113,6 +113,23 @@ impl Verb {
         }
     }
 
+    /// Whether the verb works on the directory of the cluster file, so that no other cluster file may stand in for it.
+    pub fn manages_directory(&self) -> bool {
+        match self {
+            Verb::Cluster(args) => args.creates_directory(),
+            verb => matches!(verb, Verb::Up(_) | Verb::Down(_)),
+        }
+    }
+
+    /// Whether the verb itself reports that the cluster has no leader while it waits.
+    pub fn reports_outages(&self) -> bool {
+        match self {
+            Verb::Status(args) => args.watch,
+            Verb::Cluster(args) => args.reports_progress(),
+            verb => matches!(verb, Verb::Watch(_) | Verb::WaitHealthy(_)),
+        }
+    }
+
     /// How long an interrupted verb gets to remove what it left half done.
     pub fn interrupt_grace(&self) -> Duration {
         match self {

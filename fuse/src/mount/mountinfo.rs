@@ -12,6 +12,8 @@ pub struct Mounted {
     /// `major:minor` of what `stat` shows as the device.
     pub device: String,
     pub mountpoint: PathBuf,
+    /// The flags of this mount point, such as `rw,nosuid`.
+    pub options: String,
     /// `fuse.dfs` for a mount of ours.
     pub fs_type: String,
     pub source: String,
@@ -32,6 +34,7 @@ fn parse(line: &[u8]) -> Option<Mounted> {
     let mut fields = line.split(|&byte| byte == b' ');
     let device = fields.nth(2)?;
     let mountpoint = fields.nth(1)?;
+    let options = fields.next()?;
     fields.find(|&field| field == b"-")?;
     let fs_type = fields.next()?;
     let source = fields.next()?;
@@ -39,6 +42,7 @@ fn parse(line: &[u8]) -> Option<Mounted> {
     Some(Mounted {
         device: text(device),
         mountpoint: OsString::from_vec(unescape(mountpoint)).into(),
+        options: text(options),
         fs_type: text(fs_type),
         source: text(source),
     })
@@ -79,6 +83,7 @@ broken line
     fn a_mount_point_with_a_space_is_found() {
         let found = topmost(MOUNTINFO, Path::new("/mnt/a b")).unwrap();
         assert_eq!((found.device.as_str(), found.fs_type.as_str(), found.source.as_str()), ("0:45", "fuse.dfs", "dfs"));
+        assert_eq!(found.options, "rw,nosuid,nodev");
     }
 
     #[test]

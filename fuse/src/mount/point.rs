@@ -36,13 +36,15 @@ pub async fn claim(mountpoint: &Path) -> anyhow::Result<PathBuf> {
                 let Mounted { fs_type, source, .. } = &mounted;
                 ensure!(
                     is_dead(&path).await,
-                    "{} is in use: {source} ({fs_type}) is mounted there. Unmount it first: umount {0}",
-                    path.display()
+                    "{} is in use: {source} ({fs_type}) is mounted there. Unmount it first: `umount {}`",
+                    path.display(),
+                    quoted(&path)
                 );
                 ensure!(
                     fs_type == FS_TYPE,
-                    "{} has a stale mount of {source} ({fs_type}). Remove it first: umount {0}",
-                    path.display()
+                    "{} has a stale mount of {source} ({fs_type}). Remove it first: `umount {}`",
+                    path.display(),
+                    quoted(&path)
                 );
                 tracing::info!(mountpoint = %path.display(), "removing a stale mount");
                 detach(&path).with_context(|| format!("cannot remove the stale mount on {}", path.display()))?;
@@ -54,7 +56,12 @@ pub async fn claim(mountpoint: &Path) -> anyhow::Result<PathBuf> {
             }
         }
     }
-    bail!("{} has more than {DEAD_MOUNTS_MAX} stale mounts. Remove them: umount {0}", path.display())
+    bail!("{} has more than {DEAD_MOUNTS_MAX} stale mounts. Remove them: `umount {}`", path.display(), quoted(&path))
+}
+
+/// A path as one word of a suggested shell command.
+fn quoted(path: &Path) -> String {
+    shlex::Quoter::new().allow_nul(true).quote(&path.to_string_lossy()).unwrap_or_default().into_owned()
 }
 
 /// `major:minor` of the file system that was just mounted on `path`.
@@ -91,7 +98,11 @@ fn resolve(mountpoint: &Path) -> anyhow::Result<PathBuf> {
     match fs::canonicalize(mountpoint) {
         Ok(path) => Ok(path),
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            bail!("{} does not exist. Create the mount point first: mkdir -p {0}", mountpoint.display())
+            bail!(
+                "{} does not exist. Create the mount point first: `mkdir -p {}`",
+                mountpoint.display(),
+                quoted(mountpoint)
+            )
         }
         Err(error) if is_connection_lost(&error) => {
             let name = mountpoint.file_name();
@@ -131,20 +142,21 @@ async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'sta
 
 fn plain_unmount(path: &Path) -> io::Result<()> {
     match unmount(path, UnmountFlags::NOFOLLOW) {
-        Err(Errno::PERM) => fusermount(path, &["-u"]),
+        Err(Errno::PERM) => fusermount(path, false),
         other => Ok(other?),
     }
 }
 
 fn detach(path: &Path) -> io::Result<()> {
     match unmount(path, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH) {
-        Err(Errno::PERM) => fusermount(path, &["-u", "-z"]),
+        Err(Errno::PERM) => fusermount(path, true),
         other => Ok(other?),
     }
 }
 
-/// The helper that may unmount for users who are not root.
-fn fusermount(path: &Path, arguments: &[&str]) -> io::Result<()> {
+/// Unmounts through `fusermount3`, as users other than root must. `lazy` detaches a mount that is in use.
+pub fn fusermount(path: &Path, lazy: bool) -> io::Result<()> {
+    let arguments = ["-u"].into_iter().chain(lazy.then_some("-z"));
     let output = Command::new("fusermount3").args(arguments).arg("--").arg(path).stdin(Stdio::null()).output()?;
     if output.status.success() {
         return Ok(());

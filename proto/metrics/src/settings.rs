@@ -6,10 +6,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::ensure;
+use dfs_rpc::config_file;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
-use toml::Spanned;
-use toml::de::DeTable;
 
 /// The usual UDP port of a datanode, and the HTTP port that goes with it.
 const DATANODE_PORTS: (u16, u16) = (9866, 9891);
@@ -71,21 +70,10 @@ impl Settings {
 
     /// Reads a configuration file into the role's keys and the monitoring keys. Paths are relative to `folder`.
     pub fn split<T: DeserializeOwned>(text: &str, folder: &Path) -> anyhow::Result<(T, Settings)> {
-        let document = DeTable::parse(text)?;
-        let span = document.span();
         // By prefix, so that the error for a misspelt key lists the keys that resemble it.
-        let (own, others): (DeTable, DeTable) = document
-            .into_inner()
-            .into_iter()
-            .partition(|(key, _)| ["http", "slow"].into_iter().any(|prefix| key.get_ref().starts_with(prefix)));
-        let with_lines = |mut error: toml::de::Error| {
-            error.set_input(Some(text));
-            error
-        };
-        let config = T::deserialize(toml::de::Deserializer::from(Spanned::new(span.clone(), others)));
-        let config = config.map_err(with_lines)?;
-        let settings = Settings::deserialize(toml::de::Deserializer::from(Spanned::new(span, own)));
-        let mut settings = settings.map_err(with_lines)?;
+        let is_own = |key: &str| key.starts_with("http") || key.starts_with("slow");
+        let (config, mut settings): (T, Settings) =
+            config_file::parse_split(text, is_own).map_err(anyhow::Error::msg)?;
         ensure!(
             settings.http_cert.is_some() == settings.http_key.is_some(),
             "set both http_cert and http_key, or neither"

@@ -14,7 +14,7 @@ pub fn check_allowed() -> Result {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    Err(Failure::usage("--fs needs root: it mounts an image for each node").hint("leave --fs out, or use sudo"))
+    Err(Failure::usage("--fs needs root: it mounts an image for each node").hint("omit --fs, or use sudo"))
 }
 
 /// Makes a node's image and its empty folder, and mounts the one on the other.
@@ -57,7 +57,8 @@ fn run(command: &mut Command, name: &str) -> Result {
     let output = match output {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let package = if name == "mkfs.xfs" { "xfsprogs" } else { "e2fsprogs mount" };
-            return Err(Failure::usage(format!("{name} is not installed")).hint(format!("apt install {package}")));
+            return Err(Failure::usage(format!("{name} is not installed"))
+                .hint(format!("install it with `sudo apt install {package}`")));
         }
         output => output.map_err(|error| Failure::local(Path::new(name), &error))?,
     };

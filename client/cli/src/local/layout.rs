@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use dfs_proto::{NodeId, Role};
 
 use crate::error::{Failure, Result};
+use crate::text;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Kind {
@@ -31,6 +32,21 @@ pub const PKI: &str = "pki";
 impl Member {
     pub fn all(kind: Kind, count: usize) -> Vec<Member> {
         (1..=count).map(|index| Member { kind, index }).collect()
+    }
+
+    /// The namenode or datanode that has this ID.
+    pub fn of_node(id: NodeId) -> Option<Member> {
+        match id.0 as usize {
+            index @ 1..=100 => Some(Member { kind: Kind::Namenode, index }),
+            id @ 101..1000 => Some(Member { kind: Kind::Datanode, index: id - 100 }),
+            _ => None,
+        }
+    }
+
+    /// The datanode with a name such as `dn4`, in any case.
+    pub fn datanode_named(name: &str) -> Option<Member> {
+        let index = name.to_ascii_lowercase().strip_prefix("dn")?.parse().ok()?;
+        (1..900).contains(&index).then_some(Member { kind: Kind::Datanode, index })
     }
 
     pub fn name(self) -> String {
@@ -83,7 +99,10 @@ impl Layout {
         // Symlinks resolved, as far as it exists: processes are known by the paths on their command lines.
         let dir = dir.canonicalize().unwrap_or(dir);
         if dir.to_str().is_none() {
-            return Err(Failure::usage(format!("{} is not UTF-8, and cluster.toml is", dir.display())));
+            return Err(Failure::usage(format!(
+                "the path {} is not UTF-8, so cluster.toml cannot hold it",
+                dir.display()
+            )));
         }
         Ok(Layout { dir })
     }
@@ -149,18 +168,18 @@ impl Layout {
             return Ok(());
         }
         if self.up_toml().exists() {
-            return Err(Failure::failed(format!("an earlier `dfs up` did not finish making {}", self.dir.display()))
-                .cause("no cluster was started from it: it has no cluster.toml")
-                .hint(format!("rm -r {}", self.dir.display())));
+            return Err(Failure::failed(format!("an earlier `dfs up` did not finish creating {}", self.dir.display()))
+                .cause("it has no cluster.toml, so no cluster was ever started from it")
+                .hint(format!("remove it with `rm -r {}`", text::quote_path(&self.dir))));
         }
         let lock = self.lock();
         for entry in fs::read_dir(&self.dir).map_err(io)? {
             if entry.map_err(io)?.path() != lock {
                 return Err(Failure::usage(format!(
-                    "{} holds something else: it has no cluster.toml",
+                    "{} is not empty and contains no cluster.toml",
                     self.dir.display()
                 ))
-                .hint("--dir names an empty or a new folder"));
+                .hint("pass an empty or new directory with --dir"));
             }
         }
         Ok(())
@@ -173,9 +192,10 @@ impl Layout {
         let file = file.map_err(|error| Failure::local(&path, &error))?;
         match file.try_lock() {
             Ok(()) => Ok(file),
-            Err(fs::TryLockError::WouldBlock) => {
-                Err(Failure::temporary(format!("another `dfs up` or `dfs down` works on {}", self.dir.display())))
-            }
+            Err(fs::TryLockError::WouldBlock) => Err(Failure::temporary(format!(
+                "another dfs command is changing the cluster in {}",
+                self.dir.display()
+            ))),
             Err(fs::TryLockError::Error(error)) => Err(Failure::local(&path, &error)),
         }
     }

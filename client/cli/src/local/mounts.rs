@@ -1,13 +1,11 @@
 //! What is mounted on a directory, without touching it: a `stat` of a mount point may hang with its file system.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use dfs_fuse::mountinfo::{self, Mounted};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_remount, unmount};
 
@@ -22,9 +20,11 @@ const REMOUNT_POLL: Duration = Duration::from_millis(20);
 
 /// The type of the file system on top at `path`, which must be absolute and without symlinks.
 pub fn mounted_at(path: &Path) -> Result<Option<String>> {
-    let table = Path::new("/proc/self/mountinfo");
-    let text = fs::read(table).map_err(|error| Failure::local(table, &error))?;
-    Ok(topmost(&text, path).map(|mounted| mounted.kind))
+    Ok(topmost(path)?.map(|mounted| mounted.fs_type))
+}
+
+fn topmost(path: &Path) -> Result<Option<Mounted>> {
+    mountinfo::mounted_at(path).map_err(|error| Failure::io("cannot read the mount table", &error))
 }
 
 /// Gives the mount of ours at `path` other flags: those that `change` makes of its present options.
@@ -32,10 +32,8 @@ pub fn mounted_at(path: &Path) -> Result<Option<String>> {
 /// A file that was closed or removed a moment ago counts as in use until the cluster has been told, which makes a
 /// remount as read-only wait.
 pub async fn remount(path: &Path, change: impl FnOnce(&str) -> MountFlags) -> Result {
-    let table = Path::new("/proc/self/mountinfo");
-    let text = fs::read(table).map_err(|error| Failure::local(table, &error))?;
-    let mounted = topmost(&text, path).filter(|mounted| mounted.kind == FUSE_TYPE);
-    let mounted = mounted.ok_or_else(|| Failure::failed(format!("no dfs is mounted on {}", path.display())))?;
+    let mounted = topmost(path)?.filter(|mounted| mounted.fs_type == FUSE_TYPE);
+    let mounted = mounted.ok_or_else(|| Failure::failed(format!("{} is not a dfs mount", path.display())))?;
     let flags = change(&mounted.options);
     let end = Instant::now() + REMOUNT_WAIT;
     loop {
@@ -44,7 +42,7 @@ pub async fn remount(path: &Path, change: impl FnOnce(&str) -> MountFlags) -> Re
             Err(Errno::BUSY) if Instant::now() < end => tokio::time::sleep(REMOUNT_POLL).await,
             Err(Errno::BUSY) => {
                 return Err(Failure::failed(format!("{} is in use", path.display()))
-                    .hint("end the programs that write to it, or have removed files open"));
+                    .hint("stop the programs that write to it or hold deleted files open"));
             }
             Err(error) => return Err(Failure::local(path, &error.into())),
         }
@@ -108,26 +106,44 @@ pub fn unmount_top(path: &Path, how: Unmount) -> Result {
         Ok(()) => Ok(()),
         Err(Errno::PERM) => fusermount(path, how != Unmount::Idle),
         Err(Errno::BUSY) => Err(Failure::failed(format!("{} is in use", path.display()))
-            .hint("end the programs that use it, or detach it with --lazy")),
+            .hint("stop the programs that use it, or detach it with --lazy")),
         Err(error) => Err(Failure::local(path, &error.into())),
     }
 }
 
-/// The helper that may unmount for users who are not root.
-fn fusermount(path: &Path, detach: bool) -> Result {
-    let mut command = Command::new("fusermount3");
-    command.arg("-u").args(detach.then_some("-z")).arg("--").arg(path).stdin(Stdio::null());
-    match command.output() {
-        Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-            Err(Failure::failed(format!("cannot unmount {}", path.display())).cause(said))
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(Failure::usage("fusermount3 is not installed").hint("apt install fuse3"))
-        }
-        Err(error) => Err(Failure::io("fusermount3", &error)),
+/// Unmounts for a user other than root.
+fn fusermount(path: &Path, lazy: bool) -> Result {
+    dfs_fuse::fusermount(path, lazy).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => Failure::usage("fusermount3 is not installed").hint(INSTALL_FUSE),
+        _ => Failure::failed(format!("cannot unmount {}", path.display())).cause(error.to_string()),
+    })
+}
+
+const INSTALL_FUSE: &str = "install it with `sudo apt install fuse3`";
+
+/// Fails, with the remedy, if this user cannot open the device that every mount needs.
+pub fn check_device() -> Result {
+    fs::File::options().read(true).write(true).open("/dev/fuse").map(drop).map_err(|error| unusable_device(&error))
+}
+
+fn unusable_device(error: &io::Error) -> Failure {
+    let remedy = match Errno::from_io_error(error) {
+        Some(Errno::ACCESS) => "allow access with `sudo chmod 666 /dev/fuse` (its usual mode), or mount as root",
+        Some(Errno::PERM) => "start the container with `--device /dev/fuse --cap-add SYS_ADMIN`",
+        _ => "load the driver with `sudo modprobe fuse`, or start the container with `--device /dev/fuse`",
+    };
+    Failure::failed(Failure::io("cannot open /dev/fuse, which a mount needs", error).message())
+        .hint(format!("{remedy}\n`dfs put`, `dfs get` and the other file commands work without a mount"))
+}
+
+/// Adds the remedy to a failed mount if the user needs `fusermount3` and it is not installed.
+pub fn explain_missing_helper(failure: Failure) -> Failure {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let installed = std::env::split_paths(&path).chain(["/bin".into()]).any(|dir| dir.join("fusermount3").exists());
+    if installed || rustix::process::geteuid().is_root() {
+        return failure;
     }
+    failure.cause("users other than root need fusermount3, which is not installed").hint(INSTALL_FUSE)
 }
 
 /// Without symlinks. The mount point itself is not touched if something of ours is mounted on it: with
@@ -155,67 +171,20 @@ pub fn resolve(path: &Path) -> Result<PathBuf> {
     }
 }
 
-/// A line of the mount table.
-struct Mounted {
-    at: PathBuf,
-    kind: String,
-    options: String,
-}
-
-/// Later mounts hide earlier ones.
-fn topmost(mountinfo: &[u8], path: &Path) -> Option<Mounted> {
-    mountinfo.split(|byte| *byte == b'\n').filter_map(parse).rfind(|mounted| mounted.at == path)
-}
-
-/// `36 35 98:0 /root /mount/point rw,noatime shared:1 - ext3 /dev/root rw`, with any number of fields
-/// before the dash.
-fn parse(line: &[u8]) -> Option<Mounted> {
-    let mut fields = line.split(|byte| *byte == b' ');
-    let at = fields.nth(4)?;
-    let options = fields.next()?;
-    fields.find(|field| *field == b"-")?;
-    let kind = fields.next()?;
-    let text = |field| String::from_utf8_lossy(field).into_owned();
-    Some(Mounted { at: OsString::from_vec(unescape(at)).into(), kind: text(kind), options: text(options) })
-}
-
-/// Space, tab, newline and backslash are written as a backslash and three octal digits.
-fn unescape(field: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((byte, tail)) = rest.split_first() {
-        match (byte, tail) {
-            (b'\\', [a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', tail @ ..]) => {
-                bytes.push((a - b'0') << 6 | (b - b'0') << 3 | (c - b'0'));
-                rest = tail;
-            }
-            _ => {
-                bytes.push(*byte);
-                rest = tail;
-            }
-        }
-    }
-    bytes
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn of_stacked_mounts_the_top_counts_and_spaces_are_read() {
-        let table = b"22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw\n\
-            40 22 0:45 / /mnt/a\\040b rw - fuse.dfs dfs rw,user_id=0\n\
-            41 22 0:46 / /mnt/c rw shared:2 master:3 - tmpfs tmpfs rw\n\
-            42 41 0:47 / /mnt/c rw - xfs other rw\nbroken line\n";
-        let found = topmost(table, Path::new("/mnt/a b")).unwrap();
-        assert_eq!((found.kind.as_str(), found.options.as_str()), (FUSE_TYPE, "rw"));
-        assert_eq!(topmost(table, Path::new("/mnt/c")).unwrap().kind, "xfs");
-        assert!(topmost(table, Path::new("/mnt/c/d")).is_none());
-    }
-
-    #[test]
-    fn the_root_of_this_machine_is_mounted() {
-        assert!(mounted_at(Path::new("/")).unwrap().is_some());
+    fn an_unusable_fuse_device_is_named_with_its_remedy() {
+        for (errno, remedy) in [
+            (Errno::NOENT, "modprobe fuse"),
+            (Errno::NODEV, "modprobe fuse"),
+            (Errno::ACCESS, "chmod 666 /dev/fuse"),
+            (Errno::PERM, "--device /dev/fuse"),
+        ] {
+            let text = unusable_device(&errno.into()).render(false);
+            assert!(text.starts_with("error: cannot open /dev/fuse") && text.contains(remedy), "{text}");
+        }
     }
 }

@@ -2,13 +2,15 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use dfs_client::{ClusterConfig, NodeAddr};
 use dfs_proto::NodeId;
 use dfs_proto::msg::group::{GroupStatus, MemberRole, NamenodeAddr};
+use dfs_rpc::config_file;
 use dfs_rpc::pki::Authority;
 use rustix::process::Signal;
-use std::time::Duration;
+use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TomlError};
 
 use super::layout::{Kind, Layout, Member};
 use super::process::{self, Process};
@@ -144,11 +146,10 @@ fn write_down(layout: &Layout, config: &mut ClusterConfig, group: &GroupStatus) 
     let mut settings = Settings::load(layout)?;
     settings.namenodes = config.namenodes.len();
     settings.save(layout)?;
-    let (peers, namenodes) = (scaffold::peers_section(&members), scaffold::namenodes_section(&config.namenodes));
     for member in scaffold::nodes(config) {
         match member.kind {
-            Kind::Namenode => replace_tables(&layout.config(member), "[[peers]]", &peers)?,
-            _ => replace_tables(&layout.config(member), "[[namenodes]]", &namenodes)?,
+            Kind::Namenode => replace_tables(&layout.config(member), "peers", scaffold::peer_tables(&members))?,
+            _ => replace_tables(&layout.config(member), "namenodes", scaffold::namenode_tables(&config.namenodes))?,
         }
     }
     for index in 1..=config.mounts.len() {
@@ -160,22 +161,32 @@ fn write_down(layout: &Layout, config: &mut ClusterConfig, group: &GroupStatus) 
     Ok(())
 }
 
-/// Puts `tables` in the place of those that the file ends with. A file in which other things follow is somebody's own
-/// work and stays as it is.
-fn replace_tables(path: &Path, header: &str, tables: &str) -> Result {
-    let text = fs::read_to_string(path).map_err(|error| Failure::local(path, &error))?;
-    let Some(new) = with_tables(&text, header, tables) else { return Ok(()) };
+/// Replaces the `[[key]]` sections of a file.
+fn replace_tables(path: &Path, key: &str, tables: ArrayOfTables) -> Result {
+    let text = config_file::read(path).map_err(|error| Failure::local(path, &error))?;
+    let new = with_tables(&text, key, tables)
+        .map_err(|error| Failure::usage(format!("cannot update {}", path.display())).cause(error.to_string()))?;
     let temporary = path.with_extension("toml.new");
     fs::write(&temporary, new).and_then(|()| fs::rename(&temporary, path)).map_err(|error| Failure::local(path, &error))
 }
 
-fn with_tables(text: &str, header: &str, tables: &str) -> Option<String> {
-    let (head, tail) = text.split_once(header)?;
-    let ours = |line: &str| {
-        let keys = ["id =", "name =", "addr =", "raft_addr ="];
-        line.is_empty() || line == header || keys.iter().any(|key| line.starts_with(key))
-    };
-    tail.lines().all(|line| ours(line.trim())).then(|| format!("{}\n{tables}", head.trim_end_matches('\n')))
+/// The rest of the file stays as it is. A section whose `id` remains keeps its comments and any other keys.
+fn with_tables(text: &str, key: &str, mut tables: ArrayOfTables) -> std::result::Result<String, TomlError> {
+    let mut file: DocumentMut = config_file::quote_units(text).parse()?;
+    let id = |table: &Table| table.get("id").and_then(Item::as_integer);
+    for new in tables.iter_mut() {
+        let old =
+            file.get(key).and_then(Item::as_array_of_tables).and_then(|old| old.iter().find(|old| id(old) == id(new)));
+        let Some(mut kept) = old.cloned() else { continue };
+        for (name, item) in new.iter().filter(|(_, item)| item.is_str()) {
+            if kept.get(name).and_then(Item::as_str) != item.as_str() {
+                kept[name] = item.clone();
+            }
+        }
+        *new = kept;
+    }
+    file[key] = tables.into();
+    Ok(file.to_string())
 }
 
 #[cfg(test)]
@@ -196,12 +207,13 @@ pub mod tests {
     }
 
     #[test]
-    fn the_tables_at_the_end_are_replaced_and_nothing_else_is() {
-        let text = "node = 1\n\n[tls]\nca = \"x\"\n\n[[peers]]\nid = 1\nname = \"nn1\"\n\n[[peers]]\nid = 2\n";
-        let new = with_tables(text, "[[peers]]", "\n[[peers]]\nid = 7\n").unwrap();
-        assert_eq!(new, "node = 1\n\n[tls]\nca = \"x\"\n\n[[peers]]\nid = 7\n");
-        assert_eq!(with_tables(&format!("{text}\n[timers]\nx = 1\n"), "[[peers]]", ""), None);
-        assert_eq!(with_tables("node = 1\n", "[[peers]]", ""), None);
+    fn tables_are_replaced_among_comments_and_other_sections() {
+        let kept = "node = 1 # mine\n\n# first\n[[peers]]\nid = 1\nname = \"nn1\" # old\naddr = \"10.0.0.1:1\"\n";
+        let text = format!("{kept}\n[[peers]]\nid = 2\n\n[timers]\nx_ms = 1s\n");
+        let node = |id| NodeAddr { id: NodeId(id), name: format!("nn{id}"), addr: ([10, 0, 0, id as u8], 1).into() };
+        let new = with_tables(&text, "peers", scaffold::namenode_tables(&[node(1), node(7)])).unwrap();
+        let added = "[[peers]]\nid = 7\nname = \"nn7\"\naddr = \"10.0.0.7:1\"\n";
+        assert_eq!(new, format!("{kept}\n{added}\n[timers]\nx_ms = \"1s\"\n"));
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl Network {
         // Those that are taken are few; so many in a row are not.
         let networks = (0..64).map(|_| Network { number: rand::random() });
         let mut free = networks.filter(|network| !device(&network.bridge()).exists());
-        free.next().ok_or_else(|| Failure::failed("every network number that was tried is taken"))
+        free.next().ok_or_else(|| Failure::failed("cannot find a free network number"))
     }
 
     pub fn ports(self, namenodes: usize, datanodes: usize) -> Ports {
@@ -138,7 +138,7 @@ fn check_allowed() -> Result {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
-    Err(Failure::usage("--netns needs root: it makes network namespaces").hint("leave --netns out, or use sudo"))
+    Err(Failure::usage("--netns needs root: it creates network namespaces").hint("omit --netns, or use sudo"))
 }
 
 /// Runs `ip`, of iproute2.
@@ -148,7 +148,7 @@ fn ip(arguments: &str) -> Result {
     let output = command.args(arguments.split(' ')).env("PATH", path).stdin(Stdio::null()).output();
     let output = match output {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Err(Failure::usage("ip is not installed").hint("apt install iproute2"));
+            return Err(Failure::usage("ip is not installed").hint("install it with `sudo apt install iproute2`"));
         }
         output => output.map_err(|error| Failure::local(Path::new("ip"), &error))?,
     };

@@ -45,7 +45,7 @@ pub struct Claim {
 
 impl Claim {
     fn new(base: u16) -> Result<Claim> {
-        let taken = |error| Failure::io(format!("the ports from {base} on are being given to another cluster"), &error);
+        let taken = |error| Failure::io(format!("another cluster is being started on the ports from {base}"), &error);
         let name = UnixAddr::from_abstract_name(format!("dfs up {base}")).map_err(taken)?;
         Ok(Claim { _name: UnixListener::bind_addr(&name).map_err(taken)? })
     }
@@ -56,7 +56,7 @@ impl Claim {
 pub fn pick(base: Option<u16>, namenodes: usize, datanodes: usize) -> Result<(Ports, Claim)> {
     let pick_at = |base| Claim::new(base).and_then(|claim| Ok((pick_from(base, namenodes, datanodes)?, claim)));
     if let Some(base) = base {
-        return pick_at(base).map_err(|failure| failure.hint("--base-port N moves all ports"));
+        return pick_at(base).map_err(|failure| failure.hint("choose other ports with `--base-port N`"));
     }
     let mut picked = pick_at(DEFAULT_BASE);
     for base in (DEFAULT_BASE..END).step_by(BLOCK.into()).skip(1) {
@@ -82,7 +82,7 @@ fn pick_from(base: u16, namenodes: usize, datanodes: usize) -> Result<Ports> {
 
 fn choose_one(port: usize) -> Result<SocketAddr> {
     let port = u16::try_from(port)
-        .map_err(|_| Failure::usage("--base-port is too high: the ports above it are needed too"))?;
+        .map_err(|_| Failure::usage("--base-port is too high: the cluster also needs the ports above it"))?;
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     check_both_free(addr)?;
     Ok(addr)
@@ -104,7 +104,7 @@ pub fn pick_for_namenode(config: &ClusterConfig, taken: &BTreeSet<SocketAddr>) -
         (base + offset..base + offset + RAFT_OFFSET)
             .find_map(|port| choose_one(port).ok().filter(|addr| !taken.contains(addr)))
     };
-    let none = || Failure::failed(format!("none of the UDP ports for namenodes from {base} on is free"));
+    let none = || Failure::failed(format!("all UDP ports for namenodes from {base} are in use"));
     Ok((free(0).ok_or_else(none)?, free(RAFT_OFFSET).ok_or_else(none)?))
 }
 
@@ -129,7 +129,7 @@ pub fn check_http_free(addr: SocketAddr) -> Result {
 
 fn taken(port: u16, error: &io::Error) -> Failure {
     match error.kind() {
-        io::ErrorKind::AddrInUse => Failure::failed(format!("UDP port {port} is taken by another program")),
+        io::ErrorKind::AddrInUse => Failure::failed(format!("UDP port {port} is in use by another program")),
         _ => Failure::io(format!("UDP port {port} cannot be used"), error),
     }
 }

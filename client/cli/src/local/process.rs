@@ -15,6 +15,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use super::layout::{Kind, Layout, Member};
 use super::mounts;
 use crate::error::{Failure, Result};
+use crate::text;
 
 /// How much of a log is shown when its process did not do what was waited for.
 const LOG_TAIL_LINES: usize = 8;
@@ -112,7 +113,10 @@ pub fn start(layout: &Layout, member: Member) -> Result {
     }
     let said = String::from_utf8_lossy(&output.stderr);
     let failure = Failure::failed(format!("{} could not be started", member.name()));
-    Err(said.lines().fold(failure, |failure, line| failure.cause(line)).hint(script.display().to_string()))
+    Err(said
+        .lines()
+        .fold(failure, |failure, line| failure.cause(line))
+        .hint(format!("to try again, run `{}`", text::quote_path(&script))))
 }
 
 /// A mount that was taken down still flushes what it has, which takes a while if its cluster was away.
@@ -129,8 +133,11 @@ pub async fn wait_for_ending_mounts(layout: &Layout, config: &ClusterConfig) -> 
                 break;
             }
             if Instant::now() >= deadline {
-                let failure =
-                    Failure::temporary(format!("{} neither serves {} nor ends", mount.name, mount.dir.display()));
+                let failure = Failure::temporary(format!(
+                    "{} no longer serves {} but has not exited",
+                    mount.name,
+                    mount.dir.display()
+                ));
                 return Err(with_log(failure, layout, member));
             }
         }
@@ -154,12 +161,28 @@ pub fn log_tail(path: &Path) -> Vec<String> {
     lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].iter().map(|line| line.to_string()).collect()
 }
 
-/// A failure about a member, with the end of its log.
+/// Adds why a process failed, from the end of its log: its final error, or else its warnings and anything that is not a
+/// log line, such as a panic.
+pub fn with_causes_from(mut failure: Failure, lines: &[String]) -> Failure {
+    let last_error = lines.iter().rposition(|line| line.starts_with("error: "));
+    for line in &lines[last_error.unwrap_or(0)..] {
+        let mut words = line.split_whitespace();
+        let is_logged = words.next().is_some_and(|time| time.starts_with(|c: char| c.is_ascii_digit()));
+        failure = match (line.split_once(": "), words.next().filter(|_| is_logged)) {
+            (Some(("hint", hint)), _) => failure.hint(hint),
+            (Some(("error", text)), _) if text == failure.message() => failure,
+            (Some(("error" | "cause", text)), _) | (Some((_, text)), Some("WARN" | "ERROR")) => failure.cause(text),
+            (_, Some("TRACE" | "DEBUG" | "INFO")) => failure,
+            _ => failure.cause(line.trim()),
+        };
+    }
+    failure
+}
+
+/// A failure of a member, with the causes that its log gives.
 pub fn with_log(failure: Failure, layout: &Layout, member: Member) -> Failure {
     let log: PathBuf = layout.log(member);
-    let name = member.name();
-    let failure = log_tail(&log).into_iter().fold(failure, |failure, line| failure.cause(format!("{name}: {line}")));
-    failure.hint(format!("the whole log is {}", log.display()))
+    with_causes_from(failure.hint(format!("the full log is in {}", log.display())), &log_tail(&log))
 }
 
 #[cfg(test)]
@@ -217,6 +240,18 @@ mod tests {
         assert!(running(&pid_file, &folder, &script).is_none(), "a zombie does not run");
         child.wait().unwrap();
         process.signal(Signal::TERM).unwrap();
+    }
+
+    #[test]
+    fn a_failed_process_is_explained_without_raw_log_lines() {
+        let explained = |log: &str| {
+            let lines: Vec<_> = log.lines().map(str::to_owned).collect();
+            with_causes_from(Failure::failed("dn1 exited"), &lines).render(false)
+        };
+        let log = "2026-11-21T10:00:00Z  INFO dfs::run: started\n2026-11-21T10:00:01Z  WARN dfs::disk: slow sync\n";
+        assert_eq!(explained(log), "error: dn1 exited\ncause: slow sync\n");
+        let text = explained(&format!("{log}error: no volume\ncause: EIO\nhint: add one"));
+        assert_eq!(text, "error: dn1 exited\ncause: no volume\ncause: EIO\nhint: add one\n");
     }
 
     #[test]

@@ -1,18 +1,19 @@
-//! Forms the namenode group and waits until everybody is there; what is missing at the deadline is told
-//! with the end of its log.
+//! Forms the namenode group and waits until every process is ready. A process that is missing at the deadline is
+//! reported with the causes in its log.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
-use dfs_client::{ClusterConfig, Dfs};
+use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{self, Liveness, Status};
-use dfs_proto::{ErrorKind, NodeId};
+use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, SetAttr};
 
 use super::layout::{Kind, Layout, Member};
 use super::process::{Process, with_log};
 use super::{mounts, scaffold};
 use crate::cluster_status::ask as ask_status;
 use crate::error::{Exit, Failure, Result};
+use crate::users;
 
 /// A cluster of a few processes is ready in 2 s; this covers a machine that is busy.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -35,6 +36,25 @@ pub async fn form(dfs: &Dfs, config: &ClusterConfig) -> dfs_client::Result<()> {
         Err(error) if error.kind == ErrorKind::Exists => Ok(()),
         done => done,
     }
+}
+
+/// Gives the root directory to the user who runs the command, if it has not changed since the cluster was
+/// created. Without this, only root could write to the cluster. Returns whether the owner changed.
+pub async fn claim_root(config: &ClusterConfig) -> Result<bool> {
+    let user = users::caller();
+    if user.uid == 0 {
+        return Ok(false);
+    }
+    let dfs = Dfs::connect(config, Options::default()).await?;
+    let root = dfs.getattr(&Caller::ROOT, InodeId::ROOT).await?;
+    // Any change to the directory or to its attributes, a `chown` to root included, sets its ctime.
+    let is_new = root.uid == 0 && root.ctime == root.crtime;
+    if is_new {
+        let owner = SetAttr { uid: Some(user.uid), gid: Some(user.gid), ..SetAttr::default() };
+        dfs.setattr(&Caller::ROOT, InodeId::ROOT, owner, None).await?;
+    }
+    dfs.shutdown().await?;
+    Ok(is_new)
 }
 
 pub struct Waiter<'a> {
@@ -61,7 +81,7 @@ impl Waiter<'_> {
                     tokio::time::sleep(POLL).await;
                 }
                 Err(error) => {
-                    let failure = Failure::failed("the namenode group could not be formed").cause(error.to_string());
+                    let failure = Failure::failed("cannot initialise the namenodes").cause(error.to_string());
                     return Err(with_log(failure, self.layout, Member { kind: Kind::Namenode, index: 1 }));
                 }
             }
@@ -77,7 +97,7 @@ impl Waiter<'_> {
             }
             for member in scaffold::namenodes(self.config) {
                 if !status.namenodes.iter().any(|node| node.node == member.id() && node.reachable) {
-                    return Err((Some(member), "has not joined".to_owned()));
+                    return Err((Some(member), "it has not joined the Raft group".to_owned()));
                 }
             }
             Ok(())
@@ -92,7 +112,7 @@ impl Waiter<'_> {
             for member in members.into_iter().filter(|member| !self.removed.contains(&member.id())) {
                 let live = |node: &admin::DatanodeStatus| node.node == member.id() && node.liveness == Liveness::Live;
                 if !status.datanodes.iter().any(live) {
-                    return Err((Some(member), "has not registered".to_owned()));
+                    return Err((Some(member), "it has not registered with the leader".to_owned()));
                 }
             }
             Ok(())
@@ -109,7 +129,7 @@ impl Waiter<'_> {
                 self.check_running(Kind::Mount)?;
                 if Instant::now() >= deadline {
                     let failure =
-                        Failure::temporary(format!("{} does not answer at {}", mount.name, mount.dir.display()));
+                        Failure::temporary(format!("{} is not responding at {}", mount.name, mount.dir.display()));
                     return Err(with_log(failure, self.layout, member));
                 }
                 tokio::time::sleep(POLL).await;
@@ -138,7 +158,7 @@ impl Waiter<'_> {
             if Instant::now() >= deadline {
                 let (member, what) = missing;
                 let subject = member.map_or("the cluster".to_owned(), Member::name);
-                let failure = Failure::temporary(format!("not ready in time: {subject}: {what}"));
+                let failure = Failure::temporary(format!("timed out waiting for {subject}: {what}"));
                 let member = member.unwrap_or(Member { kind, index: 1 });
                 return Err(with_log(failure, self.layout, member));
             }
@@ -152,7 +172,7 @@ impl Waiter<'_> {
         members.extend(Member::all(Kind::Mount, self.config.mounts.len()));
         for member in members.into_iter().filter(|member| member.kind == kind) {
             if !self.removed.contains(&member.id()) && Process::find(self.layout, member).is_none() {
-                let failure = Failure::failed(format!("{} has ended", member.name()));
+                let failure = Failure::failed(format!("{} has exited", member.name()));
                 return Err(with_log(failure, self.layout, member));
             }
         }

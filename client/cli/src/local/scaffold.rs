@@ -1,6 +1,5 @@
 //! Writes what a local cluster consists of: authority, certificates, configurations, start scripts.
 
-use std::fmt::Write;
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -9,8 +8,9 @@ use std::path::{Path, PathBuf};
 use dfs_client::{ClusterConfig, MountDir, NodeAddr, TlsFiles};
 use dfs_metrics::Listen;
 use dfs_proto::msg::group::NamenodeAddr;
-use dfs_proto::{ClusterId, Role};
+use dfs_proto::{ClusterId, NodeId, Role};
 use dfs_rpc::pki::{Authority, PkiError};
+use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 
 use super::images;
 use super::layout::{ADMIN_ID, Kind, Layout, Member, PKI};
@@ -20,7 +20,7 @@ use crate::error::{Failure, Result};
 
 impl From<PkiError> for Failure {
     fn from(error: PkiError) -> Failure {
-        Failure::failed("certificates could not be made").cause(error.to_string())
+        Failure::failed("cannot create certificates").cause(error.to_string())
     }
 }
 
@@ -124,9 +124,9 @@ pub fn add_datanodes(layout: &Layout, settings: &mut Settings, config: &mut Clus
         let member = Member { kind: Kind::Datanode, index: config.datanodes.len() + 1 };
         let folder = layout.folder(member);
         if folder.exists() {
-            return Err(Failure::failed(format!("{} is in the way of a new datanode", folder.display()))
-                .cause("an earlier `dfs up` may have been cut off while it made it; cluster.toml does not name it")
-                .hint(format!("rm -r {}", folder.display())));
+            return Err(Failure::failed(format!("cannot create a new datanode: {} already exists", folder.display()))
+                .cause("cluster.toml does not list it; an earlier `dfs up` may have been interrupted while creating it")
+                .hint(format!("remove it with `rm -r {}`", crate::text::quote_path(&folder))));
         }
         let highest = config.datanodes.iter().chain(&config.namenodes).map(|node| node.addr.port()).max();
         let addr = ports::pick_above(highest.unwrap_or(ports::DEFAULT_BASE))?;
@@ -143,7 +143,7 @@ pub fn add_datanodes(layout: &Layout, settings: &mut Settings, config: &mut Clus
 /// Makes the node's data folders now, because `must_exist` has it refuse an empty one from here on: a disk
 /// that is not mounted must not look like a node that has lost everything.
 fn prepare_datanode(config: &Path) -> Result {
-    let failed = |error: anyhow::Error| Failure::failed(format!("cannot make a datanode's folders: {error:#}"));
+    let failed = |error: anyhow::Error| Failure::failed(format!("cannot create the datanode's directories: {error:#}"));
     dfs_datanode::Config::load(config).map_err(failed).and_then(|config| dfs_datanode::prepare(&config).map_err(failed))
 }
 
@@ -253,8 +253,8 @@ pub fn write_start_script(
         Kind::Datanode => command.extend(["datanode".into(), "--config".into(), text(&config_file)?]),
         Kind::Mount => {
             let mount = config.mounts.iter().find(|mount| mount.name == member.name());
-            let mount =
-                mount.ok_or_else(|| Failure::failed(format!("cluster.toml names no mount {}", member.name())))?;
+            let mount = mount
+                .ok_or_else(|| Failure::failed(format!("cluster.toml does not list the mount {}", member.name())))?;
             command.extend(["mount".into(), "-f".into(), "--cluster".into(), text(&config_file)?]);
             command.extend(mount.options.iter().flat_map(|option| ["-o".into(), option.clone()]));
             command.push(text(&mount.dir)?);
@@ -289,12 +289,12 @@ fn start_script(dir: &str, name: &str, command: &[String], image: bool) -> Strin
     // process does anything, and names no one else.
     format!(
         r#"#!/bin/sh
-# Starts {name} as `dfs up` does. Returns when the process has been started; {name}.log tells the rest.
+# Starts {name} as `dfs up` does. Returns once the process has started; see {name}.log.
 set -eu
 dir={dir}
 cd "$dir"
 if [ -s {name}.pid ] && tr '\0' '\n' 2>/dev/null <"/proc/$(cat {name}.pid)/cmdline" | grep -qF "$dir/{name}/"; then
-    echo "{name} runs already" >&2
+    echo "{name} is already running" >&2
     exit 0
 fi
 rm -f {name}.pid
@@ -306,7 +306,7 @@ tries=0
 while [ ! -s {name}.pid ]; do
     tries=$((tries + 1))
     if [ $tries -gt 200 ]; then
-        echo "{name} did not start, see $dir/{name}.log" >&2
+        printf '%s\n' "{name} did not start; see $dir/{name}.log" >&2
         exit 1
     fi
     sleep 0.02
@@ -322,67 +322,66 @@ pub fn namenode_toml(
     member: Member,
     public_http: bool,
 ) -> String {
-    let mut text = node_head(config, member, own.addr, public_http);
-    let _ = writeln!(text, "raft_listen = \"{}\"", own.raft_addr);
-    text.push_str(&tls_section(member));
-    text.push_str(&peers_section(peers));
-    text
+    let mut file = node_file(config, member, own.addr, public_http);
+    file["raft_listen"] = value(own.raft_addr.to_string());
+    file["peers"] = peer_tables(peers).into();
+    file.to_string()
 }
 
-/// The end of every namenode's configuration.
-pub fn peers_section(peers: &[NamenodeAddr]) -> String {
-    let mut text = String::new();
-    for NamenodeAddr { node, name, addr, raft_addr } in peers {
-        let _ = write!(
-            text,
-            "\n[[peers]]\nid = {node}\nname = \"{name}\"\naddr = \"{addr}\"\nraft_addr = \"{raft_addr}\"\n"
-        );
-    }
-    text
+/// The `[[peers]]` of a namenode's configuration.
+pub fn peer_tables(peers: &[NamenodeAddr]) -> ArrayOfTables {
+    let table = |peer: &NamenodeAddr| {
+        let mut table = node_table(peer.node, &peer.name, peer.addr);
+        table["raft_addr"] = value(peer.raft_addr.to_string());
+        table
+    };
+    peers.iter().map(table).collect()
 }
 
 fn datanode_toml(founded: &Founded, member: Member, rack: &str) -> String {
     let config = &founded.config;
-    let mut text = node_head(config, member, config.datanodes[member.index - 1].addr, founded.public_http);
-    text.push_str("must_exist = true\n");
+    let mut file = node_file(config, member, config.datanodes[member.index - 1].addr, founded.public_http);
+    file["must_exist"] = value(true);
     if founded.bulk_tcp {
-        text.push_str("bulk_tcp = true\n");
+        file["bulk_tcp"] = value(true);
     }
     if !rack.is_empty() {
-        let _ = writeln!(text, "rack = \"{rack}\"");
+        file["rack"] = value(rack);
     }
-    text.push_str(&tls_section(member));
-    text.push_str(&namenodes_section(&config.namenodes));
-    text
+    file["namenodes"] = namenode_tables(&config.namenodes).into();
+    file.to_string()
 }
 
-/// The end of every datanode's configuration.
-pub fn namenodes_section(namenodes: &[NodeAddr]) -> String {
-    let mut text = String::new();
-    for NodeAddr { id, name, addr } in namenodes {
-        let addr = dfs_rpc::address::text(*addr);
-        let _ = write!(text, "\n[[namenodes]]\nid = {id}\nname = \"{name}\"\naddr = \"{addr}\"\n");
-    }
-    text
+/// The `[[namenodes]]` of a datanode's configuration.
+pub fn namenode_tables(namenodes: &[NodeAddr]) -> ArrayOfTables {
+    namenodes.iter().map(|node| node_table(node.id, &node.name, node.addr)).collect()
 }
 
-/// Relative paths are meant relative to the file: the folder may be moved as a whole.
-fn node_head(config: &ClusterConfig, member: Member, listen: SocketAddr, public_http: bool) -> String {
+fn node_table(id: NodeId, name: &str, addr: SocketAddr) -> Table {
+    let mut table = Table::new();
+    table["id"] = value(id.0 as i64);
+    table["name"] = value(name);
+    table["addr"] = value(dfs_rpc::address::text(addr));
+    table
+}
+
+/// The keys that both kinds of node have. Paths are relative to the file, so the directory can be moved.
+fn node_file(config: &ClusterConfig, member: Member, listen: SocketAddr, public_http: bool) -> DocumentMut {
     let mut http = dfs_metrics::default_addr(listen);
     if public_http {
         http.set_ip(listen.ip());
     }
-    format!(
-        "node = {}\nname = \"{}\"\ncluster = \"{}\"\ndata_dir = \"data\"\nlisten = \"{listen}\"\nhttp_listen = \"{http}\"\n",
-        member.id(),
-        member.name(),
-        config.cluster
-    )
-}
-
-fn tls_section(member: Member) -> String {
     let name = member.name();
-    format!("\n[tls]\nca = \"ca.pem\"\ncert = \"{name}.pem\"\nkey = \"{name}.key\"\n")
+    let mut file = DocumentMut::new();
+    file["node"] = value(member.id().0 as i64);
+    file["name"] = value(&name);
+    file["cluster"] = value(config.cluster.to_string());
+    file["data_dir"] = value("data");
+    file["listen"] = value(listen.to_string());
+    file["http_listen"] = value(http.to_string());
+    let tls = [("ca", "ca.pem".to_owned()), ("cert", format!("{name}.pem")), ("key", format!("{name}.key"))];
+    file["tls"] = Table::from_iter(tls).into();
+    file
 }
 
 pub fn give_certificate(layout: &Layout, authority: &Authority, member: Member) -> Result {
@@ -402,14 +401,9 @@ fn text(path: &Path) -> Result<String> {
     Ok(text.to_owned())
 }
 
-/// One word for the shell, whatever is in it.
+/// One word of a start script. Any `sh` reads it, unlike a word from `text::quote`. Paths and arguments have no NUL.
 fn quote(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-=:,".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
+    shlex::Quoter::new().allow_nul(true).quote(word).unwrap_or_default().into_owned()
 }
 
 #[cfg(test)]
@@ -497,7 +491,7 @@ mod tests {
         let pid = fs::read_to_string(layout.pid(member)).unwrap();
         assert!(Path::new(&format!("/proc/{}", pid.trim())).exists());
         let second = run();
-        assert!(String::from_utf8_lossy(&second.stderr).contains("runs already"));
+        assert!(String::from_utf8_lossy(&second.stderr).contains("is already running"));
         assert_eq!(fs::read_to_string(layout.pid(member)).unwrap(), pid);
         fs::write(&pipe, "go\n").unwrap();
         // Appending to the log, and only once.
@@ -508,13 +502,5 @@ mod tests {
             std::thread::yield_now();
         }
         assert_eq!(fs::read_to_string(layout.log(member)).unwrap().matches("started").count(), 1);
-    }
-
-    #[test]
-    fn words_reach_the_shell_as_they_are() {
-        assert_eq!(quote("/a/b-1.toml"), "/a/b-1.toml");
-        assert_eq!(quote("it's"), r"'it'\''s'");
-        assert_eq!(quote(""), "''");
-        assert_eq!(quote("$x"), "'$x'");
     }
 }

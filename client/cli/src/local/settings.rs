@@ -50,14 +50,14 @@ pub fn check_group(namenodes: usize) -> Result {
     if matches!(namenodes, 1 | 3 | 5) {
         return Ok(());
     }
-    Err(Failure::usage(format!("--namenodes {namenodes}: a group has 1, 3 or 5 members"))
-        .hint("an even number survives no more losses than the odd one below it"))
+    Err(Failure::usage(format!("--namenodes {namenodes}: a cluster has 1, 3 or 5 namenodes"))
+        .hint("an even number tolerates no more failures than the odd number below it"))
 }
 
 pub fn check_replication(copies: u8) -> Result {
     match (1..=REPLICATION_MAX).contains(&copies) {
         true => Ok(()),
-        false => Err(Failure::usage(format!("--replication is 1 to {REPLICATION_MAX}"))),
+        false => Err(Failure::usage(format!("--replication must be from 1 to {REPLICATION_MAX}"))),
     }
 }
 
@@ -73,7 +73,7 @@ impl Settings {
         };
         check_group(settings.namenodes)?;
         if !(1..=DATANODES_MAX).contains(&settings.datanodes) {
-            return Err(Failure::usage(format!("--datanodes is 1 to {DATANODES_MAX}")));
+            return Err(Failure::usage(format!("--datanodes must be from 1 to {DATANODES_MAX}")));
         }
         check_replication(settings.replication)?;
         Ok(settings)
@@ -86,7 +86,7 @@ impl Settings {
     pub fn load(layout: &Layout) -> Result<Settings> {
         let path = layout.up_toml();
         let text = fs::read_to_string(&path).map_err(|error| {
-            Failure::usage(format!("{} is no folder of `dfs up`", layout.dir.display()))
+            Failure::usage(format!("{} was not created by `dfs up`", layout.dir.display()))
                 .cause(Failure::local(&path, &error).message())
         })?;
         toml::from_str(&text).map_err(|error| {
@@ -100,27 +100,31 @@ impl Settings {
         fs::write(&path, text).map_err(|error| Failure::local(&path, &error))
     }
 
-    /// Refuses what contradicts the cluster that is there. More datanodes than there are is no contradiction: they
+    /// Refuses what conflicts with the cluster that is there. More datanodes than there are is no contradiction: they
     /// are added.
     pub fn agree(&self, wishes: &Wishes, layout: &Layout) -> Result {
         if wishes.netns && self.network.is_none() {
-            let message = format!("--netns contradicts the cluster in {}, which has no network", layout.dir.display());
-            return Err(Failure::usage(message).hint("leave the flag out, or use another folder by --dir"));
+            let message =
+                format!("--netns conflicts with the cluster in {}, which was created without it", layout.dir.display());
+            return Err(Failure::usage(message).hint("omit the flag, or create another cluster with --dir"));
         }
         if wishes.datanodes.is_some_and(|wished| wished > DATANODES_MAX) {
-            return Err(Failure::usage(format!("--datanodes is 1 to {DATANODES_MAX}")));
+            return Err(Failure::usage(format!("--datanodes must be from 1 to {DATANODES_MAX}")));
         }
         let fewer = wishes.datanodes.filter(|wished| *wished < self.datanodes);
         let shown = |fs: Option<Filesystem>| fs.map_or("none".to_owned(), |fs| fs.to_string());
         if let Some(wished) = wishes.namenodes.filter(|wished| *wished != self.namenodes) {
             // More of them are added; fewer is a decision about which.
             if wished < self.namenodes {
-                let message =
-                    format!("--namenodes {wished}: the cluster in {} has {}", layout.dir.display(), self.namenodes);
-                return Err(Failure::usage(message).hint("dfs namenode remove NAME"));
+                let message = format!(
+                    "--namenodes {wished}: the cluster in {} already has {}",
+                    layout.dir.display(),
+                    self.namenodes
+                );
+                return Err(Failure::usage(message).hint("remove one with `dfs namenode remove NAME`"));
             }
             if !matches!(wished, 3 | 5) {
-                return Err(Failure::usage(format!("--namenodes {wished}: a group has 1, 3 or 5 members")));
+                return Err(Failure::usage(format!("--namenodes {wished}: a cluster has 1, 3 or 5 namenodes")));
             }
         }
         let pairs = [
@@ -132,11 +136,11 @@ impl Settings {
             if let Some(wished) = wished.filter(|wished| *wished != is) {
                 let dir = layout.dir.display();
                 return Err(Failure::usage(format!(
-                    "{flag} {wished} contradicts the cluster in {dir}, which has {is}"
+                    "{flag} {wished} conflicts with the cluster in {dir}, which has {is}"
                 ))
                 .hint(match flag {
-                    "--datanodes" => "`dfs datanode decommission NODE` takes one out",
-                    _ => "leave the flag out, or use another folder by --dir",
+                    "--datanodes" => "to shrink the cluster, run `dfs datanode decommission NODE`",
+                    _ => "omit the flag, or create another cluster with --dir",
                 }));
             }
         }
@@ -170,15 +174,15 @@ impl FromStr for Filesystem {
     type Err = String;
 
     fn from_str(text: &str) -> std::result::Result<Filesystem, String> {
-        let (kind, size) = text.split_once(':').ok_or("give it as xfs:400M or ext4:400M")?;
-        let (kind, min) = match kind {
+        let (kind, size) = text.split_once(':').ok_or("write KIND:SIZE, such as xfs:400M or ext4:400M")?;
+        let (kind, min) = match kind.to_ascii_lowercase().as_str() {
             "xfs" => (FilesystemKind::Xfs, XFS_MIN_BYTES),
             "ext4" => (FilesystemKind::Ext4, EXT4_MIN_BYTES),
-            _ => return Err(format!("`{kind}` is not known: xfs or ext4")),
+            _ => return Err(format!("unknown file system `{kind}`; use xfs or ext4")),
         };
         let size_bytes = parse_size(size)?;
         if size_bytes < min {
-            return Err(format!("{} needs {} MiB at least", kind.name(), min >> 20));
+            return Err(format!("{} needs at least {} MiB", kind.name(), min >> 20));
         }
         Ok(Filesystem { kind, size_bytes })
     }

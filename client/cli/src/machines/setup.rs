@@ -47,7 +47,7 @@ fn absolute(text: &str) -> std::result::Result<PathBuf, String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.+".contains(c);
     match text.starts_with('/') && text.chars().all(plain) {
         true => Ok(text.into()),
-        false => Err("not an absolute path of letters, digits and /-_.+".to_owned()),
+        false => Err("use an absolute path of letters, digits and /-_.+".to_owned()),
     }
 }
 
@@ -69,8 +69,13 @@ impl Setup {
         let setup: Setup = toml::from_str(&text).map_err(|error| {
             Failure::usage(format!("cannot read {}", path.display()))
                 .cause(error.message().to_owned())
-                .hint("move it away, and say --home, --program and --bulk-tcp as they were said to `dfs cluster new`")
+                .hint("move it away, and pass the same --home, --program and --bulk-tcp as to `dfs cluster new`")
         })?;
+        for value in [&setup.home, &setup.program] {
+            let invalid =
+                |cause| Failure::usage(format!("cannot use {}", path.display())).cause(format!("{value:?}: {cause}"));
+            absolute(&value.to_string_lossy()).map_err(invalid)?;
+        }
         Ok(setup.with(wishes))
     }
 

@@ -8,6 +8,8 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
+use crate::table::Table;
+use crate::text::plural;
 use crate::units;
 use crate::verbs::status::{self, NodeNames, duty_name, liveness_name};
 
@@ -21,10 +23,10 @@ Examples:
   dfs balance on --wait        resume, and wait until the cluster is balanced")]
 pub struct Args {
     /// Turn automatic balancing on or off; when it is on, the leader moves chunks from fuller to emptier datanodes
-    #[arg(value_enum)]
+    #[arg(value_enum, ignore_case = true)]
     switch: Option<Switch>,
     /// Largest allowed difference in disk usage between datanodes, in percentage points; 5 in a new cluster
-    #[arg(long, value_name = "POINTS", value_parser = clap::value_parser!(u8).range(1..=i64::from(BALANCE_POINTS_MAX)))]
+    #[arg(long, value_name = "POINTS", value_parser = |text: &str| units::parse_percent(text, BALANCE_POINTS_MAX))]
     threshold: Option<u8>,
     /// Show progress and wait until no chunks are left to move
     #[arg(long)]
@@ -54,7 +56,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         points: args.threshold.unwrap_or(before.points),
     };
     if args.wait && !wanted.on {
-        return Err(Failure::usage("nothing is moved while it is off").hint("dfs balance on --wait"));
+        return Err(Failure::usage("there is nothing to wait for while balancing is off")
+            .hint("resume it with `dfs balance on --wait`"));
     }
     if wanted != before {
         dfs.set_balance(wanted).await?;
@@ -80,7 +83,8 @@ async fn wait(context: &Context, dfs: &Dfs) -> Result<Status> {
         };
         let balance = &status.balance;
         if !balance.wanted.on {
-            return Err(Failure::failed("somebody has turned it off").hint("dfs balance on --wait"));
+            return Err(Failure::failed("balancing was turned off while this command waited")
+                .hint("resume it with `dfs balance on --wait`"));
         }
         let rest = balance.moving.is_empty()
             && status.chunks.over_replicated == 0
@@ -114,52 +118,51 @@ fn show(context: &Context, status: &Status, names: &NodeNames) -> Result {
             "datanodes": status.datanodes.iter().map(node).collect::<Vec<_>>(),
         }));
     }
-    context.out.line(row(["NODE", "STATE", "DUTY", "USED", "OF", "FULL"]))?;
+    let mut table = Table::new(["NODE", "STATE", "ADMIN", "USED", "SIZE", "USE%"]).right(3..6);
     for node in &status.datanodes {
         let (total, free) = room(node);
-        context.out.line(row([
+        table.row([
             &names.of(node.node),
             liveness_name(node.liveness),
             duty_name(&node.duty),
             &units::human(total.saturating_sub(free)),
             &units::human(total),
-            &full(node).map_or("-".to_owned(), |full| format!("{full:.1} %")),
-        ]))?;
+            &full(node).map_or("-".to_owned(), |full| format!("{full:.1}%")),
+        ]);
     }
-    context.out.line(summary(status))
+    context.out.table(&table)?;
+    let Balance { on, points } = status.balance.wanted;
+    context.out.say(match on {
+        true => format!("balancing is on, with a threshold of {}", plural(points, "percentage point")),
+        false => format!("balancing is off; `dfs balance on` resumes it with a threshold of {points}"),
+    })?;
+    context.out.say(summary(status))
 }
 
-/// One sentence on how far it is.
+/// How far balancing has come.
 fn summary(status: &Status) -> String {
     let balance = &status.balance;
-    let points = balance.wanted.points;
-    let wanted = match balance.wanted.on {
-        true => format!("on: up to {points} points apart are left alone"),
-        false => format!("off: `dfs balance on` moves what is more than {points} points apart"),
-    };
     let left = match balance.left_bytes {
         0 if balance.moving.is_empty() => "nothing to move".to_owned(),
-        0 => "nearly even".to_owned(),
+        0 => "nearly balanced".to_owned(),
         bytes if balance.stuck => {
-            format!("{} too much, but the emptier nodes have a copy of it, or no room", units::human(bytes))
+            format!("{} cannot move: the emptier datanodes already have a replica, or no space", units::human(bytes))
         }
         bytes => format!("about {} to move", units::human(bytes)),
     };
     let moving = match balance.moving.len() {
         0 => String::new(),
-        count => format!(", {count} chunks on their way"),
+        count => format!(", {} moving", plural(count, "chunk")),
     };
     let moved = match balance.moved_chunks {
         0 => String::new(),
-        count => {
-            format!(", {} chunks ({}) moved by this leader", units::count(count), units::human(balance.moved_bytes))
-        }
+        count => format!(", {} ({}) moved this term", plural(count, "chunk"), units::human(balance.moved_bytes)),
     };
     let crowded = match status.chunks.crowded {
         0 => String::new(),
-        count => format!("\n{} chunks could be in more racks or on more machines", units::count(count)),
+        count => format!("\n{} could be spread over more racks or machines", plural(count, "chunk")),
     };
-    format!("{wanted}\nnow {:.1} apart, {left}{moving}{moved}{crowded}", apart(status))
+    format!("disk usage differs by {:.1}%; {left}{moving}{moved}{crowded}", apart(status))
 }
 
 /// Bytes in all and free on the working disks.
@@ -180,9 +183,4 @@ pub fn apart(status: &Status) -> f64 {
     let shares: Vec<f64> = serving.filter_map(full).collect();
     let most = shares.iter().copied().reduce(f64::max).unwrap_or(0.0);
     most - shares.iter().copied().reduce(f64::min).unwrap_or(0.0)
-}
-
-fn row(columns: [&str; 6]) -> String {
-    let [node, state, duty, used, total, full] = columns;
-    format!("{node:8} {state:8} {duty:16} {used:>10} {total:>10} {full:>8}")
 }

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::Result;
+use crate::table::Table;
 use crate::units;
 
 /// List client sessions: mounts and running commands
@@ -28,20 +29,17 @@ pub async fn run(context: &Context, _: Args) -> Result {
         };
         return context.out.object(json!({"clients": clients.iter().map(client).collect::<Vec<_>>()}));
     }
-    context.out.line(row("SINCE", "KEY", "CLIENT"))?;
+    let mut table = Table::new(["SINCE", "KEY", "CLIENT"]);
     for client in &clients {
         let silence = Duration::from_millis(client.silent_ms);
         let silent =
-            if silence > SILENT { format!(", silent for {}", units::duration(silence)) } else { String::new() };
+            if silence > SILENT { format!(", last seen {} ago", units::duration(silence)) } else { String::new() };
         let who = format!("{}{silent}", client.description);
-        context.out.line(row(&units::local_time(client.opened), &client.client.to_string(), &who))?;
+        table.row([units::local_time(client.opened), client.client.to_string(), who]);
     }
+    context.out.table(&table)?;
     if clients.len() == CLIENTS_MAX {
-        context.out.note(format!("these are the {CLIENTS_MAX} that have been there longest"));
+        context.out.note(format!("only the {CLIENTS_MAX} oldest sessions are shown"));
     }
     Ok(())
-}
-
-fn row(since: &str, key: &str, who: &str) -> String {
-    format!("{since:16}  {key:10}  {who}")
 }

@@ -15,6 +15,8 @@ use crate::local::layout::{Layout, Member};
 use crate::local::settings::{check_group, check_replication};
 use crate::local::{ready, scaffold};
 use crate::machines::{self, Machine, Setup, Wishes};
+use crate::table::Table;
+use crate::text::{escape, plural, quote_path};
 use crate::units;
 use crate::verbs::{status, trash};
 
@@ -101,6 +103,16 @@ const POLL: Duration = Duration::from_millis(200);
 /// How long a new cluster keeps what is removed, until somebody wants otherwise.
 const TRASH_KEEP_S: u64 = 86_400;
 
+impl Args {
+    pub fn creates_directory(&self) -> bool {
+        matches!(self.task, Task::New(_))
+    }
+
+    pub fn reports_progress(&self) -> bool {
+        matches!(self.task, Task::Form)
+    }
+}
+
 pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
         Task::New(new) => make(context, &new),
@@ -117,34 +129,35 @@ fn make(context: &Context, args: &New) -> Result {
     check_group(namenodes)?;
     check_replication(args.replication)?;
     if namenodes > most {
-        return Err(Failure::usage(format!("{namenodes} namenodes need {namenodes} machines, and {most} are named")));
+        return Err(Failure::usage(format!("{namenodes} namenodes need {namenodes} machines, but you named {most}")));
     }
     let layout = Layout::of(args.dir.as_deref(), &context.global.cluster)?;
     layout.claim()?;
     if layout.exists() {
-        return Err(Failure::usage(format!("there is a cluster in {} already", layout.dir.display()))
-            .hint("`dfs cluster add` gives it more machines; --dir names another folder"));
+        return Err(Failure::usage(format!("there is already a cluster in {}", layout.dir.display()))
+            .hint("extend it with `dfs cluster add`, or choose another directory with --dir"));
     }
     let _lock = layout.lock_folder()?;
     let setup = &Setup::new(&args.wishes);
     let config = machines::create(&layout, &args.machines, namenodes, args.replication, setup)?;
     if usize::from(args.replication) > most {
         let copies = args.replication;
-        context
-            .out
-            .warning(format!("{copies} copies are wanted and there are {most} machines: there will be fewer copies"));
+        context.out.warning(format!(
+            "replication is {copies} but the cluster has only {}, so files will have fewer replicas",
+            plural(most, "machine")
+        ));
     }
     let made = Made { context, layout: &layout, config: &config, machines: &args.machines, setup, later: None };
     if context.out.json {
         return made.object();
     }
     made.list()?;
-    context.out.line("Then, once all of them run:")?;
+    context.out.line("When all of them are running:")?;
     if !context.uses(&layout.cluster_toml()) {
-        context.out.line(format!("  export DFS_CLUSTER={}", layout.cluster_toml().display()))?;
+        context.out.line(format!("  export DFS_CLUSTER={}", quote_path(&layout.cluster_toml())))?;
     }
     context.out.line("  dfs cluster form")?;
-    context.out.note(format!("keep a copy of {}: the keys in it cannot be made again", layout.dir.display()));
+    context.out.note(format!("back up {}: the keys in it cannot be recreated", escape(&layout.dir.to_string_lossy())));
     Ok(())
 }
 
@@ -167,10 +180,12 @@ async fn add(context: &Context, args: &Add) -> Result {
             return made.object();
         }
         made.list()?;
-        return context.out.line("They join by themselves, and fuller datanodes give them their share: dfs balance");
+        return context
+            .out
+            .say("The datanodes join automatically, and the balancer moves chunks to them; see `dfs balance`.");
     }
     let [machine] = machines else {
-        return Err(Failure::usage("--namenode is for one machine: the group changes by one at a time"));
+        return Err(Failure::usage("--namenode takes one machine: namenodes are added one at a time"));
     };
     let group = Dfs::connect(&config, Options::default()).await?.group_members().await?;
     let new = machines::add_namenode(&layout, &config, &group, machine, setup)?;
@@ -180,12 +195,12 @@ async fn add(context: &Context, args: &Add) -> Result {
     }
     made.list()?;
     let NamenodeAddr { node, name, addr, raft_addr } = &new;
-    context
-        .out
-        .line("Then, once it runs, as a further one, or in the place of one that is lost, whose service must be off")?;
-    context.out.line("where it shares the machine (systemctl disable --now dfs-OLD):")?;
-    context.out.line(format!("  dfs namenode add {name} {addr} {raft_addr} --id {node}"))?;
-    context.out.line(format!("  dfs namenode replace OLD {name} {addr} {raft_addr} --id {node}"))
+    context.out.say("When it is running, add it to the Raft group:")?;
+    context.out.command(format!("dfs namenode add {name} {addr} {raft_addr} --id {node}"))?;
+    context.out.say(
+        "Or replace the lost namenode OLD. If both share a machine, first run `systemctl disable --now dfs-OLD` there:",
+    )?;
+    context.out.command(format!("dfs namenode replace OLD {name} {addr} {raft_addr} --id {node}"))
 }
 
 fn key(context: &Context, name: &str, admin: bool) -> Result {
@@ -196,12 +211,12 @@ fn key(context: &Context, name: &str, admin: bool) -> Result {
     if context.out.json {
         return context.out.object(json!({"dir": folder, "cluster_file": folder.join("cluster.toml")}));
     }
-    let this = this_program()?;
-    context.out.line(format!("{} and this program are all that a machine needs:", folder.display()))?;
-    context.out.line(format!("  scp {} root@{name}:/usr/local/bin/dfs", this.display()))?;
-    context.out.line(format!("  scp -r {} root@{name}:/etc/dfs", folder.display()))?;
-    context.out.line(format!("  ssh root@{name} dfs mount --cluster /etc/dfs/cluster.toml /mnt"))?;
-    context.out.note("whoever is root there can act as any user of the file system");
+    context.out.say("Install the key and this program on the machine, and mount the cluster:")?;
+    context.out.command(format!("scp {} root@{name}:/usr/local/bin/dfs", quote_path(&this_program()?)))?;
+    context.out.command(format!("ssh root@{name} mkdir -p -m 700 /etc/dfs"))?;
+    context.out.command(format!("scp -p {}/* root@{name}:/etc/dfs/", quote_path(&folder)))?;
+    context.out.command(format!("ssh root@{name} dfs mount /mnt"))?;
+    context.out.note("anyone who can read this key can act as any user of the file system");
     Ok(())
 }
 
@@ -215,14 +230,15 @@ async fn revoke(context: &Context, name: &str) -> Result {
     let config = context.config()?;
     let own = dfs_rpc::Tls::load(&config.tls).map_err(|error| Failure::usage(error.to_string()))?.identity();
     if own.id == client {
-        return Err(Failure::usage("that is the key by which this command is given")
-            .hint("another administrator can revoke it: dfs cluster key --admin NAME makes one a key"));
+        return Err(Failure::usage("cannot revoke the key that this command is using").hint(
+            "create another administrator's key with `dfs cluster key --admin NAME`, and revoke this one with it",
+        ));
     }
     Dfs::connect(&config, Options::default()).await?.revoke(client).await?;
     if context.out.json {
         return context.out.object(json!({"client": client, "revoked": true}));
     }
-    context.out.line(format!("the key of {name} is refused from now on, by datanodes within ten minutes"))
+    context.out.say(format!("key {name} is revoked: namenodes reject it now, and datanodes within ten minutes"))
 }
 
 /// The folder of `dfs cluster new`, by its cluster file.
@@ -230,13 +246,13 @@ fn of_machines(context: &Context) -> Result<Layout> {
     let layout = Layout::of(None, &context.global.cluster)?;
     load_config(&layout.cluster_toml())?;
     if layout.up_toml().exists() {
-        return Err(Failure::usage(format!("the cluster in {} is one of `dfs up`", layout.dir.display()))
-            .cause("its nodes are reached on this machine only")
-            .hint("`dfs cluster new` makes one for several machines"));
+        return Err(Failure::usage(format!("the cluster in {} was created by `dfs up`", layout.dir.display()))
+            .cause("its nodes are reachable only from this machine")
+            .hint("`dfs cluster new` creates a cluster for several machines"));
     }
     if !layout.pki().exists() {
-        return Err(Failure::usage(format!("{} has no authority that could make keys", layout.dir.display()))
-            .hint("use the folder in which `dfs cluster new` made the cluster"));
+        return Err(Failure::usage(format!("{} has no certificate authority to issue keys", layout.dir.display()))
+            .hint("pass the directory that `dfs cluster new` created with --cluster"));
     }
     Ok(layout)
 }
@@ -259,8 +275,11 @@ struct Made<'a> {
 impl Made<'_> {
     /// The folder for a machine of that name.
     fn folder(&self, machine: &str) -> PathBuf {
-        let later = self.later.map_or(String::new(), |node| format!("-{}", node.name));
-        self.layout.dir.join(format!("{machine}{later}"))
+        self.layout.dir.join(format!("{machine}{}", self.suffix()))
+    }
+
+    fn suffix(&self) -> String {
+        self.later.map_or(String::new(), |node| format!("-{}", node.name))
     }
 
     fn nodes(&self, machine: &Machine) -> Vec<String> {
@@ -275,18 +294,15 @@ impl Made<'_> {
     /// Says what there is, and how it gets to where it belongs.
     fn list(&self) -> Result {
         let out = &self.context.out;
-        for machine in self.machines {
-            out.line(format!("{:22} {}", machine.name, self.nodes(machine).join(" ")))?;
-        }
+        let mut table = Table::default();
+        self.machines.iter().for_each(|machine| table.row([machine.name.clone(), self.nodes(machine).join(" ")]));
+        out.table(&table)?;
         // A program that runs cannot be written over.
-        let unless = if self.later.is_some() { ", unless it is there" } else { "" };
-        out.line(format!("Bring each its folder and this program{unless}, and start what is in it:"))?;
-        let (folder, program) = (self.folder("$m"), this_program()?);
-        out.line(machines::installation(self.layout, self.machines, &folder, &program, self.setup))?;
+        let unless = if self.later.is_some() { " (unless it is installed)" } else { "" };
+        out.say(format!("Copy each directory and this program{unless} to its machine, and start the services:"))?;
+        out.line(machines::installation(self.layout, self.machines, &self.suffix(), &this_program()?, self.setup))?;
         let tcp = if self.setup.bulk_tcp { ", and TCP port 9866" } else { "" };
-        out.note(format!(
-            "firewalls have to let UDP ports 8020 and 8030 (namenodes) and 9866 (datanodes) through{tcp}"
-        ));
+        out.note(format!("firewalls must allow UDP ports 8020 and 8030 (namenodes) and 9866 (datanodes){tcp}"));
         if self.setup.public_http {
             out.note("metrics and the console use TCP ports 9890 (namenodes) and 9891 (datanodes)");
         }
@@ -315,17 +331,21 @@ async fn form(context: &Context) -> Result {
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let late = |what: String| {
         Failure::temporary(what)
-            .cause("its machine says more: journalctl -u dfs-NODE; a firewall may drop its UDP ports")
-            .hint("then give the same command again")
+            .cause("a node may not be running, or a firewall may block its UDP ports")
+            .hint("check `journalctl -u dfs-NODE` on the node's machine, then run this command again")
     };
-    while let Err(error) = ready::form(&dfs, &config).await {
+    let names = status::NodeNames::new(&config);
+    let mut progress = Progress { context, start, shown: String::new() };
+    while let Err(error) = progress.during(ready::form(&dfs, &config)).await {
+        let cause = names.in_text(&error.to_string());
         if !error.kind.retryable() || start.elapsed() >= DEADLINE {
-            return Err(late("the namenodes could not form their group".to_owned()).cause(error.to_string()));
+            return Err(late("cannot initialise the namenodes".to_owned()).cause(cause));
         }
+        progress.report(&cause);
         tokio::time::sleep(POLL).await;
     }
     let status = loop {
-        let missing = match status::ask_leader(&dfs).await {
+        let missing = match progress.during(status::ask_leader(&dfs)).await {
             // Also if a node is missing, and for as long as somebody has not said otherwise.
             Ok(status) if status.trash.is_none() => {
                 dfs.set_trash(Trash { keep_s: TRASH_KEEP_S, ..Trash::default() }).await?;
@@ -333,7 +353,7 @@ async fn form(context: &Context) -> Result {
             }
             Ok(status) => match missing(&config, &status) {
                 None => break status,
-                Some(name) => format!("nothing is heard of {name}"),
+                Some(name) => format!("{name} has not joined the cluster"),
             },
             Err(failure) if failure.exit == Exit::Temporary => failure.message().to_owned(),
             Err(failure) => return Err(failure),
@@ -341,8 +361,10 @@ async fn form(context: &Context) -> Result {
         if start.elapsed() >= DEADLINE {
             return Err(late(missing));
         }
+        progress.report(&missing);
         tokio::time::sleep(POLL).await;
     };
+    let claimed = ready::claim_root(&config).await?;
     // Of both there may be some that the file does not name.
     let (namenodes, datanodes) = (status.namenodes.len(), status.datanodes.len());
     if context.out.json {
@@ -353,9 +375,49 @@ async fn form(context: &Context) -> Result {
         return context.out.object(object);
     }
     let time = units::duration(start.elapsed());
-    context.out.line(format!("{namenodes} namenodes and {datanodes} datanodes serve, after {time}"))?;
-    context.out.line(format!("{}: dfs trash", trash::sentence(status.trash)))?;
-    context.out.line("Next:  dfs put README.md /      dfs status      dfs cluster key NAME, to mount it elsewhere")
+    context.out.line(format!(
+        "{} and {} are ready ({time})",
+        plural(namenodes, "namenode"),
+        plural(datanodes, "datanode")
+    ))?;
+    if claimed {
+        context.out.line("you own the root directory of the cluster")?;
+    }
+    context.out.say(trash::sentence(status.trash))?;
+    context.out.line("Next:")?;
+    context.out.line("  dfs put FILE /         copy a file into the cluster")?;
+    context.out.line("  dfs status             check the cluster's health")?;
+    context.out.line("  dfs cluster key NAME   create a key for a machine that will mount it")
+}
+
+/// Says what `form` is waiting for, after two seconds and whenever that changes.
+struct Progress<'a> {
+    context: &'a Context,
+    start: Instant,
+    shown: String,
+}
+
+impl Progress<'_> {
+    const QUIET: Duration = Duration::from_secs(2);
+
+    fn report(&mut self, what: &str) {
+        if self.start.elapsed() >= Self::QUIET && self.shown != what {
+            self.context.out.note(format!("waiting: {what}"));
+            what.clone_into(&mut self.shown);
+        }
+    }
+
+    /// Awaits a request, which takes long if a namenode is down.
+    async fn during<T>(&mut self, request: impl Future<Output = T>) -> T {
+        let mut request = std::pin::pin!(request);
+        if self.shown.is_empty() {
+            match tokio::time::timeout_at((self.start + Self::QUIET).into(), &mut request).await {
+                Ok(answer) => return answer,
+                Err(_) => self.report("the namenodes have no leader yet; all of them must be running"),
+            }
+        }
+        request.await
+    }
 }
 
 /// A node that the leader does not hear.

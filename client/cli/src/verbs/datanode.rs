@@ -36,6 +36,7 @@ pub struct Args {
 enum Task {
     /// Verify the checksums of local chunk files; needs no running datanode
     Verify {
+        /// Chunk files on this machine
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
@@ -47,7 +48,7 @@ enum Task {
     Decommission(duty::Decommission),
     /// Return a datanode to service from maintenance or decommissioning
     Recommission {
-        /// Datanode name or ID
+        /// Datanode name, ID, host name or address
         #[arg(value_name = "NODE")]
         node: String,
     },
@@ -92,7 +93,7 @@ async fn serve(path: PathBuf) -> Result {
     let stop = role::stop_signal()?;
     dfs_datanode::run_monitored(config, settings, stop)
         .await
-        .map_err(|error| role::failed(&format!("datanode {name} ended"), &error))
+        .map_err(|error| role::failed(&format!("datanode {name} failed"), &error))
 }
 
 fn verify(context: &Context, file: &Path) -> Result {
@@ -118,7 +119,8 @@ fn verify(context: &Context, file: &Path) -> Result {
         }))?;
     } else {
         context.out.bytes(report.to_string().as_bytes())?;
-        let word = if sound { context.out.paint(Tone::Good, "sound") } else { context.out.paint(Tone::Bad, "DAMAGED") };
+        let word =
+            if sound { context.out.paint(Tone::Good, "intact") } else { context.out.paint(Tone::Bad, "DAMAGED") };
         context.out.line(format!("  {word}"))?;
     }
     // Told in the answer already.

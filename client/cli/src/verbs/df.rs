@@ -2,6 +2,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::Result;
+use crate::table::Table;
 use crate::units;
 
 /// Show capacity and free space, adjusted for replication
@@ -32,14 +33,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
             let size = |bytes| units::size(bytes, args.human_readable);
             let name = format!("dfs://{}", &cluster[..8]);
-            context.out.line("filesystem              size         used    available  use%        files")?;
-            context.out.line(format!(
-                "{name:14} {:>13} {:>12} {:>12} {percent:>4}% {:>12}",
-                size(room.total_bytes),
-                size(used),
-                size(room.free_bytes),
-                room.files
-            ))
+            let mut table = Table::new(["filesystem", "size", "used", "available", "use%", "files"]).right(1..6);
+            let (total, free) = (size(room.total_bytes), size(room.free_bytes));
+            table.row([name, total, size(used), free, format!("{percent}%"), room.files.to_string()]);
+            context.out.table(&table)
         })
         .await
 }

@@ -36,9 +36,8 @@ const KILL_GRACE: Duration = Duration::from_secs(10);
 pub async fn run(context: &Context, args: Args) -> Result {
     let layout = Layout::of(args.dir.as_deref(), &context.global.cluster)?;
     if !layout.exists() {
-        return Err(
-            Failure::usage(format!("there is no cluster in {}", layout.dir.display())).hint("--dir names its folder")
-        );
+        return Err(Failure::usage(format!("there is no cluster in {}", layout.dir.display()))
+            .hint("pass the cluster's directory with --dir"));
     }
     let _lock = layout.lock_folder()?;
     let config = load_config(&layout.cluster_toml())?;
@@ -47,16 +46,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut tally = Tally::default();
     let mut stopped = 0;
     // Clients before what they use, data before the metadata that describes it.
-    for (kind, name) in [(Kind::Mount, "mount"), (Kind::Datanode, "datanode"), (Kind::Namenode, "namenode")] {
+    for (kind, name) in [(Kind::Mount, "mounts"), (Kind::Datanode, "datanodes"), (Kind::Namenode, "namenodes")] {
         let began = Instant::now();
         let grace = if kind == Kind::Mount { MOUNT_GRACE } else { GRACE };
         let ended = stop_all(context, &layout, &scaffold::members(&config, kind), grace, &mut tally).await?;
         if ended > 0 && !context.out.json && !context.out.quiet {
-            context.out.line(format!(
-                "{name:9} {:38} {}",
-                format!("{ended} stopped"),
-                units::duration(began.elapsed())
-            ))?;
+            context
+                .out
+                .line(context.out.field(name, &format!("{ended} stopped ({})", units::duration(began.elapsed()))))?;
         }
         stopped += ended;
         if kind == Kind::Mount {
@@ -79,7 +76,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             .out
             .object(json!({"dir": layout.dir, "stopped": stopped, "elapsed_ms": start.elapsed().as_millis() as u64}))?;
     } else if stopped == 0 && !context.out.quiet {
-        context.out.line("nothing ran")?;
+        context.out.line("nothing was running")?;
     }
     tally.end()
 }
@@ -100,17 +97,17 @@ async fn stop_all(
     let deadline = Instant::now() + grace;
     for (member, process) in &running {
         if !process.ended(deadline.saturating_duration_since(Instant::now())).await {
-            let late = format!("{} did not stop in {} s and is killed", member.name(), grace.as_secs());
+            let late = format!("{} did not stop within {} s and was killed", member.name(), grace.as_secs());
             match member.kind {
                 Kind::Mount => {
-                    let failure = Failure::failed(late).cause("what was written there last may be lost");
+                    let failure = Failure::failed(late).cause("the most recent writes to that mount may be lost");
                     context.out.keep_going(tally, Err(failure))?;
                 }
                 _ => context.out.warning(late),
             }
             context.out.keep_going(tally, process.signal(Signal::KILL))?;
             if !process.ended(KILL_GRACE).await {
-                let failure = Failure::failed(format!("{}, process {}, cannot be killed", member.name(), process.pid));
+                let failure = Failure::failed(format!("cannot kill {} (process {})", member.name(), process.pid));
                 context.out.keep_going(tally, Err(failure))?;
                 continue;
             }

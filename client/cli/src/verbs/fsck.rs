@@ -7,6 +7,7 @@ use crate::error::{Exit, Failure, Result, Tally};
 use crate::output::{Tone, put_bytes};
 use crate::path::DfsPath;
 use crate::remote::Remote;
+use crate::text::{self, plural};
 use crate::units;
 use crate::verbs::info::Verified;
 use crate::verbs::status::NodeNames;
@@ -21,6 +22,7 @@ pub struct Args {
     /// List each file's chunks and the locations of their replicas
     #[arg(long)]
     locations: bool,
+    /// File or directory to check
     #[arg(default_value = "/")]
     path: DfsPath,
 }
@@ -42,7 +44,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 print_files(context, &args, remote, &names).await?;
             }
             let report = remote.dfs.fsck(attr.inode).await.map_err(Failure::from)?;
-            print(context, &args.path, &report)
+            print(context, &args.path, &report, &names)
         })
         .await
 }
@@ -68,8 +70,8 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
                 object["size_bytes"] = visit.attr.size_bytes.into();
                 return context.out.object(object);
             }
-            let chunks = info.chunks.len();
-            context.out.line(format!("{} {} bytes, {chunks} chunks", visit.path, visit.attr.size_bytes))?;
+            let (size, chunks) = (visit.attr.size_bytes, plural(info.chunks.len(), "chunk"));
+            context.out.say(format!("{} {size} bytes, {chunks}", visit.path))?;
             let shown = if args.locations { &info.chunks[..] } else { &[] };
             shown.iter().try_for_each(|chunk| context.out.line(super::info::chunk_line(context, chunk, names)))?;
             let oldest = verified.and_then(|verified| verified.line(names));
@@ -81,21 +83,28 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
     tally.end()
 }
 
-fn print(context: &Context, path: &DfsPath, report: &FsckReport) -> Result {
+fn print(context: &Context, path: &DfsPath, report: &FsckReport, names: &NodeNames) -> Result {
     let verdict = verdict(report);
     if context.out.json {
         context.out.object(object(path, report, verdict))?;
     } else {
-        print_for_people(context, path, report, verdict)?;
+        print_for_people(context, path, report, verdict, names)?;
     }
     if verdict == Verdict::Healthy { Ok(()) } else { Err(Failure::silent(Exit::Failed)) }
 }
 
-fn print_for_people(context: &Context, path: &DfsPath, report: &FsckReport, verdict: Verdict) -> Result {
+fn print_for_people(
+    context: &Context,
+    path: &DfsPath,
+    report: &FsckReport,
+    verdict: Verdict,
+    names: &NodeNames,
+) -> Result {
     let out = &context.out;
     for problem in &report.problems {
         let at = problem.path.as_ref().map(|path| format!("{path}: ")).unwrap_or_default();
-        out.line(format!("{:16} {at}{}", kind_name(problem.kind), problem.text))?;
+        let text = format!("{at}{}", names.in_text(&problem.text));
+        out.line(text::wrap(&format!("{:16} ", kind_name(problem.kind)), &text::escape(&text), out.columns()))?;
     }
     let hidden = report.problems_total.saturating_sub(report.problems.len() as u64);
     if hidden > 0 {
@@ -106,16 +115,17 @@ fn print_for_people(context: &Context, path: &DfsPath, report: &FsckReport, verd
     out.line(format!("files        {}", units::count(counts.files)))?;
     out.line(format!("directories  {}", units::count(counts.directories)))?;
     out.line(format!("bytes        {} ({})", units::count(counts.mapped_bytes), units::human(counts.mapped_bytes)))?;
-    out.line(format!(
-        "chunks       {}: {} healthy, {} under-replicated, {} missing, {} over-replicated, {} open",
+    let states = format!(
+        "{}: {} healthy, {} under-replicated, {} missing, {} over-replicated, {} open",
         chunks.total, chunks.healthy, chunks.under_replicated, chunks.missing, chunks.over_replicated, chunks.open
-    ))?;
+    );
+    out.line(out.field("chunks", &states))?;
     let (tone, word) = match verdict {
         Verdict::Healthy => (Tone::Good, "HEALTHY"),
         Verdict::Degraded => (Tone::Warn, "DEGRADED"),
         Verdict::Corrupt => (Tone::Bad, "CORRUPT"),
     };
-    out.line(format!("The file system under '{path}' is {}", out.paint(tone, word)))
+    out.line(text::wrap("", &format!("The file system under '{path}' is {}", out.paint(tone, word)), out.columns()))
 }
 
 fn verdict(report: &FsckReport) -> Verdict {

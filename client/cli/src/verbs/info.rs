@@ -14,6 +14,7 @@ use crate::error::{Failure, Result, Tally};
 use crate::output::{Tone, put_bytes};
 use crate::path::DfsPath;
 use crate::remote::Remote;
+use crate::text::{self, plural};
 use crate::units;
 use crate::verbs::status::NodeNames;
 
@@ -57,13 +58,13 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
         return context.out.object(object);
     }
     let out = &context.out;
-    out.line(format!(
-        "{path}: inode {}, {} bytes, {} copies wanted, {} extents in {} chunks",
+    out.say(format!(
+        "{path}: inode {}, {}, replication {}, {} in {}",
         attr.inode,
-        units::count(attr.size_bytes),
+        plural(attr.size_bytes, "byte"),
         attr.replication,
-        info.extents.len(),
-        info.chunks.len()
+        plural(info.extents.len(), "extent"),
+        plural(info.chunks.len(), "chunk")
     ))?;
     for extent in &info.extents {
         out.line(format!(
@@ -139,14 +140,14 @@ pub fn chunk_line(context: &Context, chunk: &ChunkInfo, names: &NodeNames) -> St
         live if live < usize::from(chunk.target) => Tone::Warn,
         _ => Tone::Good,
     };
-    format!(
-        "  chunk {:>8}  {state:6}  {:>9}  epoch {}  {}  {}",
+    let label = format!(
+        "  chunk {:>8}  {state:6}  {:>9}  epoch {}  {}  ",
         chunk.chunk,
         units::human(chunk.len.into()),
         chunk.epoch,
         context.out.paint(tone, &count),
-        replicas.join(" ")
-    )
+    );
+    text::wrap(&label, &replicas.join(" "), context.out.columns())
 }
 
 fn replica(node: NodeId, liveness: Liveness, damaged: bool, names: &NodeNames) -> String {

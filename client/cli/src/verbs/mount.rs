@@ -15,11 +15,13 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use self::monitoring::Endpoints;
 use self::options::MountWishes;
-use crate::context::{Context, host_name, load_config};
+use crate::context::{Context, host_name};
 use crate::error::{Failure, Result};
+use crate::global::cluster_file;
 use crate::local::mounts;
-use crate::local::process::log_tail;
+use crate::local::process::{log_tail, with_causes_from};
 use crate::role;
+use crate::text::{escape, quote_path};
 
 /// Mount the cluster on a directory
 #[derive(clap::Args, Debug)]
@@ -77,11 +79,17 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     if let Some(remount) = wishes.remount {
         return mounts::remount(&mounts::resolve(&args.dir)?, |now| remount.flags(now)).await;
     }
+    for (name, value) in args.options.iter().filter_map(|option| option.split_once('=')) {
+        if let ("deadline" | "retry" | "slow", Ok(time)) = (name, value.parse()) {
+            context.out.checked(&time);
+        }
+    }
     // Absolute, because the process that serves leaves this folder.
-    let cluster = absolute(wishes.cluster.as_deref().unwrap_or(&context.global.cluster))?;
+    let cluster = absolute(&wishes.cluster.clone().map_or_else(|| context.global.cluster.clone(), cluster_file))?;
     args.pid_file = args.pid_file.as_deref().map(absolute).transpose()?;
     // Before anything else: what is wrong with the cluster file is told here and not in a log.
-    let config = load_config(&cluster)?;
+    let config = context.config_at(&cluster)?;
+    mounts::check_device()?;
     if !args.foreground {
         return start_in_background(context, &args, &wishes, &cluster).await;
     }
@@ -127,7 +135,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 endpoints.connected(&dfs);
             }
             let served = dfs_fuse::run(dfs, mount_options, stop).await;
-            served.map_err(|error| role::failed(&format!("the mount on {} ended", args.dir.display()), &error))
+            let failed = |error| role::failed(&format!("the mount on {} failed", args.dir.display()), &error);
+            served.map_err(failed).map_err(mounts::explain_missing_helper)
         }
         Err(failure) if wishes.background => Err(failure),
         Err(failure) => return Err(failure),
@@ -160,10 +169,10 @@ fn absolute(path: &Path) -> Result<PathBuf> {
 /// Starts the process that serves the mount and waits until the mount answers.
 async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishes, cluster: &Path) -> Result {
     let dir = mounts::resolve(&args.dir)
-        .map_err(|failure| failure.hint(format!("make the mount point first: mkdir -p {}", args.dir.display())))?;
+        .map_err(|failure| failure.hint(format!("create the mount point with `mkdir -p {}`", quote_path(&args.dir))))?;
     if mounts::answers(&dir, Duration::from_secs(5)).await {
-        return Err(Failure::failed(format!("{} is mounted already", dir.display()))
-            .hint(format!("dfs umount {}", dir.display())));
+        return Err(Failure::failed(format!("{} is already mounted", dir.display()))
+            .hint(format!("unmount it with `dfs umount {}`", quote_path(&dir))));
     }
     let (log_path, log) = make_log(&dir)?;
     let mut starting = Starting { child: spawn(context, args, cluster, &dir, log)?, keep: false };
@@ -173,14 +182,14 @@ async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishe
         if mounts::answers(&dir, Duration::from_secs(5)).await {
             context.out.note(format!(
                 "{} is mounted, process {}, log {}",
-                dir.display(),
+                escape(&dir.to_string_lossy()),
                 child.id(),
-                log_path.display()
+                escape(&log_path.to_string_lossy())
             ));
             starting.keep = true;
             return Ok(());
         }
-        let ended = child.try_wait().map_err(|error| Failure::io("cannot watch the mount's process", &error))?;
+        let ended = child.try_wait().map_err(|error| Failure::io("cannot check the mount process", &error))?;
         if ended.is_some() || limit.is_some_and(|limit| started.elapsed() >= limit) {
             let failure = reason(&log_path, &dir, ended.and_then(|status| status.code()));
             if ended.is_none() {
@@ -194,9 +203,9 @@ async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishe
         if wishes.background && started.elapsed() >= FOREGROUND_WAIT {
             context.out.note(format!(
                 "{} is not mounted yet: process {} keeps waiting for the cluster, log {}",
-                dir.display(),
+                escape(&dir.to_string_lossy()),
                 child.id(),
-                log_path.display()
+                escape(&log_path.to_string_lossy())
             ));
             starting.keep = true;
             return Ok(());
@@ -235,7 +244,7 @@ fn spawn(context: &Context, args: &Args, cluster: &Path, dir: &Path, log: fs::Fi
         command.arg("--pid-file").arg(path);
     }
     command.arg("--").arg(dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-    command.spawn().map_err(|error| Failure::io("cannot start the mount's process", &error))
+    command.spawn().map_err(|error| Failure::io("cannot start the mount process", &error))
 }
 
 /// A log of its own for each mount, made anew so that nobody else's file is written to. It may tell of lost bytes after
@@ -266,22 +275,12 @@ fn reason(log: &Path, dir: &Path, code: Option<i32>) -> Failure {
     let lines = log_tail(log);
     let message = lines.iter().find_map(|line| line.strip_prefix("error: "));
     let message = message.map_or(format!("{} could not be mounted", dir.display()), str::to_owned);
-    let mut failure = match code {
+    let failure = match code {
         Some(2) => Failure::usage(message),
         None | Some(5) => Failure::temporary(message),
         Some(_) => Failure::failed(message),
     };
-    let told = lines.iter().any(|line| line.starts_with("error: "));
-    for line in &lines {
-        if let Some(hint) = line.strip_prefix("hint: ") {
-            failure = failure.hint(hint);
-        } else if let Some(cause) = line.strip_prefix("cause: ") {
-            failure = failure.cause(cause);
-        } else if !told {
-            failure = failure.cause(line.as_str());
-        }
-    }
-    failure
+    with_causes_from(failure, &lines)
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ enum Question {
     },
     /// Permanently remove a namenode; its ID is never reused
     Remove {
-        /// Namenode name or ID
+        /// Namenode name, ID, host name or address
         name: String,
     },
     /// Replace a lost namenode with a new one
@@ -53,7 +53,7 @@ enum Question {
         before_help = "Examples:\n  dfs namenode replace nn2\n  dfs namenode replace nn2 nn4 10.0.0.4:8020 10.0.0.4:8030 --id 4"
     )]
     Replace {
-        /// Name or ID of the namenode to replace
+        /// Name, ID, host name or address of the namenode to replace
         old: String,
         /// Name of the new namenode; default: the next name in the local cluster
         new: Option<String>,
@@ -88,7 +88,7 @@ changes that the survivor had not received are lost."
     },
     /// Transfer leadership to another namenode
     TransferLeader {
-        /// Name or ID of the new leader; default: the namenode with the most complete log
+        /// Name, ID, host name or address of the new leader; default: the namenode with the most complete log
         to: Option<String>,
     },
 }
@@ -115,7 +115,7 @@ async fn serve(path: PathBuf) -> Result {
     let stop = role::stop_signal()?;
     dfs_namenode::run_monitored(config, settings, stop)
         .await
-        .map_err(|error| role::failed(&format!("namenode {name} ended"), &error))
+        .map_err(|error| role::failed(&format!("namenode {name} failed"), &error))
 }
 
 async fn ask(context: &Context, question: Question) -> Result {

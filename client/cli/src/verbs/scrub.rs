@@ -8,6 +8,8 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
+use crate::table::Table;
+use crate::text::plural;
 use crate::units;
 use crate::verbs::status::{self, NodeNames, ago_s, datanode_object};
 
@@ -25,7 +27,7 @@ pub struct Args {
     /// Show progress and wait until the scrub is complete
     #[arg(long, requires = "now")]
     wait: bool,
-    /// Datanode names or IDs; default: all live datanodes
+    /// Datanode names, IDs, host names or addresses; default: all live datanodes
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
 }
@@ -38,10 +40,10 @@ const REPEAT: Duration = Duration::from_secs(10);
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
-    let names = NodeNames::new(&config);
-    let nodes = args.nodes.iter().map(|node| names.datanode(node)).collect::<Result<Vec<_>>>()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let before = status::ask_leader(&dfs).await?;
+    let names = NodeNames::new(&config).with_datanodes(&before);
+    let nodes = args.nodes.iter().map(|node| names.datanode(node)).collect::<Result<Vec<_>>>()?;
     let wanted = wanted(&before, &nodes, &names)?;
     if !args.now {
         return show(context, &before, &wanted, &names);
@@ -50,8 +52,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         before.datanodes.iter().map(|node| (node.node, node.scrub.map_or(0, |scrub| scrub.asked_s))).collect();
     dfs.scrub(wanted.clone()).await?;
     if !args.wait {
-        let count = wanted.len();
-        context.out.note(format!("{count} datanodes verify all they have; `dfs scrub` shows how far they are"));
+        let count = plural(wanted.len(), "datanode");
+        context.out.note(format!("started a scrub on {count}; `dfs scrub` shows the progress"));
         return if context.out.json { show(context, &before, &wanted, &names) } else { Ok(()) };
     }
     let (mut told, mut repeated) = (None::<Instant>, Instant::now());
@@ -66,8 +68,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let (mut left, mut left_bytes) = (0, 0);
         for node in status.datanodes.iter().filter(|node| wanted.contains(&node.node)) {
             if node.liveness != Liveness::Live {
-                return Err(Failure::temporary(format!("{} went silent before it was done", names.of(node.node)))
-                    .hint("dfs scrub --now --wait, once it is back"));
+                return Err(Failure::temporary(format!(
+                    "{} stopped responding before its scrub finished",
+                    names.of(node.node)
+                ))
+                .hint("when it is back, run `dfs scrub --now --wait` again"));
             }
             match node.scrub {
                 Some(scrub) if scrub.asked_s > asked_before.get(&node.node).copied().unwrap_or(0) => {
@@ -82,8 +87,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let damaged = status.repair.damaged;
             return match damaged {
                 0 => Ok(()),
-                damaged => Err(Failure::failed(format!("{damaged} replicas are damaged and not healed yet"))
-                    .hint("dfs wait-healthy; `dfs fsck` names files that cannot be read")),
+                damaged => Err(Failure::failed(format!("{} not yet repaired", plural(damaged, "damaged replica")))
+                    .hint("`dfs wait-healthy` waits for the repair; `dfs fsck` lists unreadable files")),
             };
         }
         if !untold.is_empty() && repeated.elapsed() >= REPEAT {
@@ -92,7 +97,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         let every = if context.out.stderr_is_terminal { Duration::from_secs(1) } else { TELL_EVERY };
         if told.is_none_or(|told| told.elapsed() >= every) {
-            context.out.note(format!("{} replicas left, {}", units::count(left), units::human(left_bytes)));
+            context.out.note(format!("{} left, {}", plural(left, "replica"), units::human(left_bytes)));
             told = Some(Instant::now());
         }
     }
@@ -110,7 +115,7 @@ fn wanted(status: &Status, named: &[NodeId], names: &NodeNames) -> Result<Vec<No
                 dfs_proto::ErrorKind::NotFound,
                 format!("there is no datanode {}", names.of(*node)),
             )
-            .hint("dfs datanode list"));
+            .hint("`dfs datanode list` shows the datanodes"));
         }
     }
     Ok(named.to_vec())
@@ -126,29 +131,19 @@ fn show(context: &Context, status: &Status, wanted: &[NodeId], names: &NodeNames
             "healed": repair.healed,
         }));
     }
-    context.out.line(row(["NODE", "REPLICAS", "SIZE", "LEFT", "OLDEST", "EVERY", "DAMAGED"]))?;
-    nodes().try_for_each(|node| context.out.line(line(node, names)))
+    let mut table = Table::new(["NODE", "REPLICAS", "SIZE", "LEFT", "OLDEST", "PERIOD", "DAMAGED"]).right(1..7);
+    nodes().for_each(|node| table.row(row(node, names)));
+    context.out.table(&table)
 }
 
-fn line(node: &DatanodeStatus, names: &NodeNames) -> String {
+fn row(node: &DatanodeStatus, names: &NodeNames) -> [String; 7] {
     let name = names.of(node.node);
-    let Some(scrub) = node.scrub else { return row([&name, "-", "-", "-", "-", "-", "-"]) };
+    let Some(scrub) = node.scrub else { return [name.as_str(), "-", "-", "-", "-", "-", "-"].map(str::to_owned) };
     let oldest = match scrub.chunks {
         0 => "-".to_owned(),
         _ => format!("{} ago", units::duration(Duration::from_secs(ago_s(scrub.oldest_s)))),
     };
-    row([
-        &name,
-        &units::count(scrub.chunks),
-        &units::human(scrub.bytes),
-        &units::count(scrub.left_chunks),
-        &oldest,
-        &units::duration(Duration::from_secs(scrub.period_s)),
-        &units::count(scrub.damaged),
-    ])
-}
-
-fn row(columns: [&str; 7]) -> String {
-    let [node, replicas, size, left, oldest, every, damaged] = columns;
-    format!("{node:8} {replicas:>9} {size:>9} {left:>9} {oldest:>18} {every:>12} {damaged:>8}")
+    let (chunks, left, damaged) =
+        (units::count(scrub.chunks), units::count(scrub.left_chunks), units::count(scrub.damaged));
+    [name, chunks, units::human(scrub.bytes), left, oldest, units::span(scrub.period_s), damaged]
 }

@@ -35,6 +35,7 @@ enum Task {
     },
     /// Remove snapshots, and permanently delete the data that only they refer to
     Remove {
+        /// Names of the snapshots
         #[arg(required = true, value_parser = parse_name)]
         names: Vec<Name>,
     },
@@ -76,10 +77,12 @@ async fn list(context: &Context, dfs: &Dfs) -> Result {
         return context.out.object(json!({"snapshots": snapshots.list.len(), "kept_bytes": snapshots.kept_bytes}));
     }
     match snapshots.list.len() {
-        0 => context.out.line("there are no snapshots: `dfs snapshot create` takes one"),
+        0 => context.out.line("there are no snapshots; `dfs snapshot create` takes one"),
         _ => {
             let kept = units::human(snapshots.kept_bytes);
-            context.out.line(format!("below /{}; {kept} at most that no file has any more", SnapshotId::DIRECTORY))
+            context
+                .out
+                .line(format!("snapshots are in /{} and hold up to {kept} of deleted data", SnapshotId::DIRECTORY))
         }
     }
 }
@@ -94,9 +97,9 @@ async fn create(context: &Context, dfs: &Dfs, name: Option<Name>, keep: Option<u
     };
     let late = dfs.take_snapshot(&name).await?;
     if late > 0 {
-        context
-            .out
-            .warning(format!("{late} clients or files did not get ready: what was done there last may be missing"));
+        context.out.warning(format!(
+            "the snapshot may lack the latest changes of clients or files that did not flush in time ({late})"
+        ));
     }
     match context.out.json {
         true => {

@@ -1,14 +1,12 @@
 mod health;
+mod report;
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::Timestamp;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
 use dfs_proto::msg::group::GroupStatus;
-use dfs_proto::{NodeId, Timestamp};
 use serde_json::{Value, json};
 
 use self::health::{Health, Word};
@@ -17,7 +15,7 @@ use crate::cluster_status::DEADLINE;
 pub use crate::cluster_status::{ask, ask_leader};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
-use crate::output::Tone;
+pub use crate::node_names::NodeNames;
 use crate::units;
 use crate::verbs::balance;
 use crate::verbs::namenode::group_object;
@@ -28,7 +26,7 @@ use crate::verbs::namenode::group_object;
 pub struct Args {
     /// Refresh every second until Ctrl-C
     #[arg(long)]
-    watch: bool,
+    pub watch: bool,
     /// Exit with code 1 unless the health is HEALTH_OK
     #[arg(long)]
     check: bool,
@@ -67,10 +65,10 @@ fn unreachable(config: &ClusterConfig, failure: Failure) -> Failure {
         return failure;
     }
     let tried: Vec<_> = config.namenodes.iter().map(|node| format!("{} at {}", node.name, node.addr)).collect();
-    Failure::temporary("no namenode answers")
+    Failure::temporary("no namenode is reachable")
         .cause(failure.message())
         .cause(format!("tried {}", tried.join(", ")))
-        .hint("`dfs up` starts what is not running of a local cluster; elsewhere: systemctl status 'dfs-*'")
+        .hint("for a local cluster, run `dfs up`; otherwise check `systemctl status 'dfs-*'` on the namenodes")
 }
 
 fn print(
@@ -81,7 +79,7 @@ fn print(
     group: Option<&GroupStatus>,
     disks: &[NamenodeDisk],
 ) -> Result {
-    let health = Health::of(status, names).with_group(group).with_disks(disks, status.leader, names);
+    let health = Health::of(status, names).with_group(group, names).with_disks(disks, status.leader, names);
     if context.out.json {
         let mut object = object(status, &health, names);
         object["group"] = group.map_or(Value::Null, group_object);
@@ -92,7 +90,7 @@ fn print(
             // Home, and clear what is below: the block stays in place.
             context.out.bytes(b"\x1b[H\x1b[J")?;
         }
-        for line in lines(context, status, &health, names) {
+        for line in report::lines(&context.out, status, &health, names) {
             context.out.line(line)?;
         }
     }
@@ -100,131 +98,6 @@ fn print(
         return Err(Failure::silent(Exit::Failed));
     }
     Ok(())
-}
-
-fn lines(context: &Context, status: &Status, health: &Health, names: &NodeNames) -> Vec<String> {
-    let cluster = status.cluster.map_or("not formed".into(), |cluster| cluster.to_string()[..8].to_owned());
-    let tone = match health.word() {
-        Word::Ok => Tone::Good,
-        Word::Warn => Tone::Warn,
-        Word::Err => Tone::Bad,
-    };
-    let word = context.out.paint(tone, health.word().text());
-    let reasons = match health.reasons.len() {
-        0 => String::new(),
-        1 => " (1 reason)".into(),
-        n => format!(" ({n} reasons)"),
-    };
-    let reachable = status.namenodes.iter().filter(|node| node.reachable).count();
-    let leader = match status.leader {
-        Some(leader) => format!("leader {}, term {}", names.of(leader), status.term),
-        None => format!("no leader, as {} sees it, term {}", names.of(status.from), status.term),
-    };
-    let row = |title: &str, left: String, right: String| format!("{title:10} {left:26} {right}").trim_end().to_owned();
-    let mut lines = vec![
-        row("cluster", cluster, format!("{word}{reasons}")),
-        row("namenodes", format!("{reachable}/{} answer", status.namenodes.len()), leader),
-    ];
-    // Only the leader knows the rest.
-    if status.leader == Some(status.from) {
-        lines.extend(leader_rows(status, names, row));
-    }
-    for reason in &health.reasons {
-        let (tone, level) = if reason.word == Word::Err { (Tone::Bad, "ERR ") } else { (Tone::Warn, "WARN") };
-        lines.push(
-            format!("  {} {:56} {}", context.out.paint(tone, level), reason.text, reason.command).trim_end().to_owned(),
-        );
-    }
-    lines
-}
-
-fn leader_rows(status: &Status, names: &NodeNames, row: impl Fn(&str, String, String) -> String) -> Vec<String> {
-    let live = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live).count();
-    let others: Vec<_> = status
-        .datanodes
-        .iter()
-        .filter(|node| node.liveness != Liveness::Live)
-        .map(|node| names.silence(node))
-        .collect();
-    let (total, free) = capacity(status);
-    let percent = (total - free.min(total)) * 100 / total.max(1);
-    let counts = &status.counts;
-    let chunks = &status.chunks;
-    let repair = &status.repair;
-    vec![
-        row("datanodes", format!("{live}/{} live", status.datanodes.len()), others.join(", ")),
-        row(
-            "capacity",
-            format!("{} of {} ({percent} %)", units::human(total - free.min(total)), units::human(total)),
-            format!(
-                "{} in {} files, {} directories",
-                units::human(counts.mapped_bytes),
-                units::count(counts.files),
-                units::count(counts.directories)
-            ),
-        ),
-        row(
-            "chunks",
-            format!(
-                "{} of {} healthy",
-                units::count(chunks.healthy),
-                units::count(chunks.total - chunks.open.min(chunks.total))
-            ),
-            format!("{} under-replicated, {} missing, {} open", chunks.under_replicated, chunks.missing, chunks.open),
-        ),
-        row(
-            "repair",
-            format!("{} copying, {} queued", repair.copying.len(), repair.queued),
-            format!(
-                "{} chunks, {} copied by this leader",
-                units::count(repair.copied_chunks),
-                units::human(repair.copied_bytes)
-            ),
-        ),
-        row(
-            "dead bytes",
-            format!("{} in chunks", units::human(chunks.dead_bytes)),
-            format!(
-                "{} compactions, {} freed by this leader",
-                units::count(status.compaction.under_way),
-                units::human(status.compaction.freed_bytes)
-            ),
-        ),
-        row(
-            "balance",
-            format!("{:.1} points apart", balance::apart(status)),
-            format!(
-                "{} moves, {} moved by this leader",
-                units::count(status.balance.moving.len() as u64),
-                units::human(status.balance.moved_bytes)
-            ),
-        ),
-        row(
-            "scrub",
-            scrub_summary(status),
-            match (repair.damaged_found, repair.damaged) {
-                (0, 0) => "no damage found".to_owned(),
-                (found, now) => format!("{found} replicas found damaged, {} healed, {now} left", repair.healed),
-            },
-        ),
-        row(
-            "clients",
-            format!("{} sessions", counts.sessions),
-            format!("{} copies, {} at least", status.default_replication, status.min_copies),
-        ),
-    ]
-}
-
-/// How far a scrub is that was asked for, or how old the oldest verification is.
-fn scrub_summary(status: &Status) -> String {
-    let scrubs = || status.datanodes.iter().filter_map(|node| node.scrub).filter(|scrub| scrub.chunks > 0);
-    let left: u64 = scrubs().filter(|scrub| scrub.asked_s > 0).map(|scrub| scrub.left_chunks).sum();
-    let oldest_s = scrubs().map(|scrub| scrub.oldest_s).min();
-    match (left, oldest_s) {
-        (1.., _) => format!("{} replicas to verify", units::count(left)),
-        (0, Some(oldest_s)) => format!("oldest {} ago", units::duration(Duration::from_secs(ago_s(oldest_s)))),
-        (0, None) => "nothing to verify".to_owned(),
-    }
 }
 
 /// Seconds from then, in seconds since 1970, until now.
@@ -258,7 +131,7 @@ fn object(status: &Status, health: &Health, names: &NodeNames) -> Value {
         "cluster": status.cluster.map(|cluster| cluster.to_string()),
         "health": health.word().text(),
         "reasons": health.reasons.iter().map(|reason| json!({
-            "level": reason.word.text(), "text": reason.text, "command": reason.command,
+            "level": reason.word.text(), "text": reason.text, "command": reason.command, "if_lost": reason.if_lost,
         })).collect::<Vec<_>>(),
         "from": status.from,
         "leader": status.leader,
@@ -346,7 +219,7 @@ pub fn repair_object(status: &Status, names: &NodeNames) -> Value {
             "chunk": copy.chunk, "target": copy.target, "target_name": names.of(copy.target),
             "len_bytes": copy.len, "since_ms": copy.since_ms,
         })).collect::<Vec<_>>(),
-        "waits": repair.waits.iter().map(|(reason, chunks)| json!({"reason": reason, "chunks": chunks})).collect::<Vec<_>>(),
+        "waits": repair.waits.iter().map(|(reason, chunks)| json!({"reason": names.in_text(reason), "chunks": chunks})).collect::<Vec<_>>(),
     })
 }
 
@@ -356,79 +229,5 @@ pub fn liveness_name(liveness: Liveness) -> &'static str {
         Liveness::Suspect => "suspect",
         Liveness::Dead => "dead",
         Liveness::Leaving => "leaving",
-    }
-}
-
-/// What people call the nodes, from the cluster file.
-#[derive(Clone)]
-pub struct NodeNames {
-    names: BTreeMap<NodeId, String>,
-    addrs: BTreeMap<NodeId, SocketAddr>,
-    /// Where `dfs up` left the scripts that start nodes.
-    starts: Option<PathBuf>,
-}
-
-impl NodeNames {
-    pub fn new(config: &ClusterConfig) -> NodeNames {
-        let nodes = || config.namenodes.iter().chain(&config.datanodes);
-        NodeNames {
-            names: nodes().map(|node| (node.id, node.name.clone())).collect(),
-            addrs: nodes().map(|node| (node.id, node.addr)).collect(),
-            starts: None,
-        }
-    }
-
-    /// Also knows how to start a node, if the cluster file is one of `dfs up`.
-    pub fn with_starts(mut self, cluster_file: &std::path::Path) -> NodeNames {
-        self.starts = cluster_file.parent().map(PathBuf::from).filter(|dir| dir.join("up.toml").exists());
-        self
-    }
-
-    /// Whether `dfs up` made the cluster, so that it can start what does not run.
-    fn are_local(&self) -> bool {
-        self.starts.is_some()
-    }
-
-    /// Also knows what the namenodes call themselves.
-    pub fn with_members(mut self, group: Option<&GroupStatus>) -> NodeNames {
-        let members = || group.iter().flat_map(|group| &group.members).filter(|member| !member.name.is_empty());
-        self.names.extend(members().map(|member| (member.node, member.name.clone())));
-        self.addrs.extend(members().map(|member| (member.node, member.addr)));
-        self
-    }
-
-    pub fn of(&self, node: NodeId) -> String {
-        self.names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"))
-    }
-
-    /// The datanode that somebody named, by its name or its number.
-    pub fn datanode(&self, typed: &str) -> Result<NodeId> {
-        let named = self.names.iter().find(|(_, name)| *name == typed).map(|(node, _)| *node);
-        match named.or_else(|| typed.parse().ok().map(NodeId)) {
-            Some(node) => Ok(node),
-            None => Err(Failure::of(dfs_proto::ErrorKind::NotFound, format!("no datanode is called `{typed}`"))
-                .hint("`dfs datanode list` names them; a number is a name too")),
-        }
-    }
-
-    /// The command that starts a node again, where there is one.
-    fn start(&self, node: NodeId) -> String {
-        let script = self.starts.as_ref().map(|dir| dir.join(format!("{}.start", self.of(node))));
-        match script.filter(|script| script.exists()) {
-            Some(script) => script.display().to_string(),
-            None => match self.addrs.get(&node) {
-                // As `dfs cluster` sets them up.
-                Some(addr) if !self.are_local() => format!("ssh {} systemctl restart dfs-{}", addr.ip(), self.of(node)),
-                _ => format!("start {} again", self.of(node)),
-            },
-        }
-    }
-
-    fn silence(&self, node: &DatanodeStatus) -> String {
-        let name = self.of(node.node);
-        match node.liveness {
-            Liveness::Leaving => format!("{name} stopped in order"),
-            _ => format!("{name} silent for {}", units::duration(Duration::from_millis(node.silent_ms))),
-        }
     }
 }

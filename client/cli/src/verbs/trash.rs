@@ -1,8 +1,6 @@
 mod contents;
 mod restore;
 
-use std::time::Duration;
-
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::meta::DirEntry;
@@ -16,6 +14,8 @@ use crate::error::{Result, Tally};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
+use crate::text::plural;
+use crate::units::TypedDuration;
 use crate::verbs::{rm, status};
 use crate::{units, users};
 
@@ -41,6 +41,7 @@ pub struct Args {
 enum Task {
     /// List what was removed from a directory, oldest first; subdirectories that still exist are not searched
     List {
+        /// Directory in the cluster
         #[arg(default_value = "/")]
         directory: DfsPath,
     },
@@ -48,34 +49,32 @@ enum Task {
     Restore(restore::Args),
     /// Set how long the trash keeps removed files
     Keep {
-        /// Retention period, such as 7d, 12h or 90m; 0 disables and empties the trash
+        /// Retention period, such as 7d, 12h or 90m; 0 or off disables and empties the trash
         #[arg(value_parser = parse_time)]
-        time: Duration,
+        time: TypedDuration,
         /// Files younger than this bypass the trash, so that temporary files do not fill it
         #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "10s")]
-        min_age: Duration,
+        min_age: TypedDuration,
     },
     /// Permanently delete your files in the trash, or every user's if run as root
     Empty,
 }
 
-/// `humantime`, which wants a unit also for nothing.
-fn parse_time(text: &str) -> std::result::Result<Duration, String> {
-    match text {
-        "0" => Ok(Duration::ZERO),
-        text => humantime::parse_duration(text).map_err(|error| error.to_string()),
-    }
+fn parse_time(text: &str) -> std::result::Result<TypedDuration, String> {
+    let is_off = text == "0" || text.eq_ignore_ascii_case("off");
+    (if is_off { "0s" } else { text }).parse()
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
         None => show(context).await,
         Some(Task::Keep { time, min_age }) => {
+            let (time, min_age) = (context.out.checked(&time), context.out.checked(&min_age));
             let wanted = Trash { keep_s: time.as_secs(), min_age_s: min_age.as_secs() };
             Dfs::connect(&context.config()?, Options::default()).await?.set_trash(wanted).await?;
             match context.out.json {
                 true => context.out.object(setting(Some(wanted))),
-                false => context.out.line(sentence(Some(wanted))),
+                false => context.out.say(sentence(Some(wanted))),
             }
         }
         Some(Task::List { directory }) => {
@@ -105,17 +104,17 @@ async fn show(context: &Context) -> Result {
         object["bytes"] = bytes.into();
         return context.out.object(object);
     }
-    context.out.line(sentence(wanted))?;
+    context.out.say(sentence(wanted))?;
     if is_short && wanted.is_some_and(|wanted| wanted.keep_s > 0) {
-        context
-            .out
-            .warning("room is scarce: the oldest things go before their time (`dfs status` shows whose disk is full)");
+        context.out.warning(
+            "free space is low, so the oldest entries are deleted early; `dfs status` shows which disks are full",
+        );
     }
     if count == 0 {
         return Ok(());
     }
     let whose = if users::caller().uid == 0 { "" } else { " that you own" };
-    context.out.line(format!("{} in it{whose}, {}", contents::things(count), units::human(bytes)))
+    context.out.line(format!("the trash holds {}{whose}, {}", plural(count, "entry"), units::human(bytes)))
 }
 
 fn setting(wanted: Option<Trash>) -> serde_json::Value {
@@ -126,13 +125,13 @@ fn setting(wanted: Option<Trash>) -> serde_json::Value {
 pub(super) fn sentence(wanted: Option<Trash>) -> String {
     let Trash { keep_s, min_age_s } = wanted.unwrap_or_default();
     if keep_s == 0 {
-        return "what is removed is gone: `dfs trash keep 7d` keeps it for a week".into();
+        return "the trash is off; `dfs trash keep 7d` keeps removed files for a week".into();
     }
     let young = match min_age_s {
         0 => String::new(),
-        age => format!(", if it was older than {}", units::span(age)),
+        age => format!(", unless they are younger than {}", units::span(age)),
     };
-    format!("what is removed is kept for {}{young}", units::span(keep_s))
+    format!("the trash keeps removed files for {}{young}", units::span(keep_s))
 }
 
 async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result {
@@ -157,7 +156,10 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
     }
     let others = contents.all().count() - found.len();
     if others > 0 {
-        context.out.note(format!("{} more were removed from other directories: name one", units::count(others as u64)));
+        context.out.note(format!(
+            "the trash also holds {} from other directories; see `dfs trash list DIRECTORY`",
+            plural(others, "entry")
+        ));
     }
     Ok(())
 }

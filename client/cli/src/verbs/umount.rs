@@ -25,6 +25,7 @@ pub struct Args {
     /// Flush pending writes without unmounting
     #[arg(long, conflicts_with_all = ["lazy", "force"])]
     keep: bool,
+    /// Mount points
     #[arg(required = true)]
     dirs: Vec<PathBuf>,
 }
@@ -41,7 +42,9 @@ async fn unmount(dir: &Path, args: &Args) -> Result {
     let path = mounts::resolve(dir)?;
     match mounts::mounted_at(&path)? {
         Some(kind) if kind == mounts::FUSE_TYPE => {}
-        Some(kind) => return Err(Failure::failed(format!("{} is a mount of {kind}, not of dfs", path.display()))),
+        Some(kind) => {
+            return Err(Failure::failed(format!("{} is not a dfs mount: its type is {kind}", path.display())));
+        }
         None => return Err(Failure::failed(format!("nothing is mounted on {}", path.display()))),
     }
     if args.keep {
@@ -67,10 +70,10 @@ async fn store(path: &Path) -> Result {
         Ok(Ok(output)) => {
             let said = String::from_utf8_lossy(&output.stderr);
             let said = said.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned();
-            Failure::failed(format!("not everything on {} is stored", path.display())).cause(said)
+            Failure::failed(format!("cannot flush the pending writes of {}", path.display())).cause(said)
         }
         Ok(Err(error)) => Failure::io("cannot start a process", &error),
-        Err(_) => Failure::failed(format!("{} does not answer", path.display())),
+        Err(_) => Failure::failed(format!("{} is not responding", path.display())),
     };
-    Err(failure.hint("it stays mounted: --lazy leaves what is not stored to its process, --force gives that up"))
+    Err(failure.hint("it is still mounted; use --lazy to detach it and keep flushing in the background, or --force to discard the pending writes"))
 }

@@ -13,9 +13,10 @@ use crate::error::{Failure, Result};
 use crate::local::layout::{Kind, Layout, Member};
 use crate::local::ports::{self, Claim};
 use crate::local::process::{self, Process};
-use crate::local::ready::Waiter;
+use crate::local::ready::{self, Waiter};
 use crate::local::settings::{Filesystem, Settings, Wishes};
 use crate::local::{images, mounts, namenodes, scaffold};
+use crate::text::{self, plural};
 use crate::units;
 use crate::verbs::mount::options::MountWishes;
 
@@ -58,7 +59,11 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     let layout = Layout::of(args.dir.as_deref(), &context.global.cluster)?;
     if MountWishes::parse(&args.options)?.remount.is_some() {
-        return Err(Failure::usage("-o remount is for `dfs mount`"));
+        return Err(Failure::usage("-o remount works only with `dfs mount`"));
+    }
+    if !args.mount.is_empty() {
+        mounts::check_device()
+            .map_err(|failure| failure.cause("nothing was started; `dfs up` also works without --mount"))?;
     }
     layout.claim()?;
     let _lock = layout.lock_folder()?;
@@ -90,12 +95,18 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let start_datanodes = Instant::now();
     started += start_members(&layout, &settings, &config, Kind::Datanode, log, removed)?;
     let status = waiter.datanodes().await?;
+    ready::claim_root(&config).await?;
     report.datanodes(&status, start_datanodes.elapsed())?;
 
     let start_mounts = Instant::now();
-    process::wait_for_ending_mounts(&layout, &config).await?;
-    started += start_members(&layout, &settings, &config, Kind::Mount, log, removed)?;
-    waiter.mounts().await?;
+    let mounted = async {
+        process::wait_for_ending_mounts(&layout, &config).await?;
+        let started = start_members(&layout, &settings, &config, Kind::Mount, log, removed)?;
+        waiter.mounts().await.map(|()| started)
+    };
+    started += mounted.await.map_err(|failure| {
+        failure.cause("only the mount failed: the namenodes and datanodes are running, and `dfs down` stops them")
+    })?;
     report.mounts(start_mounts.elapsed())?;
     report.end(&status, started, start.elapsed())
 }
@@ -142,10 +153,10 @@ fn check_base_port(args: &Args, layout: &Layout, config: &ClusterConfig) -> Resu
     match (args.base_port, first) {
         (Some(wished), Some(is)) if wished != is => {
             let message = format!(
-                "--base-port {wished} contradicts the cluster in {}, whose first port is {is}",
+                "--base-port {wished} conflicts with the cluster in {}, whose first port is {is}",
                 layout.dir.display()
             );
-            Err(Failure::usage(message).hint("leave the flag out, or use another folder by --dir"))
+            Err(Failure::usage(message).hint("omit the flag, or create another cluster with --dir"))
         }
         _ => Ok(()),
     }
@@ -157,19 +168,19 @@ fn add_mounts(args: &Args, layout: &Layout, config: &mut ClusterConfig) -> Resul
         if let Some(known) = config.mounts.iter().find(|mount| mount.dir == dir) {
             if !args.options.is_empty() && args.options != known.options {
                 return Err(Failure::usage(format!(
-                    "-o {} contradicts the mount on {}, which has {}",
+                    "-o {} conflicts with the mount on {}, which has {}",
                     args.options.join(","),
                     dir.display(),
                     if known.options.is_empty() { "no options".to_owned() } else { known.options.join(",") }
                 ))
-                .hint("leave the flag out, or mount it elsewhere"));
+                .hint("omit the flag, or mount on another directory"));
             }
             continue;
         }
         if dir.starts_with(&layout.dir)
             && scaffold::nodes(config).iter().any(|node| dir.starts_with(layout.folder(*node)))
         {
-            return Err(Failure::usage(format!("{} is the folder of a node", dir.display())));
+            return Err(Failure::usage(format!("cannot mount on {}: it is in a node's directory", dir.display())));
         }
         scaffold::add_mount(layout, config, dir, &args.options)?;
     }
@@ -220,7 +231,7 @@ pub fn start_member(
         network.make(member)?;
     } else if let Some(addr) = address(config, member) {
         ports::check_free(addr)
-            .map_err(|failure| failure.at(member.name()).hint("end that program, then try again"))?;
+            .map_err(|failure| failure.at(member.name()).hint("stop that program, then try again"))?;
         scaffold::check_http_free(layout, member)?;
     }
     scaffold::write_start_script(layout, settings, config, member, log)?;
@@ -249,7 +260,7 @@ impl Report<'_> {
         let n = self.config.namenodes.len();
         let leader = self.config.namenodes.iter().find(|node| Some(node.id) == status.leader);
         let leader = leader.map_or("none", |node| node.name.as_str());
-        self.line("namenode", format!("{n}/{n} ready, leader {leader}"), time)
+        self.line("namenodes", format!("{n}/{n} ready, leader {leader}"), time)
     }
 
     fn datanodes(&self, status: &Status, time: Duration) -> Result {
@@ -258,18 +269,21 @@ impl Report<'_> {
         // A leader that is new has not been told of their disks yet.
         let free = volumes.map(|volume| volume.free_bytes).reduce(|free, more| free + more);
         let free = free.map_or_else(String::new, |free| format!(", {} free", units::human(free)));
-        self.line("datanode", format!("{n}/{n} ready{free}"), time)
+        self.line("datanodes", format!("{n}/{n} ready{free}"), time)
     }
 
     fn mounts(&self, time: Duration) -> Result {
-        self.config.mounts.iter().try_for_each(|mount| self.line("mount", mount.dir.display().to_string(), time))
+        self.config
+            .mounts
+            .iter()
+            .try_for_each(|mount| self.line("mount", text::escape(&mount.dir.to_string_lossy()).into_owned(), time))
     }
 
     fn line(&self, what: &str, how: String, time: Duration) -> Result {
         if self.context.out.json || self.context.out.quiet {
             return Ok(());
         }
-        self.context.out.line(format!("{what:9} {how:38} {}", units::duration(time)))?;
+        self.context.out.line(self.context.out.field(what, &format!("{how} ({})", units::duration(time))))?;
         self.context.out.flush()
     }
 
@@ -282,29 +296,32 @@ impl Report<'_> {
             return Ok(());
         }
         if started == 0 {
-            out.line("everything ran already")?;
+            out.line("everything was already running")?;
         }
         let copies = usize::from(self.config.replication);
         if copies > self.config.datanodes.len() {
             out.warning(format!(
-                "{copies} copies are wanted and there are {} datanodes: files are kept with fewer copies",
-                self.config.datanodes.len()
+                "replication is {copies} but the cluster has only {}, so files will have fewer replicas",
+                plural(self.config.datanodes.len(), "datanode")
             ));
         }
         let file = self.layout.cluster_toml();
         let addrs = |nodes: &[dfs_client::NodeAddr]| {
             nodes.iter().map(|node| node.addr.to_string()).collect::<Vec<_>>().join(" ")
         };
-        out.line(format!("  Metadata  {} (QUIC, TLS)", addrs(&self.config.namenodes)))?;
-        out.line(format!("  Data      {} (QUIC, TLS)", addrs(&self.config.datanodes)))?;
-        out.line(format!(
-            "  Kept in   {} (logs, state; `dfs down` stops, `dfs up` brings it back)",
-            self.layout.dir.display()
-        ))?;
+        out.line(out.field("metadata", &format!("{} (QUIC, TLS)", addrs(&self.config.namenodes))))?;
+        out.line(out.field("data", &format!("{} (QUIC, TLS)", addrs(&self.config.datanodes))))?;
+        out.line(
+            out.field("directory", &format!("{} (data and logs)", text::escape(&self.layout.dir.to_string_lossy()))),
+        )?;
+        out.line("Next:")?;
         if !self.context.uses(&file) {
-            out.line(format!("First: export DFS_CLUSTER={}", file.display()))?;
+            out.command(format!("export DFS_CLUSTER={}", text::quote_path(&file)))?;
         }
-        out.line("Next:  dfs put README.md /      dfs ls -l /      dfs status      dfs down")
+        out.line("  dfs put FILE /   copy a file into the cluster")?;
+        out.line("  dfs ls -l /      list it")?;
+        out.line("  dfs status       check the cluster's health")?;
+        out.line("  dfs down         stop the cluster; `dfs up` starts it again with its data")
     }
 
     fn object(&self, status: &Status, started: usize, time: Duration) -> Value {

@@ -10,6 +10,8 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::table::Table;
+use crate::text::{escape, quote};
 use crate::units;
 use crate::verbs::status::{self, NodeNames};
 
@@ -30,7 +32,7 @@ pub struct Args {
 enum Task {
     /// List volumes with their free space and any errors
     List {
-        /// Datanode name or ID; default: all datanodes
+        /// Datanode name, ID, host name or address; default: all datanodes
         #[arg(value_name = "NODE")]
         node: Option<String>,
     },
@@ -44,7 +46,7 @@ enum Task {
 
 #[derive(clap::Args, Debug)]
 struct Where {
-    /// Datanode name or ID
+    /// Datanode name, ID, host name or address
     #[arg(value_name = "NODE")]
     node: String,
     /// Absolute path of the volume on the datanode's machine
@@ -54,9 +56,9 @@ struct Where {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
-    let names = NodeNames::new(&config);
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let status = status::ask_leader(&dfs).await?;
+    let names = NodeNames::new(&config).with_datanodes(&status);
     let (place, make): (Where, fn(String) -> Manage) = match args.task {
         Task::List { node } => return list(context, &status, node.as_deref(), &names),
         Task::Add(place) => (place, |path| Manage::AddVolume { path }),
@@ -68,11 +70,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let path = path_of(&place)?;
     let request = make(path.clone());
     let said = match &request {
-        Manage::DrainVolume { .. } => format!("{name} empties {path}; `dfs volume list {name}` shows how far it is"),
-        _ => format!("{name} uses {path}"),
+        Manage::DrainVolume { .. } => {
+            format!("{name} is draining {}; `dfs volume list {name}` shows the progress", escape(&path))
+        }
+        _ => format!("{} is now a volume of {name}", escape(&path)),
     };
     let asked = dfs.manage(ReplicaAt { node: node.node, addr: node.addr }, request.clone()).await;
-    asked.map_err(|error| refused(error.into(), &request, &name))?;
+    asked.map_err(|error| refused(error.into(), &request, &names.argument(node.node)))?;
     if context.out.json {
         return context.out.object(json!({"node": node.node, "name": name, "path": path, "done": true}));
     }
@@ -84,15 +88,16 @@ fn find<'a>(status: &'a Status, typed: &str, names: &NodeNames) -> Result<&'a Da
     let node = names.datanode(typed)?;
     let found = status.datanodes.iter().find(|status| status.node == node);
     found.ok_or_else(|| {
-        Failure::of(ErrorKind::NotFound, format!("there is no datanode {typed}")).hint("dfs datanode list")
+        Failure::of(ErrorKind::NotFound, format!("there is no datanode {typed}"))
+            .hint("`dfs datanode list` shows the datanodes")
     })
 }
 
 fn path_of(place: &Where) -> Result<String> {
     let text = place.dir.to_str().filter(|_| place.dir.is_absolute());
     text.map(str::to_owned).ok_or_else(|| {
-        Failure::usage(format!("{} is no absolute path in UTF-8", place.dir.display()))
-            .hint("the folder is on the datanode's machine: name it from its root")
+        Failure::usage(format!("{} is not an absolute UTF-8 path", place.dir.display()))
+            .hint("give the directory's full path on the datanode's machine")
     })
 }
 
@@ -100,20 +105,18 @@ fn path_of(place: &Where) -> Result<String> {
 fn refused(failure: Failure, request: &Manage, name: &str) -> Failure {
     let hint = match (request, failure.wire_kind()) {
         (Manage::DrainVolume { .. }, Some(ErrorKind::NotSupported)) => {
-            format!("`dfs volume add {name} DIR` first, or `dfs datanode decommission {name}`")
+            format!("run `dfs volume add {name} DIR` first, or `dfs datanode decommission {name}`")
         }
-        (Manage::ReplaceVolume { path }, Some(ErrorKind::NotEmpty)) => {
-            format!("mount the new disk there; one that is in order again: dfs volume add {name} {path}")
-        }
-        (Manage::ReplaceVolume { path }, Some(ErrorKind::NotSupported)) => {
+        (Manage::ReplaceVolume { path }, Some(ErrorKind::NotEmpty | ErrorKind::NotSupported)) => {
             format!(
-                "mount the new disk there; or the old one, if it is in order, and then: dfs volume add {name} {path}"
+                "mount the new disk there; if the old disk works again, run `dfs volume add {name} {}`",
+                quote(path)
             )
         }
         (Manage::AddVolume { path }, Some(ErrorKind::Internal | ErrorKind::NotEmpty)) => {
-            format!("give it an empty folder; a new disk where one failed: dfs volume replace {name} {path}")
+            format!("use an empty directory; to replace a failed disk, run `dfs volume replace {name} {}`", quote(path))
         }
-        (_, Some(ErrorKind::NotFound)) => format!("dfs volume list {name}"),
+        (_, Some(ErrorKind::NotFound)) => format!("`dfs volume list {name}` shows its volumes"),
         _ => return failure,
     };
     failure.hint(hint)
@@ -135,23 +138,23 @@ fn list(context: &Context, status: &Status, only: Option<&str>, names: &NodeName
             .collect();
         return context.out.object(json!({"volumes": volumes}));
     }
-    context.out.line(row(["NODE", "STATE", "CHUNKS", "FREE", "OF", "VOLUME"]))?;
+    let mut table = Table::new(["NODE", "STATE", "CHUNKS", "FREE", "SIZE", "VOLUME"]).right(2..5);
+    let mut problems = Vec::new();
     for node in nodes() {
         for volume in &node.volumes {
-            context.out.line(row([
+            table.row([
                 &names.of(node.node),
                 state(node, volume),
                 &units::count(volume.chunks),
                 &units::human(volume.free_bytes),
                 &units::human(volume.total_bytes),
                 &volume.path,
-            ]))?;
-            for line in advice(&names.of(node.node), state(node, volume), volume) {
-                context.out.line(format!("         {line}"))?;
-            }
+            ]);
+            problems.extend(advice(&names.argument(node.node), state(node, volume), volume));
         }
     }
-    Ok(())
+    context.out.table(&table)?;
+    problems.iter().try_for_each(|(text, command)| context.out.say(text).and_then(|()| context.out.command(command)))
 }
 
 fn state(node: &DatanodeStatus, volume: &VolumeStatus) -> &'static str {
@@ -164,23 +167,22 @@ fn state(node: &DatanodeStatus, volume: &VolumeStatus) -> &'static str {
     }
 }
 
-/// Why it is not simply in use, and what to do about it.
-fn advice(node: &str, state: &str, volume: &VolumeStatus) -> Vec<String> {
-    let path = &volume.path;
+/// What is wrong with a volume: sentences, each with the command that it leads to.
+fn advice(node: &str, state: &str, volume: &VolumeStatus) -> Vec<(String, String)> {
+    let (shown, path) = (escape(&volume.path), quote(&volume.path));
     match (&volume.failed, state) {
         (Some(reason), _) => vec![
-            format!("cause: {reason}; its chunks are copied elsewhere"),
-            format!("hint: a new disk there: dfs volume replace {node} {path}"),
-            format!("      the same one in order again: dfs volume add {node} {path}"),
+            (
+                format!("{shown} of {node} failed: {}\nAfter mounting a new disk there, run:", escape(reason)),
+                format!("dfs volume replace {node} {path}"),
+            ),
+            ("If the same disk works again, run:".to_owned(), format!("dfs volume add {node} {path}")),
         ],
-        (None, "full") => vec![format!("hint: free some space, or dfs volume add {node} DIR")],
+        (None, "full") => {
+            vec![(format!("{shown} of {node} is full. Free some space, or run:"), format!("dfs volume add {node} DIR"))]
+        }
         _ => Vec::new(),
     }
-}
-
-fn row(columns: [&str; 6]) -> String {
-    let [node, state, chunks, free, total, path] = columns;
-    format!("{node:8} {state:8} {chunks:>8} {free:>9} {total:>9}  {path}")
 }
 
 #[cfg(test)]
@@ -190,15 +192,15 @@ mod tests {
     #[test]
     fn a_failed_volume_says_why_and_what_to_do() {
         let volume = VolumeStatus {
-            path: "/mnt/d1".into(),
+            path: "/mnt/d 1".into(),
             total_bytes: 1,
             free_bytes: 0,
             chunks: 3,
             failed: Some("sync: Input/output error".into()),
             draining: false,
         };
-        let text = advice("dn1", "failed", &volume).join("\n");
-        assert!(text.contains("Input/output error") && text.contains("dfs volume replace dn1 /mnt/d1"), "{text}");
+        let text = format!("{:?}", advice("dn1", "failed", &volume));
+        assert!(text.contains("Input/output error") && text.contains("dfs volume replace dn1 '/mnt/d 1'"), "{text}");
         assert!(advice("dn1", "in use", &VolumeStatus { failed: None, free_bytes: 1, ..volume }).is_empty());
     }
 

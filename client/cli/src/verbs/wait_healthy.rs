@@ -5,16 +5,16 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
-use crate::units;
+use crate::units::{self, TypedDuration};
 use crate::verbs::status::{NodeNames, Settling, ask, left_to_do};
 
 /// Wait until every chunk is fully replicated and all nodes are in sync
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs wait-healthy --timeout 60 && echo 'safe to stop the next node'")]
 pub struct Args {
-    /// Timeout in seconds; exit with code 5 if it expires
-    #[arg(long, value_name = "S", default_value_t = 60)]
-    timeout: u64,
+    /// Timeout in seconds, or with a unit such as 5m; exit with code 5 if it expires
+    #[arg(long, value_name = "TIME", default_value = "60", value_parser = units::parse_seconds)]
+    timeout: TypedDuration,
 }
 
 const POLL: Duration = Duration::from_millis(200);
@@ -24,14 +24,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let names = NodeNames::new(&config);
     let start = Instant::now();
-    let deadline = Duration::from_secs(args.timeout);
+    let deadline = context.out.checked(&args.timeout);
     let mut settling = Settling::new(start);
     let mut told = Vec::new();
     let mut told_at = Instant::now();
     loop {
         let left = match ask(&dfs).await {
             Ok(status) => left_to_do(&status, &names, settling.observe(&status, Instant::now())),
-            Err(failure) if failure.exit == Exit::Temporary => vec![failure.message().to_owned()],
+            Err(failure) if failure.exit == Exit::Temporary => vec!["a namenode to respond".to_owned()],
             Err(failure) => return Err(failure),
         };
         let waited = start.elapsed();
@@ -41,11 +41,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         if waited >= deadline {
             answer(context, false, waited, &left)?;
-            let failure = Failure::temporary(format!("not healthy after {} s", args.timeout));
+            let failure = Failure::temporary(format!("not healthy after {} s", deadline.as_secs_f64()));
             let failure = left.iter().fold(failure, |failure, what| failure.cause(format!("waiting for {what}")));
-            return Err(failure.hint("dfs status"));
+            return Err(failure.hint("`dfs status` shows the problems and their remedies"));
         }
-        // Everybody has to be heard once: nothing to tell about in the first second.
+        // Every node must send one heartbeat first, so the first second is not reported.
         if left != told && told_at.elapsed() > Duration::from_secs(1) {
             context.out.note(format!("waiting for {}", left.join("; ")));
             told = left;

@@ -7,7 +7,8 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Exit, Result};
-use crate::output::Tone;
+use crate::output::{Output, Tone};
+use crate::text::{self, plural};
 use crate::units;
 use crate::verbs::status::{NodeNames, Settling, ask, left_to_do, repair_object};
 
@@ -23,7 +24,7 @@ pub struct Args {
 }
 
 const INTERVAL: Duration = Duration::from_secs(1);
-const BAR_WIDTH: u64 = 24;
+const BAR_WIDTH: u64 = 12;
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
@@ -33,6 +34,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut settling = Settling::new(start);
     let mut pace = Pace::default();
     let mut ticks = tokio::time::interval(INTERVAL);
+    let mut shown = String::new();
     loop {
         ticks.tick().await;
         let status = match ask(&dfs).await {
@@ -57,7 +59,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 "rate_bytes_per_s": rate,
             }))?;
         } else {
-            context.out.line(line(context, &status, &left, rate, start.elapsed()))?;
+            print(&context.out, &status, left.is_empty(), rate, start.elapsed())?;
+            // Printed when more than its numbers change.
+            let situation = situation(&status, &left, &names);
+            let gist = format!("{} {}", live(&status), situation.replace(|c: char| c.is_ascii_digit(), ""));
+            if gist != shown {
+                context.out.line(text::wrap("     ", &text::escape(&situation), context.out.columns()))?;
+                shown = gist;
+            }
             context.out.flush()?;
         }
         if args.until_healthy && left.is_empty() {
@@ -66,48 +75,62 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
 }
 
-fn line(context: &Context, status: &Status, left: &[String], rate: u64, elapsed: Duration) -> String {
-    let chunks = &status.chunks;
-    let sealed = chunks.total - chunks.open.min(chunks.total);
-    let tone = match (chunks.missing, chunks.under_replicated) {
-        (0, 0) => Tone::Good,
-        (0, _) => Tone::Warn,
-        _ => Tone::Bad,
-    };
-    let bar = if context.out.stdout_is_terminal {
-        format!("{} ", context.out.paint(tone, &bar(chunks)))
-    } else {
-        String::new()
-    };
-    let mut line = format!(
-        "{:>6.1} s  {bar}{}/{sealed} chunks whole  {} nodes  {} copying  {} queued",
-        elapsed.as_secs_f64(),
-        chunks.healthy + chunks.over_replicated.min(sealed.saturating_sub(chunks.healthy)),
-        live(status),
-        status.repair.copying.len(),
-        status.repair.queued,
-    );
-    if chunks.missing > 0 {
-        line.push_str(&format!("  {} missing", chunks.missing));
+/// The progress in numbers, which fits into 80 columns.
+fn line(status: &Status, rate: u64, elapsed: Duration, bar: &str) -> String {
+    let (chunks, repair) = (&status.chunks, &status.repair);
+    let (done, sealed) = replicated(chunks, repair.queued + repair.copying.len() as u64);
+    let mut line = format!("{:>3}s {bar}{done}/{sealed} replicated", elapsed.as_secs());
+    for (number, what) in
+        [(chunks.missing, "missing"), (repair.copying.len() as u64, "copying"), (repair.queued, "queued")]
+    {
+        if number > 0 {
+            line.push_str(&format!(", {number} {what}"));
+        }
     }
     if rate > 0 {
-        line.push_str(&format!("  {}/s", units::human(rate)));
-    }
-    if let Some((reason, waiting)) = status.repair.waits.first() {
-        line.push_str(&format!("  {waiting} wait: {reason}"));
-    } else if let Some(first) = left.first().filter(|_| elapsed >= INTERVAL * 2) {
-        line.push_str(&format!("  waiting for {first}"));
+        line.push_str(&format!(", {}/s", units::human(rate)));
     }
     line
 }
 
-/// Full copies as `#`, those that lack some as `-`.
-fn bar(chunks: &ChunkHealth) -> String {
-    let sealed = (chunks.total - chunks.open.min(chunks.total)).max(1);
-    let short = chunks.under_replicated + chunks.missing;
-    // One chunk short must show, however many there are.
-    let gap = if short == 0 { 0 } else { (short * BAR_WIDTH / sealed).clamp(1, BAR_WIDTH) };
-    format!("[{}{}]", "#".repeat((BAR_WIDTH - gap) as usize), "-".repeat(gap as usize))
+/// The sealed chunks that need no repair, and all sealed chunks. The leader counts chunks only every few seconds, so
+/// its repair queue may know of more chunks to repair than the counts do.
+fn replicated(chunks: &ChunkHealth, in_repair: u64) -> (u64, u64) {
+    let sealed = chunks.total.saturating_sub(chunks.open);
+    (sealed.saturating_sub((chunks.under_replicated + chunks.missing).max(in_repair)), sealed)
+}
+
+/// Replicated chunks as `#`, the others as `-`. The bar is full only if nothing is left to wait for.
+fn bar((done, sealed): (u64, u64), finished: bool) -> String {
+    let filled = if finished { BAR_WIDTH } else { (done * BAR_WIDTH / sealed.max(1)).min(BAR_WIDTH - 1) };
+    format!("[{}{}]", "#".repeat(filled as usize), "-".repeat((BAR_WIDTH - filled) as usize))
+}
+
+fn print(out: &Output, status: &Status, finished: bool, rate: u64, elapsed: Duration) -> Result {
+    if status.leader != Some(status.from) {
+        return out.line(format!("{:>3}s no leader", elapsed.as_secs()));
+    }
+    let tone = match (status.chunks.missing, finished) {
+        (1.., _) => Tone::Bad,
+        (0, false) => Tone::Warn,
+        (0, true) => Tone::Good,
+    };
+    let counts = replicated(&status.chunks, status.repair.queued + status.repair.copying.len() as u64);
+    let bar = if out.stdout_is_terminal { out.paint(tone, &bar(counts, finished)) + " " } else { String::new() };
+    out.line(text::wrap("", &line(status, rate, elapsed, &bar), out.columns()))
+}
+
+/// How many datanodes are live, and what holds up the repair.
+fn situation(status: &Status, left: &[String], names: &NodeNames) -> String {
+    let live = format!("{}/{} datanodes live", live(status), status.datanodes.len());
+    match (status.repair.waits.first(), left.first()) {
+        (_, Some(first)) if status.leader != Some(status.from) => format!("waiting for {first}"),
+        (Some((reason, chunks)), _) => {
+            format!("{live}; {} waiting: {}", plural(*chunks, "chunk"), names.in_text(reason))
+        }
+        (None, Some(first)) => format!("{live}; waiting for {first}"),
+        (None, None) => format!("{live}; nothing is left to repair"),
+    }
 }
 
 fn live(status: &Status) -> usize {
@@ -138,13 +161,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_single_short_chunk_shows_in_the_bar() {
-        let chunks = ChunkHealth { total: 10_000, under_replicated: 1, ..ChunkHealth::default() };
-        assert!(bar(&chunks).ends_with("#-]"));
-        assert_eq!(
-            bar(&ChunkHealth { total: 4, under_replicated: 4, ..ChunkHealth::default() }),
-            format!("[{}]", "-".repeat(24))
-        );
-        assert_eq!(bar(&ChunkHealth::default()), format!("[{}]", "#".repeat(24)));
+    fn the_bar_is_full_only_when_nothing_is_left() {
+        let chunks = |total, under_replicated| ChunkHealth { total, under_replicated, ..ChunkHealth::default() };
+        assert_eq!(replicated(&chunks(91, 0), 70), (21, 91), "the queue is ahead of the counts");
+        assert_eq!(bar(replicated(&chunks(10_000, 1), 0), false), "[###########-]");
+        assert_eq!(bar(replicated(&chunks(4, 0), 0), false), "[###########-]");
+        assert_eq!(bar(replicated(&chunks(4, 2), 1), false), "[######------]");
+        assert_eq!(bar(replicated(&chunks(4, 4), 9), false), "[------------]");
+        assert_eq!(bar(replicated(&chunks(0, 0), 0), true), "[############]");
     }
 }

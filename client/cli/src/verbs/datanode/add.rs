@@ -30,19 +30,19 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let start = Instant::now();
     let layout = Layout::of(None, &context.global.cluster)?;
     if !layout.up_toml().exists() || !layout.exists() {
-        return Err(Failure::usage("this cluster was not made by `dfs up`, so no datanode can be made for it here")
-            .hint("for another machine: dfs cluster add MACHINE"));
+        return Err(Failure::usage("this command works only on a cluster created by `dfs up`")
+            .hint("to add a machine, run `dfs cluster add MACHINE`"));
     }
     let _lock = layout.lock_folder()?;
     let mut settings = Settings::load(&layout)?;
     let mut config = load_config(&layout.cluster_toml())?;
     let next = Member { kind: Kind::Datanode, index: config.datanodes.len() + 1 };
-    let named = |member: &Member| args.name.as_ref().is_some_and(|name| *name == member.name());
+    let named = |member: &Member| args.name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(&member.name()));
     let member = scaffold::members(&config, Kind::Datanode).into_iter().find(named).unwrap_or(next);
     if args.name.is_some() && !named(&member) {
-        return Err(Failure::usage(format!("the next datanode here is {}", member.name()))
-            .cause("names go with numbers, and a number is never used again")
-            .hint(format!("dfs datanode add {}", member.name())));
+        return Err(Failure::usage(format!("the next datanode must be named {}", member.name()))
+            .cause("names follow node IDs, and an ID is never reused")
+            .hint(format!("run `dfs datanode add {}`", member.name())));
     }
     if member.index == next.index {
         scaffold::add_datanodes(&layout, &mut settings, &mut config, next.index)?;
@@ -55,8 +55,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let elapsed_ms = start.elapsed().as_millis() as u64;
         return context.out.object(json!({"node": member.id(), "name": name, "elapsed_ms": elapsed_ms}));
     }
-    context.out.line(format!("{name} serves, after {}", units::duration(start.elapsed())))?;
-    context.out.note("fuller datanodes give it their share: dfs balance");
+    context.out.line(format!("{name} is live ({})", units::duration(start.elapsed())))?;
+    context.out.note("the balancer moves chunks to it; `dfs balance` shows the progress");
     Ok(())
 }
 
@@ -70,8 +70,8 @@ async fn wait_until_live(dfs: &Dfs, node: NodeId) -> Result {
             return Ok(());
         }
         if Instant::now() >= end {
-            return Err(Failure::temporary("the leader has not heard of the new datanode within 30 s")
-                .hint("its log says why; `dfs status` shows the namenodes"));
+            return Err(Failure::temporary("the new datanode did not register with the leader within 30 s")
+                .hint("check the datanode's log, and the namenodes with `dfs status`"));
         }
         tokio::time::sleep(POLL).await;
     }

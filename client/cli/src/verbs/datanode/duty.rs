@@ -1,4 +1,4 @@
-//! Another duty for a datanode: decommission, recommission, maintenance, remove.
+//! Changes a datanode's admin state: decommission, recommission, maintenance, remove.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,15 @@ use serde_json::json;
 use super::list;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
-use crate::units;
+use crate::local::layout::Layout;
+use crate::machines;
+use crate::text::{escape, plural};
+use crate::units::{self, TypedDuration};
 use crate::verbs::status::{self, NodeNames, duty_name};
 
 #[derive(clap::Args, Debug)]
 pub struct Decommission {
-    /// Datanode name or ID
+    /// Datanode name, ID, host name or address
     #[arg(value_name = "NODE")]
     node: String,
     /// Only report what would be moved and what cannot be moved
@@ -31,17 +34,17 @@ pub struct Decommission {
 
 #[derive(clap::Args, Debug)]
 pub struct Maintenance {
-    /// Datanode name or ID
+    /// Datanode name, ID, host name or address
     #[arg(value_name = "NODE")]
     node: String,
-    /// Length of the maintenance window, such as 30m, 2h or 1day; at most 7days
-    #[arg(long = "for", value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
-    time: Duration,
+    /// Length of the maintenance window, such as 30m, 2h or 1 day; at most 7 days
+    #[arg(long = "for", value_name = "DURATION", default_value = "1h")]
+    time: TypedDuration,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct Remove {
-    /// Datanode name or ID
+    /// Datanode name, ID, host name or address
     #[arg(value_name = "NODE")]
     node: String,
     /// Only report what would be lost
@@ -60,9 +63,9 @@ pub async fn decommission(context: &Context, args: Decommission) -> Result {
     let plan = ask.change(change, args.dry_run).await?;
     if !args.cancel && plan.stuck > 0 {
         ask.context.out.warning(format!(
-            "{} chunks want more copies than there are nodes for without {}: they stay on it until there is another \
-             node, or fewer copies are wanted (`dfs setrep`)",
-            units::count(plan.stuck),
+            "too few datanodes would remain for the replicas of {}; {} keeps them until you add a datanode or lower \
+             their replication with `dfs setrep`",
+            plural(plan.stuck, "chunk"),
             ask.name
         ));
     }
@@ -77,19 +80,28 @@ pub async fn recommission(context: &Context, node: &str) -> Result {
 }
 
 pub async fn maintenance(context: &Context, args: Maintenance) -> Result {
-    let for_ms = args.time.as_millis().min(u128::from(u64::MAX)) as u64;
+    let for_ms = context.out.checked(&args.time).as_millis().min(u128::from(u64::MAX)) as u64;
     Ask::new(context, &args.node).await?.change(DutyChange::Maintenance { for_ms }, false).await.map(drop)
 }
 
 pub async fn remove(context: &Context, args: Remove) -> Result {
     let ask = Ask::new(context, &args.node).await?;
     let done = ask.change(DutyChange::Remove, args.dry_run).await;
+    if done.is_ok() && !args.dry_run {
+        let noted = Layout::of(None, &context.global.cluster).and_then(|layout| machines::retire(&layout, ask.node));
+        if let Err(failure) = noted {
+            context.out.warning(format!("the cluster file still has the address of {}: {failure}", ask.name));
+        }
+    }
+    let name = ask.names.argument(ask.node);
     done.map(drop).map_err(|failure| {
         let hint = match failure.wire_kind() {
             Some(dfs_proto::ErrorKind::NotEmpty) => {
-                format!("dfs datanode remove {} --dry-run names the files", ask.name)
+                format!("`dfs datanode remove {name} --dry-run` lists the files that would be lost")
             }
-            Some(dfs_proto::ErrorKind::InvalidArgument) => format!("dfs datanode decommission {} --wait", ask.name),
+            Some(dfs_proto::ErrorKind::InvalidArgument) => {
+                format!("first run `dfs datanode decommission {name} --wait`")
+            }
             _ => return failure,
         };
         failure.hint(hint)
@@ -108,9 +120,15 @@ struct Ask<'a> {
 impl<'a> Ask<'a> {
     async fn new(context: &'a Context, node: &str) -> Result<Ask<'a>> {
         let config = context.config()?;
-        let names = NodeNames::new(&config);
-        let node = names.datanode(node)?;
+        let mut names = NodeNames::new(&config);
         let dfs = Dfs::connect(&config, Options::default()).await?;
+        // The cluster file may not have the datanode, or not its present address.
+        if config.node(node).is_none()
+            && let Ok(status) = status::ask_leader(&dfs).await
+        {
+            names = names.with_datanodes(&status);
+        }
+        let node = names.datanode(node)?;
         Ok(Ask { context, dfs, name: names.of(node), names, node })
     }
 
@@ -127,7 +145,7 @@ impl<'a> Ask<'a> {
             }))?;
         } else {
             for line in lines(&self.name, change, &plan, dry_run) {
-                out.line(line)?;
+                out.say(line)?;
             }
         }
         match (change, dry_run, plan.lost) {
@@ -159,8 +177,8 @@ impl<'a> Ask<'a> {
                         return Ok(());
                     }
                     other => {
-                        return Err(Failure::failed(format!("{} is {} instead", self.name, duty_name(&other)))
-                            .cause("somebody else has changed its duty meanwhile"));
+                        return Err(Failure::failed(format!("{} is now {}", self.name, duty_name(&other)))
+                            .cause("another command changed its admin state"));
                     }
                 }
                 let every = if self.context.out.stderr_is_terminal { POLL } else { TELL_EVERY };
@@ -178,46 +196,48 @@ impl<'a> Ask<'a> {
 fn progress(node: &DatanodeStatus, status: &Status, names: &NodeNames) -> String {
     let line = list::drain_line(node, names, list::now());
     let waits = status.repair.waits.first().filter(|_| status.repair.copying.is_empty());
-    let why = waits.map(|(reason, chunks)| format!("; {chunks} wait: {reason}")).unwrap_or_default();
+    let why = waits
+        .map(|(reason, chunks)| format!("; {} waiting: {}", plural(*chunks, "chunk"), names.in_text(reason)))
+        .unwrap_or_default();
     format!("{}{why}", line.unwrap_or_default())
 }
 
 fn lines(name: &str, change: DutyChange, plan: &DutyPlan, dry_run: bool) -> Vec<String> {
     let mut lines = match plan.before == plan.after {
-        true => vec![format!("{name} is {} already", duty_name(&plan.after))],
+        true => vec![format!("{name} is unchanged: {}", duty_name(&plan.after))],
         false => vec![format!("{name}: {} -> {}", duty_name(&plan.before), duty_name(&plan.after))],
     };
     let size = units::human(plan.bytes);
-    let chunks = units::count(plan.chunks);
+    let chunks = plural(plan.chunks, "chunk");
     match change {
         DutyChange::Decommission => {
             let room = units::human(plan.room_bytes);
-            lines.push(format!("  {chunks} chunks ({size}) to other nodes, which have {room} free"));
+            lines.push(format!("  {chunks} ({size}) to move; the other datanodes have {room} free"));
             if plan.open > 0 {
-                lines.push(format!("  {} of them are being written: their writers move on", plan.open));
+                lines.push(format!("  {} open for writing; the writers will switch to new chunks", plan.open));
             }
             if plan.bytes > plan.room_bytes {
-                lines.push("  the other nodes have too little room".to_owned());
+                lines.push("  the other datanodes do not have enough free space".to_owned());
             }
             if dry_run && plan.stuck > 0 {
-                lines.push(format!("  {} want more copies than there would be nodes", units::count(plan.stuck)));
+                lines.push(format!("  too few datanodes would remain for {}", plural(plan.stuck, "chunk")));
             }
         }
         DutyChange::Remove => {
-            lines.push(format!("  {chunks} chunks ({size}) are counted on it"));
+            lines.push(format!("  it holds {chunks} ({size})"));
             lines.push(match plan.lost {
                 0 => "  nothing would be lost".to_owned(),
-                lost => format!("  {} chunks would be LOST, no other node has a good copy:", units::count(lost)),
+                lost => format!("  {} would be LOST; no other datanode has a good replica:", plural(lost, "chunk")),
             });
-            lines.extend(plan.lost_files.iter().map(|path| format!("    {path}")));
+            lines.extend(plan.lost_files.iter().map(|path| format!("    {}", escape(path))));
             if plan.one_copy > 0 {
-                lines.push(format!("  {} would have one copy until repaired", units::count(plan.one_copy)));
+                lines.push(format!("  {} would have only one replica until repaired", plural(plan.one_copy, "chunk")));
             }
         }
         DutyChange::Maintenance { .. } => {
             if let Duty::Maintenance { until } = plan.after {
                 lines.push(format!(
-                    "  until {}; chunks with one copy left are repaired all the same",
+                    "  until {}; chunks with only one replica are still repaired",
                     units::local_time(until)
                 ));
             }
@@ -267,10 +287,10 @@ mod tests {
             one_copy: 0,
         };
         let text = lines("dn1", DutyChange::Remove, &plan, true).join("\n");
-        assert!(text.contains("1 chunks would be LOST") && text.contains("/precious"), "{text}");
+        assert!(text.contains("1 chunk would be LOST") && text.contains("/precious"), "{text}");
         assert!(text.ends_with("nothing was changed"));
         let text = lines("dn1", DutyChange::Decommission, &plan, true).join("\n");
-        assert!(text.contains("3 chunks (300 B) to other nodes") && text.contains("2 want more copies"), "{text}");
+        assert!(text.contains("3 chunks (300 B) to move") && text.contains("remain for 2 chunks"), "{text}");
         assert!(text.lines().all(|line| line.len() <= 80), "{text}");
     }
 }

@@ -10,6 +10,8 @@ use serde_json::json;
 use super::duty::eta;
 use crate::context::Context;
 use crate::error::Result;
+use crate::table::Table;
+use crate::text::plural;
 use crate::units;
 use crate::verbs::status::{self, NodeNames, datanode_object, duty_name, liveness_name};
 
@@ -24,15 +26,15 @@ pub async fn run(context: &Context) -> Result {
             status.removed.iter().map(|node| json!({"node": node, "name": names.of(*node)})).collect();
         return context.out.object(json!({"datanodes": nodes, "removed": removed}));
     }
-    lines(&status, &names, now()).into_iter().try_for_each(|line| context.out.line(line))
+    context.out.table(&table(&status, &names, now()))?;
+    notes(&status, &names, now()).into_iter().try_for_each(|note| context.out.say(note))
 }
 
-fn lines(status: &Status, names: &NodeNames, now: Timestamp) -> Vec<String> {
-    // Without racks there is nothing to tell.
-    let in_racks = status.datanodes.iter().any(|node| !node.rack.is_empty());
-    let with_rack =
-        |row: String, rack: &str| if in_racks { format!("{row:70} {rack}").trim_end().to_owned() } else { row };
-    let mut lines = vec![with_rack(row(["NODE", "STATE", "DUTY", "REPLICAS", "USED", "FREE", "CHECKED"]), "RACK")];
+fn table(status: &Status, names: &NodeNames, now: Timestamp) -> Table {
+    // The rack column is shown only if there are racks.
+    let columns = 7 + usize::from(status.datanodes.iter().any(|node| !node.rack.is_empty()));
+    let header = ["NODE", "STATE", "ADMIN", "REPLICAS", "USED", "FREE", "VERIFIED", "RACK"];
+    let mut table = Table::new(&header[..columns]).right(3..6);
     for node in &status.datanodes {
         let good = || node.volumes.iter().filter(|volume| volume.failed.is_none());
         let total: u64 = good().map(|volume| volume.total_bytes).sum();
@@ -40,7 +42,7 @@ fn lines(status: &Status, names: &NodeNames, now: Timestamp) -> Vec<String> {
         let checked = node.scrub.filter(|scrub| scrub.chunks > 0).map_or("-".to_owned(), |scrub| {
             units::duration(Duration::from_secs((now.secs.max(0) as u64).saturating_sub(scrub.oldest_s)))
         });
-        let row = row([
+        let row: [&str; 8] = [
             &names.of(node.node),
             liveness_name(node.liveness),
             duty_name(&node.duty),
@@ -48,10 +50,15 @@ fn lines(status: &Status, names: &NodeNames, now: Timestamp) -> Vec<String> {
             &units::human(total.saturating_sub(free)),
             &units::human(free),
             &checked,
-        ]);
-        lines.push(with_rack(row, &node.rack));
+            &node.rack,
+        ];
+        table.row(&row[..columns]);
     }
-    lines.extend(status.datanodes.iter().filter_map(|node| drain_line(node, names, now)));
+    table
+}
+
+fn notes(status: &Status, names: &NodeNames, now: Timestamp) -> Vec<String> {
+    let mut lines: Vec<_> = status.datanodes.iter().filter_map(|node| drain_line(node, names, now)).collect();
     if !status.removed.is_empty() {
         let removed: Vec<String> = status.removed.iter().map(|node: &NodeId| names.of(*node)).collect();
         lines.push(format!("removed: {}", removed.join(", ")));
@@ -59,16 +66,13 @@ fn lines(status: &Status, names: &NodeNames, now: Timestamp) -> Vec<String> {
     lines
 }
 
-fn row(columns: [&str; 7]) -> String {
-    let [node, state, duty, replicas, used, free, checked] = columns;
-    format!("{node:8} {state:8} {duty:16} {replicas:>9} {used:>9} {free:>9}  {checked}").trim_end().to_owned()
-}
-
 /// How far a node is that is to leave, or until when it may be away.
 pub fn drain_line(node: &DatanodeStatus, names: &NodeNames, now: Timestamp) -> Option<String> {
     let name = names.of(node.node);
     let (since, chunks, bytes) = match node.duty {
-        Duty::Maintenance { until } => return Some(format!("{name}: may be away until {}", units::local_time(until))),
+        Duty::Maintenance { until } => {
+            return Some(format!("{name}: in maintenance until {}", units::local_time(until)));
+        }
         Duty::Decommissioning { since, chunks, bytes } | Duty::Removing { since, chunks, bytes } => {
             (since, chunks, bytes)
         }
@@ -82,9 +86,9 @@ pub fn drain_line(node: &DatanodeStatus, names: &NodeNames, now: Timestamp) -> O
     };
     let open = if left.open > 0 { format!(", {} being written", left.open) } else { String::new() };
     Some(format!(
-        "{name}: {} of {} chunks left, {}{open}{rest}",
+        "{name}: {} of {} left, {}{open}{rest}",
         units::count(left.chunks),
-        units::count(chunks.max(left.chunks)),
+        plural(chunks.max(left.chunks), "chunk"),
         units::human(left.bytes)
     ))
 }

@@ -106,7 +106,7 @@ fn mount(call: &Call) -> Result<Vec<String>> {
     // Nobody keeps a mount table of its own any more, which is what -n is about.
     call.require_known("sfnvrw")?;
     let [source, dir] = call.operands.as_slice() else {
-        return Err(Failure::usage("mount.dfs SOURCE DIR [-sfnvrw] [-o OPTIONS]"));
+        return Err(Failure::usage("usage: mount.dfs SOURCE DIR [-sfnvrw] [-o OPTIONS]"));
     };
     // First, so that what the user said of it counts. mount(8) passes on `nosuid` and `nodev` only: what it does not
     // name is on, as for every other type.
@@ -130,7 +130,7 @@ fn umount(call: &Call) -> Result<Vec<String>> {
     // What cannot be unmounted stays as it is, where -r would have it read-only: there may be bytes left to store.
     call.require_known("flnrv")?;
     let [dir] = call.operands.as_slice() else {
-        return Err(Failure::usage("umount.fuse.dfs DIR [-flnrv]"));
+        return Err(Failure::usage("usage: umount.fuse.dfs DIR [-flnrv]"));
     };
     // By force is lazily as well.
     let how = if call.has('f') { Some("--force") } else { call.has('l').then_some("--lazy") };

@@ -10,6 +10,7 @@ use rustix::mount::MountFlags;
 
 use super::wait::Wait;
 use crate::error::{Failure, Result};
+use crate::units;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct MountWishes {
@@ -88,7 +89,7 @@ const REMOUNT: [(&str, &str, MountFlags); 4] = [
 const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, dirsync, \
     root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
     suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, remount, \
-    and those of fstab that are for others";
+    and the generic fstab options";
 
 impl MountWishes {
     /// Of several that contradict each other the last one counts, as everywhere.
@@ -147,13 +148,17 @@ impl MountWishes {
             ("slow", Some(time)) => self.slow = Some(deadline(option, time)?),
             ("deadline_ms", Some(number)) => self.deadline = Some(Duration::from_millis(parse(option, number)?.max(1))),
             ("uid" | "gid", Some(_)) => {
-                return Err(Failure::usage(format!("-o {option} is not known"))
-                    .hint("to act as one user whoever asks: all_squash,anonuid=N,anongid=N"));
+                return Err(Failure::usage(format!("unknown mount option `{option}`"))
+                    .hint("to map all users to one, use `-o all_squash,anonuid=N,anongid=N`"));
             }
             ("sloppy", None) => {}
             (name, None) if IGNORED.contains(&name) => {}
             (name, _) if name.starts_with("x-") || name == "comment" => {}
-            _ => return Err(Failure::usage(format!("-o {option} is not known")).hint(format!("known are {KNOWN}"))),
+            _ => {
+                return Err(
+                    Failure::usage(format!("unknown mount option `{option}`")).hint(format!("the options are {KNOWN}"))
+                );
+            }
         }
         Ok(())
     }
@@ -236,7 +241,7 @@ const NOBODY: u32 = 65534;
 fn subdir(dir: &str) -> Result<PathBuf> {
     let path = Path::new("/").join(dir);
     if path.components().any(|component| component == std::path::Component::ParentDir) {
-        return Err(Failure::usage(format!("-o subdir={dir}: a path without `..` is needed")));
+        return Err(Failure::usage(format!("-o subdir={dir}: the path must not contain `..`")));
     }
     Ok(path)
 }
@@ -244,16 +249,16 @@ fn subdir(dir: &str) -> Result<PathBuf> {
 /// Seconds, or with a unit: `90`, `1m 30s`, `500ms`.
 fn deadline(option: &str, time: &str) -> Result<Duration> {
     let name = option.split('=').next().unwrap_or(option);
-    let seconds = time.parse().ok().map(Duration::from_secs);
-    let time = seconds.or_else(|| humantime::parse_duration(time).ok()).filter(|time| !time.is_zero());
-    time.ok_or_else(|| Failure::usage(format!("-o {option} is not a time")).hint(format!("for example {name}=30s")))
+    let invalid = |cause| Failure::usage(format!("-o {option}: {cause}")).hint(format!("for example {name}=30s"));
+    let time = units::parse_seconds(time).map_err(invalid)?.time;
+    if time.is_zero() { Err(invalid("the time must be above zero".to_owned())) } else { Ok(time) }
 }
 
 /// Minutes, as in nfs(5), or a time with a unit.
 fn retry(option: &str, time: &str) -> Result<Duration> {
-    let minutes = time.parse::<u32>().ok().map(|minutes| Duration::from_secs(u64::from(minutes) * 60));
-    minutes.or_else(|| humantime::parse_duration(time).ok()).ok_or_else(|| {
-        Failure::usage(format!("-o {option} is not a time")).hint("for example retry=5 (minutes) or retry=90s")
+    let minutes = time.parse::<u32>().map(|minutes| Duration::from_secs(u64::from(minutes) * 60));
+    minutes.or_else(|_| units::parse_duration(time)).map_err(|cause| {
+        Failure::usage(format!("-o {option}: {cause}")).hint("for example retry=5 (minutes) or retry=90s")
     })
 }
 

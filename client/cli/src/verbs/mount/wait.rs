@@ -12,7 +12,7 @@ const BACKGROUND_RETRY: Duration = Duration::from_secs(10_000 * 60);
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
-const NO_ANSWER: &str = "the cluster does not answer";
+const NO_ANSWER: &str = "the cluster is not responding";
 
 /// How long a mount waits for its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -12,6 +12,8 @@ use crate::context::{Context, load_config};
 use crate::error::{Failure, Result};
 use crate::local::layout::Layout;
 use crate::local::namenodes;
+use crate::node_names::{self, NodeNames};
+use crate::table::Table;
 use crate::units;
 
 /// The namenode that is to come. Without addresses it is made and started on this machine, in the folder of `dfs up`.
@@ -33,30 +35,28 @@ pub async fn list(context: &Context) -> Result {
 
 pub async fn add(context: &Context, name: Option<String>, newcomer: Newcomer) -> Result {
     let change = Change::begin(context).await?;
-    let voter = |member: &&GroupMember| member.role == MemberRole::Voter && Some(&member.name) == name.as_ref();
+    let voter = |member: &&GroupMember| {
+        member.role == MemberRole::Voter && name.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(&member.name))
+    };
     if newcomer.addrs.is_empty()
         && let Some(member) = change.group.members.iter().find(voter)
     {
         // An earlier attempt came so far, and was not told; or there was nothing to do.
         let (node, start) = (member.node, Instant::now());
-        let said = format!("{} is a namenode of the group", change.name(node));
+        let said = format!("{} is a member of the Raft group", change.name(node));
         return change.conclude(context, [node], Ok(()), said, start).await;
     }
     let new = change.newcomer(context, name, newcomer)?;
     let name = new.name.clone();
-    change.finish(context, GroupRequest::Add(new), None, format!("{name} is a namenode of the group")).await
+    change.finish(context, GroupRequest::Add(new), None, format!("{name} is a member of the Raft group")).await
 }
 
 pub async fn remove(context: &Context, name: &str) -> Result {
     let change = Change::begin(context).await?;
     let node = change.find(name)?;
+    let name = change.name(node);
     change
-        .finish(
-            context,
-            GroupRequest::Remove { node },
-            Some(node),
-            format!("{name} is no namenode of the group any more"),
-        )
+        .finish(context, GroupRequest::Remove { node }, Some(node), format!("{name} was removed from the Raft group"))
         .await
 }
 
@@ -64,7 +64,7 @@ pub async fn replace(context: &Context, old: &str, new: Option<String>, newcomer
     let change = Change::begin(context).await?;
     let node = change.find(old)?;
     let new = change.newcomer(context, new, newcomer)?;
-    let said = format!("{} has taken the place of {old}", new.name);
+    let said = format!("{} replaced {}", new.name, change.name(node));
     change.finish(context, GroupRequest::Replace { old: node, new }, Some(node), said).await
 }
 
@@ -76,14 +76,14 @@ pub async fn transfer_leader(context: &Context, to: Option<&str>) -> Result {
     };
     let start = Instant::now();
     let GroupReply::Leads(leader) = change.dfs.change_group(GroupRequest::HandOver { to }).await? else {
-        return Err(Failure::failed("the namenodes answered with something else"));
+        return Err(Failure::failed("unexpected reply from the namenodes"));
     };
     let name = change.name(leader);
     if context.out.json {
         let elapsed_ms = start.elapsed().as_millis() as u64;
         return context.out.object(json!({"leader": leader, "leader_name": name, "elapsed_ms": elapsed_ms}));
     }
-    context.out.line(format!("{name} leads, after {}", units::duration(start.elapsed())))
+    context.out.line(format!("{name} is the leader ({})", units::duration(start.elapsed())))
 }
 
 /// The voter that has most of the log; the first of these.
@@ -92,7 +92,7 @@ fn best_follower(group: &GroupStatus) -> Result<NodeId> {
     let able = followers.filter(|member| member.role == MemberRole::Voter && member.reachable);
     let best = able.max_by_key(|member| (member.matched_index, std::cmp::Reverse(member.node)));
     best.map(|member| member.node).ok_or_else(|| {
-        Failure::failed("there is no other namenode that could lead").hint("dfs namenode list shows who is there")
+        Failure::failed("no other namenode can become the leader").hint("`dfs namenode list` shows the members")
     })
 }
 
@@ -119,9 +119,9 @@ impl Change {
         let dfs = Dfs::connect(&config, Options::default()).await?;
         let group = dfs.group_members().await?;
         if group.leader.is_none() {
-            return Err(Failure::temporary("the namenodes have no leader, and only a leader changes the group")
-                .hint("a majority of them must be up; `dfs status` shows which are")
-                .hint("if it is lost for good: dfs namenode recover --help"));
+            return Err(Failure::temporary("there is no leader, so the membership cannot be changed")
+                .cause("a majority of the namenodes must be running; `dfs status` shows which are")
+                .hint("if the majority is permanently lost, see `dfs namenode recover --help`"));
         }
         Ok(Change { dfs, group, local })
     }
@@ -140,48 +140,47 @@ impl Change {
                 Ok(group) if group.leader == Some(group.from) => return Ok(group),
                 Err(error) if Instant::now() >= end => return Err(error.into()),
                 Ok(_) if Instant::now() >= end => {
-                    return Err(Failure::temporary("no leader says who the namenodes are by now")
-                        .hint("once a majority of them is up the same command takes the change up again"));
+                    return Err(Failure::temporary("no leader has confirmed the new membership")
+                        .hint("when a majority of the namenodes is running, repeat the command to resume the change"));
                 }
                 Ok(_) | Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }
     }
 
-    /// By name or by number.
+    /// By name, ID, host name or address.
     fn find(&self, name: &str) -> Result<NodeId> {
         let number = name.parse().ok().map(NodeId);
-        let is = |member: &&GroupMember| member.name == name || Some(member.node) == number;
-        let found = self.group.members.iter().find(is).map(|member| member.node);
+        let members = self.group.members.iter().map(|member| (member.node, member.name.clone(), Some(member.addr)));
+        let found = node_names::find(name, &members.collect::<Vec<_>>())?;
         // What an earlier attempt has removed half way is finished by its number.
         let used = number.filter(|node| self.group.used.contains(node));
         found.or(used).ok_or_else(|| {
             let names: Vec<_> = self.group.members.iter().map(|member| self.name(member.node)).collect();
-            Failure::of(dfs_proto::ErrorKind::NotFound, format!("the group has no namenode {name}"))
-                .hint(format!("its members are {}", names.join(", ")))
+            Failure::of(dfs_proto::ErrorKind::NotFound, format!("there is no namenode `{name}`"))
+                .hint(format!("the namenodes are {}", names.join(", ")))
         })
     }
 
     fn newcomer(&self, context: &Context, name: Option<String>, newcomer: Newcomer) -> Result<NamenodeAddr> {
         if let (&[addr, raft_addr], Some(id)) = (&newcomer.addrs[..], newcomer.id) {
-            let name = name.ok_or_else(|| Failure::usage("a namenode that runs elsewhere needs a name"))?;
+            let name = name.ok_or_else(|| Failure::usage("give the new namenode's name before its addresses"))?;
             return Ok(NamenodeAddr { node: NodeId(id), name, addr, raft_addr });
         }
         let Some((layout, _)) = &self.local else {
-            return Err(Failure::usage(
-                "this cluster was not made by `dfs up`, so no namenode can be made for it here",
-            )
-            .hint("for another machine: dfs cluster add --namenode MACHINE"));
+            return Err(Failure::usage("a namenode can be created here only for a cluster of `dfs up`")
+                .hint("to prepare a machine, run `dfs cluster add --namenode MACHINE`"));
         };
         let config = load_config(&layout.cluster_toml())?;
         let expected = format!("nn{}", namenodes::next_id(&self.group));
         let is_half = |member: &GroupMember| member.role != MemberRole::Voter;
-        let half_added =
-            |name: &String| self.group.members.iter().any(|member| member.name == *name && is_half(member));
-        if let Some(name) = name.filter(|name| *name != expected && !half_added(name)) {
-            return Err(Failure::usage(format!("the next namenode here is {expected}, not {name}"))
-                .cause("names go with numbers, and a number is never used again")
-                .hint(format!("dfs namenode add {expected}")));
+        let half_added = |name: &String| {
+            self.group.members.iter().any(|member| member.name.eq_ignore_ascii_case(name) && is_half(member))
+        };
+        if let Some(name) = name.filter(|name| !name.eq_ignore_ascii_case(&expected) && !half_added(name)) {
+            return Err(Failure::usage(format!("the next namenode must be named {expected}, not {name}"))
+                .cause("names follow node IDs, and an ID is never reused")
+                .hint(format!("omit the name, or use {expected}")));
         }
         namenodes::start_new(layout, &config, &self.group, context.global.log.as_deref())
     }
@@ -216,21 +215,22 @@ impl Change {
             // It is done, whether or not it can be noted.
             if let Err(failure) = note_members(context, &group) {
                 let file = context.global.cluster.display();
-                context.out.warning(format!("{file} names the namenodes as they were: {}", failure.message()));
+                context.out.warning(format!("{file} still lists the old namenodes: {}", failure.message()));
             }
             context
                 .out
-                .note("files on other machines still name the namenodes as they were, of which one must be left");
+                .note("configuration files on other machines still list the old namenodes; they work as long as one of those remains");
         }
         if context.out.json {
             return context.out.object(object(&group));
         }
-        context.out.line(format!("{said}, after {}", units::duration(start.elapsed())))?;
+        context.out.say(format!("{said} ({})", units::duration(start.elapsed())))?;
         let voters = group.members.iter().filter(|member| member.role == MemberRole::Voter).count();
         if voters.is_multiple_of(2) {
-            context
-                .out
-                .warning(format!("{voters} namenodes survive no more losses than {}: add or remove one", voters - 1));
+            context.out.warning(format!(
+                "{voters} namenodes tolerate no more failures than {}: add or remove one",
+                voters - 1
+            ));
         }
         Ok(())
     }
@@ -247,9 +247,11 @@ fn note_members(context: &Context, group: &GroupStatus) -> Result {
 /// What to do about a refused change.
 fn explained(error: dfs_client::Error) -> Failure {
     let hint = match error.kind {
-        dfs_proto::ErrorKind::InvalidArgument => Some("dfs namenode list shows who is there and who answers"),
+        dfs_proto::ErrorKind::InvalidArgument => {
+            Some("`dfs namenode list` shows the members and whether they are reachable")
+        }
         dfs_proto::ErrorKind::Timeout | dfs_proto::ErrorKind::Unavailable => {
-            Some("the same command takes the change up again")
+            Some("repeat the command to resume the change")
         }
         _ => None,
     };
@@ -264,19 +266,22 @@ fn print(context: &Context, group: &GroupStatus) -> Result {
     if context.out.json {
         return context.out.object(object(group));
     }
+    let mut table = Table::default();
     for member in &group.members {
         let name = if member.name.is_empty() { format!("node {}", member.node) } else { member.name.clone() };
         let state = match (group.leader == Some(member.node), member.reachable) {
-            (true, _) => "leads",
-            (false, true) => "follows",
-            (false, false) => "silent",
+            (true, _) => "leader",
+            (false, true) => "follower",
+            (false, false) => "unreachable",
         };
         let matched = member.matched_index.map_or(String::new(), |index| format!("entry {index}"));
         let addr = member.addr.to_string();
-        context.out.line(format!("{name:8} {:7} {state:8} {addr:22} {matched}", role(member.role)).trim_end())?;
+        table.row([name.as_str(), role(member.role), state, &addr, &matched]);
     }
+    context.out.table(&table)?;
+    let names = NodeNames::default().with_members(Some(group));
     match &group.change {
-        Some(change) => context.out.line(format!("under way: {change}")),
+        Some(change) => context.out.say(format!("in progress: {}", names.in_text(change))),
         None => Ok(()),
     }
 }

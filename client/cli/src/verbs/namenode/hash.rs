@@ -11,6 +11,7 @@ use serde_json::json;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::output::Tone;
+use crate::table::Table;
 
 /// How long namenodes may lag behind the entry. One that is silent is not waited for.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -51,8 +52,8 @@ fn hash_of(node: NodeId, answers: &[GroupStatus], index: Option<u64>) -> Option<
 fn print(context: &Context, group: &GroupStatus, index: Option<u64>, hashes: &[Option<[u8; 32]>]) -> Result {
     let known: BTreeSet<_> = hashes.iter().flatten().collect();
     if known.is_empty() {
-        return Err(Failure::temporary("no namenode has a hash of that entry")
-            .hint("without --index one is checked now; the last 16 are kept"));
+        return Err(Failure::temporary("no namenode has a state hash for that log index")
+            .hint("only the last 16 checks are kept; omit --index to run a new one"));
     }
     let hex = |hash: &[u8; 32]| hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     if context.out.json {
@@ -64,10 +65,12 @@ fn print(context: &Context, group: &GroupStatus, index: Option<u64>, hashes: &[O
             .collect();
         context.out.object(json!({"index": index, "equal": known.len() == 1, "namenodes": namenodes}))?;
     } else {
+        let mut table = Table::default();
         for (member, hash) in group.members.iter().zip(hashes) {
-            let shown = hash.as_ref().map_or("not known".to_owned(), hex);
-            context.out.line(format!("{:8} {shown}", member.name))?;
+            let shown = hash.as_ref().map_or("unknown".to_owned(), hex);
+            table.row([&member.name, &shown]);
         }
+        context.out.table(&table)?;
         let (tone, word) = if known.len() == 1 { (Tone::Good, "equal") } else { (Tone::Bad, "DIFFERENT") };
         let at = index.map_or(String::new(), |index| format!(" at log entry {index}"));
         context.out.line(format!("{}{at}", context.out.paint(tone, word)))?;

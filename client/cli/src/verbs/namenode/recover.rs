@@ -12,19 +12,22 @@ use crate::units;
 pub fn run(context: &Context, path: &Path, others_are_lost: bool) -> Result {
     let config = dfs_namenode::Config::load(path).map_err(|error| role::bad_config(path, &error))?;
     let failed = |error: anyhow::Error| {
-        role::failed(&format!("{} cannot go on alone", config.name), &error)
-            .hint("it must be stopped, and have its disk")
+        role::failed(&format!("cannot recover from {}", config.name), &error)
+            .hint("the namenode must be stopped, and its data directory must be intact")
     };
     let left = dfs_namenode::look(&config).map_err(failed)?;
     let others = left.others.join(", ");
     if !others_are_lost {
-        return Err(Failure::usage(format!("{} would go on alone, and {others} be given up for ever", config.name))
-            .cause(format!(
-                "its log ends at entry {}, of {}; what the others have behind that would be lost",
-                left.last_index,
-                units::local_time(left.applied_at)
-            ))
-            .hint("if they can never be started again: the same with --others-are-lost"));
+        return Err(Failure::usage(format!(
+            "recovery would make {} the only namenode and permanently remove {others}",
+            config.name
+        ))
+        .cause(format!(
+            "its log ends at entry {} ({}); any later changes would be lost",
+            left.last_index,
+            units::local_time(left.applied_at)
+        ))
+        .hint("if the others will never be started again, repeat the command with --others-are-lost"));
     }
     dfs_namenode::recover(&config).map_err(failed)?;
     if context.out.json {
@@ -32,8 +35,9 @@ pub fn run(context: &Context, path: &Path, others_are_lost: bool) -> Result {
             .out
             .object(json!({"name": config.name, "given_up": left.others, "last_index": left.last_index}));
     }
-    context.out.line(format!("{} is a group of its own now; {others} must not be started again", config.name))?;
-    context
-        .out
-        .line(format!("Next:  start {}      dfs fsck      dfs cluster add --namenode MACHINE, twice", config.name))
+    context.out.say(format!("{} is now the only namenode; never start {others} again", config.name))?;
+    context.out.say(format!(
+        "Next: start {}, run `dfs fsck`, then add two namenodes with `dfs cluster add --namenode MACHINE`",
+        config.name
+    ))
 }

@@ -8,7 +8,6 @@ use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name};
 use crate::error::{Failure, Result};
 use crate::path::{DfsPath, parse_name};
 use crate::remote::Remote;
-use crate::units;
 
 /// Something that was removed and is still here.
 #[derive(Clone, PartialEq, Debug)]
@@ -138,18 +137,10 @@ impl Contents {
     }
 }
 
-/// `1 thing is`, `3,020 things are`.
-pub fn things(count: u64) -> String {
-    match count {
-        1 => "1 thing is".into(),
-        count => format!("{} things are", units::count(count)),
-    }
-}
-
 pub fn not_here(path: &DfsPath) -> Failure {
-    Failure::of(ErrorKind::NotFound, "nothing of that name is in the trash")
+    Failure::of(ErrorKind::NotFound, "not found in the trash")
         .at(path)
-        .hint("`dfs trash list DIRECTORY` says what was removed from it, `dfs trash` how long things are kept")
+        .hint("`dfs trash list DIRECTORY` lists removed entries, and `dfs trash` shows the retention period")
 }
 
 #[cfg(test)]

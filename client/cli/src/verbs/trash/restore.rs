@@ -5,12 +5,13 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 use futures::{StreamExt, stream};
 use serde_json::json;
 
-use super::contents::{Contents, Kept, Place, not_here, things};
+use super::contents::{Contents, Kept, Place, not_here};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
+use crate::text::plural;
 use crate::units;
 use crate::verbs::rm;
 
@@ -20,6 +21,7 @@ const TOGETHER_S: i64 = 3600;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
+    /// Original paths of the removed files or directories
     #[arg(required = true)]
     paths: Vec<DfsPath>,
     /// Restore to this path instead; it must not exist
@@ -44,7 +46,7 @@ struct Return<'a> {
 
 pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     if args.to.is_some() && args.paths.len() > 1 {
-        return Err(Failure::usage("--to is for one thing"));
+        return Err(Failure::usage("--to takes only one path to restore"));
     }
     // A mount tells what it has done to directories of its own when somebody looks at them.
     for path in &args.paths {
@@ -78,13 +80,13 @@ async fn restore(
             if earlier > 0 {
                 context
                     .out
-                    .note(format!("{earlier} that were removed earlier stay in the trash: --all brings them, too"));
+                    .note(format!("skipped {} removed earlier; --all restores everything", plural(earlier, "entry")));
             }
             wave
         }
         None => vec![last_name(remote, args, contents, path).await?],
     };
-    let (mut count, mut bytes) = (0, 0);
+    let (mut count, mut bytes) = (0u64, 0);
     while !wave.is_empty() {
         let put_back = |back| async move { back_in_place(remote, &back).await.map(|()| back) };
         let mut under_way = stream::iter(wave).map(put_back).buffer_unordered(rm::PARALLEL);
@@ -106,7 +108,7 @@ async fn restore(
         put_bytes(&mut object, "path", &path.to_bytes());
         return context.out.object(object);
     }
-    context.out.line(format!("{path}: {} back, {}", things(count), units::human(bytes)))
+    context.out.say(format!("{path}: restored {}, {}", plural(count, "entry"), units::human(bytes)))
 }
 
 /// What had the path's last name.
@@ -146,9 +148,9 @@ async fn back_in_place(remote: &Remote, back: &Return<'_>) -> Result {
     let renamed = remote.dfs.rename(&remote.caller, kept.bin, &kept.listed, *parent, name, RenameMode::NoReplace).await;
     match renamed {
         Ok(_) => Ok(()),
-        Err(error) if error.kind == ErrorKind::Exists => Err(Failure::of(error.kind, "something has that name again")
-            .at(path)
-            .hint("--to PATH puts what was removed elsewhere")),
+        Err(error) if error.kind == ErrorKind::Exists => {
+            Err(Failure::of(error.kind, "already exists").at(path).hint("restore it to another path with `--to PATH`"))
+        }
         Err(error) => Err(Failure::from(error).at(path)),
     }
 }

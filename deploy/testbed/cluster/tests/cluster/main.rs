@@ -14,6 +14,7 @@ mod machines;
 mod memory;
 mod monitoring;
 mod mounting;
+mod operator;
 mod racks;
 mod snapshots;
 mod tcp;

@@ -277,7 +277,7 @@ fn a_mount_waits_for_its_cluster_as_long_as_retry_and_bg_say() {
 
     let refused = gives_up.dfs(&bed, "hard,retry=1s");
     assert_eq!(refused.status.code(), Some(5), "{refused:?}");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("the cluster does not answer"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("the cluster is not responding"), "{refused:?}");
     for mut command in returning {
         assert!(command.wait().unwrap().success());
     }

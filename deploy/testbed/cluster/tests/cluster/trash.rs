@@ -37,7 +37,7 @@ fn a_tree_that_was_removed_comes_back_as_it_was() {
     let list = bed.cluster.run(["trash", "list"]).unwrap();
     assert!(list.contains("/project/drafts/99") && list.lines().any(|line| line.ends_with("/project/")), "{list}");
     let back = bed.cluster.run(["trash", "restore", "/project"]).unwrap();
-    assert!(back.contains("103 things are back"), "{back}");
+    assert!(back.contains("restored 103 entries"), "{back}");
     for number in 0..100 {
         let text = fs::read_to_string(mount.join(format!("project/drafts/{number}"))).unwrap();
         assert_eq!(text, format!("draft {number}"));
