@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod dfs;
+pub(crate) mod diagnose;
 pub(crate) mod file;
 mod kernel_cache;
 pub(crate) mod locks;

@@ -249,6 +249,10 @@ impl Failure {
         self.wire
     }
 
+    pub fn causes(&self) -> impl Iterator<Item = &str> {
+        self.causes.iter().map(String::as_str)
+    }
+
     pub fn message(&self) -> &str {
         &self.message
     }

@@ -3,6 +3,7 @@
 mod args;
 mod cluster_status;
 mod context;
+mod datanode_trash;
 mod error;
 mod global;
 mod leader_notice;

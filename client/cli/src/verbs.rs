@@ -10,6 +10,7 @@ mod completion;
 mod cp;
 mod datanode;
 mod df;
+mod doctor;
 mod down;
 mod du;
 mod find;
@@ -25,6 +26,7 @@ pub mod mount;
 mod mv;
 pub mod namenode;
 mod put;
+mod risk;
 mod rm;
 mod rmdir;
 mod scrub;
@@ -34,6 +36,7 @@ mod stat;
 pub mod status;
 mod tail;
 mod test;
+mod top;
 mod touch;
 mod trash;
 mod truncate;
@@ -42,6 +45,7 @@ pub mod up;
 mod volume;
 mod wait_healthy;
 mod watch;
+mod what_if;
 
 use std::time::Duration;
 
@@ -61,6 +65,10 @@ pub enum Verb {
     Fsck(fsck::Args),
     WaitHealthy(wait_healthy::Args),
     Watch(watch::Args),
+    Top(top::Args),
+    Doctor(doctor::Args),
+    Risk(risk::Args),
+    WhatIf(what_if::Args),
     Mount(mount::Args),
     Umount(umount::Args),
     Namenode(namenode::Args),
@@ -126,7 +134,7 @@ impl Verb {
         match self {
             Verb::Status(args) => args.watch,
             Verb::Cluster(args) => args.reports_progress(),
-            verb => matches!(verb, Verb::Watch(_) | Verb::WaitHealthy(_)),
+            verb => matches!(verb, Verb::Watch(_) | Verb::WaitHealthy(_) | Verb::Top(_) | Verb::Doctor(_)),
         }
     }
 
@@ -151,6 +159,10 @@ impl Verb {
             Verb::Fsck(args) => fsck::run(context, args).await,
             Verb::WaitHealthy(args) => wait_healthy::run(context, args).await,
             Verb::Watch(args) => watch::run(context, args).await,
+            Verb::Top(args) => top::run(context, args).await,
+            Verb::Doctor(args) => doctor::run(context, args).await,
+            Verb::Risk(args) => risk::run(context, args).await,
+            Verb::WhatIf(args) => what_if::run(context, args).await,
             Verb::Mount(args) => mount::run(context, args).await,
             Verb::Umount(args) => umount::run(context, args).await,
             Verb::Namenode(args) => namenode::run(context, args).await,

@@ -397,7 +397,7 @@ impl Dfs {
         }
     }
 
-    async fn admin(&self, request: AdminRequest, attempt: Duration) -> Result<AdminReply> {
+    pub(super) async fn admin(&self, request: AdminRequest, attempt: Duration) -> Result<AdminReply> {
         self.admin_until(request, attempt, Deadline::after(self.client.options.op_deadline.max(attempt))).await
     }
 

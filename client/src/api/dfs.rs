@@ -76,6 +76,7 @@ impl Dfs {
         tell_reads().await;
         let outcome = drained.and(self.client.told_of_all().await);
         tell_reads().await;
+        self.client.report_reads().await;
         // Chunks that are not sealed by now are sealed with the session, at the same length.
         self.client.stopped.cancel();
         if let Some(session) = self.client.sessions.take() {

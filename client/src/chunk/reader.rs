@@ -208,7 +208,10 @@ impl Reader {
                 file.read(offset, len, turn).map_err(failed)
             });
             let outcome = match read.await {
-                Ok(Ok(bytes)) => Ok(bytes),
+                Ok(Ok(bytes)) => {
+                    self.local.count_read(replica.node, len);
+                    Ok(bytes)
+                }
                 Ok(Err(missed)) => {
                     self.local.close_file(chunk, replica.node);
                     Err(missed)

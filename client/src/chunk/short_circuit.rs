@@ -68,9 +68,19 @@ pub(crate) struct Local {
     /// Also in the hands of the tasks that keep the streams, which must not keep these alive.
     files: Arc<Mutex<Files>>,
     patience: Patience,
+    /// Bytes read from each datanode's files since the last report to the leader.
+    unreported: Mutex<HashMap<NodeId, u64>>,
 }
 
 impl Local {
+    pub fn count_read(&self, node: NodeId, bytes: u32) {
+        *self.unreported.lock().entry(node).or_default() += u64::from(bytes);
+    }
+
+    pub fn take_counts(&self) -> Vec<(NodeId, u64)> {
+        self.unreported.lock().drain().collect()
+    }
+
     /// Whether a file of the chunk is open here.
     pub fn has(&self, location: &ChunkLocation) -> bool {
         let files = self.files.lock();
@@ -325,9 +335,9 @@ impl Local {
             Known::Here(file) => Some(file),
             Known::Short | Known::No => None,
         };
-        let file = location.replicas.iter().find_map(|replica| known(replica.node))?;
+        let (node, file) = location.replicas.iter().find_map(|replica| Some((replica.node, known(replica.node)?)))?;
         let look = || file.read_cached(extent.chunk_offset, extent.len);
-        look().or_else(|| self.patience.look_again(look))
+        look().or_else(|| self.patience.look_again(look)).inspect(|_| self.count_read(node, extent.len))
     }
 
     /// The replica's file, if its datanode runs on this machine and it reaches to `end`.

@@ -5,6 +5,7 @@ pub(crate) mod atime;
 mod fetch;
 mod locate;
 mod neighbours;
+mod report;
 mod seek;
 
 use std::collections::HashMap;
@@ -55,6 +56,7 @@ pub(crate) struct Reads {
     /// Files whose atime the namenode is to be told. Taken while a file's `inner` is held, never the other way round.
     noted: Mutex<HashMap<InodeId, Arc<FileState>>>,
     telling: AtomicBool,
+    unreported: Mutex<report::Unreported>,
 }
 
 impl Reads {
@@ -67,6 +69,7 @@ impl Reads {
             ahead: Arc::new(Semaphore::new(options.readahead_max_bytes.min(Semaphore::MAX_PERMITS))),
             noted: Mutex::default(),
             telling: AtomicBool::new(false),
+            unreported: Mutex::default(),
         }
     }
 

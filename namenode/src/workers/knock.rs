@@ -3,18 +3,16 @@
 //! that is off or cut off says nothing either, and its node is waited for longer.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::rows;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{NodeId, WireError};
-use dfs_rpc::Network;
+use dfs_rpc::{Network, probe};
 use futures::StreamExt;
-use tokio::net::UdpSocket;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
@@ -50,7 +48,11 @@ async fn round(namenode: &Namenode, dead: &mut BTreeSet<NodeId>) -> Result<(), W
     let missed: Vec<_> = nodes.iter().copied().filter(|(node, _)| namenode.nodes.is_missed(*node, now)).collect();
     let ask = |(node, addr)| async move {
         let asked = Instant::now();
-        match nobody_listens(&namenode.config.network, addr).await {
+        // A simulated network has no machines to ask.
+        if namenode.config.network != Network::Udp {
+            return;
+        }
+        match probe::is_port_closed(addr, PATIENCE).await {
             Ok(true) => namenode.nodes.refused(node, asked),
             Ok(false) => {}
             Err(error) => debug!(%node, %addr, %error, "cannot probe the host of an unresponsive datanode"),
@@ -68,45 +70,4 @@ async fn round(namenode: &Namenode, dead: &mut BTreeSet<NodeId>) -> Result<(), W
     }
     *dead = now_dead;
     Ok(())
-}
-
-/// Whether the machine at this address says that nobody listens there. No answer says nothing, and there is none from a
-/// machine that is in memory.
-async fn nobody_listens(network: &Network, addr: SocketAddr) -> io::Result<bool> {
-    if *network != Network::Udp {
-        return Ok(false);
-    }
-    let any = match addr {
-        SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-        SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
-    };
-    let socket = UdpSocket::bind(any).await?;
-    // Only a connected socket is told.
-    socket.connect(addr).await?;
-    let refuses = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
-    // Shorter than any packet of QUIC: who listens there drops it.
-    match socket.send(&[0]).await {
-        Ok(_) => {}
-        Err(error) if refuses(&error) => return Ok(true),
-        Err(error) => return Err(error),
-    }
-    match timeout(PATIENCE, socket.recv(&mut [0])).await {
-        Ok(Err(error)) if refuses(&error) => Ok(true),
-        Ok(Err(error)) => Err(error),
-        Ok(Ok(_)) | Err(_) => Ok(false),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_closed_port_is_told_from_an_open_one() {
-        let listens = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let addr = listens.local_addr().unwrap();
-        assert!(!nobody_listens(&Network::Udp, addr).await.unwrap());
-        drop(listens);
-        assert!(nobody_listens(&Network::Udp, addr).await.unwrap());
-    }
 }

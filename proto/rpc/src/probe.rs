@@ -1,8 +1,8 @@
-//! Measurements of this machine for `dfs doctor`. Nothing is sent over the network.
+//! Measurements of this machine, and a test for closed ports on others.
 
 use std::fs::{self, File};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -64,6 +64,24 @@ pub fn route_mtu(peer: IpAddr) -> Option<u32> {
     route::mtu(peer.to_canonical()).ok()
 }
 
+/// Whether the machine at `addr` reports that no process has this UDP port (ICMP port unreachable). Silence proves nothing.
+pub async fn is_port_closed(addr: SocketAddr, patience: Duration) -> io::Result<bool> {
+    let any = if addr.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = tokio::net::UdpSocket::bind((any, 0)).await?;
+    // Only a connected socket receives the error.
+    socket.connect(addr).await?;
+    let exchange = async {
+        // Shorter than any QUIC packet, so a node drops it.
+        socket.send(&[0]).await?;
+        socket.recv(&mut [0]).await
+    };
+    match tokio::time::timeout(patience, exchange).await {
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(true),
+        Ok(Err(error)) => Err(error),
+        Ok(Ok(_)) | Err(_) => Ok(false),
+    }
+}
+
 /// The median time of a 4 KiB append and its sync, in a file that is unlinked before the first write.
 fn sync_latency(directory: &Path) -> io::Result<Duration> {
     let path = directory.join(format!("probe-{:016x}", rand::random::<u64>()));
@@ -83,6 +101,15 @@ fn sync_latency(directory: &Path) -> io::Result<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_closed_port_is_told_from_an_open_one() {
+        let listens = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let addr = listens.local_addr().unwrap();
+        assert!(!is_port_closed(addr, Duration::from_millis(200)).await.unwrap());
+        drop(listens);
+        assert!(is_port_closed(addr, Duration::from_secs(60)).await.unwrap());
+    }
 
     #[tokio::test]
     async fn a_probe_leaves_no_file_and_reports_a_missing_directory() {

@@ -1,5 +1,6 @@
 mod add;
 mod duty;
+mod empty_trash;
 mod list;
 
 use std::path::{Path, PathBuf};
@@ -56,6 +57,8 @@ enum Task {
     Maintenance(duty::Maintenance),
     /// Permanently remove a decommissioned or dead datanode; its ID is never reused
     Remove(duty::Remove),
+    /// Free the disk space of deleted replicas now, instead of after `trash_delay_s`
+    EmptyTrash(empty_trash::Args),
 }
 
 impl Args {
@@ -80,6 +83,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         (Some(Task::Recommission { node }), _) => duty::recommission(context, &node).await,
         (Some(Task::Maintenance(args)), _) => duty::maintenance(context, args).await,
         (Some(Task::Remove(args)), _) => duty::remove(context, args).await,
+        (Some(Task::EmptyTrash(args)), _) => empty_trash::run(context, args).await,
         (None, Some(config)) => serve(config).await,
         // Clap requires one of the two.
         (None, None) => Ok(()),

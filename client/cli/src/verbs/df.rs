@@ -1,6 +1,7 @@
 use serde_json::json;
 
 use crate::context::Context;
+use crate::datanode_trash::DatanodeTrash;
 use crate::error::Result;
 use crate::table::Table;
 use crate::units;
@@ -18,6 +19,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let room = remote.dfs.statfs().await?;
+            let trash = DatanodeTrash::ask(&remote.dfs).await;
             let cluster = context.config()?.cluster.to_string();
             let used = room.total_bytes.saturating_sub(room.free_bytes);
             let percent =
@@ -29,6 +31,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     "used_bytes": used,
                     "free_bytes": room.free_bytes,
                     "files": room.files,
+                    "datanode_trash_bytes": trash.bytes(),
                 }));
             }
             let size = |bytes| units::size(bytes, args.human_readable);
@@ -36,7 +39,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let mut table = Table::new(["filesystem", "size", "used", "available", "use%", "files"]).right(1..6);
             let (total, free) = (size(room.total_bytes), size(room.free_bytes));
             table.row([name, total, size(used), free, format!("{percent}%"), room.files.to_string()]);
-            context.out.table(&table)
+            context.out.table(&table)?;
+            if let Some(sentence) = trash.sentence() {
+                context.out.note(sentence);
+            }
+            Ok(())
         })
         .await
 }

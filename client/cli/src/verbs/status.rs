@@ -14,6 +14,7 @@ pub use self::health::{Settling, left_to_do};
 use crate::cluster_status::DEADLINE;
 pub use crate::cluster_status::{ask, ask_leader};
 use crate::context::Context;
+use crate::datanode_trash::DatanodeTrash;
 use crate::error::{Exit, Failure, Result};
 pub use crate::node_names::NodeNames;
 use crate::units;
@@ -41,10 +42,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Ok(status) => {
                 // Members that the cluster file does not name yet have names all the same.
                 let group = tokio::time::timeout(DEADLINE, dfs.group_members());
-                let (group, disks) = tokio::join!(group, dfs.namenode_disks());
+                let (group, disks, trash) = tokio::join!(group, dfs.namenode_disks(), DatanodeTrash::ask(&dfs));
                 let group = group.ok().and_then(std::result::Result::ok);
                 let names = names.clone().with_members(group.as_ref());
-                print(context, &args, &names, &status, group.as_ref(), &disks)
+                print(context, &args, &names, &status, group.as_ref(), &disks, &trash)
             }
             Err(failure) => Err(unreachable(&config, failure)),
         };
@@ -78,19 +79,21 @@ fn print(
     status: &Status,
     group: Option<&GroupStatus>,
     disks: &[NamenodeDisk],
+    trash: &DatanodeTrash,
 ) -> Result {
     let health = Health::of(status, names).with_group(group, names).with_disks(disks, status.leader, names);
     if context.out.json {
         let mut object = object(status, &health, names);
         object["group"] = group.map_or(Value::Null, group_object);
         object["namenode_disks"] = json!(disks);
+        trash.add_to_status(&mut object);
         context.out.object(object)?;
     } else {
         if args.watch && context.out.stdout_is_terminal {
             // Home, and clear what is below: the block stays in place.
             context.out.bytes(b"\x1b[H\x1b[J")?;
         }
-        for line in report::lines(&context.out, status, &health, names) {
+        for line in report::lines(&context.out, status, &health, names, trash) {
             context.out.line(line)?;
         }
     }

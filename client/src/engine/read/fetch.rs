@@ -46,6 +46,7 @@ impl Client {
         if let Some((location, _)) = &known
             && let Some(bytes) = self.read_with_neighbours(file, location, extent, deadline).await
         {
+            self.count_read(file.inode, bytes.len());
             return Ok(Front::all(bytes));
         }
         let mut pause = PAUSE_MIN;
@@ -111,6 +112,7 @@ impl Client {
             pause = (pause * 2).min(PAUSE_MAX);
         };
         let bytes = if parts.len() == 1 { parts.swap_remove(0) } else { Bytes::from(parts.concat()) };
+        self.count_read(file.inode, bytes.len());
         Ok(Front { bytes, rest })
     }
 }

@@ -6,13 +6,14 @@ use dfs_proto::msg::admin::{Liveness, Status};
 
 use super::health::{Health, Reason, Word};
 use super::{ago_s, capacity, liveness_name};
+use crate::datanode_trash::DatanodeTrash;
 use crate::node_names::NodeNames;
 use crate::output::{Output, Tone};
 use crate::text::{self, escape, plural};
 use crate::units::{self, count, human};
 use crate::verbs::balance;
 
-pub fn lines(out: &Output, status: &Status, health: &Health, names: &NodeNames) -> Vec<String> {
+pub fn lines(out: &Output, status: &Status, health: &Health, names: &NodeNames, trash: &DatanodeTrash) -> Vec<String> {
     let cluster = status.cluster.map_or("not initialised".into(), |cluster| cluster.to_string()[..8].to_owned());
     let word = out.paint(tone(health.word()), health.word().text());
     let problems = match health.reasons.len() {
@@ -29,6 +30,7 @@ pub fn lines(out: &Output, status: &Status, health: &Health, names: &NodeNames) 
     // Only the leader knows the rest.
     if status.leader == Some(status.from) {
         rows.extend(leader_rows(status, names));
+        rows.extend(trash.sentence().map(|sentence| ("reclaimable", sentence)));
     }
     let mut lines = vec![out.field("cluster", &format!("{cluster}  {word}{problems}"))];
     lines.extend(rows.iter().map(|(title, text)| out.field(title, &escape(text))));

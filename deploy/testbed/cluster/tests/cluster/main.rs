@@ -5,6 +5,7 @@ mod bed;
 mod command_line;
 mod containers;
 mod crashes;
+mod diagnostics;
 mod disks;
 mod faults;
 mod fixtures;

@@ -1,0 +1,224 @@
+//! What `dfs doctor` measures. It contacts only the nodes that the cluster file or the cluster's own namenodes name.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::path::Path;
+use std::time::Duration;
+
+use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
+use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
+use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::{ErrorKind, NodeId, Plane, Role};
+use dfs_rpc::{Connection, Endpoint, RpcError, Target, Ticket, Tls, address, call, probe, since_1970};
+use futures::{StreamExt, stream};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+
+use crate::cluster_status;
+use crate::error::Result;
+use crate::local::ports;
+use crate::node_names::NodeNames;
+
+/// Nodes that are examined at the same time.
+const PARALLEL: usize = 64;
+const REQUEST: Duration = Duration::from_secs(2);
+const CLOSED_PORT: Duration = Duration::from_millis(500);
+/// The clock is read this often, and the quickest round trip counts.
+const CLOCK_SAMPLES: usize = 3;
+
+pub struct Machine {
+    /// Its disk is that of the current directory, and is measured only without a cluster.
+    pub probe: Probe,
+    pub fuse: io::Result<()>,
+    pub needs_fusermount: bool,
+    /// The default ports that another process has; checked only without a cluster.
+    pub taken_ports: Vec<u16>,
+}
+
+pub struct Node {
+    pub name: String,
+    pub addr: SocketAddr,
+    /// The command that starts it.
+    pub start: String,
+    pub is_namenode: bool,
+    pub contact: Contact,
+}
+
+pub enum Contact {
+    Measured(Measured),
+    /// It completes the handshake and does not know the request.
+    TooOld,
+    Unresolved(String),
+    /// Its machine reports that no process has the port.
+    PortClosed,
+    /// Nothing comes back. `is_local`: the address is one of this machine.
+    Silent {
+        is_local: bool,
+    },
+    /// The handshake or the request fails for this reason.
+    Refused(String),
+}
+
+pub struct Measured {
+    pub probe: Probe,
+    /// Its clock minus this machine's, to within half of `round_trip`.
+    pub offset_ms: i64,
+    pub round_trip: Duration,
+    /// Of the route from this machine.
+    pub mtu: Option<u32>,
+    /// It offers bulk TCP, and the port cannot be reached.
+    pub is_tcp_blocked: bool,
+}
+
+#[derive(Default)]
+pub struct Cluster {
+    pub nodes: Vec<Node>,
+    pub has_leader: bool,
+    pub is_admin: bool,
+    /// A namenode, a peer to which it has no Raft connection, and that peer's Raft address.
+    pub raft_gaps: Vec<(String, String, Option<SocketAddr>)>,
+    /// Datanodes whose heartbeats the leader does not receive.
+    pub unheard: Vec<String>,
+}
+
+pub async fn machine(has_cluster: bool) -> Machine {
+    let directories = Vec::from_iter(std::env::current_dir().ok().filter(|_| !has_cluster));
+    let is_taken = |port: &u16| {
+        !has_cluster
+            && UdpSocket::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err_and(|e| e.kind() == io::ErrorKind::AddrInUse)
+    };
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let has_fusermount = std::env::split_paths(&path).any(|directory| directory.join("fusermount3").exists());
+    Machine {
+        probe: probe::machine(Ipv4Addr::LOCALHOST.into(), directories).await,
+        fuse: File::options().read(true).write(true).open("/dev/fuse").map(drop),
+        needs_fusermount: !has_fusermount && !rustix::process::geteuid().is_root(),
+        taken_ports: [ports::META, ports::RAFT, ports::DATA].into_iter().filter(is_taken).collect(),
+    }
+}
+
+pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Cluster> {
+    let dfs = Dfs::connect(config, Options::default()).await?;
+    let tls = Tls::load(&config.tls).map_err(dfs_client::Error::from)?;
+    let endpoint = Endpoint::client(&tls).map_err(dfs_client::Error::from)?;
+    let is_admin = tls.identity().role == Role::Admin;
+    let namenode = |node, addr| Target { plane: Plane::Meta, role: Role::Namenode, node, addr };
+    let datanode = |node, addr| Target { plane: Plane::Data, role: Role::Datanode, node, addr };
+
+    let in_file = config.namenodes.iter().map(|node| namenode(node.id, node.addr));
+    let in_file = in_file.chain(config.datanodes.iter().map(|node| datanode(node.id, node.addr))).collect();
+    let ask_cluster = async {
+        let status = cluster_status::ask(&dfs).await.ok();
+        let group = if status.is_some() { dfs.group_members().await.ok() } else { None };
+        let views = if status.is_some() { dfs.each_namenode().await } else { Vec::new() };
+        (status.filter(|status| status.leader == Some(status.from)), group, views)
+    };
+    let (mut contacts, (status, group, views)) = tokio::join!(examine_all(&endpoint, in_file, is_admin), ask_cluster);
+
+    // The cluster knows of nodes that were added, moved or removed since the file was written.
+    let members = group.iter().flat_map(|group| &group.members).map(|member| namenode(member.node, member.addr));
+    let datanodes = status.iter().flat_map(|status| &status.datanodes).map(|node| datanode(node.node, node.addr));
+    let current: Vec<Target> = members.chain(datanodes).collect();
+    if let Some((status, group)) = status.as_ref().zip(group.as_ref()) {
+        let was_removed = |node: &NodeId| status.removed.contains(node) || group.used.contains(node);
+        contacts.retain(|node, _| !was_removed(node) || current.iter().any(|target| target.node == *node));
+    }
+    let is_new = |target: &Target| match contacts.get(&target.node) {
+        Some((known, contact)) => known.addr != target.addr && !matches!(contact, Contact::Measured(_)),
+        None => true,
+    };
+    let added = current.iter().copied().filter(is_new).collect();
+    contacts.extend(examine_all(&endpoint, added, is_admin).await);
+    endpoint.close().await;
+
+    let names = NodeNames::new(config).with_starts(cluster_file).with_members(group.as_ref());
+    let mut raft_gaps = Vec::new();
+    for view in &views {
+        let unreached = view.members.iter().filter(|member| !member.reachable);
+        raft_gaps.extend(unreached.map(|member| (names.of(view.from), names.of(member.node), member.raft_addr)));
+    }
+    let unheard = status.iter().flat_map(|status| &status.datanodes).filter(|node| node.liveness != Liveness::Live);
+    let node = |(target, contact): (Target, Contact)| Node {
+        name: names.of(target.node),
+        addr: target.addr,
+        start: names.start(target.node),
+        is_namenode: target.role == Role::Namenode,
+        contact,
+    };
+    Ok(Cluster {
+        nodes: contacts.into_values().map(node).collect(),
+        has_leader: status.is_some(),
+        is_admin,
+        raft_gaps,
+        unheard: unheard.map(|node| names.of(node.node)).collect(),
+    })
+}
+
+async fn examine_all(endpoint: &Endpoint, targets: Vec<Target>, disks: bool) -> BTreeMap<NodeId, (Target, Contact)> {
+    let one = |target: Target| async move { (target.node, (target, examine(endpoint, target, disks).await)) };
+    stream::iter(targets).map(one).buffer_unordered(PARALLEL).collect().await
+}
+
+async fn examine(endpoint: &Endpoint, target: Target, disks: bool) -> Contact {
+    if let Err(reason) = address::require_resolved(target.addr) {
+        return Contact::Unresolved(reason);
+    }
+    let started = Instant::now();
+    let connection = match endpoint.connect(&target).await {
+        Ok(connection) => connection,
+        Err(_) if probe::is_port_closed(target.addr, CLOSED_PORT).await.unwrap_or(false) => return Contact::PortClosed,
+        // A peer that rejects the handshake does so at once.
+        Err(_) if started.elapsed() > REQUEST => {
+            return Contact::Silent { is_local: endpoint.is_own(target.addr.ip()) };
+        }
+        Err(error) => return Contact::Refused(error.to_string()),
+    };
+    match measure(&connection, target, disks).await {
+        Ok(measured) => Contact::Measured(measured),
+        Err(error) if error.kind() == ErrorKind::Malformed => Contact::TooOld,
+        // An older datanode resets the stream, and keeps the connection.
+        Err(RpcError::Closed(_)) if target.role == Role::Datanode && !connection.is_closed() => Contact::TooOld,
+        Err(error) => Contact::Refused(error.to_string()),
+    }
+}
+
+async fn measure(connection: &Connection, target: Target, disks: bool) -> std::result::Result<Measured, RpcError> {
+    let (mut round_trip, mut offset_ms) = (Duration::MAX, 0);
+    for _ in 0..CLOCK_SAMPLES {
+        let (sent, started) = (since_1970(), Instant::now());
+        let now = ask(connection, false).await?.now;
+        let took = started.elapsed();
+        if took < round_trip {
+            (round_trip, offset_ms) = (took, now.as_millis().saturating_sub((sent + took / 2).as_millis() as i64));
+        }
+    }
+    let offers_tcp =
+        target.role == Role::Datanode && call::<_, Ticket>(connection, &DataRequest::Bulk, REQUEST).await.is_ok();
+    let addr = SocketAddr::new(connection.peer_ip(), target.addr.port());
+    let is_tcp_blocked = offers_tcp && !matches!(timeout(REQUEST, TcpStream::connect(addr)).await, Ok(Ok(_)));
+    let probe = ask(connection, disks).await?;
+    Ok(Measured { probe, offset_ms, round_trip, mtu: probe::route_mtu(addr.ip()), is_tcp_blocked })
+}
+
+async fn ask(connection: &Connection, disks: bool) -> std::result::Result<Probe, RpcError> {
+    let deadline = if disks { REQUEST + probe::DISK_DEADLINE } else { REQUEST };
+    if connection.plane() == Plane::Data {
+        if let ManageReply::Probe(probe) =
+            call(connection, &DataRequest::Manage(Manage::Probe { disks }), deadline).await?
+        {
+            return Ok(probe);
+        }
+    } else {
+        let request = MetaRequest::Admin(AdminRequest::Diagnose(DiagnoseRequest::Probe { disks }));
+        if let MetaReply::Admin(reply) = call(connection, &request, deadline).await?
+            && let AdminReply::Diagnose(DiagnoseReply::Probe(probe)) = *reply
+        {
+            return Ok(probe);
+        }
+    }
+    Err(RpcError::Malformed("the reply is not a probe".into()))
+}

@@ -1,0 +1,112 @@
+//! The data that a failure would make unavailable: chunks, and from them files and paths.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dfs_client::Dfs;
+use dfs_proto::msg::diagnose::Amount;
+use dfs_proto::{ChunkId, ErrorKind, InodeId};
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::error::Result;
+use crate::{output, text, units};
+
+/// Files are counted up to this number, unless more are to be listed.
+const COUNTED_MAX: usize = 100_000;
+
+#[derive(clap::Args, Debug)]
+pub struct Listing {
+    /// List at most this many files for each failure
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    limit: usize,
+    /// List every file
+    #[arg(long, conflicts_with = "limit")]
+    all: bool,
+}
+
+#[derive(Default)]
+pub struct Loss {
+    pub amount: Amount,
+    /// With their bytes.
+    pub chunks: Vec<(ChunkId, u64)>,
+    files: usize,
+    /// There are more files than were counted.
+    is_capped: bool,
+    listed: Vec<(InodeId, Option<Vec<u8>>)>,
+}
+
+impl Loss {
+    pub fn add(&mut self, chunk: ChunkId, bytes: u64) {
+        self.amount.add_chunk(bytes);
+        self.chunks.push((chunk, bytes));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
+    /// `3 files (12.0 MiB in 2 chunks)`.
+    pub fn summary(&self) -> String {
+        let files = match (self.files, self.is_capped) {
+            (0, _) => "data that only snapshots use".to_owned(),
+            (files, false) => text::plural(files, "file"),
+            (files, true) => format!("at least {}", text::plural(files, "file")),
+        };
+        format!("{files} ({} in {})", units::human(self.amount.bytes), text::plural(self.amount.chunks, "chunk"))
+    }
+
+    pub fn print_files(&self, context: &Context) -> Result {
+        for (inode, path) in &self.listed {
+            match path {
+                Some(path) => context.out.line(format!("  {}", text::escape(&String::from_utf8_lossy(path))))?,
+                None => context.out.line(format!("  inode {inode} (removed, but still in use)"))?,
+            }
+        }
+        match self.files - self.listed.len() {
+            more if more == 0 || self.listed.is_empty() => Ok(()),
+            _ if self.is_capped => context.out.line("  and more; --all lists them"),
+            more => context.out.line(format!("  and {} more; --all lists them", units::count(more as u64))),
+        }
+    }
+
+    pub fn object(&self) -> Value {
+        let file = |(inode, path): &(InodeId, Option<Vec<u8>>)| {
+            let mut file = json!({"inode": inode, "path": null});
+            path.iter().for_each(|path| output::put_bytes(&mut file, "path", path));
+            file
+        };
+        json!({
+            "chunks": self.amount.chunks, "size_bytes": self.amount.bytes,
+            "file_count": self.files, "file_count_is_exact": !self.is_capped,
+            "files": self.listed.iter().map(file).collect::<Vec<_>>(),
+        })
+    }
+}
+
+/// Counts the files of each loss, and names the oldest of them. The paths of all losses are requested together, because
+/// each request reads every name.
+pub async fn find_files(context: &Context, dfs: &Dfs, mut losses: Vec<&mut Loss>, listing: &Listing) -> Result {
+    let limit = if listing.all { usize::MAX } else { listing.limit };
+    let mut wanted = BTreeSet::new();
+    for loss in &mut losses {
+        let chunks: Vec<ChunkId> = loss.chunks.iter().map(|(chunk, _)| *chunk).collect();
+        let (files, is_complete) = dfs.files_of_chunks(&chunks, limit.max(COUNTED_MAX)).await?;
+        (loss.files, loss.is_capped) = (files.len(), !is_complete);
+        loss.listed = files.into_iter().take(limit).map(|inode| (inode, None)).collect();
+        wanted.extend(loss.listed.iter().map(|(inode, _)| *inode));
+    }
+    let wanted: Vec<InodeId> = wanted.into_iter().collect();
+    let paths: BTreeMap<InodeId, Option<Vec<u8>>> = match dfs.paths_of(&wanted).await {
+        Ok(paths) => wanted.into_iter().zip(paths).collect(),
+        Err(error) if error.kind == ErrorKind::Forbidden => {
+            context.out.warning("file names are shown only with an administrator's certificate");
+            BTreeMap::new()
+        }
+        Err(error) => return Err(error.into()),
+    };
+    for loss in losses {
+        loss.listed = loss.listed.iter().filter_map(|(inode, _)| Some((*inode, paths.get(inode)?.clone()))).collect();
+        loss.listed.sort_by(|a, b| a.1.cmp(&b.1));
+    }
+    Ok(())
+}

@@ -1,0 +1,117 @@
+//! Activity counters and failure analysis.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use dfs_proto::msg::activity::Activity;
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, ExposedChunk, Forecast, INODES_MAX};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId};
+use futures::future::join_all;
+
+use crate::api::dfs::Dfs;
+use crate::deadline::Deadline;
+use crate::error::{Error, Result, unexpected_answer};
+
+/// How long a namenode may take to report its counters.
+const ACTIVITY: Duration = Duration::from_secs(1);
+/// One request may read every chunk row or every name.
+const SCAN: Duration = Duration::from_secs(600);
+
+impl Dfs {
+    /// The datanodes' reports from one namenode, without clients and directories. Fails after 1 s.
+    pub async fn datanode_activity(&self) -> Result<Activity> {
+        let request = MetaRequest::Admin(AdminRequest::Activity { detail: false });
+        activity(self.client.group.call(&request, ACTIVITY, Deadline::after(ACTIVITY)).await.map_err(Error::from))
+    }
+
+    /// The counters of each known namenode, or why it did not report them within 1 s.
+    pub async fn activity(&self) -> Vec<(NodeId, Result<Activity>)> {
+        let (group, request) = (&self.client.group, &MetaRequest::Admin(AdminRequest::Activity { detail: true }));
+        let ask = |index| async move {
+            (group.node(index), activity(group.ask(index, request, ACTIVITY).await.map_err(Error::from)))
+        };
+        join_all((0..group.len()).filter(|index| !group.is_gone(*index)).map(ask)).await
+    }
+
+    /// Visits the chunks that have no readable replica outside the datanodes `failed`; if `failed` is empty, outside one
+    /// datanode, machine or named rack. They are read in pages, so the result is not a snapshot.
+    pub async fn exposed_chunks(&self, failed: &[NodeId], mut visit: impl FnMut(ExposedChunk)) -> Result<()> {
+        let mut next = Some(ChunkId(0));
+        while let Some(from) = next {
+            match self.diagnose(DiagnoseRequest::Exposed { failed: failed.to_vec(), from }).await? {
+                DiagnoseReply::Exposed { chunks, next: after } if after.is_none_or(|after| after > from) => {
+                    chunks.into_iter().for_each(&mut visit);
+                    next = after;
+                }
+                _ => return Err(unexpected_answer("Exposed")),
+            }
+        }
+        Ok(())
+    }
+
+    /// The files that use these chunks, and whether that is all of them. Stops soon after it has found `enough`.
+    pub async fn files_of_chunks(&self, mut chunks: &[ChunkId], enough: usize) -> Result<(BTreeSet<InodeId>, bool)> {
+        let (mut files, mut from) = (BTreeSet::new(), InodeId(0));
+        while !chunks.is_empty() && files.len() < enough {
+            let page = &chunks[..chunks.len().min(CHUNKS_MAX)];
+            let reply = self.diagnose(DiagnoseRequest::Files { chunks: page.to_vec(), from }).await?;
+            let DiagnoseReply::Files { inodes, next } = reply else { return Err(unexpected_answer("Files")) };
+            let (done, first) = next.map_or((page.len(), InodeId(0)), |(index, first)| (index as usize, first));
+            if done > page.len() || (done, first) <= (0, from) {
+                return Err(unexpected_answer("Files"));
+            }
+            files.extend(inodes);
+            (chunks, from) = (&chunks[done..], first);
+        }
+        Ok((files, chunks.is_empty()))
+    }
+
+    /// One path for each inode; `None` for a file without a name. Needs an administrator's certificate.
+    pub async fn paths_of(&self, inodes: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>> {
+        let mut paths = Vec::new();
+        while paths.len() < inodes.len() {
+            let page: Vec<_> = inodes[paths.len()..].iter().copied().take(INODES_MAX).collect();
+            let asked = page.len();
+            match self.diagnose(DiagnoseRequest::Paths { inodes: page }).await? {
+                DiagnoseReply::Paths(found) if (1..=asked).contains(&found.len()) => paths.extend(found),
+                _ => return Err(unexpected_answer("Paths")),
+            }
+        }
+        Ok(paths)
+    }
+
+    /// The repair that the leader would plan if these datanodes died now. Changes nothing.
+    pub async fn forecast(&self, failed: &[NodeId]) -> Result<Forecast> {
+        match self.diagnose(DiagnoseRequest::Forecast { failed: failed.to_vec() }).await? {
+            DiagnoseReply::Forecast(forecast) => Ok(forecast),
+            _ => Err(unexpected_answer("Forecast")),
+        }
+    }
+
+    async fn diagnose(&self, request: DiagnoseRequest) -> Result<DiagnoseReply> {
+        match self.admin(AdminRequest::Diagnose(request), SCAN).await.map_err(too_old)? {
+            AdminReply::Diagnose(reply) => Ok(reply),
+            _ => Err(unexpected_answer("Diagnose")),
+        }
+    }
+}
+
+fn activity(reply: Result<MetaReply>) -> Result<Activity> {
+    if let MetaReply::Admin(reply) = reply.map_err(too_old)?
+        && let AdminReply::Activity(activity) = *reply
+    {
+        return Ok(*activity);
+    }
+    Err(unexpected_answer("Activity"))
+}
+
+/// An older namenode cannot decode these requests.
+fn too_old(error: Error) -> Error {
+    match error.kind {
+        ErrorKind::Malformed => Error::new(ErrorKind::NotSupported, "the namenode is too old for this command")
+            .with_hint("upgrade the namenodes; `dfs doctor` shows the version of each node"),
+        _ => error,
+    }
+}
