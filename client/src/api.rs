@@ -1,8 +1,10 @@
 //! The public methods of `Dfs` and `File`.
 
 pub(crate) mod admin;
+pub(crate) mod content_hash;
 pub(crate) mod dfs;
 pub(crate) mod diagnose;
+pub(crate) mod fencing;
 pub(crate) mod file;
 mod kernel_cache;
 pub(crate) mod locks;

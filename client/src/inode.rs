@@ -1,5 +1,6 @@
 //! The state that the client keeps for one open inode.
 
+pub(crate) mod content_hash;
 pub(crate) mod dirty;
 pub(crate) mod extent_map;
 pub(crate) mod readahead;

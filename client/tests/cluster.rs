@@ -4,6 +4,8 @@
 mod crash;
 #[path = "cluster/fake.rs"]
 mod fake;
+#[path = "cluster/hashes.rs"]
+mod hashes;
 #[path = "cluster/journal.rs"]
 mod journal;
 #[path = "cluster/private.rs"]

@@ -301,12 +301,13 @@ fn inode_of_op(op: &Op) -> Option<InodeId> {
         | Op::CloneRange { inode, .. }
         | Op::Open { inode, .. }
         | Op::Lock { inode, .. }
+        | Op::LockFenced { inode, .. }
         | Op::Unlock { inode, .. }
         | Op::SetXattr { inode, .. }
         | Op::RemoveXattr { inode, .. }
         | Op::BeginJournal { inode, .. }
         | Op::Passed { directory: inode, .. } => Some(*inode),
-        Op::Commit { files, .. } => files.first().map(|file| file.inode),
+        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.first().map(|file| file.inode),
         Op::Share { inodes } => inodes.first().copied(),
         Op::Release { .. }
         | Op::AllocateChunks { .. }

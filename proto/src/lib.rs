@@ -7,6 +7,7 @@ pub mod attr;
 pub mod capability;
 pub mod chunk;
 pub mod codec;
+pub mod content_hash;
 pub mod error;
 pub mod identity;
 pub mod ids;

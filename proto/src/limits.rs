@@ -183,3 +183,15 @@ pub const NOTE_RANGES_MAX: usize = 64;
 /// Ranges in all notes of a file that no commit has taken in: the next commit takes them with it, and if there is none
 /// they come with a heartbeat, 12 bytes each and some 40 for each note.
 pub const NOTED_RANGES_MAX: usize = 1024;
+
+/// The smallest unit for which a writer records a BLAKE3 value. A power of two; part of the stored format.
+pub const HASH_BLOCK: u64 = 256 << 10;
+
+/// A file's recorded subtrees are merged down to this number, 49 bytes each.
+pub const SUBTREES_TARGET: usize = 64;
+
+/// Recorded subtrees of one file. Only a file with many gaps, which prevent merging, exceeds `SUBTREES_TARGET`.
+pub const SUBTREES_MAX: usize = 1024;
+
+/// Subtrees in one commit. With a full sequence and a full commit they stay below `CONTROL_FRAME_MAX`.
+pub const COMMIT_SUBTREES_MAX: usize = 4096;

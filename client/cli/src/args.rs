@@ -92,7 +92,7 @@ fn with_help(command: Command) -> Command {
 
 /// `find` is typed with one dash (`-name`), as everywhere else; clap knows only two.
 pub fn with_long_names(typed: Vec<OsString>) -> Vec<OsString> {
-    if !typed.iter().any(|arg| arg == "find") {
+    if !typed.iter().take_while(|arg| *arg != "--").any(|arg| arg == "find") {
         return typed;
     }
     let one_dash = |arg: &OsString| ["-name", "-type", "-size", "-maxdepth"].iter().any(|name| arg == name);

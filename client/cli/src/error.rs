@@ -25,6 +25,8 @@ pub enum Exit {
     /// Bytes are damaged and no good replica is left.
     Corrupt,
     Interrupted,
+    /// The code of a command that `dfs lock` ran, or one that the user chose.
+    Code(u8),
 }
 
 impl Exit {
@@ -39,6 +41,7 @@ impl Exit {
             Exit::Temporary => 5,
             Exit::Corrupt => 6,
             Exit::Interrupted => 130,
+            Exit::Code(code) => code,
         }
     }
 

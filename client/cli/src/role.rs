@@ -68,7 +68,7 @@ pub fn interrupt_by_signals(interrupt: &CancellationToken) -> Result {
 }
 
 /// A process that was started with SIGHUP ignored is meant to outlive its terminal.
-fn started_under_nohup() -> bool {
+pub fn started_under_nohup() -> bool {
     ignores_hangup(&std::fs::read_to_string("/proc/self/status").unwrap_or_default())
 }
 

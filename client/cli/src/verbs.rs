@@ -16,9 +16,11 @@ mod du;
 mod find;
 mod fsck;
 mod get;
+mod hash;
 mod head;
 mod info;
 mod ln;
+mod lock;
 mod ls;
 mod manpages;
 mod mkdir;
@@ -103,6 +105,8 @@ pub enum Verb {
     Chown(chown::Args),
     Setrep(setrep::Args),
     Info(info::Args),
+    Hash(hash::Args),
+    Lock(lock::Args),
 
     // The program itself.
     Completion(completion::Args),
@@ -142,6 +146,8 @@ impl Verb {
     pub fn interrupt_grace(&self) -> Duration {
         match self {
             Verb::Put(_) | Verb::Get(_) | Verb::Cp(_) => Duration::from_secs(3),
+            // It forwards the signal, and holds the lock until its command has ended.
+            Verb::Lock(_) => Duration::MAX,
             _ => Duration::ZERO,
         }
     }
@@ -194,6 +200,8 @@ impl Verb {
             Verb::Chmod(args) => chmod::run(context, args).await,
             Verb::Chown(args) => chown::run(context, args).await,
             Verb::Setrep(args) => setrep::run(context, args).await,
+            Verb::Hash(args) => hash::run(context, args).await,
+            Verb::Lock(args) => lock::run(context, args).await,
             Verb::Info(args) => info::run(context, args).await,
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
-use dfs_proto::msg::meta::{Answer, LockClaim, LockOwner, LockRange, MetaReply, MetaRequest, Op, Query};
+use dfs_proto::msg::meta::{Answer, LockClaim, LockOwner, LockRange, MetaReply, MetaRequest, Op, OpReply, Query};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
@@ -43,7 +43,7 @@ impl Dfs {
     pub async fn lock(&self, session: SessionId, inode: InodeId, claim: LockClaim) -> Result<bool> {
         let current = self.current(session)?;
         let Some(mut book) = self.book(session, inode).await? else {
-            return self.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|()| false);
+            return self.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|_| false);
         };
         if book.is_full() {
             book = self.client.return_delegation(inode, book).await?;
@@ -71,7 +71,7 @@ impl Dfs {
     pub async fn unlock(&self, session: SessionId, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<()> {
         let current = self.current(session)?;
         let Some(mut book) = self.book(session, inode).await? else {
-            return self.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await;
+            return self.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await.map(drop);
         };
         if !book.decides() {
             let unlocked = self.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await;
@@ -183,13 +183,13 @@ impl Dfs {
         Ok(true)
     }
 
-    fn current(&self, session: SessionId) -> Result<Arc<Session>> {
+    pub(super) fn current(&self, session: SessionId) -> Result<Arc<Session>> {
         self.client.sessions.current().filter(|current| current.id() == session).ok_or_else(lost)
     }
 
     /// What is known of a file's locks, for this caller alone. `None`: nothing is noted, as this client may have nothing
     /// for itself.
-    async fn book(&self, session: SessionId, inode: InodeId) -> Result<Option<OwnedMutexGuard<Book>>> {
+    pub(super) async fn book(&self, session: SessionId, inode: InodeId) -> Result<Option<OwnedMutexGuard<Book>>> {
         if !self.client.private.is_wanted() {
             return Ok(None);
         }
@@ -202,10 +202,10 @@ impl Dfs {
         Ok(Some(book))
     }
 
-    async fn change_locks(&self, session: &Arc<Session>, inode: InodeId, op: Op) -> Result<()> {
+    pub(super) async fn change_locks(&self, session: &Arc<Session>, inode: InodeId, op: Op) -> Result<OpReply> {
         self.client.told_of(inode).await?;
         match self.client.mutate_in(session, &Caller::ROOT, op, self.client.deadline()).await {
-            Ok(_) => Ok(()),
+            Ok(reply) => Ok(reply),
             Err(failed) => Err(self.lock_error(session.id(), failed.error)),
         }
     }

@@ -216,6 +216,7 @@ fn named_in(op: &Op) -> Concerned {
         | Op::SetXattr { inode, .. }
         | Op::RemoveXattr { inode, .. } => (vec![*inode], Vec::new()),
         Op::Commit { .. }
+        | Op::CommitHashed { .. }
         | Op::Release { .. }
         | Op::AllocateChunks { .. }
         | Op::CloseSession
@@ -228,6 +229,7 @@ fn named_in(op: &Op) -> Concerned {
         | Op::Share { .. }
         | Op::BeginJournal { .. }
         | Op::Lock { .. }
+        | Op::LockFenced { .. }
         | Op::Unlock { .. } => (Vec::new(), Vec::new()),
     };
     Concerned { inodes, names }

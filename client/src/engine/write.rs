@@ -10,6 +10,7 @@ mod batch;
 mod commit;
 mod failing;
 pub(crate) mod file;
+mod hashes;
 pub(crate) mod joint;
 pub(crate) mod journal;
 mod listeners;

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::chunk::writer::ChunkWriter;
 use crate::heat::Heat;
+use crate::inode::content_hash::Hashing;
 use crate::inode::dirty::{Mark, WriteState};
 use crate::inode::extent_map::ExtentMap;
 use crate::inode::readahead::Blocks;
@@ -43,6 +44,7 @@ pub(crate) struct Inner {
     pub map: ExtentMap,
     pub blocks: Blocks,
     pub writes: WriteState,
+    pub hashing: Hashing,
     /// Bytes that were lost.
     pub failures: Failures,
     pub handles: usize,
@@ -257,6 +259,7 @@ impl FileState {
                 blocks: Blocks::default(),
                 attr,
                 writes: WriteState::default(),
+                hashing: Hashing::default(),
                 failures: Failures::default(),
                 handles: 0,
                 foreign_changes: 0,

@@ -346,6 +346,15 @@ impl Namenode {
         query::file_info(&*self.rows.lock(), inode, &|_| Liveness::Live).unwrap().unwrap().extents
     }
 
+    /// Flips a bit in one of the file's recorded hash values.
+    pub fn damage_hash(&self, inode: InodeId, index: usize) {
+        let (mut state, key) = (self.rows.lock(), rows::HashesRow::key(inode));
+        let mut row = rows::get(&*state, &key).unwrap().unwrap();
+        row.subtrees[index].value[0] ^= 1;
+        let value = Some(dfs_proto::codec::encode(&row).unwrap());
+        state.write(vec![dfs_meta::Change { table: dfs_meta::Table::Hashes, key: key.into_bytes(), value }]);
+    }
+
     /// All that has a name in the rows, by path.
     pub fn files(&self) -> BTreeMap<String, Attr> {
         let (rows, mut files) = (self.rows.lock(), BTreeMap::new());
@@ -574,7 +583,7 @@ impl Namenode {
 fn commits(op: &Op) -> bool {
     match op {
         Op::Sequence { steps } => steps.last().is_some_and(|step| commits(&step.op)),
-        op => matches!(op, Op::Commit { .. }),
+        op => matches!(op, Op::Commit { .. } | Op::CommitHashed { .. }),
     }
 }
 
@@ -582,7 +591,7 @@ fn kind_of(op: &Op) -> &'static str {
     match op {
         Op::Make { .. } | Op::MakeMasked { .. } => "make",
         Op::AllocateChunks { .. } => "allocate",
-        Op::Commit { .. } => "commit",
+        Op::Commit { .. } | Op::CommitHashed { .. } => "commit",
         Op::Release { .. } => "release",
         Op::SetAttr { .. } => "set attributes",
         Op::Fallocate { .. } => "fallocate",

@@ -55,7 +55,7 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     match &command.body {
         Body::Client { id, acked_below, caller, op, placement } => {
             let client = Client { session: id.session, caller, now, knowledge: None, chosen: None };
-            let commits = matches!(op, Op::Commit { .. });
+            let commits = matches!(op, Op::Commit { .. } | Op::CommitHashed { .. });
             let outcome = once(tx, *id, *acked_below, commits, |tx| operate(tx, &client, op, placement))?;
             Ok(outcome.map(Reply::Op))
         }
@@ -132,7 +132,8 @@ pub(crate) fn perform(
         Op::AllocateChunks { count, replication, avoid: _ } => {
             allocate::apply(tx, client, *count, *replication, placement)
         }
-        Op::Commit { chunks, files } => commit::apply(tx, client, chunks, files),
+        Op::Commit { chunks, files } => commit::apply(tx, client, chunks, files, &[]),
+        Op::CommitHashed { chunks, files, hashes } => commit::apply(tx, client, chunks, files, hashes),
         Op::CloseSession => session::close(tx, client.session),
         Op::Fallocate { inode, grant: _, offset, len, zero, keep_size } => {
             fallocate::apply(tx, client, *inode, *offset, *len, *zero, *keep_size)
@@ -143,6 +144,7 @@ pub(crate) fn perform(
         }
         Op::NoteReads { reads } => note_reads::apply(tx, reads),
         Op::Lock { inode, claim } => lock::lock(tx, client, *inode, claim),
+        Op::LockFenced { inode, claim } => lock::lock_fenced(tx, client, *inode, claim),
         Op::Unlock { inode, owner, range } => lock::unlock(tx, client, *inode, *owner, *range),
         Op::MakeMasked { parent, name, node, mode, umask, exclusive, open, replication, private } => Make {
             parent: *parent,

@@ -3,6 +3,7 @@
 //!
 //! Takes memory in proportion to the number of inodes, names and chunks, for as long as it runs.
 
+mod hashes;
 mod locks;
 mod sessions;
 mod storage;
@@ -36,6 +37,7 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
     sessions::check(view, &tree, &storage, &mut found)?;
     locks::check(view, &tree, &mut found)?;
     xattrs::check(view, &tree, &mut found)?;
+    hashes::check(view, &tree, &mut found)?;
     if whole {
         let counts = tree.counts(None, storage.chunks.len(), rows::sessions(view)?.len());
         found.compare_counts(&counts, &rows::totals(view)?.counts);

@@ -29,6 +29,7 @@ mod acl;
 mod apply;
 mod chunks;
 mod dedup;
+mod hashes;
 mod local;
 #[cfg(test)]
 mod model;

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use dfs_proto::content_hash::{FileHashes, Span, Subtree};
 use dfs_proto::msg::meta::{ChunkCommit, NewNode, Op, OpReply, RenameMode};
 use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Extent, FileKind, Grant, InodeId, NodeId, SetAttr, XattrMode, XattrValue};
@@ -11,6 +12,7 @@ use proptest::prelude::*;
 use crate::acl::tests::acl;
 use crate::command::{Body, Command, Outcome, Reply};
 use crate::compaction::{self, Candidate, GatherPlan};
+use crate::hashes;
 use crate::rows::{self, RECLAIM_QUEUE};
 use crate::testing::{NODES, Rig, name, xattr_name};
 use crate::view::MemoryView;
@@ -189,6 +191,12 @@ fn byte(chunk: ChunkId, offset: u32) -> u8 {
     (chunk.0 as u32).wrapping_mul(31).wrapping_add(offset.wrapping_mul(7)) as u8 | 1
 }
 
+/// The subtree of a file with this content, extended with zeros.
+fn hashed(span: Span, content: &[u8]) -> Subtree {
+    let bytes: Vec<u8> = (span.offset..span.end()).map(|at| content.get(at as usize).copied().unwrap_or(0)).collect();
+    span.finish(span.hasher().update(&bytes))
+}
+
 impl System {
     fn inode(&self, path: &[&'static str]) -> Option<InodeId> {
         path.iter().try_fold(InodeId::ROOT, |at, part| {
@@ -247,9 +255,19 @@ impl System {
         let end = at + u32::from(len);
         let mut file = self.rig.file_commit(inode, vec![extent]);
         file.append = append;
-        assert!(self.op(Some(Op::Commit { chunks: vec![on(chunk, end, 3, false)], files: vec![file] })));
+        let written: Vec<u8> = (at..end).map(|offset| byte(chunk, offset)).collect();
+        let (attr, mut content) = (self.rig.attr(inode), self.read(inode));
+        let start = if append { content.len() } else { offset as usize };
+        content.resize(content.len().max(start + written.len()), 0);
+        content[start..start + written.len()].copy_from_slice(&written);
+        let subtrees = vec![hashed(Span::root(content.len() as u64), &content)];
+        // Some writers send no hashes.
+        let hashes =
+            (len % 4 != 1).then_some(FileHashes { version: attr.version, size_bytes: attr.size_bytes, subtrees });
+        let (chunks, files) = (vec![on(chunk, end, 3, false)], vec![file]);
+        assert!(self.op(Some(Op::CommitHashed { chunks, files, hashes: vec![hashes] })));
         self.open = Some((chunk, end));
-        (at..end).map(|offset| byte(chunk, offset)).collect()
+        written
     }
 
     /// What the datanodes have there.
@@ -345,6 +363,9 @@ impl System {
                         assert_eq!(links[&row.inode].1, *file, "{path:?}");
                         self.compare_xattrs(row.inode, model.xattrs.get(file));
                         let version = self.rig.attr(row.inode).version;
+                        for subtree in hashes::recorded(&self.rig.state, row.inode, version).unwrap() {
+                            assert_eq!(subtree, hashed(subtree.span, &bytes), "a stale hash: {path:?}");
+                        }
                         let seen = self.versions.entry((row.inode, version)).or_insert_with(|| bytes.clone());
                         assert_eq!(*seen, bytes, "one version, two contents: {path:?}");
                     }

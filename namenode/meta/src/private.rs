@@ -57,13 +57,13 @@ impl<'a> Touched<'a> {
             | Op::BeginJournal { inode, .. }
             | Op::Unlock { inode, .. }
             | Op::Passed { directory: inode, .. } => Touched::inode(*inode),
-            Op::Lock { inode, .. } => Touched::locks(*inode),
+            Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => Touched::locks(*inode),
             Op::CloneRange { source, inode, .. } => Touched { inodes: vec![*source, *inode], ..Touched::default() },
             Op::Release { inodes } => Touched { inodes: inodes.clone(), ..Touched::default() },
             Op::NoteReads { reads } => {
                 Touched { inodes: reads.iter().map(|read| read.inode).collect(), ..Touched::default() }
             }
-            Op::Commit { files, .. } => {
+            Op::Commit { files, .. } | Op::CommitHashed { files, .. } => {
                 Touched { bytes: files.iter().map(|file| file.inode).collect(), ..Touched::default() }
             }
             Op::AllocateChunks { .. }

@@ -6,11 +6,13 @@ mod xattrs;
 
 use std::collections::BTreeSet;
 
+use dfs_proto::content_hash::FileHashes;
 use dfs_proto::limits::{FILE_PAGE_CHUNKS, FILE_PAGE_EXTENTS, READDIR_PAGE_MAX};
 use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
 use dfs_proto::msg::meta::{Answer, DirEntry, DirPage, LockClaim, Op, OpenedFile, Query, StatFs};
 use dfs_proto::{Caller, ErrorKind, Grant, InodeId, Name, NodeId, Refusal, SessionId, Timestamp, WireError};
 
+use crate::hashes;
 use crate::locks;
 use crate::ops::lock;
 use crate::past;
@@ -81,6 +83,7 @@ pub fn answer(
         Query::TestLock { inode, claim } => test_lock(view, asker, *inode, claim),
         Query::GetXattr { inode, name } => xattrs::get(view, asker, *inode, name),
         Query::ListXattrs { inode } => xattrs::list(view, asker, *inode),
+        Query::Hashes { inode } => recorded_hashes(view, asker, *inode),
     }))
 }
 
@@ -95,7 +98,9 @@ pub fn check_session(view: &dyn View, session: SessionId, holder: NodeId) -> Res
 pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Result<(), WireError>, Fault> {
     let grants: Vec<(&Grant, InodeId, bool)> = match op {
         Op::SetAttr { inode, grant: Some(grant), .. } => vec![(grant, *inode, true)],
-        Op::Commit { files, .. } => files.iter().map(|file| (&file.grant, file.inode, true)).collect(),
+        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => {
+            files.iter().map(|file| (&file.grant, file.inode, true)).collect()
+        }
         Op::Fallocate { inode, grant, .. } | Op::BeginJournal { inode, grant, .. } => vec![(grant, *inode, true)],
         Op::CloneRange { source, source_grant, inode, grant, .. } => {
             vec![(source_grant, *source, false), (grant, *inode, true)]
@@ -207,6 +212,19 @@ fn read_link(view: &dyn View, inode: InodeId) -> Result<Answer, Failure> {
     match tree::live_inode(view, inode)?.content {
         Content::Symlink { target } => Ok(Answer::Target(target)),
         _ => Err(refuse(ErrorKind::InvalidArgument, "not a symlink")),
+    }
+}
+
+fn recorded_hashes(view: &dyn View, asker: &Asker<'_>, inode: InodeId) -> Result<Answer, Failure> {
+    let row = tree::live_inode(view, inode)?;
+    permission::require(view, inode, &row, asker.caller, READ)?;
+    match row.content {
+        Content::File { size_bytes, .. } => {
+            let subtrees = hashes::recorded(view, inode, row.version)?;
+            Ok(Answer::Hashes(FileHashes { version: row.version, size_bytes, subtrees }))
+        }
+        Content::Directory { .. } => Err(refuse(ErrorKind::IsADirectory, "is a directory")),
+        _ => Err(refuse(ErrorKind::InvalidArgument, "not a regular file")),
     }
 }
 

@@ -22,6 +22,7 @@
 //! | `SessionLocks` | session, inode (or 0 for all) | [`SessionLocksRow`]: how many locks |
 //! | `Counters` | `config`, `keys`, `totals` | [`Config`], [`CapabilityKeys`], [`Totals`] |
 //! | `Counters` | `namenodes`, `balance`, `trash`, `snapshots` | [`NamenodeIds`], [`BalanceRow`], [`TrashRow`], [`SnapshotsRow`] |
+//! | `Counters` | `fencing` | [`FencingRow`] |
 //! | `Xattrs` | inode, name bytes | [`XattrRow`]: an extended attribute |
 //! | `Duties` | node | [`DutyRow`]: of datanodes that do not simply serve; a removed one's stays for ever |
 //! | `SessionInodes` | session, first inode | [`SessionInodesRow`]: numbers that the session may give to what it makes |
@@ -31,6 +32,7 @@
 //! | `Snapshots` | snapshot | [`SnapshotRow`]: its name |
 //! | `Past` | table (u8), a key of that, snapshot | [`PastRow`]: what that row was when the snapshot was taken |
 //! | `Kept` | chunk | [`KeptRow`]: how much of it only snapshots have |
+//! | `Hashes` | inode | [`HashesRow`]: recorded parts of the file's BLAKE3 tree |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
@@ -41,6 +43,7 @@ mod cluster;
 mod compactions;
 mod duties;
 mod files;
+mod hashes;
 mod journals;
 mod locks;
 mod sessions;
@@ -61,8 +64,8 @@ pub use chunks::{
     lost_ends, node_chunks, node_chunks_of_shard, node_digests,
 };
 pub use cluster::{
-    BalanceRow, CapabilityKeys, Config, NamenodeIdRow, NamenodeIds, RevokedRow, RulesRow, Totals, TrashRow, balance,
-    capability_keys, config, namenode_ids, revoked, rules, totals, trash,
+    BalanceRow, CapabilityKeys, Config, FencingRow, NamenodeIdRow, NamenodeIds, RevokedRow, RulesRow, Totals, TrashRow,
+    balance, capability_keys, config, namenode_ids, revoked, rules, totals, trash,
 };
 pub use compactions::{CompactionRow, compaction, compactions};
 pub use duties::{DutyRow, duties, duty};
@@ -70,6 +73,7 @@ pub use files::{
     Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,
     extents_past, extents_touching, has_entries, inode, inodes, list_dir,
 };
+pub use hashes::HashesRow;
 pub use journals::{JournalRow, journal, journals};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};
 pub(crate) use sessions::stored_refusals;

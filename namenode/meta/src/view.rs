@@ -45,10 +45,11 @@ pub enum Table {
     Snapshots,
     Past,
     Kept,
+    Hashes,
 }
 
 impl Table {
-    pub const ALL: [Table; 28] = [
+    pub const ALL: [Table; 29] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -77,6 +78,7 @@ impl Table {
         Table::Snapshots,
         Table::Past,
         Table::Kept,
+        Table::Hashes,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -88,6 +90,7 @@ impl Table {
             Table::DirIndex => Some(3),
             Table::Extents => Some(4),
             Table::Xattrs => Some(5),
+            Table::Hashes => Some(6),
             _ => None,
         }
     }
@@ -123,6 +126,7 @@ impl Table {
             Table::Snapshots => "snapshots",
             Table::Past => "past",
             Table::Kept => "kept",
+            Table::Hashes => "hashes",
         }
     }
 }

@@ -60,6 +60,7 @@ fn of_query(query: &Query) -> &'static Operation {
         Query::StatFs => op!("statfs"),
         Query::Access { .. } => op!("access"),
         Query::TestLock { .. } => op!("lock"),
+        Query::Hashes { .. } => op!("hash"),
         Query::GetXattr { .. } | Query::ListXattrs { .. } => op!("getxattr"),
     }
 }
@@ -75,10 +76,10 @@ fn of_mutation(op: &Op) -> &'static Operation {
         Op::Open { .. } => op!("open"),
         Op::Release { .. } => op!("release"),
         Op::AllocateChunks { .. } | Op::BeginJournal { .. } | Op::Reserve { .. } => op!("allocate"),
-        Op::Commit { .. } => op!("commit"),
+        Op::Commit { .. } | Op::CommitHashed { .. } => op!("commit"),
         Op::Fallocate { .. } => op!("fallocate"),
         Op::CloneRange { .. } => op!("clone"),
-        Op::Lock { .. } | Op::Unlock { .. } => op!("lock"),
+        Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } => op!("lock"),
         Op::SetXattr { .. } | Op::RemoveXattr { .. } => op!("setxattr"),
         Op::Sequence { .. } | Op::Passed { .. } => op!("batch"),
         Op::Share { .. } => op!("return_delegation"),

@@ -75,7 +75,7 @@ impl Pending {
             _ => {}
         }
         self.work.loads.push((inode_of_op(op), load));
-        if let Op::Commit { files, .. } = op {
+        if let Op::Commit { files, .. } | Op::CommitHashed { files, .. } = op {
             for file in files {
                 let written_bytes = file.extents.iter().map(|extent| u64::from(extent.len)).sum();
                 self.work.loads.push((Some(file.inode), Load { written_bytes, ..Load::default() }));

@@ -85,7 +85,7 @@ pub struct Mutation {
 /// Carries out a mutation exactly once, when every directory and file that it touches and another session has for itself is
 /// shared.
 pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
-    if let Op::Commit { files, .. } = &mutation.op {
+    if let Op::Commit { files, .. } | Op::CommitHashed { files, .. } = &mutation.op {
         let (session, bytes) = (mutation.id.session, files.iter().map(|file| file.inode).collect());
         return commit(namenode, holder, mutation, session, bytes).await;
     }
@@ -183,7 +183,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     let closes = matches!(op, Op::CloseSession);
     let shares = matches!(op, Op::Share { .. } | Op::Unlock { owner: LockOwner::DELEGATION, .. });
     let locks = match &op {
-        Op::Lock { inode, claim } => Some((*inode, *claim)),
+        Op::Lock { inode, claim } | Op::LockFenced { inode, claim } => Some((*inode, *claim)),
         _ => None,
     };
     let watching = life.map(|life| (life, names_in(&op)));
@@ -628,12 +628,12 @@ pub fn op_name(op: &Op) -> &'static str {
         Op::SetAttr { .. } => "set attributes",
         Op::Release { .. } => "release",
         Op::AllocateChunks { .. } => "allocate chunks",
-        Op::Commit { .. } => "commit",
+        Op::Commit { .. } | Op::CommitHashed { .. } => "commit",
         Op::CloseSession => "close session",
         Op::Fallocate { .. } => "fallocate",
         Op::CloneRange { .. } => "clone range",
         Op::NoteReads { .. } => "update access times",
-        Op::Lock { .. } => "lock",
+        Op::Lock { .. } | Op::LockFenced { .. } => "lock",
         Op::Unlock { .. } => "unlock",
         Op::MakeMasked { .. } => "make",
         Op::SetXattr { .. } => "set extended attribute",

@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 use crate::attr::{Attr, Caller, FileKind, SetAttr, Timestamp};
 use crate::capability::{Capability, Grant};
 use crate::chunk::Extent;
+use crate::content_hash::FileHashes;
 use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, InodeId, NodeId, RequestId, SessionId};
 use crate::msg::{activity, admin, node};
@@ -319,6 +320,11 @@ pub enum Op {
     /// made, and it has changed so often. As a step it uses up the numbers that were reserved up to that of the step.
     /// Reply: `Done`.
     Passed { directory: InodeId, entries: u32, changes: u32 },
+    /// As `Commit`, and records content hashes. `hashes[i]` belongs to `files[i]`, and is ignored unless the file has the
+    /// version and size that it states. At most `limits::COMMIT_SUBTREES_MAX` subtrees. Reply: `Committed`.
+    CommitHashed { chunks: Vec<ChunkCommit>, files: Vec<FileCommit>, hashes: Vec<Option<FileHashes>> },
+    /// As `Lock`, and draws a fencing token. Reply: `Fenced`.
+    LockFenced { inode: InodeId, claim: LockClaim },
 }
 
 /// A change that a session has made in a directory of its own, and has answered to its programs already.
@@ -512,6 +518,10 @@ pub enum OpReply {
         grants: Vec<Grant>,
         files: Vec<Attr>,
     },
+    /// The lock is granted. The token is higher than every earlier token of the cluster.
+    Fenced {
+        token: u64,
+    },
 }
 
 /// A linearizable read.
@@ -545,6 +555,8 @@ pub enum Query {
     /// As `Open` for reading, and of `others`, at most `limits::OPEN_AHEAD_MAX`, those that are regular files which
     /// this caller may read. All of `others` count as open until `Closed` says otherwise. Answer: `OpenedAhead`.
     OpenAhead { inode: InodeId, others: Vec<InodeId> },
+    /// The recorded content hashes of a regular file that the caller may read. Answer: `Hashes`.
+    Hashes { inode: InodeId },
 }
 
 impl Query {
@@ -562,6 +574,7 @@ impl Query {
             | Query::Access { inode, .. }
             | Query::TestLock { inode, .. }
             | Query::GetXattr { inode, .. }
+            | Query::Hashes { inode }
             | Query::ListXattrs { inode } => Some(*inode),
             Query::StatFs => None,
         }
@@ -586,6 +599,7 @@ pub enum Answer {
         opened: OpenedFile,
         others: Vec<OpenedFile>,
     },
+    Hashes(FileHashes),
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

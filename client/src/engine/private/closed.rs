@@ -159,7 +159,8 @@ impl Client {
         sending: Sending,
         mut commit: JointCommit,
     ) -> Result<()> {
-        steps.push(self.private.state.write().commit_step(commit.op()));
+        let op = commit.op().await;
+        steps.push(self.private.state.write().commit_step(op));
         let error = match self.mutate_for_private(owner, Op::Sequence { steps }).await {
             Ok(OpReply::SequenceCommitted { grants, files }) if files.len() == commit.write_times().len() => {
                 grants.into_iter().for_each(|grant| self.granted(grant));

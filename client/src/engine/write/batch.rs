@@ -10,6 +10,8 @@ use dfs_proto::msg::meta::{FileCommit, Op};
 use crate::chunk::writer::ChunkWriter;
 use crate::engine::private::Busy;
 use crate::engine::write::commit::Append;
+use crate::engine::write::hashes::hash_entries;
+use crate::inode::content_hash::CommitHash;
 use crate::inode::state::FileState;
 
 /// What one operation commits.
@@ -26,6 +28,7 @@ pub(super) struct Entry {
     pub commit: FileCommit,
     /// `None` for what the file's write state has under way.
     pub append: Option<Append>,
+    pub hash: Option<CommitHash>,
     pub _busy: Busy,
 }
 
@@ -45,13 +48,12 @@ impl Batch {
         }
     }
 
-    pub fn op(&self) -> Op {
+    pub async fn op(&mut self) -> Op {
         let used = self.used.iter().map(|(chunk, writer)| writer.chunk_commit(true, self.seals.contains_key(chunk)));
         let only_sealed = self.seals.iter().filter(|(chunk, _)| !self.used.contains_key(chunk));
-        Op::Commit {
-            chunks: used.chain(only_sealed.map(|(_, writer)| writer.chunk_commit(false, true))).collect(),
-            files: self.entries.iter().map(|entry| entry.commit.clone()).collect(),
-        }
+        let chunks = used.chain(only_sealed.map(|(_, writer)| writer.chunk_commit(false, true))).collect();
+        let files = self.entries.iter().map(|entry| entry.commit.clone()).collect();
+        Op::CommitHashed { chunks, files, hashes: hash_entries(&mut self.entries).await }
     }
 
     /// The namenode has committed the chunks at these lengths.
@@ -85,7 +87,7 @@ impl Batch {
 /// The lengths that a commit gives its chunks.
 pub(super) fn chunk_lens(op: &Op) -> Vec<(ChunkId, u32)> {
     match op {
-        Op::Commit { chunks, .. } => chunks.iter().map(|commit| (commit.chunk, commit.len)).collect(),
+        Op::CommitHashed { chunks, .. } => chunks.iter().map(|commit| (commit.chunk, commit.len)).collect(),
         _ => Vec::new(),
     }
 }

@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use dfs_proto::limits::COMMIT_CHUNKS_MAX;
 use dfs_proto::msg::meta::{FileCommit, OpReply};
 use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, Grant, InodeId, Timestamp};
@@ -54,6 +55,7 @@ pub(super) struct Append {
     pub file: Arc<FileState>,
     /// File offsets from 0.
     pub extents: Vec<Extent>,
+    pub bytes: Bytes,
     /// Keeps the chunks open.
     pub stored: Vec<Stored>,
     pub mtime: Timestamp,
@@ -74,12 +76,13 @@ impl Append {
     pub fn new(
         file: &Arc<FileState>,
         extents: Vec<Extent>,
+        bytes: Bytes,
         stored: Vec<Stored>,
         mtime: Timestamp,
         reply: oneshot::Sender<Result<Attr>>,
     ) -> Append {
         file.appends.fetch_add(1, Ordering::AcqRel);
-        Append { file: file.clone(), extents, stored, mtime, reply, _under_way: UnderWay(file.clone()) }
+        Append { file: file.clone(), extents, bytes, stored, mtime, reply, _under_way: UnderWay(file.clone()) }
     }
 }
 
@@ -147,7 +150,7 @@ impl Client {
             }
             let span = info_span!("commit", files = batch.entries.len(), chunks = batch.used.len());
             let id = self.writes.committer.waiting_call.lock().take();
-            let outcome = trace::scope(id, self.send(&session, &batch)).instrument(span).await;
+            let outcome = trace::scope(id, self.send(&session, &mut batch)).instrument(span).await;
             match outcome {
                 Ok(attrs) => self.committed(batch, attrs),
                 Err(_) if self.stopped.is_cancelled() => return false,
@@ -228,7 +231,11 @@ impl Client {
             mtime: Some(append.mtime),
             append: true,
         };
-        batch.entries.push(Entry { file: append.file.clone(), commit, append: Some(append), _busy: busy });
+        let hash = {
+            let inner = append.file.inner.lock();
+            Some(inner.hashing.begin(&inner.attr, vec![(inner.attr.size_bytes, append.bytes.clone())]))
+        };
+        batch.entries.push(Entry { file: append.file.clone(), commit, append: Some(append), hash, _busy: busy });
     }
 
     fn add_file(
@@ -302,6 +309,8 @@ impl Client {
         let limits = Limits { extents_max: batch.room(), size_bytes: inner.attr.size_bytes, durable };
         let extents = if inner.promise_trails() { Vec::new() } else { inner.writes.take_commit(limits) };
         let mtime = inner.writes.mtime();
+        let pieces = if extents.is_empty() { None } else { inner.writes.commit_bytes() };
+        let hash = pieces.map(|pieces| inner.hashing.begin(&inner.attr, pieces));
         // Before `busy` is dropped, which locks the private directories.
         drop(inner);
         if extents.is_empty() {
@@ -319,11 +328,11 @@ impl Client {
             batch.used.insert(chunk, writer);
         }
         let commit = FileCommit { inode: file.inode, grant, extents, mtime, append: false };
-        batch.entries.push(Entry { file: file.clone(), commit, append: None, _busy: busy });
+        batch.entries.push(Entry { file: file.clone(), commit, append: None, hash, _busy: busy });
     }
 
-    async fn send(&self, session: &Arc<Session>, batch: &Batch) -> Result<Vec<Attr>> {
-        let op = batch.op();
+    async fn send(&self, session: &Arc<Session>, batch: &mut Batch) -> Result<Vec<Attr>> {
+        let op = batch.op().await;
         let lens = chunk_lens(&op);
         let reply = tokio::select! {
             reply = self.mutate_in(session, &ON_BEHALF_OF_GRANTS, op, Deadline::NEVER) => reply?,
@@ -342,6 +351,9 @@ impl Client {
     pub(super) fn committed(self: &Arc<Self>, batch: Batch, attrs: Vec<Attr>) {
         let inodes: Vec<InodeId> = batch.entries.iter().map(|entry| entry.file.inode).collect();
         for (entry, attr) in batch.entries.into_iter().zip(attrs) {
+            if let Some(hash) = entry.hash {
+                entry.file.inner.lock().hashing.committed(hash, &attr);
+            }
             match entry.append {
                 Some(append) => {
                     let placed = placed_at_end(&append.extents, &attr);

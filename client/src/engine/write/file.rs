@@ -165,7 +165,13 @@ impl Client {
         through_handle: bool,
         deadline: Deadline,
     ) -> Result<Attr> {
-        self.flush(file, deadline).await?;
+        file.inner.lock().hashing.next_size = set.size_bytes;
+        let flushed = self.flush(file, deadline).await;
+        if flushed.is_ok() && through_handle {
+            Box::pin(self.record_last_block(file)).await;
+        }
+        file.inner.lock().hashing.next_size = None;
+        flushed?;
         loop {
             let grant = if through_handle { Some(self.grant(file, true).await?) } else { None };
             match self.mutate(caller, Op::SetAttr { inode: file.inode, set: set.clone(), grant }).await {
@@ -273,7 +279,7 @@ impl Client {
         }
         let (reply, answer) = oneshot::channel();
         let time = file.inner.lock().write_time();
-        self.writes.committer.append(Append::new(file, extents, stored, time, reply));
+        self.writes.committer.append(Append::new(file, extents, bytes.clone(), stored, time, reply));
         let gone = |_| Error::new(ErrorKind::Internal, "the client is shut down");
         deadline.bound("the append is committed", answer).await?.map_err(gone)?
     }

@@ -71,8 +71,8 @@ impl JointCommit {
         }
     }
 
-    pub fn op(&mut self) -> Op {
-        let op = self.batch.op();
+    pub async fn op(&mut self) -> Op {
+        let op = self.batch.op().await;
         self.lens = chunk_lens(&op);
         op
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use dfs_proto::{ChunkId, Extent};
 
 use super::{Commit, Mark, Place, Segment, WriteState};
@@ -84,6 +85,14 @@ impl WriteState {
             self.noting = None;
         }
         extents
+    }
+
+    /// The bytes of the commit under way, by file offset. `None` if it includes journaled bytes that are no longer in memory.
+    pub fn commit_bytes(&self) -> Option<Vec<(u64, Bytes)>> {
+        let committing = self.segments.iter().filter(|(_, segment)| segment.is_committing());
+        let pieces: Vec<_> = committing.map(|(at, segment)| (*at, segment.data.slice(0, segment.data.len()))).collect();
+        let expected: u64 = self.commit.as_ref()?.extents.iter().map(|extent| u64::from(extent.len)).sum();
+        (pieces.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>() == expected).then_some(pieces)
     }
 
     /// Whether everything written up to the mark is committed, or is part of the commit under way.

@@ -1,12 +1,15 @@
 //! CloneRange: a file gets the extents of another range, of this or another file. No byte is copied.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
+use dfs_proto::content_hash::Subtree;
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ChunkId, ErrorKind, Extent, InodeId, SessionId};
 
 use super::fallocate::{range_end, touched};
 use crate::apply::Client;
+use crate::hashes;
 use crate::past;
 use crate::rows::{self, ChunkState, Content, FileSpan, InodeRow};
 use crate::tree;
@@ -73,11 +76,27 @@ pub(crate) fn apply(
         usage.settle(tx)?;
         *mapped_bytes = shifted(*mapped_bytes, grown, "mapped bytes of a file")?;
         *size_bytes = (*size_bytes).max(to.offset + done_bytes);
+        let (version_before, range) = (row.version, to.offset..to.offset + done_bytes);
         row.version += 1;
+        let subtrees = &cloned_subtrees(tx.view(), source, &range)?;
+        let ranges = std::slice::from_ref(&range);
+        hashes::Change { inode: to.inode, version_before, version_after: row.version, ranges, subtrees }.apply(tx)?;
         touched(tx, client, to.inode, &mut row)?;
         tx.put(InodeRow::key(to.inode), &row)?;
     }
     Ok(OpReply::Ranged { attr: row.attr(to.inode), done_bytes })
+}
+
+/// The source's hash values that also hold for the destination. A value depends on its offset in the file.
+fn cloned_subtrees(view: &dyn View, source: Place, to: &Range<u64>) -> Result<Vec<Subtree>, Failure> {
+    if source.offset != to.start {
+        return Ok(Vec::new());
+    }
+    past::within(view, source.inode, |view, inode| {
+        let mut subtrees = hashes::recorded(view, inode, tree::live_inode(view, inode)?.version)?;
+        subtrees.retain(|subtree| to.start <= subtree.span.offset && subtree.span.end() <= to.end);
+        Ok(subtrees)
+    })
 }
 
 /// The source's extents in the range that may be shared, and up to where these are all.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use dfs_proto::content_hash::FileHashes;
 use dfs_proto::limits::{CHUNK_MAX, COMMIT_CHUNKS_MAX, COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX, FILE_MAX};
 use dfs_proto::msg::meta::{ChunkCommit, FileCommit, OpReply};
 use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, FileKind, InodeId, SessionId, Timestamp, XattrKinds};
@@ -14,19 +15,25 @@ use crate::rows::{self, ChunkRow, ChunkState, Content, FileSpan, InodeRow, NodeC
 use crate::tx::{Failure, Tx, refuse};
 use crate::usage::{Usage, shifted};
 use crate::view::Fault;
-use crate::{chunks, extents, rules, xattrs};
+use crate::{chunks, extents, hashes, rules, xattrs};
 
 pub(crate) fn apply(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
     chunk_commits: &[ChunkCommit],
     file_commits: &[FileCommit],
+    file_hashes: &[Option<FileHashes>],
 ) -> Result<OpReply, Failure> {
     require_bounds(chunk_commits, file_commits)?;
+    hashes::require_valid(file_hashes, file_commits.len())?;
     for commit in chunk_commits {
         lengthen(tx, client.session, commit)?;
     }
-    change_files(tx, client, &file_commits.iter().map(FileChange::from).collect::<Vec<_>>())?;
+    let mut changes: Vec<_> = file_commits.iter().map(FileChange::from).collect();
+    for (change, hashes) in changes.iter_mut().zip(file_hashes) {
+        change.hashes = hashes.as_ref();
+    }
+    change_files(tx, client, &changes)?;
     // Last, when it is known whether anything in the chunk lives.
     for commit in chunk_commits.iter().filter(|commit| commit.seal) {
         let row = open_chunk(tx, client.session, commit.chunk)?;
@@ -42,12 +49,13 @@ pub(crate) struct FileChange<'a> {
     pub extents: &'a [Extent],
     pub mtime: Option<Timestamp>,
     pub append: bool,
+    pub hashes: Option<&'a FileHashes>,
 }
 
 impl<'a> From<&'a FileCommit> for FileChange<'a> {
     fn from(commit: &'a FileCommit) -> FileChange<'a> {
         let FileCommit { inode, grant: _, extents, mtime, append } = commit;
-        FileChange { inode: *inode, extents, mtime: *mtime, append: *append }
+        FileChange { inode: *inode, extents, mtime: *mtime, append: *append, hashes: None }
     }
 }
 
@@ -130,6 +138,9 @@ fn change_file(
         return Err(refuse(ErrorKind::InvalidArgument, format!("inode {inode} is not a regular file")));
     };
 
+    let version_before = row.version;
+    // The writer may have hashed bytes outside this commit, so its values hold only for the file as the writer knew it.
+    let hashed = change.hashes.filter(|hashes| (hashes.version, hashes.size_bytes) == (version_before, size_bytes));
     let extents = placed(tx, client.session, change, size_bytes)?;
     let grown = usage.write_all(tx, FileSpan { inode, size_bytes }, replication, &extents, mapped_bytes == 0)?;
     mapped_bytes = shifted(mapped_bytes, grown, "mapped bytes of a file")?;
@@ -143,6 +154,9 @@ fn change_file(
         }
         xattrs::drop_capability(tx, inode, &mut row)?;
     }
+    let ranges: Vec<_> = extents.iter().map(|extent| extent.file_offset..extent.file_end()).collect();
+    let subtrees = hashed.map_or(&[][..], |hashes| &hashes.subtrees);
+    hashes::Change { inode, version_before, version_after: row.version, ranges: &ranges, subtrees }.apply(tx)?;
     row.mtime = change.mtime.unwrap_or(row.mtime);
     row.ctime = if rules::hold(tx.view(), 2)? { ctime_after(row.ctime, change.mtime, client.now) } else { client.now };
     tx.put(InodeRow::key(inode), &row)?;

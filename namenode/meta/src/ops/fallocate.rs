@@ -10,7 +10,7 @@ use crate::rows::{Content, FileSpan, InodeRow};
 use crate::tx::{Failure, Tx, refuse};
 use crate::usage::{Usage, shifted};
 use crate::view::Fault;
-use crate::{rules, tree, xattrs};
+use crate::{hashes, rules, tree, xattrs};
 
 /// With `zero` the range becomes a hole, a piece of it if it has many extents; without, what is there stays. The
 /// leader has verified the grant.
@@ -41,6 +41,7 @@ pub(crate) fn apply(
     if grown != 0 || wanted_size != *size_bytes {
         *size_bytes = wanted_size;
         row.version += 1;
+        hashes::zeroed(tx, inode, row.version, if zero { offset..done_to } else { 0..0 })?;
     }
     touched(tx, client, inode, &mut row)?;
     tx.put(InodeRow::key(inode), &row)?;

@@ -82,7 +82,7 @@ impl RollForward<'_> {
                 row.len = extents.iter().map(Extent::chunk_end).fold(row.len, u32::max);
                 tx.put(ChunkRow::key(chunk), &row)?;
                 let client = Client { session, caller: &Caller::ROOT, now, knowledge: None, chosen: None };
-                let change = FileChange { inode, extents, mtime, append: false };
+                let change = FileChange { inode, extents, mtime, append: false, hashes: None };
                 commit::change_files(tx, &client, &[change])?;
                 row = commit::open_chunk(tx, session, chunk)?;
             }

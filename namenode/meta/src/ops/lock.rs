@@ -10,7 +10,7 @@ use crate::apply::Client;
 use crate::command::Event;
 use crate::locks::{self, Change, Held};
 use crate::past;
-use crate::rows::{self, ALL_INODES, LockRow, SessionLocksRow};
+use crate::rows::{self, ALL_INODES, FencingRow, LockRow, SessionLocksRow};
 use crate::tree;
 use crate::tx::{Failure, Tx, refuse};
 use crate::usage::shifted;
@@ -41,6 +41,23 @@ pub(crate) fn lock(
         tx.event(Event::LocksReleased(inode));
     }
     Ok(OpReply::Done)
+}
+
+pub(crate) fn lock_fenced(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    inode: InodeId,
+    claim: &LockClaim,
+) -> Result<OpReply, Failure> {
+    lock(tx, client, inode, claim)?;
+    Ok(OpReply::Fenced { token: advance_fencing(tx, 1)? })
+}
+
+/// Raises the counter of fencing tokens and returns its new value.
+pub(crate) fn advance_fencing(tx: &mut Tx<'_>, by: u64) -> Result<u64, Fault> {
+    let token = tx.get(&FencingRow::key())?.unwrap_or_default().0 + by;
+    tx.put(FencingRow::key(), &FencingRow(token))?;
+    Ok(token)
 }
 
 /// Also what is in a snapshot can be locked: programs that only read do so.

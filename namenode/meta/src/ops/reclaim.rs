@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use dfs_proto::{FileKind, InodeId, SessionId};
 
 use crate::command::{Event, Reply};
+use crate::hashes;
 use crate::ops::{journal, lock};
 use crate::rows::{self, Content, HolderRow, InodeRow, OrphanRow, RECLAIM_QUEUE, UNDECIDED};
 use crate::tree;
@@ -98,6 +99,7 @@ fn take_apart(tx: &mut Tx<'_>, inode: InodeId, mut row: InodeRow, limit: usize) 
     // Fewer than could have been taken: there are no more.
     if taken < limit {
         tx.delete(OrphanRow::key(RECLAIM_QUEUE, inode));
+        hashes::forget(tx, inode)?;
         tx.remove(InodeRow::key(inode))?;
         journal::forget(tx, inode)?;
         uncount(tx, row.kind())?;

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use dfs_proto::{ChunkId, Epoch, InodeId, NodeId, SessionId};
 
 use crate::command::Reply;
-use crate::ops::{namenode, session};
+use crate::ops::{lock, namenode, session};
 use crate::rows::{self, ChunkRow, NamenodeIds};
+use crate::rules;
 use crate::tx::{Failure, Tx};
 
-/// Numbers of chunks and sessions that are passed over: many more than a group gives out while one of it is behind, however
+/// Numbers of chunks, sessions and fencing tokens that are passed over: many more than a group gives out while one of it is behind, however
 /// long.
 const PASSED_OVER: u64 = 1 << 40;
 
@@ -40,6 +41,9 @@ pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Res
         }
     }
     session::expire(tx, &sessions)?;
+    if rules::hold(tx.view(), 3)? {
+        lock::advance_fencing(tx, PASSED_OVER)?;
+    }
     let totals = &mut tx.totals;
     totals.next_inode = InodeId(totals.next_inode.0 + INODES_PASSED_OVER);
     totals.next_chunk = ChunkId(totals.next_chunk.0 + PASSED_OVER);
@@ -71,6 +75,7 @@ mod tests {
         let row = rows::chunk(&rig.state, chunk).unwrap().unwrap();
         assert!(row.is_sealed() && row.len == 500 && row.epoch > Epoch(EPOCHS_PASSED_OVER));
         assert!(rows::sessions(&rig.state).unwrap().is_empty());
+        assert_eq!(rows::get(&rig.state, &rows::FencingRow::key()), Ok(Some(rows::FencingRow(PASSED_OVER))));
         let after = rows::totals(&rig.state).unwrap();
         assert!(after.next_chunk.0 >= before.next_chunk.0 + PASSED_OVER);
         assert!(after.next_inode.0 >= before.next_inode.0 + INODES_PASSED_OVER);

@@ -13,7 +13,8 @@ use crate::tx::{Failure, Tx, refuse};
 use crate::{rows, rules};
 
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Result<OpReply, Failure> {
-    let commits = matches!(steps.last(), Some(Step { op: Op::Commit { .. }, .. })) && rules::hold(tx.view(), 2)?;
+    let commits = matches!(steps.last(), Some(Step { op: Op::Commit { .. } | Op::CommitHashed { .. }, .. }))
+        && rules::hold(tx.view(), 2)?;
     let changes = steps.len() - usize::from(commits);
     if changes > SEQUENCE_MAX {
         return Err(refuse(ErrorKind::Malformed, format!("more than {SEQUENCE_MAX} steps in one sequence")));

@@ -11,7 +11,7 @@ use crate::permission::{self, MODE_MASK, SET_GID, WRITE, without_set_id};
 use crate::rows::{self, ChunkRow, Content, FileSpan, InodeRow};
 use crate::tx::{Failure, Tx, refuse};
 use crate::usage::{Usage, shifted};
-use crate::{chunks, rules, tree, xattrs};
+use crate::{chunks, hashes, rules, tree, xattrs};
 
 /// `granted`: the request brings a write grant for this inode, which the leader has verified.
 pub(crate) fn apply(
@@ -151,14 +151,16 @@ fn change_size(
         usage.settle(tx)?;
         *mapped_bytes = shifted(*mapped_bytes, grown, "mapped bytes of a file")?;
         if end > new_size_bytes {
-            *size_bytes = end;
             row.version += 1;
+            hashes::zeroed(tx, inode, row.version, end..*size_bytes)?;
+            *size_bytes = end;
             return Ok(false);
         }
     }
     if new_size_bytes != *size_bytes {
-        *size_bytes = new_size_bytes;
         row.version += 1;
+        hashes::zeroed(tx, inode, row.version, new_size_bytes..*size_bytes)?;
+        *size_bytes = new_size_bytes;
     }
     if client.caller.uid != 0 && set.mode.is_none() {
         row.mode = without_set_id(row.mode);

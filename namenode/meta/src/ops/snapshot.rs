@@ -119,7 +119,7 @@ pub(crate) fn require_present(tx: &Tx<'_>, op: &Op, touched: &Touched<'_>) -> Re
     let Some(row) = tx.snapshots else { return Ok(()) };
     // Locks change nothing, and of what is cloned from a snapshot only the copy is changed.
     let changed: &[InodeId] = match op {
-        Op::Lock { .. } | Op::Unlock { .. } | Op::NoteReads { .. } | Op::Release { .. } => &[],
+        Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } | Op::NoteReads { .. } | Op::Release { .. } => &[],
         Op::CloneRange { inode, .. } => std::slice::from_ref(inode),
         _ => &touched.inodes,
     };

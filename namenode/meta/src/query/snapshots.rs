@@ -8,7 +8,7 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{Answer, DirPage, OpenedFile, Query};
 use dfs_proto::{Attr, ErrorKind, Grant, InodeId, Name, NodeId, SnapshotId};
 
-use super::{Asker, access, locate, look_up, open, read_dir, read_link, test_lock, xattrs};
+use super::{Asker, access, locate, look_up, open, read_dir, read_link, recorded_hashes, test_lock, xattrs};
 use crate::past::Past;
 use crate::permission::WRITE;
 use crate::rows;
@@ -81,6 +81,7 @@ pub(super) fn answer(
         Query::TestLock { claim, .. } => test_lock(view, asker, inode, claim),
         Query::GetXattr { name, .. } => xattrs::get(&past, asker, own, name),
         Query::ListXattrs { .. } => xattrs::list(&past, asker, own),
+        Query::Hashes { .. } => recorded_hashes(&past, asker, own),
         Query::StatFs => Err(refuse(ErrorKind::InvalidArgument, "the query does not refer to an inode")),
     }
 }

@@ -146,6 +146,20 @@ impl RulesRow {
     }
 }
 
+/// The last fencing token that was granted.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct FencingRow(pub u64);
+
+impl Row for FencingRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl FencingRow {
+    pub fn key() -> Key<FencingRow> {
+        Key::new(b"fencing".to_vec())
+    }
+}
+
 /// Numbers of clients' and administrators' certificates that are good no longer, in order.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct RevokedRow(pub Vec<NodeId>);

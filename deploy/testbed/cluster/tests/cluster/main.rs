@@ -9,6 +9,7 @@ mod diagnostics;
 mod disks;
 mod faults;
 mod fixtures;
+mod hashes_and_locks;
 mod links;
 mod logs;
 mod machines;

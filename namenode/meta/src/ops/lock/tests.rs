@@ -184,3 +184,19 @@ fn locks_that_programs_have_already_are_taken_over_also_beyond_the_limit() {
     unlock(&mut rig, file, LockClaim::DELEGATION);
     assert_eq!(lock_as(&mut rig, a, file, nth(LOCKS_PER_INODE_MAX as u64)), Some(ErrorKind::NoLocks));
 }
+
+#[test]
+fn fencing_tokens_grow_with_each_grant_across_files_and_sessions() {
+    let mut rig = Rig::new();
+    let exclusive = |number| claim(number, 0, 9, LockMode::Exclusive);
+    for token in 1..=3 {
+        let inode = rig.create(InodeId::ROOT, "lock").inode;
+        let request = rig.client(Op::LockFenced { inode, claim: exclusive(1) }, Vec::new());
+        for _attempt in 0..2 {
+            assert_eq!(rig.apply(request.clone()), Ok(crate::Reply::Op(OpReply::Fenced { token })));
+        }
+        assert_eq!(kind_of(rig.op(Op::LockFenced { inode, claim: exclusive(2) })), Some(ErrorKind::WouldBlock));
+        rig.unlink(InodeId::ROOT, "lock", None).unwrap();
+        rig.open_session();
+    }
+}

@@ -1,0 +1,62 @@
+//! Locks that protect work outside the cluster.
+
+use std::time::Duration;
+
+use dfs_proto::msg::meta::{LockClaim, Op, OpReply};
+use dfs_proto::{InodeId, SessionId};
+
+use crate::api::dfs::Dfs;
+use crate::error::{Result, unexpected_answer};
+
+/// How often `lock_at_risk` looks at the lease.
+const POLL: Duration = Duration::from_millis(50);
+
+impl Dfs {
+    /// Takes a lock like [`Dfs::lock`], and returns a fencing token: a number that is higher than every token that the
+    /// cluster has granted before.
+    ///
+    /// # Errors
+    /// `WouldBlock` if another owner holds a conflicting lock, and `NoLocks` if the session has ended.
+    pub async fn lock_fenced(&self, session: SessionId, inode: InodeId, claim: LockClaim) -> Result<u64> {
+        let current = self.current(session)?;
+        // Only the namenode has tokens, so this client must not grant the lock by itself.
+        let mut book = match self.book(session, inode).await? {
+            Some(book) => Some(self.client.return_delegation(inode, book).await?),
+            None => None,
+        };
+        let reply = self.change_locks(&current, inode, Op::LockFenced { inode, claim }).await;
+        match (&mut book, &reply) {
+            (Some(book), Ok(_)) => book.locked(claim, tokio::time::Instant::now()),
+            (Some(book), Err(error)) => book.doubt_after(error),
+            (None, _) => {}
+        }
+        match reply? {
+            OpReply::Fenced { token } => Ok(token),
+            _ => Err(unexpected_answer("LockFenced")),
+        }
+    }
+
+    /// Waits until the session has ended, or until its lease could not be renewed and only 20 % of it is left. Returns 20 %
+    /// of the lease: the time in which the caller should stop all work that relies on the session's locks.
+    pub async fn lock_at_risk(&self, session: SessionId) -> Duration {
+        let Ok(current) = self.current(session) else { return Duration::ZERO };
+        let lease = Duration::from_millis(current.grant.lease_ms);
+        let at_risk = async {
+            while self.current(session).is_ok() && current.lease_left() > lease / 5 {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        // The regular renewal pauses after a failure, for longer than the margin here allows.
+        let renew = async {
+            while current.lease_left() > lease / 2 || self.client.sessions.renew(&current).await.is_ok() {
+                tokio::time::sleep(POLL).await;
+            }
+            self.client.session_expired(session);
+        };
+        tokio::select! {
+            () = at_risk => {}
+            () = renew => {}
+        }
+        lease / 5
+    }
+}
