@@ -1,6 +1,7 @@
 //! The public methods of `Dfs` and `File`.
 
 pub(crate) mod admin;
+pub(crate) mod bulk;
 pub(crate) mod content_hash;
 pub(crate) mod dfs;
 pub(crate) mod diagnose;

@@ -52,14 +52,26 @@ impl Context {
 
     /// A session with the cluster on behalf of the user.
     pub async fn connect(&self) -> Result<Remote> {
+        self.connect_using(Options::default()).await
+    }
+
+    async fn connect_using(&self, options: Options) -> Result<Remote> {
         let description = format!("command on {}, process {}", host_name(), std::process::id());
-        let dfs = Dfs::connect(&self.config()?, Options { description, ..Options::default() }).await?;
+        let dfs = Dfs::connect(&self.config()?, Options { description, ..options }).await?;
         Ok(Remote::new(dfs, users::caller()))
     }
 
     /// Runs `work` with a session, and ends the session in order whichever way `work` ended.
     pub async fn with_remote<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
-        let remote = self.connect().await?;
+        self.with_remote_using(Options::default(), work).await
+    }
+
+    pub async fn with_remote_using<T>(
+        &self,
+        options: Options,
+        work: impl AsyncFnOnce(&Remote) -> Result<T>,
+    ) -> Result<T> {
+        let remote = self.connect_using(options).await?;
         let done = work(&remote).await;
         let closed = remote.close().await;
         let done = done?;

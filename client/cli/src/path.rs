@@ -1,6 +1,6 @@
 //! A path in the cluster: absolute and normalised by construction, bytes of any kind in its names.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::str::FromStr;
@@ -91,11 +91,6 @@ impl DfsPath {
         DfsPath::of(names)
     }
 
-    /// Whether `other` is this path or lies below it.
-    pub fn holds(&self, other: &DfsPath) -> bool {
-        other.names.starts_with(&self.names)
-    }
-
     /// The bytes as typed, normalised.
     pub fn to_bytes(&self) -> Vec<u8> {
         if self.names.is_empty() {
@@ -167,14 +162,6 @@ impl clap::builder::ValueParserFactory for DfsPath {
     }
 }
 
-/// The last name of a local path, as the name of its copy; `None` for `/`, `.` and `..`.
-pub fn local_name(path: &std::path::Path) -> Option<OsString> {
-    match path.file_name() {
-        Some(name) => Some(name.to_owned()),
-        None => path.canonicalize().ok()?.file_name().map(OsStr::to_owned),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,11 +202,8 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_holds_itself_and_what_lies_below() {
+    fn a_path_splits_into_its_directory_and_name() {
         let a = parse(b"/a").unwrap();
-        assert!(a.holds(&parse(b"/a/b").unwrap()));
-        assert!(a.holds(&a));
-        assert!(!a.holds(&parse(b"/ab").unwrap()));
         assert_eq!(parse(b"/a/b").unwrap().split().unwrap().0, a);
     }
 }

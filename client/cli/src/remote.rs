@@ -81,6 +81,18 @@ impl Remote {
         }
     }
 
+    /// Removes a file or an empty directory. A name that is already gone counts as removed.
+    pub async fn remove(&self, parent: InodeId, name: &Name, kind: FileKind) -> Result {
+        let removed = match kind {
+            FileKind::Directory => self.dfs.rmdir(&self.caller, parent, name).await,
+            _ => self.dfs.unlink(&self.caller, parent, name).await.map(drop),
+        };
+        match removed {
+            Err(error) if error.kind != ErrorKind::NotFound => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     /// The entries of a directory, page by page.
     pub fn list(&self, directory: InodeId, attrs: bool) -> Listing<'_> {
         Listing { remote: self, directory, attrs, after: 0, end: false }

@@ -36,6 +36,7 @@ mod setrep;
 mod snapshot;
 mod stat;
 pub mod status;
+mod sync;
 mod tail;
 mod test;
 mod top;
@@ -89,6 +90,7 @@ pub enum Verb {
     Head(head::Args),
     Tail(tail::Args),
     Cp(cp::Args),
+    Sync(sync::Args),
     Mv(mv::Args),
     Rm(rm::Args),
     Mkdir(mkdir::Args),
@@ -145,7 +147,7 @@ impl Verb {
     /// How long an interrupted verb gets to remove what it left half done.
     pub fn interrupt_grace(&self) -> Duration {
         match self {
-            Verb::Put(_) | Verb::Get(_) | Verb::Cp(_) => Duration::from_secs(3),
+            Verb::Put(_) | Verb::Get(_) | Verb::Cp(_) | Verb::Sync(_) => Duration::from_secs(3),
             // It forwards the signal, and holds the lock until its command has ended.
             Verb::Lock(_) => Duration::MAX,
             _ => Duration::ZERO,
@@ -185,6 +187,7 @@ impl Verb {
             Verb::Head(args) => head::run(context, args).await,
             Verb::Tail(args) => tail::run(context, args).await,
             Verb::Cp(args) => cp::run(context, args).await,
+            Verb::Sync(args) => sync::run(context, args).await,
             Verb::Mv(args) => mv::run(context, args).await,
             Verb::Rm(args) => rm::run(context, args).await,
             Verb::Mkdir(args) => mkdir::run(context, args).await,

@@ -1,312 +1,366 @@
-//! Files of the cluster, as one end of a copy.
+//! The cluster as one side of a copy.
+//!
+//! While a copy runs, its session locks one byte of the root directory, at an offset given by the token in its temporary
+//! names. A temporary file is abandoned if no other session holds that lock.
 
-use bytes::Bytes;
+mod file;
+
+use std::collections::HashSet;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
+use std::sync::Arc;
+
 use dfs_client::{File, MakeOptions, OpenMode};
-use dfs_proto::msg::meta::{NewNode, RenameMode};
-use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SetAttr, SetTime, limits};
-use futures::StreamExt;
-use futures::stream::{self, BoxStream};
-
-use super::{
-    CopyOptions, Found, Meta, OWNER_MAY_FILL, Pieces, READ_BYTES, Source, Target, Writer, exists, read_ahead,
-    temporary_name, without_set_id,
+use dfs_proto::limits::READDIR_PAGE_MAX;
+use dfs_proto::msg::meta::{DirEntry, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode};
+use dfs_proto::{
+    Attr, ErrorKind, FileKind, InodeId, Name, SessionId, SetAttr, SetTime, XattrMode, XattrName, XattrValue,
 };
+use futures::future::join_all;
+use parking_lot::Mutex;
+
+use self::file::{ClusterReader, ClusterWriter};
+use super::engine::Bridge;
+use super::temporary::{self, RESUME_XATTR};
+use super::tree::{Access, Change, Entries, FileId, Meta, NewFile, Node, Reader, Readers, Tree, Writer};
 use crate::error::{Failure, Result};
-use crate::path::{DfsPath, parse_name};
+use crate::path::parse_name;
 use crate::remote::Remote;
 use crate::users;
 
-#[derive(Clone)]
+/// Attempts to find a token that no running copy has.
+const TOKEN_ATTEMPTS: usize = 4;
+
 pub struct ClusterTree {
     remote: Remote,
+    bridge: Bridge,
+    /// The token, and the session that has locked it.
+    claim: Mutex<Option<(SessionId, u32)>>,
+    in_use: InUse,
 }
 
-/// An inode to copy; the path is for messages.
-#[derive(Clone)]
-pub struct ClusterNode {
-    pub inode: InodeId,
-    pub path: DfsPath,
+/// The temporary names that this copy is writing. Symbolic links can lead two of its files to one name.
+type InUse = Arc<Mutex<HashSet<(InodeId, OsString)>>>;
+
+/// Keeps a name in `InUse` until it is dropped.
+pub struct Reservation(InUse, (InodeId, OsString));
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.0.lock().remove(&self.1);
+    }
 }
 
-/// A directory to copy into.
-#[derive(Clone)]
-pub struct ClusterDir {
-    pub inode: InodeId,
-    pub path: DfsPath,
+pub fn meta_of(attr: &Attr) -> Meta {
+    Meta {
+        id: (0, attr.inode.0),
+        kind: attr.kind,
+        mode: attr.mode,
+        uid: attr.uid,
+        gid: attr.gid,
+        nlink: attr.nlink,
+        rdev: attr.rdev,
+        size_bytes: attr.size_bytes,
+        data_bytes: attr.mapped_bytes.min(attr.size_bytes),
+        atime: attr.atime,
+        mtime: attr.mtime,
+        replication: (attr.kind == FileKind::File).then_some(attr.replication),
+        may_have_xattrs: !attr.xattrs.is_empty(),
+        access: Access::Direct,
+    }
+}
+
+fn inode(node: &Node) -> InodeId {
+    InodeId(node.meta.id.1)
+}
+
+fn failure(path: &Path, error: impl Into<Failure>) -> Failure {
+    error.into().at(temporary::shown(path))
+}
+
+fn name_in(dir: &Node, name: &OsStr) -> Result<Name> {
+    parse_name(name.as_bytes()).map_err(|error| failure(&dir.path.join(name), error))
+}
+
+fn xattr_name(node: &Node, name: &[u8]) -> Result<XattrName> {
+    XattrName::new(name).map_err(|error| failure(&node.path, Failure::failed(error.to_string())))
+}
+
+/// The lock that stands for a token. Its offset is beyond what `fcntl` can name.
+fn claim_of(token: u32) -> LockClaim {
+    let offset = (1 << 63) + u64::from(token);
+    LockClaim {
+        owner: LockOwner { space: LockSpace::Range, number: 1 },
+        range: LockRange { first: offset, last: offset },
+        mode: LockMode::Exclusive,
+        process: std::process::id(),
+    }
 }
 
 impl ClusterTree {
-    pub fn new(remote: &Remote) -> ClusterTree {
-        ClusterTree { remote: remote.clone() }
-    }
-
-    /// Several operands, or a destination typed with a trailing `/`, need a directory that is there.
-    pub async fn check_destination(&self, destination: &DfsPath, operands: usize) -> Result {
-        if operands < 2 && !destination.wants_directory() {
-            return Ok(());
-        }
-        match self.remote.stat(destination).await?.kind {
-            FileKind::Directory => Ok(()),
-            _ => Err(Failure::of(ErrorKind::NotADirectory, "not a directory").at(destination)),
+    pub fn new(remote: &Remote, bridge: &Bridge) -> ClusterTree {
+        ClusterTree {
+            remote: remote.clone(),
+            bridge: bridge.clone(),
+            claim: Mutex::new(None),
+            in_use: InUse::default(),
         }
     }
 
-    /// Where a copy named `name` of something shall go: into `destination` if that is a directory,
-    /// else to its place under its own last name.
-    pub async fn destination(&self, destination: &DfsPath, name: Option<&[u8]>) -> Result<(ClusterDir, Vec<u8>)> {
-        match self.remote.find(destination).await {
-            Ok(Some(attr)) if attr.kind == FileKind::Directory => {
-                let name =
-                    name.ok_or_else(|| Failure::of(ErrorKind::IsADirectory, "is a directory").at(destination))?;
-                Ok((ClusterDir { inode: attr.inode, path: destination.clone() }, name.to_vec()))
-            }
-            Ok(_) => {
-                let (inode, name) = self.remote.place(destination).await?;
-                let path = destination.split().map_or_else(DfsPath::root, |(above, _)| above);
-                Ok((ClusterDir { inode, path }, name.as_bytes().to_vec()))
-            }
-            Err(failure) => Err(failure),
-        }
+    /// Waits for a request about `path`.
+    fn ask<T, E: Into<Failure>>(
+        &self,
+        path: &Path,
+        request: impl Future<Output = std::result::Result<T, E>>,
+    ) -> Result<T> {
+        self.bridge.wait(request)?.map_err(|error| failure(path, error))
     }
 
-    fn join(dir: &ClusterDir, name: &[u8]) -> Result<(Name, DfsPath)> {
-        let name = parse_name(name).map_err(|failure| failure.at(&dir.path))?;
-        let path = dir.path.join(&name);
-        Ok((name, path))
+    fn reserve(&self, dir: &Node, name: &OsStr) -> Option<Reservation> {
+        let key = (inode(dir), name.to_owned());
+        let is_free = self.in_use.lock().insert(key.clone());
+        is_free.then(|| Reservation(Arc::clone(&self.in_use), key))
     }
-}
 
-impl From<&Attr> for Meta {
-    fn from(attr: &Attr) -> Meta {
-        Meta {
-            kind: attr.kind,
-            mode: attr.mode,
-            uid: attr.uid,
-            gid: attr.gid,
-            size_bytes: attr.size_bytes,
-            atime: attr.atime,
-            mtime: attr.mtime,
-        }
+    fn writer(&self, file: File, node: Node, _name: Reservation) -> Box<dyn Writer> {
+        let session = self.claim.lock().map(|(session, _)| session);
+        Box::new(ClusterWriter { remote: self.remote.clone(), bridge: self.bridge.clone(), file, node, session, _name })
     }
-}
 
-impl Source for ClusterTree {
-    type Node = ClusterNode;
-    type Reader = Pieces;
-
-    fn list(&self, node: &ClusterNode) -> BoxStream<'static, Result<Found<ClusterNode>>> {
-        struct Listing {
-            remote: Remote,
-            node: ClusterNode,
-            page: std::vec::IntoIter<dfs_proto::msg::meta::DirEntry>,
-            after: u64,
-            end: bool,
-        }
-        let start = Listing {
-            remote: self.remote.clone(),
-            node: node.clone(),
-            page: Vec::new().into_iter(),
-            after: 0,
-            end: false,
+    fn entry(&self, dir: &Node, entry: DirEntry) -> Result<Option<(OsString, Meta)>> {
+        let name = OsString::from_vec(entry.name.into());
+        let meta = match entry.attr {
+            Some(attr) => Some(meta_of(&attr)),
+            // The directory may be read but not searched, or the entry is gone.
+            None => self.child(dir, &name)?.map(|node| node.meta),
         };
-        stream::unfold(start, |mut at| async {
+        Ok(meta.map(|meta| (name, meta)))
+    }
+}
+
+impl Tree for ClusterTree {
+    fn is_cluster(&self) -> bool {
+        true
+    }
+
+    fn resolve(&self, path: &Path) -> Result<Option<Node>> {
+        match self.bridge.wait(self.remote.dfs.resolve(&self.remote.caller, path.as_os_str().as_bytes()))? {
+            Ok(attr) => Ok(Some(Node { path: path.to_owned(), meta: meta_of(&attr) })),
+            Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(failure(path, error)),
+        }
+    }
+
+    fn child(&self, dir: &Node, name: &OsStr) -> Result<Option<Node>> {
+        let path = dir.path.join(name);
+        let attr = self.ask(&path, self.remote.lookup(inode(dir), &name_in(dir, name)?))?;
+        Ok(attr.map(|attr| Node { path, meta: meta_of(&attr) }))
+    }
+
+    fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a> {
+        let dir = dir.clone();
+        let (mut page, mut after) = (Vec::<DirEntry>::new().into_iter(), Some(0));
+        Box::new(std::iter::from_fn(move || {
             loop {
-                if let Some(entry) = at.page.next() {
-                    let node = ClusterNode { inode: entry.inode, path: at.node.path.join(&entry.name) };
-                    let attr = match at.remote.attr_of(at.node.inode, &entry).await {
-                        Ok(Some(attr)) => attr,
-                        Ok(None) => continue,
-                        Err(failure) => return Some((Err(failure.at(&node.path)), at)),
-                    };
-                    let found = Found { name: entry.name.into(), node, meta: Meta::from(&attr) };
-                    return Some((Ok(found), at));
-                }
-                if at.end {
-                    return None;
-                }
-                let (caller, limit) = (&at.remote.caller, limits::READDIR_PAGE_MAX);
-                match at.remote.dfs.read_dir(caller, at.node.inode, at.after, limit, true).await {
-                    Ok(page) => {
-                        at.end = page.end || page.entries.is_empty();
-                        at.after = page.entries.last().map_or(at.after, |last| last.cookie);
-                        at.page = page.entries.into_iter();
-                    }
-                    Err(error) => {
-                        at.end = true;
-                        return Some((Err(Failure::from(error).at(&at.node.path)), at));
+                if let Some(entry) = page.find(|entry| wanted(OsStr::from_bytes(entry.name.as_bytes()))) {
+                    match self.entry(&dir, entry).transpose() {
+                        None => continue,
+                        found => return found,
                     }
                 }
-            }
-        })
-        .boxed()
-    }
-
-    async fn read_link(&self, node: &ClusterNode) -> Result<Vec<u8>> {
-        let target = self.remote.dfs.readlink(&self.remote.caller, node.inode).await;
-        target.map_err(|error| Failure::from(error).at(&node.path))
-    }
-
-    async fn open(&self, node: &ClusterNode) -> Result<Pieces> {
-        let file = self.remote.dfs.open(&self.remote.caller, node.inode, OpenMode::READ).await;
-        let file = file.map_err(|error| Failure::from(error).at(&node.path))?;
-        // It may have grown since it was listed.
-        Ok(read_ahead(&file, 0, file.attr().size_bytes, READ_BYTES))
-    }
-
-    fn show(&self, node: &ClusterNode) -> String {
-        node.path.to_string()
-    }
-
-    fn inode(&self, node: &ClusterNode) -> Option<InodeId> {
-        Some(node.inode)
-    }
-}
-
-impl Target for ClusterTree {
-    type Dir = ClusterDir;
-    type Writer = ClusterWriter;
-
-    async fn make_dir(&self, dir: &ClusterDir, name: &[u8], meta: &Meta) -> Result<ClusterDir> {
-        let (name, path) = ClusterTree::join(dir, name)?;
-        let Remote { dfs, caller } = &self.remote;
-        let mode = meta.mode & 0o777 & !users::umask() | OWNER_MAY_FILL;
-        let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
-        match dfs.make(caller, dir.inode, &name, NewNode::Directory, mode, options).await {
-            Ok(made) => Ok(ClusterDir { inode: made.attr.inode, path }),
-            // Not one that a link leads to: that is somewhere else.
-            Err(error) if error.kind == ErrorKind::Exists => match self.remote.lookup(dir.inode, &name).await? {
-                Some(there) if there.kind == FileKind::Directory => Ok(ClusterDir { inode: there.inode, path }),
-                _ => Err(Failure::of(ErrorKind::NotADirectory, "exists and is not a directory").at(path)),
-            },
-            Err(error) => Err(Failure::from(error).at(path)),
-        }
-    }
-
-    async fn make_link(&self, dir: &ClusterDir, name: &[u8], link: &[u8], options: CopyOptions) -> Result {
-        let (name, path) = ClusterTree::join(dir, name)?;
-        let Remote { dfs, caller } = &self.remote;
-        let exclusive = MakeOptions { exclusive: true, ..MakeOptions::default() };
-        let link = NewNode::Symlink(link.to_vec());
-        let made = match dfs.make(caller, dir.inode, &name, link.clone(), 0o777, exclusive).await {
-            Err(error) if error.kind == ErrorKind::Exists => {
-                if !options.force {
-                    return Err(exists(&path.to_string()));
+                let listed = self.remote.dfs.scan_dir(&self.remote.caller, inode(&dir), after.take()?, true);
+                match self.ask(&dir.path, listed) {
+                    Ok(next) => {
+                        after = next.entries.last().filter(|_| !next.end).map(|last| last.cookie);
+                        page = next.entries.into_iter();
+                    }
+                    Err(failure) => return Some(Err(failure)),
                 }
-                dfs.unlink(caller, dir.inode, &name).await.map_err(|error| Failure::from(error).at(&path))?;
-                dfs.make(caller, dir.inode, &name, link, 0o777, exclusive).await
             }
-            made => made,
-        };
-        made.map(|_| ()).map_err(|error| Failure::from(error).at(path))
+        }))
     }
 
-    async fn begin(&self, dir: &ClusterDir, name: &[u8], meta: &Meta, options: CopyOptions) -> Result<ClusterWriter> {
-        let (name, path) = ClusterTree::join(dir, name)?;
-        match self.remote.lookup(dir.inode, &name).await.map_err(|failure| failure.at(&path))? {
-            Some(there) if there.kind == FileKind::Directory => {
-                return Err(Failure::of(ErrorKind::IsADirectory, "is a directory").at(path));
+    fn first_names(&self, dir: &Node) -> Vec<OsString> {
+        let page = self.ask(&dir.path, self.remote.dfs.scan_dir(&self.remote.caller, inode(dir), 0, false));
+        page.into_iter().flat_map(|page| page.entries).map(|entry| OsString::from_vec(entry.name.into())).collect()
+    }
+
+    fn contains(&self, outer: &Node, inner: &Node) -> Result<bool> {
+        let mut at = inode(inner);
+        for _ in 0..READDIR_PAGE_MAX {
+            if at == inode(outer) || at == InodeId::ROOT {
+                break;
             }
-            Some(_) if !options.force => return Err(exists(&path.to_string())),
-            _ => {}
+            // Only the parent is used, so the caller needs no permission to read the directory.
+            at = self.ask(&inner.path, self.remote.dfs.read_dir(&dfs_proto::Caller::ROOT, at, 0, 1, false))?.parent;
         }
-        let (temporary, temporary_path) = ClusterTree::join(dir, &temporary_name(name.as_bytes()))?;
-        let Remote { dfs, caller } = &self.remote;
-        let mode = meta.mode & 0o777 & !users::umask();
-        let exclusive = MakeOptions { exclusive: true, open: Some(OpenMode::WRITE), ..MakeOptions::default() };
-        let at = |error| Failure::from(error).at(&temporary_path);
-        let made = dfs.make(caller, dir.inode, &temporary, NewNode::File, mode, exclusive).await.map_err(at)?;
-        let inode = made.attr.inode;
-        let file = match made.file {
-            Some(file) => file,
-            None => dfs.open(caller, inode, OpenMode::WRITE).await.map_err(at)?,
-        };
-        Ok(ClusterWriter { remote: self.remote.clone(), dir: dir.inode, temporary, name, path, file })
+        Ok(at == inode(outer))
     }
 
-    fn inode(&self, dir: &ClusterDir) -> Option<InodeId> {
-        Some(dir.inode)
+    fn read_link(&self, node: &Node) -> Result<Vec<u8>> {
+        self.ask(&node.path, self.remote.dfs.readlink(&self.remote.caller, inode(node)))
     }
 
-    async fn finish_dir(&self, dir: &ClusterDir, meta: &Meta, options: CopyOptions) -> Result {
-        let finished = async {
-            if options.preserve {
-                return keep_attrs(&self.remote, dir.inode, meta).await;
-            }
-            let mode = SetAttr { mode: Some(meta.mode & 0o777 & !users::umask()), ..SetAttr::default() };
-            self.remote.dfs.setattr(&self.remote.caller, dir.inode, mode, None).await?;
-            Ok(())
-        };
-        finished.await.map_err(|failure: Failure| failure.at(&dir.path))
-    }
-}
-
-pub struct ClusterWriter {
-    remote: Remote,
-    dir: InodeId,
-    temporary: Name,
-    name: Name,
-    path: DfsPath,
-    file: File,
-}
-
-impl Writer for ClusterWriter {
-    async fn write(&mut self, offset: u64, bytes: Bytes) -> Result {
-        self.file.write(offset, bytes).await.map_err(|error| Failure::from(error).at(&self.path))
-    }
-
-    async fn share(&mut self, source: &File, offset: u64, len: u64) -> Result<Option<u64>> {
-        let shared = self.file.copy_from(&self.remote.caller, source, offset, offset, len).await;
-        shared.map(Some).map_err(|error| Failure::from(error).at(&self.path))
-    }
-
-    async fn finish(self, meta: &Meta, options: CopyOptions) -> Result {
-        let ClusterWriter { remote, dir, temporary, name, path, file } = self;
-        let inode = file.inode();
-        let finished = async {
-            // Durable first: the name must not point to bytes that a power cut can take away.
-            file.sync().await?;
-            file.close().await?;
-            if options.preserve {
-                keep_attrs(&remote, inode, meta).await?;
-            }
-            let mode = if options.force { RenameMode::Replace } else { RenameMode::NoReplace };
-            remote.dfs.rename(&remote.caller, dir, &temporary, dir, &name, mode).await?;
-            Ok(())
-        };
-        let finished: Result = finished.await;
-        if finished.is_err() {
-            let _ = remote.dfs.unlink(&remote.caller, dir, &temporary).await;
+    fn xattr_names(&self, node: &Node) -> Result<Vec<Vec<u8>>> {
+        if !node.meta.may_have_xattrs {
+            return Ok(Vec::new());
         }
-        finished.map_err(|failure| match failure.wire_kind() {
-            Some(ErrorKind::Exists) => exists(&path.to_string()),
-            _ => failure.at(path),
-        })
+        let names = self.ask(&node.path, self.remote.dfs.list_xattrs(&self.remote.caller, inode(node)))?;
+        Ok(names.into_iter().map(Vec::from).collect())
     }
 
-    async fn abandon(self) {
-        // Unlinked before the close, so that nobody waits for bytes that are thrown away. Best effort:
-        // what failed has been told already, and the name says what is left.
-        let _ = self.remote.dfs.unlink(&self.remote.caller, self.dir, &self.temporary).await;
-        let _ = self.file.close().await;
+    fn xattr(&self, node: &Node, name: &[u8]) -> Result<Vec<u8>> {
+        let name = xattr_name(node, name)?;
+        self.ask(&node.path, self.remote.dfs.get_xattr(&self.remote.caller, inode(node), &name)).map(Vec::from)
     }
-}
 
-/// Owner (as far as we may), all permission bits, times.
-async fn keep_attrs(remote: &Remote, inode: InodeId, meta: &Meta) -> Result {
-    let owner = SetAttr { uid: Some(meta.uid), gid: Some(meta.gid), ..SetAttr::default() };
-    let mode = match remote.dfs.setattr(&remote.caller, inode, owner, None).await {
-        Ok(_) => meta.mode,
-        Err(error) if matches!(error.kind, ErrorKind::NotPermitted | ErrorKind::AccessDenied) => {
-            without_set_id(meta.mode)
+    fn hash(&self, node: &Node) -> Result<[u8; 32]> {
+        let file = self.ask(&node.path, self.remote.dfs.open(&self.remote.caller, inode(node), OpenMode::READ))?;
+        let (mut reader, mut hasher) = (ClusterReader::new(file, &node.path, &self.bridge), blake3::Hasher::new());
+        loop {
+            match reader.read(hasher.count()..reader.meta().size_bytes)? {
+                bytes if bytes.is_empty() => return Ok(hasher.finalize().into()),
+                bytes => hasher.update(&bytes),
+            };
         }
-        Err(error) => return Err(error.into()),
-    };
-    let rest = SetAttr {
-        mode: Some(mode),
-        atime: Some(SetTime::At(meta.atime)),
-        mtime: Some(SetTime::At(meta.mtime)),
-        ..SetAttr::default()
-    };
-    remote.dfs.setattr(&remote.caller, inode, rest, None).await?;
-    Ok(())
+    }
+
+    fn open<'a>(&'a self, nodes: &'a [Node]) -> Readers<'a> {
+        let inodes: Vec<InodeId> = nodes.iter().map(inode).collect();
+        let files = self.bridge.transfer(self.remote.dfs.open_all(&self.remote.caller, &inodes));
+        let mut files = files.unwrap_or_default().into_iter();
+        Box::new(nodes.iter().map(move |node| {
+            let file = files.next().ok_or_else(Failure::interrupted)?.map_err(|error| failure(&node.path, error))?;
+            Ok(Box::new(ClusterReader::new(file, &node.path, &self.bridge)) as Box<dyn Reader>)
+        }))
+    }
+
+    fn make(&self, dir: &Node, name: &OsStr, node: NewNode, mode: u16) -> Result<Node> {
+        let (Remote { dfs, caller, .. }, path) = (&self.remote, dir.path.join(name));
+        let options = MakeOptions { exclusive: true, umask: users::umask(), ..MakeOptions::default() };
+        let made = self.ask(&path, dfs.make(caller, inode(dir), &name_in(dir, name)?, node, mode, options))?;
+        Ok(Node { path, meta: meta_of(&made.attr) })
+    }
+
+    fn link(&self, (_, (_, existing)): (&Path, FileId), dir: &Node, name: &OsStr) -> Result {
+        let (Remote { dfs, caller, .. }, path) = (&self.remote, dir.path.join(name));
+        self.ask(&path, dfs.link(caller, InodeId(existing), inode(dir), &name_in(dir, name)?)).map(drop)
+    }
+
+    fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr, replace: bool) -> Result {
+        let (Remote { dfs, caller, .. }, path) = (&self.remote, dir.path.join(to));
+        let (from, to) = (name_in(dir, from)?, name_in(dir, to)?);
+        let mode = if replace { RenameMode::Replace } else { RenameMode::NoReplace };
+        self.ask(&path, dfs.rename(caller, inode(dir), &from, inode(dir), &to, mode)).map(drop)
+    }
+
+    fn remove(&self, dir: &Node, entries: &[(OsString, FileKind)]) -> Vec<Result> {
+        let removals = entries.iter().map(|(name, kind)| async move {
+            let removed = self.remote.remove(inode(dir), &name_in(dir, name)?, *kind).await;
+            removed.map_err(|error| failure(&dir.path.join(name), error))
+        });
+        self.bridge.wait(join_all(removals)).unwrap_or_else(|failure| vec![Err(failure); entries.len()])
+    }
+
+    fn change(&self, node: &Node, change: Change) -> Result {
+        let Change { uid, gid, mode, times } = change;
+        let (atime, mtime) = times.map(|(atime, mtime)| (SetTime::At(atime), SetTime::At(mtime))).unzip();
+        let set = SetAttr { uid, gid, mode, atime, mtime, ..SetAttr::default() };
+        self.ask(&node.path, self.remote.dfs.setattr(&self.remote.caller, inode(node), set, None)).map(drop)
+    }
+
+    fn set_xattr(&self, node: &Node, name: &[u8], value: Option<&[u8]>) -> Result {
+        let (Remote { dfs, caller, .. }, name) = (&self.remote, xattr_name(node, name)?);
+        let Some(value) = value else {
+            return match self.bridge.wait(dfs.remove_xattr(caller, inode(node), &name))? {
+                Err(error) if error.kind != ErrorKind::NoAttribute => Err(failure(&node.path, error)),
+                _ => Ok(()),
+            };
+        };
+        let value = XattrValue::new(value).map_err(|error| failure(&node.path, Failure::failed(error.to_string())))?;
+        self.ask(&node.path, dfs.set_xattr(caller, inode(node), &name, value, XattrMode::Set)).map(drop)
+    }
+
+    fn token(&self, preferred: u32) -> Result<u32> {
+        let dfs = &self.remote.dfs;
+        let session = self.bridge.wait(dfs.lock_session())??;
+        let mut claim = self.claim.lock();
+        let mut token = match *claim {
+            Some((holder, token)) if holder == session => return Ok(token),
+            // The session expired, and its files may still be open here.
+            Some(_) => rand::random(),
+            None => preferred,
+        };
+        for _ in 0..TOKEN_ATTEMPTS {
+            match self.bridge.wait(dfs.lock(session, InodeId::ROOT, claim_of(token)))? {
+                Ok(_) => break,
+                // Without any lock the copy still works, but another copy may remove its temporary files.
+                Err(error) if matches!(error.kind, ErrorKind::WouldBlock | ErrorKind::NoLocks) => {
+                    token = rand::random()
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        *claim = Some((session, token));
+        Ok(token)
+    }
+
+    fn create(&self, new: NewFile<'_>) -> Result<Box<dyn Writer>> {
+        let (Remote { dfs, caller, .. }, path) = (&self.remote, new.dir.path.join(new.name));
+        let taken = || failure(&path, Failure::of(ErrorKind::Exists, "already exists"));
+        let reserved = self.reserve(new.dir, new.name).ok_or_else(taken)?;
+        let open = Some(OpenMode::WRITE);
+        let options = MakeOptions { exclusive: true, open, replication: new.replication, umask: users::umask() };
+        let name = name_in(new.dir, new.name)?;
+        let made = self.ask(&path, dfs.make(caller, inode(new.dir), &name, NewNode::File, new.mode, options))?;
+        let file = made.file.ok_or_else(|| failure(&path, Failure::failed("the new file was not opened")))?;
+        let node = Node { path, meta: meta_of(&made.attr) };
+        if let Some(fingerprint) = new.resume {
+            // Without the mark, an interrupted copy starts this file again.
+            let _ = self.set_xattr(&node, RESUME_XATTR, Some(&fingerprint));
+        }
+        Ok(self.writer(file, node, reserved))
+    }
+
+    fn reclaim(&self, dir: &Node, name: &OsStr, successor: Option<NewFile<'_>>) -> Result<Option<Box<dyn Writer>>> {
+        let Remote { dfs, caller, .. } = &self.remote;
+        let Some((_, token)) = temporary::parse(name) else { return Ok(None) };
+        let Some(reserved) = self.reserve(dir, name) else { return Ok(None) };
+        let holder = self.ask(&dir.path, dfs.test_lock(InodeId::ROOT, claim_of(token)))?;
+        if holder.is_some_and(|(_, is_own)| !is_own) {
+            return Ok(None);
+        }
+        let Some(found) = self.child(dir, name)?.filter(|found| !found.meta.is_dir()) else { return Ok(None) };
+        let fits = |new: &NewFile<'_>| {
+            let is_plain = found.meta.kind == FileKind::File && found.meta.uid == caller.uid && found.meta.nlink == 1;
+            is_plain
+                && new.replication.is_none_or(|wanted| Some(wanted) == found.meta.replication)
+                && new.resume.is_some_and(|wanted| self.xattr(&found, RESUME_XATTR).is_ok_and(|mark| mark == wanted))
+        };
+        if let Some(new) = successor.filter(fits)
+            && let Ok(file) = self.ask(&found.path, dfs.open(caller, inode(&found), OpenMode::READ_WRITE))
+        {
+            let node = Node { path: dir.path.join(new.name), meta: found.meta.clone() };
+            if new.name == name {
+                return Ok(Some(self.writer(file, node, reserved)));
+            }
+            // The rename decides between copies that want the same file.
+            if let Some(renamed) = self.reserve(dir, new.name)
+                && self.rename(dir, name, new.name, false).is_ok()
+            {
+                return Ok(Some(self.writer(file, node, renamed)));
+            }
+        }
+        self.remove(dir, &[(name.to_owned(), found.meta.kind)]).remove(0).map(|()| None)
+    }
+
+    fn is_stream(&self, meta: &Meta) -> bool {
+        meta.is_special()
+    }
+
+    fn open_stream(&self, node: &Node) -> Result<Box<dyn Writer>> {
+        let refusal = Failure::of(ErrorKind::InvalidArgument, "is a device, FIFO or socket, and was not replaced");
+        Err(failure(&node.path, refusal).hint("remove it first with `dfs rm`"))
+    }
 }

@@ -1,48 +1,47 @@
-//! Files of this machine, as one end of a copy.
+//! The local file system as one side of a copy. A copy holds an `flock` on each temporary file that it writes.
 
-use std::ffi::OsStr;
+mod file;
+
+use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::io::{self, Read};
+use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{DirBuilderExt, FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::Path;
 
-use bytes::Bytes;
-use dfs_proto::{FileKind, Timestamp};
-use futures::StreamExt;
-use futures::stream::{self, BoxStream};
-use rustix::fs::{AtFlags, CWD, RenameFlags, Timespec, Timestamps};
-use tokio::sync::mpsc;
+use dfs_proto::limits::{READDIR_PAGE_MAX, XATTR_LIST_MAX, XATTR_VALUE_MAX};
+use dfs_proto::msg::meta::NewNode;
+use dfs_proto::{ErrorKind, FileKind, Timestamp};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
+use rustix::io::Errno;
 
-use super::{
-    CopyOptions, Found, Meta, OWNER_MAY_FILL, READ_BYTES, Reader, Source, Target, Writer, exists, temporary_name,
-    without_set_id,
-};
+use self::file::{LocalReader, LocalWriter};
+use super::engine::Bridge;
+use super::temporary::{self, RESUME_XATTR};
+use super::tree::{Access, Change, Entries, FileId, Fingerprint, Meta, NewFile, Node, Reader, Readers, Tree, Writer};
 use crate::error::{Failure, Result};
-use crate::users;
 
-/// Pieces that the disk may be ahead of the network, for each file: 4 MiB.
-const PIECES_AHEAD: usize = 4;
-
-/// Entries that a listing may be ahead.
-const ENTRIES_AHEAD: usize = 256;
-
-#[derive(Clone, Copy)]
-pub struct LocalTree;
+pub struct LocalTree {
+    bridge: Bridge,
+}
 
 impl LocalTree {
-    /// Attributes of what the path leads to; a symlink is itself the answer unless `follow`.
-    pub fn meta(path: &Path, follow: bool) -> Result<Meta> {
-        let meta = if follow { fs::metadata(path) } else { fs::symlink_metadata(path) };
-        meta.map(|meta| of(&meta)).map_err(|error| Failure::local(path, &error))
+    pub fn new(bridge: &Bridge) -> LocalTree {
+        LocalTree { bridge: bridge.clone() }
     }
 }
 
-fn of(meta: &fs::Metadata) -> Meta {
-    let kind = meta.file_type();
+pub fn stat(path: &Path, follow: bool) -> io::Result<Node> {
+    let meta = if follow { fs::metadata(path) } else { fs::symlink_metadata(path) }?;
+    let access = if follow { Access::Followed } else { Access::Direct };
+    Ok(Node { path: path.to_owned(), meta: Meta { access, ..meta_of(&meta) } })
+}
+
+fn meta_of(meta: &fs::Metadata) -> Meta {
     Meta {
-        kind: match kind {
+        id: (meta.dev(), meta.ino()),
+        kind: match meta.file_type() {
             kind if kind.is_file() => FileKind::File,
             kind if kind.is_dir() => FileKind::Directory,
             kind if kind.is_symlink() => FileKind::Symlink,
@@ -54,218 +53,284 @@ fn of(meta: &fs::Metadata) -> Meta {
         mode: (meta.mode() & 0o7777) as u16,
         uid: meta.uid(),
         gid: meta.gid(),
+        nlink: meta.nlink() as u32,
+        // The kernel's 32-bit encoding is the lower half of the C library's.
+        rdev: meta.rdev() as u32,
         size_bytes: meta.size(),
+        data_bytes: meta.size().min(meta.blocks().saturating_mul(512)),
         atime: Timestamp { secs: meta.atime(), nanos: meta.atime_nsec() as u32 },
         mtime: Timestamp { secs: meta.mtime(), nanos: meta.mtime_nsec() as u32 },
+        replication: None,
+        may_have_xattrs: true,
+        access: Access::Direct,
     }
 }
 
-impl Source for LocalTree {
-    type Node = PathBuf;
-    type Reader = LocalReader;
+fn failure(path: &Path, error: impl Into<io::Error>) -> Failure {
+    let error = error.into();
+    match error.kind() {
+        io::ErrorKind::AlreadyExists => Failure::of(ErrorKind::Exists, "already exists").at(temporary::shown(path)),
+        _ => Failure::io(temporary::shown(path), &error),
+    }
+}
 
-    fn list(&self, node: &PathBuf) -> BoxStream<'static, Result<Found<PathBuf>>> {
-        let (found, receiver) = mpsc::channel(ENTRIES_AHEAD);
-        let path = node.clone();
-        tokio::task::spawn_blocking(move || {
-            let entries = match fs::read_dir(&path) {
-                Ok(entries) => entries,
-                Err(error) => {
-                    let _ = found.blocking_send(Err(Failure::local(&path, &error)));
-                    return;
-                }
-            };
-            for entry in entries {
-                let one = entry.map_err(|error| Failure::local(&path, &error)).and_then(|entry| {
-                    let meta = entry.metadata().map_err(|error| Failure::local(&entry.path(), &error))?;
-                    Ok(Found { name: entry.file_name().into_vec(), node: entry.path(), meta: of(&meta) })
-                });
-                // Nobody listens any more: the copy was interrupted.
-                if found.blocking_send(one).is_err() {
-                    return;
-                }
-            }
-        });
-        stream::unfold(receiver, |mut receiver| async { receiver.recv().await.map(|one| (one, receiver)) }).boxed()
+fn find(path: &Path, follow: bool) -> Result<Option<Node>> {
+    match stat(path, follow) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        found => found.map(Some).map_err(|error| failure(path, error)),
+    }
+}
+
+/// Standard output, if it is this file.
+fn stdout_if(id: FileId) -> Option<fs::File> {
+    let stdout = fs::File::from(io::stdout().as_fd().try_clone_to_owned().ok()?);
+    stdout.metadata().is_ok_and(|meta| meta_of(&meta).id == id).then_some(stdout)
+}
+
+/// The value of `RESUME_XATTR`. It includes the boot ID, because unsynced data may not survive a restart.
+fn resume_mark(fingerprint: Fingerprint) -> Option<Vec<u8>> {
+    Some([&fingerprint[..], &fs::read("/proc/sys/kernel/random/boot_id").ok()?].concat())
+}
+
+impl Tree for LocalTree {
+    fn is_cluster(&self) -> bool {
+        false
     }
 
-    async fn read_link(&self, node: &PathBuf) -> Result<Vec<u8>> {
-        match tokio::fs::read_link(node).await {
-            Ok(target) => Ok(target.into_os_string().into_vec()),
-            Err(error) => Err(Failure::local(node, &error)),
+    fn resolve(&self, path: &Path) -> Result<Option<Node>> {
+        find(path, true)
+    }
+
+    fn child(&self, dir: &Node, name: &OsStr) -> Result<Option<Node>> {
+        find(&dir.path.join(name), false)
+    }
+
+    fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a> {
+        let path = dir.path.clone();
+        let entries = match fs::read_dir(&path) {
+            Ok(entries) => entries,
+            Err(error) => return Box::new(std::iter::once(Err(failure(&path, error)))),
+        };
+        Box::new(entries.filter_map(move |entry| {
+            let entry = match entry {
+                Ok(entry) => entry,
+                Err(error) => return Some(Err(failure(&path, error))),
+            };
+            let name = Some(entry.file_name()).filter(|name| wanted(name))?;
+            match entry.metadata() {
+                Ok(meta) => Some(Ok((name, meta_of(&meta)))),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                Err(error) => Some(Err(failure(&entry.path(), error))),
+            }
+        }))
+    }
+
+    fn first_names(&self, dir: &Node) -> Vec<OsString> {
+        let entries = fs::read_dir(&dir.path).into_iter().flatten().take(READDIR_PAGE_MAX as usize);
+        entries.flatten().map(|entry| entry.file_name()).collect()
+    }
+
+    fn read_link(&self, node: &Node) -> Result<Vec<u8>> {
+        let target = fs::read_link(&node.path).map_err(|error| failure(&node.path, error))?;
+        Ok(target.into_os_string().into_vec())
+    }
+
+    fn xattr_names(&self, node: &Node) -> Result<Vec<Vec<u8>>> {
+        let list = |buffer: &mut [u8]| match node.meta.access {
+            Access::Direct => rustix::fs::llistxattr(&node.path, buffer),
+            Access::Followed => rustix::fs::listxattr(&node.path, buffer),
+            Access::Stream | Access::Stdin => Ok(0),
+        };
+        match read_sized(XATTR_LIST_MAX, list) {
+            Ok(names) => Ok(names.split(|byte| *byte == 0).filter(|name| !name.is_empty()).map(Vec::from).collect()),
+            Err(Errno::NOTSUP | Errno::NOSYS) => Ok(Vec::new()),
+            Err(error) => Err(failure(&node.path, error)),
         }
     }
 
-    async fn open(&self, node: &PathBuf) -> Result<LocalReader> {
-        let file = fs::File::open(node).map_err(|error| Failure::local(node, &error))?;
-        Ok(LocalReader { pieces: read_pieces(file, node.display().to_string()) })
+    fn xattr(&self, node: &Node, name: &[u8]) -> Result<Vec<u8>> {
+        let get = |buffer: &mut [u8]| match node.meta.access {
+            Access::Direct => rustix::fs::lgetxattr(&node.path, name, buffer),
+            _ => rustix::fs::getxattr(&node.path, name, buffer),
+        };
+        read_sized(XATTR_VALUE_MAX, get).map_err(|error| failure(&node.path, error))
     }
 
-    fn show(&self, node: &PathBuf) -> String {
-        node.display().to_string()
-    }
-}
-
-/// A file, or anything else that is read from front to end, read by a thread of its own.
-pub struct LocalReader {
-    pieces: mpsc::Receiver<Result<Bytes>>,
-}
-
-/// Standard input.
-pub struct StdinReader;
-
-impl StdinReader {
-    pub fn start() -> LocalReader {
-        LocalReader { pieces: read_pieces(io::stdin(), "standard input".into()) }
-    }
-}
-
-fn read_pieces(mut input: impl Read + Send + 'static, shown: String) -> mpsc::Receiver<Result<Bytes>> {
-    let (pieces, receiver) = mpsc::channel(PIECES_AHEAD);
-    tokio::task::spawn_blocking(move || {
+    fn hash(&self, node: &Node) -> Result<[u8; 32]> {
+        let mut reader = LocalReader::open(node, &self.bridge)?;
+        let mut hasher = blake3::Hasher::new();
         loop {
-            let mut piece = Vec::with_capacity(READ_BYTES as usize);
-            let piece = match input.by_ref().take(READ_BYTES).read_to_end(&mut piece) {
-                Ok(0) => return,
-                Ok(_) => Ok(Bytes::from(piece)),
-                Err(error) => Err(Failure::io(&shown, &error)),
+            self.bridge.check()?;
+            match reader.read(hasher.count()..u64::MAX)? {
+                bytes if bytes.is_empty() => return Ok(hasher.finalize().into()),
+                bytes => hasher.update(&bytes),
             };
-            let failed = piece.is_err();
-            if pieces.blocking_send(piece).is_err() || failed {
-                return;
-            }
-        }
-    });
-    receiver
-}
-
-impl Reader for LocalReader {
-    async fn next(&mut self) -> Option<Result<Bytes>> {
-        self.pieces.recv().await
-    }
-}
-
-impl Target for LocalTree {
-    type Dir = PathBuf;
-    type Writer = LocalWriter;
-
-    async fn make_dir(&self, dir: &PathBuf, name: &[u8], meta: &Meta) -> Result<PathBuf> {
-        let path = dir.join(OsStr::from_bytes(name));
-        let mode = u32::from(meta.mode & 0o777 | OWNER_MAY_FILL);
-        match fs::DirBuilder::new().mode(mode).create(&path) {
-            Ok(()) => Ok(path),
-            // Not one that a link leads to: that is somewhere else.
-            Err(error)
-                if error.kind() == io::ErrorKind::AlreadyExists
-                    && fs::symlink_metadata(&path).is_ok_and(|there| there.is_dir()) =>
-            {
-                Ok(path)
-            }
-            Err(error) => Err(Failure::local(&path, &error)),
         }
     }
 
-    async fn make_link(&self, dir: &PathBuf, name: &[u8], link: &[u8], options: CopyOptions) -> Result {
-        let path = dir.join(OsStr::from_bytes(name));
-        let made = match std::os::unix::fs::symlink(OsStr::from_bytes(link), &path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                if !options.force {
-                    return Err(exists(&path.display().to_string()));
-                }
-                fs::remove_file(&path).and_then(|()| std::os::unix::fs::symlink(OsStr::from_bytes(link), &path))
-            }
-            made => made,
+    fn open<'a>(&'a self, nodes: &'a [Node]) -> Readers<'a> {
+        Box::new(nodes.iter().map(|node| Ok(Box::new(LocalReader::open(node, &self.bridge)?) as Box<dyn Reader>)))
+    }
+
+    fn make(&self, dir: &Node, name: &OsStr, node: NewNode, mode: u16) -> Result<Node> {
+        let path = dir.path.join(name);
+        let special = |kind, rdev: u32| {
+            rustix::fs::mknodat(CWD, &path, kind, Mode::from_raw_mode(mode.into()), rdev.into())
+                .map_err(io::Error::from)
         };
-        made.map_err(|error| Failure::local(&path, &error))
-    }
-
-    async fn begin(&self, dir: &PathBuf, name: &[u8], meta: &Meta, options: CopyOptions) -> Result<LocalWriter> {
-        let path = dir.join(OsStr::from_bytes(name));
-        match fs::metadata(&path) {
-            Ok(there) if there.is_dir() => return Err(Failure::failed("is a directory").at(path.display())),
-            Ok(_) if !options.force => return Err(exists(&path.display().to_string())),
-            _ => {}
-        }
-        let temporary = dir.join(OsStr::from_bytes(&temporary_name(name)));
-        let mode = u32::from(meta.mode & 0o777 | 0o200);
-        let file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary);
-        let file = file.map_err(|error| Failure::local(&path, &error))?;
-        Ok(LocalWriter { file: Arc::new(file), temporary, path })
-    }
-
-    async fn finish_dir(&self, dir: &PathBuf, meta: &Meta, options: CopyOptions) -> Result {
-        let finished = match options.preserve {
-            true => keep_attrs(dir, meta),
-            false => set_mode(dir, meta.mode & 0o777 & !users::umask()),
+        let made = match node {
+            NewNode::Directory => fs::DirBuilder::new().mode(mode.into()).create(&path),
+            NewNode::Symlink(target) => std::os::unix::fs::symlink(OsStr::from_bytes(&target), &path),
+            NewNode::Special(FileKind::Fifo, _) => special(FileType::Fifo, 0),
+            NewNode::Special(FileKind::Socket, _) => special(FileType::Socket, 0),
+            NewNode::Special(FileKind::CharDevice, rdev) => special(FileType::CharacterDevice, rdev),
+            NewNode::Special(FileKind::BlockDevice, rdev) => special(FileType::BlockDevice, rdev),
+            NewNode::Special(..) | NewNode::File => special(FileType::RegularFile, 0),
         };
-        finished.map_err(|error| Failure::local(dir, &error))
-    }
-}
-
-pub struct LocalWriter {
-    file: Arc<fs::File>,
-    temporary: PathBuf,
-    path: PathBuf,
-}
-
-impl Writer for LocalWriter {
-    async fn write(&mut self, offset: u64, bytes: Bytes) -> Result {
-        let file = Arc::clone(&self.file);
-        let written = tokio::task::spawn_blocking(move || file.write_all_at(&bytes, offset)).await;
-        let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
-        written.map_err(|error| Failure::local(&self.path, &error))
+        made.and_then(|()| stat(&path, false)).map_err(|error| failure(&path, error))
     }
 
-    async fn finish(self, meta: &Meta, options: CopyOptions) -> Result {
-        let finished = || -> io::Result<()> {
-            if options.preserve {
-                keep_attrs(&self.temporary, meta)?;
-            } else if meta.mode & 0o200 == 0 {
-                set_mode(&self.temporary, meta.mode & 0o777 & !users::umask())?;
+    fn link(&self, (existing, _): (&Path, FileId), dir: &Node, name: &OsStr) -> Result {
+        let path = dir.path.join(name);
+        fs::hard_link(existing, &path).map_err(|error| failure(&path, error))
+    }
+
+    fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr, replace: bool) -> Result {
+        let (from, to) = (dir.path.join(from), dir.path.join(to));
+        let flags = if replace { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+        let renamed = match rustix::fs::renameat_with(CWD, &from, CWD, &to, flags) {
+            // The file system lacks the flag, so the check before the copy has to suffice.
+            Err(Errno::INVAL | Errno::NOSYS) => rustix::fs::rename(&from, &to),
+            renamed => renamed,
+        };
+        renamed.map_err(|error| failure(&to, error))
+    }
+
+    fn remove(&self, dir: &Node, entries: &[(OsString, FileKind)]) -> Vec<Result> {
+        let remove = |(name, kind): &(OsString, FileKind)| {
+            let path = dir.path.join(name);
+            match if *kind == FileKind::Directory { fs::remove_dir(&path) } else { fs::remove_file(&path) } {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failure(&path, error)),
+                _ => Ok(()),
             }
-            rename(&self.temporary, &self.path, options.force)
         };
-        if let Err(error) = finished() {
-            let _ = fs::remove_file(&self.temporary);
-            return Err(match error.kind() {
-                io::ErrorKind::AlreadyExists => exists(&self.path.display().to_string()),
-                _ => Failure::local(&self.path, &error),
-            });
+        entries.iter().map(remove).collect()
+    }
+
+    fn change(&self, node: &Node, change: Change) -> Result {
+        let (path, direct) = (&node.path, node.meta.access == Access::Direct);
+        let apply = || -> io::Result<()> {
+            match (change.uid, change.gid) {
+                (None, None) => {}
+                (uid, gid) if direct => std::os::unix::fs::lchown(path, uid, gid)?,
+                (uid, gid) => std::os::unix::fs::chown(path, uid, gid)?,
+            }
+            if let Some(mode) = change.mode {
+                fs::set_permissions(path, fs::Permissions::from_mode(mode.into()))?;
+            }
+            if let Some((atime, mtime)) = change.times {
+                let time = |at: Timestamp| Timespec { tv_sec: at.secs, tv_nsec: at.nanos.into() };
+                let times = Timestamps { last_access: time(atime), last_modification: time(mtime) };
+                let flags = if direct { AtFlags::SYMLINK_NOFOLLOW } else { AtFlags::empty() };
+                rustix::fs::utimensat(CWD, path, &times, flags)?;
+            }
+            Ok(())
+        };
+        apply().map_err(|error| failure(path, error))
+    }
+
+    fn set_xattr(&self, node: &Node, name: &[u8], value: Option<&[u8]>) -> Result {
+        let path = &node.path;
+        let set = match (value, node.meta.access) {
+            (Some(value), Access::Direct) => rustix::fs::lsetxattr(path, name, value, XattrFlags::empty()),
+            (Some(value), _) => rustix::fs::setxattr(path, name, value, XattrFlags::empty()),
+            (None, Access::Direct) => rustix::fs::lremovexattr(path, name),
+            (None, _) => rustix::fs::removexattr(path, name),
+        };
+        match set {
+            Err(Errno::NODATA | Errno::NOTSUP | Errno::NOSYS) if value.is_none() => Ok(()),
+            set => set.map_err(|error| failure(path, error)),
         }
-        Ok(())
     }
 
-    async fn abandon(self) {
-        // Best effort: what failed has been told already, and the name says what is left.
-        let _ = fs::remove_file(&self.temporary);
+    fn token(&self, preferred: u32) -> Result<u32> {
+        Ok(preferred)
+    }
+
+    fn create(&self, new: NewFile<'_>) -> Result<Box<dyn Writer>> {
+        let path = new.dir.path.join(new.name);
+        let create = || -> io::Result<(fs::File, Meta)> {
+            let file = fs::OpenOptions::new().write(true).create_new(true).mode(new.mode.into()).open(&path)?;
+            let contested = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+            let meta = meta_of(&file.metadata()?);
+            // Another copy found the file before it was locked, and removes it as abandoned.
+            if contested || meta.nlink == 0 {
+                return Err(io::ErrorKind::AlreadyExists.into());
+            }
+            Ok((file, meta))
+        };
+        let (file, meta) = create().map_err(|error| failure(&path, error))?;
+        if let Some(mark) = new.resume.and_then(resume_mark) {
+            // Without extended attributes, an interrupted copy starts this file again.
+            let _ = rustix::fs::fsetxattr(&file, RESUME_XATTR, &mark, XattrFlags::empty());
+        }
+        Ok(Box::new(LocalWriter::new(file, Node { path, meta }, false)))
+    }
+
+    fn reclaim(&self, dir: &Node, name: &OsStr, successor: Option<NewFile<'_>>) -> Result<Option<Box<dyn Writer>>> {
+        let Some(found) = self.child(dir, name)?.filter(|found| !found.meta.is_dir()) else { return Ok(None) };
+        let is_own = found.meta.uid == rustix::process::geteuid().as_raw();
+        let remove = || self.remove(dir, &[(name.to_owned(), found.meta.kind)]).remove(0).map(|()| None);
+        if found.meta.kind != FileKind::File {
+            return remove();
+        }
+        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+        let file = match fs::OpenOptions::new().read(true).write(true).custom_flags(flags).open(&found.path) {
+            Ok(file) => file,
+            // The copy was killed after it had set the final mode.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && is_own => return remove(),
+            Err(_) => return Ok(None),
+        };
+        if file.try_lock().is_err() {
+            return Ok(None);
+        }
+        // The writer may have renamed the file and released it since the lookup.
+        let meta = meta_of(&file.metadata().map_err(|error| failure(&found.path, error))?);
+        if self.child(dir, name)?.is_none_or(|now| now.meta.id != meta.id) {
+            return Ok(None);
+        }
+        let mark = successor.and_then(|new| new.resume).and_then(resume_mark);
+        let fits = mark.is_some() && is_own && meta.nlink == 1 && self.xattr(&found, RESUME_XATTR).ok() == mark;
+        let Some(new) = successor.filter(|_| fits) else { return remove() };
+        if new.name != name && self.rename(dir, name, new.name, false).is_err() {
+            return remove();
+        }
+        Ok(Some(Box::new(LocalWriter::new(file, Node { path: dir.path.join(new.name), meta }, false))))
+    }
+
+    fn is_stream(&self, meta: &Meta) -> bool {
+        meta.is_special() || meta.access == Access::Followed && stdout_if(meta.id).is_some()
+    }
+
+    fn open_stream(&self, node: &Node) -> Result<Box<dyn Writer>> {
+        let file = match stdout_if(node.meta.id) {
+            Some(stdout) => Ok(stdout),
+            None => fs::OpenOptions::new().write(true).custom_flags(libc::O_NOCTTY).open(&node.path),
+        };
+        Ok(Box::new(LocalWriter::new(file.map_err(|error| failure(&node.path, error))?, node.clone(), true)))
     }
 }
 
-fn rename(from: &Path, to: &Path, replace: bool) -> io::Result<()> {
-    if replace {
-        return fs::rename(from, to);
+/// Calls `read` with a small buffer, and with one of `max` bytes if that is too small.
+fn read_sized(max: usize, read: impl Fn(&mut [u8]) -> rustix::io::Result<usize>) -> rustix::io::Result<Vec<u8>> {
+    let mut small = [0; 256];
+    match read(&mut small) {
+        Err(Errno::RANGE) => {
+            let mut large = vec![0; max];
+            let len = read(&mut large)?;
+            large.truncate(len);
+            Ok(large)
+        }
+        len => Ok(small[..len?].to_vec()),
     }
-    match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
-        // A file system that cannot: the check before the copy has to do.
-        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => fs::rename(from, to),
-        done => Ok(done?),
-    }
-}
-
-fn set_mode(path: &Path, mode: u16) -> io::Result<()> {
-    fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode.into()))
-}
-
-/// Owner (as far as we may), all permission bits, times.
-fn keep_attrs(path: &Path, meta: &Meta) -> io::Result<()> {
-    // Only root gives files away; everybody else keeps the rest, as `cp -p` does.
-    let mode = match std::os::unix::fs::lchown(path, Some(meta.uid), Some(meta.gid)) {
-        Ok(()) => meta.mode,
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => without_set_id(meta.mode),
-        Err(error) => return Err(error),
-    };
-    set_mode(path, mode)?;
-    let time = |at: Timestamp| Timespec { tv_sec: at.secs, tv_nsec: at.nanos.into() };
-    let times = Timestamps { last_access: time(meta.atime), last_modification: time(meta.mtime) };
-    Ok(rustix::fs::utimensat(CWD, path, &times, AtFlags::empty())?)
 }

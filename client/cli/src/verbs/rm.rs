@@ -1,13 +1,17 @@
-use std::pin::Pin;
+use std::sync::Arc;
 
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::JoinSet;
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::path::DfsPath;
 use crate::remote::Remote;
+use crate::text::quote;
 
 /// Remove files, or directory trees with -r
 #[derive(clap::Args, Debug)]
@@ -23,30 +27,55 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-/// Removals under way at once in one directory: each waits for the namenodes' disks, and they share a sync.
+/// Operands that are handled at once.
 pub(super) const PARALLEL: usize = 32;
+
+/// Removals in flight. The namenodes commit them together, so the rate grows with their number. A connection carries
+/// 256 requests, and listings need some of them.
+const REQUESTS: usize = 224;
+
+/// Directories that are emptied at once, each with one page of its listing in memory.
+const DIRECTORIES: usize = 24;
 
 pub async fn run(context: &Context, args: Args) -> Result {
     if args.paths.iter().any(DfsPath::is_root) {
-        return Err(Failure::usage("`/` is not removed").hint("name what is in it: `dfs ls /`"));
+        return Err(Failure::usage("refusing to remove `/`").hint("name its entries instead; `dfs ls /` lists them"));
     }
-    // A shell makes them of `.*`, and nobody means them.
+    // A shell expands `.*` to them.
     if let Some(path) = args.paths.iter().find(|path| path.ends_in_dots()) {
-        return Err(Failure::usage("`.` and `..` are not removed").hint(format!("name it as it is: {path}")));
+        let hint = format!("name the directory itself: {}", quote(path.to_bytes()));
+        return Err(Failure::usage("refusing to remove `.` or `..`").hint(hint));
     }
-    context
-        .with_remote(async |remote| {
-            let mut tally = Tally::default();
-            for path in &args.paths {
-                let done = remove_operand(context, &args, remote, path).await;
-                context.out.keep_going(&mut tally, done)?;
-            }
-            tally.end()
-        })
-        .await
+    context.with_remote(async |remote| remove_all(context, &args, remote, &args.paths).await).await
 }
 
-async fn remove_operand(context: &Context, args: &Args, remote: &Remote, path: &DfsPath) -> Result {
+async fn remove_all(context: &Context, args: &Args, remote: &Remote, paths: &[DfsPath]) -> Result {
+    let (failures, mut failed) = mpsc::channel(REQUESTS);
+    let (requests, directories) = (Arc::new(Semaphore::new(REQUESTS)), Arc::new(Semaphore::new(DIRECTORIES)));
+    let removal = Arc::new(Removal { remote: remote.clone(), requests, directories, failures });
+    let remove = async move {
+        // Operands in one directory cannot contain each other.
+        for siblings in paths.chunk_by(|a, b| a.split().map(|(dir, _)| dir) == b.split().map(|(dir, _)| dir)) {
+            let remove = async |path: &DfsPath| {
+                let removed = remove_operand(context, args, &removal, path).await;
+                removal.report(removed).await;
+            };
+            stream::iter(siblings).for_each_concurrent(PARALLEL, |path| remove(path)).await;
+        }
+    };
+    let print = async {
+        let mut tally = Tally::default();
+        while let Some(failure) = failed.recv().await {
+            context.out.failure(&failure);
+            tally.add(failure.exit);
+        }
+        tally.end()
+    };
+    tokio::join!(remove, print).1
+}
+
+async fn remove_operand(context: &Context, args: &Args, removal: &Arc<Removal>, path: &DfsPath) -> Result {
+    let remote = &removal.remote;
     let (parent, name) = match remote.place(path).await {
         Err(failure) if args.force && failure.wire_kind() == Some(ErrorKind::NotFound) => return Ok(()),
         place => place?,
@@ -57,58 +86,84 @@ async fn remove_operand(context: &Context, args: &Args, remote: &Remote, path: &
         None => return Err(Failure::of(ErrorKind::NotFound, "no such file or directory").at(path)),
     };
     if attr.kind == FileKind::Directory && !args.recursive {
-        return Err(Failure::of(ErrorKind::IsADirectory, "is a directory").at(path).hint(format!("dfs rm -r {path}")));
+        let hint = format!("dfs rm -r {}", quote(path.to_bytes()));
+        return Err(Failure::of(ErrorKind::IsADirectory, "is a directory").at(path).hint(hint));
     }
-    if attr.kind == FileKind::Directory {
-        let mut tally = Tally::default();
-        remove_below(context, remote, path.clone(), attr.inode, &mut tally).await?;
-        // What stays has been told, and its directory stays with it.
-        tally.end()?;
+    // A directory stays if one of its entries does, and that failure has been reported.
+    if attr.kind != FileKind::Directory || Arc::clone(removal).empty(path.clone(), attr.inode).await {
+        remove_one(remote, path, parent, &name, attr.kind).await?;
+        context.out.detail(format!("removed {path}"));
     }
-    remove_one(remote, path, parent, &name, attr.kind).await?;
-    context.out.detail(format!("removed {path}"));
     Ok(())
 }
 
-/// Empties a directory, as far as that is possible; `tally` has what is not. What another client removes meanwhile is as good
-/// as removed here. Directories one after the other: their files are many enough at once.
-fn remove_below<'a>(
-    context: &'a Context,
-    remote: &'a Remote,
-    path: DfsPath,
-    directory: InodeId,
-    tally: &'a mut Tally,
-) -> Pin<Box<dyn Future<Output = Result> + 'a>> {
-    Box::pin(async move {
-        let mut listing = remote.list(directory, false);
-        loop {
-            let page = match listing.next().await {
-                Ok(Some(page)) => page,
-                Ok(None) => return Ok(()),
-                Err(failure) => return context.out.keep_going(tally, Err(failure.at(&path))),
-            };
-            let (below, files): (Vec<_>, Vec<_>) =
-                page.into_iter().partition(|entry| entry.kind == FileKind::Directory);
-            let remove = |entry: DirEntry| {
-                let at = path.join(&entry.name);
-                async move { remove_one(remote, &at, directory, &entry.name, entry.kind).await }
-            };
-            let mut removals = stream::iter(files).map(remove).buffer_unordered(PARALLEL);
-            while let Some(done) = removals.next().await {
-                context.out.keep_going(tally, done)?;
-            }
-            drop(removals);
-            for entry in below {
-                let mut inside = Tally::default();
-                remove_below(context, remote, path.join(&entry.name), entry.inode, &mut inside).await?;
-                let removed = match inside.end() {
-                    Ok(()) => remove(entry).await,
-                    stays => stays,
+struct Removal {
+    remote: Remote,
+    requests: Arc<Semaphore>,
+    directories: Arc<Semaphore>,
+    failures: mpsc::Sender<Failure>,
+}
+
+impl Removal {
+    /// Returns whether the operation succeeded.
+    async fn report(&self, result: Result) -> bool {
+        let Err(failure) = result else { return true };
+        // Fails only when the command is ending.
+        let _ = self.failures.send(failure).await;
+        false
+    }
+
+    async fn remove(&self, dir: &DfsPath, parent: InodeId, entry: &DirEntry) -> bool {
+        let removed = self.remote.remove(parent, &entry.name, entry.kind).await;
+        self.report(removed.map_err(|failure| failure.at(dir.join(&entry.name)))).await
+    }
+
+    /// Removes as many entries of a directory as possible. Returns whether all are gone.
+    fn empty(self: Arc<Self>, path: DfsPath, dir: InodeId) -> BoxFuture<'static, bool> {
+        Box::pin(async move {
+            let (path, mut tasks, mut all_gone) = (Arc::new(path), JoinSet::new(), true);
+            let mut listing = self.remote.list(dir, false);
+            loop {
+                let page = match listing.next().await {
+                    Ok(Some(page)) => page,
+                    Ok(None) => break,
+                    Err(failure) => {
+                        all_gone = self.report(Err(failure.at(&path))).await;
+                        break;
+                    }
                 };
-                context.out.keep_going(tally, removed)?;
+                for entry in page {
+                    let (removal, path) = (Arc::clone(&self), Arc::clone(&path));
+                    if entry.kind == FileKind::Directory {
+                        let slot = Arc::clone(&self.directories).try_acquire_owned().ok();
+                        let has_slot = slot.is_some();
+                        // A task in either case, so that a deep tree does not deepen the stack.
+                        let subtree = async move {
+                            let is_empty = Arc::clone(&removal).empty(path.join(&entry.name), entry.inode).await;
+                            drop(slot);
+                            let _request = removal.requests.acquire().await;
+                            is_empty && removal.remove(&path, dir, &entry).await
+                        };
+                        if has_slot {
+                            tasks.spawn(subtree);
+                        } else {
+                            all_gone &= tokio::spawn(subtree).await.unwrap_or(false);
+                        }
+                    } else {
+                        let request = Arc::clone(&self.requests).acquire_owned().await;
+                        tasks.spawn(async move {
+                            let _request = request;
+                            removal.remove(&path, dir, &entry).await
+                        });
+                    }
+                    while let Some(gone) = tasks.try_join_next() {
+                        all_gone &= gone.unwrap_or(false);
+                    }
+                }
             }
-        }
-    })
+            tasks.join_all().await.into_iter().all(|gone| gone) && all_gone
+        })
+    }
 }
 
 pub(super) async fn remove_one(
@@ -118,12 +173,5 @@ pub(super) async fn remove_one(
     name: &Name,
     kind: FileKind,
 ) -> Result {
-    let removed = match kind {
-        FileKind::Directory => remote.dfs.rmdir(&remote.caller, parent, name).await,
-        _ => remote.dfs.unlink(&remote.caller, parent, name).await.map(|_| ()),
-    };
-    match removed {
-        Err(error) if error.kind != ErrorKind::NotFound => Err(Failure::from(error).at(path)),
-        _ => Ok(()),
-    }
+    remote.remove(parent, name, kind).await.map_err(|failure| failure.at(path))
 }

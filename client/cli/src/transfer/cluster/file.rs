@@ -1,0 +1,137 @@
+//! Reads and writes files of the cluster.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use dfs_client::File;
+use dfs_proto::{Attr, ErrorKind, SessionId};
+use futures::future::BoxFuture;
+
+use super::{Reservation, failure, meta_of};
+use crate::error::{Failure, Result};
+use crate::remote::Remote;
+use crate::transfer::engine::Bridge;
+use crate::transfer::pieces::{Pieces, READ_BYTES, read_ahead};
+use crate::transfer::tree::{Fingerprint, Meta, Node, Reader, Writer};
+
+/// The most that one request shares, so that progress shows and an interrupt is noticed.
+const SHARE_BYTES: u64 = 1 << 30;
+
+fn transfer<T>(bridge: &Bridge, path: &Path, request: impl Future<Output = dfs_client::Result<T>>) -> Result<T> {
+    bridge.transfer(request)?.map_err(|error| failure(path, error))
+}
+
+pub struct ClusterReader {
+    file: File,
+    path: PathBuf,
+    bridge: Bridge,
+    attr: Attr,
+    meta: Meta,
+    /// The reads in flight, and the range that they have yet to deliver.
+    ahead: Option<(Range<u64>, Pieces)>,
+}
+
+impl ClusterReader {
+    pub fn new(file: File, path: &Path, bridge: &Bridge) -> ClusterReader {
+        let attr = file.attr();
+        ClusterReader { file, path: path.to_owned(), bridge: bridge.clone(), meta: meta_of(&attr), attr, ahead: None }
+    }
+}
+
+impl Reader for ClusterReader {
+    fn meta(&self) -> &Meta {
+        &self.meta
+    }
+
+    fn fingerprint(&self) -> Option<Fingerprint> {
+        let Attr { inode, version, size_bytes, crtime, .. } = self.attr;
+        let version = format!("cluster {} {version} {size_bytes} {} {}", inode.0, crtime.secs, crtime.nanos);
+        Some(blake3::hash(version.as_bytes()).into())
+    }
+
+    fn data_from(&mut self, offset: u64) -> Result<Option<Range<u64>>> {
+        let size = self.meta.size_bytes;
+        if offset >= size || self.meta.data_bytes == size {
+            return Ok(Some(offset..size).filter(|range| !range.is_empty()));
+        }
+        let Some(start) = transfer(&self.bridge, &self.path, self.file.seek_data(offset))? else { return Ok(None) };
+        let end = transfer(&self.bridge, &self.path, self.file.seek_hole(start))?;
+        Ok(Some(start..end.unwrap_or(start).min(size)).filter(|range| !range.is_empty()))
+    }
+
+    fn read(&mut self, range: Range<u64>) -> Result<Bytes> {
+        let mut pieces = match self.ahead.take() {
+            Some((left, pieces)) if left == range => pieces,
+            _ => read_ahead(&self.file, range.start, range.end, READ_BYTES),
+        };
+        let piece = self.bridge.transfer(pieces.next())?.transpose();
+        let bytes = piece.map_err(|error| failure(&self.path, error))?.unwrap_or_default();
+        self.ahead = Some((range.start + bytes.len() as u64..range.end, pieces));
+        Ok(bytes)
+    }
+
+    fn cluster_file(&self) -> Option<&File> {
+        Some(&self.file)
+    }
+}
+
+pub struct ClusterWriter {
+    pub remote: Remote,
+    pub bridge: Bridge,
+    pub file: File,
+    pub node: Node,
+    /// The session whose lock protects the temporary name.
+    pub session: Option<SessionId>,
+    pub _name: Reservation,
+}
+
+impl Writer for ClusterWriter {
+    fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Commits may be out of order, so the length proves nothing. The copy resumes at the first hole that the source
+    /// does not have.
+    fn resume_offset(&mut self, source: &mut dyn Reader) -> Result<u64> {
+        let (bridge, path) = (&self.bridge, &self.node.path);
+        let mut at = 0;
+        loop {
+            let hole = transfer(bridge, path, self.file.seek_hole(at))?.unwrap_or(at);
+            let Some(data) = source.data_from(hole)?.filter(|data| data.start > hole) else { return Ok(hole) };
+            if transfer(bridge, path, self.file.seek_data(hole))? != Some(data.start) {
+                return Ok(hole);
+            }
+            at = data.start;
+        }
+    }
+
+    fn write(&mut self, offset: u64, bytes: Bytes) -> Result {
+        transfer(&self.bridge, &self.node.path, self.file.write(offset, bytes))
+    }
+
+    fn share(&mut self, source: &File, range: Range<u64>) -> Result<Option<u64>> {
+        let len = (range.end - range.start).min(SHARE_BYTES);
+        let shared = self.file.copy_from(&self.remote.caller, source, range.start, range.start, len);
+        transfer(&self.bridge, &self.node.path, shared).map(Some)
+    }
+
+    fn extend(&mut self, size_bytes: u64) -> Result {
+        transfer(&self.bridge, &self.node.path, self.file.set_size(size_bytes)).map(drop)
+    }
+
+    fn flush(&self) -> BoxFuture<'static, Result> {
+        let (dfs, file, path, session) =
+            (self.remote.dfs.clone(), self.file.clone(), self.node.path.clone(), self.session);
+        Box::pin(async move {
+            file.flush().await.map_err(|error| failure(&path, error))?;
+            // After the session's end, the temporary name may belong to another copy.
+            match session {
+                Some(session) if !dfs.holds_session(session).await.map_err(|error| failure(&path, error))? => {
+                    Err(failure(&path, Failure::of(ErrorKind::SessionExpired, "the session expired during the copy")))
+                }
+                _ => Ok(()),
+            }
+        })
+    }
+}

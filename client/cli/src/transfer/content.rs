@@ -1,0 +1,260 @@
+//! Copies regular files. Each is written under a temporary name, stored, given its attributes, and renamed, so its
+//! final name never shows a partial file.
+
+use std::ffi::{OsStr, OsString};
+use std::time::Instant;
+
+use bytes::Bytes;
+use dfs_proto::{ErrorKind, FileKind};
+use futures::future::join_all;
+
+use super::attrs::{self, Age};
+use super::decide::Keep;
+use super::engine::Engine;
+use super::path_of;
+use super::progress::{Action, add};
+use super::queue::LARGE_BYTES;
+use super::temporary::{self, RESUME_XATTR};
+use super::tree::{Access, FileId, NewFile, Node, Reader, Writer};
+use super::work::{Item, is_exists, may_replace};
+use crate::error::{Exit, Failure, Result};
+use crate::users;
+
+/// The permissions that the owner needs to continue a temporary file.
+const CONTINUE: u16 = 0o600;
+
+/// As in Linux.
+const SYMLINKS_MAX: usize = 40;
+
+/// A file under its temporary name.
+struct Draft {
+    writer: Box<dyn Writer>,
+    source: Node,
+    dir: Node,
+    name: OsString,
+    replaced: Option<Node>,
+    /// The mode that it still has to get.
+    mode: Option<u16>,
+    resumable: bool,
+}
+
+/// Copies the files, and calls `done` for each.
+pub fn copy<'a>(engine: &Engine, items: Vec<Item<'a>>, mut done: impl FnMut(Item<'a>, Result<FileId>)) {
+    let sources: Vec<Node> = items.iter().map(Item::source).collect();
+    let mut drafts = Vec::new();
+    for (mut item, reader) in items.into_iter().zip(engine.source.open(&sources)) {
+        match engine.bridge.check().and(reader) {
+            Ok(mut reader) if item.is_streamed(engine) => {
+                let streamed = stream(engine, &mut item, &mut *reader);
+                done(item, streamed);
+            }
+            reader => match reader.and_then(|mut reader| write(engine, &mut item, &mut *reader)) {
+                Ok(draft) => drafts.push((item, draft)),
+                Err(failure) => done(item, Err(failure)),
+            },
+        }
+        // Waiting together pays only in the cluster, and each local draft holds a descriptor.
+        if !engine.target.is_cluster() {
+            publish_all(engine, &mut drafts, &mut done);
+        }
+    }
+    publish_all(engine, &mut drafts, &mut done);
+}
+
+fn stream(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Result<FileId> {
+    let target = item.existing().ok_or_else(|| Failure::failed("the target is gone"))?;
+    let mut writer = engine.target.open_stream(&target)?;
+    pour(engine, item, reader, &mut *writer, 0)?;
+    engine.did(Action::Copy, &target.path);
+    Ok(target.meta.id)
+}
+
+fn write(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Result<Draft> {
+    let source = Node { path: item.dir.source_path(&item.entry.source), meta: reader.meta().clone() };
+    let (mut dir, mut name) = (item.target_dir()?.clone(), item.entry.name().to_owned());
+    let mut replaced = item.existing().filter(|there| there.meta.kind == FileKind::File);
+    if replaced.as_ref().is_some_and(|there| there.meta.access == Access::Followed) {
+        engine.remove_abandoned(&dir, &std::mem::take(&mut item.leftovers));
+        (dir, name) = behind_links(engine, dir, name)?;
+        replaced = engine.target.child(&dir, &name)?;
+    }
+    let keep = engine.options.keep;
+    let shares = engine.source.is_cluster() && engine.target.is_cluster();
+    let is_large = source.meta.size_bytes >= LARGE_BYTES;
+    let inherited = replaced.as_ref().and_then(|there| there.meta.replication);
+    let new = NewFile {
+        dir: &dir,
+        name: &name,
+        mode: if keep >= Keep::Permissions || replaced.is_some() {
+            CONTINUE
+        } else {
+            source.meta.mode & 0o777 | CONTINUE
+        },
+        replication: inherited.or(source.meta.replication.filter(|_| keep == Keep::Everything)),
+        resume: if is_large && !shares { reader.fingerprint() } else { None },
+    };
+    let resumable = new.resume.is_some();
+    let (writer, resumed) = begin(engine, new, std::mem::take(&mut item.leftovers))?;
+    let mode = (resumed || source.meta.mode & CONTINUE != CONTINUE).then(|| source.meta.mode & 0o777 & !users::umask());
+    let mut draft = Draft { writer, source, dir, name, replaced, mode, resumable };
+    let start = if resumed { draft.writer.resume_offset(reader) } else { Ok(0) };
+    match start.and_then(|start| pour(engine, item, reader, &mut *draft.writer, start)) {
+        Ok(()) => Ok(draft),
+        Err(failure) => Err(discard(engine, &draft, failure)),
+    }
+}
+
+/// The directory and name that a chain of symbolic links ends at.
+fn behind_links(engine: &Engine, mut dir: Node, mut name: OsString) -> Result<(Node, OsString)> {
+    for _ in 0..SYMLINKS_MAX {
+        let link = engine.target.child(&dir, &name)?.filter(|found| found.meta.kind == FileKind::Symlink);
+        let Some(link) = link else { return Ok((dir, name)) };
+        let path = dir.path.join(path_of(engine.target.read_link(&link)?));
+        let missing = || Failure::of(ErrorKind::NotFound, "no such file or directory").at(path.display());
+        let (above, last) = path.parent().zip(path.file_name()).ok_or_else(missing)?;
+        (dir, name) = (engine.target.resolve(above)?.ok_or_else(missing)?, last.to_owned());
+    }
+    Err(Failure::of(ErrorKind::TooManySymlinks, "too many symbolic links").at(dir.path.join(name).display()))
+}
+
+/// Continues an abandoned temporary file of `file`, or creates one. Also returns whether it continues.
+fn begin(engine: &Engine, file: NewFile<'_>, mut leftovers: Vec<OsString>) -> Result<(Box<dyn Writer>, bool)> {
+    let own = temporary::name(file.name, engine.token()?);
+    let new = NewFile { name: &own, ..file };
+    // This copy's own name comes first, so that it is free for the others.
+    leftovers.sort_by_key(|name| *name != own);
+    for (at, name) in leftovers.iter().enumerate() {
+        if let Ok(Some(writer)) = engine.target.reclaim(file.dir, name, Some(new)) {
+            engine.remove_abandoned(file.dir, &leftovers[at + 1..]);
+            return Ok((writer, true));
+        }
+    }
+    let create = |new| match engine.target.create(new) {
+        Err(failure) if is_exists(&failure) => Ok(None),
+        created => created.map(|writer| Some((writer, false))),
+    };
+    if let Some(created) = create(new)? {
+        return Ok(created);
+    }
+    if let Ok(Some(writer)) = engine.target.reclaim(file.dir, &own, Some(new)) {
+        return Ok((writer, true));
+    }
+    if let Some(created) = create(new)? {
+        return Ok(created);
+    }
+    // The same command is running twice.
+    let other = temporary::name(file.name, rand::random());
+    Ok((engine.target.create(NewFile { name: &other, resume: None, ..file })?, false))
+}
+
+/// Copies the data from `start` on, and leaves holes where the source has them.
+fn pour(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader, writer: &mut dyn Writer, start: u64) -> Result {
+    let counts = &engine.counts;
+    let spared = start.min(item.left);
+    item.left -= spared;
+    add(&counts.spared_bytes, spared);
+    add(&counts.resumed_bytes, start);
+    let mut count = |bytes: u64| {
+        let expected = bytes.min(item.left);
+        item.left -= expected;
+        add(&counts.done_bytes, expected);
+        add(&counts.copied_bytes, bytes);
+    };
+    let (mut at, mut written) = (start, start);
+    let size = 'file: loop {
+        let Some(range) = reader.data_from(at)? else { break reader.meta().size_bytes };
+        at = range.start;
+        while at < range.end {
+            engine.bridge.check()?;
+            let shared = reader.cluster_file().map(|file| writer.share(file, at..range.end)).transpose()?.flatten();
+            let len = match shared {
+                Some(len) => {
+                    count(len);
+                    len
+                }
+                None => {
+                    let bytes = reader.read(at..range.end)?;
+                    let len = bytes.len() as u64;
+                    write_paced(engine, writer, at, bytes, &mut count)?;
+                    len
+                }
+            };
+            if len == 0 {
+                break 'file at;
+            }
+            at += len;
+            written = at;
+        }
+    };
+    if size > written { writer.extend(size) } else { Ok(()) }
+}
+
+fn write_paced(
+    engine: &Engine,
+    writer: &mut dyn Writer,
+    mut at: u64,
+    mut bytes: Bytes,
+    count: &mut dyn FnMut(u64),
+) -> Result {
+    // A small file goes in one step, so that files finish one after another.
+    let is_small = at == 0 && (bytes.len() as u64) < LARGE_BYTES;
+    let step = engine.pace.as_ref().filter(|_| !is_small).map_or(usize::MAX, |pace| pace.step_bytes());
+    while !bytes.is_empty() {
+        let piece = bytes.split_to(step.min(bytes.len()));
+        if let Some(pace) = &engine.pace {
+            let due = pace.reserve(piece.len(), Instant::now());
+            engine.bridge.transfer(async { tokio::time::sleep_until(due.into()).await })?;
+        }
+        let len = piece.len() as u64;
+        writer.write(at, piece)?;
+        count(len);
+        at += len;
+    }
+    Ok(())
+}
+
+fn publish_all<'a>(
+    engine: &Engine,
+    drafts: &mut Vec<(Item<'a>, Draft)>,
+    done: &mut impl FnMut(Item<'a>, Result<FileId>),
+) {
+    if drafts.is_empty() {
+        return;
+    }
+    let flushed = engine.bridge.transfer(join_all(drafts.iter().map(|(_, draft)| draft.writer.flush())));
+    let flushed = flushed.unwrap_or_else(|failure| vec![Err(failure); drafts.len()]);
+    for ((item, draft), flushed) in drafts.drain(..).zip(flushed) {
+        let published =
+            flushed.and_then(|()| publish(engine, &draft)).map_err(|failure| discard(engine, &draft, failure));
+        if published.is_ok() {
+            engine.did(Action::Copy, &item.target_path());
+        }
+        drop(draft);
+        done(item, published);
+    }
+}
+
+impl Draft {
+    fn temporary(&self) -> &OsStr {
+        self.writer.node().path.file_name().unwrap_or_default()
+    }
+}
+
+fn publish(engine: &Engine, draft: &Draft) -> Result<FileId> {
+    let node = draft.writer.node();
+    if draft.resumable {
+        engine.target.set_xattr(node, RESUME_XATTR, None)?;
+    }
+    attrs::copy(engine, &draft.source, node, Age::New { replaced: draft.replaced.as_ref(), mode: draft.mode })?;
+    engine.target.rename(&draft.dir, draft.temporary(), &draft.name, may_replace(engine))?;
+    Ok(node.meta.id)
+}
+
+/// Removes the temporary file, unless the next `sync` can continue it.
+fn discard(engine: &Engine, draft: &Draft, failure: Failure) -> Failure {
+    if !(engine.options.sync && draft.resumable && matches!(failure.exit, Exit::Interrupted | Exit::Temporary)) {
+        // If this fails too, the next copy removes the file.
+        engine.target.remove(&draft.dir, &[(draft.temporary().to_owned(), FileKind::File)]);
+    }
+    failure
+}

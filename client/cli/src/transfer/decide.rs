@@ -1,0 +1,151 @@
+//! The options of a copy, and what they mean for one entry. No I/O.
+
+use dfs_proto::FileKind;
+
+use super::filter::Filter;
+use super::tree::Meta;
+
+/// What to do with a target that exists.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Existing {
+    Refuse,
+    Skip,
+    Replace,
+    /// Replace it if the source is newer.
+    ReplaceOlder,
+}
+
+/// Which attributes of the source the copy gets. Each level includes the ones before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Keep {
+    Nothing,
+    /// The times of everything but directories, which `sync` needs to recognise its copies.
+    FileTimes,
+    /// Owner, mode, ACLs and times.
+    Permissions,
+    /// Also hard links, special files, extended attributes and replication.
+    Everything,
+}
+
+#[derive(Debug)]
+pub struct Options {
+    pub existing: Existing,
+    pub keep: Keep,
+    /// Follow rsync instead of cp: skip what is unchanged, and replace an entry of another type.
+    pub sync: bool,
+    pub checksum: bool,
+    pub delete: bool,
+    pub dry_run: bool,
+    pub recursive: bool,
+    pub filter: Filter,
+    pub bytes_per_s: Option<u64>,
+    pub threads: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    Copy,
+    /// Compare the content, then `Copy` or `Update`.
+    Compare,
+    /// The content is the same; bring the attributes in line.
+    Update,
+    Unchanged,
+    /// An option protects the target.
+    Skip,
+    /// The target exists, and no option says what to do.
+    Refuse,
+}
+
+/// The step for a source that is not a directory.
+pub fn step(options: &Options, source: &Meta, target: Option<&Meta>) -> Step {
+    let Some(target) = target else { return Step::Copy };
+    match options.existing {
+        Existing::Refuse => return Step::Refuse,
+        Existing::Skip => return Step::Skip,
+        Existing::ReplaceOlder if target.mtime > source.mtime => return Step::Skip,
+        Existing::ReplaceOlder if target.mtime == source.mtime && !options.sync => return Step::Skip,
+        Existing::ReplaceOlder | Existing::Replace => {}
+    }
+    let is_file = source.kind == FileKind::File;
+    if !options.sync
+        || source.kind != target.kind
+        || is_file && source.size_bytes != target.size_bytes
+        || source.is_special() && source.rdev != target.rdev
+    {
+        return Step::Copy;
+    }
+    let differs = attributes_differ(options.keep, source, target);
+    // An update in place would also change the target's other names.
+    if differs && options.keep == Keep::Everything && target.nlink > source.nlink {
+        return Step::Copy;
+    }
+    if !source.is_special() && (options.checksum || !looks_same(source, target)) {
+        return if is_file && !options.checksum { Step::Copy } else { Step::Compare };
+    }
+    if differs { Step::Update } else { Step::Unchanged }
+}
+
+pub fn looks_same(source: &Meta, target: &Meta) -> bool {
+    (source.kind, source.size_bytes, source.mtime) == (target.kind, target.size_bytes, target.mtime)
+}
+
+/// Whether a kept attribute differs, apart from extended attributes.
+pub fn attributes_differ(keep: Keep, source: &Meta, target: &Meta) -> bool {
+    let mode = |meta: &Meta| if meta.kind == FileKind::Symlink { 0 } else { meta.mode };
+    let permissions = |meta: &Meta| (meta.uid, meta.gid, mode(meta));
+    keeps_times(keep, source) && source.mtime != target.mtime
+        || keep >= Keep::Permissions && permissions(source) != permissions(target)
+}
+
+pub fn keeps_times(keep: Keep, source: &Meta) -> bool {
+    keep >= if source.is_dir() { Keep::Permissions } else { Keep::FileTimes }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::transfer::tree::test_meta;
+
+    fn options(existing: Existing, sync: bool, checksum: bool) -> Options {
+        Options {
+            existing,
+            keep: Keep::Everything,
+            sync,
+            checksum,
+            delete: false,
+            dry_run: false,
+            recursive: true,
+            filter: Filter::default(),
+            bytes_per_s: None,
+            threads: 1,
+        }
+    }
+
+    #[test]
+    fn each_option_chooses_its_step() {
+        use Step::*;
+        let file = |size, secs| test_meta(FileKind::File, size, secs);
+        let source = file(1, 5);
+        // Same, older, newer, longer, another mode, another type.
+        let targets = [
+            file(1, 5),
+            file(1, 4),
+            file(1, 6),
+            file(2, 5),
+            Meta { mode: 0o600, ..file(1, 5) },
+            test_meta(FileKind::Symlink, 1, 5),
+        ];
+        for (options, expected) in [
+            (options(Existing::Refuse, false, false), [Refuse; 6]),
+            (options(Existing::Skip, false, false), [Skip; 6]),
+            (options(Existing::Replace, false, false), [Copy; 6]),
+            (options(Existing::ReplaceOlder, false, false), [Skip, Copy, Skip, Skip, Skip, Skip]),
+            (options(Existing::Replace, true, false), [Unchanged, Copy, Copy, Copy, Update, Copy]),
+            (options(Existing::ReplaceOlder, true, false), [Unchanged, Copy, Skip, Copy, Update, Copy]),
+            (options(Existing::Replace, true, true), [Compare, Compare, Compare, Copy, Compare, Copy]),
+        ] {
+            assert_eq!(targets.each_ref().map(|target| step(&options, &source, Some(target))), expected, "{options:?}");
+            assert_eq!(step(&options, &source, None), Copy);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! A directory that is being copied.
+//!
+//! Its target is created by the first worker that needs it, not by the walker, which may be far ahead: the client
+//! batches changes only in the directories that it created recently. Its attributes are set when the last reference is
+//! dropped, which is after everything below it.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use dfs_proto::ErrorKind;
+use dfs_proto::msg::meta::NewNode;
+
+use super::attrs::{self, Age};
+use super::decide::Keep;
+use super::engine::Engine;
+use super::progress::Action;
+use super::tree::{Change, Meta, Node};
+use crate::error::{Failure, Result};
+use crate::users;
+
+/// The permissions that the owner needs while the directory is filled.
+const FILL: u16 = 0o700;
+
+/// Deeper than any path can be.
+pub const DEPTH_MAX: usize = 2048;
+
+pub struct Dir<'a> {
+    engine: &'a Engine,
+    parent: Option<Arc<Dir<'a>>>,
+    /// `None` for the directory that receives the operands.
+    pub source: Option<Node>,
+    pub path: PathBuf,
+    /// The path that patterns are matched against.
+    pub relative: PathBuf,
+    pub depth: usize,
+    /// The target, if it existed before.
+    pub existing: Option<Node>,
+    /// Set once the target is about to change. `None` if it could not be created.
+    target: OnceLock<Option<Node>>,
+}
+
+impl<'a> Dir<'a> {
+    pub fn top(engine: &'a Engine, source: Option<Node>, path: PathBuf, existing: Option<Node>) -> Arc<Dir<'a>> {
+        let (relative, target) = Default::default();
+        Arc::new(Dir { engine, parent: None, source, path, relative, depth: 0, existing, target })
+    }
+
+    pub fn child(self: &Arc<Self>, source: Node, name: &OsStr, existing: Option<Meta>) -> Arc<Dir<'a>> {
+        let path = self.path.join(name);
+        Arc::new(Dir {
+            engine: self.engine,
+            parent: Some(Arc::clone(self)),
+            source: Some(source),
+            existing: existing.map(|meta| Node { path: path.clone(), meta }),
+            path,
+            relative: self.relative.join(name),
+            depth: self.depth + 1,
+            target: OnceLock::new(),
+        })
+    }
+
+    pub fn source_path(&self, name: &OsStr) -> PathBuf {
+        self.source.as_ref().map_or_else(|| name.into(), |source| source.path.join(name))
+    }
+
+    /// The target, ready to be changed. `None` in a dry run, and after a failure that has been reported.
+    pub fn target(&self) -> Option<&Node> {
+        self.target.get_or_init(|| self.prepare()).as_ref()
+    }
+
+    /// Whether the target could not be created.
+    pub fn has_failed(&self) -> bool {
+        !self.engine.options.dry_run && matches!(self.target.get(), Some(None))
+    }
+
+    fn prepare(&self) -> Option<Node> {
+        let engine = self.engine;
+        if let Some(existing) = &self.existing {
+            if self.is_opened() && !engine.options.dry_run {
+                open_up(engine, existing);
+            }
+            return Some(existing.clone()).filter(|_| !engine.options.dry_run);
+        }
+        let parent = self.parent.as_ref()?.target();
+        if engine.options.dry_run {
+            engine.did(Action::MakeDirectory, &self.path);
+            return None;
+        }
+        let mode = self.source.as_ref()?.meta.mode & 0o777 | FILL;
+        let made = engine.ok(make(engine, parent?, self.path.file_name()?, mode))?;
+        engine.did(Action::MakeDirectory, &self.path);
+        Some(made)
+    }
+
+    /// Whether an existing target is made writable for the time of the copy.
+    fn is_opened(&self) -> bool {
+        let options = &self.engine.options;
+        (options.sync || options.keep >= Keep::Permissions)
+            && self.source.is_some()
+            && self.existing.as_ref().is_some_and(|existing| locks_out_owner(&existing.meta))
+    }
+}
+
+impl Drop for Dir<'_> {
+    fn drop(&mut self) {
+        let (Some(source), Some(Some(target))) = (&self.source, self.target.get()) else { return };
+        let mode = match &self.existing {
+            Some(existing) => self.is_opened().then_some(existing.meta.mode),
+            None => (source.meta.mode & FILL != FILL).then(|| source.meta.mode & 0o777 & !users::umask()),
+        };
+        if self.engine.bridge.check().is_ok() {
+            self.engine.ok(attrs::copy(self.engine, source, target, Age::New { replaced: None, mode }));
+        }
+    }
+}
+
+fn locks_out_owner(meta: &Meta) -> bool {
+    meta.mode & FILL != FILL && meta.uid != 0 && meta.uid == rustix::process::geteuid().as_raw()
+}
+
+/// Makes one of the user's read-only directories writable.
+pub fn open_up(engine: &Engine, dir: &Node) {
+    if locks_out_owner(&dir.meta) {
+        // If this fails, the next change in the directory reports the cause.
+        let _ = engine.target.change(dir, Change { mode: Some(dir.meta.mode | FILL), ..Change::default() });
+    }
+}
+
+/// Creates a directory, or takes the one that another process has just created.
+pub fn make(engine: &Engine, parent: &Node, name: &OsStr, mode: u16) -> Result<Node> {
+    match engine.target.make(parent, name, NewNode::Directory, mode) {
+        Err(failure) if failure.wire_kind() == Some(ErrorKind::Exists) => {
+            let found = engine.target.child(parent, name)?.filter(|found| found.meta.is_dir());
+            found.ok_or_else(|| in_the_way().at(parent.path.join(name).display()))
+        }
+        made => made,
+    }
+}
+
+pub fn in_the_way() -> Failure {
+    Failure::of(ErrorKind::NotADirectory, "exists and is not a directory")
+}

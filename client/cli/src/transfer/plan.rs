@@ -1,0 +1,230 @@
+//! From the operands of a command to the names that their copies get: cp's rules, or rsync's for `sync`.
+
+use std::collections::HashSet;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use dfs_proto::{ErrorKind, FileKind, Timestamp};
+use futures::{StreamExt, stream};
+
+use super::decide::{Keep, Options};
+use super::engine::Engine;
+use super::progress::Action;
+use super::tree::{Access, Meta, Node};
+use super::{cluster, local, path_of};
+use crate::context::Context;
+use crate::error::{Failure, Result, Tally};
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::users;
+
+/// Cluster operands that are resolved at once.
+const LOOKUPS: usize = 32;
+
+pub struct Source {
+    pub(super) node: Node,
+    /// The name of the copy. `None` for `dir/.`, whose entries go straight into the destination.
+    pub(super) name: Option<OsString>,
+    /// The user typed the name of the copy.
+    pub(super) named: bool,
+}
+
+/// The sources that exist. The others have been reported.
+pub struct Sources {
+    pub(super) found: Vec<Source>,
+    pub(super) in_cluster: bool,
+    pub(super) operands: usize,
+    pub(super) tally: Tally,
+}
+
+impl Sources {
+    pub fn local(context: &Context, paths: &[impl AsRef<Path>], options: &Options) -> Result<Sources> {
+        let source = |path: &Path| {
+            let bytes = path.as_os_str().as_bytes();
+            let last = bytes.split(|byte| *byte == b'/').rfind(|part| !part.is_empty());
+            let has_slash = bytes.ends_with(b"/");
+            let contents = matches!(last, None | Some(b"." | b"..")) || options.sync && has_slash;
+            let follow = options.keep < Keep::Everything || has_slash;
+            let mut node = local::stat(path, follow).map_err(|error| Failure::local(path, &error))?;
+            // An operand such as `<(command)` is read to its end. One found in a tree might never end.
+            if follow && !options.sync && matches!(node.meta.kind, FileKind::Fifo | FileKind::CharDevice) {
+                node.meta = Meta { kind: FileKind::File, access: Access::Stream, nlink: 1, ..node.meta };
+            }
+            let name = last.filter(|_| !contents).map(|name| OsStr::from_bytes(name).to_owned());
+            Ok(Source { node, name, named: false })
+        };
+        Sources::of(context, paths.iter().map(|path| source(path.as_ref())).collect(), false)
+    }
+
+    pub async fn cluster(context: &Context, remote: &Remote, paths: &[DfsPath], options: &Options) -> Result<Sources> {
+        let source = async |path: &DfsPath| {
+            let follow = options.keep < Keep::Everything || path.ends_in_dots();
+            let attr = if follow { remote.stat(path).await } else { remote.lstat(path).await }?;
+            let contents = path.ends_in_dots() || options.sync && path.wants_directory();
+            match attr.kind == FileKind::Directory {
+                true if !options.recursive => {
+                    let failure = Failure::of(ErrorKind::IsADirectory, "is a directory").at(path);
+                    return Err(failure.hint("-R copies it with its contents"));
+                }
+                false if contents => return Err(not_a_directory().at(path)),
+                _ => {}
+            }
+            let name =
+                path.split().filter(|_| !contents).map(|(_, name)| OsStr::from_bytes(name.as_bytes()).to_owned());
+            let node = Node { path: path_of(path.to_bytes()), meta: cluster::meta_of(&attr) };
+            Ok(Source { node, name, named: false })
+        };
+        Sources::of(context, stream::iter(paths).map(|path| source(path)).buffered(LOOKUPS).collect().await, true)
+    }
+
+    pub fn stdin() -> Sources {
+        let (now, caller) = (jiff::Timestamp::now(), users::caller());
+        let now = Timestamp { secs: now.as_second(), nanos: now.subsec_nanosecond().unsigned_abs() };
+        let meta = Meta {
+            id: (0, 0),
+            kind: FileKind::File,
+            mode: 0o666 & !users::umask(),
+            uid: caller.uid,
+            gid: caller.gid,
+            nlink: 1,
+            rdev: 0,
+            size_bytes: 0,
+            data_bytes: 0,
+            atime: now,
+            mtime: now,
+            replication: None,
+            may_have_xattrs: false,
+            access: Access::Stdin,
+        };
+        let source = Source { node: Node { path: "standard input".into(), meta }, name: None, named: false };
+        Sources { found: vec![source], in_cluster: false, operands: 1, tally: Tally::default() }
+    }
+
+    fn of(context: &Context, results: Vec<Result<Source>>, in_cluster: bool) -> Result<Sources> {
+        let mut sources = Sources { found: Vec::new(), in_cluster, operands: results.len(), tally: Tally::default() };
+        for result in results {
+            let added = result.map(|source| sources.found.push(source));
+            context.out.keep_going(&mut sources.tally, added)?;
+        }
+        Ok(sources)
+    }
+
+    /// Ends the command if no source exists, so that it does not wait for the cluster first.
+    pub fn require_any(self) -> Result<Sources> {
+        if !self.found.is_empty() {
+            return Ok(self);
+        }
+        self.tally.end().and(Err(Failure::usage("a source is required")))
+    }
+}
+
+pub struct Destination {
+    path: PathBuf,
+    pub(super) in_cluster: bool,
+    wants_directory: bool,
+}
+
+impl Destination {
+    pub fn local(path: &Path) -> Destination {
+        let bytes = path.as_os_str().as_bytes();
+        let wants_directory = bytes.ends_with(b"/") || bytes.ends_with(b"/.");
+        Destination { path: path.components().collect(), in_cluster: false, wants_directory }
+    }
+
+    pub fn cluster(path: &DfsPath) -> Destination {
+        let wants_directory = path.wants_directory() || path.ends_in_dots();
+        Destination { path: path_of(path.to_bytes()), in_cluster: true, wants_directory }
+    }
+}
+
+pub struct Plan {
+    /// The directory that the copies go into.
+    pub path: PathBuf,
+    /// `None` in a dry run that would create it.
+    pub dir: Option<Node>,
+    /// The sources of one round have distinct targets. A round starts when the one before has finished.
+    pub rounds: Vec<Vec<Source>>,
+}
+
+impl Plan {
+    /// The same for each repetition of the command.
+    pub fn token(&self) -> u32 {
+        let first = self.rounds.iter().flatten().next().and_then(|source| source.name.as_ref());
+        let seed = format!("{:?} {first:?} {}", self.dir.as_ref().map(|dir| dir.meta.id.1), users::caller().uid);
+        let [a, b, c, d, ..] = *blake3::hash(seed.as_bytes()).as_bytes();
+        u32::from_le_bytes([a, b, c, d])
+    }
+}
+
+fn not_a_directory() -> Failure {
+    Failure::of(ErrorKind::NotADirectory, "not a directory")
+}
+
+pub fn plan(engine: &Engine, mut sources: Vec<Source>, operands: usize, destination: &Destination) -> Result<Plan> {
+    let Destination { path, wants_directory, .. } = destination;
+    let missing = || Failure::of(ErrorKind::NotFound, "no such file or directory").at(path.display());
+    let is_tree = sources[0].node.meta.is_dir();
+    let needs_directory =
+        operands > 1 || if engine.options.sync { is_tree || *wants_directory } else { *wants_directory && !is_tree };
+    let parent_and_name = || -> Result<(Node, &OsStr)> {
+        let (above, name) = path.parent().zip(path.file_name()).ok_or_else(missing)?;
+        let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
+        Ok((engine.target.resolve(above)?.ok_or_else(missing)?, name))
+    };
+    let dir = match engine.target.resolve(path)? {
+        Some(dir) if dir.meta.is_dir() && sources[0].node.meta.access == Access::Stdin => {
+            return Err(Failure::of(ErrorKind::IsADirectory, "is a directory").at(path.display()));
+        }
+        Some(dir) if dir.meta.is_dir() => Some(dir),
+        Some(_) if needs_directory || *wants_directory => return Err(not_a_directory().at(path.display())),
+        None if needs_directory && engine.options.sync => {
+            let (parent, name) = parent_and_name()?;
+            let mode = if sources[0].name.is_none() { sources[0].node.meta.mode & 0o777 | 0o700 } else { 0o777 };
+            for source in &sources {
+                require_outside(engine, source, &parent)?;
+            }
+            let made = (!engine.options.dry_run).then(|| super::dir::make(engine, &parent, name, mode)).transpose()?;
+            engine.did(Action::MakeDirectory, path);
+            made
+        }
+        None if needs_directory && !destination.in_cluster => return Err(not_a_directory().at(path.display())),
+        None if needs_directory => return Err(missing()),
+        _ => {
+            let (parent, name) = parent_and_name()?;
+            (sources[0].name, sources[0].named) = (Some(name.to_owned()), true);
+            Some(parent)
+        }
+    };
+    if let Some(dir) = &dir {
+        sources.retain(|source| engine.ok(require_outside(engine, source, dir)).is_some());
+    }
+    let rounds = rounds(sources, |failure| engine.fail(failure));
+    if rounds.len() > 1 && engine.options.delete {
+        return Err(Failure::usage("--delete cannot be used when several sources are merged into one directory"));
+    }
+    Ok(Plan { path: dir.as_ref().map_or(path, |dir| &dir.path).clone(), dir, rounds })
+}
+
+fn require_outside(engine: &Engine, source: &Source, dir: &Node) -> Result {
+    if engine.source.is_cluster() && source.node.meta.is_dir() && engine.target.contains(&source.node, dir)? {
+        return Err(Failure::usage(format!("{} cannot be copied into itself", source.node.path.display())));
+    }
+    Ok(())
+}
+
+fn rounds(sources: Vec<Source>, fail: impl Fn(Failure)) -> Vec<Vec<Source>> {
+    let (mut rounds, mut names) = (Vec::<Vec<Source>>::new(), HashSet::new());
+    for source in sources {
+        let repeats = source.name.as_ref().is_some_and(|name| !names.insert(name.clone()));
+        if repeats && !source.node.meta.is_dir() {
+            fail(Failure::failed("another source has the same name").at(source.node.path.display()));
+            continue;
+        }
+        match rounds.last_mut() {
+            Some(round) if !repeats && source.name.is_some() && round[0].name.is_some() => round.push(source),
+            _ => rounds.push(vec![source]),
+        }
+    }
+    rounds
+}

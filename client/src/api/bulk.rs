@@ -1,0 +1,65 @@
+//! Requests for programs that go through a whole tree once.
+
+use std::collections::HashMap;
+
+use dfs_proto::limits::{OPEN_AHEAD_MAX, READDIR_PAGE_MAX};
+use dfs_proto::msg::meta::{Answer, DirPage, OpenedFile, Query};
+use dfs_proto::{Caller, InodeId};
+
+use crate::api::dfs::Dfs;
+use crate::api::file::File;
+use crate::error::{Result, unexpected_answer};
+use crate::mode::OpenMode;
+
+impl Dfs {
+    /// As [`Dfs::read_dir`] with the largest page, but the client does not cache the entries, and the leader does not
+    /// have to track them.
+    pub async fn scan_dir(&self, caller: &Caller, inode: InodeId, after: u64, attrs: bool) -> Result<DirPage> {
+        let query = Query::ReadDir { inode, after, limit: READDIR_PAGE_MAX, attrs };
+        let Answer::Page(mut page) = self.client.query(caller, query).await? else {
+            return Err(unexpected_answer("ReadDir"));
+        };
+        for entry in &mut page.entries {
+            entry.attr = entry.attr.take().map(|attr| self.client.merged(attr));
+        }
+        Ok(page)
+    }
+
+    /// Opens regular files for reading, with one request for up to 64 of them. Returns a result for each, in order.
+    pub async fn open_all(&self, caller: &Caller, inodes: &[InodeId]) -> Vec<Result<File>> {
+        let mut files = Vec::with_capacity(inodes.len());
+        for inodes in inodes.chunks(OPEN_AHEAD_MAX) {
+            let mut opened = self.open_batch(caller, inodes).await;
+            for inode in inodes {
+                files.push(match opened.as_mut().map(|opened| opened.remove(inode)) {
+                    Ok(Some(file)) => Ok(file),
+                    // The cluster is unreachable, and each further request would wait as long.
+                    Err(error) if error.kind.retryable() => Err(error.clone()),
+                    // A request of its own gives the reason.
+                    _ => self.open(caller, *inode, OpenMode::READ).await,
+                });
+            }
+        }
+        files
+    }
+
+    /// The files that the leader opens without a delay or a refusal.
+    async fn open_batch(&self, caller: &Caller, inodes: &[InodeId]) -> Result<HashMap<InodeId, File>> {
+        let client = &self.client;
+        let shared = inodes.iter().filter(|inode| !client.private.holds(**inode));
+        // While a guard lives, the client does not tell the leader that the file is closed.
+        let (inodes, _guards): (Vec<InodeId>, Vec<_>) =
+            shared.filter_map(|inode| Some((*inode, client.try_opening(*inode)?))).unzip();
+        let [inode, others @ ..] = &inodes[..] else { return Ok(HashMap::new()) };
+        let query = Query::OpenAhead { inode: *inode, others: others.to_vec() };
+        let Answer::OpenedAhead { opened, others } = client.query(caller, query).await? else {
+            return Err(unexpected_answer("OpenAhead"));
+        };
+        let attach = |OpenedFile { attr, grant, front }| {
+            let handle = client.opened(caller, &attr, &grant, OpenMode::READ);
+            client.learn_front(&handle.file, front);
+            (attr.inode, File::new(handle))
+        };
+        Ok([opened].into_iter().chain(others).map(attach).collect())
+    }
+}
