@@ -83,7 +83,7 @@ impl ClusterConfig {
                 _ => ErrorKind::Internal,
             };
             Error::new(kind, format!("cannot read {}: {e}", path.display())).with_hint(
-                "name the cluster's file with --cluster FILE or DFS_CLUSTER, or make a cluster with `dfs up`",
+                "give the path of cluster.toml with --cluster FILE or DFS_CLUSTER, or create a cluster with `dfs up`",
             )
         })?;
         let folder = path.parent().unwrap_or(Path::new(""));
@@ -98,14 +98,14 @@ impl ClusterConfig {
         let invalid = |message: String| Error::new(ErrorKind::InvalidArgument, message);
         let toml: ClusterToml = dfs_rpc::config_file::parse(text).map_err(invalid)?;
         if toml.namenodes.is_empty() {
-            return Err(invalid("it names no namenode".into()));
+            return Err(invalid("no namenodes are listed".into()));
         }
         if toml.namenodes.iter().all(|node| require_resolved(node.addr).is_err()) {
             require_resolved(toml.namenodes[0].addr).map_err(invalid)?;
         }
         if toml.replication == 0 || toml.replication > REPLICATION_MAX {
             return Err(invalid(format!(
-                "replication is {}, and 1 to {REPLICATION_MAX} are possible",
+                "replication is {}, but must be between 1 and {REPLICATION_MAX}",
                 toml.replication
             )));
         }

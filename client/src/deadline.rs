@@ -52,6 +52,6 @@ impl Deadline {
 }
 
 pub(crate) fn timed_out(what: &str) -> Error {
-    Error::new(ErrorKind::Timeout, format!("the deadline passed while {what}"))
-        .with_hint("`dfs status` shows which nodes are away")
+    Error::new(ErrorKind::Timeout, format!("timed out while {what}"))
+        .with_hint("run `dfs status` to see which nodes are down")
 }

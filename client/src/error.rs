@@ -150,7 +150,7 @@ impl From<BadXattr> for Error {
 
 /// The namenode's reply has the wrong type for the request `to`.
 pub(crate) fn unexpected_answer(to: &str) -> Error {
-    Error::new(ErrorKind::Malformed, format!("the namenode's answer to {to} is of another kind"))
+    Error::new(ErrorKind::Malformed, format!("the namenode sent an unexpected reply to {to}"))
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@ mod fake;
 mod hashes;
 #[path = "cluster/journal.rs"]
 mod journal;
+#[path = "cluster/logs.rs"]
+mod logs;
 #[path = "cluster/private.rs"]
 mod private;
 #[path = "cluster/ranges.rs"]

@@ -75,9 +75,9 @@ impl Dfs {
         let mut answers: FuturesUnordered<_> =
             (0..group.len()).filter(|index| !group.is_gone(*index)).map(ask).collect();
         let mut best = None;
-        let mut failure = Error::new(ErrorKind::Unavailable, "no namenode answers");
+        let mut failure = Error::new(ErrorKind::Unavailable, "none is known");
         let mut grace = Deadline::NEVER;
-        while let Ok(Some((index, answer))) = grace.bound("the leader's status is awaited", answers.next()).await {
+        while let Ok(Some((index, answer))) = grace.bound("waiting for the leader's status", answers.next()).await {
             let whole = match answer {
                 Ok((first, next)) => self.join_status(index, first, next).await,
                 Err(error) => Err(error),
@@ -90,12 +90,12 @@ impl Dfs {
                     }
                     best.get_or_insert((index, status));
                 }
-                Err(error) => failure = error,
+                Err(error) => failure = error.context(group.name(index)),
             }
         }
         best.ok_or_else(|| {
-            Error::new(ErrorKind::Unavailable, format!("no namenode answers; the last error: {failure}"))
-                .with_hint("are they running? `dfs up` starts a local cluster")
+            Error::new(ErrorKind::Unavailable, format!("no namenode is reachable: {failure}"))
+                .with_hint("check that the namenodes are running; `dfs up` starts a local cluster")
         })
     }
 
@@ -167,7 +167,7 @@ impl Dfs {
             }
             if deadline.passed() {
                 return Err(Error::new(ErrorKind::Unavailable, "the namenodes have no leader")
-                    .with_hint("a majority of them must be up; `dfs status` shows which are"));
+                    .with_hint("a majority of the namenodes must be running; check with `dfs status`"));
             }
             tokio::time::sleep(deadline.cap(PAUSE)).await;
         }
@@ -191,7 +191,7 @@ impl Dfs {
             let known = group.targets();
             let mut answers: FuturesUnordered<_> = (0..known.len()).map(ask).collect();
             let mut grace = Deadline::NEVER;
-            while let Ok(Some(answer)) = grace.bound("the leader is awaited", answers.next()).await {
+            while let Ok(Some(answer)) = grace.bound("waiting for the leader", answers.next()).await {
                 let Ok(MetaReply::Admin(reply)) = answer else { continue };
                 let AdminReply::Group(GroupReply::Members(status)) = *reply else { continue };
                 group.learn(&status);
@@ -208,7 +208,7 @@ impl Dfs {
                 break;
             }
         }
-        best.ok_or_else(|| Error::new(ErrorKind::Unavailable, "no namenode answers"))
+        best.ok_or_else(|| Error::new(ErrorKind::Unavailable, "no namenode is reachable"))
     }
 
     /// Returns each namenode's own view of the group, leaving out those that do not answer within 1 s.
@@ -404,7 +404,7 @@ impl Dfs {
     async fn admin_until(&self, request: AdminRequest, attempt: Duration, deadline: Deadline) -> Result<AdminReply> {
         match self.client.group.call(&MetaRequest::Admin(request), attempt, deadline).await? {
             MetaReply::Admin(reply) => Ok(*reply),
-            _ => Err(unexpected_answer("an administrator's request")),
+            _ => Err(unexpected_answer("an administrative request")),
         }
     }
 }

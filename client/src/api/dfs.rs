@@ -47,9 +47,9 @@ impl Dfs {
         for left in self.client.session_files.left() {
             let session = Arc::new(Session::of_another(left.session));
             match self.client.mutate_in(&session, &Caller::ROOT, Op::CloseSession, deadline).await {
-                Ok(_) => info!(session = %left.session, "closed for a process that was killed"),
+                Ok(_) => info!(session = %left.session, "closed the session of a killed process"),
                 Err(failed) => {
-                    debug!(session = %left.session, error = %failed.error, "left by a process that was killed")
+                    debug!(session = %left.session, error = %failed.error, "failed to close the session of a killed process")
                 }
             }
         }
@@ -71,7 +71,7 @@ impl Dfs {
     pub async fn shutdown(self) -> Result<()> {
         let drained = self.client.drain_writes().await;
         let tell_reads =
-            async || Deadline::after(CLOSE_SESSION).bound("reads are told", self.client.tell_reads()).await.ok();
+            async || Deadline::after(CLOSE_SESSION).bound("updating access times", self.client.tell_reads()).await.ok();
         // Twice: some can only be told when the namenode knows of the open.
         tell_reads().await;
         let outcome = drained.and(self.client.told_of_all().await);
@@ -82,7 +82,7 @@ impl Dfs {
         if let Some(session) = self.client.sessions.take() {
             let deadline = Deadline::after(CLOSE_SESSION);
             if let Err(failed) = self.client.mutate_in(&session, &Caller::ROOT, Op::CloseSession, deadline).await {
-                warn!(error = %failed.error, "session not closed; it will expire");
+                warn!(error = %failed.error, "failed to close the session; it will expire");
             }
             self.client.session_files.clear();
         }

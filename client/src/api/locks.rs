@@ -58,7 +58,7 @@ impl Dfs {
         } else if !self.holds_session(session).await? {
             return Err(lost());
         } else if book.in_the_way(&claim).is_some() {
-            return Err(Error::new(ErrorKind::WouldBlock, format!("inode {inode} is locked there")));
+            return Err(Error::new(ErrorKind::WouldBlock, format!("a conflicting lock is held on inode {inode}")));
         }
         book.locked(claim, Instant::now());
         Ok(book.decides())
@@ -151,7 +151,7 @@ impl Dfs {
         tokio::spawn(async move {
             let request = MetaRequest::AwaitLock { session, inode, claim, detect_deadlock: false, wait_ms: 0 };
             if let Err(failed) = client.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
-                debug!(%inode, error = %failed.error, "place in a queue not given up");
+                debug!(%inode, error = %failed.error, "failed to cancel a lock wait");
             }
         });
     }
@@ -172,12 +172,15 @@ impl Dfs {
         while !current.lease_lasts() {
             // What is open is announced with the next renewal.
             if let Err(error) = self.client.sessions.renew(&current).await {
-                debug!(%session, %error, "locks are lost");
+                debug!(%session, %error, "the session expired and its locks are lost");
                 self.client.session_expired(session);
                 return Ok(false);
             }
             if deadline.passed() {
-                return Err(Error::new(ErrorKind::Timeout, "it is not known whether locks are still held"));
+                return Err(Error::new(
+                    ErrorKind::Timeout,
+                    "timed out while checking whether the session still holds its locks",
+                ));
             }
         }
         Ok(true)
@@ -195,7 +198,7 @@ impl Dfs {
         }
         let book = self.client.locks.of(inode, session);
         let deadline = self.client.deadline();
-        let mut book = deadline.bound("other locks of the file come and go", book.lock_owned()).await?;
+        let mut book = deadline.bound("waiting for another lock operation on the file", book.lock_owned()).await?;
         // There may be another session meanwhile, and its locks in the book.
         self.current(session)?;
         book.enter(session, Instant::now());
@@ -220,5 +223,5 @@ impl Dfs {
 }
 
 fn lost() -> Error {
-    Error::new(ErrorKind::NoLocks, "the session with the cluster expired, and its locks with it")
+    Error::new(ErrorKind::NoLocks, "the session expired and its locks were released")
 }

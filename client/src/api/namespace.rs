@@ -297,7 +297,7 @@ impl Dfs {
     async fn removed(&self, caller: &Caller, op: Op) -> Result<Option<Attr>> {
         let unlinks = matches!(op, Op::Unlink { .. });
         let OpReply::Removed { inode } = self.client.mutate(caller, op).await? else {
-            return Err(unexpected_answer("the removal of a name"));
+            return Err(unexpected_answer("an unlink or rename"));
         };
         // What a rename replaces may yet be opened by whoever has just looked it up, also if it is open here for
         // somebody who is about to close it. It goes a moment later: with `release_replaced`, or when the leader hears
@@ -316,14 +316,14 @@ impl Dfs {
     async fn attr_answer(&self, caller: &Caller, query: Query) -> Result<Attr> {
         match self.client.query(caller, query).await? {
             Answer::Attr(attr) => Ok(self.client.merged(attr)),
-            _ => Err(unexpected_answer("a question about attributes")),
+            _ => Err(unexpected_answer("an attribute query")),
         }
     }
 
     async fn attr_reply(&self, caller: &Caller, op: Op) -> Result<Attr> {
         match self.client.mutate(caller, op).await? {
             OpReply::Attr(attr) => Ok(self.client.merged(attr)),
-            _ => Err(unexpected_answer("a change of attributes")),
+            _ => Err(unexpected_answer("an attribute change")),
         }
     }
 }

@@ -44,7 +44,7 @@ impl Dfs {
         let path = path.as_ref();
         let mut walker = Walker::new(self, caller, path)?;
         let Some(last) = walker.left.pop_back() else {
-            return Err(Error::new(ErrorKind::InvalidArgument, format!("{} has no name of its own", shown(path))));
+            return Err(Error::new(ErrorKind::InvalidArgument, format!("{} does not end in a file name", shown(path))));
         };
         let name = Name::new(last).map_err(|error| Error::from(error).context(shown(path)))?;
         let parent = walker.finish(true).await?;
@@ -174,7 +174,8 @@ impl<'a> Walker<'a> {
             }
             followed += 1;
             if followed > SYMLINKS_MAX {
-                let message = format!("{}: more than {SYMLINKS_MAX} symlinks", shown(self.path));
+                let message =
+                    format!("{}: too many levels of symbolic links (more than {SYMLINKS_MAX})", shown(self.path));
                 return Err(Error::new(ErrorKind::TooManySymlinks, message));
             }
             let target = dfs.readlink(caller, next.inode).await.map_err(failed)?;
@@ -195,7 +196,7 @@ impl<'a> Walker<'a> {
 /// The components of an absolute path, without `.` and empty ones.
 fn components(path: &[u8]) -> Result<Vec<Vec<u8>>> {
     if path.len() > PATH_MAX {
-        return Err(Error::new(ErrorKind::NameTooLong, format!("a path has at most {PATH_MAX} bytes")));
+        return Err(Error::new(ErrorKind::NameTooLong, format!("the path is longer than {PATH_MAX} bytes")));
     }
     if !path.starts_with(b"/") {
         let message = format!("{} is not an absolute path", shown(path));

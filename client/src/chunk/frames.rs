@@ -40,7 +40,9 @@ impl Rings {
     /// acknowledged before its place is needed again.
     pub fn take(&self) -> Option<(Arc<Ring>, OwnedSemaphorePermit)> {
         let place = self.0.clone().try_acquire_owned().ok()?;
-        let ring = Ring::new(WINDOW as u32).inspect_err(|error| debug!(%error, "no ring")).ok()?;
+        let ring = Ring::new(WINDOW as u32)
+            .inspect_err(|error| debug!(%error, "failed to create a shared-memory ring buffer"))
+            .ok()?;
         Some((Arc::new(ring), place))
     }
 }
@@ -89,7 +91,9 @@ pub(crate) fn leave(ring: &Ring, frames: &Frames, written: u32) -> Option<Vec<By
     }
     let mut at = frames.headers.first()?.offset;
     for span in &frames.spans {
-        ring.write(at, span).inspect_err(|error| debug!(%error, "nothing can be left in the ring")).ok()?;
+        ring.write(at, span)
+            .inspect_err(|error| debug!(%error, "failed to write to the shared-memory ring buffer"))
+            .ok()?;
         at += span.len() as u32;
     }
     let announce = |item| append_item::announce(append_item::RING, item).into();

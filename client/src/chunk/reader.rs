@@ -18,7 +18,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use crate::chunk::read_order::Turn;
 use crate::chunk::short_circuit::Local;
@@ -38,8 +38,10 @@ const REPORT: Duration = Duration::from_secs(10);
 /// Why one replica did not deliver.
 #[derive(Debug)]
 enum Miss {
-    /// It is missing there, short, or its bytes are wrong.
+    /// The replica's data is wrong.
     Bad(String),
+    /// The datanode cannot serve the replica, or it is too short. It may just have been moved or compacted.
+    Missing(String),
     /// The location or the capability is out of date.
     Outdated(String),
     /// The node did not answer, or not now.
@@ -49,9 +51,8 @@ enum Miss {
 impl From<RpcError> for Miss {
     fn from(error: RpcError) -> Miss {
         match error {
-            RpcError::Refused(WireError { kind: ErrorKind::BadReplica | ErrorKind::Corrupt, message, .. }) => {
-                Miss::Bad(message)
-            }
+            RpcError::Refused(WireError { kind: ErrorKind::BadReplica, message, .. }) => Miss::Missing(message),
+            RpcError::Refused(WireError { kind: ErrorKind::Corrupt, message, .. }) => Miss::Bad(message),
             RpcError::Refused(error) if is_outdated(error.kind) => Miss::Outdated(error.message),
             RpcError::Malformed(message) => Miss::Bad(message),
             other => Miss::Away(other.to_string()),
@@ -102,14 +103,14 @@ impl Reader {
             all_bad: true,
             outdated: false,
             cut_short: false,
-            last: "it has no replica".into(),
+            last: "the chunk has no replicas".into(),
             front: Bytes::new(),
             bad: Vec::new(),
         };
         let Some(capability) = &location.capability else {
             round.all_bad = false;
             round.outdated = true;
-            round.last = "no capability for it is known".into();
+            round.last = "the client has no read capability for the chunk".into();
             return Err(round);
         };
         let mut candidates = self.datanodes.read_order(chunk, extent.chunk_offset, &location.replicas).into_iter();
@@ -143,7 +144,7 @@ impl Reader {
                     if deadline.passed() {
                         round.all_bad = false;
                         round.cut_short = true;
-                        round.last = "the deadline passed while it was read".into();
+                        round.last = "no replica answered before the deadline".into();
                         return Err(round);
                     }
                     if flows.swap(false, Ordering::Relaxed) {
@@ -157,12 +158,17 @@ impl Reader {
     }
 
     fn note(&self, round: &mut Round, chunk: ChunkId, replica: ReplicaAt, miss: Miss) {
-        let node = replica.node;
-        round.all_bad &= matches!(miss, Miss::Bad(_));
+        let (node, name) = (replica.node, self.datanodes.name(replica.node));
+        round.all_bad &= matches!(miss, Miss::Bad(_) | Miss::Missing(_));
         round.outdated |= matches!(miss, Miss::Outdated(_));
-        round.last = match miss {
+        let reason = match miss {
             Miss::Bad(reason) => {
-                warn!(%chunk, %node, reason, "bad replica");
+                warn!(%chunk, node = %name, %reason, "found a damaged replica");
+                round.bad.push((node, reason.clone()));
+                reason
+            }
+            Miss::Missing(reason) => {
+                info!(%chunk, node = %name, %reason, "a datanode does not have the requested data");
                 round.bad.push((node, reason.clone()));
                 reason
             }
@@ -172,6 +178,7 @@ impl Reader {
                 reason
             }
         };
+        round.last = format!("{name}: {reason}");
     }
 
     /// Reports the bad replicas of a round to the leader, in the background.
@@ -265,7 +272,7 @@ async fn receive(
         }
         match receive_frame(&mut recv, chunk, offset, reached, &mut frames).await {
             Ok(Some(end)) => reached = Some(end),
-            Ok(None) => break Err(Miss::Bad(format!("it ends before {}", offset + len))),
+            Ok(None) => break Err(Miss::Missing(format!("the replica ends before offset {}", offset + len))),
             Err(miss) => break Err(miss),
         }
         flows.store(true, Ordering::Relaxed);
@@ -290,13 +297,13 @@ async fn receive_frame(
     if !within_progress(recv.read_exact_or_end(&mut head)).await? {
         return Ok(None);
     }
-    let header = FrameHeader::from_bytes(&head).ok_or_else(|| Miss::Bad("a frame header is not sound".into()))?;
+    let header = FrameHeader::from_bytes(&head).ok_or_else(|| Miss::Bad("invalid frame header".into()))?;
     let follows = match reached {
         None => header.offset <= offset && offset < header.end(),
         Some(reached) => header.offset == reached,
     };
     if !follows {
-        return Err(Miss::Bad(format!("the frame at {} does not follow", header.offset)));
+        return Err(Miss::Bad(format!("the frame at offset {} is out of sequence", header.offset)));
     }
     let bytes = frames.grow(header.len as usize);
     let received = within_progress(recv.read_exact(bytes)).await;
@@ -305,7 +312,7 @@ async fn receive_frame(
     }
     frames.shrink(header.len as usize);
     received?;
-    Err(Miss::Bad(format!("the frame at {} does not match its digest", header.offset)))
+    Err(Miss::Bad(format!("checksum mismatch in the frame at offset {}", header.offset)))
 }
 
 async fn within_progress<T>(work: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {

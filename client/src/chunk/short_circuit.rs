@@ -220,7 +220,7 @@ impl ChunkFile {
         let Some(wanted) = self.frames_in(offset, end) else {
             let here = self.end();
             let front = if here > offset { self.read(offset, here - offset, turn) } else { Ok(Bytes::new()) };
-            return Err((front.unwrap_or_else(|(front, _)| front), format!("it ends before {end}")));
+            return Err((front.unwrap_or_else(|(front, _)| front), format!("the replica ends before offset {end}")));
         };
         let (place, total) = self.place_of(wanted);
         let read = match turn {
@@ -274,7 +274,7 @@ impl ChunkFile {
             let at = (frame.offset - start) as usize;
             if !frame.matches(self.chunk, &bytes[at..at + frame.len as usize]) {
                 let front = if at > skip { bytes.slice(skip..at) } else { Bytes::new() };
-                return Err((front, format!("the frame at {} does not match its digest", frame.offset)));
+                return Err((front, format!("checksum mismatch in the frame at offset {}", frame.offset)));
             }
         }
         Ok(bytes.slice(skip..skip + len as usize))
@@ -377,7 +377,7 @@ impl Local {
                 }
             };
             let (answer, answered) = oneshot::channel();
-            let ended = || RpcError::Closed("the local stream has ended".into());
+            let ended = || RpcError::Closed("the short-circuit connection has closed".into());
             asks.send(Ask { chunk, end, capability: capability.clone(), answer }).await.map_err(|_| ended())?;
             answered.await.map_err(|_| ended())
         };
@@ -387,7 +387,7 @@ impl Local {
         {
             Ok(file) => file,
             Err(error) => {
-                debug!(node = %replica.node, %error, "not read locally");
+                debug!(node = %datanodes.name(replica.node), %error, "short-circuit read unavailable; using the network");
                 door.shut(SHUT);
                 None
             }
@@ -447,7 +447,7 @@ async fn keep(files: Arc<Mutex<Files>>, node: NodeId, mut stream: LocalStream, m
                         opened.filter(|file| file.end() >= end)
                     }
                     Err(error) => {
-                        debug!(%node, %error, "the local stream cannot be used any more");
+                        debug!(%node, %error, "the short-circuit connection failed");
                         break;
                     }
                 }
@@ -470,12 +470,12 @@ async fn open(
     let found = match stream.recv::<Result<LocalChunk, WireError>>().await? {
         Ok(found) => found,
         Err(refusal) => {
-            debug!(%chunk, error = refusal.message, "no local file");
+            debug!(%chunk, error = refusal.message, "the datanode declined a short-circuit read");
             return Ok(None);
         }
     };
     if found.frames > CHUNK_FRAMES_MAX {
-        return Err(RpcError::Malformed(format!("a chunk of {} frames", found.frames)));
+        return Err(RpcError::Malformed(format!("the chunk has too many frames: {}", found.frames)));
     }
     let file = File::from(stream.recv_file().await?);
     // The kernel then reads twice as far ahead. A hint, which only some file systems do not take.
@@ -485,7 +485,7 @@ async fn open(
     let headers = bytes.as_chunks::<FRAME_HEADER_LEN>().0.iter().map(FrameHeader::from_bytes);
     let frames: Option<Vec<FrameHeader>> = headers.collect();
     let sound = frames.and_then(|frames| ChunkFile::new(chunk, &found, file, frames));
-    sound.map(Some).ok_or_else(|| RpcError::Malformed("the frames do not make a chunk".into()))
+    sound.map(Some).ok_or_else(|| RpcError::Malformed("the frame headers do not cover the chunk".into()))
 }
 
 #[cfg(test)]

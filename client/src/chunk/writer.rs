@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, info, info_span};
+use tracing::{Instrument, info, info_span, warn};
 
 use crate::chunk::append::{AppendState, PieceId, Settled};
 use crate::chunk::frames::{self, Rings, WINDOW};
@@ -125,7 +125,7 @@ impl ChunkWriter {
             progress: Notify::new(),
         });
         for (lane, (route, items)) in routes.into_iter().zip(queues).enumerate() {
-            let span = info_span!("append", chunk = %writer.chunk(), node = %route.0.node);
+            let span = info_span!("append", chunk = %writer.chunk(), node = %datanodes.name(route.0.node));
             let run = run_lane(datanodes.clone(), rings.clone(), listener.clone(), writer.clone(), lane, route, items);
             tokio::spawn(trace::inherit(run).instrument(span));
         }
@@ -334,7 +334,7 @@ impl ChunkWriter {
     pub fn abandon(self: &Arc<Self>, reason: &str) {
         let settled = self.state.lock().append.abandon();
         if settled.ended {
-            info!(chunk = %self.chunk(), reason, "chunk abandoned");
+            info!(chunk = %self.chunk(), reason, "abandoned an open chunk");
             self.settle(settled);
         }
     }
@@ -359,13 +359,12 @@ impl ChunkWriter {
             return self.settle(settled);
         }
         datanodes.health.suspect(failure.node);
-        info!(
-            chunk = %self.chunk(),
-            node = %failure.node,
-            reason = failure.reason,
-            resent = settled.failed.len(),
-            "append failed; continuing in a new chunk"
-        );
+        let (chunk, node, reason) = (self.chunk(), datanodes.name(failure.node), &failure.reason);
+        if failure.is_routine() {
+            info!(%chunk, %node, %reason, "a datanode left the write pipeline; continuing in a new chunk");
+        } else {
+            warn!(%chunk, %node, %reason, "a write to a datanode failed; continuing in a new chunk");
+        }
         if settled.closed {
             // Behind whoever is placing a piece, as in `close`.
             let _order = self.order.lock().await;

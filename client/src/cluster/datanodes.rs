@@ -2,23 +2,32 @@
 
 mod health;
 
+use std::collections::HashMap;
 use std::net::IpAddr;
 
 use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::{ChunkId, Plane, Role};
+use dfs_proto::{ChunkId, NodeId, Plane, Role};
 use dfs_rpc::{Connection, Pool, RpcError, Target};
 
+use crate::config::NodeAddr;
 use health::Nodes;
 
 /// Everything that the chunk layer needs to reach datanodes.
 pub(crate) struct Datanodes {
     pool: Pool,
     pub health: Nodes,
+    names: HashMap<NodeId, String>,
 }
 
 impl Datanodes {
-    pub fn new(pool: Pool) -> Datanodes {
-        Datanodes { pool, health: Nodes::default() }
+    pub fn new(pool: Pool, configured: &[NodeAddr]) -> Datanodes {
+        let names = configured.iter().map(|node| (node.id, node.name.clone())).collect();
+        Datanodes { pool, health: Nodes::default(), names }
+    }
+
+    /// How messages refer to a datanode: by its name if the configuration has one, otherwise by its ID.
+    pub fn name(&self, node: NodeId) -> String {
+        self.names.get(&node).cloned().unwrap_or_else(|| format!("datanode {node}"))
     }
 
     /// The pooled connection to a datanode, opened if there is none.

@@ -55,6 +55,7 @@ struct Members(Vec<Arc<Namenode>>);
 
 struct Namenode {
     node: NodeId,
+    name: String,
     addr: RwLock<SocketAddr>,
     /// It was removed from the group: asked only when nobody else is left to ask.
     gone: AtomicBool,
@@ -63,8 +64,14 @@ struct Namenode {
 }
 
 impl Namenode {
-    fn new(node: NodeId, addr: SocketAddr) -> Arc<Namenode> {
-        Arc::new(Namenode { node, addr: RwLock::new(addr), gone: AtomicBool::new(false), silent: Mutex::new(None) })
+    fn new(node: NodeId, name: String, addr: SocketAddr) -> Arc<Namenode> {
+        Arc::new(Namenode {
+            node,
+            name,
+            addr: RwLock::new(addr),
+            gone: AtomicBool::new(false),
+            silent: Mutex::new(None),
+        })
     }
 
     fn target(&self) -> Target {
@@ -82,7 +89,7 @@ impl Members {
         for namenode in namenodes.iter() {
             let gone = !status.members.iter().any(|member| member.node == namenode.node);
             if gone != namenode.gone.swap(gone, Ordering::Relaxed) {
-                debug!(node = %namenode.node, gone, "the group has changed");
+                debug!(node = %namenode.name, gone, "the namenode group has changed");
             }
         }
         for member in &status.members {
@@ -91,13 +98,13 @@ impl Members {
                 Some(_) if member.addr.ip().is_unspecified() => {}
                 Some(known) => {
                     if std::mem::replace(&mut *known.addr.write(), member.addr) != member.addr {
-                        debug!(node = %member.node, addr = %member.addr, "a namenode has a new address");
+                        debug!(node = %member.name, addr = %member.addr, "a namenode has a new address");
                         *known.silent.lock() = None;
                     }
                 }
                 None => {
-                    debug!(node = %member.node, addr = %member.addr, "the group has a new member");
-                    namenodes.push(Namenode::new(member.node, member.addr));
+                    debug!(node = %member.name, addr = %member.addr, "the group has a new member");
+                    namenodes.push(Namenode::new(member.node, member.name.clone(), member.addr));
                 }
             }
         }
@@ -126,8 +133,8 @@ impl From<CallError> for Error {
 }
 
 impl Group {
-    pub fn new(pool: Pool, namenodes: impl IntoIterator<Item = (NodeId, SocketAddr)>) -> Group {
-        let namenodes = namenodes.into_iter().map(|(node, addr)| Namenode::new(node, addr)).collect();
+    pub fn new(pool: Pool, namenodes: impl IntoIterator<Item = (NodeId, String, SocketAddr)>) -> Group {
+        let namenodes = namenodes.into_iter().map(|(node, name, addr)| Namenode::new(node, name, addr)).collect();
         Group { pool, namenodes: RwLock::new(Members(namenodes)), leader: watch::channel(0).0 }
     }
 
@@ -137,6 +144,10 @@ impl Group {
 
     pub fn node(&self, index: usize) -> NodeId {
         self.at(index).node
+    }
+
+    pub fn name(&self, index: usize) -> String {
+        self.at(index).name.clone()
     }
 
     /// The namenodes at their known addresses, by index.
@@ -213,7 +224,7 @@ impl Group {
                 Found::Answer(at, Err(error)) => (at, error),
                 Found::Moved => continue,
                 Found::Leader(index) => {
-                    debug!(silent = %self.node(at), next = %self.node(index), "another namenode leads");
+                    debug!(silent = %self.name(at), next = %self.name(index), "the leader has changed");
                     self.silent(at);
                     route.go(index);
                     continue;
@@ -230,9 +241,9 @@ impl Group {
             };
             unknown |= may_have_arrived(&error);
             let pause = route.turn(turn, |index| self.is_silent(index));
-            debug!(node = %self.node(at), %error, next = %self.node(route.at()), "namenode did not serve the request");
+            debug!(node = %self.name(at), %error, next = %self.name(route.at()), "the namenode did not serve the request");
             if deadline.cap(Duration::MAX) <= pause {
-                return Err(CallError { error: gave_up(error), unknown });
+                return Err(CallError { error: gave_up(&self.name(at), error), unknown });
             }
             if !pause.is_zero() {
                 tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..=1.0))).await;
@@ -381,9 +392,9 @@ fn may_have_arrived(error: &RpcError) -> bool {
     }
 }
 
-fn gave_up(last: RpcError) -> Error {
-    Error::new(ErrorKind::Timeout, format!("no leading namenode answered in time; the last error: {last}"))
-        .with_hint("a majority of the namenodes must be up; `dfs status` shows which are")
+fn gave_up(node: &str, last: RpcError) -> Error {
+    Error::new(ErrorKind::Timeout, format!("timed out waiting for a namenode leader (last tried {node}: {last})"))
+        .with_hint("a majority of the namenodes must be running; check with `dfs status`")
 }
 
 /// What an unsuccessful attempt says about where to go.

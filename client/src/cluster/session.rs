@@ -188,7 +188,7 @@ impl Sessions {
         match self.group.call(&request, ATTEMPT, Deadline::after(lease / 3)).await {
             Err(failed) if failed.error.kind == ErrorKind::SessionExpired => Err(failed.error),
             Err(failed) => {
-                debug!(error = %failed.error, "lease not renewed");
+                debug!(error = %failed.error, "failed to renew the session's lease");
                 Ok(Renewed::Done)
             }
             Ok(reply) => {
@@ -201,10 +201,7 @@ impl Sessions {
 
 /// What an open file with unsaved bytes hears when its session is gone.
 pub(crate) fn session_lost() -> Error {
-    Error::new(
-        ErrorKind::SessionExpired,
-        "the session with the cluster expired before these bytes were stored: they are lost",
-    )
+    Error::new(ErrorKind::SessionExpired, "written data was lost because the session expired before it was stored")
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ impl SessionFiles {
         let Some(folder) = &self.folder else { return };
         match SessionFile::make(folder, &self.whose, session) {
             Ok(file) => *self.own.lock() = Some(file),
-            Err(error) => debug!(folder = %folder.display(), %error, "no file for the session"),
+            Err(error) => debug!(folder = %folder.display(), %error, "failed to create the session file"),
         }
     }
 

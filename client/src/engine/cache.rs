@@ -261,7 +261,7 @@ impl Client {
     async fn look_up(self: &Arc<Self>, caller: &Caller, parent: InodeId, name: &Name, query: Query) -> Result<Attr> {
         if let Some(known) = self.watch.memory.lock().name(parent, name, Moment::now()) {
             metrics::NAMES.count(true);
-            return known.cloned().ok_or_else(|| Error::new(ErrorKind::NotFound, "there is nothing of this name"));
+            return known.cloned().ok_or_else(|| Error::new(ErrorKind::NotFound, "no such file or directory"));
         }
         metrics::NAMES.count(false);
         if !self.options.remember {
@@ -367,7 +367,7 @@ impl Client {
 fn attr_in(answer: Result<Answer>) -> Result<Attr> {
     match answer? {
         Answer::Attr(attr) => Ok(attr),
-        _ => Err(unexpected_answer("a question about attributes")),
+        _ => Err(unexpected_answer("an attribute query")),
     }
 }
 
@@ -387,7 +387,7 @@ async fn keep_watching(client: Weak<Client>, group: Arc<Group>, watch: Arc<Watch
                 () = stopped.cancelled() => return,
                 ended = watch_once(&client, &group, &watch, session.id()) => ended,
             };
-            debug!(session = %session.id(), ?ended, "not told of changes any more");
+            debug!(session = %session.id(), ?ended, "the cache invalidation stream ended");
             watch.over();
             // The next stream begins with nothing that it would have to be told of.
             watch.lent.take_all_back().await;
@@ -414,14 +414,14 @@ async fn watch_once(
     let opened = tokio::time::timeout(ATTEMPT, recv.recv::<std::result::Result<MetaReply, WireError>>());
     let opened = opened.await.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?;
     let MetaReply::Watching { life } = opened.map_err(RpcError::Refused)? else {
-        return Err(RpcError::Malformed("the answer to Watch is of another kind".into()));
+        return Err(RpcError::Malformed("unexpected reply to Watch".into()));
     };
     *watch.life.lock() = Some(Life { session, number: life });
     tokio::select! {
         ended = hear(client, watch, session, &mut send, &mut recv) => ended,
         // A dead leader's stream says nothing, not even that it has ended.
         next = group.other_leader(leader) => {
-            debug!(next, "another namenode leads");
+            debug!(next, "the leader has changed");
             Ok(())
         }
         () = watch.broken.notified() => Ok(()),

@@ -56,12 +56,17 @@ impl Client {
         if tls.identity().cluster != config.cluster {
             return Err(Error::new(
                 ErrorKind::Forbidden,
-                format!("the certificate is of cluster {}, not of {}", tls.identity().cluster, config.cluster),
+                format!(
+                    "the certificate belongs to cluster {}, but the configuration is for cluster {}",
+                    tls.identity().cluster,
+                    config.cluster
+                ),
             ));
         }
         let meta = Pool::new(Endpoint::client_on(&options.network, &tls)?);
-        let datanodes = Arc::new(Datanodes::new(Pool::new(Endpoint::client_on(&options.network, &tls)?)));
-        let namenodes = config.namenodes.iter().map(|node| (node.id, node.addr));
+        let datanodes =
+            Arc::new(Datanodes::new(Pool::new(Endpoint::client_on(&options.network, &tls)?), &config.datanodes));
+        let namenodes = config.namenodes.iter().map(|node| (node.id, node.name.clone(), node.addr));
         let group = Arc::new(Group::new(meta.clone(), namenodes));
         let client = Arc::new(Client {
             sessions: Sessions::new(group.clone(), &options.description),
@@ -317,7 +322,7 @@ async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
             Ok(Renewed::Announce) => {
                 if let Err(error) = client.announce(&session).await {
                     // It is asked for again with the next renewal.
-                    debug!(%error, "open files not announced");
+                    debug!(%error, "failed to report open files to the new leader");
                 }
             }
             Ok(Renewed::Done) => {}

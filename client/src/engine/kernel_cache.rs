@@ -332,7 +332,7 @@ impl Client {
         tokio::spawn(async move {
             let renewed = tokio::time::timeout(RENEWAL_DEADLINE, client.watched(&Caller::ROOT, query)).await;
             if !matches!(renewed, Ok(Ok(_))) {
-                debug!("what is remembered is not believed for longer");
+                debug!("failed to renew the metadata cache lease");
             }
             client.watch.lent.renewing.store(false, Ordering::Relaxed);
         });

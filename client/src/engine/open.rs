@@ -152,7 +152,7 @@ impl Client {
         {
             return Ok(grant);
         }
-        debug!(inode = %file.inode, write, "asking for the grant of an open file");
+        debug!(inode = %file.inode, write, "requesting a new grant for an open file");
         let OpenedFile { attr, grant, front } = match write {
             false => self.open_with_next(&caller, file.inode).await?,
             true => match self.query(&caller, Query::Open { inode: file.inode, read: false, write }).await? {
@@ -218,7 +218,7 @@ impl Client {
         }
         if let Err(error) = self.mutate(&Caller::ROOT, Op::Release { inodes: vec![file.inode] }).await {
             // The end of the session releases it.
-            debug!(inode = %file.inode, %error, "inode not released");
+            debug!(inode = %file.inode, %error, "failed to release a removed file");
         }
     }
 }

@@ -342,7 +342,7 @@ impl Client {
     /// to it: nothing is decided here before that is known.
     async fn require_lease(&self, deadline: Deadline) -> Result<()> {
         while !self.lease_lasts() && self.private.state.read().session().is_some() {
-            deadline.bound("it is not known whether the session lasts", tokio::time::sleep(LOOK_AGAIN)).await?;
+            deadline.bound("waiting for the session's lease to be renewed", tokio::time::sleep(LOOK_AGAIN)).await?;
         }
         Ok(())
     }
@@ -393,7 +393,7 @@ impl Client {
         let stored = stream::iter(dirty).map(|file| async move {
             let flushed = self.flush(&file, deadline).await;
             if let Err(error) = &flushed {
-                debug!(inode = %file.inode, %error, "not stored before others see the file");
+                debug!(inode = %file.inode, %error, "failed to flush a file before other clients can see it");
             }
             flushed.is_ok()
         });

@@ -228,7 +228,7 @@ impl Client {
         let turn = inner.blocks.turn(index);
         let over = turn.end();
         let task = tokio::spawn(trace::inherit(async move { client.read_in_turn(&of, start, end, Some(turn)).await }));
-        let stopped = |_| Err(Error::new(ErrorKind::Internal, "reading ahead was broken off"));
+        let stopped = |_| Err(Error::new(ErrorKind::Internal, "the prefetch was cancelled"));
         let reading = task.map(move |outcome| outcome.unwrap_or_else(stopped)).boxed().shared();
         inner.blocks.insert(index, reading.clone(), over, room);
         Some(reading)
@@ -290,7 +290,7 @@ impl Client {
                 Err(Moved) => file.inner.lock().map.clear(),
             }
             if deadline.passed() {
-                return Err(timed_out("looking for the file's bytes"));
+                return Err(timed_out("locating the file's data"));
             }
             tokio::time::sleep(deadline.cap(PAUSE)).await;
         }

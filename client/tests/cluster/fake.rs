@@ -613,6 +613,8 @@ type Replicas = Arc<Mutex<BTreeMap<(NodeId, ChunkId), Replica>>>;
 pub struct Faults {
     /// The next append stream fails once it has this many bytes.
     pub fail_append_at: Option<usize>,
+    /// The kind of error with which appends fail, if not `Internal`.
+    pub append_error: Option<ErrorKind>,
     /// Every append fails at once.
     pub refuse_appends: bool,
     /// Every appended frame takes so long.
@@ -656,8 +658,10 @@ impl Datanode {
         send: &mut SendStream,
         recv: &mut RecvStream,
     ) -> Result<(), RpcError> {
-        let fail =
-            |message: &str| AppendEvent::Failed { node: self.id, error: WireError::new(ErrorKind::Internal, message) };
+        let fail = |message: &str| AppendEvent::Failed {
+            node: self.id,
+            error: WireError::new(self.faults.lock().append_error.unwrap_or(ErrorKind::Internal), message),
+        };
         for node in &nodes {
             let old = self.replicas.lock().insert((*node, chunk), Replica::default());
             if old.is_some() {

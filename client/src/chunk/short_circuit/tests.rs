@@ -37,7 +37,7 @@ fn any_range_is_read_through_whole_frames() {
         }
     }
     let (front, reason) = file.read(30, 6, None).unwrap_err();
-    assert!(reason.contains("ends before 36") && front == all[30..35]);
+    assert!(reason.contains("ends before offset 36") && front == all[30..35]);
 }
 
 /// Memory is a file system that takes no such flag.
@@ -59,7 +59,7 @@ fn a_flipped_byte_is_no_answer_and_the_other_frames_are() {
     let file = chunk_file(&[10, 20, 5]);
     file.file.write_all_at(&[0xFF], DATA_START + 12).unwrap();
     let (front, reason) = file.read(3, 20, None).unwrap_err();
-    assert!(reason.contains("frame at 10") && front == [0; 7][..]);
+    assert!(reason.contains("frame at offset 10") && front == [0; 7][..]);
     assert!(file.read(11, 20, None).unwrap_err().0.is_empty());
     assert!(file.read(0, 10, None).is_ok() && file.read(30, 5, None).is_ok());
     file.file.set_len(DATA_START + 31).unwrap();

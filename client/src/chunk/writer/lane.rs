@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::NodeId;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, append_item};
 use dfs_proto::msg::meta::ReplicaAt;
+use dfs_proto::{ErrorKind, NodeId};
 use dfs_rpc::{Connection, RecvStream, Ring, RpcError, SendStream};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
@@ -83,10 +83,23 @@ impl LaneItem {
     }
 }
 
-/// Why a lane ended, and whose fault it is.
+/// Why a lane ended, and which datanode caused it.
 pub(super) struct LaneFailure {
     pub node: NodeId,
+    pub kind: ErrorKind,
     pub reason: String,
+}
+
+impl LaneFailure {
+    fn new(node: NodeId, kind: ErrorKind, reason: impl ToString) -> LaneFailure {
+        LaneFailure { node, kind, reason: reason.to_string() }
+    }
+
+    /// Whether the cause also occurs in a healthy cluster: the leader moves a replica, or a datanode is busy or restarts.
+    /// The client cannot tell a restart from a crash, so it leaves warnings about unreachable datanodes to the leader.
+    pub fn is_routine(&self) -> bool {
+        !matches!(self.kind, ErrorKind::Internal | ErrorKind::Corrupt)
+    }
 }
 
 /// Runs one append stream to its end. Holding `_listener` keeps it alive until every piece has been reported.
@@ -100,7 +113,7 @@ pub(super) async fn run_lane(
     items: mpsc::UnboundedReceiver<LaneItem>,
 ) {
     let work = async {
-        let blame = |error: RpcError| LaneFailure { node: head.node, reason: error.to_string() };
+        let blame = |error: RpcError| LaneFailure::new(head.node, error.kind(), error);
         // Small writes gain nothing by one.
         let wants_ring = writer.shape == Shape::Chain && datanodes.is_local(head.addr.ip());
         let (ring, place) = wants_ring.then(|| rings.take()).flatten().unzip();
@@ -114,7 +127,7 @@ pub(super) async fn run_lane(
         tokio::try_join!(sending, receiving).map(|_| ())
     };
     tokio::select! {
-        () = writer.stop.cancelled() => debug!("append stream given up"),
+        () = writer.stop.cancelled() => debug!("append stream cancelled"),
         outcome = work => match outcome {
             Ok(()) => debug!("append stream finished"),
             Err(failure) => writer.handle_failure(&datanodes, lane, failure).await,
@@ -233,13 +246,13 @@ async fn receive_events(
                     Ok(Some(AppendEvent::Ready)) => route.iter().for_each(|replica| datanodes.health.trust(replica.node)),
                     Ok(Some(AppendEvent::Ack { written, synced })) => writer.handle_ack(lane, written, synced),
                     Ok(Some(AppendEvent::Failed { node, error })) => {
-                        return Err(LaneFailure { node, reason: error.to_string() });
+                        return Err(LaneFailure::new(node, error.kind, error));
                     }
                     Ok(None) if writer.state.lock().append.is_over(lane) => return Ok(()),
                     Ok(None) => {
-                        return Err(LaneFailure { node: head, reason: "append stream ended early".into() });
+                        return Err(LaneFailure::new(head, ErrorKind::Unavailable, "the datanode closed the append stream early"));
                     }
-                    Err(error) => return Err(LaneFailure { node: head, reason: error.to_string() }),
+                    Err(error) => return Err(LaneFailure::new(head, error.kind(), error)),
                 }
                 last_progress = Instant::now();
                 // Within a machine it did not come by the connection.
@@ -255,13 +268,13 @@ async fn receive_events(
             too_late = check => {
                 if too_late {
                     // In a chain, the first node would have named another one by now.
-                    return Err(LaneFailure { node: head, reason: "no progress within the deadline".into() });
+                    return Err(LaneFailure::new(head, ErrorKind::Timeout, "timed out waiting for an acknowledgement"));
                 }
                 next_check = Instant::now() + CHECK;
                 if silence.lasts(connection.received()) {
                     // So that nobody else waits for it.
                     connection.close();
-                    return Err(LaneFailure { node: head, reason: "not heard any more".into() });
+                    return Err(LaneFailure::new(head, ErrorKind::Timeout, "the datanode stopped responding"));
                 }
             }
         }

@@ -85,7 +85,7 @@ impl Client {
             let asked = async { client.mutate_in(&session, &Caller::ROOT, op, Deadline::NEVER).await };
             match client.stopped.run_until_cancelled(asked).await {
                 Some(Ok(_)) => {
-                    debug!(%inode, "locks are delegated");
+                    debug!(%inode, "received the lock delegation");
                     book.delegated(room);
                 }
                 Some(Err(failed)) if failed.error.kind == ErrorKind::WouldBlock => book.not_delegated(),
@@ -94,7 +94,7 @@ impl Client {
             }
             book
         });
-        let book = self.deadline().bound("the file's locks are being delegated", asked).await?;
+        let book = self.deadline().bound("acquiring the file's lock delegation", asked).await?;
         book.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
     }
 
@@ -113,7 +113,7 @@ impl Client {
             client.hand_over(inode, &mut book).await;
             book
         });
-        let book = self.deadline().bound("the file's locks are being given back", given_back).await?;
+        let book = self.deadline().bound("returning the file's lock delegation", given_back).await?;
         book.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
     }
 
@@ -123,14 +123,14 @@ impl Client {
                 match self.try_to_hand_over(&session, inode, book).await {
                     Ok(()) => break,
                     Err(error) if error.kind == ErrorKind::SessionExpired => break,
-                    Err(error) => warn!(%inode, %error, "the file's locks are not given back yet"),
+                    Err(error) => warn!(%inode, %error, "failed to return the lock delegation; will retry"),
                 }
                 tokio::time::sleep(PAUSE).await;
             }
         };
         self.stopped.run_until_cancelled(handed_over).await;
         book.not_delegated();
-        debug!(%inode, "locks are the cluster's again");
+        debug!(%inode, "returned the lock delegation");
     }
 
     async fn try_to_hand_over(self: &Arc<Self>, session: &Arc<Session>, inode: InodeId, book: &Book) -> Result<()> {
@@ -171,7 +171,7 @@ impl Client {
             tokio::spawn(async move {
                 let book = book.lock_owned().await;
                 if let Err(error) = client.return_delegation(inode, book).await {
-                    debug!(%inode, %error, "the file's locks are not given back yet");
+                    debug!(%inode, %error, "failed to return the lock delegation; will retry");
                 }
                 if let Some(entry) = client.locks.books.lock().get_mut(&inode) {
                     entry.recalled = false;

@@ -127,7 +127,7 @@ impl Client {
             self.holding.told.notify_waiters();
             if let Err(failed) = told {
                 // Told again with the next that closes; a new leader asks for everything anyway.
-                debug!(error = %failed.error, "closed files not told");
+                debug!(error = %failed.error, "failed to report closed files to the leader");
                 self.holding.inodes.lock().closed.extend(page);
                 return;
             }
@@ -136,7 +136,7 @@ impl Client {
             if !again.is_empty() {
                 let request = MetaRequest::Announce { session: session.id(), inodes: again, last: false };
                 if let Err(failed) = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
-                    debug!(error = %failed.error, "files opened again not told");
+                    debug!(error = %failed.error, "failed to report reopened files to the leader");
                 }
             }
         }

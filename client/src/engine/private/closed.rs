@@ -114,7 +114,7 @@ impl Client {
                 }
                 Err(error) => {
                     // Other clients may be waiting for the names, and removals may be what frees space.
-                    warn!(%error, "datanodes do not accept the bytes of closed files; sending names without them");
+                    warn!(%error, "cannot upload the data of closed files; sending the namespace changes without it");
                     self.private.state.write().drop_closes(None);
                 }
             }
@@ -181,7 +181,7 @@ impl Client {
             return Err(error);
         }
         // The commit alone may be at fault. The committer handles its errors, and the steps get another attempt.
-        debug!(%error, "the namenode refused a sequence with a commit");
+        debug!(%error, "the leader rejected a batch that includes a commit");
         self.private.state.write().drop_closes(Some(sending));
         Ok(())
     }

@@ -22,7 +22,7 @@ impl Client {
             };
             stopped.run_until_cancelled(reserve).await
         });
-        match deadline.bound("numbers are being reserved", reserving).await? {
+        match deadline.bound("reserving inode numbers", reserving).await? {
             Ok(Some(reserved)) => reserved,
             Ok(None) | Err(_) => Err(Error::new(ErrorKind::Unavailable, "the client has been shut down")),
         }
@@ -37,7 +37,7 @@ impl Client {
         tokio::spawn(async move {
             let Ok(_alone) = client.private.reserving.try_lock() else { return };
             if let Some(Err(error)) = stopped.run_until_cancelled(client.reserve_now()).await {
-                debug!(%error, "no numbers reserved");
+                debug!(%error, "failed to reserve inode numbers");
             }
         });
     }

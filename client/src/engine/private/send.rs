@@ -42,7 +42,7 @@ impl Client {
     pub(super) async fn await_sender(&self, deadline: &mut Deadline, progress: impl Future<Output = ()>) -> Result<()> {
         self.private.work.notify_one();
         let uploads = self.writes.uploads_acked();
-        let waited = deadline.bound("changes of names are being sent", progress).await;
+        let waited = deadline.bound("sending namespace changes to the leader", progress).await;
         if self.writes.uploads_acked() == uploads {
             return waited;
         }
@@ -76,11 +76,11 @@ impl Client {
             Err(failed) if failed.kind == ErrorKind::SessionExpired => {}
             // Refused as a whole by a namenode that may take it later: one without room, say.
             Err(failed) if failed.kind == ErrorKind::NoSpace || failed.kind.retryable() => {
-                debug!(error = %failed, "changes of names not sent");
+                debug!(error = %failed, "failed to send namespace changes");
                 tokio::time::sleep(PAUSE).await;
             }
             Err(failed) => {
-                error!(error = %failed, count, "changes of names are lost: the namenodes do not take them");
+                error!(error = %failed, count, "namespace changes were lost because the leader rejected them");
                 self.private.state.write().refused(sending, &failed);
             }
         }
@@ -112,7 +112,7 @@ impl Client {
         }
         if let Err(error) = self.mutate(&Caller::ROOT, Op::Release { inodes: closed.clone() }).await {
             // The end of the session releases them.
-            debug!(%error, "replaced files not released");
+            debug!(%error, "failed to release replaced files");
         }
         for inode in closed {
             // Somebody may have opened it until it was released.
@@ -127,7 +127,8 @@ impl Client {
     /// Has the namenode do something for the private directories of a session, however long that takes. They are gone if
     /// the session is.
     pub(super) async fn mutate_for_private(self: &Arc<Self>, owner: SessionId, op: Op) -> Result<OpReply> {
-        let lost = || Error::new(ErrorKind::SessionExpired, "the session expired before its changes were sent");
+        let lost =
+            || Error::new(ErrorKind::SessionExpired, "the session expired before its namespace changes were sent");
         let Some(session) = self.sessions.current().filter(|current| current.id() == owner) else {
             self.private.session_over(owner, &lost());
             return Err(lost());
@@ -181,7 +182,7 @@ impl Client {
                 Ok::<_, Error>(())
             };
             if let Err(error) = told.await {
-                debug!(%session, %error, "the leader does not hear that everything is stored");
+                debug!(%session, %error, "failed to confirm to the leader that all changes are stored");
             }
         };
         tokio::spawn(async move { stopped.run_until_cancelled(store).await });
@@ -207,10 +208,10 @@ impl Client {
                     client.private.sharing.lock().extend(&inodes);
                     let shared = stopped.run_until_cancelled(client.share_now(session, recalled)).await;
                     if let Some(Err(error)) = shared {
-                        warn!(%session, %error, "directories not shared");
+                        warn!(%session, %error, "failed to return directory delegations");
                     }
                 }
-                Err(fault) => warn!(%session, %fault, "directories not shared"),
+                Err(fault) => warn!(%session, %fault, "failed to return directory delegations"),
             }
             let mut sharing = client.private.sharing.lock();
             for inode in &inodes {
@@ -220,7 +221,7 @@ impl Client {
     }
 
     async fn share_now(self: &Arc<Self>, session: SessionId, recalled: Recalled) -> Result<()> {
-        debug!(%session, directories = recalled.directories.len(), "sharing directories");
+        debug!(%session, directories = recalled.directories.len(), "returning directory delegations");
         // The namenodes can catch up while the kernel is waited for.
         self.private.tell_soon();
         // Changes by others are not told of before this session has asked again.
@@ -247,7 +248,7 @@ impl Client {
             match shared.await {
                 Ok(()) => return Ok(()),
                 Err(error) if error.kind == ErrorKind::SessionExpired => return Ok(()),
-                Err(error) => debug!(%error, "directories not shared yet"),
+                Err(error) => debug!(%error, "failed to return directory delegations; will retry"),
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -656,7 +656,7 @@ impl State {
     }
 
     fn damaged(&mut self, fault: &Fault) {
-        tracing::error!(%fault, "the copy of private directories is unusable");
+        tracing::error!(%fault, "the local state of delegated directories is inconsistent; discarding it");
         self.lose(&Error::new(ErrorKind::Internal, fault.to_string()));
     }
 }

@@ -74,7 +74,7 @@ impl Client {
                 continue;
             }
             if let Err(error) = self.mutate(&Caller::ROOT, Op::NoteReads { reads }).await {
-                debug!(%error, "reads not told");
+                debug!(%error, "failed to update access times");
             }
         }
         self.reads.telling.store(false, Ordering::Relaxed);

@@ -79,7 +79,7 @@ impl Client {
                 }
                 Err(round) => round,
             };
-            debug!(%chunk, reason = round.last, "no replica delivered");
+            debug!(%chunk, reason = round.last, "failed to read from any replica");
             // What was remembered may be older than the chunk's end, or than the replicas.
             if fresh {
                 self.reads.reader.report(&location, &round);
@@ -120,22 +120,25 @@ impl Client {
 fn gave_up(left: &Extent, round: &Round) -> Error {
     let Extent { chunk, file_offset, .. } = left;
     if round.all_bad {
-        let text = format!("no good replica of chunk {chunk}, byte {file_offset} of the file, is left: {}", round.last);
-        Error::new(ErrorKind::Corrupt, text)
-            .with_hint("`dfs fsck` shows the files concerned; a node that holds a copy may come back")
+        let text =
+            format!("no good replica is left of chunk {chunk}, at offset {file_offset} of the file: {}", round.last);
+        Error::new(ErrorKind::Corrupt, text).with_hint(
+            "run `dfs fsck` to list the affected files; a datanode that is down may still have a good replica",
+        )
     } else {
-        Error::new(ErrorKind::Timeout, format!("chunk {chunk} could not be read in time: {}", round.last))
-            .with_hint("`dfs status` shows which datanodes are away")
+        Error::new(ErrorKind::Timeout, format!("timed out reading chunk {chunk}: {}", round.last))
+            .with_hint("run `dfs status` to see which datanodes are down")
     }
 }
 
 /// The end of a chunk was cut off.
 fn lost(left: &Extent) -> Error {
     let text = format!(
-        "bytes {} to {} of the file are lost: they were not synced when the power went, and no disk has them",
+        "bytes {} to {} of the file are lost: no datanode had synced them before a power failure",
         left.file_offset,
         left.file_end()
     );
-    Error::new(ErrorKind::Corrupt, text)
-        .with_hint("`dfs fsck` names all such files; overwriting the range or deleting the file ends it")
+    Error::new(ErrorKind::Corrupt, text).with_hint(
+        "run `dfs fsck` to list the affected files; overwrite the range or delete the file to clear the error",
+    )
 }

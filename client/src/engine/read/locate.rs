@@ -32,7 +32,7 @@ impl Client {
             };
             self.learn(file, from, from.saturating_add(len), map);
             if deadline.passed() {
-                return Err(timed_out("looking for the file's bytes"));
+                return Err(timed_out("locating the file's data"));
             }
         }
     }

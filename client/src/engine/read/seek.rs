@@ -74,7 +74,7 @@ impl Client {
                 }
             }
             if deadline.passed() {
-                return Err(timed_out("looking for the file's bytes"));
+                return Err(timed_out("locating the file's data"));
             }
             // All the rest, however far: a hole may be many TiB long.
             let len = until - at;

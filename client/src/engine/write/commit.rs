@@ -19,7 +19,7 @@ use dfs_rpc::trace::{self, TraceId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use tracing::{Instrument, debug, info_span, warn};
+use tracing::{Instrument, debug, info, info_span, warn};
 
 use crate::chunk::writer::{ChunkWriter, Stored};
 use crate::cluster::session::{Session, session_lost};
@@ -463,7 +463,12 @@ impl Client {
         if error.kind == ErrorKind::Private {
             return self.commit_again(batch);
         }
-        warn!(%error, files = batch.entries.len(), "commit refused");
+        let files = batch.entries.len();
+        if stale || retired {
+            info!(%error, files, "the leader rejected a commit with an outdated chunk or grant");
+        } else {
+            warn!(%error, files, "the leader rejected a commit");
+        }
         for entry in batch.entries {
             match entry.append {
                 Some(append) => drop(append.reply.send(Err(error.clone()))),

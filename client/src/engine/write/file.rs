@@ -26,7 +26,7 @@ impl Client {
     pub async fn write(self: &Arc<Self>, file: &Arc<FileState>, offset: u64, bytes: Bytes) -> Result<()> {
         require_size(offset, bytes.len() as u64)?;
         let deadline = self.deadline();
-        let _shared = deadline.bound("a change of the file's size is under way", file.resize.read()).await?;
+        let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
         self.take(file, offset, bytes, deadline).await
     }
 
@@ -73,7 +73,7 @@ impl Client {
         let (mark, failures) = self.force(file);
         file.inner.lock().commit_up_to(mark);
         let stored = |inner: &Inner| inner.writes.is_done(mark);
-        self.wait(file, mark, failures, deadline, "the file's bytes are being stored", stored).await
+        self.wait(file, mark, failures, deadline, "storing the file's data", stored).await
     }
 
     /// Everything written so far survives a power cut, and so do the file's names. The bytes are committed too, unless the
@@ -97,8 +97,8 @@ impl Client {
     pub async fn append(self: &Arc<Self>, file: &Arc<FileState>, bytes: Bytes) -> Result<u64> {
         require_size(0, bytes.len() as u64)?;
         let deadline = self.deadline();
-        let _shared = deadline.bound("a change of the file's size is under way", file.resize.read()).await?;
-        let _one = deadline.bound("another append is under way", file.appending.lock()).await?;
+        let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
+        let _one = deadline.bound("waiting for another append to the file", file.appending.lock()).await?;
         self.end_journal(file, deadline).await?;
         self.grant(file, true).await?;
         if bytes.is_empty() {
@@ -129,7 +129,7 @@ impl Client {
         through_handle: bool,
     ) -> Result<Attr> {
         let deadline = self.deadline();
-        let _alone = deadline.bound("writes are under way", file.resize.write()).await?;
+        let _alone = deadline.bound("waiting for writes to the file to finish", file.resize.write()).await?;
         self.end_journal(file, deadline).await?;
         let mut dropped = 0;
         if let Some(size) = set.size_bytes {
@@ -151,7 +151,10 @@ impl Client {
             && dropped > 0
         {
             // The file was perhaps not cut, and whoever wrote these bytes believes that they are in it.
-            file.inner.lock().failures.note(error.clone().context("written bytes are lost with a cut that failed"));
+            file.inner
+                .lock()
+                .failures
+                .note(error.clone().context("written data was discarded for a truncation that then failed"));
         }
         changed
     }
@@ -251,8 +254,8 @@ impl Client {
             Err(_) => {
                 self.start_writeback_of_all();
                 let room = self.writes.budget.acquire_many(len as u32);
-                let room = deadline.bound("written bytes wait to be stored", room).await?;
-                room.map_err(|_| Error::new(ErrorKind::Internal, "the client is shut down"))?
+                let room = deadline.bound("waiting for space in the write buffer", room).await?;
+                room.map_err(|_| Error::new(ErrorKind::Internal, "the client has been shut down"))?
             }
         };
         permit.forget();
@@ -266,7 +269,7 @@ impl Client {
         while done < bytes.len() {
             let part = bytes.slice(done..bytes.len().min(done + UPLOAD_MAX as usize));
             let lane = if bytes.len() as u64 >= STREAM_MIN { Lane::Stream } else { Lane::Pack };
-            let piece = deadline.bound("the appended bytes are sent", self.store(file, lane, &part)).await??;
+            let piece = deadline.bound("uploading the appended data", self.store(file, lane, &part)).await??;
             let extent = Extent {
                 file_offset: done as u64,
                 chunk: piece.writer.chunk(),
@@ -280,8 +283,8 @@ impl Client {
         let (reply, answer) = oneshot::channel();
         let time = file.inner.lock().write_time();
         self.writes.committer.append(Append::new(file, extents, bytes.clone(), stored, time, reply));
-        let gone = |_| Error::new(ErrorKind::Internal, "the client is shut down");
-        deadline.bound("the append is committed", answer).await?.map_err(gone)?
+        let gone = |_| Error::new(ErrorKind::Internal, "the client has been shut down");
+        deadline.bound("committing the append", answer).await?.map_err(gone)?
     }
 
     /// Writes and syncs one piece, however many chunks fail under it.
@@ -328,7 +331,10 @@ pub(super) fn is_outdated(kind: ErrorKind) -> bool {
 pub(super) fn require_size(offset: u64, len: u64) -> Result<()> {
     match offset.checked_add(len) {
         Some(end) if end <= FILE_MAX => Ok(()),
-        _ => Err(Error::new(ErrorKind::FileTooLarge, format!("a file has at most {FILE_MAX} bytes"))),
+        _ => Err(Error::new(
+            ErrorKind::FileTooLarge,
+            format!("the file would exceed the maximum size of {FILE_MAX} bytes"),
+        )),
     }
 }
 

@@ -36,8 +36,7 @@ impl Client {
         for (file, mark) in files {
             let failures = file.inner.lock().failures.count();
             let uploaded = |inner: &Inner| inner.writes.is_uploaded(*mark);
-            let waited =
-                self.wait(file, *mark, failures, deadline(), "closed files are being uploaded", uploaded).await;
+            let waited = self.wait(file, *mark, failures, deadline(), "uploading closed files", uploaded).await;
             let inner = file.inner.lock();
             // Lost bytes are reported through their file, and hold up nothing.
             if inner.failures.count() == failures {
@@ -51,7 +50,7 @@ impl Client {
             ends.into_iter().filter_map(|(chunk, end)| Some((self.writes.writer(chunk)?, end))).collect();
         // The bytes of a chunk that fails here are uploaded again, and go with a later sequence.
         let syncs = join_all(writers.iter().map(|(writer, end)| writer.sync(*end)));
-        deadline().bound("closed files are being synced", syncs).await?;
+        deadline().bound("syncing closed files", syncs).await?;
         let turn = self.writes.committer.turn.clone().lock_owned().await;
         Ok(JointCommit { batch: Batch::default(), lens: Vec::new(), _turn: turn })
     }

@@ -53,7 +53,7 @@ impl Client {
         let deadline = self.deadline();
         // Whoever changes the file's size ends the journal first.
         let Ok(_shared) = file.resize.try_read() else { return Ok(false) };
-        let mut keeping = deadline.bound("another sync is under way", file.keeping.lock()).await?;
+        let mut keeping = deadline.bound("waiting for another sync of the file", file.keeping.lock()).await?;
         let current = self.sessions.current().map(|session| session.id());
         let Some(journal) = keeping.journal.as_mut().filter(|journal| Some(journal.session) == current) else {
             return Ok(false);
@@ -73,7 +73,7 @@ impl Client {
             Noting::Note { id, ranges, bytes } => {
                 let note = Note { version, mtime: mtime.unwrap_or_else(now), ranges };
                 let put = self.put_note(file, &writer, id, &note, bytes);
-                let promised = deadline.bound("datanodes sync to disk", put).await?;
+                let promised = deadline.bound("waiting for datanodes to sync the journal", put).await?;
                 journal.notes += u32::from(promised);
                 Ok(promised)
             }
@@ -124,7 +124,7 @@ impl Client {
             let (client, file) = (self.clone(), file.clone());
             tokio::spawn(async move {
                 if let Err(error) = client.begin_journal(&file).await {
-                    debug!(inode = %file.inode, %error, "no journal");
+                    debug!(inode = %file.inode, %error, "failed to start a journal");
                 }
             });
         }
@@ -132,9 +132,9 @@ impl Client {
 
     async fn begin_journal(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
         let deadline = self.deadline();
-        let _shared = deadline.bound("a change of the file's size is under way", file.resize.read()).await?;
-        let _no_append = deadline.bound("an append is under way", file.appending.lock()).await?;
-        let mut keeping = deadline.bound("a sync is under way", file.keeping.lock()).await?;
+        let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
+        let _no_append = deadline.bound("waiting for an append to the file", file.appending.lock()).await?;
+        let mut keeping = deadline.bound("waiting for a sync of the file", file.keeping.lock()).await?;
         // An append that nobody waits for any more may still be committed, and make notes void.
         let in_use = file.inner.lock().handles > 0 && file.appends.load(Ordering::Acquire) == 0;
         if keeping.journal.is_some() || !in_use {
@@ -167,7 +167,7 @@ impl Client {
             let mut inner = file.inner.lock();
             inner.stored_version = inner.stored_version.max(attr.version);
         }
-        debug!(inode = %file.inode, chunk = %location.chunk, "journal begun");
+        debug!(inode = %file.inode, chunk = %location.chunk, "journal started");
         self.reads.remember(location);
         keeping.journal = Some(Journal { session: session.id(), writer, notes: 0 });
         Ok(())
@@ -182,7 +182,7 @@ impl Client {
         // Goes on when nobody waits for it any more.
         let (client, file) = (self.clone(), file.clone());
         let ended = tokio::spawn(async move { client.give_up_journal(&file).await });
-        let ended = deadline.bound("the file's journal is being committed", ended).await?;
+        let ended = deadline.bound("committing the file's journal", ended).await?;
         ended.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
     }
 
@@ -222,7 +222,7 @@ impl Client {
                 match self.share_file(&session, file).await {
                     Ok(()) => break,
                     Err(error) if error.kind == ErrorKind::SessionExpired => break,
-                    Err(error) => warn!(inode = %file.inode, %error, "the file's journal is not given up yet"),
+                    Err(error) => warn!(inode = %file.inode, %error, "failed to end the file's journal; will retry"),
                 }
                 tokio::time::sleep(PAUSE).await;
             }
@@ -281,7 +281,7 @@ impl Client {
         for file in self.writes.journals.files() {
             if let Err(error) = self.end_journal(&file, deadline).await {
                 // The namenodes put it into the file a moment after the session has ended.
-                debug!(inode = %file.inode, %error, "a journal is left");
+                debug!(inode = %file.inode, %error, "failed to end a journal; the leader will replay it");
             }
         }
     }

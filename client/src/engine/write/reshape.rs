@@ -33,7 +33,7 @@ impl Client {
     ) -> Result<()> {
         require_size(offset, len)?;
         let deadline = self.deadline();
-        let _alone = deadline.bound("writes are under way", file.resize.write()).await?;
+        let _alone = deadline.bound("waiting for writes to the file to finish", file.resize.write()).await?;
         self.end_journal(file, deadline).await?;
         if how.zero {
             // Also what is to be taken away again: its end may be the end of the file.
@@ -73,7 +73,7 @@ impl Client {
         let end = from.file.inner.lock().merged_attr().size_bytes;
         let left = len.min(end.saturating_sub(source_offset));
         if Arc::ptr_eq(&from.file, to) && source_offset < offset + left && offset < source_offset + left {
-            return Err(Error::new(ErrorKind::InvalidArgument, "the ranges overlap"));
+            return Err(Error::new(ErrorKind::InvalidArgument, "the source and target ranges overlap"));
         }
         if left >= SHARE_MIN {
             let shared = self.share(caller, &from.file, source_offset, to, offset, left).await?;
@@ -105,7 +105,7 @@ impl Client {
     ) -> Result<u64> {
         let deadline = self.deadline();
         // Only one of the two files is locked, so that copies to and fro do not wait for each other.
-        let _alone = deadline.bound("writes are under way", to.resize.write()).await?;
+        let _alone = deadline.bound("waiting for writes to the file to finish", to.resize.write()).await?;
         self.end_journal(to, deadline).await?;
         for file in [from, to] {
             if !file.inner.lock().writes.is_empty() {
@@ -136,7 +136,7 @@ impl Client {
                 file.inner.lock().observe(&attr);
                 Ok(done_bytes)
             }
-            _ => Err(unexpected_answer("a change of a range")),
+            _ => Err(unexpected_answer("a range operation")),
         }
     }
 

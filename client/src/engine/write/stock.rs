@@ -131,7 +131,7 @@ impl Client {
             if !passing || deadline.passed() {
                 return Err(error);
             }
-            debug!(%error, "no chunk yet");
+            debug!(%error, "failed to allocate a chunk; will retry");
             tokio::time::sleep(deadline.cap(PAUSE)).await;
         }
     }
@@ -149,7 +149,7 @@ impl Client {
             self.give_back(vec![chunk]);
             return Err(Error::new(
                 ErrorKind::TooFewNodes,
-                format!("{there} datanodes can take writes, and {required} copies are required"),
+                format!("too few datanodes accept writes: {there} available, {required} required"),
             ));
         }
         Ok(chunk)
@@ -202,7 +202,7 @@ impl Client {
                 client.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await.map_err(|failed| failed.error)
             };
             if let Err(error) = given.await {
-                debug!(%error, "unused chunks not given back");
+                debug!(%error, "failed to release unused chunks");
             }
         });
     }

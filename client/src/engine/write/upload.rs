@@ -145,7 +145,7 @@ impl Client {
 
     /// Drops what the file has not committed, which every descriptor is told by its next write, flush or sync.
     pub(super) fn fail_file(&self, file: &Arc<FileState>, error: &Error) {
-        warn!(inode = %file.inode, %error, "bytes lost");
+        warn!(inode = %file.inode, %error, "written data was lost");
         file.inner.lock().failures.note(error.clone());
         // Either what is lent has these bytes, and is taken back, or it has not.
         self.private.while_unseen(|| self.discard(file));
@@ -205,7 +205,7 @@ impl Client {
     async fn no_chunk(self: &Arc<Self>, file: &Arc<FileState>, upload: UploadId, error: Error) {
         if error.kind.retryable() || error.kind == ErrorKind::SessionExpired {
             // Whoever waits has a deadline of its own. The bytes stay and are tried again.
-            debug!(inode = %file.inode, %error, "upload waits");
+            debug!(inode = %file.inode, %error, "upload delayed; will retry");
             file.inner.lock().writes.handle_failure(upload);
             tokio::time::sleep(RETRY).await;
         } else {
