@@ -1,4 +1,4 @@
-//! The public methods of `Dfs` and `File`.
+//! The public methods of `Dfs` and `File`. They check their arguments and call the engine.
 
 pub(crate) mod admin;
 pub(crate) mod bulk;

@@ -1,4 +1,4 @@
-//! Reads and writes of one chunk.
+//! Reads and writes one chunk on its replicas. This layer knows nothing about files or caches.
 
 pub(crate) mod append;
 mod busy_poll;

@@ -1,4 +1,4 @@
-//! `cluster.toml`: how a client finds and trusts its cluster; and the options of one `Dfs`.
+//! `cluster.toml`, which tells a client how to reach and authenticate its cluster, and the options of one `Dfs`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Until when an operation goes on trying.
+//! The time until which an operation retries.
 
 use std::time::Duration;
 

@@ -1,4 +1,13 @@
-//! `Client`: caching, write-behind and cache coherence.
+//! `Client`: the metadata cache, write-behind, and coherence with other clients.
+//!
+//! The modules here add methods to `Client` and depend on each other in a cycle, because the protocol does:
+//!
+//! 1. `cache` receives the leader's invalidations and recalls.
+//! 2. To answer a recall, `private`, `locks` or `write::journal` returns a delegation, and must flush first.
+//! 3. A flush makes `write` commit. The commit of a new file waits until `private` has sent its name.
+//! 4. A commit changes attributes, so it updates `cache` and invalidates `kernel_cache`.
+//!
+//! Code that needs none of this belongs in a lower layer.
 
 pub(crate) mod cache;
 pub(crate) mod client;

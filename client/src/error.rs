@@ -1,5 +1,4 @@
-//! The one error of this crate: what to do about it (`kind`), what happened (`message`), and, where
-//! there is something to try, a hint.
+//! The crate's error type, and its conversion to `errno` and `io::Error`.
 
 use std::io;
 

@@ -1,5 +1,5 @@
-//! When to get something ahead that costs as much as a few operations and spares many: while operations follow each other
-//! closely, and later if what was got had to be given up soon.
+//! When to get something ahead that costs as much as a few operations and spares many: while operations follow each
+//! other closely, and later if what was got had to be given up soon.
 
 use std::time::Duration;
 

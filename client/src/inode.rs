@@ -1,4 +1,4 @@
-//! The state that the client keeps for one open inode.
+//! The state that the client keeps for one inode. This layer sends no requests.
 
 pub(crate) mod content_hash;
 pub(crate) mod dirty;

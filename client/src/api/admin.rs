@@ -1,4 +1,4 @@
-//! What an administrator asks.
+//! Administrative requests to namenodes and datanodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

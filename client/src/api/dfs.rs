@@ -1,4 +1,4 @@
-//! The handle on a cluster that everything starts from: connect, and shut down in order.
+//! Connecting to a cluster and shutting down.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Open files, as applications of this crate see them.
+//! Open files.
 
 use std::sync::Arc;
 

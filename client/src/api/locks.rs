@@ -1,5 +1,4 @@
-//! Locks of files. They belong to the session: what it held is gone when it has ended, and whoever relied
-//! on a lock must ask `holds_session` before it goes on.
+//! File locks. They belong to the session and end with it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Names and attributes.
+//! Operations on names and attributes, addressed by inode.
 
 use dfs_proto::msg::meta::{Answer, DirPage, NewNode, Op, OpReply, Query, RenameMode, StatFs};
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};

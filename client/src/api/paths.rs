@@ -1,4 +1,4 @@
-//! Paths: what the command line and tests say instead of inode numbers.
+//! Operations addressed by path, and tree walks.
 
 use std::collections::VecDeque;
 

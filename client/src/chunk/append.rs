@@ -1,14 +1,13 @@
-//! One open chunk: what has been appended, who has acknowledged how much, and what a failure means.
-//! Decides and does no IO.
+//! The state of one open chunk: what was appended, what each replica has acknowledged, and what a failure means. Does
+//! no I/O.
 //!
-//! A chunk has one append stream per lane and each lane stands for one or more replicas: a chain is one
-//! lane for all of them, fan-out is a lane for each. The first failure of any lane closes the chunk, and
-//! what follows is written elsewhere (seal and switch). With fan-out, the other lanes finish what they were
-//! given: nothing has to be sent again as long as enough of them are left. A chain breaks as a whole, and
-//! what it had not acknowledged is sent again.
+//! A chunk has one append stream per *lane*. A chain is one lane for all replicas; fan-out has a lane per replica. The
+//! first failure of any lane closes the chunk, and later data goes to a new one. With fan-out the other lanes finish
+//! their work, so nothing is resent while enough of them remain. A chain fails as a whole, and its unacknowledged data
+//! is resent.
 //!
-//! In a journal, bytes are *promised* as soon as enough lanes have synced them, while the others *trail*
-//! (`namenode/CONSISTENCY.md`, section 4.1).
+//! In a journal, data is *promised* as soon as enough lanes have synced it, while the others may lag (*trail*). See
+//! `namenode/CONSISTENCY.md`, section 4.1.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,8 @@
-//! Waiting for a quick disk on the thread that asks.
+//! Polls a fast disk on the calling thread.
 //!
-//! To have another thread read and to be woken by it takes several times as long as a disk without moving parts takes for a
-//! few pages. When the kernel says that something is not in memory it has begun to read it, so whoever has a thread of his own looks
-//! again a moment later.
+//! Handing a read to another thread takes several times as long as an SSD needs for a few pages. A non-blocking read
+//! that misses the page cache has already started the I/O, so a caller with its own thread tries again shortly
+//! afterwards.
 
 use std::cell::OnceCell;
 use std::num::NonZeroU64;

@@ -1,5 +1,5 @@
-//! What goes over an append stream: pieces cut into frames, each with its digest, and sent behind their headers. To a
-//! node of this machine only the headers are sent, and the bytes are left in a ring, where it and nodes behind it read them.
+//! Cuts data into checksummed frames and encodes them for an append stream. A datanode on this machine is sent only the
+//! headers, and it and the local datanodes after it read the data from a shared-memory ring buffer.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The order in which neighbouring blocks are read from a disk of this machine. Several are wanted at once, by threads
-//! that overtake each other; but only what is read one behind the other does the kernel read ahead of, and in large pieces.
+//! Keeps concurrent reads of adjacent blocks from a local disk in order. Threads would otherwise overtake each other,
+//! and the kernel reads ahead in large requests only for sequential access.
 
 use std::sync::Arc;
 use std::time::Duration;

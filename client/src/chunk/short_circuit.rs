@@ -1,9 +1,9 @@
-//! Chunk files of datanodes on this machine, read without the network and verified frame by frame like everything else.
-//! Of a chunk that is still open the frames are known that it had when its file was given; what it got since, and
-//! whatever else is not to be had this way, comes over the network.
+//! Short-circuit reads: the client reads the chunk files of datanodes on this machine directly, and verifies every
+//! frame. For an open chunk it knows only the frames that existed when it received the file; it reads the rest over the
+//! network.
 //!
-//! One task keeps the stream to each datanode. When it ends, because the datanode has ended for example, the files that
-//! came through it are closed, so that the disk below them can be unmounted.
+//! One task owns the connection to each datanode. When the connection ends, the client closes that datanode's files so
+//! that their disk can be unmounted.
 
 use std::collections::HashMap;
 use std::fs::File;

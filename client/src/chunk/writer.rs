@@ -1,4 +1,4 @@
-//! Drives one open chunk: a task per append stream, around the `AppendState` that decides.
+//! Writes one open chunk. `AppendState` makes the decisions, and one task per lane does the I/O.
 
 mod lane;
 mod piece;

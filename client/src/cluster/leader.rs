@@ -1,9 +1,8 @@
-//! Calls to the namenode group: finds the leader, and goes on trying while there is none.
+//! Sends requests to the leader: finds it, and retries during an election.
 //!
-//! A namenode that was killed says nothing, and nothing on the network says it either. So a call that is
-//! not answered soon looks round: it puts the same request to the other namenodes, which point at the
-//! leader or serve it. That is safe because a mutation is done once whoever is asked how often. The
-//! first call that finds a new leader takes all others that wait along.
+//! A namenode that was killed produces no error, only silence. If a reply is late, the client therefore sends the same
+//! request to the other namenodes, which name the leader or serve it. This is safe because a mutation takes effect only
+//! once. The first call that finds a new leader redirects all waiting calls.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! The session with the namenode group: opened when first needed, renewed, and opened anew when it has
-//! expired.
+//! The session with the namenodes: opened on first use, renewed, and replaced after it expires.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,9 +1,8 @@
-//! What a killed process leaves behind for the next one on its machine.
+//! Lets a client close the session of a killed process on the same machine.
 //!
-//! Its session goes on until the lease is over, and others wait for its locks and for the files that it had to itself. So
-//! each client that is told a folder keeps an empty file there, whose name says which session it has, locked for as long as
-//! the process lives. The kernel unlocks it, however the process ends. Whoever begins there later and finds a file that
-//! nobody holds closes that session.
+//! That session would last until its lease expires, and other clients would wait for its locks and delegations. Each
+//! client therefore keeps a locked, empty file named after its session. The kernel releases the lock however the
+//! process ends. A later client that finds an unlocked file closes that session.
 
 use std::fs::{self, File};
 use std::io;

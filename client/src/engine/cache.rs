@@ -1,6 +1,5 @@
-//! Names and attributes from memory, kept true by the leader: it tells this session what to forget, on a
-//! stream of its own, before anybody can see the change. Silence is safe as well, because what is
-//! remembered is believed for a fraction of a second after the last answer.
+//! The metadata cache. The leader sends invalidations on a dedicated stream before any client can see a change. If the
+//! leader becomes unreachable, the cache's lease expires a fraction of a second after its last reply.
 
 mod ahead;
 mod memory;

@@ -1,4 +1,4 @@
-//! What all clones of a `Dfs` share, and the calls everything else is made of.
+//! The state that all clones of a `Dfs` share, and the basic requests to the leader.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -1,10 +1,9 @@
-//! Attributes and names that the kernel of a mount may believe for a moment without asking.
+//! Tracks the attributes and names that a mount's kernel may cache ("lent" in this module).
 //!
-//! They are lent only while this client believes them itself, and what the namenode takes back from the client the
-//! client takes back from the kernel before it says that it has forgotten. Attributes the kernel can be made to forget;
-//! until names are over one has to wait, so they are lent only where that is rare: in private directories, of
-//! directories through which programs walk all the time, and to programs that list directories to look at what is in
-//! them.
+//! The kernel gets a TTL only within the client's own cache lease, and the client invalidates the kernel's copy before
+//! it acknowledges an invalidation from the leader. Attributes can be invalidated at once, but a name has to expire.
+//! Names therefore get a TTL only where they rarely change: in delegated directories, for frequently traversed
+//! directories, and for programs that list a directory and then look up its entries.
 
 mod listed;
 mod walked;

@@ -1,4 +1,4 @@
-//! Open files: one `FileState` per inode, shared by all handles of this client.
+//! Opens and closes files, and keeps their grants valid.
 
 pub(crate) mod prefetch;
 pub(crate) mod tracking;

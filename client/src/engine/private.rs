@@ -1,6 +1,6 @@
-//! Directories that this session has made and nobody else has seen: they are changed here, by the namenode's own rules
-//! on a copy of its rows, and the namenode is told a moment later, many changes at a time. `namenode/CONSISTENCY.md`,
-//! section 6.2, says why nobody can tell the difference.
+//! Directory delegations ("private directories"): directories that this session created and no other client has
+//! accessed. The client applies changes to a local copy with the namenode's own code, and sends them to the leader in
+//! batches. `namenode/CONSISTENCY.md`, section 6.2, shows why applications cannot observe this.
 
 mod clock;
 mod closed;

@@ -1,5 +1,5 @@
-//! Reading: this client's uncommitted bytes laid over what is committed, which comes verified from
-//! datanodes, ahead of need where a handle reads in sequence. Lost bytes are an error, never zeros.
+//! The read path: overlays this client's uncommitted writes on verified data from datanodes, and prefetches for
+//! sequential readers. Lost data is an error and never reads as zeros.
 
 pub(crate) mod atime;
 mod fetch;

@@ -1,10 +1,8 @@
-//! Writing: bytes are taken into memory, uploaded into chunks in the background, and committed in groups.
+//! The write path: buffers writes, uploads them to chunks in the background, and commits them in groups.
 //!
-//! `state` and `append` decide, one for a file and one for a chunk. The rest acts: `writer` drives a
-//! chunk's append streams, `frames` is what goes over them, `slot` finds a chunk for an upload, `upload` moves
-//! a file's bytes, `commit` makes them part of their files, and `file` is what an open file does with all of this.
-//! `joint` commits the bytes of closed files together with their names.
-//! `journal` spares `fsync` the wait for a commit, and `reshape` changes ranges of a file without moving bytes.
+//! `file` implements the operations of an open file. `upload` sends buffered data, `slot` and `stock` supply chunks for
+//! it, `listeners` receives the outcome, and `commit` adds it to files. `joint` commits closed files together with
+//! their names, `journal` lets `fsync` return before a commit, and `reshape` changes ranges without moving data.
 
 mod batch;
 mod commit;

@@ -1,19 +1,19 @@
-//! What one file's written bytes go through until they are committed. Decides and does no IO.
+//! The states of a file's written data until it is committed. Does no I/O.
 //!
-//! A *segment* is a range of the file with bytes that are not committed yet. Segments never overlap:
-//! a write cuts what it covers out of older ones, whatever has become of those. So whichever of two
-//! uploads is acknowledged first, the order in which they are committed cannot matter.
+//! A *segment* is a range of the file with uncommitted data. Segments never overlap: a write cuts its range out of
+//! older segments, whatever their state. The order in which uploads are acknowledged or committed therefore does not
+//! matter.
 //!
 //! ```text
 //! write -> Dirty -> Uploading -> Acked -> (committing) -> gone: the namenode has it
 //!            ^          |          |           |
 //!            +--failure-+---lost---+           +-- refused: Acked again
 //! ```
-//! Acknowledged bytes are committed only after enough replicas have synced them.
-//! The bytes stay in memory all the way, so reads can overlay them and a failed chunk can be resent.
+//! Acknowledged data is committed only after enough replicas have synced it. It stays in memory until then, so reads
+//! can overlay it and the client can resend it if a chunk fails.
 //!
-//! Where the file has a journal, what an `fsync` waits for goes there behind a *note* (`note`), and is promised when it is
-//! synced. The next commit takes all promises in, those among them that newer bytes lie over too.
+//! If the file has a journal, `fsync` writes its data there after a record (`note`). Once synced, that data is
+//! *promised*. The next commit includes all promised data, even where newer writes cover it.
 
 mod commit;
 mod note;

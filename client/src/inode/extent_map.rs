@@ -1,4 +1,4 @@
-//! What is known of a file's extents: for some ranges of it, all of them.
+//! A cache of a file's extents, with the ranges for which it is complete.
 
 use dfs_meta::extents::ExtentSet;
 use dfs_proto::Extent;

@@ -1,7 +1,7 @@
-//! What is read ahead of a handle that reads in sequence.
+//! Detects sequential reads, and holds the blocks that are prefetched for them.
 //!
-//! A single request to a datanode is bound by its round trip; several aligned blocks under way at once
-//! are bound by the link. Blocks hold verified, committed bytes of one version of the file.
+//! One request at a time is limited by latency; several concurrent blocks are limited by bandwidth. Blocks hold
+//! verified, committed data of one version of the file.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};

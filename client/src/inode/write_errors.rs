@@ -1,10 +1,9 @@
-//! Who is told that bytes of a file were lost: every descriptor that was open then. If there was none, the next one
-//! that is opened. (The rule of Linux since 4.13 for files on local disks.)
+//! Reports lost writes to every descriptor that was open at the time or, if there was none, to the next one opened.
+//! Linux has done the same for local files since 4.13.
 //!
-//! A refused write need not be heard of. The kernel cuts a call that writes much into pieces; if a later one of them is
-//! refused, the call has succeeded, with fewer bytes than it was given, and a program goes on with the rest. So a write
-//! tells it once more, right after it was refused: that one is the first piece of its call. And a close or a sync tells
-//! it whatever writes have said.
+//! One failed write may go unnoticed: the kernel splits a large `write(2)` into requests, and turns the failure of a
+//! later request into a short write. The next write, which starts a new call, therefore fails too. Close and sync
+//! report the error regardless of what writes have returned.
 
 use crate::error::Error;
 

@@ -1,4 +1,4 @@
-//! What this client has seen of the datanodes lately: who is busy, who has just failed, how long reads take.
+//! Tracks the load, recent failures and read latency of datanodes, and orders replicas accordingly.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};

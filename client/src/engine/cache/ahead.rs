@@ -1,4 +1,4 @@
-//! Directories in which one name after the other is looked up are listed ahead, a page at a time.
+//! Prefetches a directory listing, one page at a time, when a program looks up its names in turn.
 
 use std::collections::HashMap;
 

@@ -1,5 +1,4 @@
-//! What may be answered without asking: names and attributes that the namenode said are true until it
-//! says otherwise, or until it has not been heard for too long.
+//! The cached names and attributes. An entry is valid until the leader invalidates it or the lease expires.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;

@@ -1,8 +1,7 @@
-//! Names in directories that a program lists to look at each of them.
+//! TTLs for names in a directory that a program lists and then examines.
 //!
-//! Any change in such a directory may have to wait until the names are over. So they are lent only to programs that
-//! look: not while names are removed from this mount, as by one that lists a tree to remove it, and not for a while
-//! after somebody had to wait.
+//! A change in such a directory may have to wait for the TTLs to expire. The client therefore grants none while this
+//! mount is removing names, as in `rm -r`, or for a while after a change had to wait.
 
 use std::collections::HashMap;
 use std::time::Duration;

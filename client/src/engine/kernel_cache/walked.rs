@@ -1,8 +1,7 @@
-//! Directories through which programs walk all the time: each path below one of them begins with its name.
+//! TTLs for the names of directories that path lookups traverse frequently.
 //!
-//! Names come and go with files, but those that paths are made of stay. So the name of such a directory is lent, and
-//! who renames or removes it, which is rare, waits until it is over. Where that has happened, nothing of this kind is
-//! lent for a while: whoever removes a whole tree waits once and not for each directory.
+//! These names rarely change. A rename or removal waits for the TTL to expire, and the client then grants no such TTLs
+//! for a while, so removing a tree waits once and not for each directory.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What this client knows of one file's locks, and what it decides about them while it has the file's delegation.
+//! The client's lock table for one file. While the client holds the delegation, this table grants the locks.
 
 use dfs_meta::locks::{self, Held};
 use dfs_proto::SessionId;

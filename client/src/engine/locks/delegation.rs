@@ -1,5 +1,5 @@
-//! Delegations: a file whose locks are taken again and again has them given by this client, until another session wants one.
-//! `namenode/CONSISTENCY.md`, section 3, says why nobody can tell the difference.
+//! Lock delegations: the client grants the locks of a frequently locked file locally, until another session requests
+//! one. `namenode/CONSISTENCY.md`, section 3, shows why applications cannot observe this.
 
 use std::collections::HashMap;
 use std::sync::Arc;

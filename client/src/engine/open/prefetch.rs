@@ -1,6 +1,5 @@
-//! Files that are open before anybody asks for them: whoever opens one file of a directory after the other gets the
-//! next ones with the answer. The leader counts them as open here like any other; those that nobody wants in time are
-//! closed.
+//! Opens files ahead: when a program opens the files of a directory in turn, the reply also opens the next ones. The
+//! leader counts them as open, so the client closes those that are not used in time.
 
 use std::collections::HashMap;
 use std::sync::Arc;

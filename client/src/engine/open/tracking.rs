@@ -1,5 +1,5 @@
-//! Tells the leader which inodes are open here and which no longer are. It notes by itself what it lets us
-//! open; what we close is told late and in batches, and all that is open when a new leader asks.
+//! Keeps the leader informed of this client's open files. The leader records opens itself. The client reports closes
+//! later in batches, and all open files when a new leader asks.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};

@@ -1,5 +1,4 @@
-//! The cluster's time, as far as it is known here. It counts on from what it has learned, whatever is done to the clock of
-//! this machine.
+//! An estimate of the cluster's time, which is not affected by changes to this machine's clock.
 
 use std::time::Duration;
 

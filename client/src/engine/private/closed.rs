@@ -1,5 +1,5 @@
-//! Keeps names from overtaking bytes: a sequence commits the bytes of every file that was closed during it, in the same command.
-//! A client that dies therefore leaves a prefix of its history (`namenode/CONSISTENCY.md`, section 6.2).
+//! Keeps names from overtaking data: a batch also commits the data of every file that was closed during it. A client
+//! that crashes therefore leaves a prefix of its history (`namenode/CONSISTENCY.md`, section 6.2).
 
 use std::collections::HashSet;
 use std::sync::Arc;

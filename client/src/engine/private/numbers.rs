@@ -1,4 +1,4 @@
-//! Numbers for new inodes, which a session reserves before it makes them.
+//! Reserves inode numbers for files that the client creates in delegated directories.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What was done in private directories and the namenode has not answered yet, in order. Does no IO.
+//! The ordered queue of changes in delegated directories that the leader has not acknowledged. Does no I/O.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;

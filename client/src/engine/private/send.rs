@@ -1,4 +1,4 @@
-//! Tells the namenode what was done in private directories, and shares them when somebody else wants to see them.
+//! Sends the queued changes to the leader, and returns delegations when the leader recalls them.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

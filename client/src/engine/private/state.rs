@@ -1,4 +1,5 @@
-//! Which of two places decides about a request, and what the namenode has to know before it does. Does no IO.
+//! Decides whether the client or the leader handles a request, and which queued changes must be sent first. Does no
+//! I/O.
 
 mod closes;
 

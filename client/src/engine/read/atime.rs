@@ -1,4 +1,4 @@
-//! Atime: reads are noted and told to the namenode together, in the background.
+//! Collects access times and sends them to the leader in batches.
 
 use std::collections::HashMap;
 use std::sync::Arc;

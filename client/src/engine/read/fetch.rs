@@ -1,4 +1,4 @@
-//! Verified bytes of one chunk from whichever replica has them.
+//! Reads one extent, retrying with fresh replica locations until it succeeds or the deadline passes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Where a file's bytes are: extents and chunk locations, from the cache or the namenode.
+//! Finds a file's extents and chunk locations, in the cache or from the leader.
 
 use std::sync::Arc;
 

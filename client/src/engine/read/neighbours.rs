@@ -1,7 +1,7 @@
-//! Small files that were written one after the other lie side by side in a chunk, and are mostly read in that order as well.
-//! When several are wanted from one stretch of a chunk, all of it is fetched, and the next ones cost no round trip.
+//! Prefetches small files. Files written in sequence are adjacent in a chunk and are usually read in the same order.
+//! After several reads in one region of a chunk, the client fetches the whole region.
 //!
-//! Nothing here gets out of date: a byte of a chunk is written once, and which bytes a file has is found out as ever.
+//! The cached data cannot become stale: chunk bytes never change, and a file's extents are looked up as usual.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Where a file has data and where holes: from its extents, and from this client's uncommitted bytes.
+//! Finds data and holes, from a file's extents and this client's uncommitted writes.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! Group commit: what many files have on datanodes becomes part of them by one operation at a time. What
-//! is acknowledged meanwhile goes into the next one.
+//! Group commit: one request at a time adds the uploaded data of many files to them. Data that is acknowledged
+//! meanwhile goes into the next request.
 //!
-//! Bytes are synced before the commit that puts them into a file, so a power cut leaves the old bytes or the new ones.
+//! Data is synced before it is committed, so a power cut leaves either the old or the new bytes.
 //!
-//! An operation is repeated under its request number until the namenode has answered. So there is never
-//! a commit of unknown outcome that could be carried out behind a later one.
+//! A commit is retried under the same request number until the leader answers. A commit with an unknown outcome can
+//! therefore never take effect after a later one.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;

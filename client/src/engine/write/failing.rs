@@ -1,5 +1,5 @@
-//! How long to wait before another chunk is begun, when one after the other has failed before it took anything: nodes
-//! that have just started refuse each at once, and each costs a number and two commands.
+//! Backs off when several new chunks in a row fail before storing anything. Datanodes that have just started reject
+//! every chunk at once, and each attempt costs a chunk ID and two log entries.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What an open file does to write: take bytes, flush, sync, append, change its size.
+//! The write operations of an open file: write, flush, sync, append and truncate.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A commit that travels as the last step of a sequence, and so is applied together with the names of its files.
+//! A commit that is the last step of a batch of namespace changes, and is applied atomically with them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

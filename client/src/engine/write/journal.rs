@@ -1,6 +1,6 @@
-//! Journals: a file that is synced again and again, a little at a time, has what `fsync` waits for put into a chunk of its
-//! own, behind a note that says where it belongs. `fsync` then waits for datanodes alone; the bytes are committed with the
-//! next flush or by the clock. `namenode/CONSISTENCY.md`, section 4.1, says why nothing that was promised can be lost.
+//! Journals. If a file gets frequent small syncs, the client writes their data to a dedicated chunk, each after a
+//! record ("note") that gives its place in the file. `fsync` then waits only for datanodes, and the next flush or
+//! write-back commits the data. `namenode/CONSISTENCY.md`, section 4.1, shows why no acknowledged write is lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

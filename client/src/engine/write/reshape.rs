@@ -1,6 +1,6 @@
-//! Changes of a file's ranges that move no bytes where they can: fallocate, and copies that share.
+//! `fallocate` and range copies, which share extents instead of moving data where possible.
 //!
-//! They work on what is committed. So this client's own bytes are committed first, and no write comes in between.
+//! They act on committed data, so the client commits its own writes first and blocks new ones meanwhile.
 
 use std::sync::Arc;
 

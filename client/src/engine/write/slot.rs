@@ -1,4 +1,4 @@
-//! Where uploads of one kind go: a chunk that is replaced when it is full or has failed.
+//! Appends uploads to an open chunk, and replaces the chunk when it is full or has failed.
 
 use std::sync::Arc;
 

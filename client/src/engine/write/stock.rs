@@ -1,4 +1,4 @@
-//! Chunks allocated ahead of need, so that a stream does not pause at the end of each.
+//! Preallocates chunks, so that a streaming write does not pause between them.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Moves a file's bytes to datanodes, and hears what became of them.
+//! Uploads buffered data, and runs the periodic write-back.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

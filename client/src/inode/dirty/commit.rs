@@ -1,4 +1,4 @@
-//! Which of a file's acknowledged bytes go into a commit, and what happens to them when the namenode answers.
+//! Chooses the acknowledged data for a commit, and handles the leader's reply.
 
 use std::collections::BTreeMap;
 

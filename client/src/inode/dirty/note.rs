@@ -1,4 +1,4 @@
-//! Notes and what they promise: see `namenode/CONSISTENCY.md`, section 4.1.
+//! Journal records and the data that they make durable: see `namenode/CONSISTENCY.md`, section 4.1.
 
 use bytes::Bytes;
 use dfs_meta::extents::ExtentSet;

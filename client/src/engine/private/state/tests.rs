@@ -1,4 +1,4 @@
-//! What is sent, and what others decide about, without a cluster.
+//! Tests of routing and batching that need no cluster.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
