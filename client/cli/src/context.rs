@@ -63,7 +63,15 @@ impl Context {
 
     /// Runs `work` with a session, and ends the session in order whichever way `work` ended.
     pub async fn with_remote<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
-        self.with_remote_using(Options::default(), work).await
+        let session_folder = crate::transfer::killed_sessions(&self.config()?);
+        let ends_killed = session_folder.is_some();
+        let work = async |remote: &Remote| {
+            if ends_killed {
+                remote.dfs.ready().await?;
+            }
+            work(remote).await
+        };
+        self.with_remote_using(Options { session_folder, ..Options::default() }, work).await
     }
 
     pub async fn with_remote_using<T>(

@@ -21,6 +21,7 @@ mod pieces;
 mod plan;
 mod progress;
 mod queue;
+mod session;
 mod temporary;
 mod tree;
 mod walk;
@@ -30,7 +31,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_client::Options as ClientOptions;
 use tokio::sync::mpsc;
 
 use self::cluster::ClusterTree;
@@ -42,6 +42,7 @@ use self::local::LocalTree;
 pub use self::pieces::{READ_BYTES, read_ahead};
 pub use self::plan::{Destination, Sources};
 use self::progress::{Counts, Progress};
+pub use self::session::{killed_sessions, with_session};
 pub use self::temporary::random_name as temporary_name;
 use self::tree::Tree;
 use crate::context::Context;
@@ -53,29 +54,6 @@ const EVENTS_MAX: usize = 1024;
 
 /// How long an interrupted copy tries to remove its temporary files. Shorter than `Verb::interrupt_grace`.
 const CLEANUP: Duration = Duration::from_millis(2500);
-
-/// Runs `work` with a session that suits a copy. If `writes`, the directories that it creates are private to the
-/// session, which batches the changes in them.
-pub async fn with_session<T>(
-    context: &Context,
-    writes: bool,
-    work: impl AsyncFnOnce(&Remote) -> Result<T>,
-) -> Result<T> {
-    let options = ClientOptions {
-        remember: writes,
-        write_behind: writes,
-        dirty_max_bytes: 128 << 20,
-        readahead_max_bytes: 64 << 20,
-        session_folder: temporary::session_folder(),
-        ..ClientOptions::default()
-    };
-    let ready = async |remote: &Remote| {
-        // Ends the session of a killed copy, which frees its directories and temporary files.
-        remote.dfs.ready().await?;
-        work(remote).await
-    };
-    context.with_remote_using(options, ready).await
-}
 
 /// Copies the sources and everything below them. A failure is printed when it happens, and the copy continues.
 pub async fn copy(

@@ -216,14 +216,8 @@ impl Tree for ClusterTree {
     }
 
     fn hash(&self, node: &Node) -> Result<[u8; 32]> {
-        let file = self.ask(&node.path, self.remote.dfs.open(&self.remote.caller, inode(node), OpenMode::READ))?;
-        let (mut reader, mut hasher) = (ClusterReader::new(file, &node.path, &self.bridge), blake3::Hasher::new());
-        loop {
-            match reader.read(hasher.count()..reader.meta().size_bytes)? {
-                bytes if bytes.is_empty() => return Ok(hasher.finalize().into()),
-                bytes => hasher.update(&bytes),
-            };
-        }
+        let hash = self.bridge.transfer(self.remote.dfs.content_hash(&self.remote.caller, inode(node)))?;
+        hash.map_err(|error| failure(&node.path, error))
     }
 
     fn open<'a>(&'a self, nodes: &'a [Node]) -> Readers<'a> {

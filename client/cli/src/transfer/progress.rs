@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dfs_proto::ErrorKind;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 
@@ -154,6 +155,9 @@ impl<'a> Progress<'a> {
                 self.failures += 1;
                 self.tally.add(failure.exit);
                 self.existing += u64::from(is_exists(&failure));
+                // One hint serves for all existing files.
+                let repeats = is_exists(&failure) && self.existing > 1 && !out.json;
+                let failure = if repeats { Failure::of(ErrorKind::Exists, failure.message()) } else { failure };
                 if !is_exists(&failure) || self.lists(self.existing) {
                     self.bar.suspend(|| out.failure(&failure));
                 }

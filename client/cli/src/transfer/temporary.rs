@@ -5,10 +5,8 @@
 
 use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
-use std::fs;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use dfs_proto::limits::NAME_MAX;
 
@@ -57,18 +55,6 @@ pub fn shown(path: &Path) -> String {
         Some((stem, _)) => path.with_file_name(OsStr::from_bytes(stem)).display().to_string(),
         None => path.display().to_string(),
     }
-}
-
-/// Where this user's copies record their sessions, so that the next copy can end the session of a killed one. It does
-/// not depend on the environment, which differs between a login and a cron job.
-pub fn session_folder() -> Option<PathBuf> {
-    let uid = rustix::process::geteuid().as_raw();
-    let usable = |folder: &PathBuf| {
-        let _ = fs::DirBuilder::new().mode(0o700).create(folder);
-        fs::symlink_metadata(folder).is_ok_and(|meta| meta.is_dir() && meta.uid() == uid && meta.mode() & 0o077 == 0)
-    };
-    let of_root = (uid == 0).then(|| PathBuf::from("/run/dfs"));
-    of_root.into_iter().chain([PathBuf::from(format!("/dev/shm/dfs-{uid}"))]).find(usable)
 }
 
 #[cfg(test)]

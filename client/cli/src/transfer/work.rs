@@ -87,7 +87,7 @@ impl Item<'_> {
 
 pub fn exists(path: &Path) -> Failure {
     let failure = Failure::of(ErrorKind::Exists, "already exists").at(path.display());
-    failure.hint("-f replaces existing files, -u replaces older ones, and -n skips them")
+    failure.hint("-f replaces it, -u replaces it if it is older, and -n skips it")
 }
 
 pub fn is_exists(failure: &Failure) -> bool {
