@@ -4,6 +4,7 @@ mod bad_input;
 mod bed;
 mod command_line;
 mod containers;
+mod copying;
 mod crashes;
 mod diagnostics;
 mod disks;
