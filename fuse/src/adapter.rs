@@ -536,7 +536,12 @@ impl Filesystem for Adapter {
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let (who, inode, name) = (self.requester(request), self.inode(ino), name.to_owned());
         let call = call!("getxattr", request, inode);
-        let operation = |fs: Arc<Fs>| async move { Ok(Vec::from(fs.get_xattr(who, inode, &name).await?)) };
+        let operation = |fs: Arc<Fs>| async move {
+            match crate::origin::value(&name) {
+                Some(value) => Ok(value),
+                None => Ok(Vec::from(fs.get_xattr(who, inode, &name).await?)),
+            }
+        };
         self.start(call, operation, sized(reply, size));
     }
 

@@ -7,6 +7,7 @@
 mod adapter;
 mod fs;
 mod mount;
+pub mod origin;
 
 pub use fs::caller::{Identity, Squash};
 pub use mount::{MountOptions, fusermount, mountinfo, run};

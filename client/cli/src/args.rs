@@ -1,12 +1,13 @@
 //! The command line as typed. Each verb declares its own flags beside its code.
 
 use std::ffi::{OsStr, OsString};
-use std::path::Path;
+use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser};
 
 use crate::global::Global;
+use crate::operands::mounts;
 use crate::units;
 use crate::verbs::Verb;
 
@@ -43,7 +44,7 @@ pub fn command() -> Command {
 const SYSTEM_CLUSTER_FILE: &str = "/etc/dfs/cluster.toml";
 
 pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
-    let typed = with_long_names(typed);
+    let typed = with_no_dereference(with_long_names(typed));
     let mut command = command();
     let mut matches = command.try_get_matches_from_mut(&typed).or_else(|error| match with_units_joined(&typed) {
         joined if joined.len() < typed.len() => self::command().try_get_matches_from(joined),
@@ -51,9 +52,10 @@ pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
     })?;
     let is_default = matches.value_source("cluster") == Some(ValueSource::DefaultValue);
     let mut cli = Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))?;
-    let system = Path::new(SYSTEM_CLUSTER_FILE);
-    if is_default && !cli.verb.manages_directory() && !cli.global.cluster.exists() && system.exists() {
-        cli.global.cluster = system.into();
+    cli.global.cluster_is_default = is_default;
+    if is_default && !cli.verb.manages_directory() && !cli.global.cluster.exists() {
+        let system = || Some(PathBuf::from(SYSTEM_CLUSTER_FILE)).filter(|file| file.exists());
+        cli.global.cluster = mounts::cluster_file_here().or_else(system).unwrap_or(cli.global.cluster);
     }
     Ok(cli)
 }
@@ -83,6 +85,20 @@ fn with_units_joined(typed: &[OsString]) -> Vec<OsString> {
     joined
 }
 
+const FIND_OPTIONS: [&str; 8] = ["-name", "-iname", "-type", "-size", "-mtime", "-maxdepth", "-print", "-print0"];
+
+/// `getfattr` and `setfattr` take `-h` for `--no-dereference`. As the last word it still prints help.
+fn with_no_dereference(mut typed: Vec<OsString>) -> Vec<OsString> {
+    let options = typed.iter().position(|arg| arg == "--").unwrap_or(typed.len().saturating_sub(1));
+    let verb = typed[..options].iter().position(|arg| arg == "getfattr" || arg == "setfattr").unwrap_or(options);
+    for at in verb + 1..options {
+        if typed[at] == "-h" && typed[at - 1] != "-v" {
+            typed[at] = "--no-dereference".into();
+        }
+    }
+    typed
+}
+
 /// Gives every command `--help`, and `-h` unless the command uses that for human-readable sizes.
 fn with_help(command: Command) -> Command {
     let taken = command.get_arguments().any(|arg| arg.get_short() == Some('h'));
@@ -95,7 +111,7 @@ pub fn with_long_names(typed: Vec<OsString>) -> Vec<OsString> {
     if !typed.iter().take_while(|arg| *arg != "--").any(|arg| arg == "find") {
         return typed;
     }
-    let one_dash = |arg: &OsString| ["-name", "-type", "-size", "-maxdepth"].iter().any(|name| arg == name);
+    let one_dash = |arg: &OsString| FIND_OPTIONS.iter().any(|name| arg == name);
     let long = |arg: OsString| if one_dash(&arg) { [OsString::from("-"), arg].into_iter().collect() } else { arg };
     typed.into_iter().map(long).collect()
 }

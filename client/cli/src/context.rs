@@ -1,6 +1,6 @@
 //! What every verb is given: the common flags, the way out for its answer, the way to the cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use dfs_client::{ClusterConfig, Dfs, Options};
@@ -19,17 +19,30 @@ pub struct Context {
     /// Cancelled by Ctrl-C, SIGTERM, and the end of the terminal.
     pub interrupt: CancellationToken,
     config: OnceLock<ClusterConfig>,
+    /// Replaces the default cluster file when an operand is below a mount point.
+    mount_cluster: OnceLock<PathBuf>,
 }
 
 impl Context {
     pub fn new(global: Global) -> Context {
         let out = Output::new(&global);
-        Context { global, out, interrupt: CancellationToken::new(), config: OnceLock::new() }
+        Context {
+            global,
+            out,
+            interrupt: CancellationToken::new(),
+            config: OnceLock::new(),
+            mount_cluster: OnceLock::new(),
+        }
     }
 
     /// Reads the cluster file.
     pub fn config(&self) -> Result<ClusterConfig> {
-        self.config_at(&self.global.cluster)
+        self.config_at(self.mount_cluster.get().unwrap_or(&self.global.cluster))
+    }
+
+    /// Makes the command use the cluster of a mount.
+    pub fn select_cluster(&self, file: PathBuf) {
+        self.mount_cluster.get_or_init(|| file);
     }
 
     /// Reads the file of the cluster that the command works on.

@@ -11,10 +11,13 @@ use clap::{Args, ValueEnum};
 #[command(next_help_heading = "Global options")]
 pub struct Global {
     /// Cluster file written by `dfs up` or `dfs cluster`, or its directory; if the default does not exist,
-    /// /etc/dfs/cluster.toml is used
+    /// the cluster of the current mount or /etc/dfs/cluster.toml is used
     #[arg(value_parser = PathBufValueParser::new().map(cluster_file))]
     #[arg(long, global = true, env = "DFS_CLUSTER", value_name = "FILE", default_value = "./dfs-data/cluster.toml")]
     pub cluster: PathBuf,
+    /// Neither `--cluster` nor `DFS_CLUSTER` was given.
+    #[arg(skip)]
+    pub cluster_is_default: bool,
     /// Print one JSON object, or one per line for a stream of results
     #[arg(long, global = true)]
     pub json: bool,

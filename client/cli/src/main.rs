@@ -1,6 +1,7 @@
 //! `dfs`: the one binary. Roles, file verbs, administration and the local cluster, one file per verb.
 
 mod args;
+mod attributes;
 mod cluster_status;
 mod context;
 mod datanode_trash;
@@ -11,8 +12,10 @@ mod local;
 mod logging;
 mod machines;
 mod node_names;
+mod operands;
 mod output;
 mod path;
+mod pattern;
 mod remote;
 mod role;
 mod table;

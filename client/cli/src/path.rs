@@ -3,11 +3,13 @@
 use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use dfs_proto::{Name, limits};
 
 use crate::error::{Failure, Result};
+use crate::operands::mounts;
 
 /// `/`, or names each led by a `/`. `.` and empty names are dropped and `..` is resolved by the text
 /// alone, as Hadoop does it.
@@ -18,20 +20,50 @@ pub struct DfsPath {
     trailing_slash: bool,
     /// Typed with `.` or `..` as the last name.
     ends_in_dots: bool,
+    form: Form,
+}
+
+/// How a path was typed, which decides whether `operands::locate` may translate it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Form {
+    /// `/a`: in the cluster, or below a mount point.
+    Absolute,
+    /// `dfs:/a`: always in the cluster.
+    Cluster,
+    /// `a`: below a mount point. The names are those of the absolute local path.
+    Local,
 }
 
 impl DfsPath {
-    /// Reads `/a/b`, `dfs:///a/b` or `dfs://anything/a/b`.
+    /// Reads `/a/b`, `dfs:/a/b`, `dfs://anything/a/b`, or a relative path that leads into a mount.
     pub fn parse(text: &OsStr) -> Result<DfsPath> {
-        let shown = text.to_string_lossy();
-        let mut bytes = text.as_bytes();
+        let bytes = text.as_bytes();
         if let Some(rest) = bytes.strip_prefix(b"dfs://") {
-            bytes = rest.iter().position(|b| *b == b'/').map_or(&b"/"[..], |at| &rest[at..]);
+            let rest = rest.iter().position(|b| *b == b'/').map_or(&b"/"[..], |at| &rest[at..]);
+            return DfsPath::normalise(rest, Form::Cluster);
         }
-        if bytes.first() != Some(&b'/') {
-            return Err(Failure::usage(format!("`{shown}` is not a path in the cluster"))
-                .hint("paths in the cluster start with `/`: /a/b or dfs://CLUSTER/a/b"));
+        if bytes.starts_with(b"dfs:/") {
+            return DfsPath::normalise(&bytes[b"dfs:".len()..], Form::Cluster);
         }
+        if bytes.starts_with(b"/") {
+            return DfsPath::normalise(bytes, Form::Absolute);
+        }
+        DfsPath::in_mount(text).ok_or_else(|| {
+            let shown = text.to_string_lossy();
+            Failure::usage(format!("`{}` is not a path in the cluster", crate::text::escape(&shown)))
+                .hint("paths in the cluster start with `/`; a relative path must lead into a dfs mount")
+        })
+    }
+
+    /// Reads a local path; `None` unless it leads into a mount.
+    pub fn in_mount(text: &OsStr) -> Option<DfsPath> {
+        let base = if text.as_bytes().first()? == &b'/' { PathBuf::new() } else { std::env::current_dir().ok()? };
+        let path = DfsPath::normalise(base.join(text).as_os_str().as_bytes(), Form::Local).ok()?;
+        mounts::is_mounted(&path.to_local()).then_some(path)
+    }
+
+    fn normalise(bytes: &[u8], form: Form) -> Result<DfsPath> {
+        let shown = String::from_utf8_lossy(bytes);
         if bytes.len() > limits::PATH_MAX {
             let message = format!("path is longer than {} bytes", limits::PATH_MAX);
             return Err(Failure::of(dfs_proto::ErrorKind::NameTooLong, message));
@@ -51,11 +83,26 @@ impl DfsPath {
             names,
             trailing_slash: bytes.len() > 1 && bytes.ends_with(b"/"),
             ends_in_dots: last.is_some_and(|last| last == b"." || last == b".."),
+            form,
         })
     }
 
     fn of(names: Vec<Name>) -> DfsPath {
-        DfsPath { names, trailing_slash: false, ends_in_dots: false }
+        DfsPath { names, trailing_slash: false, ends_in_dots: false, form: Form::Absolute }
+    }
+
+    pub fn form(&self) -> Form {
+        self.form
+    }
+
+    /// The same names as a path of this machine.
+    pub fn to_local(&self) -> PathBuf {
+        OsStr::from_bytes(&self.to_bytes()).into()
+    }
+
+    /// This path with the trailing `/` or `.` that `typed` has.
+    pub fn ending_like(self, typed: &DfsPath) -> DfsPath {
+        DfsPath { trailing_slash: typed.trailing_slash, ends_in_dots: typed.ends_in_dots, ..self }
     }
 
     pub fn root() -> DfsPath {
@@ -74,7 +121,7 @@ impl DfsPath {
         self.trailing_slash
     }
 
-    /// Whether it was typed with `.` or `..` as the last name, so that what it means is not what it says.
+    /// Whether it was typed with `.` or `..` as the last name.
     pub fn ends_in_dots(&self) -> bool {
         self.ends_in_dots
     }
@@ -148,8 +195,11 @@ impl clap::builder::TypedValueParser for PathParser {
         value: &OsStr,
     ) -> std::result::Result<DfsPath, clap::Error> {
         DfsPath::parse(value).map_err(|failure| {
-            clap::Error::raw(clap::error::ErrorKind::ValueValidation, format!("{}\n", failure.message()))
-                .with_cmd(command)
+            clap::Error::raw(
+                clap::error::ErrorKind::ValueValidation,
+                format!("{}\n", failure.render(false).trim_start_matches("error: ").trim_end()),
+            )
+            .with_cmd(command)
         })
     }
 }
@@ -180,6 +230,7 @@ mod tests {
             ("/../..", "/"),
             ("dfs://nn:8020/a/b", "/a/b"),
             ("dfs:///a", "/a"),
+            ("dfs:/a", "/a"),
             ("dfs://prod", "/"),
         ] {
             assert_eq!(parse(typed.as_bytes()).unwrap().to_bytes(), normal.as_bytes(), "{typed}");

@@ -55,7 +55,11 @@ impl Remote {
     /// The directory that the path's last name is in, and that name. Refused for the root.
     pub async fn place(&self, path: &DfsPath) -> Result<(InodeId, Name)> {
         let Some((above, name)) = path.split() else {
-            return Err(Failure::of(ErrorKind::InvalidArgument, "not possible with the root directory").at(path));
+            return Err(Failure::of(
+                ErrorKind::InvalidArgument,
+                "this operation cannot be applied to the root directory",
+            )
+            .at(path));
         };
         let parent = self.resolve(&above, true).await.map_err(|failure| failure.at(path))?;
         if parent.kind != FileKind::Directory {

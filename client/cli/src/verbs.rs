@@ -1,5 +1,6 @@
 //! The verbs. Each file has its flags and its code; here they are only named and called.
 
+mod append;
 mod balance;
 mod cat;
 mod chmod;
@@ -16,6 +17,8 @@ mod du;
 mod find;
 mod fsck;
 mod get;
+mod getfacl;
+mod getfattr;
 mod hash;
 mod head;
 mod info;
@@ -32,6 +35,8 @@ mod risk;
 mod rm;
 mod rmdir;
 mod scrub;
+mod setfacl;
+mod setfattr;
 mod setrep;
 mod snapshot;
 mod stat;
@@ -42,6 +47,7 @@ mod test;
 mod top;
 mod touch;
 mod trash;
+mod tree;
 mod truncate;
 mod umount;
 pub mod up;
@@ -84,8 +90,10 @@ pub enum Verb {
 
     // Files.
     Ls(ls::Args),
+    Tree(tree::Args),
     Put(put::Args),
     Get(get::Args),
+    Append(append::Args),
     Cat(cat::Args),
     Head(head::Args),
     Tail(tail::Args),
@@ -104,6 +112,10 @@ pub enum Verb {
     Du(du::Args),
     Df(df::Args),
     Chmod(chmod::Args),
+    Getfacl(getfacl::Args),
+    Setfacl(setfacl::Args),
+    Getfattr(getfattr::Args),
+    Setfattr(setfattr::Args),
     Chown(chown::Args),
     Setrep(setrep::Args),
     Info(info::Args),
@@ -148,6 +160,8 @@ impl Verb {
     pub fn interrupt_grace(&self) -> Duration {
         match self {
             Verb::Put(_) | Verb::Get(_) | Verb::Cp(_) | Verb::Sync(_) => Duration::from_secs(3),
+            // It stores what it has read.
+            Verb::Append(_) => Duration::from_secs(10),
             // It forwards the signal, and holds the lock until its command has ended.
             Verb::Lock(_) => Duration::MAX,
             _ => Duration::ZERO,
@@ -181,8 +195,10 @@ impl Verb {
             Verb::Trash(args) => trash::run(context, args).await,
             Verb::Snapshot(args) => snapshot::run(context, args).await,
             Verb::Ls(args) => ls::run(context, args).await,
+            Verb::Tree(args) => tree::run(context, args).await,
             Verb::Put(args) => put::run(context, args).await,
             Verb::Get(args) => get::run(context, args).await,
+            Verb::Append(args) => append::run(context, args).await,
             Verb::Cat(args) => cat::run(context, args).await,
             Verb::Head(args) => head::run(context, args).await,
             Verb::Tail(args) => tail::run(context, args).await,
@@ -201,6 +217,10 @@ impl Verb {
             Verb::Du(args) => du::run(context, args).await,
             Verb::Df(args) => df::run(context, args).await,
             Verb::Chmod(args) => chmod::run(context, args).await,
+            Verb::Getfacl(args) => getfacl::run(context, args).await,
+            Verb::Setfacl(args) => setfacl::run(context, args).await,
+            Verb::Getfattr(args) => getfattr::run(context, args).await,
+            Verb::Setfattr(args) => setfattr::run(context, args).await,
             Verb::Chown(args) => chown::run(context, args).await,
             Verb::Setrep(args) => setrep::run(context, args).await,
             Verb::Hash(args) => hash::run(context, args).await,

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 pub struct Mounted {
     /// `major:minor` of what `stat` shows as the device.
     pub device: String,
+    /// The directory of the file system that is mounted; `/` except for a bind mount.
+    pub root: PathBuf,
     pub mountpoint: PathBuf,
     /// The flags of this mount point, such as `rw,nosuid`.
     pub options: String,
@@ -24,6 +26,11 @@ pub fn mounted_at(path: &Path) -> io::Result<Option<Mounted>> {
     Ok(topmost(&fs::read("/proc/self/mountinfo")?, path))
 }
 
+/// All mounts, oldest first.
+pub fn all() -> io::Result<Vec<Mounted>> {
+    Ok(fs::read("/proc/self/mountinfo")?.split(|&byte| byte == b'\n').filter_map(parse).collect())
+}
+
 /// Later mounts hide earlier ones.
 fn topmost(mountinfo: &[u8], path: &Path) -> Option<Mounted> {
     mountinfo.split(|&byte| byte == b'\n').filter_map(parse).rfind(|mounted| mounted.mountpoint == path)
@@ -33,7 +40,8 @@ fn topmost(mountinfo: &[u8], path: &Path) -> Option<Mounted> {
 fn parse(line: &[u8]) -> Option<Mounted> {
     let mut fields = line.split(|&byte| byte == b' ');
     let device = fields.nth(2)?;
-    let mountpoint = fields.nth(1)?;
+    let root = fields.next()?;
+    let mountpoint = fields.next()?;
     let options = fields.next()?;
     fields.find(|&field| field == b"-")?;
     let fs_type = fields.next()?;
@@ -41,6 +49,7 @@ fn parse(line: &[u8]) -> Option<Mounted> {
     let text = |field| String::from_utf8_lossy(&unescape(field)).into_owned();
     Some(Mounted {
         device: text(device),
+        root: OsString::from_vec(unescape(root)).into(),
         mountpoint: OsString::from_vec(unescape(mountpoint)).into(),
         options: text(options),
         fs_type: text(fs_type),

@@ -15,6 +15,7 @@ use super::tree::{Access, Meta, Node};
 use super::{cluster, local, path_of};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::users;
@@ -75,7 +76,15 @@ impl Sources {
             let node = Node { path: path_of(path.to_bytes()), meta: cluster::meta_of(&attr) };
             Ok(Source { node, name, named: false })
         };
-        Sources::of(context, stream::iter(paths).map(|path| source(path)).buffered(LOOKUPS).collect().await, true)
+        let (mut expanded, mut results) = (Vec::new(), Vec::new());
+        for path in paths {
+            match operands::expand(context, remote, path).await {
+                Ok(paths) => expanded.extend(paths),
+                Err(failure) => results.push(Err(failure)),
+            }
+        }
+        results.extend(stream::iter(&expanded).map(|path| source(path)).buffered(LOOKUPS).collect::<Vec<_>>().await);
+        Sources::of(context, results, true)
     }
 
     pub fn stdin() -> Sources {

@@ -5,6 +5,7 @@ use dfs_proto::{Attr, ErrorKind, FileKind, SetAttr};
 use self::mode::ModeChange;
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::users;
@@ -22,7 +23,8 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     let umask = users::umask();
     let change = |attr: &Attr| {
         // A symlink's own bits mean nothing.
@@ -43,7 +45,8 @@ pub async fn set_attrs(
     change: impl Fn(&Attr) -> Option<SetAttr>,
 ) -> Result {
     let mut tally = Tally::default();
-    for path in paths {
+    let paths = operands::expand_all(context, remote, paths, &mut tally).await?;
+    for path in &paths {
         if !recursive {
             let done = match remote.stat(path).await {
                 Ok(attr) => set_attr(remote, path, &attr, &change).await,
@@ -75,7 +78,7 @@ async fn set_attr(remote: &Remote, path: &DfsPath, attr: &Attr, change: impl Fn(
     let Some(set) = change(attr) else { return Ok(()) };
     match remote.dfs.setattr(&remote.caller, attr.inode, set, None).await {
         Ok(_) => Ok(()),
-        // Removed by somebody else during the walk.
+        // Removed by another client during the walk.
         Err(error) if error.kind == ErrorKind::Stale => Ok(()),
         Err(error) => Err(Failure::from(error).at(path)),
     }

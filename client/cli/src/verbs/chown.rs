@@ -2,6 +2,7 @@ use dfs_proto::{Attr, SetAttr};
 
 use crate::context::Context;
 use crate::error::Result;
+use crate::operands;
 use crate::path::DfsPath;
 use crate::users::parse_owner;
 
@@ -20,7 +21,8 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     let (uid, gid) = parse_owner(&args.owner)?;
     let change = |_: &Attr| Some(SetAttr { uid, gid, ..SetAttr::default() });
     context

@@ -1,5 +1,6 @@
 use crate::context::Context;
 use crate::error::Result;
+use crate::operands;
 use crate::path::DfsPath;
 use crate::transfer::{self, CopyFlags, Destination, Keep, Sources};
 
@@ -18,12 +19,14 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     let (sources, destination) = transfer::split_operands(&args.paths)?;
     let mut options = args.flags.options();
     options.recursive = args.recursive || options.keep == Keep::Everything;
     transfer::with_session(context, true, async |remote| {
         let sources = Sources::cluster(context, remote, sources, &options).await?;
+        let destination = &operands::destination(context, remote, destination).await?;
         transfer::copy(context, remote, "cp", sources, Destination::cluster(destination), options).await
     })
     .await

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use crate::context::Context;
 use crate::error::{Result, Tally};
+use crate::operands;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
@@ -31,11 +32,13 @@ struct Sum {
     files: u64,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
-            for path in &args.paths {
+            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            for path in &paths {
                 let done = sum_operand(context, &args, remote, path, &mut tally).await;
                 context.out.keep_going(&mut tally, done)?;
             }

@@ -5,16 +5,18 @@ use std::ffi::OsString;
 use dfs_proto::FileKind;
 use serde_json::Value;
 
-use self::criteria::{Glob, SizeTest};
+use self::criteria::{AgeTest, SizeTest};
 use crate::context::Context;
-use crate::error::{Result, Tally};
+use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
+use crate::pattern::{Pattern, Syntax};
 use crate::remote::{Remote, Visit};
 
-/// Find files by name, type and size
+/// Find files by name, type, size and age
 #[derive(clap::Args, Debug)]
 #[command(
-    before_help = "Examples:\n  dfs find /docs -name '*.pdf'\n  dfs find / -type f -size +1G\n  dfs --json find / -type d"
+    before_help = "Examples:\n  dfs find /docs -name '*.pdf'\n  dfs find / -type f -size +1G\n  dfs find /logs -mtime +30 -print0 | xargs -0r dfs rm\n  dfs --json find / -type d"
 )]
 pub struct Args {
     #[arg(default_value = "/")]
@@ -22,6 +24,18 @@ pub struct Args {
     /// Match the base name against a glob pattern, which may use `*`, `?`, `[a-z]` and `[!a]`
     #[arg(long, value_name = "PATTERN")]
     name: Option<OsString>,
+    /// As -name, in either case
+    #[arg(long, value_name = "PATTERN")]
+    iname: Option<OsString>,
+    /// Match the whole days since the last modification: +N more than N, -N less than N, N exactly
+    #[arg(long, value_name = "DAYS", allow_hyphen_values = true)]
+    mtime: Option<AgeTest>,
+    /// End each path with NUL instead of a newline, for `xargs -0`
+    #[arg(long)]
+    print0: bool,
+    /// Ignored; paths are always printed
+    #[arg(long, hide = true)]
+    print: bool,
     /// Match the type: f file, d directory, l symlink, p FIFO, s socket, c character device, b block device
     #[arg(long = "type", value_name = "LETTER", value_parser = parse_kind)]
     kind: Option<FileKind>,
@@ -33,13 +47,21 @@ pub struct Args {
     maxdepth: Option<usize>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
-    let glob = args.name.as_ref().map(|pattern| Glob::new(pattern.as_encoded_bytes()));
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
+    if args.print0 && context.out.json {
+        return Err(Failure::usage("-print0 cannot be combined with --json"));
+    }
+    let mut patterns = Vec::new();
+    for (pattern, syntax) in [(&args.name, Syntax::Name), (&args.iname, Syntax::CaselessName)] {
+        patterns.extend(pattern.as_ref().map(|pattern| Pattern::new(pattern.as_encoded_bytes(), syntax)).transpose()?);
+    }
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
-            for path in &args.paths {
-                let done = search(context, &args, glob.as_ref(), remote, path, &mut tally).await;
+            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            for path in &paths {
+                let done = search(context, &args, &patterns, remote, path, &mut tally).await;
                 context.out.keep_going(&mut tally, done)?;
             }
             tally.end()
@@ -50,11 +72,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn search(
     context: &Context,
     args: &Args,
-    glob: Option<&Glob>,
+    patterns: &[Pattern],
     remote: &Remote,
     path: &DfsPath,
     tally: &mut Tally,
 ) -> Result {
+    let now_s = jiff::Timestamp::now().as_second();
     let mut walk = remote.walk(path, false).await?;
     loop {
         let visit = match walk.next().await {
@@ -68,20 +91,24 @@ async fn search(
         if args.maxdepth.is_some_and(|deepest| visit.depth >= deepest) {
             walk.skip_below(&visit);
         }
-        if matches(args, glob, &visit) {
-            print(context, &visit)?;
+        if matches(args, patterns, &visit, now_s) {
+            print(context, args, &visit)?;
         }
     }
 }
 
-fn matches(args: &Args, glob: Option<&Glob>, visit: &Visit) -> bool {
+fn matches(args: &Args, patterns: &[Pattern], visit: &Visit, now_s: i64) -> bool {
     let name = visit.path.names().last().map_or(&b"/"[..], |name| name.as_bytes());
-    glob.is_none_or(|glob| glob.matches(name))
+    patterns.iter().all(|pattern| pattern.matches(name))
+        && args.mtime.is_none_or(|age| age.holds(now_s.saturating_sub(visit.attr.mtime.secs)))
         && args.kind.is_none_or(|kind| kind == visit.attr.kind)
         && args.size.is_none_or(|size| size.holds(visit.attr.size_bytes))
 }
 
-fn print(context: &Context, visit: &Visit) -> Result {
+fn print(context: &Context, args: &Args, visit: &Visit) -> Result {
+    if args.print0 {
+        return context.out.bytes(&[&context.out.name(&visit.path.to_bytes())[..], b"\0"].concat());
+    }
     if context.out.json {
         let object: Value = super::stat::object(&visit.path, &visit.attr);
         return context.out.object(object);
@@ -98,6 +125,6 @@ fn parse_kind(text: &str) -> std::result::Result<FileKind, String> {
         "s" => FileKind::Socket,
         "c" => FileKind::CharDevice,
         "b" => FileKind::BlockDevice,
-        _ => return Err(format!("`{text}` is no type: f, d, l, p, s, c or b")),
+        _ => return Err(format!("`{text}` is not a type: use f, d, l, p, s, c or b")),
     })
 }

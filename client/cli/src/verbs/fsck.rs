@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result, Tally};
+use crate::operands;
 use crate::output::{Tone, put_bytes};
 use crate::path::DfsPath;
 use crate::remote::Remote;
@@ -35,10 +36,12 @@ enum Verdict {
     Corrupt,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, [&mut args.path]).await?;
     let names = NodeNames::new(&context.config()?);
     context
         .with_remote(async |remote| {
+            args.path = operands::expand_one(context, remote, &args.path).await?;
             let attr = remote.stat(&args.path).await?;
             if args.files || args.locations {
                 print_files(context, &args, remote, &names).await?;

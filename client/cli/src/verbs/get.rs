@@ -3,6 +3,7 @@ use std::path::Path;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::transfer::{self, CopyFlags, Destination, Sources};
 
@@ -33,7 +34,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Some((local, sources)) if !sources.is_empty() => (sources, Path::new(local)),
         _ => (&args.paths[..], Path::new(".")),
     };
-    let paths: Vec<DfsPath> = sources.iter().map(|path| DfsPath::parse(path)).collect::<Result<_>>()?;
+    let mut paths: Vec<DfsPath> = sources.iter().map(|path| DfsPath::parse(path)).collect::<Result<_>>()?;
+    operands::locate(context, &mut paths).await?;
     if local == Path::new("-") {
         return get_to_stdout(context, &paths).await;
     }
@@ -48,7 +50,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn get_to_stdout(context: &Context, sources: &[DfsPath]) -> Result {
     context
         .with_remote(async |remote| {
-            for path in sources {
+            let mut paths = Vec::new();
+            for source in sources {
+                paths.extend(operands::expand(context, remote, source).await?);
+            }
+            for path in &paths {
                 let print = async {
                     let (file, size) = super::cat::open(remote, path).await?;
                     super::cat::print_range(context, &file, 0, size).await

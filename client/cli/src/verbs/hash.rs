@@ -3,6 +3,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 
@@ -24,12 +25,14 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
             let verify = args.verify;
-            let hashes = args.paths.iter().map(|path| async move { (path, hash(remote, path, verify).await) });
+            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            let hashes = paths.iter().map(|path| async move { (path, hash(remote, path, verify).await) });
             let mut hashes = stream::iter(hashes).buffered(CONCURRENCY);
             while let Some((path, hash)) = hashes.next().await {
                 let printed = hash.and_then(|hash| print(context, path, hash));

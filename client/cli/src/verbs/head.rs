@@ -1,5 +1,6 @@
 use crate::context::Context;
 use crate::error::{Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::transfer::{READ_BYTES, read_ahead};
@@ -22,11 +23,13 @@ pub struct Args {
 /// Lines are short: no need to fetch a megabyte for ten of them.
 const LINES_READ_BYTES: u64 = 64 << 10;
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
-            for path in &args.paths {
+            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            for path in &paths {
                 let done = print(context, &args, remote, path).await.map_err(|failure| failure.at(path));
                 context.out.keep_going(&mut tally, done)?;
             }

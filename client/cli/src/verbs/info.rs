@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::output::{Tone, put_bytes};
 use crate::path::DfsPath;
 use crate::remote::Remote;
@@ -26,12 +27,14 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     let names = NodeNames::new(&context.config()?);
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
-            for path in &args.paths {
+            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            for path in &paths {
                 let done = print_file(context, remote, &names, path).await;
                 context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(path)))?;
             }

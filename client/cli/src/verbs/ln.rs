@@ -7,6 +7,7 @@ use dfs_proto::{ErrorKind, FileKind};
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::operands;
 use crate::path::{DfsPath, parse_name};
 use crate::transfer::temporary_name;
 
@@ -24,10 +25,17 @@ pub struct Args {
     link: DfsPath,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    let mut target = (!args.symbolic).then(|| DfsPath::parse(&args.target)).transpose()?;
+    operands::locate(context, target.iter_mut().chain([&mut args.link])).await?;
     context
         .with_remote(async |remote| {
-            // As everywhere: a link made in a directory takes the target's last name.
+            if let Some(target) = &mut target {
+                *target = operands::expand_one(context, remote, target).await?;
+                args.target = OsString::from_vec(target.to_bytes());
+            }
+            args.link = operands::destination(context, remote, &args.link).await?;
+            // A link made in a directory takes the target's last name.
             let link = match remote.find(&args.link).await? {
                 Some(attr) if attr.kind == FileKind::Directory => {
                     let typed = args.target.as_encoded_bytes();
@@ -38,17 +46,18 @@ pub async fn run(context: &Context, args: Args) -> Result {
             };
             let (parent, name) = remote.place(&link).await?;
             let at_link = |error| Failure::from(error).at(&link);
-            let target = match args.symbolic {
-                true => None,
-                false => Some(remote.lstat(&DfsPath::parse(&args.target)?).await?),
+            let target = match &target {
+                None => None,
+                Some(target) => Some(remote.lstat(target).await?),
             };
             if target.as_ref().is_some_and(|target| target.kind == FileKind::Directory) {
-                return Err(Failure::of(ErrorKind::NotPermitted, "a directory has one name only").hint("dfs ln -s"));
+                return Err(Failure::of(ErrorKind::NotPermitted, "a directory cannot have hard links")
+                    .hint("use `-s` for a symbolic link"));
             }
             let there = if args.force { remote.lookup(parent, &name).await? } else { None };
             let there = there.filter(|there| there.kind != FileKind::Directory);
             if there.as_ref().zip(target.as_ref()).is_some_and(|(there, target)| there.inode == target.inode) {
-                return Err(Failure::failed("it is a name of that file already").at(&link));
+                return Err(Failure::failed("already a link to the same file").at(&link));
             }
             // What is there goes when the new one is complete.
             let new = match there {

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::users;
@@ -60,7 +61,9 @@ struct Held {
     _file: File,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    let located = operands::locate(context, [&mut args.path]);
+    context.interrupt.run_until_cancelled(located).await.ok_or_else(Failure::interrupted)??;
     let remote = context.connect().await?;
     let ended = lock_and_run(context, &remote, &args).await;
     // This releases the lock. If it fails, the lease does, and the command's exit code matters more.

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
@@ -13,6 +14,10 @@ use crate::users;
 
 /// List directories and files
 #[derive(clap::Args, Debug)]
+#[command(
+    after_help = "Output to a pipe or a file is unsorted, unless you pass -t, -S or -r, and its columns are not \
+                        aligned. This lets a large directory be printed as it is read."
+)]
 #[command(before_help = "Examples:\n  dfs ls -lh /docs\n  dfs ls -lRt /docs\n  dfs --json ls /docs")]
 pub struct Args {
     /// Use the long format: type, permissions, link count, replication factor, owner, group, size and time
@@ -54,30 +59,50 @@ struct Shown {
     target: Option<Vec<u8>>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
-            for path in &args.paths {
-                let done = list_operand(context, &args, remote, path).await;
+            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            let heading = paths.len().max(args.paths.len()) > 1 || args.recursive;
+            // Consecutive operands that are shown themselves are aligned and sorted together.
+            let mut files = Vec::new();
+            for path in &paths {
+                let done = list_operand(context, &args, remote, path, heading, &mut files).await;
                 context.out.keep_going(&mut tally, done)?;
             }
+            print_operands(context, &args, &mut files)?;
             tally.end()
         })
         .await
 }
 
-async fn list_operand(context: &Context, args: &Args, remote: &Remote, path: &DfsPath) -> Result {
+fn print_operands(context: &Context, args: &Args, files: &mut Vec<Shown>) -> Result {
+    if args.by_time || args.by_size || args.reverse {
+        sort(files, args);
+    }
+    print(context, args, &std::mem::take(files))
+}
+
+async fn list_operand(
+    context: &Context,
+    args: &Args,
+    remote: &Remote,
+    path: &DfsPath,
+    heading: bool,
+    files: &mut Vec<Shown>,
+) -> Result {
     let attr = remote.lstat(path).await?;
-    // As everywhere, `ls LINK` shows what is in the directory it leads to, and `ls -l LINK` the link.
+    // `ls LINK` lists the directory that the link leads to, and `ls -l LINK` shows the link.
     let attr =
         if attr.kind == FileKind::Symlink && !args.long { remote.find(path).await?.unwrap_or(attr) } else { attr };
     if attr.kind != FileKind::Directory || args.directory {
-        let shown =
-            Shown { name: path.to_bytes(), path: path.clone(), target: target(remote, &attr, args).await?, attr };
-        return print(context, args, &[shown]);
+        let target = target(remote, &attr, args).await?;
+        files.push(Shown { name: path.to_bytes(), path: path.clone(), target, attr });
+        return Ok(());
     }
-    let heading = args.paths.len() > 1 || args.recursive;
+    print_operands(context, args, files)?;
     // A stack rather than recursion: depth is the user's, and so is the order.
     let mut left = vec![(path.clone(), attr)];
     let mut tally = Tally::default();
@@ -194,12 +219,13 @@ fn print(context: &Context, args: &Args, shown: &[Shown]) -> Result {
     shown.iter().try_for_each(|one| out.line(out.name(&one.name)))
 }
 
-/// Names in columns, read downwards, as wide as the terminal (`COLUMNS`, else 80).
+/// Names in columns, read downwards, as wide as the terminal or as `COLUMNS` says.
 fn print_in_columns(context: &Context, shown: &[Shown]) -> Result {
     let names: Vec<String> =
         shown.iter().map(|one| String::from_utf8_lossy(&context.out.name(&one.name)).into_owned()).collect();
     let width = names.iter().map(|name| name.chars().count()).max().unwrap_or(0) + 2;
-    let terminal = std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok()).unwrap_or(80_usize);
+    let terminal =
+        std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok()).or(context.out.columns()).unwrap_or(80);
     let columns = (terminal / width).max(1);
     let rows = names.len().div_ceil(columns);
     for row in 0..rows {

@@ -4,6 +4,7 @@ use dfs_proto::{ErrorKind, FileKind};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::users;
@@ -19,12 +20,21 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    match args.parents {
+        true => operands::locate_optional(context, &mut args.paths).await?,
+        false => operands::locate(context, &mut args.paths).await?,
+    }
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
             for path in &args.paths {
-                let done = if args.parents { make_all(remote, path).await } else { make(remote, path, false).await };
+                let done = match args.parents {
+                    true => make_all(remote, path).await,
+                    false => {
+                        async { make(remote, &operands::destination(context, remote, path).await?, false).await }.await
+                    }
+                };
                 context.out.keep_going(&mut tally, done)?;
             }
             tally.end()
@@ -44,9 +54,8 @@ pub async fn make_all(remote: &Remote, path: &DfsPath) -> Result {
 
 async fn make(remote: &Remote, path: &DfsPath, may_exist: bool) -> Result {
     let (parent, name) = remote.place(path).await?;
-    let mode = 0o777 & !users::umask();
-    let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
-    match remote.dfs.make(&remote.caller, parent, &name, NewNode::Directory, mode, options).await {
+    let options = MakeOptions { exclusive: true, umask: users::umask(), ..MakeOptions::default() };
+    match remote.dfs.make(&remote.caller, parent, &name, NewNode::Directory, 0o777, options).await {
         Ok(_) => Ok(()),
         Err(error) if error.kind == ErrorKind::Exists && may_exist => match remote.stat(path).await?.kind {
             FileKind::Directory => Ok(()),

@@ -20,6 +20,7 @@ use crate::error::{Failure, Result};
 use crate::global::cluster_file;
 use crate::local::mounts;
 use crate::local::process::{log_tail, with_causes_from};
+use crate::operands::mounts::Origin;
 use crate::role;
 use crate::text::{escape, quote_path};
 
@@ -111,6 +112,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         ..Options::default()
     };
     let mount_options = wishes.for_mount(&args.dir, &cluster, &options);
+    let (cluster_file, subdir) = (cluster.clone(), mount_options.subdir.clone());
+    dfs_fuse::origin::publish(Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode());
     let endpoints = wishes.http.map(|addr| Endpoints::start(addr, &args.dir)).transpose()?;
     if let Some(threshold) = wishes.slow {
         dfs_metrics::set_slow_threshold(threshold);

@@ -5,14 +5,17 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 
 /// Rename or move files and directories
 #[derive(clap::Args, Debug)]
+#[command(after_help = "An existing file is replaced unless you pass -n; it does not go to the trash.")]
+#[command(override_usage = "dfs mv [OPTIONS] <SOURCE>... <DESTINATION>")]
 #[command(before_help = "Examples:\n  dfs mv /a.txt /b.txt\n  dfs mv /a /b /directory\n  dfs mv -n /a.txt /b.txt")]
 pub struct Args {
-    /// Do not overwrite existing files
+    /// Fail instead of replacing an existing file
     #[arg(short = 'n', long)]
     no_clobber: bool,
     /// One or more sources, followed by the destination
@@ -20,17 +23,21 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     let Some((destination, sources)) = args.paths.split_last() else {
-        return Err(Failure::usage("a source and a destination are needed"));
+        return Err(Failure::usage("name a source and a destination"));
     };
     context
         .with_remote(async |remote| {
+            let mut tally = Tally::default();
+            let operand_count = sources.len();
+            let sources = &operands::expand_all(context, remote, sources, &mut tally).await?;
+            let destination = &operands::destination(context, remote, destination).await?;
             let into = remote.find(destination).await?.is_some_and(|attr| attr.kind == FileKind::Directory);
-            if sources.len() > 1 && !into {
+            if sources.len().max(operand_count) > 1 && !into {
                 return Err(Failure::of(ErrorKind::NotADirectory, "not a directory").at(destination));
             }
-            let mut tally = Tally::default();
             let mut moved = HashSet::new();
             for source in sources {
                 let done = rename(&args, remote, source, destination, into, &mut moved).await;
@@ -54,7 +61,7 @@ async fn rename(
     let to = if into { destination.join(&from_name) } else { destination.clone() };
     let (to_parent, to_name) = remote.place(&to).await?;
     if moved.contains(&(to_parent, to_name.clone())) {
-        return Err(Failure::failed(format!("another one was just moved to {to}")));
+        return Err(Failure::failed(format!("not moved, because this command just moved another file to {to}")));
     }
     let mode = if args.no_clobber { RenameMode::NoReplace } else { RenameMode::Replace };
     remote.dfs.rename(&remote.caller, from_parent, &from_name, to_parent, &to_name, mode).await?;

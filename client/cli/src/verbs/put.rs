@@ -2,6 +2,7 @@ use std::ffi::OsString;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::transfer::{self, CopyFlags, Destination, Sources};
 
@@ -27,7 +28,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let (sources, destination) = transfer::split_operands(&args.paths)?;
-    let destination = Destination::cluster(&DfsPath::parse(destination)?);
+    let mut destination = DfsPath::parse(destination)?;
     let options = args.flags.options();
     let sources = match sources {
         [only] if only == "-" => Sources::stdin(),
@@ -36,7 +37,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         paths => Sources::local(context, paths, &options)?.require_any()?,
     };
+    operands::locate(context, [&mut destination]).await?;
     transfer::with_session(context, true, async |remote| {
+        let destination = Destination::cluster(&operands::destination(context, remote, &destination).await?);
         transfer::copy(context, remote, "put", sources, destination, options).await
     })
     .await

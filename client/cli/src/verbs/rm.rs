@@ -9,6 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::text::quote;
@@ -37,7 +38,17 @@ const REQUESTS: usize = 224;
 /// Directories that are emptied at once, each with one page of its listing in memory.
 const DIRECTORIES: usize = 24;
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    let typed = args.paths.clone();
+    match args.force {
+        true => operands::locate_optional(context, &mut args.paths).await?,
+        false => operands::locate(context, &mut args.paths).await?,
+    }
+    let is_outside = |(above, _): (DfsPath, &Name)| !operands::mounts::is_mounted(&above.to_local());
+    let mut translated = typed.iter().zip(&args.paths).filter(|(typed, path)| typed != path);
+    if let Some((typed, _)) = translated.find(|(typed, _)| typed.split().is_some_and(is_outside)) {
+        return Err(Failure::usage("refusing to remove a mount point").at(typed));
+    }
     if args.paths.iter().any(DfsPath::is_root) {
         return Err(Failure::usage("refusing to remove `/`").hint("name its entries instead; `dfs ls /` lists them"));
     }
@@ -54,6 +65,15 @@ async fn remove_all(context: &Context, args: &Args, remote: &Remote, paths: &[Df
     let (requests, directories) = (Arc::new(Semaphore::new(REQUESTS)), Arc::new(Semaphore::new(DIRECTORIES)));
     let removal = Arc::new(Removal { remote: remote.clone(), requests, directories, failures });
     let remove = async move {
+        let mut expanded = Vec::new();
+        for path in paths {
+            let found = match args.force {
+                true => operands::matches(context, remote, path).await,
+                false => operands::expand(context, remote, path).await,
+            };
+            removal.report(found.map(|paths| expanded.extend(paths))).await;
+        }
+        let paths: &[DfsPath] = &expanded;
         // Operands in one directory cannot contain each other.
         for siblings in paths.chunk_by(|a, b| a.split().map(|(dir, _)| dir) == b.split().map(|(dir, _)| dir)) {
             let remove = async |path: &DfsPath| {

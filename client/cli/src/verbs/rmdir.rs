@@ -1,5 +1,6 @@
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 
@@ -11,11 +12,13 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
-            for path in &args.paths {
+            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            for path in &paths {
                 let done = remove(remote, path).await;
                 context.out.keep_going(&mut tally, done)?;
             }

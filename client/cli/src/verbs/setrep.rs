@@ -6,6 +6,7 @@ use dfs_proto::{Attr, FileKind, InodeId, SetAttr};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 
@@ -28,7 +29,8 @@ pub struct Args {
 
 const POLL: Duration = Duration::from_millis(500);
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     context
         .with_remote(async |remote| {
             let change = |attr: &Attr| {
@@ -43,7 +45,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
     let mut tally = Tally::default();
-    for path in &args.paths {
+    let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+    for path in &paths {
         let mut walk = remote.walk(path, true).await?;
         while let Some(visit) = walk.next().await? {
             if visit.attr.kind != FileKind::File {
@@ -51,7 +54,7 @@ async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
             }
             let done = wait_for_file(remote, visit.attr.inode).await;
             context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(&visit.path)))?;
-            context.out.detail(format!("{}: {} copies", visit.path, args.copies));
+            context.out.detail(format!("{}: {}", visit.path, crate::text::plural(args.copies, "replica")));
         }
     }
     tally.end()

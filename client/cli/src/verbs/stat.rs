@@ -3,9 +3,11 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
+use crate::text::{escape, plural};
 use crate::units;
 use crate::users;
 use crate::verbs::ls::{kind_letter, kind_name};
@@ -21,11 +23,13 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, &mut args.paths).await?;
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
-            for path in &args.paths {
+            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            for path in &paths {
                 let attr = if args.dereference { remote.stat(path).await } else { remote.lstat(path).await };
                 let done = match attr {
                     Ok(attr) => show(context, remote, path, &attr).await,
@@ -56,11 +60,11 @@ fn print(context: &Context, path: &DfsPath, attr: &Attr, xattrs: &[String]) -> R
     }
     let permissions = format!("{}{}", kind_letter(attr.kind), units::permissions(attr.mode));
     let mut lines = vec![
-        format!("path         {path}"),
+        format!("path         {}", escape(&path.to_string())),
         format!("kind         {}", kind_name(attr.kind)),
-        format!("size         {} bytes ({})", units::count(attr.size_bytes), units::human(attr.size_bytes)),
-        format!("mapped       {} bytes", units::count(attr.mapped_bytes)),
-        format!("inode        {}, {} links", attr.inode, attr.nlink),
+        format!("size         {} ({})", plural(attr.size_bytes, "byte"), units::human(attr.size_bytes)),
+        format!("mapped       {}", plural(attr.mapped_bytes, "byte")),
+        format!("inode        {}, {}", attr.inode, plural(attr.nlink, "link")),
         format!("permissions  {permissions} ({:04o})", attr.mode),
         format!(
             "owner        {} ({}), {} ({})",

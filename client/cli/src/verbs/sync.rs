@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::transfer::{self, CommonFlags, Destination, Existing, Filter, Keep, Options, Sources};
 
@@ -60,11 +61,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let keep = common.keep.max(Keep::FileTimes);
     let options = Options { keep, sync: true, checksum, delete, dry_run, filter, ..common };
 
-    let paths = sources.iter().filter_map(|source| cluster_path(source).transpose()).collect::<Result<Vec<_>>>()?;
+    let mut paths = sources.iter().filter_map(|source| cluster_path(source).transpose()).collect::<Result<Vec<_>>>()?;
     if !paths.is_empty() && paths.len() < sources.len() {
         return Err(Failure::usage("the sources must be all local or all in the cluster"));
     }
-    let target = cluster_path(destination)?;
+    let mut target = cluster_path(destination)?;
+    if paths.is_empty() && target.is_none() {
+        target = DfsPath::in_mount(destination);
+        paths = sources.iter().map(|source| DfsPath::in_mount(source)).collect::<Option<_>>().unwrap_or_default();
+    }
+    operands::locate(context, paths.iter_mut().chain(&mut target)).await?;
     if paths.is_empty() && target.is_none() {
         return Err(Failure::usage("neither the source nor the destination is in the cluster")
             .hint("write a cluster path as dfs:/PATH, for example `dfs sync src/ dfs:/backup`"));
@@ -76,7 +82,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             None => Sources::cluster(context, remote, &paths, &options).await?,
         };
         let destination = match &target {
-            Some(path) => Destination::cluster(path),
+            Some(path) => Destination::cluster(&operands::destination(context, remote, path).await?),
             None => Destination::local(Path::new(destination)),
         };
         transfer::copy(context, remote, "sync", sources, destination, options).await
@@ -87,8 +93,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 /// `None` for a local path.
 fn cluster_path(operand: &OsStr) -> Result<Option<DfsPath>> {
     match operand.as_bytes().strip_prefix(b"dfs:") {
-        Some(rest) if rest.starts_with(b"//") => DfsPath::parse(operand).map(Some),
-        Some(rest) if rest.starts_with(b"/") => DfsPath::parse(OsStr::from_bytes(rest)).map(Some),
+        Some(rest) if rest.starts_with(b"/") => DfsPath::parse(operand).map(Some),
         Some(_) => Err(Failure::usage(format!("`{}` is not an absolute path", operand.display()))
             .hint("write dfs:/PATH for the cluster, or ./dfs:NAME for a local name")),
         None => Ok(None),

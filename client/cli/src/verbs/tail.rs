@@ -4,6 +4,7 @@ use dfs_client::File;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::units::parse_size;
@@ -32,9 +33,13 @@ const STEP_BYTES: u64 = 64 << 10;
 /// How often a followed file is asked for its size.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, [&mut args.path]).await?;
     context
-        .with_remote(async |remote| print(context, &args, remote).await.map_err(|failure| failure.at(&args.path)))
+        .with_remote(async |remote| {
+            args.path = operands::expand_one(context, remote, &args.path).await?;
+            print(context, &args, remote).await.map_err(|failure| failure.at(&args.path))
+        })
         .await
 }
 

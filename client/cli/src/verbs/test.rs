@@ -2,7 +2,9 @@ use dfs_proto::FileKind;
 
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
+use crate::operands;
 use crate::path::DfsPath;
+use crate::remote::Remote;
 
 /// Test a condition on a path; exit with code 0 if it is true and 1 if it is false
 #[derive(clap::Args, Debug)]
@@ -30,28 +32,37 @@ pub struct Args {
     /// True if the size is zero
     #[arg(short = 'z', group = "question")]
     zero: bool,
+    /// A path, or a pattern of which one match must meet the condition
     path: DfsPath,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
-    let yes = context
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate_optional(context, [&mut args.path]).await?;
+    context
         .with_remote(async |remote| {
-            let Some(attr) = remote.find(&args.path).await? else { return Ok(false) };
-            if !(args.writable || args.readable) {
-                return Ok(args.exists
-                    || args.directory && attr.kind == FileKind::Directory
-                    || args.file && attr.kind == FileKind::File
-                    || args.size && attr.size_bytes > 0
-                    || args.zero && attr.size_bytes == 0);
+            for path in operands::matches(context, remote, &args.path).await? {
+                if holds(&args, remote, &path).await? {
+                    return Ok(());
+                }
             }
-            let mask = if args.writable { 2 } else { 4 };
-            let access = remote.dfs.access(&remote.caller, attr.inode, mask).await.map_err(Failure::from);
-            match access {
-                Ok(_) => Ok(true),
-                Err(failure) if failure.exit == Exit::Permission => Ok(false),
-                Err(failure) => Err(failure),
-            }
+            Err(Failure::silent(Exit::Failed))
         })
-        .await?;
-    if yes { Ok(()) } else { Err(Failure::silent(Exit::Failed)) }
+        .await
+}
+
+async fn holds(args: &Args, remote: &Remote, path: &DfsPath) -> Result<bool> {
+    let Some(attr) = remote.find(path).await? else { return Ok(false) };
+    if !(args.writable || args.readable) {
+        return Ok(args.exists
+            || args.directory && attr.kind == FileKind::Directory
+            || args.file && attr.kind == FileKind::File
+            || args.size && attr.size_bytes > 0
+            || args.zero && attr.size_bytes == 0);
+    }
+    let mask = if args.writable { 2 } else { 4 };
+    match remote.dfs.access(&remote.caller, attr.inode, mask).await.map_err(Failure::from) {
+        Ok(_) => Ok(true),
+        Err(failure) if failure.exit == Exit::Permission => Ok(false),
+        Err(failure) => Err(failure),
+    }
 }

@@ -4,6 +4,7 @@ use dfs_proto::{SetAttr, SetTime};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
+use crate::operands;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::users;
@@ -19,11 +20,26 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    match args.no_create {
+        true => operands::locate_optional(context, &mut args.paths).await?,
+        false => operands::locate(context, &mut args.paths).await?,
+    }
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
+            let mut paths = Vec::new();
             for path in &args.paths {
+                let expanded = async {
+                    match operands::matches(context, remote, path).await? {
+                        found if found.is_empty() => paths.push(operands::destination(context, remote, path).await?),
+                        found => paths.extend(found),
+                    }
+                    Ok(())
+                };
+                context.out.keep_going(&mut tally, expanded.await)?;
+            }
+            for path in &paths {
                 let done = touch(&args, remote, path).await;
                 context.out.keep_going(&mut tally, done)?;
             }
@@ -42,7 +58,7 @@ async fn touch(args: &Args, remote: &Remote, path: &DfsPath) -> Result {
         return Ok(());
     }
     let (parent, name) = remote.place(path).await?;
-    let mode = 0o666 & !users::umask();
-    let made = remote.dfs.make(&remote.caller, parent, &name, NewNode::File, mode, MakeOptions::default()).await;
+    let options = MakeOptions { umask: users::umask(), ..MakeOptions::default() };
+    let made = remote.dfs.make(&remote.caller, parent, &name, NewNode::File, 0o666, options).await;
     made.map(|_| ()).map_err(|error| Failure::from(error).at(path))
 }

@@ -17,7 +17,7 @@ use crate::remote::Remote;
 use crate::text::plural;
 use crate::units::TypedDuration;
 use crate::verbs::{rm, status};
-use crate::{units, users};
+use crate::{operands, units, users};
 
 /// List and restore removed files, or configure how long the trash keeps them
 #[derive(clap::Args, Debug)]
@@ -77,10 +77,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 false => context.out.say(sentence(Some(wanted))),
             }
         }
-        Some(Task::List { directory }) => {
+        Some(Task::List { mut directory }) => {
+            operands::locate(context, [&mut directory]).await?;
             context.with_remote(async |remote| list(context, remote, &directory).await).await
         }
-        Some(Task::Restore(args)) => {
+        Some(Task::Restore(mut args)) => {
+            operands::locate(context, args.paths.iter_mut().chain(&mut args.to)).await?;
             context.with_remote(async |remote| restore::run(context, remote, &args).await).await
         }
         Some(Task::Empty) => context.with_remote(async |remote| empty(context, remote).await).await,

@@ -23,10 +23,10 @@ const TOGETHER_S: i64 = 3600;
 pub struct Args {
     /// Original paths of the removed files or directories
     #[arg(required = true)]
-    paths: Vec<DfsPath>,
+    pub paths: Vec<DfsPath>,
     /// Restore to this path instead; it must not exist
     #[arg(long, value_name = "PATH")]
-    to: Option<DfsPath>,
+    pub to: Option<DfsPath>,
     /// Restore an older version of the path: 0 is the one removed last, 1 the one before it, and so on
     #[arg(long, value_name = "N", default_value_t = 0)]
     before: usize,

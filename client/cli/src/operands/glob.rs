@@ -1,0 +1,184 @@
+//! Expands globs in cluster paths. A name that exists literally is never treated as a pattern.
+
+use std::collections::BTreeSet;
+
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, trash};
+
+use crate::context::Context;
+use crate::error::{Failure, Result, Tally};
+use crate::path::{DfsPath, parse_name};
+use crate::pattern::{Pattern, Syntax, has_wildcards, split_alternatives};
+use crate::remote::Remote;
+use crate::text::plural;
+
+/// Paths that one pattern may match, at any of its levels.
+const MATCHES_MAX: usize = 250_000;
+
+/// Paths that alternatives with a slash may produce.
+const ALTERNATIVES_MAX: usize = 1000;
+
+/// The paths that an operand stands for, sorted by name; empty if it is a pattern that matches nothing. An operand that
+/// is not a pattern is returned whether or not it exists.
+pub async fn matches(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
+    let is_pattern = |names: &[Name]| names.iter().any(|name| has_wildcards(name.as_bytes()));
+    let (mut base, mut rest) = (DfsPath::root(), path.names());
+    while is_pattern(rest) && existing(remote.lstat(&base.join(&rest[0])).await)?.is_some() {
+        (base, rest) = (base.join(&rest[0]), &rest[1..]);
+    }
+    if !is_pattern(rest) {
+        return Ok(vec![path.clone()]);
+    }
+    let rest = rest.iter().map(Name::as_bytes).collect::<Vec<_>>().join(&b'/');
+    let mut found = BTreeSet::new();
+    for alternative in alternatives(rest).map_err(|failure| failure.at(path))? {
+        found.extend(search(context, remote, &base, &alternative).await.map_err(|failure| failure.at(path))?);
+        check_limit(found.len()).map_err(|failure| failure.at(path))?;
+    }
+    let mut paths = Vec::new();
+    for one in found {
+        let needs_directory = path.wants_directory() || path.ends_in_dots();
+        if !needs_directory || directory(remote, &one).await?.is_some() {
+            paths.push(one.ending_like(path));
+        }
+    }
+    Ok(paths)
+}
+
+/// As `matches`, but a pattern that matches nothing is an error.
+pub async fn expand(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
+    let paths = matches(context, remote, path).await?;
+    if paths.is_empty() {
+        let message = "no such file or directory, and nothing matches it as a pattern";
+        return Err(Failure::of(ErrorKind::NotFound, message).at(path));
+    }
+    Ok(paths)
+}
+
+/// Expands all operands before the command changes anything. One that fails is reported and counted in `tally`.
+pub async fn expand_all(
+    context: &Context,
+    remote: &Remote,
+    paths: &[DfsPath],
+    tally: &mut Tally,
+) -> Result<Vec<DfsPath>> {
+    let mut all = Vec::new();
+    for path in paths {
+        let expanded = expand(context, remote, path).await;
+        context.out.keep_going(tally, expanded.map(|paths| all.extend(paths)))?;
+    }
+    Ok(all)
+}
+
+/// As `expand`, for a command that takes one path.
+pub async fn expand_one(context: &Context, remote: &Remote, path: &DfsPath) -> Result<DfsPath> {
+    only(path, expand(context, remote, path).await?)
+}
+
+/// A path that the command may create. Its last name is literal, and a pattern above it must match one directory.
+pub async fn destination(context: &Context, remote: &Remote, path: &DfsPath) -> Result<DfsPath> {
+    let Some((above, name)) = path.split() else { return Ok(path.clone()) };
+    let parents = matches(context, remote, &above).await?;
+    if parents.is_empty() {
+        return Ok(path.clone());
+    }
+    Ok(only(&above, parents)?.join(name).ending_like(path))
+}
+
+fn only(pattern: &DfsPath, mut paths: Vec<DfsPath>) -> Result<DfsPath> {
+    if paths.len() != 1 {
+        let message = format!("the pattern matches {}, but the command takes one", plural(paths.len(), "path"));
+        return Err(Failure::usage(message).at(pattern));
+    }
+    Ok(paths.remove(0))
+}
+
+fn alternatives(pattern: Vec<u8>) -> Result<Vec<Vec<u8>>> {
+    let (mut left, mut done) = (vec![pattern], Vec::new());
+    while let Some(pattern) = left.pop() {
+        match split_alternatives(&pattern) {
+            Some(split) => left.extend(split),
+            None => done.push(pattern),
+        }
+        if left.len() + done.len() > ALTERNATIVES_MAX {
+            return Err(Failure::usage(format!("the pattern has more than {ALTERNATIVES_MAX} alternatives")));
+        }
+    }
+    Ok(done)
+}
+
+/// Matches `pattern` below `base`, one level at a time.
+async fn search(context: &Context, remote: &Remote, base: &DfsPath, pattern: &[u8]) -> Result<Vec<DfsPath>> {
+    let mut level = vec![base.clone()];
+    for part in pattern.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")) {
+        let name = parse_name(part)?;
+        let pattern = has_wildcards(part).then(|| Pattern::new(part, Syntax::Hadoop)).transpose()?;
+        let mut below = Vec::new();
+        for parent in &level {
+            match children(remote, parent, &name, pattern.as_ref(), &mut below).await {
+                Err(failure) if failure.wire_kind() == Some(ErrorKind::AccessDenied) && parent != base => {
+                    context.out.warning(format!("{parent}: permission denied; the pattern skips this directory"));
+                }
+                done => done?,
+            }
+        }
+        level = below;
+    }
+    Ok(level)
+}
+
+async fn children(
+    remote: &Remote,
+    parent: &DfsPath,
+    name: &Name,
+    pattern: Option<&Pattern>,
+    found: &mut Vec<DfsPath>,
+) -> Result {
+    let Some(attr) = directory(remote, parent).await? else { return Ok(()) };
+    if remote.lookup(attr.inode, name).await?.is_some() {
+        found.push(parent.join(name));
+    } else if let Some(pattern) = pattern {
+        // Otherwise `dfs rm -r '/*'` would also destroy the means to undo it.
+        let spares_trash = attr.inode == InodeId::ROOT && !name.as_bytes().starts_with(b".");
+        let is_match = |name: &[u8]| pattern.matches(name) && !(spares_trash && name == trash::DIRECTORY.as_bytes());
+        let mut listing = remote.list(attr.inode, false);
+        while let Some(page) = listing.next().await? {
+            let matching = page.iter().filter(|entry| is_match(entry.name.as_bytes()));
+            found.extend(matching.map(|entry| parent.join(&entry.name)));
+            check_limit(found.len())?;
+        }
+    }
+    Ok(())
+}
+
+async fn directory(remote: &Remote, path: &DfsPath) -> Result<Option<Attr>> {
+    Ok(existing(remote.stat(path).await)?.filter(|attr| attr.kind == FileKind::Directory))
+}
+
+fn existing(attr: Result<Attr>) -> Result<Option<Attr>> {
+    use ErrorKind::{NotADirectory, NotFound, Stale, TooManySymlinks};
+    match attr {
+        Err(failure) if matches!(failure.wire_kind(), Some(NotFound | NotADirectory | Stale | TooManySymlinks)) => {
+            Ok(None)
+        }
+        attr => attr.map(Some),
+    }
+}
+
+fn check_limit(count: usize) -> Result {
+    if count > MATCHES_MAX {
+        return Err(Failure::failed(format!("the pattern matches more than {}", plural(MATCHES_MAX, "path")))
+            .hint("use a narrower pattern, or pipe `dfs find -print0` into `xargs -0`"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_number_of_alternatives_is_limited() {
+        assert_eq!(alternatives(b"{a/b,c}".repeat(9)).unwrap().len(), 512);
+        assert!(alternatives(b"{a/b,c}".repeat(500)).unwrap_err().message().contains("more than 1000"));
+    }
+}

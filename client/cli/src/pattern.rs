@@ -1,0 +1,257 @@
+//! Glob patterns for one file name.
+//!
+//! globset takes only UTF-8 patterns and compares bytes, but names may be any bytes and `?` must match a whole
+//! character. So the characters are divided into the intervals that a pattern can tell apart, and globset sees both
+//! the pattern and the name as sequences of interval numbers.
+
+use std::ops::RangeInclusive;
+
+use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
+
+use crate::error::{Failure, Result};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Syntax {
+    /// Cluster paths: characters, `{a,b}`, and backslash escapes inside `[...]` too.
+    Hadoop,
+    /// `find -name`: bytes, and no alternatives.
+    Name,
+    /// `find -iname`: characters in either case, and no alternatives.
+    CaselessName,
+}
+
+#[derive(Clone, Debug)]
+pub struct Pattern {
+    syntax: Syntax,
+    /// The first unit of each interval, in ascending order from 0.
+    starts: Vec<u32>,
+    glob: GlobSet,
+}
+
+enum Part {
+    /// Text in globset's own syntax.
+    Operator(&'static str),
+    Set {
+        negated: bool,
+        ranges: Vec<RangeInclusive<u32>>,
+    },
+}
+
+/// Bytes that are not part of a UTF-8 character are numbered from here, above all characters.
+const STRAY_BYTES: u32 = char::MAX as u32 + 1;
+
+/// Whether a name in a cluster path may be a pattern.
+pub fn has_wildcards(name: &[u8]) -> bool {
+    name.iter().any(|byte| b"*?[{\\".contains(byte))
+}
+
+impl Pattern {
+    /// An unclosed `[` or `{` and a final backslash stand for themselves.
+    pub fn new(pattern: &[u8], syntax: Syntax) -> Result<Pattern> {
+        let units = units(pattern, syntax);
+        let parts = parse(&units, syntax, syntax == Syntax::Hadoop);
+        let mut starts = vec![0];
+        for part in &parts {
+            if let Part::Set { ranges, .. } = part {
+                starts.extend(ranges.iter().flat_map(|range| [*range.start(), range.end() + 1]));
+            }
+        }
+        starts.sort_unstable();
+        starts.dedup();
+        let text: String = parts.iter().map(|part| part.encode(&starts)).collect();
+        let glob = GlobBuilder::new(&text).empty_alternates(true).build();
+        let glob = glob.and_then(|glob| GlobSetBuilder::new().add(glob).build());
+        Ok(Pattern { syntax, starts, glob: glob.map_err(|_| Failure::usage("the pattern is too complex"))? })
+    }
+
+    pub fn matches(&self, name: &[u8]) -> bool {
+        let interval = |unit: u32| self.starts.partition_point(|start| *start <= unit) - 1;
+        self.glob.is_match(units(name, self.syntax).into_iter().map(interval).map(symbol).collect::<String>())
+    }
+}
+
+/// The leading `;` keeps `*` from ending in the middle of a symbol.
+fn symbol(interval: usize) -> String {
+    format!(";{interval:06x}")
+}
+
+impl Part {
+    fn encode(&self, starts: &[u32]) -> String {
+        match self {
+            Part::Operator(text) => (*text).to_owned(),
+            Part::Set { negated, ranges } => {
+                let is_member = |at: &usize| ranges.iter().any(|range| range.contains(&starts[*at])) != *negated;
+                let members: Vec<_> = (0..starts.len()).filter(is_member).map(symbol).collect();
+                if members.is_empty() { "none".to_owned() } else { format!("{{{}}}", members.join(",")) }
+            }
+        }
+    }
+}
+
+/// What `?` matches one of.
+fn units(text: &[u8], syntax: Syntax) -> Vec<u32> {
+    if syntax == Syntax::Name {
+        return text.iter().map(|byte| u32::from(*byte)).collect();
+    }
+    let fold = |c: char| if syntax == Syntax::CaselessName { c.to_lowercase().next().unwrap_or(c) } else { c };
+    let mut units = Vec::with_capacity(text.len());
+    for chunk in text.utf8_chunks() {
+        units.extend(chunk.valid().chars().map(fold).map(u32::from));
+        units.extend(chunk.invalid().iter().map(|byte| STRAY_BYTES + u32::from(*byte)));
+    }
+    units
+}
+
+fn parse(units: &[u32], syntax: Syntax, alternatives: bool) -> Vec<Part> {
+    let literal = |unit: u32| Part::Set { negated: false, ranges: vec![unit..=unit] };
+    let (mut parts, mut rest, mut depth) = (Vec::new(), units, 0_usize);
+    while let Some((&unit, tail)) = rest.split_first() {
+        rest = tail;
+        let part = match char::from_u32(unit) {
+            Some('*') if matches!(parts.last(), Some(Part::Operator("*"))) => continue,
+            Some('*') => Part::Operator("*"),
+            Some('?') => Part::Operator(";??????"),
+            Some('\\') if !tail.is_empty() => {
+                rest = &tail[1..];
+                literal(tail[0])
+            }
+            Some('[') => match class(tail, syntax == Syntax::Hadoop) {
+                Some((set, after)) => {
+                    rest = after;
+                    set
+                }
+                None => literal(unit),
+            },
+            Some('{') if alternatives => {
+                depth += 1;
+                Part::Operator("{")
+            }
+            Some(',') if depth > 0 => Part::Operator(","),
+            Some('}') if depth > 0 => {
+                depth -= 1;
+                Part::Operator("}")
+            }
+            _ => literal(unit),
+        };
+        parts.push(part);
+    }
+    if depth > 0 { parse(units, syntax, false) } else { parts }
+}
+
+/// Reads a class after its `[`; `None` if it is not closed. A `]` at its start is a member.
+fn class(text: &[u32], escapes: bool) -> Option<(Part, &[u32])> {
+    let is = |at: usize, c: char| text.get(at) == Some(&u32::from(c));
+    let member = |at: &mut usize| {
+        *at += 1 + usize::from(escapes && is(*at, '\\'));
+        text.get(*at - 1).copied()
+    };
+    let negated = is(0, '!') || is(0, '^');
+    let (mut at, mut ranges) = (usize::from(negated), Vec::new());
+    while ranges.is_empty() || !is(at, ']') {
+        let low = member(&mut at)?;
+        let is_range = is(at, '-') && !is(at + 1, ']');
+        at += usize::from(is_range);
+        ranges.push(low..=if is_range { member(&mut at)? } else { low });
+    }
+    Some((Part::Set { negated, ranges }, &text[at + 1..]))
+}
+
+/// Splits a path at its first `{...}` that contains a slash, which no pattern for one name can match. Returns one path
+/// for each alternative, or `None` if there is no such group.
+pub fn split_alternatives(path: &[u8]) -> Option<Vec<Vec<u8>>> {
+    // The positions of the outermost open brace and of its commas.
+    let (mut marks, mut depth, mut escaped) = (Vec::new(), 0_usize, false);
+    for (at, byte) in path.iter().enumerate() {
+        match byte {
+            _ if escaped => escaped = false,
+            b'\\' => escaped = true,
+            b'{' => {
+                if depth == 0 {
+                    marks = vec![at];
+                }
+                depth += 1;
+            }
+            b',' if depth == 1 => marks.push(at),
+            b'}' if depth == 1 && path[marks[0]..at].contains(&b'/') => {
+                marks.push(at);
+                let (before, after) = (&path[..marks[0]], &path[at + 1..]);
+                return Some(marks.windows(2).map(|w| [before, &path[w[0] + 1..w[1]], after].concat()).collect());
+            }
+            b'}' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(syntax: Syntax, cases: &[(&str, &str, bool)]) {
+        for (pattern, name, expected) in cases {
+            let matched = Pattern::new(pattern.as_bytes(), syntax).unwrap().matches(name.as_bytes());
+            assert_eq!(matched, *expected, "{syntax:?} {pattern} {name}");
+        }
+    }
+
+    #[test]
+    fn every_syntax_has_the_wildcards_of_the_shell() {
+        let cases = [
+            ("*.rs", "main.rs", true),
+            ("*.rs", "main.rss", false),
+            ("*", ".hidden\n", true),
+            ("a*b*c", "a-b-b-c", true),
+            ("a*b*c", "a-c-b", false),
+            ("?", "x", true),
+            ("?", "xy", false),
+            ("[a-c]x", "bx", true),
+            ("[!a-c]x", "bx", false),
+            ("[^a-c]x", "dx", true),
+            ("[c-a]", "b", false),
+            ("[]]", "]", true),
+            ("[a-]", "-", true),
+            ("[x", "[x", true),
+            ("[x-", "[x-", true),
+            ("\\*", "*", true),
+            ("\\*", "a", false),
+            ("a\\", "a\\", true),
+            ("**a**", "bab", true),
+            ("{a,b", "{a,b", true),
+            ("a},", "a},", true),
+            ("", "a", false),
+        ];
+        for syntax in [Syntax::Hadoop, Syntax::Name, Syntax::CaselessName] {
+            check(syntax, &cases);
+        }
+    }
+
+    #[test]
+    fn the_syntaxes_differ_in_alternatives_characters_and_case() {
+        check(Syntax::Hadoop, &[("{a,b{c,*d}}e", "bxde", true), ("a{,b}", "a", true), ("{a,b}", "ab", false)]);
+        check(Syntax::Hadoop, &[("?", "é", true), ("[^é]", "è", true), ("[α-ω]", "λ", true), ("[\\]]", "]", true)]);
+        check(Syntax::Name, &[("{a,b}", "{a,b}", true), ("??", "é", true), ("[\\]", "\\", true), ("a", "A", false)]);
+        check(Syntax::CaselessName, &[("É*.[a-z]D", "été.Md", true)]);
+    }
+
+    #[test]
+    fn patterns_and_names_need_not_be_utf8() {
+        for syntax in [Syntax::Hadoop, Syntax::Name, Syntax::CaselessName] {
+            let pattern = Pattern::new(b"\xff?*", syntax).unwrap();
+            assert_eq!([b"\xff\xfe.", b"\xfe\xff."].map(|name| pattern.matches(name)), [true, false]);
+        }
+    }
+
+    #[test]
+    fn a_pattern_of_many_stars_ends_soon() {
+        let pattern = [&b"*a".repeat(200)[..], b"b"].concat();
+        assert!(!Pattern::new(&pattern, Syntax::Name).unwrap().matches(&[b'a'; 255]));
+    }
+
+    #[test]
+    fn only_alternatives_with_a_slash_are_split() {
+        let split = split_alternatives(b"{x,y}/{a/b,c{d,e}}/f").unwrap();
+        assert_eq!(split, [&b"{x,y}/a/b/f"[..], b"{x,y}/c{d,e}/f"]);
+        assert_eq!(split_alternatives(b"{a,b}/\\{c/d}"), None);
+    }
+}
