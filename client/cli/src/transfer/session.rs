@@ -20,7 +20,8 @@ pub async fn with_session<T>(
     let options = Options {
         remember: writes,
         write_behind: writes,
-        dirty_max_bytes: 128 << 20,
+        // Less would force early commits of large files.
+        dirty_max_bytes: 160 << 20,
         readahead_max_bytes: 64 << 20,
         session_folder: session_folder(),
         ..Options::default()

@@ -21,6 +21,7 @@ use crate::error::{Exit, Failure, Result};
 /// The identity of a copy that a dry run did not make.
 const NOT_MADE: FileId = (u64::MAX, u64::MAX);
 
+#[allow(clippy::large_enum_variant, reason = "most jobs are entries")]
 pub enum Job<'a> {
     /// Create the directory, which may be empty.
     Directory(Arc<Dir<'a>>),
