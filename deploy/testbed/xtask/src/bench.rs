@@ -2,6 +2,7 @@
 //! with another file system, `bench heal` after a death, `bench leader` while the leading namenode dies, `bench group`
 //! asks the namenodes alone.
 
+mod copy;
 mod group;
 mod heal;
 mod leader;
@@ -39,6 +40,8 @@ enum With {
     Leader(leader::Options),
     /// Measure the namenodes: create and stat throughput, memory per file and restart time
     Group(group::Options),
+    /// Compare put, get, rm and sync with cp, rm and rsync on a mount, and measure their peak memory
+    Copy(copy::Options),
 }
 
 /// With what and where a benchmark runs.
@@ -86,6 +89,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(With::Heal(options)) => heal::run(options),
         Some(With::Leader(options)) => leader::run(options),
         Some(With::Group(options)) => group::run(options),
+        Some(With::Copy(options)) => copy::run(options),
         None => run_own(&options.own),
     }
 }

@@ -30,13 +30,14 @@ const NEEDED: [Package; 5] = [
 ];
 
 /// What `programs` runs on the mount. libacl1-dev is what pjdfstest is linked with.
-const FOR_PROGRAMS: [Package; 10] = [
+const FOR_PROGRAMS: [Package; 11] = [
     ("acl", &["/usr/bin/setfacl", "/bin/setfacl"]),
     ("attr", &["/usr/bin/setfattr", "/bin/setfattr"]),
     ("git", &["/usr/bin/git", "/usr/local/bin/git"]),
     ("python3", &[PYTHON]),
     ("sqlite3", &["/usr/bin/sqlite3"]),
     ("rsync", &["/usr/bin/rsync"]),
+    ("time", &["/usr/bin/time"]),
     ("fio", &["/usr/bin/fio"]),
     ("stress-ng", &["/usr/bin/stress-ng"]),
     ("dbench", &["/usr/bin/dbench"]),
