@@ -83,7 +83,7 @@ impl Sources {
                 Err(failure) => results.push(Err(failure)),
             }
         }
-        results.extend(stream::iter(&expanded).map(|path| source(path)).buffered(LOOKUPS).collect::<Vec<_>>().await);
+        results.extend(stream::iter(&expanded).map(source).buffered(LOOKUPS).collect::<Vec<_>>().await);
         Sources::of(context, results, true)
     }
 

@@ -80,7 +80,7 @@ async fn remove_all(context: &Context, args: &Args, remote: &Remote, paths: &[Df
                 let removed = remove_operand(context, args, &removal, path).await;
                 removal.report(removed).await;
             };
-            stream::iter(siblings).for_each_concurrent(PARALLEL, |path| remove(path)).await;
+            stream::iter(siblings).for_each_concurrent(PARALLEL, remove).await;
         }
     };
     let print = async {
