@@ -6,6 +6,7 @@
 
 mod activity;
 mod config;
+mod console;
 mod fail_stop;
 mod group;
 mod leader;
@@ -19,5 +20,6 @@ mod store;
 mod workers;
 
 pub use config::{Config, Peer, Timers};
+pub use console::uses_https;
 pub use recover::{Left, look, recover};
 pub use run::{run, run_monitored};

@@ -1,8 +1,8 @@
 //! The parts of one namenode, shared by its server and its workers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use dfs_meta::{Body, Fault, Outcome, Reply, View, rows};
@@ -68,6 +68,8 @@ pub struct Namenode {
     pub journals_wanted: Notify,
     /// Room is scarce, and things leave the trash before their time.
     pub trash_is_short: AtomicBool,
+    /// Weak, because the console refers to the namenode.
+    pub console: OnceLock<Weak<dfs_console::Console>>,
     last_tick: Mutex<Instant>,
 }
 
@@ -112,6 +114,7 @@ impl Namenode {
             sweep_wanted: Notify::new(),
             journals_wanted: Notify::new(),
             trash_is_short: AtomicBool::new(false),
+            console: OnceLock::new(),
             last_tick: Mutex::new(Instant::now()),
         }
     }

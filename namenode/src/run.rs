@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use dfs_console::HealthRules;
 use dfs_meta::Event;
-use dfs_metrics::{Listener, Router, Settings};
+use dfs_metrics::{Listener, Settings};
 use dfs_proto::{NodeId, Plane, Role};
 use dfs_rpc::{Endpoint, Home, Tls};
 use futures::future::BoxFuture;
@@ -17,14 +18,13 @@ use tracing::{info, warn};
 use crate::config::Config;
 use crate::fail_stop::FailStop;
 use crate::leader::Watches;
-use crate::monitoring::Monitor;
 use crate::namenode::Namenode;
 use crate::raft::{Consensus, Links, Options, RaftServer};
 use crate::server::Server;
 use crate::store::StoreError;
 use crate::store::reserve::Reserve;
 use crate::store::state::StateStore;
-use crate::workers;
+use crate::{console, workers};
 
 /// What is being answered when the node is told to stop gets so long to finish.
 const DRAIN: Duration = Duration::from_secs(3);
@@ -37,20 +37,27 @@ const EVENTS: usize = 16_384;
 /// When it cannot start (configuration, certificate, data folder, port, damaged store), or when its
 /// store fails while it runs: it must then not go on.
 pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_monitored(config, Settings::off(), shutdown)
+    run_monitored(config, Settings::off(), None, shutdown)
 }
 
 /// As [`run`], which opens no HTTP port, with the metrics and the HTTP server that `settings` ask for.
+/// With `rules` it also runs the web console.
 pub fn run_monitored(
     config: Config,
     settings: Settings,
+    rules: Option<HealthRules>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(config, settings, shutdown))
+    Box::pin(live(config, settings, rules, shutdown))
 }
 
-async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
+async fn live(
+    config: Config,
+    settings: Settings,
+    rules: Option<HealthRules>,
+    shutdown: CancellationToken,
+) -> anyhow::Result<()> {
     config.check()?;
     settings.apply();
     let tls = Tls::load(&config.tls).context("cannot load the TLS certificate")?;
@@ -84,12 +91,19 @@ async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -
             false => format!("cannot open the metadata store in {folder}"),
         })
     })?;
-    let http = listener.map(|listener| serve_http(listener, &namenode)).transpose()?;
+    let http_addr = listener.as_ref().map(Listener::addr);
+    let console = rules.map(|rules| console::create(&namenode, &meta, &settings, http_addr, rules));
+    let serve_http = |listener| console::serve_http(listener, &namenode, &settings, console.as_ref());
+    let http = listener.map(serve_http).transpose()?;
     let mut servers = JoinSet::new();
     let server = Arc::new(Server::new(namenode.clone()));
     servers.spawn(dfs_rpc::serve(raft.clone(), Arc::new(raft_server), tasks.clone(), DRAIN));
     servers.spawn(dfs_rpc::serve(meta.clone(), server, tasks.clone(), DRAIN));
-    let workers = workers::start(&namenode, events, &tasks);
+    let mut workers = workers::start(&namenode, events, &tasks);
+    if let Some(console) = console {
+        let stopped = tasks.clone();
+        workers.spawn(async move { stopped.run_until_cancelled(console.run()).await.unwrap_or_default() });
+    }
     info!(
         node = namenode.config.node, name = namenode.config.name, listen = %namenode.config.listen,
         "namenode started"
@@ -115,11 +129,6 @@ async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -
         Some(reason) => bail!("{reason}"),
         None => Ok(()),
     }
-}
-
-fn serve_http(listener: Listener, namenode: &Arc<Namenode>) -> anyhow::Result<dfs_metrics::Server> {
-    let endpoints = dfs_metrics::routes(&namenode.config.name, Monitor(namenode.clone()));
-    listener.serve(endpoints, Router::new(), None)
 }
 
 /// Opens the stores and joins the group.

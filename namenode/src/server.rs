@@ -1,12 +1,12 @@
 //! The meta plane: requests of clients, administrators and datanodes.
 
 pub mod activity;
-mod admin;
+pub mod admin;
 mod client;
 mod datanode;
 mod diagnose;
 mod duties;
-mod group;
+pub mod group;
 mod locks;
 pub mod opens;
 mod snapshots;
@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use dfs_meta::rows;
 use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::console::ConsoleRequest;
 use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
@@ -218,7 +219,11 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         | MetaRequest::ReportReads { .. }
         | MetaRequest::ReportBad { .. } => matches!(role, Role::Client | Role::Admin),
         MetaRequest::Node(_) => role == Role::Datanode,
-        MetaRequest::Admin(AdminRequest::Status | AdminRequest::StatusPage { .. } | AdminRequest::Activity { .. }) => {
+        MetaRequest::Admin(AdminRequest::Console(ConsoleRequest::Login)) => role == Role::Admin,
+        MetaRequest::Admin(AdminRequest::Console(ConsoleRequest::Page { .. })) => role == Role::Namenode,
+        MetaRequest::Admin(
+            AdminRequest::Status | AdminRequest::StatusPage { .. } | AdminRequest::Activity { .. } | AdminRequest::Disk,
+        ) => {
             matches!(role, Role::Client | Role::Admin | Role::Namenode)
         }
         MetaRequest::Admin(AdminRequest::Diagnose(
@@ -230,7 +235,6 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
             | AdminRequest::FileInfo { .. }
             | AdminRequest::FileInfoPage { .. }
             | AdminRequest::Snapshots
-            | AdminRequest::Disk
             | AdminRequest::Clients,
         ) => matches!(role, Role::Client | Role::Admin),
         // Where the namenodes are is what everybody who may speak to one has to know.
@@ -340,6 +344,13 @@ mod tests {
         assert!([Role::Client, Role::Admin, Role::Datanode, Role::Namenode].iter().all(|role| permitted(*role, &show)));
         let remove = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Remove { node: dfs_proto::NodeId(1) }));
         assert!(permitted(Role::Admin, &remove) && !permitted(Role::Client, &remove));
+        let page = ConsoleRequest::Page { page: "files".into(), query: String::new(), logged_in: true };
+        for (request, allowed) in [(ConsoleRequest::Login, Role::Admin), (page, Role::Namenode)] {
+            let request = MetaRequest::Admin(AdminRequest::Console(request));
+            for role in [Role::Client, Role::Admin, Role::Datanode, Role::Namenode] {
+                assert_eq!(permitted(role, &request), role == allowed);
+            }
+        }
         let may = |role| [&renew, &node, &status, &initialize].map(|request| permitted(role, request));
         assert_eq!(may(Role::Client), [true, false, true, false]);
         assert_eq!(may(Role::Admin), [true, false, true, true]);

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use dfs_proto::msg::{admin, data, diagnose, group, meta, node};
+use dfs_proto::msg::{admin, console, data, diagnose, group, meta, node};
 use dfs_proto::{
     Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, codec,
 };
@@ -86,6 +86,7 @@ fn samples() -> Samples {
     add!(add_enum: node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
     add!(add_enum: admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);
     add!(add_enum: admin::Liveness, admin::ProblemKind);
+    add!(add_enum: console::ConsoleRequest, console::ConsoleReply);
     add!(add_enum: diagnose::DiagnoseRequest, diagnose::DiagnoseReply);
     add!(add_enum: group::GroupRequest, group::GroupReply, group::MemberRole);
     add!(add_enum: data::DataRequest, data::AppendEvent, data::Manage, data::ManageReply);

@@ -8,6 +8,7 @@ mod chown;
 mod clients;
 mod cluster;
 mod completion;
+mod console;
 mod cp;
 mod datanode;
 mod df;
@@ -71,6 +72,7 @@ pub enum Verb {
     Cluster(cluster::Args),
     Status(status::Args),
     Clients(clients::Args),
+    Console(console::Args),
     Fsck(fsck::Args),
     WaitHealthy(wait_healthy::Args),
     Watch(watch::Args),
@@ -178,6 +180,7 @@ impl Verb {
             Verb::Cluster(args) => cluster::run(context, args).await,
             Verb::Status(args) => status::run(context, args).await,
             Verb::Clients(args) => clients::run(context, args).await,
+            Verb::Console(args) => console::run(context, args).await,
             Verb::Fsck(args) => fsck::run(context, args).await,
             Verb::WaitHealthy(args) => wait_healthy::run(context, args).await,
             Verb::Watch(args) => watch::run(context, args).await,

@@ -1,1 +1,27 @@
-//! The web console that each namenode serves.
+//! The read-only web console that each namenode serves: embedded pages, the JSON behind them, and the login.
+//!
+//! A namenode gives the [`Console`] a [`Source`]. The console observes it once a second to keep an hour of history, a
+//! log of events and the progress of jobs, and again whenever a page asks. A follower forwards requests to the leader
+//! and answers from its own observation if that fails. docs/console.md is the manual.
+
+mod console;
+mod estimate;
+mod events;
+mod files;
+mod history;
+mod http;
+mod jobs;
+mod login;
+mod map;
+mod pages;
+mod record;
+mod source;
+#[cfg(test)]
+mod testing;
+
+pub use console::Console;
+pub use http::Site;
+pub use source::{
+    Content, Count, Datanode, Found, HealthInput, HealthRules, Lead, Namenode, Observation, Reason, Source, Tally,
+    Transfer,
+};

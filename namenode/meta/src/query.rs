@@ -60,8 +60,28 @@ pub fn answer(
     query: &Query,
     nodes: &dyn Fn(NodeId) -> Liveness,
 ) -> Result<Result<Answer, WireError>, Fault> {
+    settle(require_session(view, asker.session, asker.holder).and_then(|()| dispatch(view, asker, query, nodes)))
+}
+
+/// Answers a query about names and attributes as root and without a session, for the console.
+pub fn inspect(view: &dyn View, query: &Query) -> Result<Result<Answer, WireError>, Fault> {
+    let asker = Asker { caller: &Caller::ROOT, session: SessionId(0), holder: NodeId(0), now: Timestamp::default() };
+    settle(match query {
+        Query::Lookup { .. } | Query::GetAttr { .. } | Query::ReadLink { .. } | Query::ReadDir { .. } => {
+            dispatch(view, &asker, query, &|_| Liveness::Live)
+        }
+        _ => Err(refuse(ErrorKind::InvalidArgument, "this query needs a session")),
+    })
+}
+
+fn dispatch(
+    view: &dyn View,
+    asker: &Asker<'_>,
+    query: &Query,
+    nodes: &dyn Fn(NodeId) -> Liveness,
+) -> Result<Answer, Failure> {
     let snapshot = query.inode().and_then(InodeId::snapshot);
-    settle(require_session(view, asker.session, asker.holder).and_then(|()| match query {
+    match query {
         query if snapshot.is_some() => snapshots::answer(view, asker, nodes, query),
         Query::Lookup { parent, name } => match look_up(view, asker, *parent, name) {
             Err(Failure::Refused(error)) if error.kind == ErrorKind::NotFound => {
@@ -84,7 +104,7 @@ pub fn answer(
         Query::GetXattr { inode, name } => xattrs::get(view, asker, *inode, name),
         Query::ListXattrs { inode } => xattrs::list(view, asker, *inode),
         Query::Hashes { inode } => recorded_hashes(view, asker, *inode),
-    }))
+    }
 }
 
 /// Whether the session lives and belongs to this client. The server asks before it proposes a

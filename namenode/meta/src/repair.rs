@@ -36,7 +36,7 @@ pub use forecast::forecast;
 pub use plan::plan;
 pub use survey::{Shortlist, survey};
 pub(crate) use view::count;
-pub use view::{Census, ChunkView, Flight, Known, NodeView, candidates, census};
+pub use view::{Breakdown, Census, ChunkView, Flight, Known, NodeChunks, NodeView, candidates, census, census_by_node};
 
 use std::collections::BTreeMap;
 use std::fmt;

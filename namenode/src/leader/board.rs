@@ -1,6 +1,8 @@
 //! What the repair worker remembers between two passes: copies on their way, replicas reported bad,
 //! deletions ordered, and the result of the last pass for `Status`.
 
+mod view;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -68,6 +70,7 @@ struct Inner {
     /// The bytes of recent copies, and the sum of their durations from order to commit.
     timed_copies: (u64, Duration),
     moves: Moves,
+    recent: view::Recent,
 }
 
 /// Moves of chunks from full nodes to empty ones.
@@ -156,6 +159,7 @@ impl Board {
             let older = if bytes > TIMED_BYTES_MAX { 2 } else { 1 };
             inner.timed_copies = (bytes / u64::from(older) + u64::from(len), took / older + flight.since.elapsed());
         }
+        inner.recent.copied(flight, target);
         let moves = flight.is_some_and(|copy| copy.moves);
         let Inner {
             moves: Moves { chunks: moved_chunks, bytes: moved_bytes, .. }, copied_chunks, copied_bytes, ..
@@ -242,7 +246,10 @@ impl Board {
         let known = inner.bad.contains_key(&(chunk, node));
         if known || inner.bad.len() < BAD_MAX {
             inner.bad.insert((chunk, node), Bad { epoch, short });
-            inner.damaged_found += u64::from(!known);
+            if !known {
+                inner.damaged_found += 1;
+                inner.recent.damaged(chunk, node);
+            }
         }
     }
 

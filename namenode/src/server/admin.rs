@@ -139,6 +139,9 @@ pub async fn answer(
         AdminRequest::Diagnose(request) => {
             diagnose::answer(namenode, connection.peer_ip(), request).await.map(AdminReply::Diagnose)
         }
+        AdminRequest::Console(request) => {
+            crate::console::answer(namenode, connection.peer(), request).await.map(AdminReply::Console)
+        }
         AdminRequest::Group(request) => group::answer(namenode, request).await.map(AdminReply::Group),
     }
 }
@@ -152,7 +155,7 @@ fn unpaged(reply: AdminReply) -> Result<AdminReply, WireError> {
     Err(WireError::new(ErrorKind::InvalidArgument, text))
 }
 
-fn mark_damaged(namenode: &Namenode, mut info: FileInfo) -> FileInfo {
+pub fn mark_damaged(namenode: &Namenode, mut info: FileInfo) -> FileInfo {
     for chunk in &mut info.chunks {
         chunk.damaged.extend(chunk.replicas.iter().map(|(node, _)| *node));
         chunk.damaged.retain(|node| namenode.board.is_bad(chunk.chunk, *node));
@@ -160,7 +163,7 @@ fn mark_damaged(namenode: &Namenode, mut info: FileInfo) -> FileInfo {
     info
 }
 
-async fn clients(namenode: &Namenode) -> Result<Vec<ClientStatus>, WireError> {
+pub async fn clients(namenode: &Namenode) -> Result<Vec<ClientStatus>, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
     let (sessions, now) = (namenode.read(rows::sessions)?, Instant::now());

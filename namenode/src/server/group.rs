@@ -35,7 +35,7 @@ fn member(NamenodeAddr { node: _, name, addr, raft_addr }: NamenodeAddr) -> Memb
     Member { addr, name, raft_addr: Some(raft_addr) }
 }
 
-async fn show(namenode: &Arc<Namenode>) -> Result<GroupStatus, WireError> {
+pub async fn show(namenode: &Arc<Namenode>) -> Result<GroupStatus, WireError> {
     let leader = namenode.known_leader().await;
     let standing = namenode.consensus.standing();
     let me = namenode.config.node;

@@ -183,7 +183,11 @@ fn look(namenode: &Namenode, view: &dyn View, count: bool, survey: Option<Survey
         true => {
             let begun = Instant::now();
             let bad = |chunk, node| namenode.board.is_bad(chunk, node);
-            Some((repair::census(view, Known { live: &live, bad: &bad }, &nodes, crowded_after)?, begun.elapsed()))
+            let known = Known { live: &live, bad: &bad };
+            let (census, breakdown) = repair::census_by_node(view, known, &nodes, crowded_after)?;
+            let down = ids.iter().copied().filter(|node| !live(*node)).collect();
+            namenode.board.counted(census.health, breakdown, down, begun);
+            Some((census, begun.elapsed()))
         }
         false => None,
     };

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::attr::Timestamp;
 use crate::ids::{ChunkId, ClusterId, InodeId, NodeId, SessionId};
 use crate::msg::activity::Activity;
+use crate::msg::console::{ConsoleReply, ConsoleRequest};
 use crate::msg::diagnose::{DiagnoseReply, DiagnoseRequest};
 use crate::msg::group::{GroupReply, GroupRequest};
 use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
@@ -61,6 +62,8 @@ pub enum AdminRequest {
     Activity { detail: bool },
     /// Answer: `Diagnose`.
     Diagnose(DiagnoseRequest),
+    /// Answer: `Console`.
+    Console(ConsoleRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -92,6 +95,7 @@ pub enum AdminReply {
     },
     Activity(Box<Activity>),
     Diagnose(DiagnoseReply),
+    Console(ConsoleReply),
 }
 
 /// The snapshots that there are.

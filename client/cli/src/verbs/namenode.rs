@@ -112,8 +112,9 @@ async fn serve(path: PathBuf) -> Result {
     let (config, settings) =
         dfs_namenode::Config::load_monitored(&path).map_err(|error| role::bad_config(&path, &error))?;
     let name = config.name.clone();
+    let rules = super::console::health_rules(&path, &config).map_err(|error| role::bad_config(&path, &error))?;
     let stop = role::stop_signal()?;
-    dfs_namenode::run_monitored(config, settings, stop)
+    dfs_namenode::run_monitored(config, settings, Some(rules), stop)
         .await
         .map_err(|error| role::failed(&format!("namenode {name} failed"), &error))
 }

@@ -72,6 +72,11 @@ fn unreachable(config: &ClusterConfig, failure: Failure) -> Failure {
         .hint("for a local cluster, run `dfs up`; otherwise check `systemctl status 'dfs-*'` on the namenodes")
 }
 
+/// The health that both `dfs status` and the web console show.
+pub fn judge(status: &Status, group: Option<&GroupStatus>, disks: &[NamenodeDisk], names: &NodeNames) -> Health {
+    Health::of(status, names).with_group(group, names).with_disks(disks, status.leader, names)
+}
+
 fn print(
     context: &Context,
     args: &Args,
@@ -81,7 +86,7 @@ fn print(
     disks: &[NamenodeDisk],
     trash: &DatanodeTrash,
 ) -> Result {
-    let health = Health::of(status, names).with_group(group, names).with_disks(disks, status.leader, names);
+    let health = judge(status, group, disks, names);
     if context.out.json {
         let mut object = object(status, &health, names);
         object["group"] = group.map_or(Value::Null, group_object);

@@ -309,6 +309,9 @@ impl Report<'_> {
         let addrs = |nodes: &[dfs_client::NodeAddr]| {
             nodes.iter().map(|node| node.addr.to_string()).collect::<Vec<_>>().join(" ")
         };
+        if let Some(address) = super::console::local_address(self.layout, self.config) {
+            out.line(out.field("console", &address))?;
+        }
         out.line(out.field("metadata", &format!("{} (QUIC, TLS)", addrs(&self.config.namenodes))))?;
         out.line(out.field("data", &format!("{} (QUIC, TLS)", addrs(&self.config.datanodes))))?;
         out.line(
@@ -345,6 +348,7 @@ impl Report<'_> {
             "cluster": self.config.cluster.to_string(),
             "replication": self.config.replication,
             "leader": status.leader,
+            "console": super::console::local_address(self.layout, self.config),
             "namenodes": nodes(Kind::Namenode, &self.config.namenodes),
             "datanodes": nodes(Kind::Datanode, &self.config.datanodes),
             "mounts": mounts,

@@ -182,18 +182,66 @@ pub struct Census {
     pub crowded_after: Option<ChunkId>,
 }
 
+/// The health of the chunks by datanode, and what repair has to copy.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Breakdown {
+    pub by_node: BTreeMap<NodeId, NodeChunks>,
+    pub needed_copies: u64,
+    pub needed_bytes: u64,
+}
+
+/// The chunks that have a replica on one datanode, by the health of the whole chunk. Each counts once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct NodeChunks {
+    pub healthy: u64,
+    pub open: u64,
+    pub under_replicated: u64,
+    pub one_copy: u64,
+    pub missing: u64,
+}
+
+impl Breakdown {
+    /// `good` is the number of good replicas, or `None` for an open chunk.
+    fn add(&mut self, row: &ChunkRow, good: Option<usize>) {
+        let lacking = good.filter(|good| *good > 0).map_or(0, |good| usize::from(row.target).saturating_sub(good));
+        self.needed_copies += lacking as u64;
+        self.needed_bytes += lacking as u64 * u64::from(row.len);
+        for node in &row.replicas {
+            let chunks = self.by_node.entry(*node).or_default();
+            *match (good, lacking) {
+                (None, _) => &mut chunks.open,
+                (Some(0), _) => &mut chunks.missing,
+                (_, 0) => &mut chunks.healthy,
+                (Some(1), _) => &mut chunks.one_copy,
+                _ => &mut chunks.under_replicated,
+            } += 1;
+        }
+    }
+}
+
 pub fn census(
     view: &dyn View,
     known: Known<'_>,
     nodes: &[NodeView],
     crowded_after: Option<ChunkId>,
 ) -> Result<Census, Fault> {
+    Ok(census_by_node(view, known, nodes, crowded_after)?.0)
+}
+
+/// As [`census`], with a breakdown from the same pass over the chunks.
+pub fn census_by_node(
+    view: &dyn View,
+    known: Known<'_>,
+    nodes: &[NodeView],
+    crowded_after: Option<ChunkId>,
+) -> Result<(Census, Breakdown), Fault> {
+    let mut breakdown = Breakdown::default();
     let live_nodes = nodes.iter().filter(|node| (known.live)(node.node)).count();
     let mut health = ChunkHealth { lost_ends: rows::lost_ends(view)?.len() as u64, ..ChunkHealth::default() };
     let mut held: BTreeMap<NodeId, Drain> = BTreeMap::new();
     let mut search = crowded::Search::new(nodes, crowded_after);
     rows::chunks(view, &mut |chunk, row| {
-        count(&mut health, chunk, &row, known, live_nodes);
+        breakdown.add(&row, count(&mut health, chunk, &row, known, live_nodes));
         search.look_at(chunk, &row);
         for node in &row.replicas {
             let held = held.entry(*node).or_default();
@@ -203,20 +251,27 @@ pub fn census(
         }
     })?;
     health.crowded = search.total;
-    Ok(Census { health, held, crowded_after: search.end(), crowded: search.chunks })
+    Ok((Census { health, held, crowded_after: search.end(), crowded: search.chunks }, breakdown))
 }
 
-/// Counts one chunk.
-pub(crate) fn count(health: &mut ChunkHealth, chunk: ChunkId, row: &ChunkRow, known: Known<'_>, live_nodes: usize) {
+/// Counts one chunk. Returns the number of its good replicas if it is sealed.
+pub(crate) fn count(
+    health: &mut ChunkHealth,
+    chunk: ChunkId,
+    row: &ChunkRow,
+    known: Known<'_>,
+    live_nodes: usize,
+) -> Option<usize> {
     let target = usize::from(row.target);
     health.total += 1;
     if !row.is_sealed() {
         health.open += 1;
-        return;
+        return None;
     }
     health.over_replicated += u64::from(row.replicas.len() > target);
     health.dead_bytes += u64::from(row.len).saturating_sub(row.live_bytes);
-    match known.good(chunk, row) {
+    let good = known.good(chunk, row);
+    match good {
         0 => health.missing += 1,
         copies if copies < target => {
             health.under_replicated += 1;
@@ -225,4 +280,5 @@ pub(crate) fn count(health: &mut ChunkHealth, chunk: ChunkId, row: &ChunkRow, kn
         }
         _ => health.healthy += 1,
     }
+    Some(good)
 }

@@ -1,0 +1,132 @@
+// The frame of the console: routing, polling, the header and the notices.
+
+import * as api from "./api.js";
+import { badge, h, icon, name, show } from "./dom.js";
+import { files } from "./files.js";
+import { time } from "./format.js";
+import { clients, events, jobs, nodes } from "./lists.js";
+import { map } from "./map.js";
+import { HEALTH, overview } from "./overview.js";
+
+// A page has a `title`, a poll interval `everyMs`, `load(route)` and `render(data, cluster)`. It may have `actions`
+// for its buttons, and `draw(data)` for what depends on the layout.
+const PAGES = new Map(Object.entries({ "": overview, map, nodes, clients, jobs, events, files }));
+const THEMES = ["auto", "light", "dark"];
+
+const element = (id) => document.getElementById(id);
+const state = { page: overview, data: null, error: null, cluster: null, session: null, lostAt: null, loginError: null };
+let paused = false;
+
+/** Runs `step` repeatedly, one at a time, while the tab is visible. Returns a function that stops it. */
+function poll(everyMs, step) {
+  let stopped = false;
+  (async () => {
+    for (let first = true; !stopped; first = false) {
+      if (first || !(document.hidden || paused)) await step(() => stopped);
+      await new Promise((resolve) => setTimeout(resolve, everyMs));
+    }
+  })();
+  return () => (stopped = true);
+}
+
+function renderFrame() {
+  const { cluster, session, lostAt, loginError } = state;
+  const [level, word] = cluster && !lostAt ? HEALTH[cluster.health] : ["idle", lostAt ? "Offline" : "Loading"];
+  const theme = api.setting("theme") ?? "auto";
+  document.documentElement.dataset.theme = theme;
+  document.title = `${state.page.title} · ${word} · dfs`;
+  document.body.classList.toggle("stale", Boolean(lostAt));
+  show(element("health"), h("a", { href: "#/" }, badge(level, word)));
+  show(element("tools"),
+    h("button", { "data-action": "pause" }, paused ? "Resume" : "Pause"),
+    h("button", { "data-action": "theme" }, "Theme", h("span", { class: "value" }, `: ${theme}`)),
+    api.loggedIn() && h("button", { "data-action": "logOut" }, "Log out"));
+  const notice = (kind, ...text) => h("p", { class: `notice ${kind}` }, icon(kind), h("span", null, text));
+  show(element("notices"),
+    lostAt && notice("error", `This namenode has not answered since ${time(lostAt)}, so the page is out of date. `,
+      "The console of another namenode shows the same cluster."),
+    !lostAt && cluster && !cluster.from_leader && notice("warn",
+      cluster.leader ? "The leader does not answer. " : "The cluster has no leader. ", "This is what ",
+      name(cluster.from), " knows by itself. Chunk health, clients and jobs need a leader."),
+    loginError && notice("error", loginError),
+    paused && notice("info", "Updates are paused."));
+  show(element("footer"), session && ["Served by ", name(session.namenode), ` · dfs ${session.version} · read-only`],
+    cluster?.cluster && ` · cluster ${cluster.cluster.slice(0, 8)}`);
+}
+
+function renderPage() {
+  const { page, data, error, cluster } = state;
+  const body = error ? h("p", { class: "notice error" }, icon("error"), error)
+    : data && cluster ? page.render(data, cluster) : h("p", { class: "empty" }, "Loading…");
+  show(element("page"), h("h1", { class: "hidden" }, page.title), body);
+  if (!error && data && cluster) page.draw?.(data);
+}
+
+let stopPolling = () => {};
+
+async function navigate() {
+  const token = location.hash.match(/^#login=(\w*)/)?.[1];
+  if (token !== undefined) {
+    history.replaceState(null, "", "#/");
+    state.loginError = await api.logIn(token).then(() => null, (error) => `Login failed: ${error.message}`);
+  } else {
+    state.loginError = null;
+  }
+  const [, key = "", route = ""] = location.hash.match(/^#\/([a-z]*)(.*)/) ?? [];
+  const page = PAGES.get(key) ?? overview;
+  for (const link of document.querySelectorAll("nav a")) {
+    if (PAGES.get(link.hash.slice(2)) === page) link.setAttribute("aria-current", "page");
+    else link.removeAttribute("aria-current");
+  }
+  // The link that was followed is about to disappear, and keyboard focus would fall back to the top of the document.
+  if (element("page").contains(document.activeElement)) element("page").focus({ preventScroll: true });
+  Object.assign(state, { page, data: null, error: null });
+  renderFrame();
+  renderPage();
+  stopPolling();
+  stopPolling = poll(page.everyMs, async (stopped) => {
+    const result = await page.load(route).then(
+      (data) => ({ data, error: null }),
+      // The frame reports a namenode that does not answer, and the page keeps its last data.
+      (error) => (error instanceof api.Refusal ? { error: error.message } : {}));
+    if (stopped()) return;
+    Object.assign(state, result);
+    renderPage();
+  });
+}
+
+const ACTIONS = {
+  skip: () => element("page").focus(),
+  pause: () => (paused = !paused),
+  theme: () => api.remember("theme", THEMES[(THEMES.indexOf(document.documentElement.dataset.theme) + 1) % THEMES.length]),
+  logOut: () => api.logOut().then(navigate),
+  copy: (text) => navigator.clipboard.writeText(text).catch(() => {}),
+};
+
+document.addEventListener("click", async (event) => {
+  const { action, value } = event.target.closest("[data-action]")?.dataset ?? {};
+  if (!action) return;
+  await (state.page.actions?.[action] ?? ACTIONS[action])(value);
+  renderFrame();
+  renderPage();
+});
+
+// A page that follows the pointer or the arrow keys returns true if it has to be rendered again.
+for (const type of ["pointermove", "keydown"]) {
+  document.addEventListener(type, (event) => state.page[type]?.(event) && renderPage());
+}
+window.addEventListener("resize", renderPage);
+window.addEventListener("hashchange", navigate);
+
+await navigate();
+poll(1000, async () => {
+  try {
+    state.session = await api.checkSession();
+    state.cluster = await api.get("overview");
+    state.lostAt = null;
+  } catch {
+    state.lostAt ??= Date.now();
+  }
+  renderFrame();
+  renderPage();
+});

@@ -1,0 +1,86 @@
+// The file browser. A path stays percent-encoded from the namenode to the link and back, so any bytes survive.
+
+import * as api from "./api.js";
+import { badge, card, command, detail, empty, h, icon, name, stat, table } from "./dom.js";
+import { bytes, count, dateTime, naturally, plural } from "./format.js";
+
+const link = (path, after) => `#/files${path}${after ? `?after=${after}` : ""}`;
+
+function mode({ kind, mode }) {
+  const letters = [..."rwxrwxrwx"].map((letter, index) => (mode & (0o400 >> index) ? letter : "-"));
+  for (const [bit, index, letter] of [[0o4000, 2, "s"], [0o2000, 5, "s"], [0o1000, 8, "t"]]) {
+    if (mode & bit) letters[index] = letters[index] === "x" ? letter : letter.toUpperCase();
+  }
+  return ({ file: "-", symlink: "l", fifo: "p" }[kind] ?? kind[0]) + letters.join("");
+}
+
+const ENTRY_COLUMNS = [
+  ["Name", (entry) => h("a", { class: "entry", href: link(entry.path) }, icon(entry.kind === "directory" ? "directory" : "file"), name(entry.name))],
+  ["Size", (entry) => (entry.kind === "file" ? bytes(entry.size_bytes) : null), "number"],
+  ["Replicas", (entry) => (entry.kind === "file" ? entry.replication : null), "number minor"],
+  ["Mode", (entry) => h("code", null, mode(entry)), "minor"],
+  ["Owner", (entry) => `${entry.uid}:${entry.gid}`, "minor"],
+  ["Modified", (entry) => dateTime(entry.modified_ms), "minor"],
+];
+
+const sorted = (entries) =>
+  [...entries].sort((a, b) => (b.kind === "directory") - (a.kind === "directory") || naturally(a.name, b.name));
+
+const CHUNK_HEALTH = {
+  healthy: ["ok", "healthy"],
+  open: ["busy", "being written"],
+  under_replicated: ["warn", "under-replicated"],
+  missing: ["error", "missing"],
+  lost_end: ["error", "end lost"],
+};
+
+function replica({ name: node, rack, state }) {
+  const level = { live: "ok", suspect: "warn", leaving: "warn" }[state] ?? "error";
+  const word = { live: "", suspect: " silent", leaving: " stopped" }[state] ?? ` ${state}`;
+  return badge(level, h("span", null, name(node), rack && h("small", null, " ", name(rack)), word));
+}
+
+const CHUNK_COLUMNS = [
+  ["Chunk", (chunk) => h("b", null, chunk.chunk)],
+  ["File offset", (chunk) => count(chunk.file_offset), "number"],
+  ["Of this file", (chunk) => [bytes(chunk.file_bytes), chunk.extents > 1 && detail(plural(chunk.extents, "extent"))], "number"],
+  ["Chunk size", (chunk) => bytes(chunk.len_bytes), "number"],
+  ["Health", (chunk) => badge(...CHUNK_HEALTH[chunk.health])],
+  ["Replicas", (chunk) => h("span", { class: "replicas" }, chunk.replicas.map(replica))],
+];
+
+const loginPrompt = () =>
+  h("section", { class: "card login" }, icon("lock"), h("h2", null, "Log in to browse files"),
+    h("p", null, "File names are for administrators. Run this command where the administrator's certificate is, and open the link that it prints."),
+    command("dfs console"));
+
+function render(data) {
+  if (data.login) return loginPrompt();
+  const crumb = ({ name: text, path }) => [h("span", { class: "slash" }, "/"), h("a", { href: link(path) }, name(text))];
+  const title = h("span", { class: "crumbs" }, h("a", { href: link("") }, "Root"), data.parents.map(crumb));
+  if (data.problem) return card(title, empty(data.problem));
+  const { entry } = data;
+  const pager = (data.after || data.next) && h("p", { class: "pager" },
+    data.after && h("a", { href: link(entry.path) }, "First page"), data.next && h("a", { href: link(entry.path, data.next) }, "Next page"));
+  if (data.entries) return card(title, data.entries.length ? h("div", { class: "listing" }, table(ENTRY_COLUMNS, sorted(data.entries))) : empty("This directory is empty."), pager);
+  return [
+    card(title, h("dl", { class: "stats wide" },
+      stat("Size", bytes(entry.size_bytes), entry.kind === "file" ? `${plural(entry.replication, "replica")} wanted` : entry.kind),
+      stat("Mode", mode(entry), `owner ${entry.uid}:${entry.gid}`),
+      stat("Modified", dateTime(entry.modified_ms), `inode ${entry.inode}`),
+      data.target && stat("Target", name(data.target)))),
+    data.chunks && card("Chunks", data.chunks.length ? table(CHUNK_COLUMNS, data.chunks) : empty("This file has no stored data."), pager),
+  ];
+}
+
+export const files = {
+  title: "Files",
+  everyMs: 2000,
+  async load(route) {
+    if (api.loggedIn()) await api.checkSession();
+    if (!api.loggedIn()) return { login: true };
+    const [, path, after = "0"] = route.match(/^(.*?)(?:\?after=(\d+))?$/);
+    return api.get(`files?path=${path.replace(/[&#]/g, encodeURIComponent) || "/"}&after=${after}`);
+  },
+  render,
+};

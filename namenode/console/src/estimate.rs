@@ -1,0 +1,108 @@
+//! Brings the last count of the chunks up to date without reading a chunk.
+//!
+//! The repair worker counts a few times a second in a small cluster, but only every few minutes with a million chunks.
+//! In between, the chunks of a datanode that went down count as under-replicated, and each completed copy repairs its
+//! share of them. Only a count ever shows that nothing is left.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::NodeId;
+use dfs_proto::msg::admin::ChunkHealth;
+
+use crate::source::{Observation, Tally};
+
+#[derive(Debug)]
+pub struct Estimate {
+    pub health: ChunkHealth,
+    pub by_node: BTreeMap<NodeId, Tally>,
+    pub bytes_to_copy: u64,
+    /// Whether it differs from the count.
+    pub adjusted: bool,
+}
+
+/// `value * part / whole`, rounded up.
+fn share(value: u64, part: u64, whole: u64) -> u64 {
+    (u128::from(value) * u128::from(part.min(whole))).div_ceil(u128::from(whole.max(1))) as u64
+}
+
+/// `None` unless the namenode leads and has counted.
+pub fn estimate(seen: &Observation) -> Option<Estimate> {
+    let count = seen.lead.as_ref()?.count.as_ref()?;
+    let healthy_on = |node| count.by_node.get(&node).map_or(0, |tally| tally.healthy);
+    let (mut lost, mut lost_bytes, mut surviving) = (0, 0, 0);
+    for node in seen.datanodes.iter().filter(|node| !count.down.contains(&node.node)) {
+        if node.is_live() {
+            surviving += healthy_on(node.node);
+        } else {
+            lost += healthy_on(node.node);
+            lost_bytes += node.held.map_or(0, |held| held.bytes);
+        }
+    }
+    let needed = count.needed.0 + lost;
+    let left = needed.saturating_sub(count.copied_since.0).max(1);
+    let remaining = |chunks| share(chunks, left, needed);
+
+    let mut by_node = count.by_node.clone();
+    for node in &seen.datanodes {
+        let Some(tally) = by_node.get_mut(&node.node) else { continue };
+        let hit = match (count.down.contains(&node.node), node.is_live()) {
+            (true, _) => 0,
+            (false, false) => tally.healthy,
+            // The other replicas of the lost chunks are taken to be spread evenly.
+            (false, true) => share(tally.healthy, lost * u64::from(seen.replication.saturating_sub(1)), surviving),
+        };
+        let sealed = tally.healthy + tally.under_replicated + tally.one_copy;
+        tally.under_replicated = remaining(tally.under_replicated + hit);
+        tally.one_copy = remaining(tally.one_copy);
+        tally.healthy = sealed - tally.under_replicated - tally.one_copy;
+    }
+    let sealed = count.health.healthy + count.health.under_replicated;
+    let under_replicated = remaining((count.health.under_replicated + lost).min(sealed));
+    let bytes = (count.needed.1 + lost_bytes).saturating_sub(count.copied_since.1);
+    Some(Estimate {
+        health: ChunkHealth {
+            healthy: sealed - under_replicated,
+            under_replicated,
+            one_copy: remaining(count.health.one_copy),
+            ..count.health
+        },
+        by_node,
+        bytes_to_copy: if under_replicated > 0 { bytes.max(1) } else { 0 },
+        adjusted: under_replicated != count.health.under_replicated,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::msg::admin::Liveness;
+
+    use super::*;
+    use crate::testing::{CHUNK_BYTES, cluster, count_of};
+
+    #[test]
+    fn a_death_and_the_repair_show_before_the_next_count() {
+        let mut seen = cluster(200, 15_000);
+        let counted = estimate(&seen).unwrap();
+        assert_eq!((counted.health.healthy, counted.bytes_to_copy, counted.adjusted), (1_000_000, 0, false));
+
+        seen.datanodes[0].liveness = Liveness::Dead;
+        let after = |seen: &Observation| {
+            let now = estimate(seen).unwrap();
+            let on = |node| now.by_node[&NodeId(node)].under_replicated;
+            (now.health.under_replicated, on(101), on(102), now.bytes_to_copy)
+        };
+        assert_eq!(after(&seen), (15_000, 15_000, 151, 15_000 * CHUNK_BYTES));
+        count_of(&mut seen).copied_since = (10_000, 10_000 * CHUNK_BYTES);
+        assert_eq!(after(&seen), (5000, 5000, 51, 5000 * CHUNK_BYTES));
+        count_of(&mut seen).copied_since = (20_000, 20_000 * CHUNK_BYTES);
+        assert_eq!(after(&seen), (1, 1, 1, 1), "only a count declares the repair finished");
+    }
+
+    #[test]
+    fn a_datanode_that_was_down_at_the_count_is_not_subtracted_again() {
+        let mut seen = cluster(4, 30);
+        seen.datanodes[0].liveness = Liveness::Dead;
+        count_of(&mut seen).down.insert(NodeId(101));
+        assert_eq!(estimate(&seen).unwrap().health.under_replicated, 0);
+    }
+}

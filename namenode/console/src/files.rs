@@ -1,0 +1,139 @@
+//! The JSON of the file browser. Names are any bytes, so paths travel percent-encoded in both directions.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use dfs_proto::limits::PATH_MAX;
+use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
+use dfs_proto::{Attr, ChunkId, FileKind, Name, NodeId};
+use serde_json::{Value, json};
+
+use crate::source::{Content, Found, Observation, state_name};
+
+fn decode(text: &str) -> Option<Vec<u8>> {
+    let (mut bytes, mut rest) = (Vec::new(), text.bytes());
+    while let Some(byte) = rest.next() {
+        let mut digit = || char::from(rest.next()?).to_digit(16);
+        bytes.push(if byte == b'%' { (digit()? * 16 + digit()?) as u8 } else { byte });
+    }
+    Some(bytes)
+}
+
+/// The names in a percent-encoded path.
+pub fn parse_path(encoded: &str) -> Result<Vec<Name>, String> {
+    let path = decode(encoded).ok_or("The path has a % without two hexadecimal digits.")?;
+    if path.len() > PATH_MAX {
+        return Err(format!("The path is longer than {PATH_MAX} bytes."));
+    }
+    let names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+    names.map(|name| Name::new(name).map_err(|error| format!("The path is not valid: {error}."))).collect()
+}
+
+fn join(encoded: &str, name: &Name) -> String {
+    let mut path = format!("{encoded}/");
+    for &byte in name.as_bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            path.push(byte.into());
+        } else {
+            let _ = write!(path, "%{byte:02X}");
+        }
+    }
+    path
+}
+
+fn entry(name: String, path: &str, attr: &Attr) -> Value {
+    let kind = match attr.kind {
+        FileKind::File => "file",
+        FileKind::Directory => "directory",
+        FileKind::Symlink => "symlink",
+        FileKind::Fifo => "fifo",
+        FileKind::Socket => "socket",
+        FileKind::CharDevice => "character device",
+        FileKind::BlockDevice => "block device",
+    };
+    // 64-bit numbers that must stay exact are strings, because JavaScript has only 53 bits.
+    json!({
+        "name": name, "path": path, "kind": kind, "inode": attr.inode.to_string(), "size_bytes": attr.size_bytes,
+        "mode": attr.mode, "uid": attr.uid, "gid": attr.gid, "replication": attr.replication,
+        "modified_ms": attr.mtime.as_millis(),
+    })
+}
+
+fn health(chunk: &ChunkInfo) -> &'static str {
+    let is_good = |(node, state): &&(NodeId, Liveness)| *state == Liveness::Live && !chunk.damaged.contains(node);
+    match chunk.replicas.iter().filter(is_good).count() {
+        0 => "missing",
+        _ if chunk.lost > 0 => "lost_end",
+        _ if !chunk.sealed => "open",
+        good if good < usize::from(chunk.target) => "under_replicated",
+        _ => "healthy",
+    }
+}
+
+/// One row per chunk, in the order of their first bytes in the file.
+fn chunks(seen: &Observation, info: &FileInfo) -> Vec<Value> {
+    let mut uses = BTreeMap::<ChunkId, (u64, u64, u64)>::new();
+    for extent in &info.extents {
+        let (_, bytes, extents) = uses.entry(extent.chunk).or_insert((extent.file_offset, 0, 0));
+        *bytes += u64::from(extent.len);
+        *extents += 1;
+    }
+    let mut rows: Vec<_> = info.chunks.iter().filter_map(|chunk| Some((*uses.get(&chunk.chunk)?, chunk))).collect();
+    rows.sort_by_key(|(used, _)| *used);
+    let row = |((offset, bytes, extents), chunk): ((u64, u64, u64), &ChunkInfo)| {
+        let replica = |&(node, liveness): &(NodeId, Liveness)| {
+            let state = if chunk.damaged.contains(&node) { "damaged" } else { state_name(liveness) };
+            json!({"name": seen.name(node), "rack": seen.datanode(node).map(|node| &node.rack), "state": state})
+        };
+        json!({
+            "chunk": chunk.chunk.to_string(), "file_offset": offset, "file_bytes": bytes, "extents": extents,
+            "len_bytes": chunk.len, "health": health(chunk),
+            "replicas": chunk.replicas.iter().map(replica).collect::<Vec<_>>(),
+        })
+    };
+    rows.into_iter().map(row).collect()
+}
+
+/// A path that cannot be shown gives a page with a `problem` and the links to its parents.
+pub fn page(seen: &Observation, names: &[Name], after: u64, found: Result<Found, String>) -> Value {
+    let (mut path, mut parents) = (String::new(), Vec::new());
+    for name in names {
+        path = join(&path, name);
+        parents.push(json!({"name": name.to_string(), "path": path}));
+    }
+    let Found { attr, content, next } = match found {
+        Ok(found) => found,
+        Err(problem) => return json!({"parents": parents, "problem": problem}),
+    };
+    let mut page = json!({
+        "parents": parents,
+        "entry": entry(names.last().map(Name::to_string).unwrap_or_default(), &path, &attr),
+        "after": (after > 0).then(|| after.to_string()),
+        "next": next.map(|next| next.to_string()),
+    });
+    match content {
+        Content::Entries(entries) => {
+            let entries = entries.iter().map(|(name, attr)| entry(name.to_string(), &join(&path, name), attr));
+            page["entries"] = entries.collect();
+        }
+        Content::Chunks(info) => page["chunks"] = chunks(seen, &info).into(),
+        Content::Target(target) => page["target"] = String::from_utf8_lossy(&target).into(),
+        Content::None => {}
+    }
+    page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_name_survives_its_link_and_a_bad_path_is_refused() {
+        let name = Name::new(&b"a b&c=%2F+#?\xff\n"[..]).unwrap();
+        assert_eq!(parse_path(&join(&join("", &name), &name)).unwrap(), [name.clone(), name]);
+        assert_eq!(parse_path("%2Fa//b/").unwrap().len(), 2);
+        for bad in ["/a%", "/a%4", "/a%+1", "/a/../b", "/a%00", &"/a".repeat(PATH_MAX), &"n".repeat(256)] {
+            assert!(parse_path(bad).is_err(), "{bad}");
+        }
+    }
+}

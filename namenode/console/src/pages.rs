@@ -1,0 +1,167 @@
+//! The JSON of the overview and of the lists of nodes, clients and jobs.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::SessionId;
+use dfs_proto::msg::activity::{ClientActivity, Load};
+use dfs_proto::msg::admin::ClientStatus;
+use dfs_proto::msg::node::VolumeStatus;
+use serde_json::{Value, json};
+
+use crate::events::Kind;
+use crate::history::Rates;
+use crate::record::Record;
+use crate::source::{Datanode, HealthInput, Namenode, Observation, Reason, duty_name, state_name};
+
+const CLIENTS_SHOWN: usize = 500;
+const FINISHED_SHOWN: usize = 20;
+/// A client renews its lease every 5 s.
+const CLIENT_SILENT_MS: u64 = 8000;
+
+pub fn overview(seen: &Observation, input: &HealthInput, reasons: &[Reason]) -> Value {
+    let status = &input.status;
+    let from_leader = status.leader == Some(status.from);
+    json!({
+        "cluster": status.cluster.map(|cluster| cluster.to_string()),
+        "from": seen.name(status.from),
+        "from_leader": from_leader,
+        "leader": status.leader.map(|leader| seen.name(leader)),
+        "term": status.term,
+        "health": reasons.first().map_or("HEALTH_OK", |reason| reason.level),
+        "reasons": reasons,
+        "namenodes": {
+            "total": status.namenodes.len(),
+            "reachable": status.namenodes.iter().filter(|node| node.reachable).count(),
+        },
+        "datanodes": {
+            "total": seen.datanodes.len(),
+            "live": seen.datanodes.iter().filter(|node| node.is_live()).count(),
+        },
+        "counts": from_leader.then_some(status.counts),
+        "chunks": from_leader.then_some(status.chunks),
+        "capacity": capacity(seen, status.chunks.dead_bytes),
+    })
+}
+
+/// Splits the working disks of the live datanodes into three parts. A datanode reports its trash as free space.
+fn capacity(seen: &Observation, dead_bytes: u64) -> Value {
+    let live = || seen.datanodes.iter().filter(|node| node.is_live());
+    let sum = |bytes: fn(&VolumeStatus) -> u64| {
+        let volumes = live().flat_map(|node| &node.volumes).filter(|volume| volume.failed.is_none());
+        volumes.map(bytes).fold(0, u64::saturating_add)
+    };
+    let total = sum(|volume| volume.total_bytes);
+    let free = sum(|volume| volume.free_bytes).min(total);
+    let trash = live().flat_map(|node| &node.report).map(|report| report.trash_bytes).fold(0, u64::saturating_add);
+    let (trash, dead) = (trash.min(free), dead_bytes.saturating_mul(seen.replication.into()).min(total - free));
+    json!({
+        "total_bytes": total, "used_bytes": total - free - dead, "reclaimable_bytes": trash + dead,
+        "free_bytes": free - trash, "trash_bytes": trash, "dead_bytes": dead, "replication": seen.replication,
+    })
+}
+
+pub fn nodes(seen: &Observation, input: &HealthInput, record: &Record) -> Value {
+    let namenode = |node: &Namenode| {
+        let role = match (seen.leader == Some(node.node), node.votes) {
+            (true, _) => "leader",
+            (false, true) => "follower",
+            (false, false) => "learner",
+        };
+        let own = Some(seen.activity.version.as_str()).filter(|_| node.node == seen.activity.from);
+        json!({
+            "node": node.node, "name": node.name, "addr": node.addr, "reachable": node.reachable, "role": role,
+            "version": own.or(record.version(node.node)), "lag": node.lag,
+            "disk": input.disks.iter().find(|disk| disk.node == node.node),
+        })
+    };
+    let datanode = |node: &Datanode| {
+        let report = node.report.as_ref();
+        json!({
+            "node": node.node, "name": node.name(), "addr": node.addr, "rack": node.rack,
+            "state": state_name(node.liveness), "duty": duty_name(node.duty), "silent_ms": node.silent_ms,
+            "version": report.map(|report| &report.version), "trash_bytes": report.map(|report| report.trash_bytes),
+            "replicas": node.replicas(), "sync_ms": (node.pace.syncs > 0).then_some(node.pace.sync_ms),
+            "slow": node.slow, "skew_ms": node.skew_ms, "disks": node.volumes,
+            "failed_disks": node.volumes.iter().filter(|volume| volume.failed.is_some()).count(),
+        })
+    };
+    json!({
+        "namenodes": seen.namenodes.iter().map(namenode).collect::<Vec<_>>(),
+        "datanodes": seen.datanodes.iter().map(datanode).collect::<Vec<_>>(),
+    })
+}
+
+fn by_session(seen: &Observation) -> BTreeMap<SessionId, &ClientActivity> {
+    seen.activity.clients.iter().map(|client| (client.session, client)).collect()
+}
+
+/// A client's description may contain a path, so it needs a login.
+pub fn clients(seen: &Observation, earlier: &Observation, sessions: &[ClientStatus], logged_in: bool) -> Value {
+    let (now, before) = (by_session(seen), by_session(earlier));
+    let elapsed_ms = seen.activity.uptime_ms.saturating_sub(earlier.activity.uptime_ms);
+    let rates = |session: &ClientStatus| {
+        let [now, before] = [&now, &before].map(|all| all.get(&session.session).map(|client| client.load));
+        Rates::of(now.map_or_else(Load::default, |load| load.since(before.unwrap_or_default())), elapsed_ms)
+    };
+    let mut rows: Vec<_> = sessions.iter().map(|session| (session, rates(session))).collect();
+    let bytes = |rates: &Rates| rates.read_bytes_per_s.saturating_add(rates.write_bytes_per_s);
+    rows.sort_by(|(_, a), (_, b)| b.ops_per_s.total_cmp(&a.ops_per_s).then(bytes(b).cmp(&bytes(a))));
+    let row = |(session, rates): &(&ClientStatus, Rates)| {
+        let activity = now.get(&session.session);
+        let role = activity.map_or_else(String::new, |client| format!("{} ", client.role.as_str()));
+        json!({
+            "session": session.session, "description": logged_in.then_some(&session.description),
+            "addr": activity.map(|client| client.addr), "certificate": format!("{role}{}", session.client),
+            "opened_ms": session.opened.as_millis(), "silent_ms": session.silent_ms,
+            "silent": session.silent_ms > CLIENT_SILENT_MS, "ops_per_s": rates.ops_per_s,
+            "read_bytes_per_s": rates.read_bytes_per_s, "write_bytes_per_s": rates.write_bytes_per_s,
+            "latency_ms": rates.latency_ms,
+        })
+    };
+    json!({"total": rows.len(), "clients": rows.iter().take(CLIENTS_SHOWN).map(row).collect::<Vec<_>>()})
+}
+
+pub fn jobs(seen: &Observation, record: &Record) -> Value {
+    let background = seen.lead.as_ref().map(|lead| {
+        let scrubs = seen.datanodes.iter().filter(|node| node.is_live() && node.scrub.chunks > 0);
+        json!({
+            "balance": {
+                "on": lead.balance.wanted.on, "threshold_points": lead.balance.wanted.points,
+                "moved_bytes": lead.balance.moved_bytes,
+            },
+            "scrub": {
+                "oldest_ms": scrubs.map(|node| node.scrub.oldest_s.saturating_mul(1000)).min(),
+                "damaged_found": lead.repair.damaged_found,
+            },
+            "compaction": {
+                "dead_bytes": lead.count.as_ref().map_or(0, |count| count.health.dead_bytes),
+                "freed_bytes": lead.compaction.freed_bytes,
+            },
+        })
+    });
+    let finished = record.log.oldest_first().rev().filter(|event| event.kind == Kind::Job).take(FINISHED_SHOWN);
+    json!({
+        "now_ms": seen.at_ms,
+        "jobs": seen.lead.is_some().then_some(&record.jobs.running),
+        "background": background,
+        "finished": finished.collect::<Vec<_>>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::msg::admin::Liveness;
+
+    use super::*;
+    use crate::testing::cluster;
+
+    #[test]
+    fn used_reclaimable_and_free_add_up_to_the_live_disks() {
+        let mut seen = cluster(3, 10);
+        seen.datanodes[0].liveness = Liveness::Dead;
+        seen.datanodes.iter_mut().flat_map(|node| &mut node.report).for_each(|report| report.trash_bytes = 50);
+        let capacity = capacity(&seen, 10);
+        let parts = ["total_bytes", "used_bytes", "reclaimable_bytes", "free_bytes"].map(|key| capacity[key].as_u64());
+        assert_eq!(parts, [2000, 770, 130, 1100].map(Some));
+    }
+}

@@ -1,0 +1,226 @@
+//! What the console needs from the namenode that runs it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use dfs_proto::msg::activity::{Activity, DatanodeReport};
+use dfs_proto::msg::admin::{
+    BalanceStatus, ChunkHealth, ClientStatus, CompactionStatus, Drain, Duty, FileInfo, Liveness, NamenodeDisk,
+    RepairStatus, Status,
+};
+use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
+use dfs_proto::msg::group::GroupStatus;
+use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
+use dfs_proto::{Attr, ChunkId, Name, NodeId, WireError};
+use futures::future::BoxFuture;
+use serde::Serialize;
+
+pub type Answer<'a, T> = BoxFuture<'a, Result<T, WireError>>;
+
+pub trait Source: Send + Sync {
+    /// Called several times a second, so its cost must not grow with the number of files or chunks.
+    fn observe(&self) -> Answer<'_, Observation>;
+
+    /// The same replies that `dfs status` collects.
+    fn health(&self) -> Answer<'_, HealthInput>;
+
+    /// The open sessions. Only the leader answers.
+    fn sessions(&self) -> Answer<'_, Vec<ClientStatus>>;
+
+    /// One page of what is at `path`. `after` is 0 or the `next` of the previous page.
+    fn browse(&self, path: Vec<Name>, after: u64) -> Answer<'_, Found>;
+
+    /// The leader, if that is another namenode and this one is in contact with it.
+    fn other_leader(&self) -> Option<NodeId>;
+
+    /// Sends a request to another namenode, with a deadline.
+    fn ask(&self, namenode: NodeId, request: ConsoleRequest) -> Answer<'_, ConsoleReply>;
+
+    fn is_revoked(&self, certificate: NodeId) -> bool;
+}
+
+/// The cluster as one namenode sees it at one moment.
+#[derive(Clone, Debug)]
+pub struct Observation {
+    /// Unix time.
+    pub at_ms: u64,
+    pub leader: Option<NodeId>,
+    pub term: u64,
+    pub replication: u8,
+    pub namenodes: Vec<Namenode>,
+    /// Every namenode receives heartbeats, so these are known without a leader.
+    pub datanodes: Vec<Datanode>,
+    pub activity: Activity,
+    /// `None` unless this namenode leads.
+    pub lead: Option<Lead>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Namenode {
+    pub node: NodeId,
+    pub name: String,
+    pub addr: SocketAddr,
+    pub reachable: bool,
+    pub votes: bool,
+    /// Entries of the leader's log that it lacks. Only the leader knows.
+    pub lag: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Datanode {
+    pub node: NodeId,
+    pub addr: SocketAddr,
+    pub rack: String,
+    pub liveness: Liveness,
+    pub silent_ms: u64,
+    pub duty: Duty,
+    /// Changes when the process restarts. `None` until this namenode receives a heartbeat.
+    pub boot: Option<u64>,
+    pub volumes: Vec<VolumeStatus>,
+    pub skew_ms: i64,
+    pub pace: Pace,
+    pub slow: bool,
+    pub scrub: ScrubStatus,
+    /// Its replicas at the leader's last count.
+    pub held: Option<Drain>,
+    /// `None` until it reports, which an older program never does.
+    pub report: Option<DatanodeReport>,
+}
+
+/// What only the leader knows. Its counters start at 0 in each term.
+#[derive(Clone, Debug, Default)]
+pub struct Lead {
+    /// `None` until the first count of the term.
+    pub count: Option<Count>,
+    pub repair: RepairStatus,
+    pub balance: BalanceStatus,
+    pub compaction: CompactionStatus,
+    pub transfers: Vec<Transfer>,
+    /// The last few replicas that were found damaged, oldest first.
+    pub damage: Vec<(ChunkId, NodeId)>,
+}
+
+/// The repair worker's last count of all chunks.
+#[derive(Clone, Debug, Default)]
+pub struct Count {
+    pub health: ChunkHealth,
+    pub by_node: BTreeMap<NodeId, Tally>,
+    /// The datanodes whose replicas did not count.
+    pub down: BTreeSet<NodeId>,
+    /// The copies that the under-replicated chunks needed, and their bytes.
+    pub needed: (u64, u64),
+    /// The copies that repair has completed since, and their bytes.
+    pub copied_since: (u64, u64),
+}
+
+/// The chunks that have a replica on one datanode, by the health of the whole chunk. Each counts once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct Tally {
+    pub healthy: u64,
+    pub open: u64,
+    pub under_replicated: u64,
+    pub one_copy: u64,
+    pub missing: u64,
+}
+
+/// A copy that is in flight or has just been completed.
+#[derive(Clone, Copy, Debug)]
+pub struct Transfer {
+    /// `None` if an earlier leader ordered it.
+    pub source: Option<NodeId>,
+    pub target: NodeId,
+    pub bytes: u64,
+    pub ended: bool,
+}
+
+pub struct HealthInput {
+    pub status: Status,
+    pub group: GroupStatus,
+    pub disks: Vec<NamenodeDisk>,
+}
+
+/// The rules of `dfs status`, which the program passes in. The map holds the datanodes' names. Worst reasons first.
+pub type HealthRules = Arc<dyn Fn(&HealthInput, &BTreeMap<NodeId, String>) -> Vec<Reason> + Send + Sync>;
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Reason {
+    /// `HEALTH_WARN` or `HEALTH_ERR`.
+    pub level: &'static str,
+    pub text: String,
+    pub command: String,
+    /// The command for the case that the node will never return.
+    pub if_lost: Option<String>,
+}
+
+/// A file or directory, and one page of its content.
+pub struct Found {
+    pub attr: Attr,
+    pub content: Content,
+    pub next: Option<u64>,
+}
+
+pub enum Content {
+    Entries(Vec<(Name, Attr)>),
+    Chunks(FileInfo),
+    Target(Vec<u8>),
+    None,
+}
+
+impl Datanode {
+    pub fn name(&self) -> String {
+        self.report.as_ref().map_or_else(|| format!("node {}", self.node), |report| report.name.clone())
+    }
+
+    pub(crate) fn is_live(&self) -> bool {
+        self.liveness == Liveness::Live
+    }
+
+    /// As the leader counts them, or else as the datanode does.
+    pub(crate) fn replicas(&self) -> u64 {
+        self.held.map_or_else(|| self.volumes.iter().map(|volume| volume.chunks).sum(), |held| held.chunks)
+    }
+}
+
+impl Observation {
+    pub(crate) fn datanode(&self, node: NodeId) -> Option<&Datanode> {
+        self.datanodes.iter().find(|datanode| datanode.node == node)
+    }
+
+    pub(crate) fn name(&self, node: NodeId) -> String {
+        let namenode = self.namenodes.iter().find(|namenode| namenode.node == node);
+        let name = namenode.map(|namenode| namenode.name.clone()).or_else(|| self.datanode(node).map(Datanode::name));
+        name.unwrap_or_else(|| format!("node {node}"))
+    }
+
+    /// Whether another namenode leads and is reachable.
+    pub(crate) fn follows(&self) -> bool {
+        let other = self.leader.filter(|leader| *leader != self.activity.from);
+        self.namenodes.iter().any(|namenode| Some(namenode.node) == other && namenode.reachable)
+    }
+
+    /// The leader's state in this and in an earlier observation, if both are of the same term.
+    pub(crate) fn leads_since<'a>(&'a self, before: &'a Observation) -> Option<(&'a Lead, &'a Lead)> {
+        before.lead.as_ref().zip(self.lead.as_ref()).filter(|_| before.term == self.term)
+    }
+}
+
+pub fn state_name(liveness: Liveness) -> &'static str {
+    match liveness {
+        Liveness::Live => "live",
+        Liveness::Suspect => "suspect",
+        Liveness::Dead => "dead",
+        Liveness::Leaving => "leaving",
+    }
+}
+
+pub fn duty_name(duty: Duty) -> &'static str {
+    match duty {
+        Duty::Serving => "serving",
+        Duty::Maintenance { .. } => "maintenance",
+        Duty::Decommissioning { .. } => "decommissioning",
+        Duty::Decommissioned { .. } => "decommissioned",
+        Duty::Removing { .. } => "removing",
+        Duty::Removed { .. } => "removed",
+    }
+}

@@ -1,0 +1,170 @@
+//! Starts the web console, and gives it this namenode's view of the cluster.
+
+mod browse;
+mod observe;
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::Context;
+use dfs_console::{Console, Found, HealthInput, HealthRules, Observation, Site, Source};
+use dfs_meta::rows;
+use dfs_metrics::{Listener, Router, Server, Settings};
+use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, NamenodeDisk};
+use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::{ErrorKind, Name, NodeId, PeerIdentity, Plane, Role, WireError};
+use dfs_rpc::{Endpoint, Pool, RpcError, Target};
+use futures::future::{BoxFuture, join_all};
+use tokio::runtime::Handle;
+
+use crate::monitoring::Monitor;
+use crate::namenode::Namenode;
+use crate::server::{admin, group, status};
+
+/// For another namenode to provide a page. It may itself wait for a quorum and for the others' disks.
+const PAGE_DEADLINE: Duration = Duration::from_secs(3);
+/// As long as `dfs status` waits for a namenode's disk.
+const DISK_DEADLINE: Duration = Duration::from_secs(1);
+
+/// Makes the console of a namenode that serves HTTP at `http`, or not at all. The caller runs it.
+pub fn create(
+    namenode: &Arc<Namenode>,
+    endpoint: &Endpoint,
+    settings: &Settings,
+    http: Option<SocketAddr>,
+    rules: HealthRules,
+) -> Arc<Console> {
+    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let site = http.map(|addr| Site {
+        namenode: namenode.config.name.clone(),
+        addr,
+        https: uses_https(settings, addr),
+        hosts: settings.http_hosts.clone(),
+        aliases: vec![machine, endpoint.identity().to_string()],
+    });
+    let source = Local { namenode: namenode.clone(), peers: Pool::new(endpoint.clone()), runtime: Handle::current() };
+    let console = Arc::new(Console::new(Box::new(source), rules, site));
+    namenode.console.get_or_init(|| Arc::downgrade(&console));
+    console
+}
+
+/// Whether the console at `addr` speaks HTTPS.
+pub fn uses_https(settings: &Settings, addr: SocketAddr) -> bool {
+    settings.http_cert.is_some() || !addr.ip().to_canonical().is_loopback()
+}
+
+/// Serves the metrics and health endpoints, and the console if there is one.
+pub fn serve_http(
+    listener: Listener,
+    namenode: &Arc<Namenode>,
+    settings: &Settings,
+    console: Option<&Arc<Console>>,
+) -> anyhow::Result<Server> {
+    let own = &namenode.config.tls;
+    let (cert, key) = settings.http_cert.as_ref().zip(settings.http_key.as_ref()).unwrap_or((&own.cert, &own.key));
+    let tls = uses_https(settings, listener.addr()).then(|| dfs_rpc::https_config(cert, key)).transpose();
+    let tls = tls.context("cannot use the certificate for HTTPS; check `http_cert` and `http_key`")?;
+    let endpoints = dfs_metrics::routes(&namenode.config.name, Monitor(namenode.clone()));
+    listener.serve(endpoints, console.map_or_else(Router::new, Console::router), tls)
+}
+
+pub async fn answer(
+    namenode: &Namenode,
+    peer: PeerIdentity,
+    request: ConsoleRequest,
+) -> Result<ConsoleReply, WireError> {
+    match namenode.console.get().and_then(Weak::upgrade) {
+        Some(console) => console.answer(peer.id, request).await,
+        None => Err(WireError::new(ErrorKind::NotSupported, "this namenode runs without a console")),
+    }
+}
+
+struct Local {
+    namenode: Arc<Namenode>,
+    peers: Pool,
+    /// The namenode's runtime. Connections must not belong to the HTTP server's, which stops first.
+    runtime: Handle,
+}
+
+fn unexpected() -> WireError {
+    WireError::new(ErrorKind::Malformed, "another namenode sent an unexpected reply")
+}
+
+impl Local {
+    async fn call(&self, node: NodeId, request: AdminRequest, deadline: Duration) -> Result<AdminReply, WireError> {
+        let member = self.namenode.consensus.standing().members.remove(&node.0);
+        let member = self.namenode.config.peer(node.0).or(member);
+        let member = member.ok_or_else(|| WireError::new(ErrorKind::NotFound, "that namenode has been removed"))?;
+        let (peers, target) =
+            (self.peers.clone(), Target { plane: Plane::Meta, role: Role::Namenode, node, addr: member.addr });
+        let called = self.runtime.spawn(async move {
+            let request = MetaRequest::Admin(request);
+            let call = async { dfs_rpc::call_large(&peers.get(&target).await?, &request, deadline).await };
+            let reply: Result<MetaReply, RpcError> =
+                tokio::time::timeout(deadline, call).await.unwrap_or(Err(RpcError::Timeout(deadline.as_millis())));
+            if matches!(reply, Err(RpcError::Timeout(_))) {
+                peers.forget(&target);
+            }
+            reply.map_err(|error| error.to_wire())
+        });
+        match called.await.map_err(|error| WireError::new(ErrorKind::Unavailable, error.to_string()))?? {
+            MetaReply::Admin(reply) => Ok(*reply),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn disk(&self, node: NodeId) -> Option<NamenodeDisk> {
+        if node.0 == self.namenode.config.node {
+            let namenode = self.namenode.clone();
+            return tokio::task::spawn_blocking(move || namenode.reserve.disk(node).ok()).await.ok()?;
+        }
+        match self.call(node, AdminRequest::Disk, DISK_DEADLINE).await {
+            Ok(AdminReply::Disk(disk)) => Some(disk),
+            _ => None,
+        }
+    }
+}
+
+impl Source for Local {
+    fn observe(&self) -> BoxFuture<'_, Result<Observation, WireError>> {
+        Box::pin(observe::observe(&self.namenode))
+    }
+
+    fn health(&self) -> BoxFuture<'_, Result<HealthInput, WireError>> {
+        Box::pin(async move {
+            let (status, group) = tokio::try_join!(status::status(&self.namenode), group::show(&self.namenode))?;
+            let asked: Vec<_> =
+                status.namenodes.iter().filter(|node| node.reachable).map(|node| self.disk(node.node)).collect();
+            let disks = join_all(asked).await.into_iter().flatten().collect();
+            Ok(HealthInput { status, group, disks })
+        })
+    }
+
+    fn sessions(&self) -> BoxFuture<'_, Result<Vec<ClientStatus>, WireError>> {
+        Box::pin(admin::clients(&self.namenode))
+    }
+
+    fn browse(&self, path: Vec<Name>, after: u64) -> BoxFuture<'_, Result<Found, WireError>> {
+        Box::pin(browse::browse(&self.namenode, path, after))
+    }
+
+    fn other_leader(&self) -> Option<NodeId> {
+        let Namenode { consensus, config, .. } = &*self.namenode;
+        consensus.leader().filter(|leader| *leader != config.node && consensus.reachable(*leader)).map(NodeId)
+    }
+
+    fn ask(&self, namenode: NodeId, request: ConsoleRequest) -> BoxFuture<'_, Result<ConsoleReply, WireError>> {
+        Box::pin(async move {
+            match self.call(namenode, AdminRequest::Console(request), PAGE_DEADLINE).await? {
+                AdminReply::Console(reply) => Ok(reply),
+                _ => Err(unexpected()),
+            }
+        })
+    }
+
+    fn is_revoked(&self, certificate: NodeId) -> bool {
+        self.namenode.read(rows::revoked).map_or(true, |revoked| revoked.contains(&certificate))
+    }
+}

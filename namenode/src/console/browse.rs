@@ -1,0 +1,53 @@
+//! Reads a path for the file browser from this namenode's own state. It takes no session and recalls no delegation, so
+//! changes that a mount has not sent yet do not show.
+
+use std::sync::Arc;
+
+use dfs_console::{Content, Found};
+use dfs_meta::{Fault, View, query};
+use dfs_proto::msg::meta::{Answer, Query};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, WireError};
+
+use crate::namenode::Namenode;
+use crate::server::admin::mark_damaged;
+
+const ENTRIES_PER_PAGE: u32 = 500;
+
+pub async fn browse(namenode: &Arc<Namenode>, path: Vec<Name>, after: u64) -> Result<Found, WireError> {
+    let me = namenode.clone();
+    namenode.read_long(move |view| find(&me, view, path, after)).await?
+}
+
+fn find(namenode: &Namenode, view: &dyn View, path: Vec<Name>, after: u64) -> Result<Result<Found, WireError>, Fault> {
+    let unexpected = || WireError::new(ErrorKind::Internal, "a query returned an unexpected answer");
+    let mut found = query::inspect(view, &Query::GetAttr { inode: InodeId::ROOT })?;
+    for name in path {
+        let Ok(Answer::Attr(parent)) = &found else { break };
+        found = query::inspect(view, &Query::Lookup { parent: parent.inode, name })?;
+    }
+    let attr = match found {
+        Ok(Answer::Attr(attr)) => attr,
+        other => return Ok(Err(other.err().unwrap_or_else(unexpected))),
+    };
+    let inode = attr.inode;
+    let content = |answer| match answer {
+        Answer::Target(target) => Ok((Content::Target(target), None)),
+        Answer::Page(page) => {
+            let next = page.entries.last().map(|entry| entry.cookie).filter(|_| !page.end);
+            let entries = page.entries.into_iter().filter_map(|entry| Some((entry.name, entry.attr?)));
+            Ok((Content::Entries(entries.collect()), next))
+        }
+        _ => Err(unexpected()),
+    };
+    let page = match attr.kind {
+        FileKind::Directory => {
+            let listing = Query::ReadDir { inode, after, limit: ENTRIES_PER_PAGE, attrs: true };
+            query::inspect(view, &listing)?.and_then(content)
+        }
+        FileKind::Symlink => query::inspect(view, &Query::ReadLink { inode })?.and_then(content),
+        FileKind::File => query::file_info_page(view, inode, after, &|node| namenode.liveness(node))?
+            .map(|(info, next)| (Content::Chunks(mark_damaged(namenode, info)), next)),
+        _ => Ok((Content::None, None)),
+    };
+    Ok(page.map(|(content, next)| Found { attr, content, next }))
+}

@@ -1,0 +1,84 @@
+//! What the board keeps for the console's repair map.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use dfs_console::{Count, Tally, Transfer};
+use dfs_meta::repair::Breakdown;
+use dfs_proto::msg::admin::ChunkHealth;
+use dfs_proto::{ChunkId, NodeId};
+use tokio::time::Instant;
+
+use super::{Board, CopyInFlight};
+
+/// A completed copy stays on the map for this long. Small chunks are copied between two polls.
+const ENDED_SHOWN: Duration = Duration::from_millis(800);
+const ENDED_MAX: usize = 256;
+const DAMAGE_MAX: usize = 8;
+
+#[derive(Default)]
+pub struct Recent {
+    ended: VecDeque<(Transfer, Instant)>,
+    damage: VecDeque<(ChunkId, NodeId)>,
+    /// The last count, its time, and the chunks and bytes that repair had copied by then.
+    count: Option<(Count, Instant, (u64, u64))>,
+}
+
+fn push_bounded<T>(queue: &mut VecDeque<T>, item: T, limit: usize) {
+    if queue.len() == limit {
+        queue.pop_front();
+    }
+    queue.push_back(item);
+}
+
+fn transfer(copy: &CopyInFlight, target: NodeId, ended: bool) -> Transfer {
+    Transfer { source: copy.source, target, bytes: copy.len.into(), ended }
+}
+
+impl Recent {
+    pub fn copied(&mut self, copy: Option<CopyInFlight>, target: NodeId) {
+        if let Some(copy) = copy {
+            push_bounded(&mut self.ended, (transfer(&copy, target, true), Instant::now()), ENDED_MAX);
+        }
+    }
+
+    pub fn damaged(&mut self, chunk: ChunkId, node: NodeId) {
+        push_bounded(&mut self.damage, (chunk, node), DAMAGE_MAX);
+    }
+}
+
+impl Board {
+    /// Keeps a count that began at `since`, for which the datanodes `down` were not live.
+    pub fn counted(&self, health: ChunkHealth, breakdown: Breakdown, down: BTreeSet<NodeId>, since: Instant) {
+        let by_node = breakdown.by_node.into_iter().map(|(node, chunks)| {
+            let dfs_meta::repair::NodeChunks { healthy, open, under_replicated, one_copy, missing } = chunks;
+            (node, Tally { healthy, open, under_replicated, one_copy, missing })
+        });
+        let needed = (breakdown.needed_copies, breakdown.needed_bytes);
+        let count = Count { health, by_node: by_node.collect(), down, needed, copied_since: (0, 0) };
+        let mut inner = self.0.lock();
+        let copied = (inner.copied_chunks, inner.copied_bytes);
+        inner.recent.count = Some((count, since, copied));
+    }
+
+    pub fn last_count(&self, now: Instant) -> Option<Count> {
+        let inner = self.0.lock();
+        let (mut count, since, (chunks, bytes)) = inner.recent.count.clone()?;
+        count.health.age_ms = now.saturating_duration_since(since).as_millis() as u64;
+        count.copied_since = (inner.copied_chunks - chunks, inner.copied_bytes - bytes);
+        Some(count)
+    }
+
+    /// The copies in flight, and those that have just been completed.
+    pub fn transfers(&self, now: Instant) -> Vec<Transfer> {
+        let inner = self.0.lock();
+        let ended = inner.recent.ended.iter().filter(|(_, at)| now.saturating_duration_since(*at) < ENDED_SHOWN);
+        let flights = inner.flights.iter().map(|((_, target), copy)| transfer(copy, *target, false));
+        flights.chain(ended.map(|(transfer, _)| *transfer)).collect()
+    }
+
+    /// The last few replicas that were found damaged, oldest first.
+    pub fn recent_damage(&self) -> Vec<(ChunkId, NodeId)> {
+        self.0.lock().recent.damage.iter().copied().collect()
+    }
+}
