@@ -65,6 +65,9 @@ pub fn run(options: &Options) -> Result<()> {
     let layout = Layout { mounts: vec![mount.clone()], mount_options: Vec::new(), ..Layout::default() };
     let cluster =
         show.step("start 3 namenodes, 4 datanodes, a mount", || Cluster::up(&program, &dir.join("data"), layout))?;
+    if let Some(address) = console(&cluster, "address") {
+        println!("    watch the repair at {address}#/map");
+    }
     let played = play(&mut show, &cluster, &mount, &input, &interrupted);
     show.summary();
     match played {
@@ -239,9 +242,18 @@ fn fresh_folder(dir: &Path) -> Result<PathBuf> {
     Ok(dir.canonicalize()?)
 }
 
+/// A field of `dfs console --json`. A program given with `--program` may not have that command.
+fn console(cluster: &Cluster, field: &str) -> Option<String> {
+    let printed: serde_json::Value = serde_json::from_str(&cluster.run(["console", "--json"]).ok()?).ok()?;
+    printed[field].as_str().map(str::to_owned)
+}
+
 fn banner(program: &Path, cluster: &Cluster, mount: &Path) -> Result<()> {
     println!("\n{}", cluster.run(["status"])?);
     println!("The cluster runs on. Mounted at {}", mount.display());
+    if let Some(link) = console(cluster, "url") {
+        println!("Web console: {link}");
+    }
     println!("Try, in another terminal:\n");
     println!(
         "    export DFS_CLUSTER={} PATH=$PATH:{}",
