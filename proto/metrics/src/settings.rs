@@ -149,7 +149,7 @@ mod tests {
             ("http_listn = 'off'", "`http_listen`"),
             ("http_listen = '9890'", "HOST:PORT"),
             ("http_listen = '127.0.0.1:0'", "must not be 0"),
-            ("slow_operation_ms = -1", "u64"),
+            ("slow_operation_ms = -1", "whole number"),
             ("nod = 1", "`node`"),
         ] {
             let error = split(&format!("node = 1\n{line}")).unwrap_err().to_string();

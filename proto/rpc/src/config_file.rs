@@ -71,8 +71,7 @@ pub fn parse_split<T: DeserializeOwned, U: DeserializeOwned>(
         plain.replace_range(span, &number.to_string());
     }
     let explain = |error: toml::de::Error| {
-        let cause =
-            misplaced::<T, U>(error.message()).unwrap_or_else(|| error.message().replacen(" field `", " key `", 1));
+        let cause = misplaced::<T, U>(error.message()).unwrap_or_else(|| in_plain_words(error.message()));
         // The span of a key that is missing at the top level is empty.
         at(text, &plain, error.span().filter(|span| !span.is_empty()), &cause)
     };
@@ -164,6 +163,15 @@ fn misplaced<T: DeserializeOwned, U: DeserializeOwned>(message: &str) -> Option<
     Some(format!("`{key}` belongs in a {header} section: move it there"))
 }
 
+/// A message of serde without the names of Rust types.
+fn in_plain_words(message: &str) -> String {
+    let Some((found, _)) = message.rsplit_once(", expected u").filter(|(_, bits)| bits.len() <= 4) else {
+        return message.replacen(" field `", " key `", 1);
+    };
+    let how = if found.starts_with("invalid type: string") { " without quotes" } else { " within the key's range" };
+    format!("{found}, expected a whole number{how}")
+}
+
 fn syntax_error(text: &str, plain: &str, error: &toml::de::Error) -> String {
     let line = error.span().and_then(|span| text.lines().nth(line_at(plain.as_bytes(), span.start) - 1));
     let cause = match line.unwrap_or_default() {
@@ -241,6 +249,7 @@ mod tests {
             ("\nperiod_s = 1500ms", "not a multiple of 1s"),
             ("[[peers]]\nrack = \"b\"\nid = 1", "move it above the first [section]"),
             ("reserve_bytes = 1G\nlease_ms = 5", "belongs in a [timers] section"),
+            ("[[peers]]\nid = \"5\"", "expected a whole number without quotes"),
             ("\nid = 5", "belongs in a [[peers]] section"),
             ("\nrak = \"b\"", "unknown key `rak`, expected one of `rack`"),
             ("\nrack = “b”", "straight quotes"),
