@@ -26,6 +26,9 @@ pub struct Pending {
     moved: Vec<(InodeId, Name)>,
 }
 
+/// A leader that cannot confirm its term with a majority in this time reports that it does not lead.
+const CONFIRM: Duration = Duration::from_millis(500);
+
 const OPERATION: Load = Load { operations: 1, requests: 0, latency_us: 0, read_bytes: 0, written_bytes: 0 };
 
 impl Pending {
@@ -181,6 +184,8 @@ pub fn datanode_reported(namenode: &Namenode, node: NodeId, report: DatanodeRepo
 
 /// What this namenode has counted. The caller decides whether the reader may see the names of `directories`.
 pub async fn report(namenode: &Arc<Namenode>, clients: bool, directories: bool) -> Result<Activity, WireError> {
+    let leading = namenode.leading().is_ok()
+        && matches!(tokio::time::timeout(CONFIRM, namenode.read_barrier()).await, Ok(Ok(())));
     let me = namenode.clone();
     namenode
         .read_long(move |view| {
@@ -189,7 +194,7 @@ pub async fn report(namenode: &Arc<Namenode>, clients: bool, directories: bool) 
             Ok(Activity {
                 from: NodeId(me.config.node),
                 version: version::PROGRAM.into(),
-                leading: me.leading().is_ok(),
+                leading,
                 uptime_ms: accounts.uptime_ms(now),
                 total,
                 clients: if clients { all_clients } else { Vec::new() },

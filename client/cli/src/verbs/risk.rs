@@ -168,10 +168,10 @@ fn print(context: &Context, cluster: &Cluster, unavailable: &Loss, losses: &BTre
         headline(Tone::Good, "OK", format!("No single node, disk or rack failure would make {data} unavailable."))?;
     }
     if !critical.is_empty() {
-        out.note("hint: run at least three namenodes, on separate machines; `dfs status` shows those that are down");
+        out.note("hint: keep at least three namenodes running, on separate machines");
     }
     if losses.values().any(|loss| !loss.is_empty()) {
-        out.note("hint: `dfs setrep 3 PATH` adds replicas, and `dfs status` shows a repair that is under way");
+        out.note("hint: `dfs setrep 3 PATH` adds replicas; `dfs status` shows a running repair");
     }
     if topology.is_on_loopback() {
         out.note("note: all nodes run on this machine, whose own failure is not counted");

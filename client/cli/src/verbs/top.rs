@@ -80,9 +80,14 @@ impl Sampler {
             answers = self.dfs.activity().await;
         }
         let failure = answers.iter().all(|(_, answer)| answer.is_err()).then(|| {
-            let mut failures = answers.iter().filter_map(|(_, answer)| answer.clone().err()).map(Failure::from);
-            let refusal = failures.find(|failure| failure.exit != Exit::Temporary);
-            refusal.unwrap_or_else(|| Failure::temporary("no namenode responds").hint("run `dfs doctor`"))
+            let failures = answers.iter().filter_map(|(_, answer)| answer.clone().err()).map(Failure::from);
+            match failures.min_by_key(|failure| failure.exit == Exit::Temporary) {
+                Some(refusal) if refusal.exit != Exit::Temporary => refusal,
+                other => {
+                    let silence = Failure::temporary("no namenode responds").hint("run `dfs doctor`");
+                    other.iter().fold(silence, |silence, failure| silence.cause(failure.message()))
+                }
+            }
         });
         let sample = answers.into_iter().map(|(node, answer)| (node, answer.map_err(|error| error.to_string())));
         while self.samples.get(1).is_some_and(|(at, _)| now - *at >= WINDOW) {

@@ -160,7 +160,7 @@ fn ports(cluster: &Cluster) -> Check {
                 "`bulk_tcp` is on, but a firewall blocks the port, so transfers fall back to QUIC",
                 &format!("allow TCP port {port}, or turn `bulk_tcp` off"),
             ),
-            Contact::Measured(_) | Contact::TooOld => {}
+            Contact::Measured(_) | Contact::TooOld | Contact::Incompatible => {}
         }
     }
     for (from, to, addr) in cluster.raft_gaps.iter().filter(|(_, to, _)| responds(to)) {
@@ -332,6 +332,9 @@ fn versions(own: &str, nodes: &[Node]) -> Check {
         match &node.contact {
             Contact::TooOld => {
                 check.add(Level::Warning, &node.name, "an older version, which cannot be examined", &cause, remedy)
+            }
+            Contact::Incompatible => {
+                check.add(Level::Error, &node.name, "a version that this program cannot talk to", &cause, remedy);
             }
             Contact::Measured(measured) if measured.probe.version != own => {
                 check.add(Level::Warning, &node.name, format!("version {}", measured.probe.version), &cause, remedy);

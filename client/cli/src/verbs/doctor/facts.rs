@@ -29,6 +29,8 @@ const REQUEST: Duration = Duration::from_secs(2);
 const CLOSED_PORT: Duration = Duration::from_millis(500);
 /// The clock is read this often, and the quickest round trip counts.
 const CLOCK_SAMPLES: usize = 3;
+/// How QUIC reports the TLS alert `no_application_protocol`.
+const NO_COMMON_PROTOCOL: &str = "handshake failed: error 120";
 
 pub struct Machine {
     /// Its disk is that of the current directory, and is measured only without a cluster.
@@ -52,6 +54,8 @@ pub enum Contact {
     Measured(Measured),
     /// It completes the handshake and does not know the request.
     TooOld,
+    /// It shares no protocol version with this program.
+    Incompatible,
     Unresolved(String),
     /// Its machine reports that no process has the port.
     PortClosed,
@@ -170,6 +174,7 @@ async fn examine(endpoint: &Endpoint, target: Target, disks: bool) -> Contact {
     let started = Instant::now();
     let connection = match endpoint.connect(&target).await {
         Ok(connection) => connection,
+        Err(error) if error.to_string().contains(NO_COMMON_PROTOCOL) => return Contact::Incompatible,
         Err(_) if probe::is_port_closed(target.addr, CLOSED_PORT).await.unwrap_or(false) => return Contact::PortClosed,
         // A peer that rejects the handshake does so at once.
         Err(_) if started.elapsed() > REQUEST => {

@@ -91,7 +91,12 @@ impl Topology {
         let own = |(node, (site, _)): (&NodeId, &(Site, bool))| -> Vec<Domain> {
             site.domains().chain([Domain::Namenode(*node)]).collect()
         };
-        self.voters.iter().flat_map(own).filter(|domain| !self.has_majority_without(&self.nodes_in(domain))).collect()
+        let is_critical = |domain: &Domain| {
+            let nodes = self.nodes_in(domain);
+            let repeats_a_node = matches!(domain, Domain::Machine(_)) && nodes.len() == 1;
+            !repeats_a_node && !self.has_majority_without(&nodes)
+        };
+        self.voters.iter().flat_map(own).filter(is_critical).collect()
     }
 
     /// Namenodes and datanodes.

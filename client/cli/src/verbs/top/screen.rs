@@ -110,19 +110,29 @@ fn draw(frame: &mut Frame<'_>, report: &Report, view: &View) {
 fn draw_list(frame: &mut Frame<'_>, area: Rect, title: &str, rows: &[&Row], view: &View) {
     let shown = rows.len().min(usize::from(area.height).saturating_sub(2));
     let title = if shown < rows.len() { format!("{title} ({shown} of {})", rows.len()) } else { title.to_owned() };
-    let line = |label: &str, numbers: [String; 4]| {
-        let numbers = numbers.map(|number| Cell::from(Line::raw(number).right_aligned()));
-        widgets::Row::new([Cell::from(text::escape(label).into_owned())].into_iter().chain(numbers))
-    };
-    let mut headers = headers(view.totals).map(str::to_owned);
-    headers[view.sort as usize].insert(0, '*');
     let mut widths = NUMBER_WIDTHS;
     if view.totals {
         widths[0] = TOTAL_WIDTH;
     }
+    let label_width = area.width.saturating_sub(widths.iter().map(|width| width + 1).sum());
+    let line = |label: &str, numbers: [String; 4]| {
+        let numbers = numbers.map(|number| Cell::from(Line::raw(number).right_aligned()));
+        widgets::Row::new([Cell::from(shortened(&text::escape(label), label_width.into()))].into_iter().chain(numbers))
+    };
+    let mut headers = headers(view.totals).map(str::to_owned);
+    headers[view.sort as usize].insert(0, '*');
     let widths = [Constraint::Fill(1)].into_iter().chain(widths.map(Constraint::Length));
     let table = Table::new(rows[..shown].iter().map(|row| line(&row.label, row.cells(view.totals))), widths);
     frame.render_widget(table.header(line(&title, headers).style(Style::new().reversed())), area);
+}
+
+/// Marks the cut, so that part of a name or a process ID is not taken for all of it.
+fn shortened(label: &str, columns: usize) -> String {
+    if text::width(label) <= columns {
+        return label.to_owned();
+    }
+    let fits = label.char_indices().take_while(|(end, _)| text::width(&label[..*end]) < columns);
+    format!("{}…", &label[..fits.last().map_or(0, |(end, _)| end)])
 }
 
 #[cfg(test)]
@@ -146,7 +156,7 @@ mod tests {
         let lines = lines(80, 24);
         let after = |title: &str| &lines[lines.iter().position(|line| line.starts_with(title)).unwrap() + 1];
         assert!(after("CLIENT (6 of 300)").starts_with(r"laptop 10.0.0.1 job 299 \u{1b}[2J"), "{lines:#?}");
-        assert!(after("CLIENT").ends_with("300  300 MiB      0 B  1.50 ms"), "{lines:#?}");
+        assert!(after("CLIENT").ends_with("x…     300  300 MiB      0 B  1.50 ms"), "{lines:#?}");
         assert!(after("NODE ").starts_with("nn1 1.2.3 leader") && after("DIRECTORY").starts_with("/d299 "));
         assert!(lines[23].starts_with("q quit"));
     }

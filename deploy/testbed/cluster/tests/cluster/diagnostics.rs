@@ -19,13 +19,23 @@ fn parse(command: &mut Command) -> Value {
 
 /// Repeats a command until its JSON is as wanted.
 fn until<const N: usize>(cluster: &Cluster, args: [&str; N], is_wanted: impl Fn(&Value) -> bool) -> Value {
+    repeat(cluster.dfs(args).arg("--json"), is_wanted)
+}
+
+/// As `until`, with the mount's certificate, which is not an administrator's.
+fn as_client_until(cluster: &Cluster, args: &[&str], is_wanted: impl Fn(&Value) -> bool) -> Value {
+    let file = cluster.dir().join("m1/cluster.toml");
+    repeat(Command::new(program()).args(args).args(["--json", "--cluster"]).arg(file), is_wanted)
+}
+
+fn repeat(command: &mut Command, is_wanted: impl Fn(&Value) -> bool) -> Value {
     let end = Instant::now() + DEADLINE;
     loop {
-        let value = parse(&mut cluster.dfs(args));
+        let value: Value = serde_json::from_slice(&command.output().unwrap().stdout).unwrap_or_default();
         if !value.is_null() && is_wanted(&value) {
             return value;
         }
-        assert!(Instant::now() < end, "{args:?} still prints {value}");
+        assert!(Instant::now() < end, "{command:?} still prints {value}");
         std::thread::sleep(Duration::from_millis(200));
     }
 }
@@ -65,13 +75,14 @@ fn top_counts_by_directory_client_and_node(bed: &Bed) {
     let batch = bed.mount().join("batch");
     fs::create_dir(&batch).unwrap();
     (0..50).for_each(|number| drop(fs::File::create(batch.join(number.to_string())).unwrap()));
-    assert_eq!(fs::read(bed.mount().join("safe/below/0")).unwrap().len() as u64, FILE_BYTES);
     let totals = |top: &Value, path| item(top, "directories", "path", path)["totals"].clone();
     let on_datanodes = |top: &Value, key: &str| -> u64 {
         let datanodes = items(top, "nodes").iter().filter(|node| node["role"] == "datanode");
         datanodes.map(|node| node["totals"][key].as_u64().unwrap()).sum()
     };
     let top = until(&bed.cluster, ["top", "--once", "--totals"], |top| {
+        // In each round, because a client drops a read report that takes too long.
+        bed.cluster.run(["cat", "/safe/below/0"]).unwrap();
         totals(top, "/batch")["operations"].as_u64() >= Some(50)
             && totals(top, "/safe")["read_bytes"].as_u64() >= Some(FILE_BYTES)
             && on_datanodes(top, "read_bytes") >= FILE_BYTES
@@ -83,31 +94,29 @@ fn top_counts_by_directory_client_and_node(bed: &Bed) {
     assert_eq!((&mount["addr"], &mount["totals"]["written_bytes"]), (&json!("127.0.0.1"), &json!(0)), "{top}");
     assert_eq!(item(&top, "nodes", "name", "dn1")["version"], env!("CARGO_PKG_VERSION"));
 
-    let as_client = bed.cluster.dir().join("m1/cluster.toml");
-    let top = parse(Command::new(program()).args(["top", "--once", "--totals", "--cluster"]).arg(as_client));
-    assert!(items(&top, "directories").is_empty() && !items(&top, "clients").is_empty(), "{top}");
+    let top = as_client_until(&bed.cluster, &["top", "--once", "--totals"], |top| !items(top, "clients").is_empty());
+    assert!(items(&top, "directories").is_empty(), "{top}");
 }
 
 fn risk_names_the_file_with_one_replica(bed: &Bed) {
     let cluster = &bed.cluster;
     cluster.run(["setrep", "1", "/lone/only"]).unwrap();
-    let risk = until(cluster, ["risk"], |risk| risk["at_risk"] == true);
-    let [failure] = items(&risk, "failures") else { panic!("{risk}") };
+    let risk = until(cluster, ["risk"], |risk| matches!(items(risk, "failures"), [only] if only["kind"] != "namenode"));
+    let failure = &risk["failures"][0];
     assert_eq!((&failure["kind"], paths(&failure["unavailable"])), (&json!("datanode"), vec!["/lone/only"]));
     assert_eq!(cluster.output(["risk", "--check"]).unwrap().status.code(), Some(1));
     let holder = failure["name"].as_str().unwrap();
     let what_if = parse(&mut cluster.dfs(["what-if", "--kill", holder]));
     assert_eq!(paths(&what_if["unavailable"]), ["/lone/only"]);
 
-    let as_client = cluster.dir().join("m1/cluster.toml");
-    let unnamed = parse(Command::new(program()).args(["risk", "--cluster"]).arg(as_client));
+    let unnamed = as_client_until(cluster, &["risk"], |risk| items(risk, "failures").len() == 1);
     let loss = &unnamed["failures"][0]["unavailable"];
     assert_eq!((&loss["file_count"], paths(loss).len()), (&json!(1), 0), "{unnamed}");
 
     let second = bed.dir.path().join("second-disk");
     fs::create_dir(&second).unwrap();
     cluster.run(["volume", "add", holder, second.to_str().unwrap()]).unwrap();
-    let risk = until(cluster, ["risk"], |risk| items(risk, "failures").len() == 2);
+    let risk = until(cluster, ["risk"], |risk| item(risk, "failures", "kind", "disk").is_object());
     let disk = item(&risk, "failures", "name", &format!("{holder}:{}", failure["only_disk"].as_str().unwrap()));
     assert_eq!((&disk["kind"], paths(&disk["unavailable"])), (&json!("disk"), vec!["/lone/only"]), "{risk}");
 }
@@ -142,7 +151,7 @@ fn what_if_predicts_the_bytes_that_a_kill_copies(cluster: &Cluster) -> String {
         let others = items(top, "nodes").iter().filter(|node| node["name"] != victim);
         others.map(|node| node["totals"]["written_bytes"].as_u64().unwrap()).sum()
     };
-    let before = written(&parse(&mut cluster.dfs(["top", "--once", "--totals"])));
+    let before = written(&until(cluster, ["top", "--once", "--totals"], |_| true));
     cluster.kill(victim).unwrap();
     until(cluster, ["status"], |status| item(status, "datanodes", "name", victim)["state"] == "dead");
     until(cluster, ["what-if", "--kill", victim], |left| left["copy_bytes"] == 0);
@@ -169,6 +178,12 @@ fn a_lost_namenode_puts_everything_at_risk(cluster: &Cluster, dead_datanode: &st
     assert_eq!((closed, &doctor["level"]), (vec![json!([follower]), json!([dead_datanode])], &json!("error")));
     assert_ne!(item(&doctor, "checks", "check", "disk sync")["level"], "skipped");
     assert_eq!(item(&doctor, "checks", "check", "versions")["level"], "ok");
+
+    let last_follower = cluster.namenodes().into_iter().find(|node| *node != leader && *node != follower).unwrap();
+    cluster.kill(&last_follower).unwrap();
+    until(cluster, ["top", "--once", "--totals"], |top| top["leader"].is_null());
+    assert_eq!(cluster.output(["risk"]).unwrap().status.code(), Some(5));
+    cluster.start(&last_follower).unwrap();
 }
 
 #[test]
