@@ -112,7 +112,9 @@ impl CommitHash {
         self.record_block();
         content_hash::coarsen(&mut self.subtrees, SUBTREES_TARGET);
         let Known { version, size_bytes, .. } = self.known;
-        (!self.subtrees.is_empty()).then(|| FileHashes { version, size_bytes, subtrees: self.subtrees.clone() })
+        // An append can reach past the largest file size. The namenode must refuse it for that, and not for its hashes.
+        let is_useful = !self.subtrees.is_empty() && content_hash::are_valid(&self.subtrees);
+        is_useful.then(|| FileHashes { version, size_bytes, subtrees: self.subtrees.clone() })
     }
 
     /// Takes bytes that lie within one block.
