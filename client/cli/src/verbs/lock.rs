@@ -49,7 +49,7 @@ pub struct Args {
 fn parse_wait(text: &str) -> std::result::Result<Duration, String> {
     match text.parse::<f64>() {
         Ok(secs) => Duration::try_from_secs_f64(secs).map_err(|_| "the time must be zero or more seconds".to_owned()),
-        Err(_) => humantime::parse_duration(text).map_err(|error| error.to_string()),
+        Err(_) => crate::units::parse_duration(text),
     }
 }
 
