@@ -1,3 +1,6 @@
+use std::ffi::OsString;
+
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use futures::{StreamExt, stream};
 use serde_json::json;
 
@@ -21,21 +24,47 @@ pub struct Args {
     #[arg(long)]
     verify: bool,
     /// Files to hash
-    #[arg(required = true)]
-    paths: Vec<DfsPath>,
+    #[arg(required = true, value_parser = OsStringValueParser::new().try_map(Operand::parse))]
+    paths: Vec<Operand>,
+}
+
+#[derive(Clone, Debug)]
+struct Operand {
+    path: DfsPath,
+    /// What is printed. As with b3sum, that is the path as it was typed.
+    name: String,
+}
+
+impl Operand {
+    fn parse(typed: OsString) -> std::result::Result<Operand, String> {
+        let path = DfsPath::parse(&typed).map_err(|failure| failure.message().to_owned())?;
+        Ok(Operand { path, name: typed.to_string_lossy().into_owned() })
+    }
+
+    /// A file that this operand stands for. The matches of a pattern are named by their paths in the cluster.
+    fn matched(&self, path: DfsPath) -> Operand {
+        let name =
+            if path == self.path { self.name.clone() } else { String::from_utf8_lossy(&path.to_bytes()).into_owned() };
+        Operand { path, name }
+    }
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    operands::locate(context, &mut args.paths).await?;
+    let paths: Vec<_> = args.paths.iter_mut().map(|operand| &mut operand.path).collect();
+    operands::locate(context, paths).await?;
     context
         .with_remote(async |remote| {
-            let mut tally = Tally::default();
+            let (mut tally, mut files) = (Tally::default(), Vec::new());
+            for operand in &args.paths {
+                let paths = operands::expand(context, remote, &operand.path).await;
+                let added = paths.map(|paths| files.extend(paths.into_iter().map(|path| operand.matched(path))));
+                context.out.keep_going(&mut tally, added)?;
+            }
             let verify = args.verify;
-            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
-            let hashes = paths.iter().map(|path| async move { (path, hash(remote, path, verify).await) });
+            let hashes = files.iter().map(|file| async move { (file, hash(remote, &file.path, verify).await) });
             let mut hashes = stream::iter(hashes).buffered(CONCURRENCY);
-            while let Some((path, hash)) = hashes.next().await {
-                let printed = hash.and_then(|hash| print(context, path, hash));
+            while let Some((file, hash)) = hashes.next().await {
+                let printed = hash.and_then(|hash| print(context, &file.name, hash));
                 context.out.keep_going(&mut tally, printed)?;
             }
             tally.end()
@@ -52,12 +81,10 @@ async fn hash(remote: &Remote, path: &DfsPath, verify: bool) -> Result<blake3::H
     hash.map(blake3::Hash::from).map_err(|error| Failure::from(error).at(path))
 }
 
-fn print(context: &Context, path: &DfsPath, hash: blake3::Hash) -> Result {
-    let name = path.to_bytes();
-    let name = String::from_utf8_lossy(&name);
+fn print(context: &Context, name: &str, hash: blake3::Hash) -> Result {
     match context.out.json {
         true => context.out.object(json!({"path": name, "blake3": hash.to_string()})),
-        false => context.out.line(checksum_line(&name, hash)),
+        false => context.out.line(checksum_line(name, hash)),
     }
 }
 

@@ -48,7 +48,7 @@ fn sequentially_written_files_are_hashed_while_all_datanodes_are_down() {
     let (mut paths, mut expected) = (Vec::new(), String::new());
     for name in &names {
         let hash = blake3::hash(&fs::read(local.join(name)).unwrap());
-        for path in [format!("/put/{name}"), format!("/mounted/{name}")] {
+        for path in [format!("/put/{name}"), format!("/./mounted//{name}")] {
             expected.push_str(&format!("{hash}  {path}\n"));
             paths.push(path);
         }
