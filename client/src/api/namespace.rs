@@ -253,10 +253,10 @@ impl Dfs {
         Ok(page)
     }
 
-    /// Opens a regular file by its inode number. [`Dfs::open_file`] takes a path.
+    /// Opens an inode. Only a regular file can be read or written. [`Dfs::open_file`] takes a path.
     ///
     /// # Errors
-    /// `IsADirectory` for a directory, and `TooManyOpen` at the limit of open files.
+    /// `TooManyOpen` at the limit of open files.
     pub async fn open(&self, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<File> {
         self.client.open(caller, inode, mode).await.map(File::new)
     }

@@ -88,14 +88,22 @@ impl Dfs {
         Walk { dfs: self.clone(), caller: caller.clone(), start: Some(start), into: None, open: Vec::new() }
     }
 
-    /// Opens the existing file at `path`.
+    /// Opens the existing regular file at `path`.
     ///
     /// # Errors
-    /// Those of [`Dfs::resolve`] and [`Dfs::open`].
+    /// `IsADirectory` for a directory, `InvalidArgument` for a special file, and the errors of [`Dfs::resolve`] and
+    /// [`Dfs::open`].
     pub async fn open_file(&self, caller: &Caller, path: impl AsRef<[u8]>, mode: OpenMode) -> Result<File> {
         let path = path.as_ref();
         let attr = self.resolve(caller, path).await?;
-        self.open(caller, attr.inode, mode).await.map_err(|error| error.context(shown(path)))
+        let (kind, problem) = match attr.kind {
+            FileKind::File => {
+                return self.open(caller, attr.inode, mode).await.map_err(|error| error.context(shown(path)));
+            }
+            FileKind::Directory => (ErrorKind::IsADirectory, "is a directory"),
+            _ => (ErrorKind::InvalidArgument, "not a regular file"),
+        };
+        Err(Error::new(kind, problem).context(shown(path)))
     }
 
     /// Opens the file at `path` for writing and truncates it, or creates it with mode 0644.
@@ -116,9 +124,11 @@ impl Dfs {
     /// Reads a whole file into memory.
     ///
     /// # Errors
-    /// Those of [`Dfs::open_file`] and [`File::read`].
+    /// Those of [`Dfs::resolve`], [`Dfs::open`] and [`File::read`].
     pub async fn read_file(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<Bytes> {
-        let file = self.open_file(caller, path, OpenMode::READ).await?;
+        let path = path.as_ref();
+        let attr = self.resolve(caller, path).await?;
+        let file = self.open(caller, attr.inode, OpenMode::READ).await.map_err(|error| error.context(shown(path)))?;
         let len = usize::try_from(file.attr().size_bytes).unwrap_or(usize::MAX);
         let bytes = file.read(0, len).await?;
         file.close().await?;

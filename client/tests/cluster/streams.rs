@@ -81,4 +81,6 @@ async fn the_copy_example_uploads_and_downloads() {
         assert!(std::fs::read(&target).unwrap() == bytes);
     }
     assert_eq!(copy::run(&config, "dfs:/missing", &target).await.unwrap_err().kind(), io::ErrorKind::NotFound);
+    assert_eq!(copy::run(&config, "dfs:/", &target).await.unwrap_err().kind(), io::ErrorKind::IsADirectory);
+    assert_eq!(std::fs::read(&target).unwrap().len(), 5, "a failed download leaves the target alone");
 }
