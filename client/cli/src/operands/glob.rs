@@ -74,9 +74,21 @@ pub async fn expand_one(context: &Context, remote: &Remote, path: &DfsPath) -> R
     only(path, expand(context, remote, path).await?)
 }
 
-/// A path that the command may create. Its last name is literal, and a pattern above it must match one directory.
+/// A path that the command may create. Its last name is literal, unless it has `*` or `?` and matches a directory.
+/// Brackets and braces are too common in new names. A pattern must match only one directory.
 pub async fn destination(context: &Context, remote: &Remote, path: &DfsPath) -> Result<DfsPath> {
     let Some((above, name)) = path.split() else { return Ok(path.clone()) };
+    if name.as_bytes().iter().any(|byte| b"*?".contains(byte)) {
+        let mut directories = Vec::new();
+        for found in matches(context, remote, path).await? {
+            if directory(remote, &found).await?.is_some() {
+                directories.push(found);
+            }
+        }
+        if !directories.is_empty() {
+            return only(path, directories);
+        }
+    }
     let parents = matches(context, remote, &above).await?;
     if parents.is_empty() {
         return Ok(path.clone());

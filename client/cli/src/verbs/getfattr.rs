@@ -80,7 +80,7 @@ async fn load(args: &Args, remote: &Remote, attr: &Attr, only: Option<&XattrName
             Ok(value) => found.push((name, Some(value.into()))),
             // Removed since it was listed.
             Err(error) if error.kind == ErrorKind::NoAttribute && only.is_none() => {}
-            Err(error) => return Err(Failure::from(error).at(name)),
+            Err(error) => return Err(Failure::from(error)),
         }
     }
     Ok(found)

@@ -19,6 +19,7 @@ Examples:
   dfs setfacl -m u:ana:rw,g:staff:r /docs/report.pdf
   dfs setfacl -R -m g:staff:rX,d:g:staff:rX /docs
   dfs setfacl -x u:ana /docs/report.pdf",
+    override_usage = "dfs setfacl [OPTIONS] <-m ENTRIES|-x ENTRIES|-b|...> <PATHS>...",
     after_help = "Options are applied in this order: -b, -k, --set, -x, -m.",
     group = clap::ArgGroup::new("change").required(true).multiple(true)
 )]

@@ -57,7 +57,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                         remote.dfs.set_xattr(&remote.caller, attr.inode, &name, value.clone(), XattrMode::Set).await
                     }
                 };
-                done.map(drop).map_err(|error| Failure::from(error).at(&name))
+                done.map(drop).map_err(Failure::from)
             };
             attributes::for_each(context, remote, &args.paths, scope, apply).await
         })

@@ -29,7 +29,7 @@ dfs test -d '/g/?1'
 dfs chmod 600 '/g/{a,b}.txt'
 is $'600\n600\n644' stat -c %a $M/g/{a,b,é}.txt
 exits 1 dfs mv '/g/?.txt' /g/qq
-dfs mv '/g/[ab].txt' /g/out
+dfs mv '/g/[ab].txt' '/g/ou?'
 exits 1 dfs mv -n /g/out/a.txt /g/out/b.txt
 is $'a.txt\nb.txt' dfs cat '/g/out/*'
 exits 2 dfs touch '/g/d?/new'
