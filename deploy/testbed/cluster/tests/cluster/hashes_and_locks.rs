@@ -144,7 +144,7 @@ fn a_lock_excludes_others_and_its_token_grows_through_failures() {
         assert!(Instant::now() < end, "the command's child is still running");
         std::thread::sleep(Duration::from_millis(50));
     }
-    cluster.start_all().unwrap();
+    cluster.namenodes().iter().for_each(|node| cluster.start(node).unwrap());
     assert_eq!(lost.wait().unwrap().code(), Some(5));
     let (mut shared, last) = holder(cluster, &["-s"], HOLD);
     assert!(shared.wait().unwrap().success());
