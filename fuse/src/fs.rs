@@ -11,6 +11,7 @@ pub mod errno;
 pub mod file;
 pub mod file_ranges;
 pub mod handles;
+mod holes;
 mod known;
 mod lending;
 pub mod locks;

@@ -3,10 +3,10 @@
 use dfs_client::Fallocate;
 use dfs_proto::limits::FILE_MAX;
 
-use super::Fs;
 use super::caller::Requester;
 use super::errno::Errno;
 use super::handles::HandleId;
+use super::{Fs, holes};
 
 /// Bytes that one request copies at most: its reply has 32 bits for them. A multiple of every page size.
 const COPY_MAX: u64 = 1 << 31;
@@ -42,8 +42,8 @@ impl Fs {
         let open = self.handles.file(handle)?;
         let offset = u64::try_from(offset).map_err(|_| Errno::NO_SUCH_PLACE)?;
         let found = match whence {
-            libc::SEEK_DATA => open.client_file().seek_data(offset).await?,
-            libc::SEEK_HOLE => open.client_file().seek_hole(offset).await?,
+            libc::SEEK_DATA => holes::next_data(open.client_file(), offset).await?,
+            libc::SEEK_HOLE => holes::next_hole(open.client_file(), offset).await?,
             _ => return Err(Errno::INVALID),
         };
         found.and_then(|at| i64::try_from(at).ok()).ok_or(Errno::NO_SUCH_PLACE)

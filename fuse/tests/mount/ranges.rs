@@ -15,7 +15,7 @@ use crate::{as_nobody, expect, expect_errno, noise, on_mount, on_mount_as_root, 
 const EXTENDS: &str = "`fallocate` extends the size unless `FALLOC_FL_KEEP_SIZE` is given, and reserves no space.";
 const PUNCHES: &str = "`FALLOC_FL_PUNCH_HOLE` and `FALLOC_FL_ZERO_RANGE` (with or without `FALLOC_FL_KEEP_SIZE`) both \
     take a range's bytes away: it reads as zeros and its space is given back.";
-const HOLES: &str = "`SEEK_HOLE` and `SEEK_DATA` know the holes of a file to the byte, with this mount's own writes \
+const HOLES: &str = "`SEEK_HOLE` and `SEEK_DATA` report holes in whole blocks of 4 KiB, with this mount's own writes \
     counted as data.";
 const SHARES: &str = "`copy_file_range` within the cluster shares the bytes instead of copying them";
 const PUNCH: FallocateFlags = FallocateFlags::PUNCH_HOLE.union(FallocateFlags::KEEP_SIZE);
@@ -148,7 +148,7 @@ fn every_fallocate_sets_the_times_and_clears_set_id_bits() {
 }
 
 #[test]
-fn seek_finds_data_and_holes_to_the_byte() {
+fn seek_finds_data_and_holes_in_whole_blocks() {
     let Some(dir) = on_mount(HOLES) else { return };
     let file = read_write(&dir.path().join("file"));
     let data = |at| seek(&file, SeekFrom::Data(at));
@@ -156,18 +156,21 @@ fn seek_finds_data_and_holes_to_the_byte() {
     assert_eq!((data(0), hole(0)), (Err(Errno::NXIO), Err(Errno::NXIO)));
     file.write_all_at(&noise(1, 1000), 5000).unwrap();
     for flushed in [false, true] {
-        assert_eq!((data(0), hole(0)), (Ok(5000), Ok(0)), "flushed: {flushed}");
+        assert_eq!((data(0), hole(0)), (Ok(4096), Ok(0)), "flushed: {flushed}");
         assert_eq!((data(5500), hole(5500)), (Ok(5500), Ok(6000)), "flushed: {flushed}");
         assert_eq!((data(6000), hole(6000)), (Err(Errno::NXIO), Err(Errno::NXIO)));
         file.sync_all().unwrap();
     }
-    file.set_len(10_000).unwrap();
-    assert_eq!((data(6000), hole(5000), hole(7000)), (Err(Errno::NXIO), Ok(6000), Ok(7000)));
-    // Partly stored and partly not.
-    file.write_all_at(&noise(2, 100), 6000).unwrap();
-    assert_eq!((data(0), hole(5000)), (Ok(5000), Ok(6100)));
+    file.set_len(30_000).unwrap();
+    assert_eq!((data(7000), hole(5000), hole(7000)), (Ok(7000), Ok(8192), Ok(8192)));
+    assert_eq!((data(8192), hole(9000), hole(29_999)), (Err(Errno::NXIO), Ok(9000), Ok(29_999)));
+    // Partly stored and partly not. The gap between the two is longer than a block, but contains no whole one.
+    file.write_all_at(&noise(2, 100), 12_000).unwrap();
+    assert_eq!((data(8192), hole(5000)), (Ok(8192), Ok(12_288)));
     fallocate(&file, PUNCH, 5010, 10).unwrap();
-    assert_eq!((hole(5000), data(5010)), (Ok(5010), Ok(5020)));
+    assert_eq!((hole(5000), data(5010)), (Ok(12_288), Ok(5010)));
+    fallocate(&file, PUNCH, 5000, 1000).unwrap();
+    assert_eq!((hole(5000), data(0)), (Ok(5000), Ok(8192)));
 }
 
 #[test]
@@ -243,12 +246,12 @@ fn the_largest_offset_is_the_end_of_every_file() {
         assert!(bytes == noise(at, 1000));
     }
     assert_eq!(seek(&file, SeekFrom::Data(0)), Ok(5 << 40));
-    assert_eq!(seek(&file, SeekFrom::Data((5 << 40) + 1000)), Ok(1 << 60));
+    assert_eq!(seek(&file, SeekFrom::Data((5 << 40) + 4096)), Ok(1 << 60));
     assert_eq!(seek(&file, SeekFrom::Hole(max - 1000)), Ok(max));
     expect_errno(file.write_at(b"x", max), Errno::INVAL);
     assert_eq!(fallocate(&file, FallocateFlags::empty(), max - 10, 11), Err(Errno::FBIG));
     file.set_len(1 << 50).unwrap();
-    assert_eq!(seek(&file, SeekFrom::Data((5 << 40) + 1000)), Err(Errno::NXIO));
+    assert_eq!(seek(&file, SeekFrom::Data((5 << 40) + 4096)), Err(Errno::NXIO));
     assert!(used(&file) <= 4096);
     file.set_len(0).unwrap();
     assert_eq!(used(&file), 0);
