@@ -28,6 +28,8 @@ mod upkeep;
 
 pub use config::{Config, NamenodeAddr};
 pub use run::{prepare, run, run_monitored};
+#[cfg(any(test, fuzzing))]
+pub use store::fuzz;
 pub use store::{FileReport, VerifyError, verify_file};
 
 #[cfg(test)]

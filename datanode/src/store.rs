@@ -15,6 +15,8 @@ mod chunks;
 mod copy;
 mod error;
 mod format;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod journal;
 mod late;
 mod local;

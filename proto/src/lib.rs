@@ -9,6 +9,8 @@ pub mod chunk;
 pub mod codec;
 pub mod content_hash;
 pub mod error;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod identity;
 pub mod ids;
 pub mod limits;

@@ -10,6 +10,8 @@ pub mod compaction;
 pub mod duty;
 pub mod extents;
 pub mod fsck;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod locks;
 pub mod past;
 pub mod placement;

@@ -12,6 +12,8 @@ pub mod config_file;
 mod congestion;
 mod endpoint;
 mod error;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod home;
 mod https;
 mod local;

@@ -13,7 +13,7 @@ use quinn::udp::EcnCodepoint;
 /// stay below 16,384, beyond which quinn panics for a packet with a long header.
 pub const PACKET_MAX: u16 = 11 * (1472 - HEADER_LEN as u16);
 
-pub(super) const HEADER_LEN: usize = 10;
+pub(crate) const HEADER_LEN: usize = 10;
 
 /// The first byte of a fragment. That of a packet has one of the two highest bits set (RFC 9000, section 17).
 const MARK: u8 = 0x1f;
@@ -94,7 +94,7 @@ pub(super) fn cut(packet: &[u8], number: u32, datagram_len: usize) -> impl Itera
 }
 
 /// Packets of `stride` bytes each and `len` together, which were made of `taken` bytes of datagrams.
-pub(super) struct Joined {
+pub(crate) struct Joined {
     pub len: usize,
     pub stride: usize,
     pub taken: usize,
@@ -102,7 +102,7 @@ pub(super) struct Joined {
 
 /// Puts packets of one length together as long as these datagrams are all their fragments in order, as they mostly are: that
 /// spares them the way through a [`Reassembly`]. `room` has as many bytes as the datagrams.
-pub(super) fn join<'a>(mut datagrams: impl Iterator<Item = &'a [u8]>, room: &mut [u8]) -> Option<Joined> {
+pub(crate) fn join<'a>(mut datagrams: impl Iterator<Item = &'a [u8]>, room: &mut [u8]) -> Option<Joined> {
     let (stride, taken) = join_one(&mut datagrams, room)?;
     let mut joined = Joined { len: stride, stride, taken };
     while let Some((len, taken)) = join_one(&mut datagrams, &mut room[joined.len..])
@@ -133,7 +133,7 @@ fn join_one<'a>(datagrams: impl Iterator<Item = &'a [u8]>, room: &mut [u8]) -> O
 
 /// The packets of which some fragments have arrived at one socket.
 #[derive(Default)]
-pub(super) struct Reassembly {
+pub(crate) struct Reassembly {
     /// In the order in which they began.
     incomplete: VecDeque<Incomplete>,
     /// The packet that was completed last, and then memory for the next one.

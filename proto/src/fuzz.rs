@@ -1,0 +1,79 @@
+//! The checks behind the fuzz targets `wire` and `journal`. Each panics if a parser misbehaves on its input.
+
+use std::fmt::Debug;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::msg::{admin, data, group, meta, node};
+use crate::note::NoteReader;
+use crate::{ChunkId, Noted, WireError, codec};
+
+/// Decodes the input as every top-level message. A message that decodes must survive a round trip.
+pub fn wire(input: &[u8]) {
+    macro_rules! check {
+        ($($type:ty),*) => { $(round_trip::<$type>(input);)* };
+    }
+    check!(meta::MetaRequest, meta::MetaReply, Result<meta::MetaReply, WireError>, meta::Op, meta::Query);
+    check!(meta::OpReply, meta::Answer, meta::Revocation, node::NodeRequest, node::NodeReply);
+    check!(admin::AdminRequest, admin::AdminReply, group::GroupRequest, group::GroupReply);
+    check!(data::DataRequest, data::AppendEvent, data::ReadReply, data::ManageReply, data::LocalOpen);
+}
+
+fn round_trip<T: Serialize + DeserializeOwned + Debug>(input: &[u8]) {
+    let Ok(message) = codec::decode::<T>(input) else { return };
+    let encoded = codec::encode(&message).expect("a decoded message can be encoded");
+    let again = codec::decode::<T>(&encoded).expect("an encoded message can be decoded");
+    // Logs print messages, so formatting must not panic either.
+    assert_eq!(format!("{message:?}"), format!("{again:?}"));
+}
+
+/// Reads journal records. The first byte is a piece size; the result must not depend on it.
+pub fn journal(input: &[u8]) {
+    let Some((&piece, bytes)) = input.split_first() else { return };
+    let records = read_records(bytes, bytes.len().max(1));
+    assert_eq!(records, read_records(bytes, usize::from(piece) + 1));
+    let mut end = 0;
+    for record in records {
+        assert!(u64::from(record.at) > end, "records do not overlap");
+        end = record.end();
+        assert!(end <= bytes.len() as u64, "a record names only bytes that the journal has");
+        assert!(record.extents(ChunkId(1)).all(|extent| extent.is_sound()));
+    }
+}
+
+fn read_records(bytes: &[u8], piece: usize) -> Vec<Noted> {
+    let (mut reader, mut records) = (NoteReader::default(), Vec::new());
+    bytes.chunks(piece).for_each(|piece| reader.take(piece, &mut |record| records.push(record)));
+    records
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Note, Timestamp};
+
+    fn with_each_byte_changed(valid: &[u8], check: fn(&[u8])) {
+        for (at, byte) in (0..valid.len()).flat_map(|at| [0, 1, 0xff].map(|byte| (at, byte))) {
+            let mut changed = valid.to_vec();
+            changed[at] = byte;
+            check(&changed);
+        }
+    }
+
+    #[test]
+    fn changed_messages_are_refused_or_survive_a_round_trip() {
+        for line in include_str!("../tests/golden/messages.txt").lines() {
+            let hex = line.split_once(' ').unwrap().1;
+            let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
+            with_each_byte_changed(&bytes.collect::<Vec<_>>(), wire);
+        }
+    }
+
+    #[test]
+    fn changed_journals_yield_only_records_within_them() {
+        let note = Note { version: 1, mtime: Timestamp { secs: 1, nanos: 0 }, ranges: vec![(9, 2), (0, 1)] };
+        let record = [&note.encode().unwrap()[..], b"abc"].concat();
+        with_each_byte_changed(&[&[6], &record[..], &record].concat(), journal);
+    }
+}
