@@ -22,6 +22,7 @@ mod monitoring;
 mod mounting;
 mod operator;
 mod racks;
+mod samples;
 mod snapshots;
 mod tcp;
 mod this_machine;
