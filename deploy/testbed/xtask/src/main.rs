@@ -3,13 +3,18 @@
 mod bench;
 mod demo;
 mod fixture;
+mod fuzz;
+mod manual;
+mod package;
 mod prerequisites;
 mod programs;
 mod run;
 mod test;
+mod tools;
 mod torture;
 
-use anyhow::Result;
+use std::process::ExitCode;
+
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
@@ -35,10 +40,16 @@ enum Task {
     Fix,
     /// Benchmark the mount and the command line against the local disk
     Bench(bench::Options),
+    /// Build a Debian package and a tarball in target/package
+    Package(package::Options),
+    /// Run the commands of the README and of docs/install.md in a sandbox, and check the links between documents
+    Manual(manual::Options),
+    /// Fuzz the parsers with cargo-fuzz
+    Fuzz(fuzz::Options),
 }
 
-fn main() -> Result<()> {
-    match Args::parse().task {
+fn main() -> ExitCode {
+    let result = match Args::parse().task {
         Task::Demo(options) => demo::run(&options),
         Task::Test(options) => test::run(&options),
         Task::Programs(options) => programs::run(&options),
@@ -46,5 +57,10 @@ fn main() -> Result<()> {
         Task::Fixture(options) => fixture::run(&options),
         Task::Fix => test::fix(),
         Task::Bench(options) => bench::run(&options),
-    }
+        Task::Package(options) => package::run(&options),
+        Task::Manual(options) => manual::run(&options),
+        Task::Fuzz(options) => fuzz::run(&options),
+    };
+    // Returning the error would print a backtrace whenever RUST_BACKTRACE is set.
+    result.inspect_err(|error| eprintln!("error: {error:#}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

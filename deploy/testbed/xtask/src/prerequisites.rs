@@ -2,11 +2,12 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
 use crate::programs::PYTHON;
-use crate::run::must;
+use crate::run::output;
 
 /// Debian packages, and a file or program that shows that each is there.
 type Package = (&'static str, &'static [&'static str]);
@@ -62,6 +63,20 @@ const FOR_TORTURE: [Package; 4] = [
     ("nftables", &["/usr/sbin/nft", "/sbin/nft"]),
 ];
 
+const FOR_PACKAGE: [Package; 2] = [("binutils", &["/usr/bin/strip"]), ("dpkg-dev", &["/usr/bin/dpkg-shlibdeps"])];
+
+const FOR_MANUAL: [Package; 1] = [("iproute2", &["/usr/sbin/ip", "/sbin/ip"])];
+
+/// The programs that the cluster tests compare with or drive.
+const FOR_CLUSTER_TESTS: [Package; 3] = [
+    ("b3sum", &["/usr/bin/b3sum"]),
+    ("chromium", &["/usr/bin/chromium"]),
+    ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
+];
+
+/// How long to wait for another program, such as unattended-upgrades, to release a lock of apt or dpkg.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// Installs what is missing to build and mount, or says exactly what to install.
 pub fn install() -> Result<()> {
     install_missing(&NEEDED)?;
@@ -98,6 +113,18 @@ pub fn install_for_torture() -> Result<()> {
     install_missing(&FOR_TORTURE)
 }
 
+pub fn install_for_package() -> Result<()> {
+    install_missing(&FOR_PACKAGE)
+}
+
+pub fn install_for_manual() -> Result<()> {
+    install_missing(&FOR_MANUAL)
+}
+
+pub fn install_for_cluster_tests() -> Result<()> {
+    install_missing(&FOR_CLUSTER_TESTS)
+}
+
 fn install_missing(packages: &[Package]) -> Result<()> {
     let missing: Vec<&str> = packages.iter().filter(|(_, signs)| !is_there(signs)).map(|(name, _)| *name).collect();
     if missing.is_empty() { Ok(()) } else { install_packages(&missing) }
@@ -109,10 +136,30 @@ fn install_packages(missing: &[&str]) -> Result<()> {
         bail!("missing packages; as root, run:\n\n    apt-get update && {line}\n\nand then this again");
     }
     eprintln!("installing {}", missing.join(" "));
-    must(Command::new("apt-get").args(["update", "-qq"]))?;
-    let mut install = Command::new("apt-get");
-    install.args(["install", "-y", "-qq", "--no-install-recommends"]).args(missing);
-    must(install.env("DEBIAN_FRONTEND", "noninteractive"))
+    update_package_lists()?;
+    apt_get(&[&["install", "-y", "--no-install-recommends"], missing].concat())
+}
+
+/// Without root, the existing lists have to do.
+pub fn update_package_lists() -> Result<()> {
+    if rustix::process::geteuid().is_root() { apt_get(&["update"]) } else { Ok(()) }
+}
+
+/// Runs apt-get, and repeats it while a lock is taken. Its own `DPkg::Lock::Timeout` covers only some of its locks.
+fn apt_get(args: &[&str]) -> Result<()> {
+    let (start, mut announced) = (Instant::now(), false);
+    loop {
+        let mut apt = Command::new("apt-get");
+        match output(apt.arg("-qq").args(args).env("DEBIAN_FRONTEND", "noninteractive").env("LC_ALL", "C")) {
+            Err(error) if error.to_string().contains("Could not get lock") && start.elapsed() < LOCK_TIMEOUT => {
+                if !std::mem::replace(&mut announced, true) {
+                    eprintln!("waiting for another program to release the package manager's lock");
+                }
+                std::thread::sleep(Duration::from_secs(2));
+            }
+            result => return result.map(drop),
+        }
+    }
 }
 
 fn is_there(signs: &[&str]) -> bool {

@@ -8,7 +8,6 @@ mod python;
 mod run;
 mod sqlite;
 mod suites;
-mod tools;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -83,10 +82,10 @@ pub fn run(options: &Options) -> Result<()> {
     run_on(&program(options.program.as_deref())?, options)
 }
 
-/// As `cargo xtask test` does it.
-pub fn run_all(program: &Path) -> Result<()> {
+/// Runs the named programs, or all of them if `only` is empty.
+pub fn run_named(program: &Path, only: &[&str]) -> Result<()> {
     let fsx_operations = suites::FSX_OPERATIONS;
-    let (mount_options, only) = (Vec::new(), Vec::new());
+    let (mount_options, only) = (Vec::new(), only.iter().map(|name| (*name).to_owned()).collect());
     run_on(program, &Options { program: None, mount_options, only, fsx_operations, kill_datanodes: false })
 }
 

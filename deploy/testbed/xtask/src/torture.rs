@@ -103,12 +103,12 @@ pub fn run(options: &Options) -> Result<()> {
 
 /// Needs neither root nor the program: the nodes are part of the test.
 fn simulate(seed: u64, seeds: u64) -> Result<()> {
-    let mut tests = cargo(["test", "--release", "--package", "dfs-cluster", "--test", "simulation"]);
+    let mut tests = cargo(["test", "--release", "--workspace", "--test", "simulation"]);
     tests.args(["--", "--nocapture"]);
     must(tests.env("DFS_SIM_SEED", seed.to_string()).env("DFS_SIM_SEEDS", seeds.to_string()))
 }
 
-/// The fixed part that `cargo xtask test` runs.
+/// The fixed part that `cargo xtask test --long` runs.
 pub fn run_short(program: &Path) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("skipped: torture needs root, to mount file systems, cut them off and trace processes");

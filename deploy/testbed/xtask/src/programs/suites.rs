@@ -9,7 +9,7 @@ use dfs_cluster::{Cluster, fault};
 
 use super::Place;
 use super::run::{Running, run};
-use super::tools::{FSX, PJDFSTEST};
+use crate::tools::{FSX, PJDFSTEST};
 
 /// A small part of what is worth running now and then: `cargo xtask programs --only fsx --fsx-operations 200000`.
 pub const FSX_OPERATIONS: u64 = 5000;

@@ -1,0 +1,136 @@
+//! `cargo xtask package`: builds a Debian package and a tarball from one tree of files.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::prerequisites;
+use crate::run::{must, output, program, target_dir, workspace};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The names by which mount(8) and umount(8) look for the program.
+const MOUNT_HELPERS: [&str; 3] = ["mount.dfs", "mount.fuse.dfs", "umount.fuse.dfs"];
+
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "share/bash-completion/completions/dfs"),
+    ("zsh", "share/zsh/vendor-completions/_dfs"),
+    ("fish", "share/fish/vendor_completions.d/dfs.fish"),
+];
+
+/// Files and directories of the checkout, and their places below `/usr`.
+const COPIED: [(&str, &str); 4] = [
+    ("deploy/sysctl/60-dfs.conf", "lib/sysctl.d/60-dfs.conf"),
+    ("deploy/config", "share/dfs/config"),
+    ("deploy/monitoring", "share/dfs/monitoring"),
+    ("LICENSE", "share/doc/dfs/copyright"),
+];
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Use this dfs binary instead of building one
+    #[arg(long, value_name = "FILE", env = "DFS_PACKAGE_PROGRAM")]
+    program: Option<PathBuf>,
+}
+
+pub fn run(options: &Options) -> Result<()> {
+    prerequisites::install_for_package()?;
+    let program = program(options.program.as_deref())?;
+    let out = target_dir()?.join("package");
+    if out.exists() {
+        fs::remove_dir_all(&out).with_context(|| out.display().to_string())?;
+    }
+    let work = out.join("work");
+    let root = work.join("root");
+    stage(&program, &root.join("usr"))?;
+    let files = [tarball(&root, &out)?, deb(&work, &root, &out)?];
+    fs::remove_dir_all(&work)?;
+    for file in files {
+        println!("{} ({} MB)", file.display(), fs::metadata(&file)?.len().div_ceil(1_000_000));
+    }
+    Ok(())
+}
+
+/// Writes everything that is installed below `/usr`.
+fn stage(program: &Path, usr: &Path) -> Result<()> {
+    let place = |relative: &str| -> Result<PathBuf> {
+        let path = usr.join(relative);
+        fs::create_dir_all(path.parent().context("a path below /usr")?)?;
+        Ok(path)
+    };
+    must(Command::new("strip").arg("-o").arg(place("bin/dfs")?).arg(program))?;
+    for helper in MOUNT_HELPERS {
+        symlink("../bin/dfs", place(&format!("sbin/{helper}"))?)?;
+    }
+    let template = fs::read_to_string(workspace().join("deploy/systemd/node.service.in"))?;
+    for role in ["namenode", "datanode"] {
+        fs::write(place(&format!("lib/systemd/system/dfs-{role}@.service"))?, unit(&template, role))?;
+    }
+    for (source, target) in COPIED {
+        must(Command::new("cp").arg("-r").arg(workspace().join(source)).arg(place(target)?))?;
+    }
+    for (shell, target) in COMPLETIONS {
+        fs::write(place(target)?, output(Command::new(program).args(["completion", shell]))?)?;
+    }
+    let pages = place("share/man/man1")?;
+    fs::create_dir(&pages)?;
+    output(Command::new(program).arg("manpages").arg(&pages))?;
+    must(Command::new("gzip").args(["--best", "--no-name", "--recursive"]).arg(&pages))?;
+    // The modes must not depend on the builder's umask.
+    must(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(usr.join("..")))
+}
+
+/// The template unit of a role: `dfs-datanode@dn1` runs the node in `/var/lib/dfs/dn1`.
+fn unit(template: &str, role: &str) -> String {
+    let values = [("{role}", role), ("{name}", "%i"), ("{home}", "/var/lib/dfs"), ("{program}", "/usr/bin/dfs")];
+    values.iter().fold(template.to_owned(), |text, (name, value)| text.replace(name, value))
+}
+
+fn tarball(root: &Path, out: &Path) -> Result<PathBuf> {
+    let name = format!("dfs-{VERSION}-linux-{}", std::env::consts::ARCH);
+    let file = out.join(format!("{name}.tar.gz"));
+    let mut tar = Command::new("tar");
+    tar.args(["--owner=0", "--group=0", "--sort=name", &format!("--transform=s,^usr,{name},"), "-czf"]).arg(&file);
+    must(tar.arg("-C").arg(root).arg("usr"))?;
+    Ok(file)
+}
+
+/// The package needs no maintainer scripts: systemd and man-db have triggers for its directories.
+fn deb(work: &Path, root: &Path, out: &Path) -> Result<PathBuf> {
+    let architecture = output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
+    let size = output(Command::new("du").args(["-sk", "--apparent-size"]).arg(root))?;
+    let size_kib = size.split_whitespace().next().context("du printed nothing")?;
+    let control = format!(
+        "Package: dfs
+Version: {VERSION}
+Architecture: {architecture}
+Maintainer: The dfs project
+Installed-Size: {size_kib}
+Depends: {}, fuse3
+Section: admin
+Priority: optional
+Description: distributed file system
+ dfs stores checksummed, replicated files across machines. It is mounted with
+ FUSE or used through the dfs command. One binary runs every role.
+",
+        shared_libraries(work, &root.join("usr/bin/dfs"))?
+    );
+    fs::create_dir(root.join("DEBIAN"))?;
+    fs::write(root.join("DEBIAN/control"), control)?;
+    must(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(root.join("DEBIAN")))?;
+    let file = out.join(format!("dfs_{VERSION}_{architecture}.deb"));
+    output(Command::new("dpkg-deb").args(["--root-owner-group", "-Zgzip", "-z6", "--build"]).arg(root).arg(&file))?;
+    Ok(file)
+}
+
+/// The packages, with their oldest usable versions, that hold the libraries which the program links to.
+fn shared_libraries(work: &Path, program: &Path) -> Result<String> {
+    // dpkg-shlibdeps runs only in a source package.
+    fs::create_dir(work.join("debian"))?;
+    fs::write(work.join("debian/control"), "Source: dfs\n\nPackage: dfs\nArchitecture: any\n")?;
+    let line = output(Command::new("dpkg-shlibdeps").arg("-O").arg(program).current_dir(work))?;
+    Ok(line.trim().strip_prefix("shlibs:Depends=").context("dpkg-shlibdeps named no library")?.to_owned())
+}

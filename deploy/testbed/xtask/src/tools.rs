@@ -1,0 +1,66 @@
+//! Tools that are built or unpacked once, and kept in cargo's target directory.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::prerequisites;
+use crate::run::{cargo, must, target_dir};
+
+/// A program from the crate registry.
+pub struct Tool {
+    name: &'static str,
+    version: &'static str,
+    /// Whether its speed matters more than the time to build it.
+    optimised: bool,
+}
+
+/// POSIX behaviour of file systems, in Rust.
+pub const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2", optimised: true };
+
+/// Random operations on one file, compared with what it should hold.
+pub const FSX: Tool = Tool { name: "fsx", version: "0.3.2", optimised: true };
+
+pub const CARGO_DENY: Tool = Tool { name: "cargo-deny", version: "0.19.0", optimised: false };
+
+pub const CARGO_FUZZ: Tool = Tool { name: "cargo-fuzz", version: "0.13.2", optimised: false };
+
+impl Tool {
+    /// The path of the program, which is built first if it is missing.
+    pub fn program(&self) -> Result<PathBuf> {
+        // One directory per version, so that another version is never used by mistake.
+        let root = target_dir()?.join("tools").join(format!("{}-{}", self.name, self.version));
+        let program = root.join("bin").join(self.name);
+        // Cargo renames the program into place at the end of the build.
+        if !program.exists() {
+            eprintln!("building {} {}", self.name, self.version);
+            let mut install = cargo(["install", "--quiet", "--locked", "--version", self.version, self.name]);
+            if !self.optimised {
+                install.arg("--debug").env("CARGO_PROFILE_DEV_DEBUG", "false");
+            }
+            must(install.arg("--root").arg(&root).env("CARGO_TARGET_DIR", root.join("target")))?;
+            // The intermediate files are ten times as large as the program.
+            fs::remove_dir_all(root.join("target")).context("remove what the build left")?;
+        }
+        Ok(program)
+    }
+}
+
+/// The directory with `prometheus` and `promtool`. Debian's package is unpacked, because installing it would start a
+/// server on this machine.
+pub fn prometheus() -> Result<PathBuf> {
+    let root = target_dir()?.join("tools/prometheus");
+    if !root.exists() {
+        prerequisites::update_package_lists()?;
+        let download = root.with_extension("partial");
+        _ = fs::remove_dir_all(&download);
+        fs::create_dir_all(&download)?;
+        let script = "apt-get download -qq prometheus && dpkg-deb --extract prometheus_*.deb files";
+        must(Command::new("sh").args(["-c", script]).current_dir(&download))?;
+        fs::rename(download.join("files"), &root)?;
+        fs::remove_dir_all(&download)?;
+    }
+    Ok(root.join("usr/bin"))
+}
