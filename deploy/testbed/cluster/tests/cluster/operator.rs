@@ -74,15 +74,24 @@ fn an_ordinary_user_can_use_a_new_cluster_and_is_told_when_it_is_down() {
     assert_eq!(home.run(&["-q", "--cluster", "dfs-data", "cat", "/file"]), "mine");
 
     home.run(&["down"]);
-    let mut waiting = home.dfs(&["ls", "/"]).stderr(Stdio::piped()).spawn().unwrap();
-    let first = BufReader::new(waiting.stderr.take().unwrap()).lines().next().unwrap().unwrap();
-    let was_waiting = waiting.try_wait().unwrap().is_none();
-    waiting.kill().unwrap();
-    waiting.wait().unwrap();
-    assert!(first.starts_with("waiting for a leader") && was_waiting, "{first}");
+    for (args, note) in [(["ls", "/"], "waiting for a leader"), (["cluster", "form"], "waiting: ")] {
+        let mut waiting = home.dfs(&args).stderr(Stdio::piped()).spawn().unwrap();
+        let first = BufReader::new(waiting.stderr.take().unwrap()).lines().next().unwrap().unwrap();
+        let was_waiting = waiting.try_wait().unwrap().is_none();
+        waiting.kill().unwrap();
+        waiting.wait().unwrap();
+        assert!(first.starts_with(note) && was_waiting, "{args:?}: {first}");
+    }
 }
 
-/// What a shell command prints in a terminal of 80 columns.
+/// What a shell command prints with both streams in one pipe.
+fn in_pipe(cluster: &Path, command: &str) -> String {
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", &format!("{command} 2>&1")]).env_clear().env("DFS", program()).env("DFS_CLUSTER", cluster);
+    both_streams(&shell.output().unwrap())
+}
+
+/// What a `dfs` command prints in a terminal of 80 columns.
 fn in_terminal(cluster: &Path, command: &str) -> String {
     let mut script = Command::new("script");
     script.args(["-qc", &format!("stty cols 80 rows 50; \"$DFS\" {command}"), "/dev/null"]).stdin(Stdio::null());
@@ -100,6 +109,16 @@ fn output_fits_the_terminal_and_names_nodes_and_escapes_user_text() {
     bed.cluster.run(["put", "/etc/passwd", "/file"]).unwrap();
     let address = bed.cluster.status().unwrap()["datanodes"][1]["addr"].as_str().unwrap().to_owned();
     bed.cluster.stop("dn3").unwrap();
+
+    // In a pipe: colour only on request, and both streams in the order in which they were written.
+    for (variables, coloured) in
+        [("", false), ("CLICOLOR_FORCE=1", true), ("CLICOLOR_FORCE=0", false), ("CLICOLOR_FORCE=1 NO_COLOR=1", false)]
+    {
+        let shown = in_pipe(&bed.cluster.config(), &format!("{variables} \"$DFS\" status"));
+        assert_eq!(shown.contains('\x1b'), coloured, "{variables}: {shown}");
+    }
+    let shown = in_pipe(&bed.cluster.config(), "\"$DFS\" datanode decommission dn1 --dry-run");
+    assert!(shown.find("nothing was changed").unwrap() < shown.find("warning: ").unwrap(), "{shown}");
 
     for (command, expected) in [
         ("status", "dn3.start\n"),
