@@ -29,7 +29,7 @@ use crate::text::{escape, quote_path};
 #[command(
     before_help = "Examples:\n  dfs mount /mnt\n  dfs mount -f -o ro,allow_other /mnt\n  dfs umount /mnt",
     after_help = "\
-To use mount(8), umount(8) and fstab, run as root:
+To use mount(8) and fstab, run as root (the package already has the links):
   ln -s /path/to/dfs /sbin/mount.dfs
   ln -s /path/to/dfs /sbin/mount.fuse.dfs
   ln -s /path/to/dfs /sbin/umount.fuse.dfs

@@ -147,7 +147,7 @@ pub fn check_nothing_left_over(cluster: &Cluster, deadline: Duration, verdict: &
         if left_over.is_empty() || Instant::now() >= end {
             verdict.fine(Invariant::NothingOrphaned, checked);
             for replica in left_over {
-                verdict.broken(Invariant::NothingOrphaned, format!("nobody counts on {replica:?}"));
+                verdict.broken(Invariant::NothingOrphaned, format!("orphaned replica {replica:?}"));
             }
             return Ok(());
         }

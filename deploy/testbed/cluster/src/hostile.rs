@@ -247,7 +247,7 @@ impl AssaultReport {
 
 impl Assault {
     pub fn start(targets: Vec<SocketAddr>, recorded: Recording, per_second: u64, seed: u64) -> Result<Assault> {
-        ensure!(!targets.is_empty(), "there is nobody to send to");
+        ensure!(!targets.is_empty(), "there are no targets");
         ensure!(!recorded.first.is_empty(), "no beginning of a connection was recorded");
         let senders = (0..SENDERS)
             .map(|_| {

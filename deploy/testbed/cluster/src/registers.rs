@@ -285,5 +285,5 @@ fn is_stale(error: &io::Error) -> bool {
 }
 
 fn number(text: &str) -> io::Result<u64> {
-    text.parse().map_err(|_| io::Error::other(format!("holds `{text}`, which nobody wrote")))
+    text.parse().map_err(|_| io::Error::other(format!("holds `{text}`, which no client wrote")))
 }

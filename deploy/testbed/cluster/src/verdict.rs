@@ -45,19 +45,19 @@ impl Invariant {
 
     pub fn text(self) -> &'static str {
         match self {
-            Invariant::AcknowledgedSurvives => "what was acknowledged is there",
-            Invariant::OnlyRightBytes => "no read returns bytes that nobody wrote there",
-            Invariant::Linearizable => "nobody goes back in time",
+            Invariant::AcknowledgedSurvives => "acknowledged changes are present",
+            Invariant::OnlyRightBytes => "a read returns only data that was written there",
+            Invariant::Linearizable => "no client sees an older state after a newer one",
             Invariant::NamespaceSound => "the namespace is a tree, each name in it once",
-            Invariant::ReplicasAgree => "replicas are whole, alike and as many as wanted",
+            Invariant::ReplicasAgree => "replicas are complete, identical and as many as requested",
             Invariant::NamenodesAgree => "the namenodes agree",
             Invariant::OneLeader => "one leader, and no hole in its log",
             Invariant::NothingOrphaned => "no chunk is orphaned, none that is used is missing",
-            Invariant::NothingTwice => "nothing is done twice",
-            Invariant::UsageCounted => "what is counted equals a recount",
-            Invariant::CallsEnd => "every call ends in time, and well where it can",
-            Invariant::ResourcesReturn => "memory and descriptors go back to where they were",
-            Invariant::NothingAllowedInError => "nothing is allowed that should be refused",
+            Invariant::NothingTwice => "no operation is applied twice",
+            Invariant::UsageCounted => "counters match a recount",
+            Invariant::CallsEnd => "every call returns in time, and succeeds when it can",
+            Invariant::ResourcesReturn => "resources are released",
+            Invariant::NothingAllowedInError => "forbidden requests are refused",
             Invariant::FsckAgrees => "fsck agrees with what lies on the disks",
         }
     }

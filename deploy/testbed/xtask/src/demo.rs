@@ -117,20 +117,20 @@ fn play(
     check(interrupted)?;
 
     drop_caches();
-    show.step_with_rate("read all back and compare checksums", input.tree.bytes + input.large_bytes, || {
+    show.step_with_rate("read everything back and compare checksums", input.tree.bytes + input.large_bytes, || {
         input.expect_copies(&sources, &large)
     })?;
     check(interrupted)?;
 
     let victim = cluster.datanodes().pop().context("there are datanodes")?;
-    show.step("wait until every chunk is sealed and whole", || cluster.wait_healthy(HEAL_DEADLINE))?;
+    show.step("wait until every chunk is fully replicated", || cluster.wait_healthy(HEAL_DEADLINE))?;
     let killed = Instant::now();
     cluster.kill(&victim)?;
     println!("    {victim} is dead (SIGKILL)");
     show.step("heal: three verified replicas of every chunk", || {
         // Until the silence is noticed all still looks well: wait for that first, or nothing is shown.
         wait_until_noticed(cluster, &victim)?;
-        println!("    silence noticed after {:.1} s", killed.elapsed().as_secs_f64());
+        println!("    failure detected after {:.1} s", killed.elapsed().as_secs_f64());
         let status = cluster.dfs(["watch", "--until-healthy"]).status()?;
         ensure!(status.success(), "`dfs watch` ended with {status}");
         cluster.wait_healthy(HEAL_DEADLINE)?;
@@ -138,17 +138,16 @@ fn play(
         cluster.run(["fsck", "/"]).map(|_| ())
     })?;
     drop_caches();
-    show.step_with_rate("read all back without it", input.tree.bytes + input.large_bytes, || {
+    show.step_with_rate("read everything back without that datanode", input.tree.bytes + input.large_bytes, || {
         input.expect_copies(&sources, &large)
     })?;
     check(interrupted)?;
 
     let leader = cluster.leader(Duration::from_secs(10))?;
     let second = mount.join("large-again.bin");
-    let stall =
-        show.step_with_rate("copy again, and kill the leading namenode meanwhile", input.large_bytes, || {
-            copy_while_killing(cluster, &leader, input, &second)
-        })?;
+    let stall = show.step_with_rate("copy again, and kill the leader meanwhile", input.large_bytes, || {
+        copy_while_killing(cluster, &leader, input, &second)
+    })?;
     println!(
         "    {leader} was killed, {} leads; the copy's longest pause was {:.1} s",
         cluster.leader(Duration::from_secs(10))?,
@@ -161,7 +160,7 @@ fn play(
         Ok(())
     })?;
 
-    show.step("start both again; superfluous replicas go", || {
+    show.step("restart both; excess replicas are deleted", || {
         cluster.start(&leader)?;
         cluster.start(&victim)?;
         cluster.wait_healthy(HEAL_DEADLINE)
@@ -250,7 +249,7 @@ fn console(cluster: &Cluster, field: &str) -> Option<String> {
 
 fn banner(program: &Path, cluster: &Cluster, mount: &Path) -> Result<()> {
     println!("\n{}", cluster.run(["status"])?);
-    println!("The cluster runs on. Mounted at {}", mount.display());
+    println!("The cluster is still running, mounted at {}", mount.display());
     if let Some(link) = console(cluster, "url") {
         println!("Web console: {link}");
     }
@@ -264,7 +263,7 @@ fn banner(program: &Path, cluster: &Cluster, mount: &Path) -> Result<()> {
     println!("    cp -r /etc {0}/ ; ls {0}", mount.display());
     println!("    kill -9 $(cat {}/dn2.pid) ; dfs watch", cluster.dir().display());
     println!("    {}/dn2.start", cluster.dir().display());
-    println!("\nCtrl-C stops all of it, in order.");
+    println!("\nCtrl-C stops the cluster cleanly.");
     Ok(())
 }
 

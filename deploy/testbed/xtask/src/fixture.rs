@@ -28,7 +28,7 @@ pub fn run(options: &Options) -> Result<()> {
     let made = Fixture::make(&program, &options.name, &scratch);
     match &made {
         Ok(_) => std::fs::remove_dir_all(&scratch)?,
-        Err(_) => eprintln!("what there was of it is in {}", scratch.display()),
+        Err(_) => eprintln!("the partial output is in {}", scratch.display()),
     }
     let made = made?;
     println!("{}: {} names, {} KiB", made.name(), made.manifest()?.names(), made.len_bytes()? >> 10);

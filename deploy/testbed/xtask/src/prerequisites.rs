@@ -81,7 +81,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 pub fn install() -> Result<()> {
     install_missing(&NEEDED)?;
     if !Path::new("/dev/fuse").exists() {
-        bail!("/dev/fuse is not there: this kernel or container does not offer FUSE (try `modprobe fuse`)");
+        bail!("/dev/fuse does not exist: this kernel or container does not offer FUSE (try `modprobe fuse`)");
     }
     Ok(())
 }
@@ -133,7 +133,7 @@ fn install_missing(packages: &[Package]) -> Result<()> {
 fn install_packages(missing: &[&str]) -> Result<()> {
     let line = format!("apt-get install -y --no-install-recommends {}", missing.join(" "));
     if !rustix::process::geteuid().is_root() {
-        bail!("missing packages; as root, run:\n\n    apt-get update && {line}\n\nand then this again");
+        bail!("missing packages; as root, run:\n\n    apt-get update && {line}\n\nand then repeat this command");
     }
     eprintln!("installing {}", missing.join(" "));
     update_package_lists()?;

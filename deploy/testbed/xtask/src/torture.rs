@@ -22,10 +22,10 @@ use run::{Done, Run};
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// A dfs program that is built already
+    /// Use this dfs binary instead of building one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Another version of it, for M19: nodes change from this one to the one under test and back
+    /// A second binary for M19: nodes switch between it and the one under test
     #[arg(long, value_name = "FILE")]
     other_program: Option<PathBuf>,
     #[command(flatten)]
@@ -36,19 +36,19 @@ pub struct Options {
     /// Rounds of each cell, instead of as many as the matrix asks for
     #[arg(long, value_name = "N")]
     rounds: Option<u64>,
-    /// Run cells at random, a few rounds of each, until so much time is over
+    /// Run random cells, a few rounds of each, for this many minutes
     #[arg(long, value_name = "N")]
     minutes: Option<u64>,
-    /// Decides what is injected when; printed, so that a run can be repeated
+    /// Seed of the fault schedule; it is printed, so that a run can be repeated
     #[arg(long)]
     seed: Option<u64>,
     /// Run the simulation instead: a cluster in one process, over a network in memory, in virtual time
     #[arg(long, conflicts_with_all = ["program", "other_program", "mount_options", "bulk_tcp", "cell", "rounds", "minutes", "dir"])]
     simulate: bool,
-    /// So many seeds of the simulation, from --seed on
+    /// Number of consecutive simulation seeds, starting at --seed
     #[arg(long, value_name = "N", requires = "simulate")]
     seeds: Option<u64>,
-    /// Where the clusters go; a folder on a real disk
+    /// Directory for the clusters, on a real disk
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
@@ -59,7 +59,7 @@ struct Setup {
     /// Mount options, for example `dirsync`; M19 uses the options stored in its fixture
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     mount_options: Vec<String>,
-    /// Datanodes offer TCP for bulk bytes, which is used in cells where machines are apart
+    /// Use TCP for bulk data, in cells whose nodes have separate networks
     #[arg(long)]
     bulk_tcp: bool,
 }

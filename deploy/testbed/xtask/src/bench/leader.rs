@@ -54,7 +54,7 @@ pub fn run(options: &Options) -> Result<()> {
     }
     pauses.sort();
     let (least, median, most) = (pauses[0], pauses[pauses.len() / 2], pauses[pauses.len() - 1]);
-    println!("\na mount that nobody uses: {:.1} % of a core", 100.0 * idle);
+    println!("\nan idle mount: {:.1} % of a core", 100.0 * idle);
     println!("the leader killed {} times under a loop of mkdir, longest call each time:", options.deaths);
     println!("  median {:.2} s, {:.2} to {:.2}", median.as_secs_f64(), least.as_secs_f64(), most.as_secs_f64());
     cluster.down()?;
