@@ -140,9 +140,9 @@ mod tests {
     #[test]
     fn what_was_only_read_in_two_goes_becomes_one_frame() {
         let mut framing = Framing::new(1, 300);
-        assert_eq!(framing.take(100, End::Nothing), []);
+        assert!(framing.take(100, End::Nothing).is_empty());
         assert_eq!(framing.take(100, End::Frame), [200]);
-        assert_eq!(framing.take(100, End::Nothing), []);
+        assert!(framing.take(100, End::Nothing).is_empty());
         assert_eq!(framing.take(0, End::Piece), [100]);
     }
 

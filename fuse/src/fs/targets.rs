@@ -65,6 +65,6 @@ mod tests {
         let table = targets.0.lock();
         assert!(table.bytes <= BYTES_MAX);
         assert_eq!(table.targets.len(), table.by_age.len());
-        assert_eq!(table.bytes, table.targets.values().map(|target| target.len() + OVERHEAD).sum());
+        assert_eq!(table.bytes, table.targets.values().map(|target| target.len() + OVERHEAD).sum::<usize>());
     }
 }
