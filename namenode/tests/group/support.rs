@@ -3,7 +3,7 @@
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
@@ -251,8 +251,16 @@ fn files(authority: &Authority, dir: &Path, role: Role, id: u64) -> TlsFiles {
     TlsFiles { ca: dir.join("ca.pem"), cert: path("pem"), key: path("key") }
 }
 
+/// A port that no other test of this process gets. It lies below the kernel's ephemeral range, where a client socket
+/// could take it before its node starts or while the node restarts.
 pub fn free_addr() -> SocketAddr {
-    UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    const PORTS: u32 = 12_000;
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let bind_next = |_| {
+        let offset = (std::process::id() % 12 * 1000 + NEXT.fetch_add(1, Ordering::Relaxed)) % PORTS;
+        UdpSocket::bind(("127.0.0.1", 20_000 + offset as u16)).ok()
+    };
+    (0..PORTS).find_map(bind_next).expect("a free port").local_addr().unwrap()
 }
 
 /// Tries until `attempt` gives something, or fails the test.
