@@ -13,10 +13,26 @@ use crate::run::{cargo, must, program, workspace};
 use crate::{manual, prerequisites, programs, tools, torture};
 use executables::{Build, Executable};
 
-const TEST_BED: &str = "deploy/testbed/cluster";
-
-/// Tests that run only with `--long`, because each takes more than about 20 seconds.
-const LONG_TESTS: &[&str] = &["promises_are_kept_whatever_is_cut_off_and_stopped"];
+/// Tests that run only with `--long`, because they are slow or need an optimised build.
+const LONG_TESTS: &[&str] = &[
+    "promises_are_kept_whatever_is_cut_off_and_stopped",
+    "a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move",
+    "backlog::a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks",
+    "ops::lock::tests::an_inode_has_a_bounded_number_of_locks_and_unlocking_works_at_the_bound",
+    "ops::lock::tests::locks_that_programs_have_already_are_taken_over_also_beyond_the_limit",
+    "bad_input::without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down",
+    "disks::a_datanode_leaves_although_a_mount_is_idle",
+    "disks::a_datanode_that_joins_gets_its_share",
+    "disks::dead_bytes_give_their_room_back_on_disks_that_are_full_to_the_last_byte",
+    "disks::room_of_dead_bytes_comes_back_although_something_in_each_chunk_lives",
+    "fixtures::fixtures_before_the_release_open_hold_their_files_and_accept_changes",
+    "memory::a_large_copy_does_not_grow_the_mount_past_its_limits",
+    "tcp::bulk_bytes_take_tcp_and_quic_where_a_firewall_drops_that",
+    "trash::a_tree_that_was_removed_comes_back_as_it_was",
+    "two_mounts::a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost",
+    "two_mounts::a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended",
+    "unmounting::a_mount_that_dies_leaves_what_it_has_synced_and_its_directories_to_everybody",
+];
 
 /// The programs that run on a mount without `--long`.
 const SHORT_PROGRAMS: [&str; 5] = ["tar", "rsync", "sqlite-wal", "pjdfstest", "fsck"];
@@ -67,22 +83,29 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
     let executables = steps.step("build the tests", || executables::build(build))?;
     let skipped = if options.long { Vec::new() } else { skip_long_tests(&executables)? };
     let find = |package, name| executables.iter().find(|tests| tests.is(package, name)).context("tests are missing");
-    let (cluster, simulation) = (find(TEST_BED, "cluster")?, find(TEST_BED, "simulation")?);
-    let mount = find("fuse", "mount")?;
-    steps.step("unit and property tests", || {
-        let is_unit =
-            |tests: &&Executable| ![cluster, simulation, mount].iter().any(|other| std::ptr::eq(*tests, *other));
-        for tests in executables.iter().filter(is_unit) {
-            // Without arguments, a micro-benchmark runs once.
-            must(tests.command().args(if tests.is_benchmark { &[] } else { &skipped[..] }))?;
-        }
-        must(build.cargo_test().arg("--doc"))
-    })?;
+    let (cluster, mount) = (find("deploy/testbed/cluster", "cluster")?, find("fuse", "mount")?);
+    steps.step("documentation tests", || must(build.cargo_test().arg("--doc")))?;
+    let unit_tests = || {
+        let is_unit = |tests: &&Executable| ![cluster, mount].iter().any(|other| std::ptr::eq(*tests, *other));
+        // Without arguments, a micro-benchmark runs once.
+        let run = |tests: &Executable| must(tests.command().args(if tests.is_benchmark { &[] } else { &skipped[..] }));
+        executables.iter().filter(is_unit).try_for_each(run)
+    };
     if options.quick {
-        return Ok(());
+        return steps.step("unit tests", unit_tests);
     }
-    steps.step("simulation", || must(simulation.command().arg("--test-threads=1").args(&skipped)))?;
-    let program = steps.step("build the program", || program(None))?;
+    // These tests mostly wait, so the compiler gets the processor time that they leave.
+    let program = steps.step("unit tests and the program", || {
+        std::thread::scope(|scope| {
+            let building = scope.spawn(|| {
+                // On Linux, this lowers the priority of one thread and of the processes that it starts.
+                rustix::process::nice(19)?;
+                program(None)
+            });
+            let tested = unit_tests();
+            tested.and(building.join().expect("the build thread does not panic"))
+        })
+    })?;
     steps.step("cluster tests", || {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = std::env::join_paths([tools::prometheus()?].into_iter().chain(std::env::split_paths(&path)))?;

@@ -8,9 +8,22 @@ use tempfile::TempDir;
 
 use crate::bed::{DEADLINE, program};
 
+/// The fixture of the released version, commit a712bdc. Names sort by date.
+const RELEASED: &str = "2026-12-26-state-13";
+
 #[test]
-fn every_fixture_opens_holds_what_its_list_says_and_can_be_worked_with() {
-    let fixtures = Fixture::all().unwrap();
+fn fixtures_since_the_release_open_hold_their_files_and_accept_changes() {
+    all_work(|name| name >= RELEASED);
+}
+
+#[test]
+fn fixtures_before_the_release_open_hold_their_files_and_accept_changes() {
+    all_work(|name| name < RELEASED);
+}
+
+fn all_work(is_wanted: fn(&str) -> bool) {
+    let mut fixtures = Fixture::all().unwrap();
+    fixtures.retain(|fixture| is_wanted(&fixture.name()));
     assert!(!fixtures.is_empty());
     for fixture in fixtures {
         eprintln!("fixture {}", fixture.name());

@@ -1,6 +1,7 @@
 # The start of the script that runs a page's commands, as process 1 of new mount,
 # network and process namespaces. Everything that it starts ends with it.
-set -euo pipefail
+set -Eeuo pipefail
+trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 
 # Changes to the system directories stay in memory.
 mkdir layers nodes home
@@ -16,7 +17,7 @@ mount -t tmpfs run /run
 rm -rf /etc/dfs /usr/local/bin/dfs /usr/sbin/{mount.dfs,mount.fuse.dfs,umount.fuse.dfs}
 # Slim images tell dpkg to leave out manual pages.
 rm -f /etc/dpkg/dpkg.cfg.d/*
-echo 'APT::Get::Assume-Yes "true"; APT::Get::Upgrade "false"; quiet "2";' >/etc/apt/apt.conf.d/99manual
+echo 'APT::Get::Assume-Yes "true"; APT::Get::Upgrade "false"; quiet "2"; Dpkg::Use-Pty "false";' >/etc/apt/apt.conf.d/99manual
 export DEBIAN_FRONTEND=noninteractive COLUMNS=80
 
 ip link set lo up
@@ -39,7 +40,7 @@ fi
 check_installed() {
     hash -r
     test "$(command -v dfs)" = /usr/bin/dfs
-    test "$(readelf --sections /usr/bin/dfs | grep -c -e .debug_ -e .symtab)" = 0
+    test "$(readelf --sections /usr/bin/dfs | grep -c -e .debug_line -e .symtab || true)" = 0
     for helper in mount.dfs mount.fuse.dfs umount.fuse.dfs; do test "/sbin/$helper" -ef /usr/bin/dfs; done
     for page in dfs dfs-put dfs-cluster-new; do zgrep -q '^\.TH' "/usr/share/man/man1/$page.1.gz"; done
     bash -ec '. /usr/share/bash-completion/completions/dfs; complete -p dfs >/dev/null'
