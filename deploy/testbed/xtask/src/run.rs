@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 
 /// Runs a command with our own terminal; an exit code other than 0 is an error.
 pub fn must(command: &mut Command) -> Result<()> {
-    let line = format!("{command:?}");
+    let line = command_line(command);
     let status = command.status().with_context(|| line.clone())?;
     if !status.success() {
         bail!("{line}: {status}");
@@ -17,12 +17,18 @@ pub fn must(command: &mut Command) -> Result<()> {
 
 /// Runs a command and returns its standard output; an exit code other than 0 is an error.
 pub fn output(command: &mut Command) -> Result<String> {
-    let line = format!("{command:?}");
+    let line = command_line(command);
     let output = command.output().with_context(|| line.clone())?;
     if !output.status.success() {
         bail!("{line}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// The program and its arguments, for an error message. `Debug` would also list every change to the environment.
+fn command_line(command: &Command) -> String {
+    let words = std::iter::once(command.get_program()).chain(command.get_args());
+    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
 /// `cargo` in the workspace's folder.
