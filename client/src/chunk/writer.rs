@@ -183,14 +183,14 @@ impl ChunkWriter {
 
     /// Takes no more pieces; what is placed is finished and synced, then the chunk is sealed.
     pub async fn close(&self) {
-        // Behind whoever is placing a piece, so that its frames go before the end.
+        // After any task that is placing a piece, so that its frames go before the end.
         let _order = self.order.lock().await;
         if self.state.lock().append.close() {
             self.finish_lanes();
         }
     }
 
-    /// For whoever closed the chunk and holds `order`. Lanes that have failed do not hear it.
+    /// The caller has closed the chunk and holds `order`. Lanes that have failed do not hear it.
     fn finish_lanes(&self) {
         self.window.close();
         for lane in &self.lanes {
@@ -366,7 +366,7 @@ impl ChunkWriter {
             warn!(%chunk, %node, %reason, "a write to a datanode failed; continuing in a new chunk");
         }
         if settled.closed {
-            // Behind whoever is placing a piece, as in `close`.
+            // After any task that is placing a piece, as in `close`.
             let _order = self.order.lock().await;
             self.finish_lanes();
         }

@@ -92,7 +92,7 @@ impl Client {
         made: bool,
     ) -> Result<Option<Handle>> {
         let mask = if made { 0 } else { mode.mask() };
-        // Whoever shares its directory or changes its mode from here on says that it is open.
+        // A task that shares its directory or changes its mode from here on says that it is open.
         let attach = || self.files.attach_unproven(attr, caller, mode);
         let file = self.private.while_accessible(caller, attr.inode, mask, attach)?;
         Ok(file.map(|file| self.handle(file, mode)))
@@ -119,7 +119,7 @@ impl Client {
 
     /// Whether the file may be written: it is proven by a grant, if only when its bytes are committed.
     pub async fn require_writable(self: &Arc<Self>, file: &FileState) -> Result<()> {
-        // One after the other: whoever decides about private directories looks at open files.
+        // One after the other: the task that decides about private directories looks at open files.
         let writable = file.inner.lock().is_writable();
         if writable && self.private.holds(file.inode) {
             return Ok(());
@@ -191,10 +191,10 @@ impl Client {
         self.end_journal_soon(file);
         if file.inner.lock().nameless {
             if self.private.holds(file.inode) {
-                // Decided here and now. Until then somebody may open it who has just looked it up, and wants its bytes.
+                // Decided here and now. Until then a caller that has just looked it up may open and read it.
                 self.release(file).await;
                 if self.files.is_open(file.inode) {
-                    // He was in time, and it goes when he closes it.
+                    // The caller was in time; the file goes when it is closed.
                     file.inner.lock().nameless = true;
                     return;
                 }

@@ -194,7 +194,7 @@ impl Inner {
     }
 
     /// In whose names it is open without a grant, which has not been asked for: for reading, for writing. What was
-    /// written or read through a handle that is closed now is committed and told in the name of whoever had it.
+    /// written or read through a handle that is closed now is committed and told in the name of its last user.
     pub fn take_unproven(&mut self) -> Vec<(Caller, bool, bool)> {
         let mut unproven = Vec::new();
         let is_open = self.handles > 0;

@@ -34,7 +34,7 @@ const PROGRESS_SUSPECT: Duration = Duration::from_secs(3);
 /// How often a waiting lane looks whether its node has come under suspicion, and whether it is heard at all.
 const CHECK: Duration = Duration::from_millis(500);
 
-/// A node that owes something and is not heard at so many checks in a row is gone: who lives says something once a
+/// A node that owes something and is not heard at so many checks in a row is gone: a live one reports once a
 /// second, and may be late by as much again. Its connection would notice later. Checks are counted, and not time,
 /// because this process may have stood still itself.
 const SILENT_CHECKS: u32 = 4;

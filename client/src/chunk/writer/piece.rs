@@ -51,8 +51,8 @@ impl Drop for Stored {
 /// Bytes to append in a row.
 pub(crate) struct Piece {
     pub owner: Owner,
-    /// Each is in frames of its own: whoever reads one need not read another.
+    /// Each is in frames of its own: a reader of one need not read another.
     pub runs: Vec<Vec<Bytes>>,
-    /// Somebody waits until it is synced: the disks are told so right behind it, and not a round trip later.
+    /// A caller waits until it is synced: the disks are told so right behind it, and not a round trip later.
     pub sync: bool,
 }

@@ -132,7 +132,7 @@ fn a_datanode_killed_just_now_is_waited_for_until_it_is_dead_and_its_chunks_were
         let settled = settling.observe(&status, at(ms));
         left_to_do(&status, &names(), settled).join("; ")
     };
-    // Killed 400 ms before the first look; everybody else speaks every 300 ms.
+    // Killed 400 ms before the first look; the others send a heartbeat every 300 ms.
     assert!(look(1_000, Liveness::Live, 1_400, 500).contains("a heartbeat from dn2"));
     assert!(look(3_000, Liveness::Suspect, 3_400, 500).contains("a heartbeat from dn2"));
     // Dead, but the last look at the chunks still found its replicas alive.
