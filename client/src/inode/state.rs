@@ -231,8 +231,8 @@ impl Inner {
         self.write.caller.is_some()
     }
 
-    /// Takes an open that is not proven yet. Whoever came first may have lost his permission since he closed the file;
-    /// and a proof that is on its way for him, or for an earlier open of this caller, may be refused.
+    /// Takes an open that is not proven yet. An earlier caller may have lost permission since it closed the file;
+    /// and a proof in flight for that caller, or for an earlier open of this caller, may be refused.
     pub fn take_unproven_open(&mut self, caller: &Caller, write: bool) {
         let permit = self.permit(write);
         if permit.grant.is_none() {

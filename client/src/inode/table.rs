@@ -97,7 +97,7 @@ impl Files {
         true
     }
 
-    /// Forgets a file unless somebody has it open.
+    /// Forgets a file unless it is open.
     pub fn forget(&self, inode: InodeId) {
         let mut table = self.table.lock();
         if table.get(&inode).is_some_and(|file| file.inner.lock().handles == 0) {
