@@ -1,0 +1,1 @@
+//! The HDFS and WebHDFS gateways.
