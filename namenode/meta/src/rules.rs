@@ -20,7 +20,9 @@ use crate::view::{Fault, View};
 /// 2: a commit sets a file's ctime to the time of the write; a sequence may end with a commit.
 ///
 /// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
-pub const NEWEST: u32 = 3;
+///
+/// 4: see CONSISTENCY.md, section 11.4.
+pub const NEWEST: u32 = 4;
 
 /// Whether all namenodes that have applied the same entries have the same state hash. Before rules 3 they may not, because
 /// an older program stored error texts in `Replies` and this one does not.
