@@ -2,6 +2,7 @@
 
 pub(crate) mod content_hash;
 pub(crate) mod dirty;
+pub(crate) mod epochs;
 pub(crate) mod extent_map;
 pub(crate) mod readahead;
 pub(crate) mod state;

@@ -13,6 +13,18 @@
 //! The client buffers writes in memory and uploads them in the background. [`File`] has a table of the methods that
 //! wait for them. Call [`Dfs::shutdown`] before the process exits, or buffered writes can be lost.
 //!
+//! # Serving other protocols
+//!
+//! A gateway can serve many users from one [`Dfs`] with the default [`Options`], and keep no state of its own:
+//!
+//! | Need | Methods |
+//! |---|---|
+//! | Paths and listings | [`Dfs::resolve_from`], [`Dfs::list_by_name`], [`Dfs::summarize`] |
+//! | Atomic uploads | [`Dfs::create_nameless`], [`File::copy_all_from`], [`Dfs::publish`], [`Dfs::concat`] |
+//! | Removal | [`Dfs::unlink_if`], [`Dfs::remove_tree`] |
+//! | One writer per file | [`Dfs::create_leased`], [`Dfs::open_leased`], [`Dfs::recover_lease`] |
+//! | Locality | [`Dfs::locations`] |
+//!
 //! # Permissions
 //!
 //! Most methods take a [`Caller`]: the user and groups that the namenode checks permissions for. The cluster
@@ -54,10 +66,12 @@ mod ranges;
 
 pub use api::dfs::Dfs;
 pub use api::file::File;
+pub use api::leases::{Leased, LeasedFile};
 pub use api::locks::Chance;
 pub use api::namespace::{Made, MakeOptions};
 pub use api::paths::{Walk, WalkEntry};
 pub use api::stream::FileStream;
+pub use api::trees::RemoveOptions;
 pub use config::{ClusterConfig, MountDir, NodeAddr, Options};
 pub use engine::kernel_cache::{Mark, TakeBack};
 pub use error::{Error, Result, errno};
@@ -66,6 +80,9 @@ pub use mode::{Fallocate, OpenMode};
 pub use bytes::Bytes;
 /// The wire protocol, for limits and for the types nested inside replies.
 pub use dfs_proto as proto;
+pub use dfs_proto::msg::gateway::{
+    Condition, Lease, NamePage, NamedEntry, NewFile, RangeLocation, ReplicaLocation, Resolved, Summary,
+};
 pub use dfs_proto::msg::meta::{
     DirEntry, DirPage, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode, StatFs,
 };

@@ -60,6 +60,8 @@ pub struct Namenode {
     pub repair_wanted: Notify,
     /// A nameless inode waits to be taken apart.
     pub reclaim_wanted: Notify,
+    /// A tree was detached.
+    pub removal_wanted: Notify,
     /// A compaction may have come a step further.
     pub compaction_wanted: Notify,
     /// A snapshot was removed.
@@ -110,6 +112,7 @@ impl Namenode {
             checking: Arc::new(Semaphore::new(1)),
             repair_wanted: Notify::new(),
             reclaim_wanted: Notify::new(),
+            removal_wanted: Notify::new(),
             compaction_wanted: Notify::new(),
             sweep_wanted: Notify::new(),
             journals_wanted: Notify::new(),

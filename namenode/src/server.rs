@@ -296,10 +296,17 @@ fn inode_of_op(op: &Op) -> Option<InodeId> {
     match op {
         Op::Make { parent, .. }
         | Op::MakeMasked { parent, .. }
+        | Op::MakeNameless { directory: parent, .. }
+        | Op::MakeLeased { parent, .. }
+        | Op::Publish { parent, .. }
+        | Op::UnlinkIf { parent, .. }
+        | Op::RemoveTree { parent, .. }
         | Op::Unlink { parent, .. }
         | Op::Rmdir { parent, .. } => Some(*parent),
         Op::Rename { from_parent, .. } => Some(*from_parent),
         Op::Link { inode, .. }
+        | Op::Concat { inode, .. }
+        | Op::Lease { inode, .. }
         | Op::SetAttr { inode, .. }
         | Op::Fallocate { inode, .. }
         | Op::CloneRange { inode, .. }
@@ -314,6 +321,7 @@ fn inode_of_op(op: &Op) -> Option<InodeId> {
         Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.first().map(|file| file.inode),
         Op::Share { inodes } => inodes.first().copied(),
         Op::Release { .. }
+        | Op::RenewLeases { .. }
         | Op::AllocateChunks { .. }
         | Op::CloseSession
         | Op::NoteReads { .. }

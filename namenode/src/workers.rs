@@ -10,6 +10,7 @@ mod journals;
 mod knock;
 mod reclaim;
 mod reign;
+mod removal;
 mod repair;
 mod room;
 mod sessions;
@@ -49,6 +50,7 @@ pub fn start(namenode: &Arc<Namenode>, events: mpsc::Receiver<Event>, shutdown: 
     workers.spawn(compaction::run(namenode.clone(), shutdown.clone()));
     workers.spawn(duty::run(namenode.clone(), shutdown.clone()));
     workers.spawn(reclaim::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(removal::run(namenode.clone(), shutdown.clone()));
     workers.spawn(trash::run(namenode.clone(), shutdown.clone()));
     workers.spawn(snapshots::run(namenode.clone(), shutdown.clone()));
     workers.spawn(group::run(namenode.clone(), shutdown.clone()));

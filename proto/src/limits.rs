@@ -195,3 +195,30 @@ pub const SUBTREES_MAX: usize = 1024;
 
 /// Subtrees in one commit. With a full sequence and a full commit they stay below `CONTROL_FRAME_MAX`.
 pub const COMMIT_SUBTREES_MAX: usize = 4096;
+
+/// Names in one `Query::Resolve`: the most that a path of `PATH_MAX` bytes has.
+pub const RESOLVE_NAMES_MAX: usize = PATH_MAX / 2;
+
+/// A page in name order ends when its extended attributes exceed this size. With a full page of names and attributes it
+/// stays below `CONTROL_FRAME_MAX`.
+pub const NAME_PAGE_XATTR_BYTES: usize = 256 << 10;
+
+/// Entries that one `Query::Summarize` visits, and directories that it may be given.
+pub const SUMMARY_ENTRIES_MAX: usize = 4096;
+pub const SUMMARY_DIRECTORIES_MAX: usize = 256;
+
+/// Extents in one answer to `Query::Locations`: each has up to `REPLICATION_MAX` addresses and rack names.
+pub const LOCATIONS_MAX: usize = 256;
+
+/// Sources of one `Op::Concat`, and their extents. The command is atomic, and all other commands wait for it.
+pub const CONCAT_SOURCES_MAX: usize = 1024;
+pub const CONCAT_EXTENTS_MAX: usize = 4096;
+
+/// Trees that the leader is removing at one time: their list is one row.
+pub const REMOVALS_MAX: usize = 1024;
+
+/// The name of a write lease's holder, in bytes.
+pub const LEASE_HOLDER_MAX: usize = 255;
+
+/// A write lease can be taken over this long after its last renewal. HDFS clients renew every 30 s.
+pub const WRITE_LEASE_MS: i64 = 60_000;

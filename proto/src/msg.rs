@@ -7,6 +7,7 @@ pub mod admin;
 pub mod console;
 pub mod data;
 pub mod diagnose;
+pub mod gateway;
 pub mod group;
 pub mod meta;
 pub mod node;

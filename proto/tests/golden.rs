@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use dfs_proto::msg::{admin, console, data, diagnose, group, meta, node};
+use dfs_proto::msg::{admin, console, data, diagnose, gateway, group, meta, node};
 use dfs_proto::{
     Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, codec,
 };
@@ -82,6 +82,7 @@ fn samples() -> Samples {
     }
     add!(add_enum: meta::MetaRequest, meta::MetaReply, meta::Op, meta::OpReply, meta::Query, meta::Answer);
     add!(add_enum: meta::NewNode, meta::RenameMode, meta::LockSpace, meta::LockMode);
+    add!(add_enum: gateway::Condition, gateway::LeaseChange);
     add!(add_struct: meta::Revocation, meta::RevocationDone);
     add!(add_enum: node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
     add!(add_enum: admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);

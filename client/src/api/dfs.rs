@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::Caller;
-use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::meta::{Answer, Op, OpReply, Query};
+use dfs_proto::{Caller, ErrorKind};
 use tracing::{debug, info, warn};
 
 use crate::cluster::session::Session;
 use crate::config::{ClusterConfig, Options};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 /// How long `shutdown` waits for the namenode to close the session; it expires by itself otherwise.
 const CLOSE_SESSION: Duration = Duration::from_secs(5);
@@ -40,6 +40,22 @@ impl Dfs {
         self.client.session(self.client.deadline()).await?;
         self.close_left_sessions().await;
         Ok(())
+    }
+
+    /// Sends a change that the client cannot apply to its local copy of a delegated directory.
+    pub(crate) async fn mutate_at_leader(&self, caller: &Caller, op: Op) -> Result<OpReply> {
+        if self.client.private.is_wanted() {
+            return Err(Error::new(ErrorKind::NotSupported, "this operation needs a client without `write_behind`"));
+        }
+        self.client.mutate(caller, op).await
+    }
+
+    /// Sends a query that can reach inodes which it does not name, after this client's pending changes.
+    pub(crate) async fn query_leader(&self, caller: &Caller, query: Query) -> Result<Answer> {
+        if self.client.private.is_wanted() {
+            self.client.told_of_all().await?;
+        }
+        self.client.query(caller, query).await
     }
 
     async fn close_left_sessions(&self) {

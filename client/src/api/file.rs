@@ -225,6 +225,28 @@ impl File {
         self.handle.client.copy_range(caller, from, source_offset, to, offset, len).instrument(span).await
     }
 
+    /// Repeats [`File::copy_from`] until `len` bytes are copied or the source ends, and returns their number.
+    ///
+    /// # Errors
+    /// Those of [`File::copy_from`]. A part of the range may have been copied.
+    pub async fn copy_all_from(
+        &self,
+        caller: &Caller,
+        source: &File,
+        source_offset: u64,
+        offset: u64,
+        len: u64,
+    ) -> Result<u64> {
+        let (mut done, len) = (0, len.min(source.attr().size_bytes.saturating_sub(source_offset)));
+        while done < len {
+            match self.copy_from(caller, source, source_offset + done, offset + done, len - done).await? {
+                0 => break,
+                copied => done += copied,
+            }
+        }
+        Ok(done)
+    }
+
     /// Flushes the file and drops this handle.
     ///
     /// # Errors

@@ -103,7 +103,9 @@ impl Watch {
         memory.change_begins(&mut concerned);
         // Before the life is looked at: see `Watch::over`.
         let asked = memory.ask(Moment::now());
-        let removes = matches!(op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. });
+        let removes = matches!(op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. })
+            || matches!(op, Op::UnlinkIf { .. } | Op::RemoveTree { .. } | Op::Publish { .. })
+            || matches!(op, Op::Concat { .. } | Op::MakeLeased { replace: true, .. });
         Changing { watch: self, concerned, asked, removes, moves_from: moves_from(op) }
     }
 
@@ -204,8 +206,15 @@ fn named_in(op: &Op) -> Concerned {
         Op::Make { parent, name, .. }
         | Op::MakeMasked { parent, name, .. }
         | Op::Unlink { parent, name, .. }
+        | Op::UnlinkIf { parent, name, .. }
+        | Op::RemoveTree { parent, name, .. }
+        | Op::MakeLeased { parent, name, .. }
         | Op::Rmdir { parent, name } => (Vec::new(), vec![(*parent, name.clone())]),
-        Op::Link { inode, parent, name } => (vec![*inode], vec![(*parent, name.clone())]),
+        Op::Link { inode, parent, name } | Op::Publish { inode, parent, name, .. } => {
+            (vec![*inode], vec![(*parent, name.clone())])
+        }
+        Op::Concat { inode, sources } => (vec![*inode], sources.clone()),
+        Op::MakeNameless { .. } | Op::Lease { .. } | Op::RenewLeases { .. } => (Vec::new(), Vec::new()),
         Op::Rename { from_parent, from_name, to_parent, to_name, .. } => {
             (Vec::new(), vec![(*from_parent, from_name.clone()), (*to_parent, to_name.clone())])
         }

@@ -25,6 +25,7 @@ use crate::engine::private::{Change, Private};
 use crate::engine::read::Reads;
 use crate::engine::write::Writes;
 use crate::error::{Error, Result, unexpected_answer};
+use crate::inode::epochs::Epochs;
 use crate::inode::table::Files;
 
 pub(crate) struct Client {
@@ -41,6 +42,7 @@ pub(crate) struct Client {
     pub holding: Arc<Holding>,
     pub ahead: OpenedAhead,
     pub locks: Books,
+    pub epochs: Epochs,
     pub writes: Writes,
     pub reads: Reads,
     pub watch: Arc<Watch>,
@@ -75,6 +77,7 @@ impl Client {
             holding: Arc::default(),
             ahead: OpenedAhead::default(),
             locks: Books::default(),
+            epochs: Epochs::default(),
             writes: Writes::new(&options),
             reads: Reads::new(&options, Reader::new(datanodes.clone(), group.clone())),
             watch: Arc::new(Watch::new()),

@@ -10,6 +10,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, Grant, InodeId};
 use parking_lot::Mutex;
 use tracing::debug;
 
+use crate::cluster::session::session_lost;
 use crate::engine::client::Client;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::readahead::Sequential;
@@ -161,6 +162,9 @@ impl Client {
             },
         };
         let mut inner = file.inner.lock();
+        if write && inner.leased_in.is_some_and(|session| session != grant.session) {
+            return Err(session_lost());
+        }
         inner.observe(&attr);
         inner.take_grant(&caller, &grant);
         drop(inner);

@@ -52,6 +52,8 @@ pub(crate) struct Inner {
     pub foreign_changes: u64,
     /// Without a name and held for us by the namenode: to be released at the last close.
     pub nameless: bool,
+    /// The session that opened the file under a write lease. A later session is unknown to the lease, and must not write.
+    pub leased_in: Option<SessionId>,
     read: Permit,
     write: Permit,
     /// An uploader task runs.
@@ -264,6 +266,7 @@ impl FileState {
                 handles: 0,
                 foreign_changes: 0,
                 nameless: false,
+                leased_in: None,
                 read: Permit::default(),
                 write: Permit::default(),
                 uploading: false,

@@ -232,7 +232,7 @@ async fn a_copy_shares_chunks_and_a_sync_of_it_waits_for_the_sources_bytes() {
 }
 
 #[tokio::test]
-async fn bytes_in_a_chunk_that_another_client_writes_to_are_copied() {
+async fn bytes_in_a_chunk_that_another_client_writes_to_are_shared() {
     let cluster = Cluster::start(3).await;
     let (writer, dfs) = (cluster.client().await, cluster.client().await);
     let open = create(&writer, "open").await;
@@ -242,12 +242,9 @@ async fn bytes_in_a_chunk_that_another_client_writes_to_are_copied() {
     let copy = create(&dfs, "copy").await;
     assert_eq!(copy_all(&copy, &source, 0, 0, 1 << 20).await, 100_000);
     copy.flush().await.unwrap();
-    assert_ne!(cluster.namenode.extents(open.inode())[0].chunk, cluster.namenode.extents(copy.inode())[0].chunk);
-    // When the writer's session is over its chunks are sealed.
+    assert_eq!(cluster.namenode.extents(open.inode()), cluster.namenode.extents(copy.inode()));
+    // The copy outlives the writer's session.
     cluster.namenode.expire(SessionId(1));
-    let second = create(&dfs, "second").await;
-    assert_eq!(copy_all(&second, &source, 0, 0, 1 << 20).await, 100_000);
-    assert_eq!(cluster.namenode.extents(open.inode()), cluster.namenode.extents(second.inode()));
     assert!(read_elsewhere(&cluster, "/copy").await == pattern(1, 100_000));
 }
 

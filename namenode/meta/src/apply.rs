@@ -12,11 +12,12 @@ use crate::ops::{
     passed, reclaim, recover, release, replica, reserve, revoke, rmdir, sequence, session, set_attr, share, snapshot,
     trash, unlink, xattr,
 };
+use crate::ops::{concat, lease, publish, remove_tree};
 use crate::private::{self, Touched};
 use crate::rows::SnapshotRow;
-use crate::rules;
 use crate::tx::{Failure, Tx};
 use crate::view::{Fault, View};
+use crate::{removal, rules};
 
 /// On whose behalf an operation is done.
 pub(crate) struct Client<'a> {
@@ -34,6 +35,11 @@ pub(crate) struct Knowledge<'a> {
     pub expected: Option<InodeId>,
     pub holders: &'a [SessionId],
     pub undecided: bool,
+}
+
+impl Knowledge<'_> {
+    /// The leader determines afterwards which sessions have the file open.
+    pub const UNDECIDED: Knowledge<'static> = Knowledge { expected: None, holders: &[], undecided: true };
 }
 
 /// Applies a batch. Later commands see what earlier ones did. A refused command changes nothing; a
@@ -95,6 +101,8 @@ fn once<'v>(
 fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeId>]) -> Result<OpReply, Failure> {
     let touched = Touched::by_op(op);
     snapshot::require_present(tx, op, &touched)?;
+    let parents = touched.names.iter().map(|(parent, _)| parent);
+    removal::require_attached(tx.view(), touched.inodes.iter().chain(parents).copied())?;
     match private::in_the_way(tx.view(), client.session, &touched)?.first() {
         Some((inode, session)) => Err(private::refusal(*inode, *session)),
         None => perform(tx, client, op, placement),
@@ -127,7 +135,12 @@ pub(crate) fn perform(
             Rename { from_parent: *from_parent, from_name, to_parent: *to_parent, to_name, mode: *mode, hold: *hold }
                 .apply(tx, client)
         }
-        Op::SetAttr { inode, set, grant } => set_attr::apply(tx, client, *inode, set, grant.is_some()),
+        Op::SetAttr { inode, set, grant } => {
+            if grant.is_some() {
+                lease::require_unfenced(tx.view(), client.session, *inode)?;
+            }
+            set_attr::apply(tx, client, *inode, set, grant.is_some())
+        }
         Op::Release { inodes } => release::apply(tx, client, inodes),
         Op::AllocateChunks { count, replication, avoid: _ } => {
             allocate::apply(tx, client, *count, *replication, placement)
@@ -158,6 +171,22 @@ pub(crate) fn perform(
             private: *private,
         }
         .apply(tx, client),
+        Op::MakeNameless { directory, new } => publish::make_nameless(tx, client, *directory, *new),
+        Op::Publish { inode, parent, name, condition, xattrs } => {
+            publish::apply(tx, client, *inode, (*parent, name), *condition, xattrs)
+        }
+        Op::UnlinkIf { parent, name, condition, skip_trash } => {
+            unlink::apply_if(tx, client, *parent, name, *condition, *skip_trash)
+        }
+        Op::Concat { inode, sources } => concat::apply(tx, client, *inode, sources),
+        Op::RemoveTree { parent, name, inode, skip_trash } => {
+            remove_tree::detach(tx, client, (*parent, name), *inode, *skip_trash)
+        }
+        Op::MakeLeased { parent, name, new, replace, holder } => {
+            lease::make(tx, client, (*parent, name), *new, *replace, holder)
+        }
+        Op::Lease { inode, change } => lease::change(tx, client, *inode, change),
+        Op::RenewLeases { holder } => lease::renew(tx, client, holder),
         Op::SetXattr { inode, name, value, mode } => xattr::set(tx, client, *inode, name, value, *mode),
         Op::RemoveXattr { inode, name } => xattr::remove(tx, client, *inode, name),
         Op::Open { inode, read, write } => open::apply(tx, client, *inode, *read, *write),
@@ -196,6 +225,7 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         }
         Body::RemoveSnapshot { name } => snapshot::remove(tx, now, name),
         Body::ForgetPast { keys, swept } => snapshot::forget(tx, keys, *swept),
+        Body::Prune { top, entries, last } => remove_tree::prune(tx, now, *top, entries, *last),
         Body::CheckState => Ok(Reply::Done),
         Body::SetBalance(balance) => datanode::set_balance(tx, *balance),
         Body::CutChunk { chunk, epoch, len, replicas } => replica::cut(tx, *chunk, *epoch, *len, replicas),

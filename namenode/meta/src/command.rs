@@ -17,8 +17,8 @@ use crate::view::Change;
 /// elsewhere: the time, the placement, new secrets.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub struct Command {
-    /// The leader's clock when it proposed this. It becomes time stamps; no decision hangs on it but whether what is removed
-    /// is old enough for the trash.
+    /// The leader's clock when it proposed this. It becomes time stamps, and decides only whether a removed file is old
+    /// enough for the trash and whether a write lease has expired.
     pub now: Timestamp,
     pub body: Body,
 }
@@ -123,6 +123,19 @@ pub enum Body {
     /// gone are passed over. `swept`: nothing is left of so many removed snapshots. That both is true is for the proposer
     /// to know.
     ForgetPast { keys: Vec<Vec<u8>>, swept: Option<u64> },
+    /// Removes entries of the detached tree `top`, children before their directories. Skips those that have changed or
+    /// are delegated. With `last`, also removes `top` if it is empty.
+    Prune { top: InodeId, entries: Vec<Pruned>, last: bool },
+}
+
+/// An entry of a detached tree, as the leader saw it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Pruned {
+    pub parent: InodeId,
+    pub name: Name,
+    pub inode: InodeId,
+    /// A session may have the inode open.
+    pub open: bool,
 }
 
 /// Sessions that no longer hold a nameless inode (`rows::UNDECIDED` among them), and those that do.
@@ -158,6 +171,7 @@ impl Body {
             | Body::TakeSnapshot { .. }
             | Body::RemoveSnapshot { .. }
             | Body::ForgetPast { .. }
+            | Body::Prune { .. }
             | Body::CheckState
             | Body::CutChunk { .. }
             | Body::BeginCompaction { .. }

@@ -4,6 +4,7 @@
 //! Takes memory in proportion to the number of inodes, names and chunks, for as long as it runs.
 
 mod hashes;
+mod leases;
 mod locks;
 mod sessions;
 mod storage;
@@ -35,6 +36,7 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
     storage.check_files(known, &mut found);
     storage.check_lost(&mut found);
     sessions::check(view, &tree, &storage, &mut found)?;
+    leases::check(view, &tree, &mut found)?;
     locks::check(view, &tree, &mut found)?;
     xattrs::check(view, &tree, &mut found)?;
     hashes::check(view, &tree, &mut found)?;

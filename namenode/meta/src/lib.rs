@@ -18,6 +18,7 @@ pub mod placement;
 pub mod private;
 pub mod query;
 pub mod reconcile;
+pub mod removal;
 pub mod repair;
 pub mod risk;
 pub mod rows;

@@ -57,6 +57,16 @@ impl<'a> Touched<'a> {
             | Op::BeginJournal { inode, .. }
             | Op::Unlock { inode, .. }
             | Op::Passed { directory: inode, .. } => Touched::inode(*inode),
+            Op::MakeNameless { directory: inode, .. } | Op::Lease { inode, .. } => Touched::inode(*inode),
+            Op::UnlinkIf { parent, name, .. }
+            | Op::RemoveTree { parent, name, .. }
+            | Op::MakeLeased { parent, name, .. } => Touched::name(*parent, name),
+            Op::Publish { inode, parent, name, .. } => Touched { inodes: vec![*inode], ..Touched::name(*parent, name) },
+            Op::Concat { inode, sources } => Touched {
+                names: sources.iter().map(|(parent, name)| (*parent, name)).collect(),
+                ..Touched::inode(*inode)
+            },
+            Op::RenewLeases { .. } => Touched::default(),
             Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => Touched::locks(*inode),
             Op::CloneRange { source, inode, .. } => Touched { inodes: vec![*source, *inode], ..Touched::default() },
             Op::Release { inodes } => Touched { inodes: inodes.clone(), ..Touched::default() },
@@ -78,6 +88,10 @@ impl<'a> Touched<'a> {
         match query {
             Query::Lookup { parent, name } => Touched::name(*parent, name),
             Query::TestLock { inode, .. } => Touched::locks(*inode),
+            Query::Summarize { inode, rest, .. } => Touched {
+                inodes: rest.iter().map(|part| part.directory).chain([*inode]).collect(),
+                ..Touched::default()
+            },
             query => query.inode().map_or_else(Touched::default, Touched::inode),
         }
     }
@@ -116,7 +130,9 @@ pub fn in_the_way(
 
 /// As `in_the_way`, for what an answer shows the attributes of.
 pub fn shown(view: &dyn View, session: SessionId, answer: &Answer) -> Result<Vec<(InodeId, SessionId)>, Fault> {
-    let Answer::Page(page) = answer else { return Ok(Vec::new()) };
+    let Answer::Page(page) = answer else {
+        return in_the_way(view, session, &Touched { inodes: reached(answer), ..Touched::default() });
+    };
     let mut found = Vec::new();
     for entry in page.entries.iter().filter(|entry| entry.attr.is_some()) {
         found.extend(match entry.kind {
@@ -126,6 +142,16 @@ pub fn shown(view: &dyn View, session: SessionId, answer: &Answer) -> Result<Vec
         });
     }
     Ok(found)
+}
+
+/// The inodes that a query over several names has reached, beyond those that it names.
+pub fn reached(answer: &Answer) -> Vec<InodeId> {
+    match answer {
+        Answer::Resolved { resolved, .. } => resolved.attrs.iter().map(|attr| attr.inode).collect(),
+        Answer::Names(page) => page.entries.iter().map(|entry| entry.attr.inode).collect(),
+        Answer::Summary(part) => part.delegated.clone(),
+        _ => Vec::new(),
+    }
 }
 
 /// A refusal that is not remembered: the same request is put again when the inode is shared.

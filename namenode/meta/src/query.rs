@@ -1,7 +1,10 @@
 //! Linearizable reads: what clients ask, answered from one view, with the permissions that Linux asks for.
 
 mod locate;
+mod locations;
+mod paths;
 mod snapshots;
+mod summary;
 mod xattrs;
 
 use std::collections::BTreeSet;
@@ -14,11 +17,12 @@ use dfs_proto::{Caller, ErrorKind, Grant, InodeId, Name, NodeId, Refusal, Sessio
 
 use crate::hashes;
 use crate::locks;
-use crate::ops::lock;
+use crate::ops::{lease, lock};
 use crate::past;
 use crate::permission::{self, EXECUTE, READ, WRITE};
 use crate::placement::NodeView;
 use crate::private::{self, Touched};
+use crate::removal;
 use crate::rows::{self, Content, UNDECIDED};
 use crate::tree;
 use crate::tx::{Failure, refuse};
@@ -60,7 +64,9 @@ pub fn answer(
     query: &Query,
     nodes: &dyn Fn(NodeId) -> Liveness,
 ) -> Result<Result<Answer, WireError>, Fault> {
-    settle(require_session(view, asker.session, asker.holder).and_then(|()| dispatch(view, asker, query, nodes)))
+    let admitted = require_session(view, asker.session, asker.holder)
+        .and_then(|()| removal::require_attached(view, query.inode()));
+    settle(admitted.and_then(|()| dispatch(view, asker, query, nodes)))
 }
 
 /// Answers a query about names and attributes as root and without a session, for the console.
@@ -82,6 +88,18 @@ fn dispatch(
 ) -> Result<Answer, Failure> {
     let snapshot = query.inode().and_then(InodeId::snapshot);
     match query {
+        // These handle snapshots themselves, because they can pass from the present tree into one.
+        Query::Resolve { start, names, xattr } => paths::resolve(view, asker, *start, names, xattr.as_ref()),
+        Query::ListNames { inode, after, prefix, limit, xattr } => {
+            paths::list(view, asker, *inode, (after, prefix), *limit, xattr.as_ref())
+        }
+        Query::Summarize { inode, rest, removal } => summary::part(view, asker, *inode, rest, *removal),
+        Query::Locations { inode, offset, len } => locations::answer(view, asker, nodes, *inode, *offset, *len),
+        Query::Lease { inode } => Ok(Answer::Lease {
+            attr: paths::row(view, *inode)?.attr(*inode),
+            lease: lease::current(view, *inode, asker.now)?,
+        }),
+        Query::Removing { top } => removal::progress(view, *top).map(Answer::Removing),
         query if snapshot.is_some() => snapshots::answer(view, asker, nodes, query),
         Query::Lookup { parent, name } => match look_up(view, asker, *parent, name) {
             Err(Failure::Refused(error)) if error.kind == ErrorKind::NotFound => {

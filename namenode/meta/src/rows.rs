@@ -33,6 +33,9 @@
 //! | `Past` | table (u8), a key of that, snapshot | [`PastRow`]: what that row was when the snapshot was taken |
 //! | `Kept` | chunk | [`KeptRow`]: how much of it only snapshots have |
 //! | `Hashes` | inode | [`HashesRow`]: recorded parts of the file's BLAKE3 tree |
+//! | `Leases` | inode | [`LeaseRow`]: the file's write lease and its fenced sessions |
+//! | `LeaseHolders` | holder's name | [`LeaseHolderRow`]: its last renewal |
+//! | `Counters` | `removals`; `removal/`, inode | [`RemovalsRow`], [`RemovalRow`]: detached trees |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
@@ -45,7 +48,9 @@ mod duties;
 mod files;
 mod hashes;
 mod journals;
+mod leases;
 mod locks;
+mod removals;
 mod sessions;
 mod snapshots;
 mod xattrs;
@@ -71,11 +76,13 @@ pub use compactions::{CompactionRow, compaction, compactions};
 pub use duties::{DutyRow, duties, duty};
 pub use files::{
     Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,
-    extents_past, extents_touching, has_entries, inode, inodes, list_dir,
+    extents_past, extents_touching, has_entries, inode, inodes, list_dir, list_names,
 };
 pub use hashes::HashesRow;
 pub use journals::{JournalRow, journal, journals};
+pub use leases::{HeldLease, LeaseHolderRow, LeaseRow};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};
+pub use removals::{RemovalRow, RemovalsRow, removals};
 pub(crate) use sessions::stored_refusals;
 pub use sessions::{
     HolderRow, OrphanRow, RECLAIM_QUEUE, ReplyRow, SessionChunkRow, SessionInodesRow, SessionRow, UNDECIDED, has_reply,

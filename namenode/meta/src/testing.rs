@@ -161,6 +161,30 @@ impl Rig {
         self.op(Op::Rmdir { parent, name: name(text) })
     }
 
+    /// Takes a snapshot and returns its root.
+    pub fn snapshot_root(&mut self, text: &str) -> InodeId {
+        self.apply(Body::TakeSnapshot { name: name(text), mark: 0, late: 0, anyway: true }).unwrap();
+        self.lookup(self.lookup(InodeId::ROOT, ".snapshots").unwrap().inode, text).unwrap().inode
+    }
+
+    /// Creates a directory that is delegated to the session.
+    pub fn mkdir_delegated(&mut self, parent: InodeId, text: &str) -> InodeId {
+        let (name, node) = (name(text), NewNode::Directory);
+        let (mode, umask, exclusive, private) = (0o755, 0, true, true);
+        made(self.op(Op::MakeMasked {
+            parent,
+            name,
+            node,
+            mode,
+            umask,
+            exclusive,
+            open: None,
+            replication: None,
+            private,
+        }))
+        .inode
+    }
+
     pub fn release(&mut self, inode: InodeId) {
         self.op(Op::Release { inodes: vec![inode] }).unwrap();
     }

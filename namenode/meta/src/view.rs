@@ -46,10 +46,12 @@ pub enum Table {
     Past,
     Kept,
     Hashes,
+    Leases,
+    LeaseHolders,
 }
 
 impl Table {
-    pub const ALL: [Table; 29] = [
+    pub const ALL: [Table; 31] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -79,6 +81,8 @@ impl Table {
         Table::Past,
         Table::Kept,
         Table::Hashes,
+        Table::Leases,
+        Table::LeaseHolders,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -127,6 +131,8 @@ impl Table {
             Table::Past => "past",
             Table::Kept => "kept",
             Table::Hashes => "hashes",
+            Table::Leases => "leases",
+            Table::LeaseHolders => "lease_holders",
         }
     }
 }

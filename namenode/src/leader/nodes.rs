@@ -146,6 +146,11 @@ impl Nodes {
         restarted
     }
 
+    /// Empty if the datanode has none, or has not sent a heartbeat.
+    pub fn rack(&self, node: NodeId) -> String {
+        self.table.lock().seen.get(&node).map_or_else(String::new, |seen| seen.place.rack.to_string())
+    }
+
     pub fn seen(&self, node: NodeId) -> Option<Seen> {
         self.table.lock().seen.get(&node).cloned()
     }

@@ -51,12 +51,15 @@ pub fn operation_of(request: &MetaRequest) -> Option<&'static Operation> {
 
 fn of_query(query: &Query) -> &'static Operation {
     match query {
-        Query::Lookup { .. } => op!("lookup"),
+        Query::Lookup { .. } | Query::Resolve { .. } => op!("lookup"),
         Query::GetAttr { .. } => op!("getattr"),
         Query::ReadLink { .. } => op!("readlink"),
-        Query::ReadDir { .. } => op!("readdir"),
+        Query::ReadDir { .. } | Query::ListNames { .. } => op!("readdir"),
+        Query::Summarize { .. } => op!("summarize"),
+        Query::Removing { .. } => op!("remove_tree"),
+        Query::Lease { .. } => op!("lease"),
         Query::Open { .. } | Query::OpenAhead { .. } => op!("open"),
-        Query::Locate { .. } | Query::LocateChunks { .. } => op!("locate"),
+        Query::Locate { .. } | Query::LocateChunks { .. } | Query::Locations { .. } => op!("locate"),
         Query::StatFs => op!("statfs"),
         Query::Access { .. } => op!("access"),
         Query::TestLock { .. } => op!("lock"),
@@ -68,8 +71,13 @@ fn of_query(query: &Query) -> &'static Operation {
 fn of_mutation(op: &Op) -> &'static Operation {
     match op {
         Op::Make { .. } | Op::MakeMasked { .. } => op!("create"),
+        Op::MakeNameless { .. } | Op::MakeLeased { .. } => op!("create"),
+        Op::Publish { .. } => op!("publish"),
+        Op::Concat { .. } => op!("concat"),
+        Op::RemoveTree { .. } => op!("remove_tree"),
+        Op::Lease { .. } | Op::RenewLeases { .. } => op!("lease"),
         Op::Link { .. } => op!("link"),
-        Op::Unlink { .. } => op!("unlink"),
+        Op::Unlink { .. } | Op::UnlinkIf { .. } => op!("unlink"),
         Op::Rmdir { .. } => op!("rmdir"),
         Op::Rename { .. } => op!("rename"),
         Op::SetAttr { .. } | Op::NoteReads { .. } => op!("setattr"),

@@ -69,6 +69,7 @@ impl Pending {
                 }
                 None => self.parent = Some(*parent),
             },
+            Op::MakeNameless { directory, .. } => self.parent = Some(*directory),
             Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. } if from_parent != to_parent => {
                 self.moved.push((*to_parent, to_name.clone()));
                 if *mode == RenameMode::Exchange {
@@ -95,6 +96,11 @@ impl Pending {
             Ok(MetaReply::Answer(answer) | MetaReply::Watched { answer: Ok(answer), .. }) => {
                 match (answer, self.parent) {
                     (Answer::Attr(attr), _) => Some(attr),
+                    (Answer::Resolved { resolved, .. }, _) => {
+                        let pairs = resolved.attrs.windows(2);
+                        links.extend(pairs.map(|pair| Link::new(pair[1].inode, pair[0].inode, pair[1].kind)));
+                        None
+                    }
                     (Answer::Page(page), Some(parent)) => {
                         links.extend(page.entries.iter().map(|entry| Link::new(entry.inode, parent, entry.kind)));
                         None

@@ -28,6 +28,9 @@ use crate::server::opens;
 /// A session's description, for people.
 const DESCRIPTION_MAX: usize = 255;
 
+/// A path of up to this many names is resolved without a hop to another thread.
+const SHORT_PATH_MAX: usize = 16;
+
 pub async fn open_session(
     namenode: &Arc<Namenode>,
     holder: NodeId,
@@ -180,6 +183,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Err(_) if namenode.read(|view| rows::has_reply(view, id))? => Vec::new(),
         Err(error) => return Err(error).inspect_err(refused),
     };
+    let detaches = matches!(op, Op::RemoveTree { .. });
     let closes = matches!(op, Op::CloseSession);
     let shares = matches!(op, Op::Share { .. } | Op::Unlock { owner: LockOwner::DELEGATION, .. });
     let locks = match &op {
@@ -210,6 +214,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         opens::opened(namenode, id.session, attr.inode).await.inspect_err(refused)?;
     }
     drop(making);
+    if detaches {
+        namenode.removal_wanted.notify_one();
+    }
     if shares {
         namenode.recalls.shared();
     }
@@ -342,7 +349,10 @@ fn opened_name(op: &Op) -> Option<(InodeId, Name)> {
 /// The name that an operation may take from a file.
 fn removed_name(op: &Op) -> Option<(InodeId, Name)> {
     match op {
-        Op::Unlink { parent, name, .. } => Some((*parent, name.clone())),
+        Op::Unlink { parent, name, .. }
+        | Op::UnlinkIf { parent, name, .. }
+        | Op::Publish { parent, name, .. }
+        | Op::MakeLeased { parent, name, replace: true, .. } => Some((*parent, name.clone())),
         Op::Rename { to_parent, to_name, mode: RenameMode::Replace, .. } => Some((*to_parent, to_name.clone())),
         _ => None,
     }
@@ -364,6 +374,8 @@ fn grows(op: &Op) -> bool {
         op,
         Op::Make { .. }
             | Op::MakeMasked { .. }
+            | Op::MakeNameless { .. }
+            | Op::MakeLeased { .. }
             | Op::Link { .. }
             | Op::SetXattr { .. }
             | Op::AllocateChunks { .. }
@@ -474,7 +486,8 @@ async fn settled(namenode: &Namenode, query: &Query, answer: &Result<Answer, Wir
         Ok(Answer::Attr(attr)) => inodes.push(attr.inode),
         Ok(Answer::Page(page)) => inodes.extend(page.entries.iter().map(|entry| entry.inode)),
         Ok(Answer::OpenedAhead { others, .. }) => inodes.extend(others.iter().map(|other| other.attr.inode)),
-        _ => {}
+        Ok(other) => inodes.extend(private::reached(other)),
+        Err(_) => {}
     }
     namenode.watches.settled(&inodes).await;
 }
@@ -520,13 +533,22 @@ async fn read(
             | Query::Locate { .. }
             | Query::OpenAhead { .. }
             | Query::StatFs
+            | Query::ListNames { .. }
+            | Query::Summarize { .. }
+            | Query::Locations { .. }
             | Query::ListXattrs { .. }
-    ) || query.inode().is_some_and(|inode| inode.snapshot().is_some());
+    ) || matches!(query, Query::Resolve { names, .. } if names.len() > SHORT_PATH_MAX)
+        || query.inode().is_some_and(|inode| inode.snapshot().is_some());
     let answer = {
         let (me, caller, query) = (namenode.clone(), caller.clone(), query.clone());
         move |view: &dyn dfs_meta::View| {
             let asker = Asker { caller: &caller, session, holder, now: me.consensus.now() };
-            let answer = query::answer(view, &asker, &query, &|node| me.liveness(node))?;
+            let mut answer = query::answer(view, &asker, &query, &|node| me.liveness(node))?;
+            if let Ok(Answer::Locations { ranges, .. }) = &mut answer {
+                for replica in ranges.iter_mut().flat_map(|range| &mut range.replicas) {
+                    replica.rack = me.nodes.rack(replica.node);
+                }
+            }
             if let (Query::StatFs, Ok(_)) = (&query, &answer) {
                 let nodes = me.nodes.for_placement(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
                 return Ok((Ok(Answer::StatFs(query::stat_fs(view, &nodes)?)), Vec::new()));
@@ -622,6 +644,14 @@ pub fn op_name(op: &Op) -> &'static str {
     match op {
         Op::Make { .. } => "make",
         Op::Link { .. } => "link",
+        Op::MakeNameless { .. } => "make nameless",
+        Op::Publish { .. } => "publish",
+        Op::UnlinkIf { .. } => "unlink",
+        Op::Concat { .. } => "concat",
+        Op::RemoveTree { .. } => "remove tree",
+        Op::MakeLeased { .. } => "make leased",
+        Op::Lease { .. } => "change lease",
+        Op::RenewLeases { .. } => "renew leases",
         Op::Unlink { .. } => "unlink",
         Op::Rmdir { .. } => "rmdir",
         Op::Rename { .. } => "rename",

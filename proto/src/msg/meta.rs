@@ -11,6 +11,9 @@ use crate::chunk::Extent;
 use crate::content_hash::FileHashes;
 use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, InodeId, NodeId, RequestId, SessionId};
+use crate::msg::gateway::{
+    Condition, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
+};
 use crate::msg::{activity, admin, node};
 use crate::name::Name;
 use crate::xattr::{XattrMode, XattrName, XattrValue};
@@ -325,6 +328,23 @@ pub enum Op {
     CommitHashed { chunks: Vec<ChunkCommit>, files: Vec<FileCommit>, hashes: Vec<Option<FileHashes>> },
     /// As `Lock`, and draws a fencing token. Reply: `Fenced`.
     LockFenced { inode: InodeId, claim: LockClaim },
+    /// Creates and opens a file without a name, which the session holds. It inherits from `directory` as an entry would.
+    /// Reply: `Made`.
+    MakeNameless { directory: InodeId, new: NewFile },
+    /// Sets extended attributes on a nameless file that the session holds, and gives it a name. Reply: `Attr`.
+    Publish { inode: InodeId, parent: InodeId, name: Name, condition: Condition, xattrs: Vec<(XattrName, XattrValue)> },
+    /// As `Unlink`, under a condition. Reply: `Removed`.
+    UnlinkIf { parent: InodeId, name: Name, condition: Condition, skip_trash: bool },
+    /// Appends the files with these names to `inode`, and removes the names. Reply: `Attr`.
+    Concat { inode: InodeId, sources: Vec<(InodeId, Name)> },
+    /// Detaches the directory `inode` from its name. The leader then removes everything in it. Reply: `Done`.
+    RemoveTree { parent: InodeId, name: Name, inode: InodeId, skip_trash: bool },
+    /// Creates an empty file with a write lease. `replace` first removes a file of that name. Reply: `Leased`.
+    MakeLeased { parent: InodeId, name: Name, new: NewFile, replace: bool, holder: String },
+    /// The reply depends on the change.
+    Lease { inode: InodeId, change: LeaseChange },
+    /// Renews every write lease of the holder. Reply: `Done`.
+    RenewLeases { holder: String },
 }
 
 /// A change that a session has made in a directory of its own, and has answered to its programs already.
@@ -522,6 +542,11 @@ pub enum OpReply {
     Fenced {
         token: u64,
     },
+    /// The write lease is granted.
+    Leased {
+        attr: Attr,
+        epoch: u64,
+    },
 }
 
 /// A linearizable read.
@@ -557,6 +582,19 @@ pub enum Query {
     OpenAhead { inode: InodeId, others: Vec<InodeId> },
     /// The recorded content hashes of a regular file that the caller may read. Answer: `Hashes`.
     Hashes { inode: InodeId },
+    /// Looks up each name in the directory before it, without following symlinks. Answer: `Resolved`.
+    Resolve { start: InodeId, names: Vec<Name>, xattr: Option<XattrName> },
+    /// The entries whose names are greater than `after` and begin with `prefix`. Answer: `Names`.
+    ListNames { inode: InodeId, after: Vec<u8>, prefix: Vec<u8>, limit: u32, xattr: Option<XattrName> },
+    /// Counts a bounded part of the tree `inode`: from its top if `rest` is empty. `removal` also checks that the caller
+    /// may remove each entry. Answer: `Summary`.
+    Summarize { inode: InodeId, rest: Vec<Unvisited>, removal: bool },
+    /// The progress of a `RemoveTree`. Answer: `Removing`.
+    Removing { top: InodeId },
+    /// Answer: `Lease`.
+    Lease { inode: InodeId },
+    /// The datanodes that store a range of a file that the caller may read. Answer: `Locations`.
+    Locations { inode: InodeId, offset: u64, len: u64 },
 }
 
 impl Query {
@@ -575,8 +613,13 @@ impl Query {
             | Query::TestLock { inode, .. }
             | Query::GetXattr { inode, .. }
             | Query::Hashes { inode }
+            | Query::Resolve { start: inode, .. }
+            | Query::ListNames { inode, .. }
+            | Query::Summarize { inode, .. }
+            | Query::Lease { inode }
+            | Query::Locations { inode, .. }
             | Query::ListXattrs { inode } => Some(*inode),
-            Query::StatFs => None,
+            Query::StatFs | Query::Removing { .. } => None,
         }
     }
 }
@@ -600,6 +643,24 @@ pub enum Answer {
         others: Vec<OpenedFile>,
     },
     Hashes(FileHashes),
+    Resolved {
+        resolved: Resolved,
+        /// The caller may not search the last directory that was reached.
+        denied: bool,
+    },
+    Names(NamePage),
+    Summary(SummaryPart),
+    /// The number of entries removed so far; `None` when the tree is gone.
+    Removing(Option<u64>),
+    Lease {
+        attr: Attr,
+        lease: Option<Lease>,
+    },
+    Locations {
+        ranges: Vec<RangeLocation>,
+        /// The offset at which to continue, if the answer is incomplete.
+        next: Option<u64>,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use dfs_client::RemoveOptions;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 use futures::future::BoxFuture;
@@ -108,6 +109,18 @@ async fn remove_operand(context: &Context, args: &Args, removal: &Arc<Removal>, 
     if attr.kind == FileKind::Directory && !args.recursive {
         let hint = format!("dfs rm -r {}", quote(path.to_bytes()));
         return Err(Failure::of(ErrorKind::IsADirectory, "is a directory").at(path).hint(hint));
+    }
+    if attr.kind == FileKind::Directory {
+        let options = RemoveOptions { wait: true, ..RemoveOptions::default() };
+        match remote.dfs.remove_tree_with(&remote.caller, parent, &name, options).await {
+            Err(error) if error.kind.retryable() => return Err(Failure::from(error).at(path)),
+            // The leader removes only whole trees. The walk below removes what it can, and names each entry that stays.
+            Err(error) if error.kind != ErrorKind::NotFound => {}
+            _ => {
+                context.out.detail(format!("removed {path}"));
+                return Ok(());
+            }
+        }
     }
     // A directory stays if one of its entries does, and that failure has been reported.
     if attr.kind != FileKind::Directory || Arc::clone(removal).empty(path.clone(), attr.inode).await {

@@ -7,7 +7,7 @@ use dfs_proto::{FileKind, InodeId, Name};
 
 use super::Findings;
 use crate::past;
-use crate::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, SnapshotsRow};
+use crate::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RemovalRow, SnapshotsRow};
 use crate::view::{Fault, Table, View};
 
 pub(super) struct Tree {
@@ -48,8 +48,15 @@ impl Tree {
             tree.named.insert(snapshots.directory, (InodeId::ROOT, name.clone()));
             tree.entries.entry(InodeId::ROOT).or_default().push((name, snapshots.directory));
         }
-        tree.check_links(found);
-        tree.check_reachable(found);
+        let detached = rows::removals(view)?;
+        for top in &detached {
+            let is_directory = tree.inodes.get(top).is_some_and(InodeRow::is_directory);
+            if !is_directory || rows::get(view, &RemovalRow::key(*top))?.is_none() {
+                found.broken_inode(*top, format!("detached tree {top} lacks its directory or its record"));
+            }
+        }
+        tree.check_links(&detached, found);
+        tree.check_reachable(&detached, found);
         Ok(tree)
     }
 
@@ -144,7 +151,7 @@ impl Tree {
     }
 
     /// Link counts against names; parents of directories.
-    fn check_links(&self, found: &mut Findings) {
+    fn check_links(&self, detached: &[InodeId], found: &mut Findings) {
         let mut names: BTreeMap<InodeId, u32> = BTreeMap::new();
         let mut subdirectories: BTreeMap<InodeId, u32> = BTreeMap::new();
         for (parent, entries) in &self.entries {
@@ -172,7 +179,7 @@ impl Tree {
             if row.nlink != expected {
                 found.broken_inode(*inode, format!("inode {inode} records {} links but has {expected}", row.nlink));
             }
-            if row.is_directory() && named != u32::from(*inode != InodeId::ROOT) {
+            if row.is_directory() && named != u32::from(*inode != InodeId::ROOT && !detached.contains(inode)) {
                 found.broken_inode(*inode, format!("directory {inode} has {named} names"));
             }
             if row.orphan.is_some() != (row.nlink == 0) {
@@ -184,9 +191,10 @@ impl Tree {
         }
     }
 
-    /// Every directory hangs on the root: none lies below itself.
-    fn check_reachable(&self, found: &mut Findings) {
-        let reached = self.below(InodeId::ROOT);
+    /// Every directory lies below the root or in a detached tree, so none lies below itself.
+    fn check_reachable(&self, detached: &[InodeId], found: &mut Findings) {
+        let mut reached = self.below(InodeId::ROOT);
+        reached.extend(detached.iter().flat_map(|top| self.below(*top)));
         for (inode, row) in &self.inodes {
             if row.is_directory() && !reached.contains(inode) {
                 found.broken_inode(*inode, format!("directory {inode} cannot be reached from the root"));

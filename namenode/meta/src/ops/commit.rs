@@ -10,6 +10,7 @@ use dfs_proto::msg::meta::{ChunkCommit, FileCommit, OpReply};
 use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, FileKind, InodeId, SessionId, Timestamp, XattrKinds};
 
 use crate::apply::Client;
+use crate::ops::lease;
 use crate::permission::without_set_id;
 use crate::rows::{self, ChunkRow, ChunkState, Content, FileSpan, InodeRow, NodeChunkRow, RECLAIM_QUEUE};
 use crate::tx::{Failure, Tx, refuse};
@@ -138,6 +139,7 @@ fn change_file(
         return Err(refuse(ErrorKind::InvalidArgument, format!("inode {inode} is not a regular file")));
     };
 
+    lease::require_unfenced(tx.view(), client.session, inode)?;
     let version_before = row.version;
     // The writer may have hashed bytes outside this commit, so its values hold only for the file as the writer knew it.
     let hashed = change.hashes.filter(|hashes| (hashes.version, hashes.size_bytes) == (version_before, size_bytes));

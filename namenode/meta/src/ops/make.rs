@@ -2,6 +2,7 @@
 //! O_EXCL, the regular file that has the name already.
 
 use dfs_proto::limits::{PATH_MAX, REPLICATION_MAX};
+use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::meta::{NewNode, OpReply};
 use dfs_proto::{ErrorKind, FileKind, Grant, InodeId, Name, XattrKinds};
 
@@ -58,6 +59,45 @@ impl Make<'_> {
     }
 
     fn new_inode(&self, tx: &mut Tx<'_>, client: &Client<'_>, directory: &InodeRow) -> Result<OpReply, Failure> {
+        let Make { parent, node, mode, umask, replication, private, .. } = *self;
+        let (inode, row) =
+            NewInode { parent, node, mode, umask, replication, private }.allocate(tx, client, directory)?;
+        tx.put(InodeRow::key(inode), &row)?;
+        tree::insert(tx, self.parent, self.name, inode, row.kind(), client.now)?;
+
+        let grant = self.grant(tx, client, inode)?;
+        Ok(OpReply::Made { attr: row.attr(inode), created: true, grant })
+    }
+
+    fn grant(&self, tx: &Tx<'_>, client: &Client<'_>, inode: InodeId) -> Result<Option<Grant>, Failure> {
+        let Some((read, write)) = self.open else { return Ok(None) };
+        let keys = rows::capability_keys(tx.view())?;
+        Ok(Some(Grant::sign(keys.newest()?, inode, client.session, read, write)))
+    }
+}
+
+/// An inode that inherits from the directory `parent`. The fields are those of [`Make`].
+pub(crate) struct NewInode<'a> {
+    parent: InodeId,
+    node: &'a NewNode,
+    mode: u16,
+    umask: u16,
+    replication: Option<u8>,
+    private: bool,
+}
+
+impl NewInode<'_> {
+    pub fn file(parent: InodeId, NewFile { mode, umask, replication }: NewFile) -> NewInode<'static> {
+        NewInode { parent, node: &NewNode::File, mode, umask, replication, private: false }
+    }
+
+    /// Checks that the client may add to `directory`, and numbers and counts the inode. The caller stores its row.
+    pub fn allocate(
+        &self,
+        tx: &mut Tx<'_>,
+        client: &Client<'_>,
+        directory: &InodeRow,
+    ) -> Result<(InodeId, InodeRow), Failure> {
         trash::require_outside(tx, self.parent, directory)?;
         permission::require_add(tx.view(), self.parent, directory, client.caller)?;
         let content = self.content(tx, client)?;
@@ -101,11 +141,7 @@ impl Make<'_> {
             _ => counts.symlinks_and_specials += 1,
         }
         self.settle_rights(tx, directory, inode, &mut row)?;
-        tx.put(InodeRow::key(inode), &row)?;
-        tree::insert(tx, self.parent, self.name, inode, kind, client.now)?;
-
-        let grant = self.grant(tx, client, inode)?;
-        Ok(OpReply::Made { attr: row.attr(inode), created: true, grant })
+        Ok((inode, row))
     }
 
     /// A default ACL of the parent, which a new directory also hands on, or else the umask.
@@ -170,12 +206,6 @@ impl Make<'_> {
                 }
             },
         })
-    }
-
-    fn grant(&self, tx: &Tx<'_>, client: &Client<'_>, inode: InodeId) -> Result<Option<Grant>, Failure> {
-        let Some((read, write)) = self.open else { return Ok(None) };
-        let keys = rows::capability_keys(tx.view())?;
-        Ok(Some(Grant::sign(keys.newest()?, inode, client.session, read, write)))
     }
 }
 

@@ -92,7 +92,7 @@ pub(crate) fn keep(
 pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]) -> Result<Reply, Failure> {
     let Some(trash) = directory(tx) else { return Ok(Reply::Done) };
     // Who has any of it open the leader says a moment later.
-    let knowledge = Some(Knowledge { expected: None, holders: &[], undecided: true });
+    let knowledge = Some(Knowledge::UNDECIDED);
     let client = Client { session: RECLAIM_QUEUE, caller: &Caller::ROOT, now, knowledge, chosen: None };
     for (parent, name) in entries.iter().take(TRASH_EMPTIED_MAX) {
         let Some(entry) = rows::dentry(tx.view(), *parent, name)? else { continue };

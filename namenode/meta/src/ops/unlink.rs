@@ -1,10 +1,11 @@
 //! Unlink: a name that is no directory goes, and the file with its last name.
 
+use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::apply::Client;
-use crate::ops::trash;
+use crate::ops::{publish, trash};
 use crate::permission::{self, EXECUTE};
 use crate::tree;
 use crate::tx::{Failure, Tx, refuse};
@@ -16,6 +17,28 @@ pub(crate) fn apply(
     name: &Name,
     hold: Option<InodeId>,
 ) -> Result<OpReply, Failure> {
+    remove(tx, client, (parent, name), hold, Condition::Any, false)
+}
+
+pub(crate) fn apply_if(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    parent: InodeId,
+    name: &Name,
+    condition: Condition,
+    skip_trash: bool,
+) -> Result<OpReply, Failure> {
+    remove(tx, client, (parent, name), None, condition, skip_trash)
+}
+
+fn remove(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    (parent, name): (InodeId, &Name),
+    hold: Option<InodeId>,
+    condition: Condition,
+    skip_trash: bool,
+) -> Result<OpReply, Failure> {
     let directory = tree::directory(tx.view(), parent)?;
     permission::require(tx.view(), parent, &directory, client.caller, EXECUTE)?;
     let entry = tree::entry(tx.view(), parent, name)?;
@@ -24,9 +47,11 @@ pub(crate) fn apply(
     if entry.kind == FileKind::Directory {
         return Err(refuse(ErrorKind::IsADirectory, format!("`{name}` is a directory")));
     }
+    publish::require(condition, name, Some((entry.inode, victim.version)))?;
     tree::remove(tx, parent, name, &entry, client.now)?;
     // A session that holds it will go on as if it had no name any more.
-    let is_kept = hold != Some(entry.inode)
+    let is_kept = !skip_trash
+        && hold != Some(entry.inode)
         && victim.nlink == 1
         && trash::keep(tx, (parent, name), entry.inode, &mut victim, client.now)?;
     let attr = match is_kept {

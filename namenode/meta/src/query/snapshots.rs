@@ -82,7 +82,16 @@ pub(super) fn answer(
         Query::GetXattr { name, .. } => xattrs::get(&past, asker, own, name),
         Query::ListXattrs { .. } => xattrs::list(&past, asker, own),
         Query::Hashes { .. } => recorded_hashes(&past, asker, own),
-        Query::StatFs => Err(refuse(ErrorKind::InvalidArgument, "the query does not refer to an inode")),
+        Query::StatFs | Query::Removing { .. } => {
+            Err(refuse(ErrorKind::InvalidArgument, "the query does not refer to an inode"))
+        }
+        Query::Resolve { .. }
+        | Query::ListNames { .. }
+        | Query::Summarize { .. }
+        | Query::Lease { .. }
+        | Query::Locations { .. } => {
+            Err(Fault("a query that handles snapshots itself was dispatched twice".into()).into())
+        }
     }
 }
 

@@ -327,6 +327,31 @@ pub fn list_dir(view: &dyn View, parent: InodeId, after: u64, limit: usize) -> R
     fault.map_or(Ok(entries), Err)
 }
 
+/// Entries of a directory whose names are greater than `after` and begin with `prefix`, in name order, at most `limit`.
+pub fn list_names(
+    view: &dyn View,
+    parent: InodeId,
+    after: &[u8],
+    prefix: &[u8],
+    limit: usize,
+) -> Result<Vec<(Name, DentryRow)>, Fault> {
+    // No name contains NUL, and the key order of `Past` relies on that.
+    let after = after.split(|byte| *byte == 0).next().unwrap_or_default();
+    let parent = parent.0.to_be_bytes();
+    let first = [&parent[..], prefix].concat();
+    let (end, start) = (prefix_end(&first), first.max([&parent[..], after, &[1]].concat()));
+    let mut found = Vec::new();
+    if limit > 0 && start < end && !prefix.contains(&0) {
+        scan::<DentryRow>(view, &start, &end, &mut |key, row| {
+            let name = Name::new(key.get(parent.len()..).unwrap_or_default());
+            let malformed = |_| Fault(format!("{} key {key:02x?} is malformed", Table::Dentries.name()));
+            found.push(name.map(|name| (name, row)).map_err(malformed));
+            found.len() < limit
+        })?;
+    }
+    found.into_iter().collect()
+}
+
 /// Visits the entries of all directories, each with its directory, until `visit` returns false.
 pub fn all_entries(view: &dyn View, visit: &mut dyn FnMut(InodeId, DirIndexRow) -> bool) -> Result<(), Fault> {
     let mut fault = None;

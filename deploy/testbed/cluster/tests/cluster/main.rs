@@ -12,6 +12,7 @@ mod disks;
 mod faults;
 mod file_verbs;
 mod fixtures;
+mod gateway_api;
 mod hashes_and_locks;
 mod links;
 mod logs;

@@ -73,8 +73,22 @@ fn within_one_file_ranges_may_touch_and_not_overlap() {
 }
 
 #[test]
-fn an_open_chunk_is_shared_within_its_session_only() {
+fn a_chunk_that_another_session_has_open_is_shared_and_outlives_the_source() {
     let mut rig = Rig::new();
+    let (a, open) = (rig.create(InodeId::ROOT, "a").inode, rig.allocate(1)[0]);
+    rig.commit_at(a, open, 0, 60, false).unwrap();
+    let writer = rig.session;
+    rig.open_session();
+    let b = rig.create(InodeId::ROOT, "b").inode;
+    assert_eq!(clone(&mut rig, (a, 0), (b, 0), 60).unwrap().1, 60);
+    rig.unlink(InodeId::ROOT, "a", None).unwrap();
+    rig.apply(crate::Body::ExpireSessions { sessions: vec![writer] }).unwrap();
+    assert_eq!(crate::rows::chunk(&rig.state, open).unwrap().unwrap().live_bytes, 60);
+}
+
+#[test]
+fn before_rules_4_a_clone_stops_at_a_chunk_that_another_session_has_open() {
+    let mut rig = Rig::under_rules(3);
     let a = rig.write_new(InodeId::ROOT, "a", 40);
     let open = rig.allocate(1)[0];
     let at_40 = Extent { file_offset: 40, chunk: open, chunk_offset: 0, len: 60 };

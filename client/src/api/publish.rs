@@ -1,0 +1,102 @@
+//! Changes that other clients see all at once: publishing a finished file, conditional removal and concatenation.
+
+use dfs_proto::limits::{CONCAT_SOURCES_MAX, XATTR_OVERHEAD, XATTRS_MAX};
+use dfs_proto::msg::gateway::{Condition, NewFile};
+use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrName, XattrValue};
+
+use crate::api::dfs::Dfs;
+use crate::api::file::File;
+use crate::error::{Error, Result, unexpected_answer};
+use crate::mode::OpenMode;
+
+impl Dfs {
+    /// Creates a file without a name, like `O_TMPFILE`, and opens it for reading and writing. It inherits the group and
+    /// default ACL of `dir`. Unless [`Dfs::publish`] names it, it is deleted when it is dropped or the session ends.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the caller may not create files in `dir`, and `NotSupported` with
+    /// [`Options::write_behind`](crate::Options::write_behind).
+    pub async fn create_nameless(&self, caller: &Caller, dir: InodeId, new: NewFile) -> Result<File> {
+        let reply = self.mutate_at_leader(caller, Op::MakeNameless { directory: dir, new }).await?;
+        let OpReply::Made { attr, grant: Some(grant), .. } = reply else {
+            return Err(unexpected_answer("MakeNameless"));
+        };
+        let handle = self.client.opened(caller, &attr, &grant, OpenMode::READ_WRITE);
+        handle.file.inner.lock().nameless = true;
+        Ok(File::new(handle))
+    }
+
+    /// Flushes a file from [`Dfs::create_nameless`]. One atomic command then checks `condition`, sets up to 64 extended
+    /// attributes and gives the file the name. A file that it replaces does not go to the trash. After a refusal the file
+    /// is still nameless.
+    ///
+    /// The file keeps the [`Attr::version`] that it has after [`File::flush`]. An attribute that describes the content can
+    /// record that version and the inode number, and is valid while both match.
+    ///
+    /// # Errors
+    /// `Exists` if the name refers to a file that `condition` excludes, and `NotFound` if it requires a file and there is
+    /// none. `IsADirectory` if the name refers to a directory, `Stale` if `parent` is gone or the session has expired, and
+    /// the errors of [`File::flush`] and [`Dfs::set_xattr`].
+    pub async fn publish(
+        &self,
+        caller: &Caller,
+        file: &File,
+        parent: InodeId,
+        name: &Name,
+        condition: Condition,
+        xattrs: Vec<(XattrName, XattrValue)>,
+    ) -> Result<Attr> {
+        let sizes = xattrs.iter().map(|(name, value)| name.as_bytes().len() + value.as_bytes().len() + XATTR_OVERHEAD);
+        if sizes.sum::<usize>() > XATTRS_MAX {
+            return Err(Error::new(ErrorKind::TooBig, format!("the extended attributes exceed {XATTRS_MAX} bytes")));
+        }
+        file.flush().await?;
+        let op = Op::Publish { inode: file.inode(), parent, name: name.clone(), condition, xattrs };
+        let attr = self.attr_at_leader(caller, op).await?;
+        file.handle.file.inner.lock().nameless = false;
+        Ok(attr)
+    }
+
+    /// Like [`Dfs::unlink`], but only if the name refers to `inode` and that has this [`Attr::version`].
+    ///
+    /// # Errors
+    /// `Exists` if it refers to another inode or version, `NotSupported` with
+    /// [`Options::write_behind`](crate::Options::write_behind), and the errors of [`Dfs::unlink`].
+    pub async fn unlink_if(
+        &self,
+        caller: &Caller,
+        parent: InodeId,
+        name: &Name,
+        inode: InodeId,
+        version: u64,
+    ) -> Result<()> {
+        let condition = Condition::Is { inode, version };
+        let op = Op::UnlinkIf { parent, name: name.clone(), condition, skip_trash: false };
+        self.mutate_at_leader(caller, op).await.map(drop)
+    }
+
+    /// Appends the committed content of `sources`, each given by directory and name, to `target`, and removes those names.
+    /// The change is atomic and copies no data.
+    ///
+    /// # Errors
+    /// `InvalidArgument` unless the target and at least one source are distinct regular files, `WouldBlock` if one of them
+    /// has a live write lease, `TooBig` for more than 1,024 sources or 4,096 extents, and `NotSupported` with
+    /// [`Options::write_behind`](crate::Options::write_behind).
+    pub async fn concat(&self, caller: &Caller, target: InodeId, sources: &[(InodeId, Name)]) -> Result<Attr> {
+        if sources.len() > CONCAT_SOURCES_MAX {
+            return Err(Error::new(
+                ErrorKind::TooBig,
+                format!("cannot concatenate more than {CONCAT_SOURCES_MAX} files"),
+            ));
+        }
+        self.attr_at_leader(caller, Op::Concat { inode: target, sources: sources.to_vec() }).await
+    }
+
+    pub(crate) async fn attr_at_leader(&self, caller: &Caller, op: Op) -> Result<Attr> {
+        match self.mutate_at_leader(caller, op).await? {
+            OpReply::Attr(attr) => Ok(self.client.merged(attr)),
+            _ => Err(unexpected_answer("a change of a file")),
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! RemoveTree, Prune: one command detaches a tree from the namespace, and bounded commands then remove its entries. See
+//! CONSISTENCY.md, section 7.3.
+
+use dfs_proto::limits::REMOVALS_MAX;
+use dfs_proto::msg::gateway::Condition;
+use dfs_proto::msg::meta::OpReply;
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Timestamp};
+
+use crate::apply::{Client, Knowledge};
+use crate::command::{Pruned, Reply};
+use crate::ops::{rmdir, trash, unlink};
+use crate::permission::{self, EXECUTE};
+use crate::private::{self, Touched};
+use crate::removal::{self, STEP_MAX};
+use crate::rows::{self, Content, InodeRow, RECLAIM_QUEUE, RemovalRow, RemovalsRow};
+use crate::tree;
+use crate::tx::{Failure, Tx, refuse};
+use crate::view::Fault;
+
+pub(crate) fn detach(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    (parent, name): (InodeId, &Name),
+    top: InodeId,
+    skip_trash: bool,
+) -> Result<OpReply, Failure> {
+    let directory = tree::directory(tx.view(), parent)?;
+    permission::require(tx.view(), parent, &directory, client.caller, EXECUTE)?;
+    let entry = tree::entry(tx.view(), parent, name)?;
+    if entry.inode != top {
+        return Err(refuse(ErrorKind::Exists, format!("`{name}` has been replaced")));
+    }
+    let row = tree::directory(tx.view(), top)?;
+    permission::require_remove(tx.view(), parent, &directory, &row, client.caller)?;
+    trash::require_other(tx, top)?;
+    tree::remove(tx, parent, name, &entry, client.now)?;
+    if !rows::has_entries(tx.view(), top)? {
+        dispose(tx, (parent, name), top, skip_trash, client.now)?;
+        return Ok(OpReply::Done);
+    }
+    if tx.trash.and_then(|trash| trash.directory) == Some(parent) {
+        return Err(refuse(ErrorKind::NotSupported, "entries of the trash must be removed one by one"));
+    }
+    let mut tops = rows::removals(tx.view())?;
+    if tops.len() >= REMOVALS_MAX {
+        return Err(refuse(ErrorKind::WouldBlock, format!("the leader is already removing {REMOVALS_MAX} trees")));
+    }
+    tops.push(top);
+    tx.put(RemovalsRow::key(), &RemovalsRow(tops))?;
+    let removal = RemovalRow { parent, name: name.clone(), caller: client.caller.clone(), skip_trash, removed: 0 };
+    tx.put(RemovalRow::key(top), &removal)?;
+    // The old parent may be removed first, and walks towards the root must still end.
+    set_parent(tx, top, row, InodeId::ROOT)?;
+    Ok(OpReply::Done)
+}
+
+pub(crate) fn prune(
+    tx: &mut Tx<'_>,
+    now: Timestamp,
+    top: InodeId,
+    entries: &[Pruned],
+    last: bool,
+) -> Result<Reply, Failure> {
+    let Some(mut removal) = tx.get(&RemovalRow::key(top))? else { return Ok(Reply::Done) };
+    let mut inside = top;
+    for entry in entries.iter().take(STEP_MAX) {
+        // A session with a delegation may have moved the directory out of the tree since the leader listed it.
+        if entry.parent != inside && !removal::lies_in(tx.view(), entry.parent, &[top])? {
+            continue;
+        }
+        inside = entry.parent;
+        match tx.attempt(|tx| remove(tx, now, &removal, entry))? {
+            Ok(removed) => removal.removed += u64::from(removed),
+            Err(_) => return reattach(tx, now, top, &removal).map(|()| Reply::Done),
+        }
+    }
+    tx.put(RemovalRow::key(top), &removal)?;
+    if last && !is_delegated(tx, top)? && !rows::has_entries(tx.view(), top)? {
+        end(tx, top)?;
+        dispose(tx, (removal.parent, &removal.name), top, removal.skip_trash, now)?;
+    }
+    Ok(Reply::Done)
+}
+
+/// Returns whether the entry was removed. A refusal means that the caller lacks permission.
+fn remove(tx: &mut Tx<'_>, now: Timestamp, removal: &RemovalRow, pruned: &Pruned) -> Result<bool, Failure> {
+    let (parent, name) = (pruned.parent, &pruned.name);
+    let entry = rows::dentry(tx.view(), parent, name)?;
+    let Some(entry) = entry.filter(|entry| entry.inode == pruned.inode) else { return Ok(false) };
+    let touched = Touched { names: vec![(parent, name)], ..Touched::default() };
+    if !private::in_the_way(tx.view(), RECLAIM_QUEUE, &touched)?.is_empty() {
+        return Ok(false);
+    }
+    if entry.kind != FileKind::Directory {
+        let knowledge = pruned.open.then_some(Knowledge::UNDECIDED);
+        let client = Client { session: RECLAIM_QUEUE, caller: &removal.caller, now, knowledge, chosen: None };
+        return unlink::apply_if(tx, &client, parent, name, Condition::Any, removal.skip_trash).map(|_| true);
+    }
+    if rows::has_entries(tx.view(), entry.inode)? {
+        return Ok(false);
+    }
+    let (directory, row) = (tree::existing(tx.view(), parent)?, tree::existing(tx.view(), entry.inode)?);
+    permission::require_remove(tx.view(), parent, &directory, &row, &removal.caller)?;
+    tree::remove(tx, parent, name, &entry, now)?;
+    dispose(tx, (parent, name), entry.inode, removal.skip_trash, now)?;
+    Ok(true)
+}
+
+/// An empty directory that has lost its name goes into the trash, or is deleted.
+fn dispose(
+    tx: &mut Tx<'_>,
+    lost: (InodeId, &Name),
+    inode: InodeId,
+    skip_trash: bool,
+    now: Timestamp,
+) -> Result<(), Fault> {
+    let mut row = tree::existing(tx.view(), inode)?;
+    if skip_trash || !trash::keep(tx, lost, inode, &mut row, now)? {
+        rmdir::forget_directory(tx, inode, &row)?;
+    }
+    Ok(())
+}
+
+/// Gives the rest of the tree a name again, because it has an entry that the caller may not remove.
+fn reattach(tx: &mut Tx<'_>, now: Timestamp, top: InodeId, removal: &RemovalRow) -> Result<(), Failure> {
+    let mut row = tree::existing(tx.view(), top)?;
+    let parent = match rows::inode(tx.view(), removal.parent)? {
+        Some(old)
+            if trash::require_outside(tx, removal.parent, &old).is_ok()
+                && !removal::lies_in(tx.view(), removal.parent, &[top])? =>
+        {
+            removal.parent
+        }
+        _ => {
+            // The directories that restricted access to the tree are gone.
+            (row.uid, row.mode) = (0, 0o700);
+            crate::xattrs::follow_mode(tx, top, &mut row)?;
+            InodeId::ROOT
+        }
+    };
+    if is_delegated(tx, parent)? || is_delegated(tx, top)? {
+        return Err(refuse(ErrorKind::Private, format!("directory {parent} or {top} is delegated")));
+    }
+    let original = Some(removal.name.clone()).filter(|_| parent == removal.parent);
+    let fallback = Name::new(format!("not-removed.{top}.{}", now.as_millis())).ok();
+    for name in original.into_iter().chain(fallback) {
+        if rows::dentry(tx.view(), parent, &name)?.is_none() {
+            set_parent(tx, top, row, parent)?;
+            tree::insert(tx, parent, &name, top, FileKind::Directory, now)?;
+            return Ok(end(tx, top)?);
+        }
+    }
+    Err(refuse(ErrorKind::Exists, format!("directory {parent} has no free name for directory {top}")))
+}
+
+fn end(tx: &mut Tx<'_>, top: InodeId) -> Result<(), Fault> {
+    tx.delete(RemovalRow::key(top));
+    let mut tops = rows::removals(tx.view())?;
+    tops.retain(|other| *other != top);
+    if tops.is_empty() {
+        tx.delete(RemovalsRow::key());
+        return Ok(());
+    }
+    tx.put(RemovalsRow::key(), &RemovalsRow(tops))
+}
+
+fn is_delegated(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {
+    let touched = Touched { inodes: vec![directory], ..Touched::default() };
+    Ok(!private::in_the_way(tx.view(), RECLAIM_QUEUE, &touched)?.is_empty())
+}
+
+fn set_parent(tx: &mut Tx<'_>, directory: InodeId, mut row: InodeRow, to: InodeId) -> Result<(), Fault> {
+    if let Content::Directory { parent, .. } = &mut row.content {
+        *parent = to;
+    }
+    tx.put(InodeRow::key(directory), &row)
+}
+
+#[cfg(test)]
+mod tests;
