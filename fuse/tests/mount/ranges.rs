@@ -203,9 +203,7 @@ fn a_copy_shares_its_bytes_and_goes_its_own_way() {
 
 #[test]
 fn a_copy_of_what_another_mount_is_still_writing_has_its_flushed_bytes() {
-    let Some((dir, other)) = on_two_mounts("or bytes that another mount has written and not yet closed") else {
-        return;
-    };
+    let Some((dir, other)) = on_two_mounts(SHARES) else { return };
     let bytes = noise(4, 1_000_000);
     let writer = read_write(&dir.path().join("from"));
     writer.write_all_at(&bytes, 0).unwrap();
