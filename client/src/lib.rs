@@ -100,4 +100,5 @@ pub mod admin {
     pub use dfs_proto::msg::data::{Manage, ManageReply};
     pub use dfs_proto::msg::group::*;
     pub use dfs_proto::msg::meta::ReplicaAt;
+    pub use dfs_proto::settings::Setting;
 }

@@ -9,6 +9,7 @@ mod duties;
 pub mod group;
 mod locks;
 pub mod opens;
+mod settings;
 mod snapshots;
 pub mod status;
 
@@ -235,6 +236,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
             | AdminRequest::FileInfo { .. }
             | AdminRequest::FileInfoPage { .. }
             | AdminRequest::Snapshots
+            | AdminRequest::Settings
             | AdminRequest::Clients,
         ) => matches!(role, Role::Client | Role::Admin),
         // Where the namenodes are is what everybody who may speak to one has to know.
@@ -246,6 +248,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
             | AdminRequest::Scrub { .. }
             | AdminRequest::SetBalance(_)
             | AdminRequest::SetTrash(_)
+            | AdminRequest::SetSetting { .. }
             | AdminRequest::TakeSnapshot { .. }
             | AdminRequest::RemoveSnapshot { .. }
             | AdminRequest::Revoke { .. }

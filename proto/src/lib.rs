@@ -17,6 +17,7 @@ pub mod limits;
 pub mod msg;
 pub mod name;
 pub mod note;
+pub mod settings;
 pub mod trash;
 pub mod version;
 pub mod xattr;

@@ -8,6 +8,7 @@ mod chown;
 mod clients;
 mod cluster;
 mod completion;
+mod config;
 mod console;
 mod cp;
 mod datanode;
@@ -87,6 +88,7 @@ pub enum Verb {
     Scrub(scrub::Args),
     Volume(volume::Args),
     Balance(balance::Args),
+    Config(config::Args),
     Trash(trash::Args),
     Snapshot(snapshot::Args),
 
@@ -195,6 +197,7 @@ impl Verb {
             Verb::Scrub(args) => scrub::run(context, args).await,
             Verb::Volume(args) => volume::run(context, args).await,
             Verb::Balance(args) => balance::run(context, args).await,
+            Verb::Config(args) => config::run(context, args).await,
             Verb::Trash(args) => trash::run(context, args).await,
             Verb::Snapshot(args) => snapshot::run(context, args).await,
             Verb::Ls(args) => ls::run(context, args).await,

@@ -11,6 +11,7 @@ use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
 use dfs_proto::msg::pages::StatusCursor;
+use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, Name, NodeId};
 use dfs_rpc::call;
 use futures::StreamExt;
@@ -326,6 +327,22 @@ impl Dfs {
     /// Sets whether removed files are kept in the trash, and for how long.
     pub async fn set_trash(&self, wanted: Trash) -> Result<()> {
         self.admin(AdminRequest::SetTrash(wanted), STATUS).await.map(|_| ())
+    }
+
+    /// Returns every cluster setting with its value.
+    pub async fn settings(&self) -> Result<Vec<(Setting, u64)>> {
+        match self.admin(AdminRequest::Settings, STATUS).await? {
+            AdminReply::Settings(settings) => Ok(settings),
+            _ => Err(unexpected_answer("Settings")),
+        }
+    }
+
+    /// Changes a cluster setting.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the setting cannot have this value.
+    pub async fn set_setting(&self, setting: Setting, value: u64) -> Result<()> {
+        self.admin(AdminRequest::SetSetting { setting, value }, CHANGE).await.map(|_| ())
     }
 
     /// Takes a snapshot of the whole tree, after asking all clients to store their pending changes. Returns the number

@@ -218,6 +218,7 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         Body::Recover { survivor, others } => recover::apply(tx, *survivor, others),
         Body::SetRules(rules) => rules::set(tx, *rules),
         Body::SetTrash(wanted) => trash::set(tx, now, *wanted),
+        Body::SetSetting { setting, value } => crate::ops::setting::apply(tx, *setting, *value),
         Body::EmptyTrash { entries } => trash::empty(tx, now, entries),
         Body::TakeSnapshot { name, mark, late, anyway } => {
             let row = SnapshotRow { name: name.clone(), taken: now, mark: *mark, late: *late };

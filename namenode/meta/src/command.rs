@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use dfs_proto::msg::admin::{Balance, Duty, Trash};
 use dfs_proto::msg::meta::{Op, OpReply, SessionGrant};
 use dfs_proto::msg::node::Piece;
+use dfs_proto::settings::Setting;
 use dfs_proto::{
     Caller, CapabilityKey, ChunkId, ClusterId, Epoch, Extent, InodeId, Name, NodeId, RequestId, SessionId, Timestamp,
     WireError,
@@ -126,6 +127,8 @@ pub enum Body {
     /// Removes entries of the detached tree `top`, children before their directories. Skips those that have changed or
     /// are delegated. With `last`, also removes `top` if it is empty.
     Prune { top: InodeId, entries: Vec<Pruned>, last: bool },
+    /// Changes a cluster setting.
+    SetSetting { setting: Setting, value: u64 },
 }
 
 /// An entry of a detached tree, as the leader saw it.
@@ -167,6 +170,7 @@ impl Body {
             | Body::RevokeKey { .. }
             | Body::SetRules(_)
             | Body::SetTrash(_)
+            | Body::SetSetting { .. }
             | Body::EmptyTrash { .. }
             | Body::TakeSnapshot { .. }
             | Body::RemoveSnapshot { .. }

@@ -33,6 +33,7 @@ pub(crate) mod rmdir;
 pub(crate) mod sequence;
 pub(crate) mod session;
 pub(crate) mod set_attr;
+pub(crate) mod setting;
 pub(crate) mod share;
 pub(crate) mod snapshot;
 pub(crate) mod trash;

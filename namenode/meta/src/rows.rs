@@ -23,6 +23,7 @@
 //! | `Counters` | `config`, `keys`, `totals` | [`Config`], [`CapabilityKeys`], [`Totals`] |
 //! | `Counters` | `namenodes`, `balance`, `trash`, `snapshots` | [`NamenodeIds`], [`BalanceRow`], [`TrashRow`], [`SnapshotsRow`] |
 //! | `Counters` | `fencing` | [`FencingRow`] |
+//! | `Counters` | `setting/KEY` | [`SettingRow`]: a cluster setting |
 //! | `Xattrs` | inode, name bytes | [`XattrRow`]: an extended attribute |
 //! | `Duties` | node | [`DutyRow`]: of datanodes that do not simply serve; a removed one's stays for ever |
 //! | `SessionInodes` | session, first inode | [`SessionInodesRow`]: numbers that the session may give to what it makes |
@@ -52,6 +53,7 @@ mod leases;
 mod locks;
 mod removals;
 mod sessions;
+mod settings;
 mod snapshots;
 mod xattrs;
 
@@ -88,6 +90,7 @@ pub use sessions::{
     HolderRow, OrphanRow, RECLAIM_QUEUE, ReplyRow, SessionChunkRow, SessionInodesRow, SessionRow, UNDECIDED, has_reply,
     holders, orphans, replies_below, session, session_chunks, session_inodes, sessions,
 };
+pub use settings::{SettingRow, delegations_enabled, setting};
 pub use snapshots::{
     KeptRow, PastRow, SnapshotRow, SnapshotsRow, kept, kept_of, snapshot, snapshot_of, snapshots, snapshots_row,
 };

@@ -105,6 +105,8 @@ pub async fn answer(
             info!(target: "audit", keep_s = wanted.keep_s, min_age_s = wanted.min_age_s, "trash settings changed");
             Ok(AdminReply::Done)
         }
+        AdminRequest::Settings => super::settings::list(namenode).await,
+        AdminRequest::SetSetting { setting, value } => super::settings::set(namenode, setting, value).await,
         AdminRequest::PurgeLog => {
             let internal = |error: StoreError| WireError::new(ErrorKind::Internal, error.to_string());
             // It would wait for room; whoever asks wants to know that there is none.
@@ -240,6 +242,7 @@ async fn initialize(
         let text = "the group was formed, but this namenode was not elected in time; repeat the request";
         return Err(WireError::new(ErrorKind::Unavailable, text));
     }
+    super::settings::initialize(namenode).await?;
     namenode.propose(command).await?;
     info!(target: "audit", %cluster, "cluster created");
     Ok(())

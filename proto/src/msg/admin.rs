@@ -13,6 +13,7 @@ use crate::msg::group::{GroupReply, GroupRequest};
 use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use crate::msg::pages::StatusCursor;
 use crate::name::Name;
+use crate::settings::Setting;
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub enum AdminRequest {
@@ -64,6 +65,10 @@ pub enum AdminRequest {
     Diagnose(DiagnoseRequest),
     /// Answer: `Console`.
     Console(ConsoleRequest),
+    /// Answer: `Settings`.
+    Settings,
+    /// Changes a cluster setting. Answer: `Done`.
+    SetSetting { setting: Setting, value: u64 },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -96,6 +101,8 @@ pub enum AdminReply {
     Activity(Box<Activity>),
     Diagnose(DiagnoseReply),
     Console(ConsoleReply),
+    /// Every cluster setting with its value.
+    Settings(Vec<(Setting, u64)>),
 }
 
 /// The snapshots that there are.

@@ -1,0 +1,89 @@
+use dfs_client::{Dfs, Options};
+use dfs_proto::settings::Setting;
+use serde_json::{Map, Value};
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::table::Table;
+
+/// Show or change cluster settings
+#[derive(clap::Args, Debug)]
+#[command(
+    before_help = "\
+Examples:
+  dfs config get                             show every setting
+  dfs config get directory-delegations       show one value
+  dfs config set directory-delegations on",
+    after_help = "\
+Settings:
+  directory-delegations   on or off. Lets a mount that is the only client
+                          changing a directory commit its changes in batches.
+                          If that mount dies, it can lose the last two seconds
+                          of changes that were not synced. On for new clusters,
+                          off for upgraded ones."
+)]
+pub struct Args {
+    #[command(subcommand)]
+    task: Option<Task>,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Task {
+    /// Show the value of one setting, or all settings
+    Get {
+        /// Name of the setting
+        #[arg(value_parser = parse_key)]
+        key: Option<Setting>,
+    },
+    /// Change a setting for the whole cluster
+    Set {
+        /// Name of the setting
+        #[arg(value_parser = parse_key)]
+        key: Setting,
+        /// New value
+        value: String,
+    },
+}
+
+fn parse_key(text: &str) -> std::result::Result<Setting, String> {
+    Setting::ALL.iter().copied().find(|setting| setting.key() == text).ok_or_else(|| {
+        let keys: Vec<_> = Setting::ALL.iter().map(|setting| setting.key()).collect();
+        format!("no such setting; the settings are: {}", keys.join(", "))
+    })
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    match args.task {
+        None => get(context, None).await,
+        Some(Task::Get { key }) => get(context, key).await,
+        Some(Task::Set { key, value }) => {
+            let value = key.parse(&value).map_err(Failure::usage)?;
+            Dfs::connect(&context.config()?, Options::default()).await?.set_setting(key, value).await?;
+            match context.out.json {
+                true => context.out.object(object(&[(key, value)])),
+                false => context.out.say(format!("{} is {}", key.key(), key.format(value))),
+            }
+        }
+    }
+}
+
+async fn get(context: &Context, key: Option<Setting>) -> Result {
+    let mut settings = Dfs::connect(&context.config()?, Options::default()).await?.settings().await?;
+    settings.retain(|(setting, _)| key.is_none_or(|key| key == *setting));
+    if context.out.json {
+        return context.out.object(object(&settings));
+    }
+    if let (Some(_), [(setting, value)]) = (key, &settings[..]) {
+        return context.out.line(setting.format(*value));
+    }
+    let mut table = Table::new(["SETTING", "VALUE"]);
+    for (setting, value) in settings {
+        table.row([setting.key().to_owned(), setting.format(value)]);
+    }
+    context.out.table(&table)
+}
+
+fn object(settings: &[(Setting, u64)]) -> Value {
+    let fields = settings.iter().map(|(setting, value)| (setting.key().to_owned(), setting.format(*value).into()));
+    Value::Object(fields.collect::<Map<_, _>>())
+}

@@ -1,0 +1,34 @@
+//! Reads and changes cluster settings.
+
+use std::sync::Arc;
+
+use dfs_meta::{Body, rows};
+use dfs_proto::WireError;
+use dfs_proto::msg::admin::AdminReply;
+use dfs_proto::settings::Setting;
+use tracing::info;
+
+use crate::namenode::Namenode;
+
+pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
+    namenode.leading()?;
+    namenode.read_barrier().await?;
+    let values =
+        namenode.read(|view| Setting::ALL.iter().map(|setting| Ok((*setting, rows::setting(view, *setting)?))).collect());
+    values.map(AdminReply::Settings)
+}
+
+pub async fn set(namenode: &Arc<Namenode>, setting: Setting, value: u64) -> Result<AdminReply, WireError> {
+    namenode.leading()?;
+    namenode.propose(Body::SetSetting { setting, value }).await?;
+    info!(target: "audit", key = setting.key(), value = setting.format(value), "cluster setting changed");
+    Ok(AdminReply::Done)
+}
+
+/// Stores the settings of a new cluster. Call it before genesis: a repeated `Initialize` then completes both.
+pub async fn initialize(namenode: &Namenode) -> Result<(), WireError> {
+    for setting in Setting::ALL {
+        namenode.propose(Body::SetSetting { setting: *setting, value: setting.initial_value() }).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,76 @@
+//! Cluster settings: values in the replicated state that an administrator changes with `dfs config set`.
+
+use serde::{Deserialize, Serialize};
+
+/// A cluster setting. Its value is a number; a switch is 0 or 1.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[non_exhaustive]
+pub enum Setting {
+    /// Whether the leader delegates existing directories to mounts.
+    DirectoryDelegations,
+}
+
+impl Setting {
+    /// Every setting, in the order in which `dfs config get` lists them.
+    pub const ALL: &[Setting] = &[Setting::DirectoryDelegations];
+
+    /// The key on the command line and in the state. It never changes.
+    pub fn key(self) -> &'static str {
+        match self {
+            Setting::DirectoryDelegations => "directory-delegations",
+        }
+    }
+
+    /// The value until one is stored. It preserves the behaviour of releases without the setting.
+    pub fn unset_value(self) -> u64 {
+        match self {
+            Setting::DirectoryDelegations => 0,
+        }
+    }
+
+    /// The value that a new cluster stores.
+    pub fn initial_value(self) -> u64 {
+        match self {
+            Setting::DirectoryDelegations => 1,
+        }
+    }
+
+    /// Whether the setting can have this value.
+    pub fn allows(self, value: u64) -> bool {
+        match self {
+            Setting::DirectoryDelegations => value <= 1,
+        }
+    }
+
+    /// Parses a value as an administrator types it. The error names the valid values.
+    pub fn parse(self, text: &str) -> Result<u64, String> {
+        match (self, text.to_ascii_lowercase().as_str()) {
+            (Setting::DirectoryDelegations, "on" | "true") => Ok(1),
+            (Setting::DirectoryDelegations, "off" | "false") => Ok(0),
+            (Setting::DirectoryDelegations, _) => Err(format!("{} must be `on` or `off`", self.key())),
+        }
+    }
+
+    /// Formats a value so that `parse` accepts it.
+    pub fn format(self, value: u64) -> String {
+        match self {
+            Setting::DirectoryDelegations => if value == 0 { "off" } else { "on" }.to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formatted_values_parse_and_other_text_is_refused() {
+        for setting in Setting::ALL {
+            for value in [setting.unset_value(), setting.initial_value()] {
+                assert!(setting.allows(value));
+                assert_eq!(setting.parse(&setting.format(value)), Ok(value));
+            }
+            assert!(setting.parse("maybe").unwrap_err().contains(setting.key()));
+        }
+    }
+}
