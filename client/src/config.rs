@@ -171,7 +171,8 @@ pub struct Options {
     /// caller may search a directory, as the kernel does for a mount. Default: off.
     pub remember: bool,
     /// Has new directories delegated to this client until another client accesses them. The client applies changes in
-    /// them locally and sends them in batches. Requires `remember`. Default: off.
+    /// them locally and sends them in batches. If the cluster setting `directory-delegations` is on, the same applies to
+    /// existing directories that it changes repeatedly. Requires `remember`. Default: off.
     pub write_behind: bool,
     /// Updates access times on reads. Default: off; mounts turn it on.
     pub atime: bool,

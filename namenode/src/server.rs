@@ -4,6 +4,7 @@ pub mod activity;
 pub mod admin;
 mod client;
 mod datanode;
+mod delegations;
 mod diagnose;
 mod duties;
 pub mod group;
@@ -322,7 +323,8 @@ fn inode_of_op(op: &Op) -> Option<InodeId> {
         | Op::BeginJournal { inode, .. }
         | Op::Passed { directory: inode, .. } => Some(*inode),
         Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.first().map(|file| file.inode),
-        Op::Share { inodes } => inodes.first().copied(),
+        Op::Delegate(request) => Some(request.directory),
+        Op::Share { inodes } | Op::Return { inodes } => inodes.first().copied(),
         Op::Release { .. }
         | Op::RenewLeases { .. }
         | Op::AllocateChunks { .. }

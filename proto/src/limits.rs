@@ -171,6 +171,9 @@ pub const RESERVE_MAX: u32 = 8192;
 /// Changes in one `Op::Sequence` (a `Commit` may follow them), and directories and files in one `Op::Share`.
 pub const SEQUENCE_MAX: usize = 1024;
 
+/// Entries and directories in the reply to one `Op::Delegate`, and files in one `Op::Return`.
+pub const DELEGATED_MAX: usize = 2048;
+
 /// Pieces that one chunk is gathered from. As many half-dead frames as the worst chunk has.
 pub const GATHER_PIECES_MAX: usize = 8192;
 

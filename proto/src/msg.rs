@@ -6,6 +6,7 @@ pub mod activity;
 pub mod admin;
 pub mod console;
 pub mod data;
+pub mod delegation;
 pub mod diagnose;
 pub mod gateway;
 pub mod group;

@@ -235,6 +235,8 @@ fn named_in(op: &Op) -> Concerned {
         | Op::Reserve { .. }
         | Op::Sequence { .. }
         | Op::Share { .. }
+        | Op::Delegate(_)
+        | Op::Return { .. }
         | Op::BeginJournal { .. }
         | Op::Lock { .. }
         | Op::LockFenced { .. }
@@ -263,6 +265,7 @@ impl Client {
             None => self.merged(self.look_up(caller, parent, name, query).await?),
         };
         self.found(parent, &attr);
+        self.private.looked_up(parent, name, &attr);
         Ok(attr)
     }
 
@@ -287,6 +290,10 @@ impl Client {
 
     /// Fetches a page of a directory in which names are looked up one by one. `false` if there was no need.
     async fn list_ahead(self: &Arc<Self>, caller: &Caller, directory: InodeId) -> bool {
+        // A listing would have to send the queued changes first.
+        if self.private.keeps(directory) {
+            return false;
+        }
         let Some(after) = self.watch.memory.lock().ahead.next(directory) else { return false };
         let query = Query::ReadDir { inode: directory, after, limit: READDIR_PAGE_MAX, attrs: true };
         let next = match self.watched(caller, query).await {

@@ -121,15 +121,18 @@ impl Client {
     /// A change of the namespace, done exactly once. If the session has expired before anything was sent
     /// out it is done in a new one.
     pub async fn mutate(self: &Arc<Self>, caller: &Caller, mut op: Op) -> Result<OpReply> {
-        let _busy = match self.change_privately(caller, &mut op).await? {
+        let mut asking = match self.change_privately(caller, &mut op).await? {
             Change::Done(reply) => return Ok(reply),
-            Change::Ask(busy) => busy,
+            Change::Ask(asking) => asking,
         };
         let deadline = self.deadline();
         loop {
             let session = self.session(deadline).await?;
             let asked = Moment::now();
-            match self.mutate_in(&session, caller, op.clone(), deadline).await {
+            asking.is_in_doubt = true;
+            let outcome = self.mutate_in(&session, caller, op.clone(), deadline).await;
+            asking.is_in_doubt = outcome.as_ref().is_err_and(|failed| failed.unknown);
+            match outcome {
                 Err(failed) if failed.error.kind == ErrorKind::SessionExpired && !failed.unknown => {
                     self.session_expired(session.id());
                 }

@@ -141,6 +141,20 @@ impl Lent {
         }
     }
 
+    /// These directories have become private. Names that the kernel cached before now move without the leader's
+    /// knowledge, so a recall must wait for them too.
+    pub fn directories_delegated(&self, directories: &[InodeId]) {
+        let now = Moment::now();
+        let walked = self.walked.lock().last();
+        let last = walked.max(self.listed.lock().last());
+        if let Some(end) = last.filter(|end| *end > now) {
+            let mut names = self.names.lock();
+            for directory in directories {
+                note(&mut names, *directory, now, end);
+            }
+        }
+    }
+
     /// As `lend`, of a name that leads to a directory, if it is looked up all the time.
     fn lend_walked(
         &self,

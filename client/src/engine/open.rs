@@ -53,7 +53,8 @@ impl Drop for Handle {
 impl Client {
     /// Opens a regular file.
     pub async fn open(self: &Arc<Self>, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<Handle> {
-        if self.private.holds(inode) {
+        let leader_decides = self.private.unless_held(inode);
+        if leader_decides.is_none() {
             let mask = mode.mask();
             if let Answer::Attr(attr) = self.query(caller, Query::Access { inode, mask }).await?
                 && let Some(handle) = self.opened_privately(caller, &attr, mode, false)?

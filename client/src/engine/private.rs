@@ -1,9 +1,12 @@
-//! Directory delegations ("private directories"): directories that this session created and no other client has
-//! accessed. The client applies changes to a local copy with the namenode's own code, and sends them to the leader in
-//! batches. `namenode/CONSISTENCY.md`, section 6.2, shows why applications cannot observe this.
+//! Directory delegations ("private directories"): directories that this session created or was granted, and that no
+//! other client has accessed since. The client applies changes to a local copy with the namenode's own code, and sends
+//! them to the leader in batches. `namenode/CONSISTENCY.md`, sections 6.2 and 6.3, shows why applications cannot observe
+//! this.
 
+mod acquire;
 mod clock;
 mod closed;
+mod demand;
 mod numbers;
 mod queue;
 mod send;
@@ -28,6 +31,7 @@ use crate::engine::client::Client;
 use crate::error::{Error, Result};
 use crate::inode::state::FileState;
 use crate::inode::table::Files;
+use acquire::Lookups;
 use state::{Answered, Decided, Opens, State};
 
 pub(crate) struct Private {
@@ -37,6 +41,9 @@ pub(crate) struct Private {
     state: RwLock<State>,
     /// Held while numbers are being reserved, so that one of those who need them does it.
     reserving: tokio::sync::Mutex<()>,
+    /// Held while a delegation is requested: the client makes one such request at a time.
+    acquiring: Arc<tokio::sync::Mutex<()>>,
+    lookups: Mutex<Lookups>,
     /// Directories that are being shared.
     sharing: Mutex<HashSet<InodeId>>,
     /// There is something to send that somebody waits for.
@@ -53,7 +60,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// Files stored side by side.
 const STORED_AT_ONCE: usize = 64;
 
-/// While it lives, the namenode may change the bytes of these files, and nothing else changes them here.
+/// While it lives, a request to the leader concerns these inodes. No step changes their attributes, and a delegation of
+/// them is not used.
 pub(crate) struct Busy {
     private: Arc<Private>,
     inodes: Vec<InodeId>,
@@ -68,11 +76,26 @@ impl Drop for Busy {
     }
 }
 
+/// A change that the leader decides.
+pub(crate) struct Asking {
+    busy: Busy,
+    /// It was sent and has no answer, so the leader may apply it at any time.
+    pub is_in_doubt: bool,
+}
+
+impl Drop for Asking {
+    fn drop(&mut self) {
+        if self.is_in_doubt {
+            self.busy.private.state.write().demand.change_in_doubt(Moment::now());
+        }
+    }
+}
+
 /// What became of a change.
 pub(crate) enum Change {
     Done(OpReply),
     /// The namenode decides.
-    Ask(Busy),
+    Ask(Asking),
 }
 
 impl Private {
@@ -81,6 +104,8 @@ impl Private {
             wanted,
             state: RwLock::default(),
             reserving: tokio::sync::Mutex::default(),
+            acquiring: Arc::default(),
+            lookups: Mutex::default(),
             sharing: Mutex::default(),
             work: Notify::new(),
             filling_up: Notify::new(),
@@ -96,6 +121,15 @@ impl Private {
     /// Whether the inode is in a private directory.
     pub fn holds(&self, inode: InodeId) -> bool {
         self.state.read().holds(inode)
+    }
+
+    /// `None` if the inode is in a private directory. Otherwise it does not enter the copy while the guard lives.
+    pub fn unless_held(self: &Arc<Self>, inode: InodeId) -> Option<Busy> {
+        if !self.wanted {
+            return Some(Busy { private: self.clone(), inodes: Vec::new() });
+        }
+        let mut state = self.state.write();
+        (!state.holds(inode)).then(|| Busy { private: self.clone(), inodes: state.occupy_all(vec![inode]) })
     }
 
     /// Begins to tell the namenode what it has not been told, if there is anything. Whoever will wait for it can do other
@@ -229,6 +263,9 @@ impl Client {
         let mut deadline = self.deadline();
         self.require_lease(deadline).await?;
         loop {
+            if self.need(op).is_some() {
+                Box::pin(self.acquire_for(op, deadline)).await?;
+            }
             let progress = self.private.progress.notified();
             tokio::pin!(progress);
             // From here on nothing is missed.
@@ -258,15 +295,21 @@ impl Client {
                     if let Op::MakeMasked { node: NewNode::Directory, private, .. } = op {
                         *private = self.private.wanted;
                     }
-                    return Ok(Change::Ask(busy));
+                    return Ok(Change::Ask(Asking { busy, is_in_doubt: false }));
                 }
             }
         }
     }
 
     fn decide_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op) -> Decided {
+        let place = self.private.place_of(op);
         let mut state = self.private.state.write();
-        let decided = state.decide(caller, op, &self.files, Moment::now());
+        let mut decided = state.decide(caller, op, &self.files, Moment::now());
+        if let Decided::Ask { busy, .. } = &mut decided
+            && self.private.wanted
+        {
+            busy.extend(state.leader_decides(op, place.map(|(directory, _)| directory), Moment::now()));
+        }
         if state.is_filling_up() {
             self.private.filling_up.notify_one();
         }
@@ -357,8 +400,8 @@ impl Client {
     ) -> Result<()> {
         let (moved, known, is_new) = {
             let state = self.private.state.read();
-            let is_new = state.holds(to.0) && state.entry(to.0, to.1).is_none();
-            (state.entry(from.0, from.1), state.holds(from.0), is_new)
+            let is_new = state.knows(to.0, to.1) && state.entry(to.0, to.1).is_none();
+            (state.entry(from.0, from.1), state.knows(from.0, from.1), is_new)
         };
         if is_new {
             return Ok(());
@@ -377,7 +420,14 @@ impl Client {
             inner.failures.tell_close(&heard).map_or(Ok(()), Err)?;
             inner.writes.is_empty()
         };
-        if stored { Ok(()) } else { self.flush(&file, self.deadline()).await }
+        if stored || Box::pin(self.queue_replacement(&file)).await {
+            return Ok(());
+        }
+        self.flush(&file, self.deadline()).await?;
+        // Bytes may have been lost before the flush began.
+        let mut inner = file.inner.lock();
+        let heard = inner.failures.heard();
+        inner.failures.tell_close(&heard).map_or(Ok(()), Err)
     }
 
     /// Commits what was written to these files.

@@ -193,6 +193,8 @@ pub(crate) fn perform(
         Op::Reserve { count } => reserve::apply(tx, client, *count),
         Op::Sequence { steps } => sequence::apply(tx, client, steps),
         Op::Share { inodes } => share::apply(tx, client, inodes),
+        Op::Delegate(request) => crate::ops::delegate::apply(tx, client, request),
+        Op::Return { inodes } => crate::ops::delegate::give_back(tx, client, inodes),
         Op::Passed { directory, entries, changes } => passed::apply(tx, client, *directory, *entries, *changes),
         Op::BeginJournal { inode, grant: _, chunk } => journal::begin(tx, client, *inode, *chunk),
     }

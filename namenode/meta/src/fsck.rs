@@ -3,6 +3,7 @@
 //!
 //! Takes memory in proportion to the number of inodes, names and chunks, for as long as it runs.
 
+mod delegations;
 mod hashes;
 mod leases;
 mod locks;
@@ -40,6 +41,7 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
     locks::check(view, &tree, &mut found)?;
     xattrs::check(view, &tree, &mut found)?;
     hashes::check(view, &tree, &mut found)?;
+    delegations::check(view, &tree, &mut found)?;
     if whole {
         let counts = tree.counts(None, storage.chunks.len(), rows::sessions(view)?.len());
         found.compare_counts(&counts, &rows::totals(view)?.counts);

@@ -7,6 +7,7 @@
 
 pub mod command;
 pub mod compaction;
+pub mod delegation;
 pub mod duty;
 pub mod extents;
 pub mod fsck;
@@ -47,6 +48,6 @@ mod xattrs;
 
 pub use apply::apply;
 pub use command::{Applied, Body, Command, Event, HolderChange, Outcome, Reply};
-pub use local::{LocalTree, Queued, Routed, shortened};
+pub use local::{LocalTree, Missing, Queued, Routed, shortened};
 pub use ops::release::TAKEN_APART_MAX;
 pub use view::{Change, Fault, MemoryView, Table, View};

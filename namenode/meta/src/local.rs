@@ -1,12 +1,12 @@
 //! A session's own copy of its private directories: the same rows, changed by the same operations, so that what it
 //! answers its programs is what the namenodes will come to when they are told.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::admin::Liveness;
-use dfs_proto::msg::meta::{Answer, Op, OpReply, Query};
+use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode};
 use dfs_proto::{
     Attr, Caller, ClusterId, FileKind, InodeId, Name, NodeId, SessionId, Timestamp, WireError, XattrKinds,
 };
@@ -41,10 +41,18 @@ pub enum Routed {
 pub struct LocalTree {
     session: SessionId,
     view: MemoryView,
-    /// Directories whose every name is here.
+    /// The directories that the session holds.
     directories: BTreeSet<InodeId>,
-    /// Directories whose own name is not in one of `directories`, and where it is.
-    tops: BTreeMap<InodeId, (InodeId, Name)>,
+    /// Those of which only some names are here.
+    partial: HashMap<InodeId, Partial>,
+    /// The sum of their `Partial::rows`.
+    partial_rows: usize,
+    /// Directories whose own entry is not here: their parent, and their name if it is known.
+    tops: BTreeMap<InodeId, (InodeId, Option<Name>)>,
+    /// Files with a row in `Delegations`, each with the directory that it came with.
+    delegated: HashMap<InodeId, InodeId>,
+    /// The directory and cookie of entries that came without their target. Only hints: `entry_of` checks them.
+    hints: HashMap<InodeId, (InodeId, u64)>,
     /// Numbers for what is made next. No range is empty.
     numbers: VecDeque<Range<u64>>,
 }
@@ -55,7 +63,11 @@ impl LocalTree {
             session,
             view: MemoryView::new(),
             directories: BTreeSet::new(),
+            partial: HashMap::new(),
+            partial_rows: 0,
             tops: BTreeMap::new(),
+            delegated: HashMap::new(),
+            hints: HashMap::new(),
             numbers: VecDeque::new(),
         };
         let config = Config { cluster: ClusterId([0; 16]), default_replication, min_copies: 1, lease_ms: 0 };
@@ -79,9 +91,9 @@ impl LocalTree {
         self.directories.is_empty()
     }
 
-    /// Rows held, of all kinds.
+    /// Rows held, of all kinds, and other memory counted in rows.
     pub fn len(&self) -> usize {
-        self.view.len()
+        self.view.len() + self.partial_rows
     }
 
     /// How many more inodes can be made.
@@ -105,7 +117,7 @@ impl LocalTree {
         let content = Content::Directory { parent: InodeId::ROOT, next_cookie: FIRST_COOKIE, private };
         self.put(InodeRow::key(attr.inode), &row_of(attr, content))?;
         self.directories.insert(attr.inode);
-        self.tops.insert(attr.inode, (parent, name.clone()));
+        self.tops.insert(attr.inode, (parent, Some(name.clone())));
         Ok(true)
     }
 
@@ -118,29 +130,71 @@ impl LocalTree {
         self.directories.contains(&inode)
     }
 
-    /// The directory here that has a name in `parent`, which is not.
-    pub fn top_named(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
-        let mut tops = self.tops.iter();
-        tops.find(|(_, (above, called))| *above == parent && called == name).map(|(top, _)| *top)
+    /// The directories here that may have this name, whose entry is not here.
+    pub fn tops_named(&self, parent: InodeId, name: &Name) -> Vec<InodeId> {
+        let may_be = |(above, called): &(InodeId, Option<Name>)| {
+            *above == parent && called.as_ref().is_none_or(|called| called == name)
+        };
+        self.tops.iter().filter(|(_, place)| may_be(place)).map(|(top, _)| *top).collect()
     }
 
     pub fn route_op(&self, op: &Op) -> Result<Routed, Fault> {
         let routed = self.route(&Touched::by_op(op))?;
-        Ok(if routed == Routed::Here && !may_be_step(op) { Routed::Both } else { routed })
+        let needs_leader = routed == Routed::Here
+            && (!may_be_step(op) || self.removed_partial(op)?.is_some() || self.may_form_cycle(op)?);
+        Ok(if needs_leader { Routed::Both } else { routed })
+    }
+
+    /// Whether a rename could move a directory below itself through directories that are not here.
+    fn may_form_cycle(&self, op: &Op) -> Result<bool, Fault> {
+        let Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. } = op else { return Ok(false) };
+        if from_parent == to_parent {
+            return Ok(false);
+        }
+        let exchanged = if *mode == RenameMode::Exchange { self.entry(*to_parent, to_name)? } else { None };
+        for moved in self.entry(*from_parent, from_name)?.into_iter().chain(exchanged) {
+            if self.is_directory(moved)
+                && self.top_of(*from_parent)? != self.top_of(*to_parent)?
+                && !self.has_all_subdirectories(moved)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn top_of(&self, mut directory: InodeId) -> Result<InodeId, Fault> {
+        while let Some(Content::Directory { parent, .. }) = rows::inode(&self.view, directory)?.map(|row| row.content)
+            && self.is_directory(parent)
+        {
+            directory = parent;
+        }
+        Ok(directory)
+    }
+
+    /// Whether every directory below this one is here. A directory has a link for each subdirectory.
+    fn has_all_subdirectories(&self, directory: InodeId) -> Result<bool, Fault> {
+        let (below, mut subdirectories) = (self.below(directory)?, 0);
+        for directory in &below {
+            subdirectories += self.attr(*directory)?.map_or(0, |attr| attr.nlink.saturating_sub(2) as usize);
+        }
+        Ok(subdirectories + 1 == below.len())
     }
 
     pub fn route_query(&self, query: &Query) -> Result<Routed, Fault> {
         let routed = self.route(&Touched::by_query(query))?;
-        let answered = matches!(
-            query,
-            Query::Lookup { .. }
-                | Query::GetAttr { .. }
-                | Query::ReadLink { .. }
-                | Query::ReadDir { .. }
-                | Query::Access { .. }
-                | Query::GetXattr { .. }
-                | Query::ListXattrs { .. }
-        );
+        let lists_partial = matches!(query, Query::ReadDir { inode, .. } if self.partial.contains_key(inode));
+        let answered = !lists_partial
+            && matches!(
+                query,
+                Query::Lookup { .. }
+                    | Query::GetAttr { .. }
+                    | Query::ReadLink { .. }
+                    | Query::ReadDir { .. }
+                    | Query::Access { .. }
+                    | Query::GetXattr { .. }
+                    | Query::ListXattrs { .. }
+            );
         Ok(if routed == Routed::Here && !answered { Routed::Both } else { routed })
     }
 
@@ -170,6 +224,9 @@ impl LocalTree {
         }
         for (parent, name) in &touched.names {
             count(self.is_directory(*parent));
+            if self.partial.contains_key(parent) {
+                count(self.knows(*parent, name)?);
+            }
             if let Some(entry) = rows::dentry(&self.view, *parent, name)? {
                 count(self.has(entry.inode)?);
             }
@@ -227,9 +284,12 @@ impl LocalTree {
                     self.tops.remove(&inode);
                 }
             }
-            _ => {
+            Some(_) => {}
+            None => {
                 self.directories.remove(&inode);
                 self.tops.remove(&inode);
+                self.delegated.remove(&inode);
+                self.set_partial(inode, None);
             }
         }
         Ok(())
@@ -327,7 +387,9 @@ impl LocalTree {
         let mut gone = vec![inode];
         if self.directories.remove(&inode) {
             self.tops.remove(&inode);
+            self.set_partial(inode, None);
             for (child, name) in self.entries(inode)? {
+                self.hints.remove(&child);
                 match self.is_directory(child) {
                     true => self.make_top(child, inode, name)?,
                     false => gone.push(child),
@@ -337,6 +399,7 @@ impl LocalTree {
             self.delete_all(Table::DirIndex, inode)?;
         }
         for inode in gone {
+            self.delegated.remove(&inode);
             self.delete_all(Table::Inodes, inode)?;
             self.delete_all(Table::Xattrs, inode)?;
         }
@@ -350,7 +413,7 @@ impl LocalTree {
             *parent = InodeId::ROOT;
         }
         self.put(InodeRow::key(directory), &row)?;
-        self.tops.insert(directory, (above, name));
+        self.tops.insert(directory, (above, Some(name)));
         Ok(())
     }
 
@@ -398,8 +461,12 @@ fn row_of(attr: &Attr, content: Content) -> InodeRow {
     }
 }
 
+mod granted;
+mod partial;
 mod shortened;
 #[cfg(test)]
 mod tests;
 
+pub use partial::Missing;
+use partial::Partial;
 pub use shortened::{Queued, shortened};

@@ -6,6 +6,9 @@
 //! rows here may be older than what its programs have seen, and nobody else may see them, nor change them. So it is with a
 //! file for which a session keeps a journal (`Op::BeginJournal`), and there also when the session has ended, until what is in
 //! the journal is in the file.
+//!
+//! An existing directory becomes private with `Op::Delegate`. Other sessions may know the numbers of its files, so each of
+//! them is delegated with a row of its own.
 
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId};
@@ -80,6 +83,8 @@ impl<'a> Touched<'a> {
             | Op::CloseSession
             | Op::Reserve { .. }
             | Op::Sequence { .. }
+            | Op::Delegate(_)
+            | Op::Return { .. }
             | Op::Share { .. } => Touched::default(),
         }
     }
@@ -107,11 +112,11 @@ pub fn in_the_way(
     for inode in &touched.inodes {
         found.extend(match rows::inode(view, *inode)? {
             Some(row) if matches!(row.content, Content::Directory { .. }) => owned(view, session, *inode, &row)?,
-            _ => has_journal_of_another(view, session, *inode)?,
+            _ => held_by_another(view, session, *inode)?,
         });
     }
     for inode in &touched.bytes {
-        found.extend(has_journal_of_another(view, session, *inode)?);
+        found.extend(held_by_another(view, session, *inode)?);
     }
     for inode in &touched.locks {
         let delegated = rows::locks(view, *inode)?.into_iter().find(|lock| lock.is_delegation());
@@ -121,8 +126,8 @@ pub fn in_the_way(
         found.extend(private_to_another(view, session, *parent)?);
         found.extend(match rows::dentry(view, *parent, name)? {
             Some(entry) if entry.kind == FileKind::Directory => private_to_another(view, session, entry.inode)?,
-            Some(entry) if entry.kind == FileKind::File => has_journal_of_another(view, session, entry.inode)?,
-            _ => None,
+            Some(entry) => held_by_another(view, session, entry.inode)?,
+            None => None,
         });
     }
     Ok(found)
@@ -137,8 +142,7 @@ pub fn shown(view: &dyn View, session: SessionId, answer: &Answer) -> Result<Vec
     for entry in page.entries.iter().filter(|entry| entry.attr.is_some()) {
         found.extend(match entry.kind {
             FileKind::Directory => private_to_another(view, session, entry.inode)?,
-            FileKind::File => has_journal_of_another(view, session, entry.inode)?,
-            _ => None,
+            _ => held_by_another(view, session, entry.inode)?,
         });
     }
     Ok(found)
@@ -176,6 +180,18 @@ fn owned(
     let Some(owner) = row.private().filter(|owner| *owner != session) else { return Ok(None) };
     // What a session had for itself is everybody's when it has ended; the row need not say so.
     Ok(rows::session(view, owner)?.map(|_| (inode, owner)))
+}
+
+/// The file and the other session that has its journal or its delegation, if there is one.
+pub fn held_by_another(
+    view: &dyn View,
+    session: SessionId,
+    inode: InodeId,
+) -> Result<Option<(InodeId, SessionId)>, Fault> {
+    match rows::delegation(view, inode)?.filter(|holder| *holder != session) {
+        Some(holder) => Ok(Some((inode, holder))),
+        None => has_journal_of_another(view, session, inode),
+    }
 }
 
 /// The file, and the session that keeps a journal for it, or did and has ended, unless that is this one.

@@ -328,7 +328,7 @@ fn open_ahead(
     let opened = open(view, asker, nodes, inode, true, false)?;
     let mut ahead = Vec::with_capacity(others.len());
     for other in others {
-        if private::has_journal_of_another(view, asker.session, *other)?.is_some() {
+        if private::held_by_another(view, asker.session, *other)?.is_some() {
             continue;
         }
         match open(view, asker, nodes, *other, true, false) {

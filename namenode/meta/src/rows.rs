@@ -37,6 +37,8 @@
 //! | `Leases` | inode | [`LeaseRow`]: the file's write lease and its fenced sessions |
 //! | `LeaseHolders` | holder's name | [`LeaseHolderRow`]: its last renewal |
 //! | `Counters` | `removals`; `removal/`, inode | [`RemovalsRow`], [`RemovalRow`]: detached trees |
+//! | `Delegations` | inode | [`DelegationRow`]: the session to which an existing inode was delegated |
+//! | `SessionDelegations` | session, inode | [`SessionDelegationRow`]: the reverse index of `Delegations` |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
@@ -45,6 +47,7 @@
 mod chunks;
 mod cluster;
 mod compactions;
+mod delegations;
 mod duties;
 mod files;
 mod hashes;
@@ -75,6 +78,7 @@ pub use cluster::{
     balance, capability_keys, config, namenode_ids, revoked, rules, totals, trash,
 };
 pub use compactions::{CompactionRow, compaction, compactions};
+pub use delegations::{DelegationRow, SessionDelegationRow, delegation, delegations, session_delegations};
 pub use duties::{DutyRow, duties, duty};
 pub use files::{
     Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,

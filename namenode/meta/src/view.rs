@@ -48,10 +48,12 @@ pub enum Table {
     Hashes,
     Leases,
     LeaseHolders,
+    Delegations,
+    SessionDelegations,
 }
 
 impl Table {
-    pub const ALL: [Table; 31] = [
+    pub const ALL: [Table; 33] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -83,6 +85,8 @@ impl Table {
         Table::Hashes,
         Table::Leases,
         Table::LeaseHolders,
+        Table::Delegations,
+        Table::SessionDelegations,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -133,6 +137,8 @@ impl Table {
             Table::Hashes => "hashes",
             Table::Leases => "leases",
             Table::LeaseHolders => "lease_holders",
+            Table::Delegations => "delegations",
+            Table::SessionDelegations => "session_delegations",
         }
     }
 }

@@ -90,7 +90,8 @@ fn of_mutation(op: &Op) -> &'static Operation {
         Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } => op!("lock"),
         Op::SetXattr { .. } | Op::RemoveXattr { .. } => op!("setxattr"),
         Op::Sequence { .. } | Op::Passed { .. } => op!("batch"),
-        Op::Share { .. } => op!("return_delegation"),
+        Op::Delegate(_) => op!("delegate"),
+        Op::Share { .. } | Op::Return { .. } => op!("return_delegation"),
         Op::CloseSession => op!("session"),
     }
 }

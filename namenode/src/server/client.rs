@@ -155,7 +155,7 @@ async fn commit(
 /// One attempt at a mutation: checks who asks, completes the command, replicates it, and signs
 /// what the reply promises.
 async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
-    let Mutation { id, acked_below, caller, op, life, from } = mutation;
+    let Mutation { id, acked_below, caller, mut op, life, from } = mutation;
     namenode.leading()?;
     if matches!(op, Op::BeginJournal { .. }) && namenode.snapshots.is_taking() {
         return Err(WireError::new(ErrorKind::NotPermitted, "cannot start a journal while a snapshot is being taken"));
@@ -184,8 +184,12 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Err(error) => return Err(error).inspect_err(refused),
     };
     let detaches = matches!(op, Op::RemoveTree { .. });
+    let delegating = match &mut op {
+        Op::Delegate(request) => Some(Box::new(super::delegations::prepare(namenode, id, request).await?) as Kept),
+        _ => None,
+    };
     let closes = matches!(op, Op::CloseSession);
-    let shares = matches!(op, Op::Share { .. } | Op::Unlock { owner: LockOwner::DELEGATION, .. });
+    let shares = matches!(op, Op::Share { .. } | Op::Return { .. } | Op::Unlock { owner: LockOwner::DELEGATION, .. });
     let locks = match &op {
         Op::Lock { inode, claim } | Op::LockFenced { inode, claim } => Some((*inode, *claim)),
         _ => None,
@@ -202,7 +206,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             (Some(Box::new(removal)), command)
         }
         None => {
-            let kept = making.clone().map(|making| Box::new(making) as Kept);
+            let kept = making.clone().map(|making| Box::new(making) as Kept).or(delegating);
             (kept, Body::Client { id, acked_below, caller: caller.clone(), op, placement })
         }
     };
@@ -317,9 +321,8 @@ fn told(
             Err(error) if error.kind == ErrorKind::NotFound => None,
             _ => return Ok(None),
         };
-        if let Some(attr) = &leads_to
-            && private::has_journal_of_another(view, asker.session, attr.inode)?.is_some()
-        {
+        let touched = Touched { names: vec![(*parent, name)], ..Touched::default() };
+        if !private::in_the_way(view, asker.session, &touched)?.is_empty() {
             return Ok(None);
         }
         let Ok(Answer::Attr(directory)) = directory else { return Ok(None) };
@@ -379,6 +382,7 @@ fn grows(op: &Op) -> bool {
             | Op::Link { .. }
             | Op::SetXattr { .. }
             | Op::AllocateChunks { .. }
+            | Op::Delegate(_)
             | Op::Reserve { .. }
     )
 }
@@ -672,6 +676,8 @@ pub fn op_name(op: &Op) -> &'static str {
         Op::Reserve { .. } => "reserve inodes",
         Op::Sequence { .. } => "sequence",
         Op::Share { .. } => "share",
+        Op::Delegate(_) => "delegate",
+        Op::Return { .. } => "return delegations",
         Op::BeginJournal { .. } => "begin journal",
         Op::Passed { .. } => "passed",
     }

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use dfs_meta::private::{self, Touched};
 use dfs_meta::rows::{self, UNDECIDED};
 use dfs_meta::{Body, HolderChange, query};
 use dfs_proto::msg::meta::MetaReply;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
 
-use crate::leader::{Leaving, Removing};
+use crate::leader::{Leaving, Recall, Removing};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
 use crate::server::client::heard;
@@ -64,9 +65,12 @@ pub async fn announce(
 ///
 /// # Errors
 /// `Stale` if it is: whoever asked may ask again, with a new request, for what the name leads to then.
-pub async fn opened(namenode: &Namenode, session: SessionId, inode: InodeId) -> Result<(), WireError> {
+pub async fn opened(namenode: &Arc<Namenode>, session: SessionId, inode: InodeId) -> Result<(), WireError> {
     // From here on every removal knows of it; what those under way have done shows in the rows.
     namenode.opens.open(session, inode).await?;
+    // It may have been delegated in between, and the steps of its holder do not keep it for other sessions.
+    let (mut recall, touched) = (Recall::new(namenode), Touched { inodes: vec![inode], ..Touched::default() });
+    while !recall.shared(|view| private::in_the_way(view, session, &touched)).await? {}
     let held = namenode.read(|view| query::is_kept(view, inode, session))?;
     if !held {
         namenode.opens.closed(session, &[inode]);

@@ -13,8 +13,8 @@ use crate::namenode::Namenode;
 pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
-    let values =
-        namenode.read(|view| Setting::ALL.iter().map(|setting| Ok((*setting, rows::setting(view, *setting)?))).collect());
+    let values = namenode
+        .read(|view| Setting::ALL.iter().map(|setting| Ok((*setting, rows::setting(view, *setting)?))).collect());
     values.map(AdminReply::Settings)
 }
 
@@ -22,6 +22,9 @@ pub async fn set(namenode: &Arc<Namenode>, setting: Setting, value: u64) -> Resu
     namenode.leading()?;
     namenode.propose(Body::SetSetting { setting, value }).await?;
     info!(target: "audit", key = setting.key(), value = setting.format(value), "cluster setting changed");
+    if (setting, value) == (Setting::DirectoryDelegations, 0) {
+        super::delegations::recall_all(namenode).await?;
+    }
     Ok(AdminReply::Done)
 }
 

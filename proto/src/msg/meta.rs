@@ -11,6 +11,7 @@ use crate::chunk::Extent;
 use crate::content_hash::FileHashes;
 use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, InodeId, NodeId, RequestId, SessionId};
+use crate::msg::delegation::{Delegation, DelegationRequest};
 use crate::msg::gateway::{
     Condition, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
@@ -345,6 +346,13 @@ pub enum Op {
     Lease { inode: InodeId, change: LeaseChange },
     /// Renews every write lease of the holder. Reply: `Done`.
     RenewLeases { holder: String },
+    /// Delegates an existing directory to this session, which then treats it as private. Refused with `NotSupported` while
+    /// the setting `directory-delegations` is off, and with `NotPermitted` if the directory is not available. Reply:
+    /// `Delegated`.
+    Delegate(Box<DelegationRequest>),
+    /// Returns the delegations of these files, at most `limits::DELEGATED_MAX`. Unlike `Share`, it leaves their journals
+    /// alone. Reply: `Done`.
+    Return { inodes: Vec<InodeId> },
 }
 
 /// A change that a session has made in a directory of its own, and has answered to its programs already.
@@ -547,6 +555,7 @@ pub enum OpReply {
         attr: Attr,
         epoch: u64,
     },
+    Delegated(Box<Delegation>),
 }
 
 /// A linearizable read.

@@ -10,8 +10,8 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::remote::Remote;
 
-/// Runs `work` with a session that suits a copy. If `writes`, the directories that it creates are private to the
-/// session, which batches the changes in them.
+/// Runs `work` with a session that suits a copy. If `writes`, the directories that it creates or keeps changing are
+/// private to the session, which batches the changes in them.
 pub async fn with_session<T>(
     context: &Context,
     writes: bool,

@@ -21,6 +21,9 @@ use crate::inode::state::FileState;
 /// The pause before the next attempt, if the first close in the queue had nothing to commit yet.
 const RETRY: Duration = Duration::from_millis(5);
 
+/// The pause before the next attempt, if a batch with required closes could not be prepared.
+const REQUIRED_RETRY: Duration = Duration::from_millis(100);
+
 /// A close in the queue whose file has uncommitted bytes.
 struct Pending {
     close: Close,
@@ -33,6 +36,18 @@ impl Client {
     pub(crate) fn close_privately(&self, file: &FileState) -> bool {
         let clean = file.inner.lock().writes.is_empty();
         clean || self.private.state.write().close(file.inode)
+    }
+
+    /// Makes the bytes of a held file durable on the datanodes, and queues their commit in front of the rename that
+    /// replaces another file with it. `false` if the caller has to commit them itself.
+    pub(super) async fn queue_replacement(self: &Arc<Self>, file: &Arc<FileState>) -> bool {
+        if !self.private.holds(file.inode) || self.writes.journals.has(file.inode) || self.writes.are_behind() {
+            return false;
+        }
+        let (mark, failures) = self.force(file);
+        let is_durable = self.prepare_joint_commit(&[(file.clone(), mark)]).await.is_ok();
+        let is_whole = file.inner.lock().failures.count() == failures;
+        is_durable && is_whole && self.private.state.write().close_replacement(file.inode, mark)
     }
 
     /// Drops the uncommitted bytes of a file that has lost its last name. If its close is still queued, the namenode may see
@@ -116,6 +131,11 @@ impl Client {
                     // Other clients may be waiting for the names, and removals may be what frees space.
                     warn!(%error, "cannot upload the data of closed files; sending the namespace changes without it");
                     self.private.state.write().drop_closes(None);
+                    if closed.iter().any(|pending| pending.close.is_required) {
+                        // The next attempt has only the closes whose bytes are durable already.
+                        tokio::time::sleep(REQUIRED_RETRY).await;
+                        return Ok(());
+                    }
                 }
             }
         }
@@ -142,7 +162,7 @@ impl Client {
         let mut added: HashSet<InodeId> = HashSet::new();
         for Pending { close, file, mark } in closed {
             if added.insert(file.inode) {
-                let inodes = self.private.state.write().occupy_closed(file.inode);
+                let inodes = self.private.state.write().occupy_all(vec![file.inode]);
                 joint.add(self, owner, file, Busy { private: self.private.clone(), inodes });
             }
             if !file.inner.lock().writes.is_taken(*mark) {

@@ -30,6 +30,8 @@ pub(crate) struct Close {
     pub inode: InodeId,
     /// The writes to commit: all that the file had at the first attempt. Some may have replaced those before the close.
     pub mark: Option<Mark>,
+    /// A later rename replaces another file with this one, and must not be sent without the bytes.
+    pub is_required: bool,
 }
 
 #[derive(Default)]
@@ -102,13 +104,23 @@ impl Queue {
         {
             return true;
         }
+        self.push_close_up_to(inode, None)
+    }
+
+    /// As `push_close`. With a mark, the close is required.
+    pub fn push_close_up_to(&mut self, inode: InodeId, mark: Option<Mark>) -> bool {
         if self.closes.len() >= QUEUE_MAX {
             return false;
         }
         self.last += 1;
-        self.closes.push_back(Close { position: self.last, inode, mark: None });
+        self.closes.push_back(Close { position: self.last, inode, mark, is_required: mark.is_some() });
         self.last_closes.insert(inode, self.last);
         true
+    }
+
+    pub fn drop_optional_closes(&mut self) {
+        self.closes.retain(|close| close.is_required);
+        self.last_closes = self.closes.iter().map(|close| (close.inode, close.position)).collect();
     }
 
     pub fn has_close(&self, inode: InodeId) -> bool {

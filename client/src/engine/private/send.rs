@@ -1,17 +1,20 @@
 //! Sends the queued changes to the leader, and returns delegations when the leader recalls them.
 
+use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dfs_proto::limits::{OPENS_PAGE_MAX, SEQUENCE_MAX};
+use dfs_proto::limits::{DELEGATED_MAX, OPENS_PAGE_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{MetaRequest, Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
+use dfs_rpc::Moment;
 use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::private::Busy;
 use crate::engine::private::state::Recalled;
 use crate::error::{Error, Result};
 
@@ -161,9 +164,10 @@ impl Client {
         self.return_soon(&inodes);
         let files = inodes.iter().copied().filter(|inode| self.writes.journals.has(*inode)).collect();
         self.share_files(files);
-        inodes.retain(|inode| !self.locks.has(*inode) && !self.writes.journals.has(*inode));
-        let directories = inodes;
-        self.share_directories(session, directories);
+        let delegated = self.private.state.write().recalled_by_leader(&inodes, Moment::now());
+        inodes
+            .retain(|inode| delegated.contains(inode) || !self.locks.has(*inode) && !self.writes.journals.has(*inode));
+        self.share_directories(session, inodes);
     }
 
     /// Stores and syncs, in the background, everything that was done so far, and tells the leader, who has asked for it under this
@@ -200,11 +204,19 @@ impl Client {
         }
         let (client, stopped) = (self.clone(), self.stopped.clone());
         tokio::spawn(async move {
-            let recalled = client.private.state.write().recall(&inodes, &client.files);
+            let recalled = {
+                let mut state = client.private.state.write();
+                state.recall(&inodes, &client.files).map(|recalled| {
+                    let returned = state.occupy_all([&recalled.directories[..], &recalled.delegated].concat());
+                    (recalled, returned)
+                })
+            };
             match recalled {
-                Ok(recalled) => {
-                    // Also those below, which somebody may look at meanwhile.
-                    inodes.clone_from(&recalled.directories);
+                Ok((recalled, returned)) => {
+                    // Also those below, which another client may access meanwhile.
+                    inodes.extend(&returned);
+                    // This return could end a new delegation of the same inodes.
+                    let _busy = Busy { private: client.private.clone(), inodes: returned };
                     client.private.sharing.lock().extend(&inodes);
                     let shared = stopped.run_until_cancelled(client.share_now(session, recalled)).await;
                     if let Some(Err(error)) = shared {
@@ -239,7 +251,17 @@ impl Client {
                 self.sent(recalled.last, Deadline::NEVER).await?;
                 self.make_known(session, recalled.files.as_deref()).await?;
                 self.private.state.write().settled(&recalled.directories);
-                for directories in recalled.directories.chunks(SEQUENCE_MAX) {
+                for files in recalled.delegated.chunks(DELEGATED_MAX) {
+                    self.mutate_in(&current, &Caller::ROOT, Op::Return { inodes: files.to_vec() }, Deadline::NEVER)
+                        .await?;
+                }
+                // `Share` would also end the journal of a file, or the delegation of one that was granted again.
+                let returned: HashSet<_> = recalled.delegated.iter().copied().collect();
+                let mut directories = recalled.directories.clone();
+                directories.retain(|inode| {
+                    !returned.contains(inode) && !self.writes.journals.has(*inode) && !self.private.holds(*inode)
+                });
+                for directories in directories.chunks(SEQUENCE_MAX) {
                     let op = Op::Share { inodes: directories.to_vec() };
                     self.mutate_in(&current, &Caller::ROOT, op, Deadline::NEVER).await?;
                 }

@@ -2,23 +2,26 @@
 //! I/O.
 
 mod closes;
+mod grants;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use dfs_meta::private::Touched;
 use dfs_meta::{Fault, LocalTree, Routed, TAKEN_APART_MAX};
 use dfs_proto::limits::{RESERVE_MAX, SEQUENCE_MAX};
-use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query, RenameMode, SessionGrant, Step};
+use dfs_proto::msg::meta::{Answer, DirEntry, NewNode, Op, OpReply, Query, RenameMode, SessionGrant, Step};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId, WireError, XattrKinds};
 use dfs_rpc::Moment;
 use tokio::time::Instant;
 
 use super::clock::Clock;
+use super::demand::Demand;
 use super::queue::Queue;
 use crate::clock::now as wall_clock;
 use crate::error::Error;
 use crate::inode::write_errors::Failures;
+pub(super) use grants::Need;
 
 /// With fewer numbers left for new inodes others are reserved.
 const NUMBERS_LOW: u64 = RESERVE_MAX as u64 / 4;
@@ -30,11 +33,11 @@ const NUMBERS_MIN: u64 = SEQUENCE_MAX as u64;
 /// numbers, of which none can be had while the namenode has not heard that so many are used.
 const QUEUE_LONG: usize = (RESERVE_MAX as u64 - NUMBERS_LOW - NUMBERS_MIN) as usize;
 
-/// Rows kept of private directories: some 65,000 files, about 50 MiB. A directory that would grow beyond that is
-/// private no longer.
+/// Rows kept of private directories: some 65,000 files, about 50 MiB. The client evicts entries or gives up
+/// directories before that; a directory that still grows beyond it is private no longer.
 const ROWS_MAX: usize = 200_000;
 
-/// From so many rows on old directories are given up, so that new ones can be private.
+/// From so many rows on, the client evicts entries and gives up old directories.
 const ROWS_CROWDED: usize = ROWS_MAX / 4 * 3;
 
 /// About so many at a time: nobody is answered meanwhile.
@@ -60,20 +63,21 @@ pub(super) struct State {
     has_unknown_numbers: bool,
     /// The last change of an inode that is not sent.
     touched: HashMap<InodeId, u64>,
-    /// Inodes that the namenode decides about again once it knows this much.
+    /// Inodes that the namenode decides about again once it knows this much, and directories whose attributes a step has
+    /// changed.
     leaving: HashMap<InodeId, u64>,
     /// What it has to know before it is asked about any name, which may lead to one of them. 0 if it does.
     left_at: u64,
     /// By what was given up: files that are open here, or have bytes to be committed, and the leader may not know it.
     settling: HashMap<InodeId, Vec<InodeId>>,
-    /// Files whose bytes the namenode may be changing, and how many requests do.
+    /// Inodes that requests to the leader concern, and how many requests do.
     busy: HashMap<InodeId, usize>,
     /// Files that were replaced under their last name, and when: held for those who are about to open them.
     replaced: HashMap<InodeId, Instant>,
     /// Recalled, and not known here.
     recalled: BTreeSet<InodeId>,
     /// Directories that the rows call private, and that are not here or no longer. At most as many as were here, or are
-    /// being made.
+    /// being made. Files whose delegations are returned without their directory are under the first of them.
     unshared: BTreeMap<InodeId, Unshared>,
     /// When there was no directory to give up last, though there is little room.
     crowded: Option<Instant>,
@@ -82,17 +86,28 @@ pub(super) struct State {
     /// How often everything was lost.
     losses: u64,
     clock: Clock,
+    pub demand: Demand,
+    /// Existing directories that were granted, and when this client last changed them.
+    granted: HashMap<InodeId, Moment>,
+    /// While a delegation is requested: inodes that have stopped being `busy` or `leaving` since.
+    outdated: Option<HashSet<InodeId>>,
+    /// Goes up when names may have left the copy or a directory has entered it.
+    epoch: u64,
+    /// The directory of the last step.
+    last_changed: Option<InodeId>,
 }
 
 struct Unshared {
     /// What was in it when it was given up. Of later ones the namenode has known from the beginning.
     files: Vec<InodeId>,
+    /// Those of them that have a delegation of their own.
+    delegated: BTreeSet<InodeId>,
     since: Instant,
 }
 
 impl Unshared {
     fn new(files: Vec<InodeId>) -> Unshared {
-        Unshared { files, since: Instant::now() }
+        Unshared { files, delegated: BTreeSet::new(), since: Instant::now() }
     }
 }
 
@@ -112,6 +127,8 @@ pub(super) struct Recalled {
     pub directories: Vec<InodeId>,
     /// The files in them; `None` if that is not known.
     pub files: Option<Vec<InodeId>>,
+    /// The files whose own delegations are returned.
+    pub delegated: Vec<InodeId>,
     /// Everything up to here has to be sent before.
     pub last: u64,
 }
@@ -182,6 +199,11 @@ impl State {
     /// What a name in a private directory leads to.
     pub fn entry(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.tree.as_ref().filter(|tree| tree.is_directory(parent))?.entry(parent, name).ok().flatten()
+    }
+
+    /// Whether the copy knows if the name exists.
+    pub fn knows(&self, parent: InodeId, name: &Name) -> bool {
+        self.tree.as_ref().is_some_and(|tree| tree.knows(parent, name).unwrap_or(false))
     }
 
     /// The regular files in a private directory; none of one with more than `max` names.
@@ -258,19 +280,26 @@ impl State {
         known.chain((!touched.names.is_empty()).then_some(&self.left_at)).copied().max().unwrap_or(0)
     }
 
-    /// Marks a file, if it is one of ours: what to give to `free`. `None` if something of it has not been sent.
+    /// Marks a file as busy: what to give to `free`. `None` if something of it has not been sent.
     pub fn occupy(&mut self, inode: InodeId) -> Option<Vec<InodeId>> {
         if self.touched.contains_key(&inode) {
             return None;
         }
-        if !self.holds(inode) {
-            return Some(Vec::new());
+        Some(self.occupy_all(vec![inode]))
+    }
+
+    /// As `occupy`, whatever has not been sent.
+    pub fn occupy_all(&mut self, inodes: Vec<InodeId>) -> Vec<InodeId> {
+        for inode in &inodes {
+            *self.busy.entry(*inode).or_default() += 1;
         }
-        *self.busy.entry(inode).or_default() += 1;
-        Some(vec![inode])
+        inodes
     }
 
     pub fn free(&mut self, inodes: &[InodeId]) {
+        if let Some(outdated) = &mut self.outdated {
+            outdated.extend(inodes);
+        }
         for inode in inodes {
             if let Some(count) = self.busy.get_mut(inode) {
                 *count -= 1;
@@ -294,8 +323,15 @@ impl State {
         let Some(tree) = &mut self.tree else { return Ok(Decided::ask(0)) };
         let makes = matches!(op, Op::MakeMasked { .. });
         let grown = makes && tree.len() >= ROWS_MAX;
+        // A step would hold the open file as an orphan, and the trash would not get it.
+        let bypasses_trash = match op {
+            Op::Unlink { parent, name, .. } => {
+                tree.entry(*parent, name)?.is_some_and(|file| tree.is_delegated(file) && opens.is_open(file))
+            }
+            _ => false,
+        };
         match tree.route_op(op)? {
-            Routed::Here if !grown => {}
+            Routed::Here if !grown && !bypasses_trash => {}
             Routed::There => return self.ask_there(op, opens),
             Routed::Here | Routed::Both => return self.ask_both(op, opens),
         }
@@ -340,6 +376,8 @@ impl State {
             _ => None,
         };
         let position = self.queue.push(Step { at, caller: caller.clone(), inode: made, op: op.clone() });
+        tree.note_removed(op, position)?;
+        self.note_step(op, &named, position, now);
         for inode in named.into_iter().chain(made) {
             self.touched.insert(inode, position);
         }
@@ -358,8 +396,7 @@ impl State {
         let after = self.last_of(&touched);
         let (unsettled, open) = self.unsettled(op);
         if let (Some(tree), Op::Rmdir { .. } | Op::Rename { .. }) = (&self.tree, op) {
-            let tops: Vec<_> =
-                touched.names.iter().filter_map(|(parent, name)| tree.top_named(*parent, name)).collect();
+            let tops: Vec<_> = touched.names.iter().flat_map(|(parent, name)| tree.tops_named(*parent, name)).collect();
             if !tops.is_empty() {
                 let files = self.give_up(&tops, opens)?;
                 let left = [tops, files, unsettled].concat();
@@ -402,12 +439,9 @@ impl State {
         let named = tree.named(&touched)?;
         // The bytes of files are the namenode's anyway, and the answer says what they are.
         if touched.names.is_empty() && named.iter().all(|inode| !tree.is_directory(*inode)) {
-            for inode in &named {
-                *self.busy.entry(*inode).or_default() += 1;
-            }
-            return Ok(Decided::Ask { after, busy: named, left: Vec::new(), open: Vec::new() });
+            return Ok(Decided::Ask { after, busy: self.occupy_all(named), left: Vec::new(), open: Vec::new() });
         }
-        let tops = touched.names.iter().filter_map(|(parent, name)| tree.top_named(*parent, name));
+        let tops = touched.names.iter().flat_map(|(parent, name)| tree.tops_named(*parent, name));
         let named: Vec<_> = named.iter().copied().chain(tops).collect();
         let (unsettled, open) = self.unsettled(op);
         let files = self.give_up(&named, opens)?;
@@ -425,8 +459,12 @@ impl State {
             if tree.is_directory(*inode) {
                 inside = tree.children(*inode)?;
                 inside.retain(|child| !tree.is_directory(*child));
-                self.unshared.insert(*inode, Unshared::new(inside.clone()));
             }
+            let delegated: BTreeSet<_> = inside.iter().copied().filter(|file| tree.is_delegated(*file)).collect();
+            if tree.is_directory(*inode) || !delegated.is_empty() {
+                self.unshared.insert(*inode, Unshared { delegated, ..Unshared::new(inside.clone()) });
+            }
+            self.granted.remove(inode);
             tree.forget(*inode)?;
             files.extend(&inside);
             inside.retain(|file| opens.is_open(*file) || opens.is_unstored(*file));
@@ -446,9 +484,15 @@ impl State {
         Ok(files)
     }
 
-    /// Gives up old directories if there is little room for new ones. Which, with the files in them.
+    /// Gives up granted directories that are idle. If there is little room, also evicts entries or gives up old directories.
+    /// Returns the inodes that have left the copy.
     pub fn make_room(&mut self, opens: &dyn Opens) -> Vec<InodeId> {
-        self.try_make_room(opens).unwrap_or_else(|fault| {
+        let left = self.give_up_idle(opens, Moment::now()).and_then(|mut left| {
+            left.extend(self.evict(opens)?);
+            left.extend(self.try_make_room(opens)?);
+            Ok(left)
+        });
+        left.unwrap_or_else(|fault| {
             self.damaged(&fault);
             Vec::new()
         })
@@ -485,20 +529,27 @@ impl State {
 
     /// Somebody else wants to see these. Gives them up with all below.
     pub fn recall(&mut self, inodes: &[InodeId], opens: &dyn Opens) -> Result<Recalled, Fault> {
+        let inodes: Vec<InodeId> = inodes.iter().map(|inode| self.returned_with(*inode).unwrap_or(*inode)).collect();
         let mut here = Vec::new();
-        for inode in inodes {
-            if let Some(tree) = self.tree.as_ref().filter(|tree| tree.is_directory(*inode)) {
-                here.extend(tree.below(*inode)?);
+        for inode in &inodes {
+            match &self.tree {
+                Some(tree) if tree.is_directory(*inode) => here.extend(tree.below(*inode)?),
+                Some(tree) if tree.is_delegated(*inode) => here.push(*inode),
+                _ => {}
             }
         }
         here.sort_unstable();
         here.dedup();
+        // Files first: one that leaves with its directory would have no entry in `unshared`.
+        here.sort_by_key(|inode| self.tree.as_ref().is_some_and(|tree| tree.is_directory(*inode)));
         self.give_up(&here, opens)?;
-        let directories: BTreeSet<InodeId> = inodes.iter().copied().chain(here).collect();
-        let mut files = Some(Vec::new());
+        let directories: BTreeSet<InodeId> = inodes.into_iter().chain(here).collect();
+        let (mut files, mut delegated) = (Some(Vec::new()), Vec::new());
         for directory in &directories {
             if let Some(left) = self.unshared.remove(directory) {
                 files.iter_mut().for_each(|files| files.extend(&left.files));
+                // One that is in the copy has been granted again.
+                delegated.extend(left.delegated.into_iter().filter(|file| !self.holds(*file)));
                 continue;
             }
             // The answer to its making is on its way, or this comes late.
@@ -508,7 +559,7 @@ impl State {
                 self.recalled.pop_first();
             }
         }
-        Ok(Recalled { directories: directories.into_iter().collect(), files, last: self.last() })
+        Ok(Recalled { directories: directories.into_iter().collect(), files, delegated, last: self.last() })
     }
 
     /// Directories that were given up a while ago. Those in which bytes are still to be committed have to wait, unless
@@ -531,13 +582,22 @@ impl State {
     pub fn answer(&self, caller: &Caller, query: &Query) -> Answered {
         let answered = || -> Result<Answered, Fault> {
             let Some(tree) = &self.tree else { return Ok(Answered::Ask { after: 0 }) };
+            let lists_attrs = matches!(query, Query::ReadDir { attrs: true, .. });
+            let lacks_attrs = |entry: &DirEntry| entry.attr.is_none() && !self.holds(entry.inode);
+            // What a directory was given up with shows there too.
+            let listing = || Answered::Ask { after: self.left_at.max(self.last_of(&Touched::by_query(query))) };
             Ok(match tree.route_query(query)? {
-                Routed::Here => Answered::Here(tree.answer(caller, query)?),
-                Routed::Both if matches!(query, Query::Lookup { .. }) => Answered::Ask { after: self.last() },
-                // What a directory was given up with shows there too.
-                Routed::There if matches!(query, Query::ReadDir { attrs: true, .. }) => {
-                    Answered::Ask { after: self.left_at.max(self.last_of(&Touched::by_query(query))) }
+                Routed::Here => match tree.answer(caller, query)? {
+                    Ok(Answer::Page(page)) if lists_attrs && page.entries.iter().any(lacks_attrs) => listing(),
+                    answer => Answered::Here(answer),
+                },
+                // No step has touched the name, and its target only before it was given up. The leader also checks the
+                // directory's permissions.
+                Routed::Both if matches!(query, Query::Lookup { .. }) => {
+                    let permissions = query.inode().and_then(|parent| self.leaving.get(&parent).copied());
+                    Answered::Ask { after: self.left_at.max(permissions.unwrap_or(0)) }
                 }
+                Routed::Both | Routed::There if lists_attrs => listing(),
                 Routed::Both | Routed::There => Answered::Ask { after: self.last_of(&Touched::by_query(query)) },
             })
         };
@@ -637,6 +697,9 @@ impl State {
         self.queue.drain(count, reach);
         let sent = self.sent();
         self.touched.retain(|_, position| *position > sent);
+        if let Some(outdated) = &mut self.outdated {
+            outdated.extend(self.leaving.keys());
+        }
         self.leaving.retain(|_, position| *position > sent);
         if self.left_at <= sent {
             self.left_at = 0;
@@ -649,6 +712,7 @@ impl State {
             self.lost.note(error.clone());
         }
         self.tree = None;
+        self.granted.clear();
         self.recalled.clear();
         self.replaced.clear();
         self.settling.clear();

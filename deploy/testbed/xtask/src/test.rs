@@ -21,6 +21,8 @@ const LONG_TESTS: &[&str] = &[
     "ops::lock::tests::an_inode_has_a_bounded_number_of_locks_and_unlocking_works_at_the_bound",
     "ops::lock::tests::locks_that_programs_have_already_are_taken_over_also_beyond_the_limit",
     "bad_input::without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down",
+    "delegations::a_killed_mount_leaves_a_prefix_of_its_saves_in_an_existing_directory",
+    "engine::private::state::tests::grants::a_flat_directory_of_300_000_files_stays_delegated_in_bounded_memory",
     "disks::a_datanode_leaves_although_a_mount_is_idle",
     "disks::a_datanode_that_joins_gets_its_share",
     "disks::dead_bytes_give_their_room_back_on_disks_that_are_full_to_the_last_byte",

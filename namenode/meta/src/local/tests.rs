@@ -5,6 +5,8 @@ use dfs_proto::limits::RESERVE_MAX;
 use dfs_proto::msg::meta::{NewNode, RenameMode, Step};
 use dfs_proto::{SetAttr, SetTime, XattrMode, XattrName, XattrValue};
 
+mod delegated;
+
 use super::*;
 use crate::command::Body;
 use crate::rows::InodeRow;
@@ -317,13 +319,13 @@ fn what_reaches_outside_is_not_decided_here() {
     for (op, routed) in cases {
         assert_eq!(pair.tree.route_op(&op).unwrap(), routed, "{op:?}");
     }
-    assert_eq!(pair.tree.top_named(outside, &name("top")), Some(top));
+    assert_eq!(pair.tree.tops_named(outside, &name("top")), [top]);
 
     // What is forgotten is asked for elsewhere; a directory in it goes on by itself.
     pair.send();
     pair.tree.forget(top).unwrap();
     assert_eq!(pair.tree.route_query(&Query::GetAttr { inode: file }).unwrap(), Routed::There);
-    assert_eq!(pair.tree.top_named(top, &name("below")), Some(below));
+    assert_eq!(pair.tree.tops_named(top, &name("below")), [below]);
     let moved = make_private(below, "deeper");
     assert_eq!(pair.tree.route_op(&moved).unwrap(), Routed::Here);
     let deeper = pair.made(moved);

@@ -7,7 +7,7 @@ use dfs_proto::{FileKind, InodeId, SessionId};
 
 use crate::command::{Event, Reply};
 use crate::hashes;
-use crate::ops::{journal, lease, lock};
+use crate::ops::{delegate, journal, lease, lock};
 use crate::rows::{self, Content, HolderRow, InodeRow, OrphanRow, RECLAIM_QUEUE, UNDECIDED};
 use crate::tree;
 use crate::tx::{Failure, Tx};
@@ -103,6 +103,7 @@ fn take_apart(tx: &mut Tx<'_>, inode: InodeId, mut row: InodeRow, limit: usize) 
         tx.remove(InodeRow::key(inode))?;
         journal::forget(tx, inode)?;
         lease::forget(tx, inode)?;
+        delegate::forget(tx, inode)?;
         uncount(tx, row.kind())?;
     } else {
         if let Content::File { mapped_bytes, .. } = &mut row.content {

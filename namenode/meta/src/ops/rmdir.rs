@@ -4,7 +4,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::apply::Client;
-use crate::ops::trash;
+use crate::ops::{delegate, trash};
 use crate::permission::{self, EXECUTE};
 use crate::rows::{self, Content, FIRST_COOKIE, InodeRow};
 use crate::tree;
@@ -45,6 +45,7 @@ pub(crate) fn require_empty(tx: &Tx<'_>, directory: InodeId, row: &InodeRow, nam
 pub(crate) fn forget_directory(tx: &mut Tx<'_>, directory: InodeId, row: &InodeRow) -> Result<(), Fault> {
     xattrs::take(tx, directory, row, usize::MAX)?;
     tx.remove(InodeRow::key(directory))?;
+    delegate::forget(tx, directory)?;
     tx.totals.counts.directories = shifted(tx.totals.counts.directories, -1, "directories")?;
     Ok(())
 }

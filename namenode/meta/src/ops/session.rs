@@ -7,7 +7,7 @@ use dfs_proto::{ChunkId, ErrorKind, NodeId, SessionId, Timestamp};
 
 use crate::chunks;
 use crate::command::{Event, Reply};
-use crate::ops::{lock, reclaim};
+use crate::ops::{delegate, lock, reclaim};
 use crate::rows::{self, ReplyRow, SessionInodesRow, SessionRow};
 use crate::tx::{Failure, Tx, refuse};
 use crate::usage::shifted;
@@ -74,6 +74,7 @@ fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
         reclaim::leave(tx, inode, session, false)?;
     }
     lock::forget_session(tx, session)?;
+    delegate::forget_session(tx, session)?;
     for number in rows::replies_below(tx.view(), session, 0, u64::MAX)? {
         tx.delete(ReplyRow::key(session, number));
     }

@@ -6,6 +6,7 @@ use dfs_proto::limits::SEQUENCE_MAX;
 use dfs_proto::msg::meta::OpReply;
 
 use crate::apply::Client;
+use crate::ops::delegate;
 use crate::rows::{self, Content, InodeRow, JournalRow};
 use crate::tx::{Failure, Tx, refuse};
 
@@ -20,6 +21,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, inodes: &[InodeId]) ->
         if rows::journal(tx.view(), *inode)?.is_some_and(|journal| journal.session == client.session) {
             tx.delete(JournalRow::key(*inode));
         }
+        delegate::release(tx, client.session, *inode)?;
         // What is gone meanwhile, or was shared before, needs nothing.
         let Some(mut row) = rows::inode(tx.view(), *inode)? else { continue };
         if row.private() == Some(client.session)

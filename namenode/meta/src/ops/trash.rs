@@ -8,7 +8,7 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 use crate::apply::{Client, Knowledge};
 use crate::command::Reply;
-use crate::ops::rmdir;
+use crate::ops::{delegate, rmdir};
 use crate::private::{self, Touched};
 use crate::rows::{self, Content, InodeRow, RECLAIM_QUEUE, TrashRow};
 use crate::tx::{Failure, Tx, refuse};
@@ -76,6 +76,7 @@ pub(crate) fn keep(
     }
     let bin = bin(tx, trash, row.uid, now)?;
     row.ctime = now;
+    delegate::forget(tx, inode)?;
     if let Content::Directory { parent, private, .. } = &mut row.content {
         // It is empty, and the session that had it for itself has let go of it.
         (*parent, *private) = (bin, None);

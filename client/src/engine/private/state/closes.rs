@@ -6,11 +6,17 @@ use dfs_rpc::Moment;
 
 use super::{Sending, State};
 use crate::engine::private::queue::Close;
+use crate::inode::dirty::Mark;
 
 impl State {
     /// Queues the close of a file with uncommitted bytes. `false` if the caller has to commit them itself.
     pub fn close(&mut self, inode: InodeId) -> bool {
         self.holds(inode) && self.queue.push_close(inode)
+    }
+
+    /// As `close`, for a file that is about to replace another one. Its bytes up to the mark are durable.
+    pub fn close_replacement(&mut self, inode: InodeId, mark: Mark) -> bool {
+        self.holds(inode) && self.queue.push_close_up_to(inode, Some(mark))
     }
 
     pub fn has_close(&self, inode: InodeId) -> bool {
@@ -28,23 +34,21 @@ impl State {
         Sending { count: self.queue.count_up_to(reach).min(sending.count), reach, ..sending }
     }
 
-    /// Stops ordering the steps behind the closes up to here, or behind all closes. Their files are committed on their own.
+    /// Stops ordering the steps behind the closes up to here, or behind all closes that are not required. Their files are
+    /// committed on their own.
     pub fn drop_closes(&mut self, sending: Option<Sending>) {
         match sending {
             Some(sending) => self.done(Sending { count: 0, ..sending }),
-            None => self.drain(0, u64::MAX),
+            None => {
+                self.queue.drop_optional_closes();
+                self.drain(0, 0);
+            }
         }
     }
 
     /// Whether a step that changes the file stays in the queue after `sending`.
     pub fn changes_after(&self, sending: Sending, inode: InodeId) -> bool {
         self.touched.get(&inode).is_some_and(|position| *position > sending.reach)
-    }
-
-    /// As `occupy`, for a commit that follows the file's steps in one sequence.
-    pub fn occupy_closed(&mut self, inode: InodeId) -> Vec<InodeId> {
-        *self.busy.entry(inode).or_default() += 1;
-        vec![inode]
     }
 
     /// The step that commits bytes at the end of a sequence.

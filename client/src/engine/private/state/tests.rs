@@ -1,5 +1,7 @@
 //! Tests of routing and batching that need no cluster.
 
+mod grants;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dfs_proto::codec;

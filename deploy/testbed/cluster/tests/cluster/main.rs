@@ -7,6 +7,7 @@ mod console;
 mod containers;
 mod copying;
 mod crashes;
+mod delegations;
 mod diagnostics;
 mod disks;
 mod faults;

@@ -1,0 +1,121 @@
+//! Requests the delegations that let the client decide a change in an existing directory.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use dfs_proto::msg::delegation::DelegationRequest;
+use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
+use dfs_rpc::Moment;
+use tracing::debug;
+
+use super::Private;
+use super::state::Need;
+use crate::cluster::session::Session;
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::error::Result;
+
+/// A rename can need two directories, a look-up or a page in each, and the rest of a directory that it replaces.
+const ROUNDS_MAX: usize = 8;
+
+/// More than the look-ups that concurrent programs make between one program's look-up and its `chmod`.
+const LOOKUPS_KEPT: usize = 64;
+
+/// The latest look-ups of files. An attribute change names only an inode, and these say which directory it is in.
+#[derive(Default)]
+pub(super) struct Lookups(VecDeque<(InodeId, InodeId, Name)>);
+
+impl Private {
+    pub fn looked_up(&self, parent: InodeId, name: &Name, attr: &Attr) {
+        if self.wanted && attr.kind != FileKind::Directory && attr.nlink == 1 {
+            let Lookups(latest) = &mut *self.lookups.lock();
+            latest.truncate(LOOKUPS_KEPT - 1);
+            latest.push_front((attr.inode, parent, name.clone()));
+        }
+    }
+
+    /// The entry that probably refers to the inode of an attribute change.
+    pub(super) fn place_of(&self, op: &Op) -> Option<(InodeId, Name)> {
+        let Op::SetAttr { inode, .. } = op else { return None };
+        let known = self.state.read().entry_of(*inode);
+        known.or_else(|| {
+            let lookups = self.lookups.lock();
+            lookups.0.iter().find(|(found, ..)| found == inode).map(|(_, parent, name)| (*parent, name.clone()))
+        })
+    }
+}
+
+impl Client {
+    pub(super) fn need(&self, op: &Op) -> Option<Need> {
+        if !self.private.wanted {
+            return None;
+        }
+        let place = self.private.place_of(op);
+        self.private.state.read().need(op, place, Moment::now())
+    }
+
+    /// Gets what the copy lacks for this change, as far as the leader grants it. The leader decides the change otherwise.
+    pub(super) async fn acquire_for(self: &Arc<Self>, op: &Op, deadline: Deadline) -> Result<()> {
+        let mut asked = Vec::new();
+        for _ in 0..ROUNDS_MAX {
+            let Some(need) = self.need(op) else { break };
+            if let Some((directory, name)) = &need.unknown {
+                // The kernel has usually just looked the name up, so the cache answers.
+                match self.lookup(&Caller::ROOT, *directory, name).await {
+                    Ok(_) => {}
+                    Err(error) if error.kind == ErrorKind::NotFound => {
+                        self.private.state.write().found_absent(&need);
+                        continue;
+                    }
+                    Err(error) if error.kind.retryable() => return Err(error),
+                    Err(_) => break,
+                }
+            }
+            // The same directory and name would get the same answer again.
+            let Some(request) = need.request.clone() else { break };
+            let key = (request.directory, request.name.clone(), request.from);
+            let Some(session) = self.sessions.current().filter(|_| !asked.contains(&key)) else { break };
+            let turn = deadline.bound("waiting for a delegation", self.private.acquiring.clone().lock_owned()).await?;
+            if self.need(op).and_then(|need| need.request).as_ref() != Some(&request) {
+                continue;
+            }
+            asked.push(key);
+            // In a task of its own: the grant must be taken in even if the caller stops waiting.
+            let (client, stopped) = (self.clone(), self.stopped.clone());
+            let requesting = tokio::spawn(async move {
+                stopped.run_until_cancelled(client.request_delegation(&session, request)).await;
+                drop(turn);
+            });
+            if deadline.bound("waiting for a delegation", requesting).await?.is_err() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn request_delegation(&self, session: &Arc<Session>, request: DelegationRequest) {
+        // Recalls arrive on this stream.
+        self.watch.life(session.id());
+        let (directory, held) = (request.directory, request.held);
+        let began = (self.private.state.write().request_begins(), Moment::now());
+        let reply = self.mutate_in(session, &Caller::ROOT, Op::Delegate(Box::new(request)), Deadline::NEVER).await;
+        let mut state = self.private.state.write();
+        // Checked under the lock, which the end of the session takes afterwards.
+        let is_current = self.sessions.current().is_some_and(|current| current.id() == session.id());
+        match reply.map_err(|failed| failed.error) {
+            Ok(OpReply::Delegated(delegation)) if is_current => {
+                let new = state.install(&session.grant, began, held, &delegation);
+                debug!(%directory, new = new.len(), "received a directory delegation");
+                self.watch.lent.directories_delegated(&new);
+            }
+            Ok(_) => {}
+            Err(error) if error.kind == ErrorKind::NotSupported => state.demand.disabled(Moment::now()),
+            Err(error) => {
+                debug!(%directory, %error, "the leader refused a directory delegation");
+                state.demand.refused(directory, Moment::now());
+            }
+        }
+        state.request_ended();
+    }
+}

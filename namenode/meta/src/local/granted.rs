@@ -1,0 +1,136 @@
+//! Adds delegated directories and files to the copy.
+
+use std::collections::HashSet;
+
+use dfs_proto::msg::delegation::{DelegatedDirectory, DelegatedEntry};
+use dfs_proto::msg::meta::DirEntry;
+use dfs_proto::{Attr, FileKind, InodeId, Name};
+
+use super::{LocalTree, Partial, row_of};
+use crate::rows::{self, Content, DentryRow, DirIndexRow, InodeRow};
+use crate::view::Fault;
+
+impl LocalTree {
+    /// Takes in the pages of a delegation. `held` says that the copy had the first directory when it was requested. An
+    /// inode `is_outdated` if this client may have changed or returned it since the leader read it. Returns the
+    /// directories and the files that were delegated and are not here: the caller must return them.
+    pub fn install(
+        &mut self,
+        pages: &[DelegatedDirectory],
+        held: bool,
+        is_outdated: &dyn Fn(InodeId) -> bool,
+    ) -> Result<(Vec<InodeId>, Vec<InodeId>), Fault> {
+        let (mut installed, mut directories, mut files) = (HashSet::new(), Vec::new(), Vec::new());
+        for (index, page) in pages.iter().enumerate() {
+            let directory = page.attr.inode;
+            let extends = index == 0 && held;
+            // A change in the parent may have renamed or removed it.
+            let is_in_place = if index == 0 { !is_outdated(page.parent) } else { installed.contains(&page.parent) };
+            if !extends && is_in_place && !is_outdated(directory) && !self.is_directory(directory) {
+                self.add_directory(page, index > 0)?;
+            } else if !extends || !self.is_directory(directory) {
+                directories.extend((!extends).then_some(directory));
+                files.extend(page.files());
+                continue;
+            }
+            installed.insert(directory);
+            for listed in &page.entries {
+                self.add_entry(directory, listed, is_outdated)?;
+            }
+            files.extend(page.files().filter(|file| !self.is_delegated(*file)));
+            if self.partial.get_mut(&directory).is_some_and(|partial| partial.load(page.from..page.to)) {
+                self.set_partial(directory, None);
+            }
+        }
+        Ok((directories, files))
+    }
+
+    /// `is_listed` says that its entry came with the same reply.
+    fn add_directory(&mut self, page: &DelegatedDirectory, is_listed: bool) -> Result<(), Fault> {
+        let directory = page.attr.inode;
+        let has_entry = is_listed
+            || self.entry_of(directory)?.is_some()
+            || self.is_directory(page.parent) && self.children(page.parent)?.contains(&directory);
+        if !has_entry {
+            self.tops.insert(directory, (page.parent, None));
+        }
+        let parent = if has_entry { page.parent } else { InodeId::ROOT };
+        let content = Content::Directory { parent, next_cookie: page.next_cookie, private: Some(self.session) };
+        self.put(InodeRow::key(directory), &row_of(&page.attr, content))?;
+        self.directories.insert(directory);
+        self.hints.remove(&directory);
+        self.set_partial(directory, Some(Partial::default()));
+        Ok(())
+    }
+
+    fn add_entry(
+        &mut self,
+        directory: InodeId,
+        listed: &DelegatedEntry,
+        is_outdated: &dyn Fn(InodeId) -> bool,
+    ) -> Result<(), Fault> {
+        let DirEntry { ref name, inode, kind, cookie, ref attr } = listed.entry;
+        // The leader lacks the queued steps, so the copy is right about every name that it knows.
+        if !self.knows(directory, name)? {
+            self.put(DentryRow::key(directory, name), &DentryRow { inode, kind, cookie })?;
+            self.put(DirIndexRow::key(directory, cookie), &DirIndexRow { name: name.clone(), inode, kind })?;
+            self.link_top(inode, directory)?;
+        }
+        if !self.has(inode)? {
+            if self.entry(directory, name)? != Some(inode) {
+                return Ok(());
+            }
+            let Some(attr) = attr.as_ref().filter(|_| !is_outdated(inode)) else {
+                self.hints.insert(inode, (directory, cookie));
+                return Ok(());
+            };
+            self.put(InodeRow::key(inode), &row_of(attr, content_of(attr, &listed.target)))?;
+            self.hints.remove(&inode);
+        }
+        if attr.is_some() {
+            self.delegated.insert(inode, directory);
+        }
+        Ok(())
+    }
+
+    /// The entry of a directory that was a top is here now.
+    fn link_top(&mut self, directory: InodeId, above: InodeId) -> Result<(), Fault> {
+        if self.tops.remove(&directory).is_none() {
+            return Ok(());
+        }
+        let Some(mut row) = rows::inode(&self.view, directory)? else { return Ok(()) };
+        if let Content::Directory { parent, .. } = &mut row.content {
+            *parent = above;
+        }
+        self.put(InodeRow::key(directory), &row)
+    }
+
+    /// The entry of an inode that is not here, if it is known.
+    pub fn entry_of(&self, inode: InodeId) -> Result<Option<(InodeId, Name)>, Fault> {
+        let Some(&(directory, cookie)) = self.hints.get(&inode) else { return Ok(None) };
+        let entry = rows::get(&self.view, &DirIndexRow::key(directory, cookie))?;
+        Ok(entry.filter(|entry| entry.inode == inode).map(|entry| (directory, entry.name)))
+    }
+
+    /// Whether the file is here and has a delegation of its own, which must be returned when it leaves the copy.
+    pub fn is_delegated(&self, file: InodeId) -> bool {
+        self.delegated.contains_key(&file)
+    }
+
+    /// The directory with which a file was delegated.
+    pub fn delegated_with(&self, file: InodeId) -> Option<InodeId> {
+        self.delegated.get(&file).copied()
+    }
+}
+
+fn content_of(attr: &Attr, target: &[u8]) -> Content {
+    match attr.kind {
+        FileKind::File => Content::File {
+            size_bytes: attr.size_bytes,
+            mapped_bytes: attr.mapped_bytes,
+            replication: attr.replication,
+        },
+        FileKind::Symlink => Content::Symlink { target: target.to_vec() },
+        kind => Content::Special { kind, rdev: attr.rdev },
+    }
+}

@@ -1,0 +1,203 @@
+//! Existing directories: what the leader grants, and that a partial copy decides as the cluster does.
+
+use dfs_proto::msg::admin::Trash;
+use dfs_proto::msg::delegation::{DelegatedDirectory, DelegationRequest};
+use dfs_proto::settings::Setting;
+
+use super::*;
+use crate::{Missing, delegation};
+
+/// A cluster in which another session has made `/top`, and an empty copy.
+fn existing() -> Pair {
+    let mut rig = Rig::new();
+    rig.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: 1 }).unwrap();
+    let top = rig.mkdir(InodeId::ROOT, "top").inode;
+    rig.open_session();
+    let mut tree = LocalTree::new(rig.session, 3).unwrap();
+    let Ok(OpReply::Reserved { first }) = rig.op(Op::Reserve { count: 4096 }) else { panic!() };
+    tree.give_numbers(first, 4096);
+    Pair { rig, tree, top, steps: Vec::new(), clock: 5000, passed: 0 }
+}
+
+fn request(directory: InodeId, text: &str) -> DelegationRequest {
+    DelegationRequest { directory, held: false, name: Some(name(text)), from: 0, subtrees: false, unopened: Vec::new() }
+}
+
+fn rename(from_parent: InodeId, from: &str, to_parent: InodeId, to: &str) -> Op {
+    let (from_name, to_name) = (name(from), name(to));
+    Op::Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::Replace, hold: None }
+}
+
+impl Pair {
+    /// As the leader and the client do it, while no other session has a file open. Returns the pages.
+    fn acquire(&mut self, mut request: DelegationRequest) -> Result<Vec<DelegatedDirectory>, WireError> {
+        request.held = self.tree.is_directory(request.directory);
+        let held = request.held;
+        let selected = delegation::select(&self.rig.state, self.rig.session, &request, &|_| true).unwrap()?;
+        request.unopened = selected.iter().flat_map(DelegatedDirectory::files).collect();
+        request.unopened.sort_unstable();
+        let OpReply::Delegated(granted) = self.rig.op(Op::Delegate(Box::new(request)))? else { panic!() };
+        self.tree.install(&granted.directories, held, &|_| false).unwrap();
+        Ok(granted.directories)
+    }
+
+    /// Creates many files in one batch, because the rig checks all rows after each batch.
+    fn fill(&mut self, directory: InodeId, count: usize) {
+        let create = |number: usize| self.rig.client(make(directory, &number.to_string(), NewNode::File), Vec::new());
+        let commands = (0..count).map(create).collect();
+        assert!(self.rig.apply_batch(commands).iter().all(Result::is_ok));
+    }
+
+    /// Every row of the copy is the cluster's, and a name that the copy knows is missing in both or in neither.
+    fn compare_known(&self, names: &[String]) {
+        for (table, key, value) in self.tree.view.rows() {
+            match InodeRow::inode_of_key(key).filter(|_| table == Table::Inodes) {
+                Some(inode) => assert_eq!(self.tree.attr(inode).unwrap(), Some(self.rig.attr(inode))),
+                None if matches!(table, Table::Dentries | Table::DirIndex) => {
+                    assert_eq!(self.rig.state.get(table, key).unwrap().as_deref(), Some(value));
+                }
+                None => {}
+            }
+        }
+        for directory in &self.tree.directories {
+            for name in names.iter().map(|text| name(text)).filter(|name| self.tree.knows(*directory, name).unwrap()) {
+                let theirs = rows::dentry(&self.rig.state, *directory, &name).unwrap().map(|entry| entry.inode);
+                assert_eq!(self.tree.entry(*directory, &name).unwrap(), theirs);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_partial_copy_that_loads_and_evicts_entries_decides_as_the_cluster_does() {
+    let names: Vec<String> = (0..12).map(|number| number.to_string()).collect();
+    let (mut done, mut evicted) = (0, 0);
+    for seed in 1..=6 {
+        let (mut pair, mut dice) = (existing(), Dice(seed));
+        pair.rig.apply(Body::SetTrash(Trash { keep_s: 100 * (seed % 2), min_age_s: 0 })).unwrap();
+        let mut directories = vec![pair.top];
+        for text in &names[8..] {
+            directories.push(pair.rig.mkdir(*dice.pick(&directories), text).inode);
+        }
+        directories.iter().for_each(|directory| pair.fill(*directory, 6));
+        for round in 0..400 {
+            let (parent, other) = (*dice.pick(&directories), *dice.pick(&directories));
+            let (text, to) = (dice.pick(&names), dice.pick(&names));
+            let op = match dice.below(7) {
+                0 | 1 => make(parent, text, NewNode::File),
+                2 => Op::Unlink { parent, name: name(text), hold: None },
+                3 => Op::Rmdir { parent, name: name(text) },
+                4 => make_private(parent, text),
+                _ => rename(parent, text, other, to),
+            };
+            for (directory, name) in Touched::by_op(&op).names {
+                let missing = pair.tree.missing(directory, name).unwrap();
+                let is_there = rows::dentry(&pair.rig.state, directory, name).unwrap().is_some();
+                if missing == Some(Missing::Name) && !is_there && pair.tree.is_directory(directory) {
+                    pair.tree.note_absent(directory, name, 0).unwrap();
+                } else if missing.is_some() {
+                    // Refused if the directory was removed.
+                    let _ = pair.acquire(DelegationRequest { name: Some(name.clone()), ..request(directory, "-") });
+                }
+            }
+            if pair.tree.route_op(&op).unwrap() == Routed::Here && pair.here(&Caller::ROOT, op.clone()).is_ok() {
+                pair.tree.note_removed(&op, 1).unwrap();
+                done += 1;
+            }
+            if round % 20 == 19 {
+                pair.send();
+                pair.compare_known(&names);
+                pair.tree.drop_absent(1);
+                let left = pair.tree.evict(parent, 3, &|_| true).unwrap();
+                evicted += left.len();
+                let inodes = left.iter().filter(|(_, is_delegated)| *is_delegated).map(|(file, _)| *file).collect();
+                pair.rig.op(Op::Return { inodes }).unwrap();
+            }
+        }
+    }
+    assert!(done > 500 && evicted > 100, "{done} changes, {evicted} evictions");
+}
+
+#[test]
+fn a_large_directory_is_loaded_by_pages_and_is_complete_with_the_last() {
+    let mut pair = existing();
+    let top = pair.top;
+    pair.fill(top, 2500);
+    let pages = pair.acquire(request(top, "1500")).unwrap();
+    assert_eq!((pages[0].from, pages[0].to, pages[0].files().count()), (1024, 2048, 1024));
+    assert_eq!(pair.tree.missing(top, &name("7")).unwrap(), Some(Missing::Name));
+    assert_eq!(pair.tree.route_op(&make(top, "new", NewNode::File)).unwrap(), Routed::Both);
+    // The leader still lists this name, and its page must not bring it back.
+    let unlink = Op::Unlink { parent: top, name: name("1500"), hold: None };
+    pair.here(&Caller::ROOT, unlink.clone()).unwrap();
+    pair.tree.note_removed(&unlink, 1).unwrap();
+    for text in ["1501", "7", "2400"] {
+        pair.acquire(request(top, text)).unwrap();
+    }
+    assert_eq!(pair.tree.children(top).unwrap().len(), 2499);
+    pair.made(make(top, "new", NewNode::File));
+    pair.send();
+    pair.compare_known(&["1500".to_owned()]);
+}
+
+#[test]
+fn delegated_files_are_closed_to_other_sessions_until_they_are_returned_or_the_session_ends() {
+    let mut pair = existing();
+    let (top, holder) = (pair.top, pair.rig.session);
+    let [first, second] = ["a", "b"].map(|text| pair.rig.create(top, text).inode);
+    pair.acquire(request(top, "a")).unwrap();
+    pair.rig.op(Op::Return { inodes: vec![first] }).unwrap();
+    pair.rig.open_session();
+    pair.rig.chmod(first, 0o600).unwrap();
+    assert_eq!(kind_of(pair.rig.chmod(second, 0o600)), Some(ErrorKind::Private));
+    assert_eq!(kind_of(pair.rig.unlink(top, "a", None)), Some(ErrorKind::Private));
+    assert_eq!(kind_of(pair.rig.op(Op::Delegate(Box::new(request(top, "a"))))), Some(ErrorKind::NotPermitted));
+    pair.rig.apply(Body::ExpireSessions { sessions: vec![holder] }).unwrap();
+    assert_eq!(rows::delegations(&pair.rig.state, 9).unwrap(), []);
+    pair.rig.unlink(top, "b", None).unwrap();
+}
+
+#[test]
+fn files_that_are_open_elsewhere_or_have_links_or_extended_attributes_are_not_delegated() {
+    let mut pair = existing();
+    let top = pair.top;
+    let [plain, _open, linked, tagged] =
+        ["plain", "open", "linked", "tagged"].map(|text| pair.rig.create(top, text).inode);
+    pair.rig.op(Op::Link { inode: linked, parent: InodeId::ROOT, name: name("link") }).unwrap();
+    pair.rig.set_xattr(tagged, "user.x", b"1").unwrap();
+    let wanted = DelegationRequest { unopened: vec![plain, linked, tagged], ..request(top, "open") };
+    let Ok(OpReply::Delegated(granted)) = pair.rig.op(Op::Delegate(Box::new(wanted))) else { panic!() };
+    assert_eq!(granted.directories[0].files().collect::<Vec<_>>(), [plain]);
+    assert_eq!(granted.directories[0].entries.len(), 4);
+}
+
+#[test]
+fn the_root_and_the_trash_are_never_delegated_and_nothing_is_while_the_setting_is_off() {
+    let mut pair = existing();
+    pair.rig.apply(Body::SetTrash(Trash { keep_s: 100, min_age_s: 0 })).unwrap();
+    let removed = pair.rig.mkdir(pair.top, "removed").inode;
+    pair.rig.rmdir(pair.top, "removed").unwrap();
+    let trash = pair.rig.lookup(InodeId::ROOT, ".trash").unwrap().inode;
+    let bin = pair.rig.lookup(trash, "0").unwrap().inode;
+    for directory in [InodeId::ROOT, trash, bin, removed] {
+        assert_eq!(kind_of(pair.acquire(request(directory, "a"))), Some(ErrorKind::NotPermitted));
+    }
+    pair.rig.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: 0 }).unwrap();
+    assert_eq!(kind_of(pair.rig.op(Op::Delegate(Box::new(request(pair.top, "a"))))), Some(ErrorKind::NotSupported));
+}
+
+#[test]
+fn a_move_that_may_form_a_cycle_through_other_directories_is_left_to_the_leader() {
+    let mut pair = existing();
+    let top = pair.top;
+    let moved = pair.rig.mkdir(top, "moved").inode;
+    let between = pair.rig.mkdir(moved, "between").inode;
+    let deep = pair.rig.mkdir(between, "deep").inode;
+    pair.acquire(request(top, "moved")).unwrap();
+    pair.acquire(request(deep, "moved")).unwrap();
+    let op = rename(top, "moved", deep, "moved");
+    assert_eq!(pair.tree.route_op(&op).unwrap(), Routed::Both);
+    // With the directory between them, the copy sees the cycle itself.
+    pair.acquire(request(between, "none")).unwrap();
+    assert_eq!(kind_of(pair.here(&Caller::ROOT, op)), Some(ErrorKind::InvalidArgument));
+}

@@ -1,0 +1,46 @@
+//! The leader's part in delegating existing directories: it knows which files other sessions have open.
+
+use std::sync::Arc;
+
+use dfs_meta::{delegation, rows};
+use dfs_proto::limits::REVOKED_MAX;
+use dfs_proto::msg::delegation::{DelegatedDirectory, DelegationRequest};
+use dfs_proto::{ErrorKind, RequestId, WireError};
+
+use crate::leader::{Recall, Removing};
+use crate::namenode::Namenode;
+
+/// Fills in the files that no other session has open. Opens of them wait while the guards live, which must be until the
+/// command is decided. A request that `apply` would refuse costs no log entry.
+pub async fn prepare(
+    namenode: &Arc<Namenode>,
+    id: RequestId,
+    request: &mut DelegationRequest,
+) -> Result<Vec<Removing>, WireError> {
+    request.unopened.clear();
+    if namenode.read(|view| rows::has_reply(view, id))? {
+        return Ok(Vec::new());
+    }
+    let wanted = request.clone();
+    let selected = namenode.read_long(move |view| delegation::select(view, id.session, &wanted, &|_| true)).await??;
+    if !namenode.opens.is_complete() {
+        return Err(WireError::new(ErrorKind::NotPermitted, "the new leader does not know all open files yet"));
+    }
+    let mut guards = Vec::new();
+    for file in selected.iter().flat_map(DelegatedDirectory::files) {
+        let (guard, holders) = namenode.opens.settle(file);
+        if holders.iter().all(|holder| *holder == id.session) {
+            request.unopened.push(file);
+            guards.push(guard);
+        }
+    }
+    request.unopened.sort_unstable();
+    Ok(guards)
+}
+
+/// Recalls every delegation of an existing file or directory, and waits until none is left.
+pub async fn recall_all(namenode: &Arc<Namenode>) -> Result<(), WireError> {
+    let mut recall = Recall::new(namenode);
+    while !recall.shared(|view| rows::delegations(view, REVOKED_MAX)).await? {}
+    Ok(())
+}
