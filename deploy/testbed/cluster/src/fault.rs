@@ -60,7 +60,7 @@ impl fmt::Display for Fault<'_> {
 const POLL: Duration = Duration::from_millis(10);
 
 /// Waits until `done`. Fails with `what` when it takes longer than `deadline`.
-pub(crate) fn poll_until(deadline: Duration, what: &str, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
+pub fn poll_until(deadline: Duration, what: &str, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
     let end = Instant::now() + deadline;
     while !done()? {
         if Instant::now() >= end {

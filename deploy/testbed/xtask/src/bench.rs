@@ -2,16 +2,22 @@
 //! with another file system, `bench heal` after a death, `bench leader` while the leading namenode dies, `bench group`
 //! asks the namenodes alone.
 
+mod applications;
 mod copy;
+mod everyday;
 mod group;
 mod heal;
 mod leader;
 mod moosefs;
 mod peers;
 mod rows;
+mod seaweedfs;
+mod servers;
+mod table;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_cluster::{Cluster, Layout};
@@ -19,7 +25,8 @@ use serde_json::json;
 
 use crate::prerequisites;
 use crate::run::program;
-use rows::{Rows, Sizes, Unit, drop_caches, write_through};
+use everyday::Mounts;
+use rows::{Part, Rows, Sizes, Unit, drop_caches, write_through};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -32,7 +39,7 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum With {
-    /// Compare dfs with MooseFS (Debian's packages, 3 replicas) and the local disk on each workload
+    /// Compare dfs with MooseFS, SeaweedFS and the local disk on each workload
     Peers(peers::Options),
     /// Kill one of four data servers and measure the re-replication time, in dfs and in MooseFS
     Heal(heal::Options),
@@ -103,9 +110,22 @@ fn run_own(options: &OwnOptions) -> Result<()> {
     let layout = Layout { mounts: vec![mount.clone()], mount_options, ..Layout::default() };
     let cluster = Cluster::up(&program, &dir.join("data"), layout)?;
 
-    let sizes = Sizes { only: Vec::new(), large_bytes: options.large_mib << 20, files: options.files, tree: None };
-    let raw = Rows::measure(&disk, &sizes)?;
-    let mounted = Rows::measure(&mount, &sizes)?;
+    let sizes = Sizes {
+        large_bytes: options.large_mib << 20,
+        files: options.files,
+        flat_files: 0,
+        duration: Duration::from_secs(2),
+        tree: None,
+        database: None,
+    };
+    let measure = |dir: &Path| -> Result<Rows> {
+        let (mut rows, mounts) = (Rows::default(), Mounts { a: dir.to_owned(), b: dir.to_owned() });
+        for part in [Part::Large, Part::Synced, Part::Small, Part::AtOnce] {
+            rows.measure(part, &mounts, &sizes)?;
+        }
+        Ok(rows)
+    };
+    let (raw, mounted) = (measure(&disk)?, measure(&mount)?);
     let cli = command_line(&cluster, &disk, options)?;
     println!("\n3 namenodes, 4 datanodes, replication 3, everything on this one machine\n");
     println!("{:<40} {:>12} {:>12} {:>7}", "row", "mount", "raw disk", "ratio");

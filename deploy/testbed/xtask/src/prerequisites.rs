@@ -55,6 +55,10 @@ const PEERS: [Package; 6] = [
     ("git", &["/usr/bin/git", "/usr/local/bin/git"]),
 ];
 
+/// The applications that `bench peers` measures.
+const APPLICATIONS: [Package; 2] =
+    [("postgresql", &["/usr/bin/pgbench"]), ("redis-server", &["/usr/bin/redis-server"])];
+
 /// What `torture` makes faults with.
 const FOR_TORTURE: [Package; 4] = [
     ("faketime", &["/usr/bin/faketime"]),
@@ -106,6 +110,10 @@ pub fn install_python_tests() -> Result<()> {
 /// As `install`, for the comparison.
 pub fn install_peers() -> Result<()> {
     install_missing(&PEERS)
+}
+
+pub fn install_applications() -> Result<()> {
+    install_missing(&APPLICATIONS)
 }
 
 /// As `install`, for the faults that are tried on a cluster.

@@ -55,7 +55,7 @@ pub fn run(options: &Options) -> Result<()> {
 
     let mount = dir.join("moosefs-mount");
     let setup = Setup { chunk_servers: SERVERS, apart: None, synced: false };
-    let mut moosefs = MooseFs::start(&dir.join("moosefs"), &mount, setup)?;
+    let mut moosefs = MooseFs::start(&dir.join("moosefs"), std::slice::from_ref(&mount), setup)?;
     let file = mount.join("file");
     write_through(&file, options.mib << 20)?;
     let theirs = heal_moosefs(&mut moosefs, &file, deadline)?;

@@ -1,15 +1,20 @@
-//! `cargo xtask bench peers`: the same work on this project, on MooseFS and on the disk below both, in turn.
+//! `cargo xtask bench peers`: the same work on dfs, on other file systems and on the disk below them, in turn.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::{ValueEnum, value_parser};
 use dfs_cluster::{Cluster, DIRSYNC, Layout, fault};
 use serde_json::json;
 
-use super::Place;
+use super::applications::Database;
+use super::everyday::Mounts;
 use super::moosefs::{MooseFs, Setup};
-use super::rows::{Part, Rows, Sizes, SourceTree};
+use super::rows::{Part, Rows, Sizes, SourceTree, drop_caches};
+use super::table::{self, Results};
+use super::{Place, seaweedfs};
 use crate::demo::Input;
 use crate::prerequisites;
 
@@ -18,31 +23,46 @@ pub struct Options {
     #[command(flatten)]
     place: Place,
     /// Number of rounds; each workload reports its median
-    #[arg(long, default_value_t = 3)]
-    rounds: usize,
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(1..))]
+    rounds: u64,
+    /// Do not measure these sides
+    #[arg(long, value_name = "SIDES", value_delimiter = ',')]
+    skip: Vec<Side>,
     /// Measure the -o dirsync mount in the first round only; it takes as long as all the others together
     #[arg(long)]
     dirsync_once: bool,
     /// Measure this baseline dfs binary in place of the -o dirsync mount, for a before/after comparison
     #[arg(long, value_name = "FILE", conflicts_with = "dirsync_once")]
     before: Option<PathBuf>,
+    /// The program of SeaweedFS [default: `weed` on PATH, if there is one]
+    #[arg(long, value_name = "FILE")]
+    weed: Option<PathBuf>,
     /// Run only these groups of workloads
     #[arg(long, value_name = "PARTS", value_delimiter = ',')]
     only: Vec<Part>,
-    /// Size of the sequential file, in MiB
-    #[arg(long, default_value_t = 1024)]
+    /// Size of the sequential file, in MiB; the image has a quarter of it
+    #[arg(long, default_value_t = 1024, value_parser = value_parser!(u64).range(4..=1 << 20))]
     large_mib: u64,
-    /// Number of 4 KiB files
-    #[arg(long, default_value_t = 2000)]
+    /// Number of small files; the existing directory gets half as many
+    #[arg(long, default_value_t = 2000, value_parser = value_parser!(u64).range(8..))]
     files: u64,
-    /// Run each server and the client in its own network namespace on a bridge, so that all reads cross the network
+    /// Number of files in the flat directory
+    #[arg(long, default_value_t = 300_000, value_parser = value_parser!(u64).range(10..))]
+    flat_files: u64,
+    /// Duration of the synced writes, the appends and the applications
+    #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
+    seconds: u64,
+    /// Run all processes in one network namespace, instead of each in its own on a bridge
     #[arg(long)]
+    local: bool,
+    /// The default; accepted for older scripts
+    #[arg(long, hide = true, conflicts_with = "local")]
     remote: bool,
-    /// With --remote: MTU in bytes; use 9000 for jumbo frames
-    #[arg(long, value_name = "BYTES", default_value_t = MTU, requires = "remote")]
+    /// MTU in bytes; use 9000 for jumbo frames
+    #[arg(long, value_name = "BYTES", default_value_t = MTU, conflicts_with = "local")]
     mtu: u32,
-    /// With --remote: let the dfs datanodes transfer bulk data over TCP (`bulk_tcp` in their configuration)
-    #[arg(long, requires = "remote")]
+    /// Let the dfs datanodes transfer bulk data over TCP (`bulk_tcp` in their configuration)
+    #[arg(long, conflicts_with = "local")]
     tcp: bool,
     /// Make MooseFS sync as often as it can: the master after each change, chunk servers when they close a chunk
     #[arg(long)]
@@ -52,8 +72,32 @@ pub struct Options {
     save: Option<PathBuf>,
 }
 
-/// The side of `--before`.
-const BEFORE: &str = "before";
+/// A file system that is measured.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
+pub enum Side {
+    #[value(skip)]
+    Dfs,
+    #[value(skip)]
+    Before,
+    Dirsync,
+    Moosefs,
+    Seaweedfs,
+    #[value(skip)]
+    Disk,
+}
+
+impl Side {
+    pub fn name(self) -> &'static str {
+        match self {
+            Side::Dfs => "dfs",
+            Side::Before => "before",
+            Side::Dirsync => DIRSYNC,
+            Side::Moosefs => "moosefs",
+            Side::Seaweedfs => "seaweedfs",
+            Side::Disk => "disk",
+        }
+    }
+}
 
 /// Of an ordinary network.
 const MTU: u32 = 1500;
@@ -61,118 +105,156 @@ const MTU: u32 = 1500;
 /// Source files of the rows that copy, search and unpack.
 const SOURCE_FILES: usize = 2900;
 
+struct Comparison<'a> {
+    options: &'a Options,
+    dir: PathBuf,
+    sizes: Sizes,
+}
+
 pub fn run(options: &Options) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "the comparison needs root: for network namespaces and cold caches");
-    ensure!(options.rounds > 0, "--rounds must be at least 1");
     prerequisites::install()?;
     prerequisites::install_peers()?;
+    let resolve = |path: &Option<PathBuf>| path.as_deref().map(|path| crate::run::program(Some(path))).transpose();
+    let (before, weed) = (resolve(&options.before)?, resolve(&options.weed)?.or_else(seaweedfs::find));
+    if weed.is_none() && !options.skip.contains(&Side::Seaweedfs) {
+        eprintln!("leaving out SeaweedFS: put `weed` on PATH, or name it with --weed");
+    }
     let (program, dir) = options.place.take()?;
-    let disk = dir.join("disk");
-    fs::create_dir(&disk)?;
-    let input = Input::collect(&dir.join("input"), SOURCE_FILES, 1)?;
-    let tree = SourceTree::of(&input.tree_root, input.tree.files.len() as u64)?;
-    let only = options.only.clone();
-    let sizes = Sizes { only, large_bytes: options.large_mib << 20, files: options.files, tree: Some(tree) };
+    let comparison = Comparison { options, sizes: sizes(options, &dir)?, dir };
 
-    // This project by a mount as it is by default, and by one that commits names before it answers or as it was before; the
-    // other file system; and the disk below all of them.
-    let before = options.before.as_deref().map(|before| crate::run::program(Some(before))).transpose()?;
-    let second = if before.is_some() { BEFORE } else { DIRSYNC };
-    let mut rounds = ["dfs", second, "moosefs", "disk"].map(|side| (side, Vec::new()));
+    let second = before.map_or((Side::Dirsync, program.clone()), |before| (Side::Before, before));
+    let mut sides = vec![(Side::Dfs, program), second, (Side::Moosefs, PathBuf::new())];
+    sides.extend(weed.map(|weed| (Side::Seaweedfs, weed)));
+    sides.push((Side::Disk, PathBuf::new()));
+    sides.retain(|(side, _)| !options.skip.contains(side));
+    let mut results = Results::new();
     for round in 1..=options.rounds {
         // Each side alone on the machine: an idle cluster beside it would cost it time.
-        for (side, measured) in &mut rounds {
-            if *side == DIRSYNC && options.dirsync_once && round > 1 {
-                continue;
-            }
-            eprintln!("round {round} of {}: {side}", options.rounds);
-            let home = dir.join(format!("{side}-{round}"));
-            let mount = dir.join(format!("{side}-mount"));
-            let ours = |program: &Path, mount_options| {
-                let cluster = start(options, program, &home, &mount, mount_options)?;
-                let rows = Rows::measure(&mount, &sizes)?;
-                cluster.down().map(|_| rows)
-            };
-            measured.push(match (*side, &before) {
-                ("dfs", _) => ours(&program, Vec::new())?,
-                (DIRSYNC, _) => ours(&program, vec![DIRSYNC.to_owned()])?,
-                (BEFORE, Some(before)) => ours(before, Vec::new())?,
-                ("moosefs", _) => {
-                    let apart = options.remote.then_some(options.mtu);
-                    let setup = Setup { chunk_servers: 3, apart, synced: options.synced };
-                    let _moosefs = MooseFs::start(&home, &mount, setup)?;
-                    Rows::measure(&mount, &sizes)?
-                }
-                _ => Rows::measure(&disk, &sizes)?,
-            });
-            if home.exists() {
-                fs::remove_dir_all(&home)?;
+        for (side, program) in &sides {
+            if *side != Side::Dirsync || !options.dirsync_once || round == 1 {
+                eprintln!("round {round} of {}: {}", options.rounds, side.name());
+                results.entry(*side).or_default().push(comparison.start_and_measure(*side, program, round)?);
             }
         }
+        // No side always runs in the wake of the same other side.
+        sides.swap(0, 1);
         // Now, and not at the end: a comparison takes long, and may be broken off.
         if let Some(file) = &options.save {
-            save(file, options, &rounds)?;
+            save(file, options, &results)?;
         }
     }
-    print(options, &rounds);
-    Ok(fs::remove_dir_all(&dir)?)
+    print(options, &results);
+    Ok(fs::remove_dir_all(&comparison.dir)?)
 }
 
-fn start(options: &Options, program: &Path, home: &Path, mount: &Path, mount_options: Vec<String>) -> Result<Cluster> {
-    let extra = if options.remote { vec!["--netns".to_owned()] } else { Vec::new() };
-    let layout = Layout { datanodes: 3, mounts: vec![mount.to_owned()], mount_options, extra, ..Layout::default() };
-    let cluster = Cluster::up(program, home, layout).context("start the cluster")?;
-    if options.remote && options.mtu != MTU {
-        fault::network::set_mtu(&cluster, options.mtu)?;
+impl Options {
+    fn wants(&self, part: Part) -> bool {
+        self.only.is_empty() || self.only.contains(&part)
     }
-    if options.tcp {
-        cluster.offer_bulk_tcp()?;
-    }
-    Ok(cluster)
 }
 
-fn print(options: &Options, rounds: &[(&str, Vec<Rows>); 4]) {
-    println!("\n3 servers of each kind, 3 copies, client and servers on one machine of {} cores", cores());
-    if options.remote {
-        println!("each in a network of its own behind a bridge, so that the client reads over it;");
-        println!(
-            "packets of {} bytes; bulk bytes of dfs over {}",
-            options.mtu,
-            if options.tcp { "TCP" } else { "QUIC" }
-        );
+/// Also prepares the inputs that the selected workloads need, below `dir`.
+fn sizes(options: &Options, dir: &Path) -> Result<Sizes> {
+    let tree = || {
+        let input = Input::collect(&dir.join("input"), SOURCE_FILES, 1)?;
+        SourceTree::of(&input.tree_root, input.tree.files.len() as u64)
+    };
+    let database = || prerequisites::install_applications().and_then(|()| Database::create(&dir.join("database")));
+    Ok(Sizes {
+        large_bytes: options.large_mib << 20,
+        files: options.files,
+        flat_files: options.flat_files,
+        duration: Duration::from_secs(options.seconds),
+        tree: options.wants(Part::Trees).then(tree).transpose()?,
+        database: options.wants(Part::Applications).then(database).transpose()?,
+    })
+}
+
+impl Comparison<'_> {
+    fn start_and_measure(&self, side: Side, program: &Path, round: u64) -> Result<Rows> {
+        let home = self.dir.join(format!("{}-{round}", side.name()));
+        let mounts = ["a", "b"].map(|mount| self.dir.join(format!("{}-{mount}", side.name())));
+        let apart = (!self.options.local).then_some(self.options.mtu);
+        drop_caches();
+        let rows = match side {
+            Side::Dfs | Side::Before | Side::Dirsync => {
+                let cluster = self.start_dfs(program, &home, &mounts, side == Side::Dirsync)?;
+                let rows = self.measure(side, mounts, round)?;
+                cluster.down()?;
+                rows
+            }
+            Side::Moosefs => {
+                let _moosefs =
+                    MooseFs::start(&home, &mounts, Setup { chunk_servers: 3, apart, synced: self.options.synced })?;
+                self.measure(side, mounts, round)?
+            }
+            Side::Seaweedfs => {
+                let _seaweedfs = seaweedfs::start(program, &home, &mounts, apart)?;
+                self.measure(side, mounts, round)?
+            }
+            Side::Disk => {
+                fs::create_dir(&home)?;
+                self.measure(side, [home.clone(), home.clone()], round)?
+            }
+        };
+        fs::remove_dir_all(&home)?;
+        Ok(rows)
+    }
+
+    fn measure(&self, side: Side, [a, b]: [PathBuf; 2], round: u64) -> Result<Rows> {
+        let (mut rows, mounts) = (Rows::default(), Mounts { a, b });
+        // The flat directory is compared with itself.
+        let applies = |part: Part| part != Part::Flat || (side, round) == (Side::Dfs, 1);
+        for &part in Part::value_variants().iter().filter(|part| self.options.wants(**part) && applies(**part)) {
+            match rows.measure(part, &mounts, &self.sizes) {
+                Err(error) if matches!(side, Side::Moosefs | Side::Seaweedfs) => eprintln!("  failed: {error:#}"),
+                measured => measured?,
+            }
+        }
+        Ok(rows)
+    }
+
+    fn start_dfs(&self, program: &Path, home: &Path, mounts: &[PathBuf], dirsync: bool) -> Result<Cluster> {
+        let layout = Layout {
+            datanodes: 3,
+            mounts: mounts.to_vec(),
+            mount_options: dirsync.then(|| DIRSYNC.to_owned()).into_iter().collect(),
+            extra: (!self.options.local).then(|| "--netns".to_owned()).into_iter().collect(),
+            ..Layout::default()
+        };
+        let cluster = Cluster::up(program, home, layout).context("start the cluster")?;
+        if self.options.mtu != MTU {
+            fault::network::set_mtu(&cluster, self.options.mtu)?;
+        }
+        if self.options.tcp {
+            cluster.offer_bulk_tcp()?;
+        }
+        Ok(cluster)
+    }
+}
+
+fn print(options: &Options, results: &Results) {
+    println!("\n3 servers of each kind, 3 copies and 2 mounts on one machine of {} cores", cores());
+    if !options.local {
+        let bulk = if options.tcp { "TCP" } else { "QUIC" };
+        println!("each process in its own network namespace; MTU {}; dfs data over {bulk}", options.mtu);
     }
     if options.synced {
-        println!("MooseFS told to sync each change of its master, and each chunk that it closes");
+        println!("MooseFS syncs each change of its master, and each chunk that it closes");
     }
-    println!("median of {} rounds; MB/s in sequential rows, else operations a second;", options.rounds);
-    println!("x: so many times MooseFS, and in the worst and the best round;");
-    match (&options.before, options.dirsync_once) {
-        (Some(_), _) => println!("before: the other program\n"),
-        (None, true) => println!("dirsync: mounted with -o dirsync, one round\n"),
-        (None, false) => println!("dirsync: mounted with -o dirsync\n"),
-    }
-    let [(_, our_rounds), (second, _), (_, their_rounds), _] = rounds;
-    let [ours, others, theirs, below] = rounds.each_ref().map(|(_, rounds)| Rows::median(rounds).0);
-    println!(
-        "{:<31} {:>6} {:>5} {:>9} {second:>7} {:>4} {:>7} {:>6}",
-        "row", "dfs", "x", "rounds", "x", "MooseFS", "disk"
-    );
-    for (number, row) in ours.iter().enumerate() {
-        let [ours, other, peer, floor] = [&ours, &others, &theirs, &below].map(|rows| rows[number].value);
-        let (low, high) = Rows::spread(our_rounds, their_rounds, number);
-        let (ratio, spread, other_ratio) = (ours / peer, format!("{low:.1}-{high:.1}"), other / peer);
-        println!(
-            "{:<31} {ours:>6.0} {ratio:>5.2} {spread:>9} {other:>7.0} {other_ratio:>4.2} {peer:>7.0} {floor:>6.0}",
-            row.name
-        );
-    }
+    println!("median of {} rounds; MB/s in sequential rows, else operations a second", options.rounds);
+    println!("ratio: dfs over the other side; range: that ratio in the worst and best round");
+    print!("{}", table::render(results));
 }
 
-fn save(file: &Path, options: &Options, rounds: &[(&str, Vec<Rows>)]) -> Result<()> {
-    let rounds: serde_json::Map<_, _> =
-        rounds.iter().map(|(side, rounds)| (side.to_string(), rounds.iter().map(Rows::json).collect())).collect();
+fn save(file: &Path, options: &Options, results: &Results) -> Result<()> {
+    let rounds: serde_json::Map<_, _> = results
+        .iter()
+        .map(|(side, rounds)| (side.name().to_owned(), rounds.iter().map(Rows::json).collect()))
+        .collect();
     let report = json!({
-        "schema": 4, "machine": { "cores": cores() }, "remote": options.remote, "mtu": options.mtu,
+        "schema": 4, "machine": { "cores": cores() }, "remote": !options.local, "mtu": options.mtu,
         "bulk_tcp": options.tcp, "moosefs_synced": options.synced, "rounds": rounds,
     });
     Ok(fs::write(file, serde_json::to_string_pretty(&report)? + "\n")?)

@@ -8,18 +8,19 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use clap::ValueEnum;
 use serde_json::{Value, json};
+
+use super::applications::Database;
+use super::everyday::Mounts;
 
 /// One piece of a sequential transfer.
 const PIECE: usize = 1 << 20;
 
 /// Operations of the random rows.
-const RANDOM_OPS: u64 = 2000;
-const SYNCED_OPS: u64 = 1000;
+pub const RANDOM_OPS: u64 = 2000;
 
 /// Workers of the rows that do many things at once.
-const WORKERS: u64 = 8;
+pub const WORKERS: u64 = 8;
 
 /// Until a mount has stored what it writes behind. FUSE does not tell it of `sync`, and before that time small files would be read
 /// out of its memory, however cold the kernel's caches are.
@@ -38,19 +39,36 @@ pub enum Part {
     AtOnce,
     /// cp, grep, tar, rm and git on a source tree
     Trees,
+    /// Changes in a directory that the other mount created, and creates from two mounts
+    Existing,
+    /// Files of 100 KB that one mount writes and the other reads and removes
+    Dataset,
+    /// O_APPEND writes to a log
+    Append,
+    /// A file that grows by fallocate, as a qcow2 image does
+    Fallocate,
+    /// A large file that the other mount reads before and after random writes
+    Image,
+    /// pgbench, and Redis with appendfsync everysec
+    Applications,
+    /// Many files in one directory; dfs only, in the first round
+    Flat,
 }
 
 /// What to measure, and with how much.
 #[derive(Clone, Debug)]
 pub struct Sizes {
-    /// All if there is none.
-    pub only: Vec<Part>,
-    /// Of the sequential file.
+    /// Of the sequential file. The image has a quarter of it.
     pub large_bytes: u64,
-    /// Files of 4 KiB.
+    /// Small files. The existing directory gets half as many.
     pub files: u64,
+    pub flat_files: u64,
+    /// Of the workloads that run for a fixed time.
+    pub duration: Duration,
     /// A folder of source code, copied, searched and unpacked. Without it these rows are left out.
     pub tree: Option<SourceTree>,
+    /// Without it the row of pgbench is left out.
+    pub database: Option<Database>,
 }
 
 /// Source code on a local disk, in three shapes.
@@ -95,22 +113,27 @@ impl Row {
 pub struct Rows(pub Vec<Row>);
 
 impl Rows {
-    /// The parts that are wanted, below a fresh folder in `dir`, which is gone afterwards.
-    pub fn measure(dir: &Path, sizes: &Sizes) -> Result<Rows> {
-        let dir = dir.join("rows");
-        fs::create_dir(&dir)?;
-        let mut rows = Rows::default();
-        for part in Part::value_variants().iter().filter(|part| sizes.only.is_empty() || sizes.only.contains(part)) {
-            match part {
-                Part::Large => rows.large(&dir, sizes.large_bytes),
-                Part::Synced => rows.synced(&dir),
-                Part::Small => rows.small(&dir, sizes.files),
-                Part::AtOnce => rows.many_at_once(&dir, sizes.files),
-                Part::Trees => sizes.tree.as_ref().map_or(Ok(()), |tree| rows.trees(&dir, tree)),
-            }?;
+    /// Adds the rows of one part. Those for one mount work in a directory that A creates.
+    pub fn measure(&mut self, part: Part, mounts: &Mounts, sizes: &Sizes) -> Result<()> {
+        let own = || fs::create_dir_all(mounts.a.join("rows")).map(|()| mounts.a.join("rows"));
+        match part {
+            Part::Large => self.large(&own()?, sizes.large_bytes),
+            Part::Synced => self.synced(&own()?, sizes.duration),
+            Part::Small => self.small(&own()?, sizes.files),
+            Part::AtOnce => self.many_at_once(&own()?, sizes.files),
+            Part::Trees => sizes.tree.as_ref().map_or(Ok(()), |tree| self.trees(&own()?, tree)),
+            Part::Existing => self.existing_directory(mounts, sizes.files / 2),
+            Part::Dataset => self.dataset(mounts, sizes.files),
+            Part::Append => self.appends(mounts, sizes.duration),
+            Part::Fallocate => self.growing_image(mounts, sizes.files),
+            Part::Image => self.image(mounts, sizes.large_bytes / 4),
+            Part::Applications => {
+                let dir = mounts.existing("applications")?.a;
+                self.redis(&dir, sizes.duration)?;
+                sizes.database.as_ref().map_or(Ok(()), |database| self.pgbench(&dir, database, sizes.duration))
+            }
+            Part::Flat => self.flat(mounts, sizes.flat_files),
         }
-        fs::remove_dir_all(&dir)?;
-        Ok(rows)
     }
 
     fn large(&mut self, dir: &Path, bytes: u64) -> Result<()> {
@@ -148,15 +171,17 @@ impl Rows {
         Ok(paths.iter().try_for_each(fs::remove_file)?)
     }
 
-    fn synced(&mut self, dir: &Path) -> Result<()> {
+    fn synced(&mut self, dir: &Path, duration: Duration) -> Result<()> {
         let piece = patterned(4096);
-        self.rate("write 4 KiB + fsync each", SYNCED_OPS, Unit::PerSecond, || {
+        // The servers may still be deleting the large files, on the same disk.
+        std::thread::sleep(WRITTEN_BEHIND);
+        rustix::fs::sync();
+        self.counted("write 4 KiB + fsync each", || {
             let file = File::create(dir.join("synced"))?;
-            for n in 0..SYNCED_OPS {
+            repeat_for(duration, |n| {
                 file.write_all_at(&piece, n * 4096)?;
-                file.sync_all()?;
-            }
-            Ok(())
+                Ok(file.sync_all()?)
+            })
         })
     }
 
@@ -259,36 +284,58 @@ impl Rows {
         unit: Unit,
         work: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
+        self.timed(name, unit, || work().map(|()| amount))
+    }
+
+    /// Times `work`, which returns how many operations it did.
+    pub fn counted(&mut self, name: &'static str, work: impl FnOnce() -> Result<u64>) -> Result<()> {
+        self.timed(name, Unit::PerSecond, work)
+    }
+
+    fn timed(&mut self, name: &'static str, unit: Unit, work: impl FnOnce() -> Result<u64>) -> Result<()> {
         let start = Instant::now();
-        work().with_context(|| name.to_owned())?;
+        let amount = work().with_context(|| name.to_owned())?;
         let seconds = start.elapsed().max(Duration::from_micros(1)).as_secs_f64();
         let scale = if unit == Unit::MbPerSecond { 1e6 } else { 1.0 };
-        let row = Row { name, value: amount as f64 / seconds / scale, unit };
-        eprintln!("  {name}: {}", row.shown());
-        self.0.push(row);
+        self.push(Row { name, value: amount as f64 / seconds / scale, unit });
         Ok(())
+    }
+
+    pub fn push(&mut self, row: Row) {
+        eprintln!("  {}: {}", row.name, row.shown());
+        self.0.push(row);
     }
 
     pub fn json(&self) -> Value {
         self.0.iter().map(|row| (row.name.to_owned(), json!({ "value": row.value, "unit": row.unit.text() }))).collect()
     }
 
-    /// Row by row the median of several rounds, which must have measured the same.
-    pub fn median(rounds: &[Rows]) -> Rows {
-        let first = rounds.first().map(|rows| &rows.0[..]).unwrap_or_default();
-        let median = |(index, row): (usize, &Row)| {
-            let mut values: Vec<f64> = rounds.iter().map(|rows| rows.0[index].value).collect();
-            values.sort_by(f64::total_cmp);
-            Row { value: values[values.len() / 2], ..row.clone() }
-        };
-        Rows(first.iter().enumerate().map(median).collect())
+    fn value(&self, name: &str) -> Option<f64> {
+        self.0.iter().find(|row| row.name == name).map(|row| row.value)
+    }
+
+    /// The median of a row over the rounds that have it.
+    pub fn median(rounds: &[Rows], name: &str) -> Option<f64> {
+        let mut values: Vec<f64> = rounds.iter().filter_map(|rows| rows.value(name)).collect();
+        values.sort_by(f64::total_cmp);
+        values.get(values.len() / 2).copied()
     }
 
     /// The lowest and the highest ratio that a row had between two sides in one and the same round.
-    pub fn spread(ours: &[Rows], theirs: &[Rows], row: usize) -> (f64, f64) {
-        let ratios = ours.iter().zip(theirs).map(|(ours, theirs)| ours.0[row].value / theirs.0[row].value);
-        ratios.fold((f64::INFINITY, 0.0), |(low, high), ratio| (low.min(ratio), high.max(ratio)))
+    pub fn spread(ours: &[Rows], theirs: &[Rows], name: &str) -> Option<(f64, f64)> {
+        let ratios = ours.iter().zip(theirs).filter_map(|(ours, theirs)| Some(ours.value(name)? / theirs.value(name)?));
+        ratios.map(|ratio| (ratio, ratio)).reduce(|(low, high), (ratio, _)| (low.min(ratio), high.max(ratio)))
     }
+}
+
+/// Calls `work` with 0, 1, 2 and so on until `duration` has passed. Returns the number of calls.
+pub fn repeat_for(duration: Duration, mut work: impl FnMut(u64) -> Result<()>) -> Result<u64> {
+    let (start, mut count) = (Instant::now(), 0);
+    while start.elapsed() < duration {
+        work(count)?;
+        count += 1;
+    }
+    Ok(count)
 }
 
 impl SourceTree {
@@ -311,7 +358,7 @@ impl SourceTree {
 }
 
 /// Runs `work` on so many threads and waits for all; the first error is returned.
-fn at_once(workers: u64, work: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
+pub fn at_once(workers: u64, work: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
     let work = &work;
     std::thread::scope(|scope| {
         let running: Vec<_> = (0..workers).map(|worker| scope.spawn(move || work(worker))).collect();
@@ -330,7 +377,7 @@ pub fn write_through(path: &Path, bytes: u64) -> Result<()> {
     Ok(file.sync_all()?)
 }
 
-fn read_through(path: &Path, bytes: u64) -> Result<()> {
+pub fn read_through(path: &Path, bytes: u64) -> Result<()> {
     let mut file = File::open(path)?;
     let mut memory = Vec::new();
     let buffer = at_a_page(&mut memory, PIECE);
@@ -350,14 +397,14 @@ fn at_a_page(memory: &mut Vec<u8>, len: usize) -> &mut [u8] {
 }
 
 /// Bytes that do not compress and do not repeat within the piece.
-fn patterned(len: usize) -> Vec<u8> {
+pub fn patterned(len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     blake3::Hasher::new().finalize_xof().fill(&mut bytes);
     bytes
 }
 
 /// The n-th of a fixed sequence of 4 KiB-aligned offsets below `bytes`.
-fn scattered(n: u64, bytes: u64) -> u64 {
+pub fn scattered(n: u64, bytes: u64) -> u64 {
     let pages = (bytes / 4096).max(1);
     n.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17) % pages * 4096
 }
@@ -381,12 +428,13 @@ mod tests {
     #[test]
     fn the_spread_is_of_ratios_within_a_round() {
         let (ours, theirs) = ([round(1.0, 6.0), round(1.0, 20.0)], [round(1.0, 2.0), round(1.0, 10.0)]);
-        assert_eq!(Rows::spread(&ours, &theirs, 1), (2.0, 3.0));
+        assert_eq!(Rows::spread(&ours, &theirs, "b"), Some((2.0, 3.0)));
+        assert_eq!(Rows::spread(&ours, &[Rows::default()], "b"), None);
     }
 
     #[test]
     fn the_median_is_taken_row_by_row() {
-        let median = Rows::median(&[round(3.0, 10.0), round(1.0, 30.0), round(2.0, 20.0)]);
-        assert_eq!(median.0.iter().map(|row| row.value).collect::<Vec<_>>(), [2.0, 20.0]);
+        let rounds = [round(3.0, 10.0), round(1.0, 30.0), Rows::default(), round(2.0, 20.0)];
+        assert_eq!(["a", "b", "c"].map(|name| Rows::median(&rounds, name)), [Some(2.0), Some(20.0), None]);
     }
 }

@@ -1,0 +1,171 @@
+//! Workloads on two mounts, A and B, in directories that the other mount has created.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use dfs_cluster::fault::poll_until;
+use rustix::fs::{FallocateFlags, fallocate};
+
+use super::rows::Unit::{MbPerSecond, PerSecond};
+use super::rows::{
+    RANDOM_OPS, Rows, WORKERS, at_once, drop_caches, patterned, read_through, repeat_for, scattered, write_through,
+};
+use crate::run::output;
+
+const DATASET_DIRECTORIES: u64 = 20;
+const DATASET_FILE_BYTES: usize = 100_000;
+
+/// The image gets 30,000 random writes per 256 MiB.
+const RANDOM_WRITES: (u64, u64) = (30_000, 256 << 20);
+
+/// The default cluster size of qcow2.
+const CLUSTER_BYTES: u64 = 64 << 10;
+
+/// How long a name may take to appear on the other mount, in a file system that propagates changes in the background.
+const VISIBLE: Duration = Duration::from_secs(20);
+
+/// One directory as two mounts show it.
+pub struct Mounts {
+    pub a: PathBuf,
+    pub b: PathBuf,
+}
+
+impl Mounts {
+    /// Creates a directory on B.
+    pub fn existing(&self, name: &str) -> Result<Mounts> {
+        let made = Mounts { a: self.a.join(name), b: self.b.join(name) };
+        fs::create_dir(&made.b)?;
+        visible(&made.a)?;
+        Ok(made)
+    }
+
+    /// Stores what A has written, and empties the caches.
+    fn settle(&self) -> Result<()> {
+        File::open(&self.a)?.sync_all()?;
+        drop_caches();
+        Ok(())
+    }
+}
+
+fn visible(path: &Path) -> Result<()> {
+    poll_until(VISIBLE, &format!("{} is visible", path.display()), || Ok(path.exists()))
+}
+
+/// Calls `work` with each number below `count`, spread over `workers` threads.
+fn spread(workers: u64, count: u64, work: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
+    at_once(workers, |worker| (worker..count).step_by(workers as usize).try_for_each(&work))
+}
+
+impl Rows {
+    pub(super) fn existing_directory(&mut self, mounts: &Mounts, count: u64) -> Result<()> {
+        let (dir, piece) = (mounts.existing("existing")?.a, patterned(4096));
+        let path = |prefix: &str, n: u64| dir.join(format!("{prefix}{n}"));
+        let mut each = |name, work: &dyn Fn(u64) -> std::io::Result<()>| {
+            self.rate(name, count, PerSecond, || Ok((0..count).try_for_each(work)?))
+        };
+        each("existing dir: create 4 KiB", &|n| fs::write(path("f", n), &piece))?;
+        each("existing dir: chmod", &|n| fs::set_permissions(path("f", n), Permissions::from_mode(0o600)))?;
+        each("existing dir: rename", &|n| fs::rename(path("f", n), path("r", n)))?;
+        each("existing dir: save by rename", &|n| {
+            fs::write(path("t", n), &piece).and_then(|()| fs::rename(path("t", n), path("r", n)))
+        })?;
+        each("existing dir: unlink", &|n| fs::remove_file(path("r", n)))?;
+        each("existing dir: mkdir", &|n| fs::create_dir(path("d", n)))?;
+        let both = mounts.existing("both")?;
+        self.rate("2 mounts create in one dir", count, PerSecond, || {
+            spread(4, count, |n| Ok(fs::write([&both.a, &both.b][n as usize % 2].join(n.to_string()), &piece)?))
+        })
+    }
+
+    pub(super) fn dataset(&mut self, mounts: &Mounts, count: u64) -> Result<()> {
+        let (top, piece) = (mounts.existing("dataset")?, patterned(DATASET_FILE_BYTES));
+        (0..DATASET_DIRECTORIES).try_for_each(|n| top.existing(&n.to_string()).map(drop))?;
+        let name = |n: u64| format!("{}/{n}", n % DATASET_DIRECTORIES);
+        self.rate("100 KB files: 8 write", count, PerSecond, || {
+            spread(WORKERS, count, |n| Ok(fs::write(top.a.join(name(n)), &piece)?))
+        })?;
+        let mut order: Vec<u64> = (0..count).collect();
+        order.sort_by_key(|n| *blake3::hash(&n.to_le_bytes()).as_bytes());
+        for (row, workers) in [("100 KB files: 1 reads, shuffled", 1), ("100 KB files: 8 read, shuffled", WORKERS)] {
+            mounts.settle()?;
+            self.rate(row, count, PerSecond, || {
+                spread(workers, count, |n| {
+                    let name = name(order[n as usize]);
+                    ensure!(fs::read(top.b.join(&name))?.len() == piece.len(), "{name} is incomplete");
+                    Ok(())
+                })
+            })?;
+        }
+        mounts.settle()?;
+        self.rate("100 KB files: du", count, PerSecond, || output(Command::new("du").arg("-s").arg(&top.b)).map(drop))?;
+        self.rate("100 KB files: rm -r", count, PerSecond, || {
+            output(Command::new("rm").arg("-r").arg(&top.b)).map(drop)
+        })
+    }
+
+    pub(super) fn appends(&mut self, mounts: &Mounts, duration: Duration) -> Result<()> {
+        let (dir, line) = (mounts.existing("logs")?.a, patterned(100));
+        let open = |name| OpenOptions::new().append(true).create(true).open(dir.join(name));
+        self.counted("O_APPEND 100 B, kept open", || {
+            let mut log = open("open")?;
+            repeat_for(duration, |_| Ok(log.write_all(&line)?))
+        })?;
+        self.counted("O_APPEND 100 B, reopened", || repeat_for(duration, |_| Ok(open("reopened")?.write_all(&line)?)))
+    }
+
+    pub(super) fn growing_image(&mut self, mounts: &Mounts, count: u64) -> Result<()> {
+        let (dir, page) = (mounts.existing("growing")?.a, patterned(4096));
+        for (row, allocates) in [("extending write alone", false), ("extending fallocate + write", true)] {
+            self.rate(row, count, PerSecond, || {
+                let file = File::create(dir.join(allocates.to_string()))?;
+                for offset in (0..count).map(|n| n * CLUSTER_BYTES) {
+                    if allocates {
+                        fallocate(&file, FallocateFlags::empty(), offset, CLUSTER_BYTES)?;
+                    }
+                    file.write_all_at(&page, offset)?;
+                }
+                Ok(file.sync_all()?)
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn image(&mut self, mounts: &Mounts, bytes: u64) -> Result<()> {
+        let dir = mounts.existing("image")?;
+        let (written, read) = (dir.a.join("image"), dir.b.join("image"));
+        self.rate("image: A writes", bytes, MbPerSecond, || write_through(&written, bytes))?;
+        visible(&read)?;
+        drop_caches();
+        self.rate("image: B reads", bytes, MbPerSecond, || read_through(&read, bytes))?;
+        drop_caches();
+        self.rate("image: B reads random 4 KiB", RANDOM_OPS, PerSecond, || {
+            let (file, mut page) = (File::open(&read)?, [0; 4096]);
+            (0..RANDOM_OPS).try_for_each(|n| Ok(file.read_exact_at(&mut page, scattered(n, bytes))?))
+        })?;
+        let (writes, page) = (RANDOM_WRITES.0 * bytes / RANDOM_WRITES.1, patterned(4096));
+        self.rate("image: A writes random 4 KiB", writes, PerSecond, || {
+            let file = OpenOptions::new().write(true).open(&written)?;
+            (0..writes).try_for_each(|n| file.write_all_at(&page, scattered(n, bytes)))?;
+            Ok(file.sync_all()?)
+        })?;
+        drop_caches();
+        self.rate("image: B reads it again", bytes, MbPerSecond, || read_through(&read, bytes))
+    }
+
+    /// Fills one new directory with empty files.
+    pub(super) fn flat(&mut self, mounts: &Mounts, count: u64) -> Result<()> {
+        let (dir, tenth) = (mounts.a.join("flat"), count / 10);
+        fs::create_dir(&dir)?;
+        let create = |from: u64, to: u64| -> Result<()> {
+            Ok((from..to).try_for_each(|n| File::create_new(dir.join(n.to_string())).map(drop))?)
+        };
+        self.rate("flat dir: first tenth", tenth, PerSecond, || create(0, tenth))?;
+        create(tenth, count - tenth)?;
+        self.rate("flat dir: last tenth", tenth, PerSecond, || create(count - tenth, count))
+    }
+}
