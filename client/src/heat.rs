@@ -39,6 +39,11 @@ impl Heat {
     pub fn ended(&mut self, spared: u32) {
         let was_worth_it = spared >= 4 * self.wanted;
         self.wanted = if was_worth_it { self.least } else { (2 * self.wanted).min(WANTED_MAX) };
+        self.restart();
+    }
+
+    /// Forgets the operations that were counted so far.
+    pub fn restart(&mut self) {
         (self.count, self.spell) = (0, None);
     }
 }

@@ -1,6 +1,7 @@
 //! The state that the client keeps for one inode. This layer sends no requests.
 
 pub(crate) mod content_hash;
+pub(crate) mod delegation;
 pub(crate) mod dirty;
 pub(crate) mod epochs;
 pub(crate) mod extent_map;

@@ -4,6 +4,8 @@
 mod crash;
 #[path = "cluster/fake.rs"]
 mod fake;
+#[path = "cluster/file_delegations.rs"]
+mod file_delegations;
 #[path = "cluster/hashes.rs"]
 mod hashes;
 #[path = "cluster/journal.rs"]
@@ -14,6 +16,8 @@ mod logs;
 mod private;
 #[path = "cluster/ranges.rs"]
 mod ranges;
+#[path = "cluster/read_counts.rs"]
+mod read_counts;
 #[path = "cluster/streams.rs"]
 mod streams;
 

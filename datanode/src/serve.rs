@@ -54,8 +54,13 @@ impl Handler for DataService {
         match request {
             DataRequest::Read { chunk, epoch, offset, len, capability } => {
                 let span = info_span!("read", %chunk, offset, len, request_id);
-                let request = read::Request { chunk, epoch, offset, len, capability };
-                trace::scope(id, read::serve(node, peer, request, send)).instrument(span).await;
+                let request = read::Request { chunk, epoch, ranges: vec![(offset, len)], capability, sliced: false };
+                trace::scope(id, read::serve(node, peer, vec![request], send)).instrument(span).await;
+            }
+            DataRequest::ReadRanges(chunks) => {
+                let span = info_span!("read", chunk = chunks.first().map(|first| first.chunk.0), request_id);
+                let requests = chunks.into_iter().map(read::Request::from).collect();
+                trace::scope(id, read::serve(node, peer, requests, send)).instrument(span).await;
             }
             DataRequest::Append { chunk, epoch, capability, chain, prompt } => {
                 let span = info_span!("append", %chunk, %epoch, behind = chain.len(), request_id);

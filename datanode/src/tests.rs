@@ -2,6 +2,7 @@
 
 mod gather;
 mod near;
+mod ranges;
 mod rig;
 
 use std::time::Duration;

@@ -79,10 +79,14 @@ impl FrameHeader {
 /// bytes in the wrong place (a swapped file, a misdirected write or read) fail like wrong bytes.
 /// The key is no secret; it only separates places.
 pub fn frame_digest(chunk: ChunkId, offset: u32, bytes: &[u8]) -> [u8; 32] {
+    *blake3::keyed_hash(&frame_key(chunk, offset), bytes).as_bytes()
+}
+
+pub(crate) fn frame_key(chunk: ChunkId, offset: u32) -> [u8; 32] {
     let mut key = *b"dfs frame digest v1.............";
     key[20..28].copy_from_slice(&chunk.0.to_le_bytes());
     key[28..].copy_from_slice(&offset.to_le_bytes());
-    *blake3::keyed_hash(&key, bytes).as_bytes()
+    key
 }
 
 /// One replica's share in the digest of its shard: datanode and namenode each combine theirs by XOR

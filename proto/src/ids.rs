@@ -45,6 +45,11 @@ number_id!(
     Epoch
 );
 
+impl ChunkId {
+    /// No chunk has this ID. It marks a file delegation that has no journal.
+    pub const NONE: ChunkId = ChunkId(0);
+}
+
 impl InodeId {
     /// The root directory. Number 1, as the kernel's FUSE protocol has it.
     pub const ROOT: InodeId = InodeId(1);

@@ -9,6 +9,7 @@ pub mod chunk;
 pub mod codec;
 pub mod content_hash;
 pub mod error;
+pub mod frame_slice;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod identity;

@@ -24,6 +24,9 @@ pub const ITEM_BYTES_MAX: u32 = 1 << 20;
 /// With 4 KiB appends a chunk is full of bytes and of frames at the same time.
 pub const CHUNK_FRAMES_MAX: u32 = 16_384;
 
+/// Ranges in one `DataRequest::ReadRanges`, over all its chunks: one mebibyte of scattered pages.
+pub const READ_RANGES_MAX: usize = 256;
+
 /// A name in a directory, in bytes (POSIX NAME_MAX).
 pub const NAME_MAX: usize = 255;
 

@@ -25,11 +25,11 @@ use crate::mode::{Fallocate, OpenMode};
 /// |---|---|---|
 /// | [`flush`](File::flush) | durable and committed | on every call, until `sync` has reported it |
 /// | [`close`](File::close) | as for `flush`; then drops the handle | as `flush` does |
-/// | [`settle`](File::settle) | as for `flush`, but does not wait in a delegated directory | as `flush` does |
+/// | [`settle`](File::settle) | as for `flush`, but does not wait in a delegated directory or for buffered appends | as `flush` does |
 /// | [`store`](File::store) | as for `settle` | no; a later call does |
 /// | [`sync`](File::sync) | durable together with the file's name, and committed or journaled | once |
 ///
-/// Delegated directories and journals exist only with [`Options::write_behind`](crate::Options::write_behind). Without
+/// Delegations and journals exist only with [`Options::write_behind`](crate::Options::write_behind). Without
 /// it, all five methods wait for the same thing.
 #[derive(Clone)]
 pub struct File {
@@ -114,6 +114,19 @@ impl File {
         self.handle.client.append(&self.handle.file, bytes).instrument(span).await
     }
 
+    /// Appends atomically across clients, as `write(2)` does with `O_APPEND` on a mount. A client that appends to a file
+    /// often and alone gets the file's delegation, and then buffers the bytes like [`File::write`]. Otherwise this is
+    /// [`File::append`].
+    ///
+    /// # Errors
+    /// Those of [`File::append`].
+    pub async fn append_buffered(&self, bytes: Bytes) -> Result<()> {
+        self.require(self.handle.mode.write, "writing")?;
+        self.handle.tell(Failures::tell_write)?;
+        let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
+        self.handle.client.append_buffered(&self.handle.file, bytes).instrument(span).await
+    }
+
     /// Waits until all earlier writes are durable and committed.
     ///
     /// # Errors
@@ -125,9 +138,9 @@ impl File {
         flushed
     }
 
-    /// What `close(2)` does on a mount. In a delegated directory it returns at once, and the client commits the data
-    /// before, or together with, any later namespace change. Elsewhere, after a truncation, and while uploads are
-    /// falling behind, it is a [`File::flush`].
+    /// What `close(2)` does on a mount. In a delegated directory, and on an append handle of a file with buffered
+    /// appends, it returns at once, and the client commits the data before, or together with, any later namespace change.
+    /// Elsewhere, after a truncation, and while uploads are falling behind, it is a [`File::flush`].
     ///
     /// # Errors
     /// Those of [`File::flush`].
@@ -147,7 +160,9 @@ impl File {
         let plain = |attr: &Attr| !attr.xattrs.contains(XattrKinds::CAPABILITY);
         let private = client.private.attr(file.inode).is_some_and(|attr| plain(&attr));
         let cut = file.inner.lock().cut;
-        if private && !cut && !client.writes.are_behind() && client.close_privately(file) {
+        let closes =
+            || private && client.close_privately(file) || self.handle.mode.append && client.close_delegated(file);
+        if !cut && !client.writes.are_behind() && closes() {
             return Ok(());
         }
         self.flush_bytes().await
@@ -181,14 +196,19 @@ impl File {
     }
 
     /// Extends the file to cover `len` bytes at `offset`, or zeroes that range. Clears the set-user-ID and set-group-ID
-    /// bits unless `caller` is root.
+    /// bits unless `caller` is root. With [`Options::write_behind`](crate::Options::write_behind), frequent extensions
+    /// of one file are buffered like writes.
     ///
     /// # Errors
     /// Those of [`File::set_size`].
     pub async fn fallocate(&self, caller: &Caller, offset: u64, len: u64, how: Fallocate) -> Result<()> {
         self.require(self.handle.mode.write, "writing")?;
         let span = debug_span!("fallocate", inode = %self.inode(), offset, len, ?how);
-        self.handle.client.fallocate(caller, &self.handle.file, offset, len, how).instrument(span).await
+        let (client, file) = (&self.handle.client, &self.handle.file);
+        if client.extend_buffered(file, offset, len, how).instrument(span.clone()).await? {
+            return Ok(());
+        }
+        client.fallocate(caller, file, offset, len, how).instrument(span).await
     }
 
     /// Like `SEEK_DATA`: the first offset at or after `offset` that is not in a hole, or `None` if only holes follow.

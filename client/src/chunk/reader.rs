@@ -3,13 +3,15 @@
 //! The reader prefers a local replica, hedges a slow read with a second replica, and reports bad replicas to the
 //! leader. Retrying with new replica locations is left to the caller.
 
+mod ranges;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::limits::FRAME_MAX;
-use dfs_proto::msg::data::{DataRequest, FRAME_HEADER_LEN, ReadReply};
+use dfs_proto::msg::data::{ChunkRanges, DataRequest, FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::msg::meta::{ChunkLocation, MetaRequest, ReplicaAt};
 use dfs_proto::{Capability, ChunkId, Epoch, ErrorKind, Extent, FrameHeader, NodeId, WireError};
 use dfs_rpc::buffers::Buffer;
@@ -20,17 +22,22 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use crate::chunk::append::FRAME_CUT;
 use crate::chunk::read_order::Turn;
 use crate::chunk::short_circuit::Local;
 use crate::cluster::datanodes::Datanodes;
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::deadline::Deadline;
+pub(crate) use ranges::ChunkRead;
 
 /// A replica that delivers nothing for so long is given up.
 const PROGRESS: Duration = Duration::from_secs(5);
 
 /// Smaller reads gain nothing from another way than QUIC.
 const BULK_MIN: u32 = 256 << 10;
+
+/// Shorter reads ask for slices of frames, because whole frames would multiply the bytes on the network.
+const WHOLE_FRAMES_MIN: u32 = FRAME_CUT;
 
 /// The deadline for reporting a bad replica. If the report is lost, the next reader sends another.
 const REPORT: Duration = Duration::from_secs(10);
@@ -229,30 +236,38 @@ impl Reader {
         }
         // On the way through a network several at once are quicker.
         drop(turn);
-        let request = DataRequest::Read {
-            chunk,
+        let (offset, len) = (extent.chunk_offset, extent.len);
+        let sliced = len < WHOLE_FRAMES_MIN;
+        let request = match sliced {
+            true => DataRequest::ReadRanges(vec![ChunkRanges { chunk, capability, ranges: vec![(offset, len)] }]),
             // A byte of a chunk is written once: a replica that has it has the right one, at any epoch.
-            // One that has not is short, which shows.
-            epoch: Epoch::FIRST,
-            offset: extent.chunk_offset,
-            len: extent.len,
-            capability,
+            false => DataRequest::Read { chunk, epoch: Epoch::FIRST, offset, len, capability },
         };
         let started = within_progress(async {
-            let connection = self.datanodes.connect(&replica).await?;
-            let is_bulk = extent.len >= BULK_MIN;
-            let (mut send, mut recv) = if is_bulk { connection.open_bulk().await? } else { connection.open().await? };
-            send.send_request(&request).await?;
-            send.finish();
-            recv.recv::<Result<ReadReply, WireError>>().await?.map_err(RpcError::Refused)?;
+            let mut recv = self.send(&replica, &request, len).await?;
+            receive_reply(&mut recv).await?;
             Ok(recv)
         });
         let outcome = match started.await {
-            Ok(recv) => receive(recv, chunk, extent.chunk_offset, extent.len, flows).await,
+            Ok(mut recv) if sliced => ranges::receive(&mut recv, chunk, offset, len, flows).await,
+            Ok(recv) => receive(recv, chunk, offset, len, flows).await,
             Err(error) => Err((Bytes::new(), error.into())),
         };
         (replica, outcome)
     }
+
+    /// Sends a request for `len` bytes, and returns the stream of its response.
+    async fn send(&self, replica: &ReplicaAt, request: &DataRequest, len: u32) -> Result<RecvStream, RpcError> {
+        let connection = self.datanodes.connect(replica).await?;
+        let (mut send, recv) = if len >= BULK_MIN { connection.open_bulk().await? } else { connection.open().await? };
+        send.send_request(request).await?;
+        send.finish();
+        Ok(recv)
+    }
+}
+
+async fn receive_reply(recv: &mut RecvStream) -> Result<ReadReply, RpcError> {
+    recv.recv::<Result<ReadReply, WireError>>().await?.map_err(RpcError::Refused)
 }
 
 /// Receives frames until the range is complete; what there is of it comes with the reason why it is not.
@@ -293,6 +308,20 @@ async fn receive_frame(
     reached: Option<u32>,
     frames: &mut Buffer,
 ) -> Result<Option<u32>, Miss> {
+    let Some(header) = receive_header(recv, offset, reached).await? else { return Ok(None) };
+    let bytes = frames.grow(header.len as usize);
+    let received = within_progress(recv.read_exact(bytes)).await;
+    if received.is_ok() && header.matches(chunk, bytes) {
+        return Ok(Some(header.end()));
+    }
+    frames.shrink(header.len as usize);
+    received?;
+    Err(Miss::Bad(format!("checksum mismatch in the frame at offset {}", header.offset)))
+}
+
+/// Receives the header of the frame that starts at `reached`, or of the one with byte `offset`. `None` at the end of the
+/// stream.
+async fn receive_header(recv: &mut RecvStream, offset: u32, reached: Option<u32>) -> Result<Option<FrameHeader>, Miss> {
     let mut head = [0; FRAME_HEADER_LEN];
     if !within_progress(recv.read_exact_or_end(&mut head)).await? {
         return Ok(None);
@@ -305,14 +334,7 @@ async fn receive_frame(
     if !follows {
         return Err(Miss::Bad(format!("the frame at offset {} is out of sequence", header.offset)));
     }
-    let bytes = frames.grow(header.len as usize);
-    let received = within_progress(recv.read_exact(bytes)).await;
-    if received.is_ok() && header.matches(chunk, bytes) {
-        return Ok(Some(header.end()));
-    }
-    frames.shrink(header.len as usize);
-    received?;
-    Err(Miss::Bad(format!("checksum mismatch in the frame at offset {}", header.offset)))
+    Ok(Some(header))
 }
 
 async fn within_progress<T>(work: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {

@@ -121,6 +121,7 @@ impl Client {
     /// A change of the namespace, done exactly once. If the session has expired before anything was sent
     /// out it is done in a new one.
     pub async fn mutate(self: &Arc<Self>, caller: &Caller, mut op: Op) -> Result<OpReply> {
+        self.commit_closed_before(&op).await;
         let mut asking = match self.change_privately(caller, &mut op).await? {
             Change::Done(reply) => return Ok(reply),
             Change::Ask(asking) => asking,

@@ -193,6 +193,14 @@ impl Client {
     }
 
     async fn last_closed(self: &Arc<Self>, file: &Arc<FileState>) {
+        let is_log = {
+            let inner = file.inner.lock();
+            inner.delegation.has_appends() && !inner.nameless
+        };
+        if is_log {
+            // It will probably be opened again. Timers commit its data, close its chunk and return its delegation.
+            return;
+        }
         self.end_journal_soon(file);
         if file.inner.lock().nameless {
             if self.private.holds(file.inode) {

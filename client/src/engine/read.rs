@@ -3,6 +3,7 @@
 
 pub(crate) mod atime;
 mod fetch;
+mod fragments;
 mod locate;
 mod neighbours;
 mod report;
@@ -39,6 +40,10 @@ const LOCATIONS_MAX: usize = 64 << 10;
 
 /// Pieces of one read that are fetched at the same time.
 const FETCHES: usize = 16;
+
+/// A read at the start of a file of at most this size fetches all of it: the kernel asks for such a file in several
+/// pieces, and each would cost a round trip.
+const WHOLE_FILE_MAX: u64 = 128 << 10;
 
 /// Before looking again where the bytes are, after their chunk was found gone.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -134,10 +139,14 @@ impl Client {
         let ahead = handle.sequential.lock().advance(offset, end);
         match &overlay[..] {
             [] => {
-                let is_here = || file.inner.lock().blocks.have(offset / BLOCK..=(end - 1) / BLOCK);
+                let in_blocks = || {
+                    let inner = file.inner.lock();
+                    let starts_small_file = offset == 0 && (end + 1..=WHOLE_FILE_MAX).contains(&inner.attr.size_bytes);
+                    starts_small_file || inner.blocks.have(offset / BLOCK..=(end - 1) / BLOCK)
+                };
                 return match ahead {
                     Some(ahead) => self.read_in_blocks(file, offset, end, ahead).await,
-                    None if is_here() => self.read_in_blocks(file, offset, end, 0..0).await,
+                    None if in_blocks() => self.read_in_blocks(file, offset, end, 0..0).await,
                     None => self.read_committed(file, offset, end).await,
                 };
             }
@@ -259,7 +268,8 @@ impl Client {
                 _ => {
                     drop(turn.take());
                     let mut buffer = BytesMut::zeroed((end - start) as usize);
-                    let mut pieces = stream::iter(extents)
+                    let left = Box::pin(self.read_fragments(file, extents, start, &mut buffer, deadline)).await;
+                    let mut pieces = stream::iter(left)
                         .map(|extent| async move { (extent, self.fetch(file, &extent, deadline, None).await) })
                         .buffered(FETCHES);
                     // In order, so that what lies in front of a failure is known when it is met.

@@ -2,10 +2,12 @@
 //!
 //! `file` implements the operations of an open file. `upload` sends buffered data, `slot` and `stock` supply chunks for
 //! it, `listeners` receives the outcome, and `commit` adds it to files. `joint` commits closed files together with
-//! their names, `journal` lets `fsync` return before a commit, and `reshape` changes ranges without moving data.
+//! their names, `journal` lets `fsync` return before a commit, `delegation` does the same for appends and extensions,
+//! and `reshape` changes ranges without moving data.
 
 mod batch;
 mod commit;
+mod delegation;
 mod failing;
 pub(crate) mod file;
 mod hashes;
@@ -29,6 +31,7 @@ use crate::chunk::frames::Rings;
 use crate::chunk::writer::ChunkWriter;
 use crate::config::Options;
 use crate::engine::write::commit::Committer;
+use crate::engine::write::delegation::ClosedFiles;
 use crate::engine::write::failing::Failing;
 use crate::engine::write::journal::Journals;
 use crate::engine::write::stock::Stock;
@@ -56,6 +59,7 @@ pub(crate) struct Writes {
     committer: Committer,
     rings: Rings,
     pub journals: Journals,
+    closed: ClosedFiles,
 }
 
 impl Writes {
@@ -75,6 +79,7 @@ impl Writes {
             committer: Committer::default(),
             rings: Rings::default(),
             journals: Journals::default(),
+            closed: ClosedFiles::default(),
         }
     }
 

@@ -198,6 +198,15 @@ impl WriteState {
         self.cut(size, u64::MAX)
     }
 
+    /// Drops a write of one byte, if it is unchanged and unsent and no flush waits for it. Returns how many bytes that were.
+    pub fn retract_byte(&mut self, offset: u64, write: Mark) -> u64 {
+        let is_that_write = |segment: &Segment| {
+            (segment.len(), segment.place, segment.sequence, segment.first_write) == (1, Place::Dirty, write.0, write.0)
+        };
+        let retracts = write.0 > self.awaited && self.segments.get(&offset).is_some_and(is_that_write);
+        if retracts { self.cut(offset, offset + 1) } else { 0 }
+    }
+
     /// Drops everything. Returns how many bytes that were.
     pub fn discard(&mut self) -> u64 {
         self.uploads.clear();

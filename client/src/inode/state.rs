@@ -10,8 +10,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::chunk::writer::ChunkWriter;
+use crate::error::Error;
 use crate::heat::Heat;
 use crate::inode::content_hash::Hashing;
+use crate::inode::delegation::Delegation;
 use crate::inode::dirty::{Mark, WriteState};
 use crate::inode::extent_map::ExtentMap;
 use crate::inode::readahead::Blocks;
@@ -30,6 +32,8 @@ pub(crate) struct FileState {
     pub resize: tokio::sync::RwLock<()>,
     /// One append at a time.
     pub appending: tokio::sync::Mutex<()>,
+    /// One request for the extents of a read at a time.
+    pub locating: tokio::sync::Mutex<()>,
     /// Appends that may still be committed.
     pub appends: AtomicUsize,
     /// The file's own chunk.
@@ -45,6 +49,9 @@ pub(crate) struct Inner {
     pub blocks: Blocks,
     pub writes: WriteState,
     pub hashing: Hashing,
+    pub delegation: Delegation,
+    /// Why the buffered bytes cannot be uploaded. They are dropped once the journaled ones are committed.
+    pub upload_error: Option<Error>,
     /// Bytes that were lost.
     pub failures: Failures,
     pub handles: usize,
@@ -81,7 +88,7 @@ pub(crate) struct Inner {
     pub promised_by: Weak<ChunkWriter>,
     /// Another client has the file for itself: until then it is not committed again.
     pub commit_after: Option<Instant>,
-    /// Another client waits for the end of the journal.
+    /// Another client waits for the end of the delegation.
     pub recalled: bool,
     /// The file has lost its last name, and keeps its uncommitted bytes only until its queued close is sent.
     pub removed: bool,
@@ -262,6 +269,8 @@ impl FileState {
                 attr,
                 writes: WriteState::default(),
                 hashing: Hashing::default(),
+                delegation: Delegation::default(),
+                upload_error: None,
                 failures: Failures::default(),
                 handles: 0,
                 foreign_changes: 0,
@@ -288,6 +297,7 @@ impl FileState {
             progress: Notify::new(),
             resize: tokio::sync::RwLock::new(()),
             appending: tokio::sync::Mutex::new(()),
+            locating: tokio::sync::Mutex::new(()),
             appends: AtomicUsize::new(0),
             stream: Slot::default(),
             keeping: tokio::sync::Mutex::default(),

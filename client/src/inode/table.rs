@@ -114,7 +114,7 @@ impl Files {
                 let inner = file.inner.lock();
                 untold += usize::from(inner.failures.is_untold());
                 let has_to_tell = inner.failures.is_untold() && untold <= UNTOLD_MAX;
-                inner.handles > 0 || !inner.writes.is_empty() || has_to_tell
+                inner.handles > 0 || !inner.writes.is_empty() || inner.delegation.registered || has_to_tell
             });
         }
     }

@@ -14,11 +14,13 @@ use dfs_meta::extents::ExtentSet;
 use dfs_meta::query::{self, Asker};
 use dfs_meta::rows::ChunkRow;
 use dfs_meta::{MemoryView, apply, rows};
+use dfs_proto::frame_slice::FrameSlice;
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalDoor, ReadReply, append_item};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query, RenameMode, Revocation, RevocationDone};
 use dfs_proto::note::NoteReader;
+use dfs_proto::settings::Setting;
 use dfs_proto::{
     Access, Attr, Caller, CapabilityKey, ChunkId, ClusterId, Epoch, ErrorKind, Extent, FrameHeader, InodeId, NodeId,
     PeerIdentity, Plane, RequestId, Role, SessionId, Timestamp, WireError,
@@ -78,6 +80,8 @@ impl Cluster {
                 faults: Mutex::default(),
                 appends: tokio::sync::RwLock::new(()),
                 reads: Mutex::default(),
+                read_requests: AtomicU32::new(0),
+                sent_bytes: AtomicU32::new(0),
             });
             tokio::spawn(dfs_rpc::serve(endpoint, node.clone(), stop.clone(), Duration::ZERO));
             nodes.push(node);
@@ -415,6 +419,10 @@ impl Namenode {
         Some((chunk, version, rows::chunk(&*rows, chunk).unwrap().filter(|row| !row.is_sealed())))
     }
 
+    pub fn set_delegations(&self, enabled: bool) {
+        self.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: enabled.into() }).unwrap();
+    }
+
     pub fn expire(&self, session: SessionId) {
         self.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
     }
@@ -639,6 +647,9 @@ pub struct Datanode {
     pub appends: tokio::sync::RwLock<()>,
     /// Reads that it was asked for: chunk, offset and length.
     pub reads: Mutex<Vec<(ChunkId, u32, u32)>>,
+    /// Requests that carried those reads, and the bytes of the frames in the responses.
+    pub read_requests: AtomicU32,
+    pub sent_bytes: AtomicU32,
 }
 
 impl Datanode {
@@ -725,28 +736,49 @@ impl Datanode {
         Ok(())
     }
 
-    async fn read(&self, chunk: ChunkId, start: u32, len: u32, send: &mut SendStream) -> Result<(), RpcError> {
-        self.reads.lock().push((chunk, start, len));
-        let faults = self.faults.lock().clone();
-        if faults.silent_reads {
-            return std::future::pending().await;
-        }
-        if !faults.read_byte_takes.is_zero() {
-            tokio::time::sleep(faults.read_byte_takes * len).await;
-        }
-        let Some(replica) = self.replicas.lock().get(&(self.id, chunk)).cloned() else {
-            let error = WireError::new(ErrorKind::BadReplica, "not here");
-            return send.send(&Err::<ReadReply, _>(error)).await;
-        };
-        let reply = ReadReply { len: replica.bytes.len() as u32, sealed: false };
-        send.send(&Ok::<_, WireError>(reply)).await?;
-        for frame in replica.frames.iter().filter(|frame| frame.offset < start + len && frame.end() > start) {
-            assert!(frame.len <= FRAME_MAX);
-            let mut bytes = replica.bytes[frame.offset as usize..frame.end() as usize].to_vec();
-            let damaged = faults.corrupt_at.iter().any(|at| (frame.offset..frame.end()).contains(at));
-            bytes[0] ^= u8::from(faults.corrupt_reads || damaged);
-            send.send_raw(Bytes::copy_from_slice(&frame.to_bytes())).await?;
-            send.send_raw(Bytes::from(bytes)).await?;
+    /// Answers a request for ranges of chunks.
+    async fn read(
+        &self,
+        chunks: Vec<(ChunkId, Vec<(u32, u32)>)>,
+        sliced: bool,
+        send: &mut SendStream,
+    ) -> Result<(), RpcError> {
+        self.read_requests.fetch_add(1, Ordering::SeqCst);
+        for (chunk, ranges) in chunks {
+            self.reads.lock().extend(ranges.iter().map(|&(start, len)| (chunk, start, len)));
+            let faults = self.faults.lock().clone();
+            if faults.silent_reads {
+                return std::future::pending().await;
+            }
+            if !faults.read_byte_takes.is_zero() {
+                tokio::time::sleep(faults.read_byte_takes * ranges.iter().map(|(_, len)| len).sum::<u32>()).await;
+            }
+            let Some(replica) = self.replicas.lock().get(&(self.id, chunk)).cloned() else {
+                let error = WireError::new(ErrorKind::BadReplica, "not here");
+                return send.send(&Err::<ReadReply, _>(error)).await;
+            };
+            let reply = ReadReply { len: replica.bytes.len() as u32, sealed: false };
+            send.send(&Ok::<_, WireError>(reply)).await?;
+            for (start, len) in ranges {
+                for frame in &replica.frames {
+                    let Some(slice) = FrameSlice::new(chunk, frame, start, start + len) else { continue };
+                    assert!(frame.len <= FRAME_MAX);
+                    let mut bytes = replica.bytes[frame.offset as usize..frame.end() as usize].to_vec();
+                    let damaged = faults.corrupt_at.iter().any(|at| (frame.offset..frame.end()).contains(at));
+                    bytes[0] ^= u8::from(faults.corrupt_reads || damaged);
+                    let mut pieces = vec![Bytes::copy_from_slice(&frame.to_bytes())];
+                    if sliced {
+                        slice.encode(&bytes.into(), &mut pieces)
+                    } else {
+                        pieces.push(bytes.into())
+                    }
+                    self.sent_bytes.fetch_add(pieces.iter().map(|piece| piece.len() as u32).sum(), Ordering::SeqCst);
+                    send.send_raw_all(&mut pieces).await?;
+                }
+                if start + len > reply.len {
+                    return Ok(());
+                }
+            }
         }
         Ok(())
     }
@@ -762,7 +794,12 @@ impl Handler for Datanode {
                 let nodes = std::iter::once(self.id).chain(chain.iter().map(|replica| replica.node)).collect();
                 self.append(chunk, nodes, &mut send, &mut recv).await
             }
-            DataRequest::Read { chunk, offset, len, .. } => self.read(chunk, offset, len, &mut send).await,
+            DataRequest::Read { chunk, offset, len, .. } => {
+                self.read(vec![(chunk, vec![(offset, len)])], false, &mut send).await
+            }
+            DataRequest::ReadRanges(chunks) => {
+                self.read(chunks.into_iter().map(|of| (of.chunk, of.ranges)).collect(), true, &mut send).await
+            }
             // It has no files, and QUIC only.
             DataRequest::Local | DataRequest::Bulk => {
                 let refusal = WireError::new(ErrorKind::NotSupported, "no other way");

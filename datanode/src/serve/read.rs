@@ -1,12 +1,14 @@
-//! Sends the frames that overlap a range.
+//! Answers read requests: checks them, and streams the frames that overlap their ranges.
+
+mod records;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX};
+use bytes::Bytes;
+use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX, READ_RANGES_MAX};
 use dfs_proto::msg::activity::Load;
-use dfs_proto::msg::data::{FRAME_HEADER_LEN, ReadReply};
+use dfs_proto::msg::data::{ChunkRanges, ReadReply};
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, PeerIdentity, WireError};
 use dfs_rpc::{SendStream, framed};
 use tokio::time::Instant;
@@ -14,7 +16,8 @@ use tracing::{debug, info};
 
 use crate::monitoring::events;
 use crate::node::Node;
-use crate::store::{Batch, Reader, State, StoreError};
+use crate::store::StoreError;
+use records::Records;
 
 /// A reader that takes nothing for so long is given up, so that it does not hold memory.
 const SEND_DEADLINE: Duration = Duration::from_secs(30);
@@ -25,104 +28,148 @@ const MEMORY_DEADLINE: Duration = Duration::from_secs(10);
 /// Memory that a batch may take: what it aims at, and the frame that goes over it.
 const BATCH_MEMORY: u32 = (1 << 20) + FRAME_MAX;
 
+/// The part of a read request that concerns one chunk.
 pub struct Request {
     pub chunk: ChunkId,
     pub epoch: Epoch,
-    pub offset: u32,
-    pub len: u32,
+    /// Offset and length.
+    pub ranges: Vec<(u32, u32)>,
     pub capability: Capability,
+    /// Frames are cut to the ranges.
+    pub sliced: bool,
 }
 
-pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, request: Request, mut send: SendStream) {
-    let memory = (2 * request.len.min(BATCH_MEMORY) + FRAME_MAX).min(2 * BATCH_MEMORY);
+impl From<ChunkRanges> for Request {
+    fn from(ChunkRanges { chunk, capability, ranges }: ChunkRanges) -> Request {
+        Request { chunk, epoch: Epoch::FIRST, ranges, capability, sliced: true }
+    }
+}
+
+/// Why a response ends early.
+enum Stop {
+    /// The reader can use what it has received; a reset would discard that.
+    Finish,
+    Reset,
+}
+
+pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, requests: Vec<Request>, mut send: SendStream) {
+    if requests.iter().map(|request| request.ranges.len()).sum::<usize>() > READ_RANGES_MAX {
+        let message = format!("more than {READ_RANGES_MAX} ranges in one read request");
+        refuse(&mut send, WireError::new(ErrorKind::InvalidArgument, message)).await;
+        return send.finish();
+    }
+    for request in &requests {
+        match serve_chunk(node, peer, request, &mut send).await {
+            Ok(()) => {}
+            Err(Stop::Finish) => break,
+            Err(Stop::Reset) => return send.reset(),
+        }
+    }
+    // No wait since the last bytes were queued, so the end shares their datagram.
+    send.finish();
+}
+
+async fn refuse(send: &mut SendStream, error: WireError) {
+    debug!(kind = ?error.kind, error = error.message, "read refused");
+    let _ = tokio::time::timeout(SEND_DEADLINE, send.send(&Err::<ReadReply, WireError>(error))).await;
+}
+
+async fn serve_chunk(
+    node: &Arc<Node>,
+    peer: PeerIdentity,
+    request: &Request,
+    send: &mut SendStream,
+) -> Result<(), Stop> {
     let opened = async {
         node.admit(&peer, &request.capability, request.chunk, Access::Read)?;
-        if request.len == 0 || request.offset.checked_add(request.len).is_none_or(|end| end > CHUNK_MAX) {
+        let is_inside =
+            |&(offset, len): &(u32, u32)| len > 0 && offset.checked_add(len).is_some_and(|end| end <= CHUNK_MAX);
+        if request.ranges.is_empty() || !request.ranges.iter().all(is_inside) {
             return Err(WireError::new(ErrorKind::InvalidArgument, "the requested range is outside the chunk"));
         }
         // For the batch that is being sent and the one that is being read meanwhile.
-        let memory = tokio::time::timeout(MEMORY_DEADLINE, node.read_memory.acquire_many(memory)).await;
-        let memory = memory.ok().and_then(Result::ok);
+        let memory: u32 = request.ranges.iter().map(|(_, len)| 2 * (*len).min(BATCH_MEMORY) + FRAME_MAX).sum();
+        let memory = node.read_memory.acquire_many(memory.min(2 * BATCH_MEMORY));
+        let memory = tokio::time::timeout(MEMORY_DEADLINE, memory).await.ok().and_then(Result::ok);
         let memory = memory.ok_or_else(|| WireError::new(ErrorKind::Unavailable, "too many concurrent reads"))?;
-        let (reader, first) = open(node, &request).await.map_err(|error| {
-            suspect(node, &request, &error);
+        let (records, first) = open(node, request).await.map_err(|error| {
+            suspect(node, request, &error);
             error.to_wire()
         })?;
-        Ok((memory, reader, first))
+        Ok((memory, records, first))
     };
     let began = Instant::now();
     let opened = opened.await;
     events::finished(&events::READ, request.chunk, began.elapsed(), opened.is_err());
-    let (_memory, reader, first) = match opened {
-        Ok(opened) => opened,
-        Err(error) => {
-            debug!(kind = ?error.kind, error = error.message, "read refused");
-            let _ = tokio::time::timeout(SEND_DEADLINE, send.send(&Err::<ReadReply, WireError>(error))).await;
-            return send.finish();
+    match opened {
+        Ok((_memory, records, first)) => {
+            node.meter.add(Load::request(began.elapsed()));
+            stream(node, request, records, first, send).await
         }
-    };
-    node.meter.add(Load::request(began.elapsed()));
-    stream(node, &request, reader, first, send).await;
+        Err(error) => {
+            refuse(send, error).await;
+            Err(Stop::Finish)
+        }
+    }
 }
 
-/// Sends the reply and the first batch in one go, and one batch while the next is read from disk. The end goes out with
-/// the last bytes, if they are still here: by itself it would be a datagram more, and an answer to it.
-async fn stream(node: &Arc<Node>, request: &Request, mut reader: Reader, first: Option<Batch>, mut send: SendStream) {
-    let reply = ReadReply { len: reader.replica().len, sealed: reader.replica().state == State::Sealed };
-    let mut pieces = match framed(&Ok::<ReadReply, WireError>(reply)) {
-        Ok(reply) => vec![reply],
-        Err(error) => {
-            info!(%error, "cannot encode the reply");
-            return send.reset();
-        }
-    };
-    pieces.extend(first.into_iter().flat_map(|batch| records(&batch)));
+/// Sends the reply and the first batch in one go, and one batch while the next is read from disk.
+async fn stream(
+    node: &Arc<Node>,
+    request: &Request,
+    mut records: Records,
+    mut pieces: Vec<Bytes>,
+    send: &mut SendStream,
+) -> Result<(), Stop> {
+    let reply = framed(&Ok::<ReadReply, WireError>(records.reply())).map_err(|error| {
+        info!(%error, "cannot encode the reply");
+        Stop::Reset
+    })?;
+    pieces.insert(0, reply);
     loop {
-        let next = (!reader.is_done()).then(|| {
+        let is_complete = records.is_complete();
+        let next = (!records.is_done()).then(|| {
             tokio::task::spawn_blocking(move || {
-                let next = reader.next_batch();
-                (reader, next)
+                let next = records.next_batch();
+                (records, next)
             })
         });
         let read_bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
         match tokio::time::timeout(SEND_DEADLINE, send.send_raw_all(&mut pieces)).await {
             Ok(Ok(())) => node.meter.add(Load { read_bytes, ..Load::default() }),
-            Ok(Err(error)) => return debug!(%error, "the reader disconnected"),
+            Ok(Err(error)) => {
+                debug!(%error, "the reader disconnected");
+                return Err(Stop::Reset);
+            }
             Err(_) => {
                 info!("timed out sending data to the reader");
-                return send.reset();
+                return Err(Stop::Reset);
             }
         }
-        let Some(next) = next else { return send.finish() };
-        pieces = match next.await {
-            Ok((back, Ok(next))) => {
-                reader = back;
-                next.iter().flat_map(records).collect()
-            }
+        let Some(next) = next else { return if is_complete { Ok(()) } else { Err(Stop::Finish) } };
+        (records, pieces) = match next.await {
+            Ok((records, Ok(next))) => (records, next),
             Ok((_, Err(error))) => {
                 suspect(node, request, &error);
                 info!(%error, "read interrupted");
-                return match error {
-                    // Ends too early for the reader, who takes what is in front of the damage; a reset would undo that.
-                    StoreError::Damaged { .. } => send.finish(),
-                    _ => send.reset(),
-                };
+                return Err(if matches!(error, StoreError::Damaged { .. }) { Stop::Finish } else { Stop::Reset });
             }
             Err(error) => {
                 info!(%error, "read interrupted");
-                return send.reset();
+                return Err(Stop::Reset);
             }
         };
     }
 }
 
-async fn open(node: &Arc<Node>, request: &Request) -> Result<(Reader, Option<Batch>), StoreError> {
-    let &Request { chunk, epoch, offset, len, .. } = request;
+async fn open(node: &Arc<Node>, request: &Request) -> Result<(Records, Vec<Bytes>), StoreError> {
+    let (&Request { chunk, epoch, sliced, .. }, ranges) = (request, request.ranges.clone());
     node.store
         .blocking(move |store| {
-            let mut reader = store.reader(chunk, epoch, offset, len)?;
-            let first = reader.next_batch()?;
-            Ok((reader, first))
+            let (offset, len) = ranges[0];
+            let mut records = Records::new(chunk, store.reader(chunk, epoch, offset, len)?, ranges, sliced);
+            let first = records.next_batch()?;
+            Ok((records, first))
         })
         .await?
 }
@@ -133,13 +180,4 @@ fn suspect(node: &Arc<Node>, request: &Request, error: &StoreError) {
         info!(reason, "cannot serve the replica");
         node.orders.suspect(request.chunk);
     }
-}
-
-/// The frame records of a batch: headers in one allocation, bytes as they were read.
-fn records(batch: &Batch) -> Vec<Bytes> {
-    events::TOTALS.read_bytes.increment(batch.data.len() as u64);
-    let mut headers = BytesMut::with_capacity(batch.frames.len() * FRAME_HEADER_LEN);
-    batch.frames.iter().for_each(|frame| headers.extend_from_slice(&frame.to_bytes()));
-    let mut headers = headers.freeze();
-    batch.iter().flat_map(|(_, bytes)| [headers.split_to(FRAME_HEADER_LEN), bytes]).collect()
 }

@@ -61,9 +61,22 @@ impl Reader {
         &self.replica
     }
 
+    /// Continues with another range of the chunk.
+    pub fn seek(&mut self, offset: u32, len: u32) -> Result<(), StoreError> {
+        let found = self.file.find_frame(offset, self.replica.frames, self.replica.len);
+        self.next = found.map_err(|fault| StoreError::damaged(self.chunk, &fault))?;
+        (self.reached, self.end) = (0, offset.saturating_add(len));
+        Ok(())
+    }
+
+    /// Whether the frames that were given reach the end of the range.
+    pub fn is_complete(&self) -> bool {
+        self.reached >= self.end
+    }
+
     /// Whether all frames of the range were given, or all that the replica has of it.
     pub fn is_done(&self) -> bool {
-        self.next >= self.replica.frames || self.reached >= self.end
+        self.next >= self.replica.frames || self.is_complete()
     }
 
     /// The next frames of the range, about a mebibyte of them; `None` at its end.

@@ -149,7 +149,7 @@ impl Fs {
         self.open_inodes.changed(open.file.inode());
         self.drop_privilege(who, &open.file.attr()).await?;
         match place {
-            Place::End { .. } if open.file.mode().append => open.file.write(0, bytes).await?,
+            Place::End { .. } if open.file.mode().append => open.file.append_buffered(bytes).await?,
             // O_APPEND was set by `fcntl`: the kernel has the bytes in its pages, where it saw the end.
             Place::At(offset) | Place::End { seen: offset } => {
                 open.positioned(&self.dfs).await?.write(offset, bytes).await?;

@@ -92,10 +92,12 @@ async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError>
     let extents: Vec<_> = extents.iter().copied().collect();
     let ranges = extents.len();
     namenode.propose(Body::RollForward { inode, chunk, version, extents, mtime }).await?;
-    info!(
-        target: "audit", %inode, %chunk, records = notes.len(), ranges,
-        "replayed the journal of a disconnected client"
-    );
+    if chunk != ChunkId::NONE {
+        info!(
+            target: "audit", %inode, %chunk, records = notes.len(), ranges,
+            "replayed the journal of a disconnected client"
+        );
+    }
     namenode.journals.ended(chunk);
     namenode.recalls.shared();
     Ok(())

@@ -47,6 +47,19 @@ pub enum DataRequest {
     /// Asks for a ticket for the TCP port that has the number of this node's UDP port. Answer: `Result<[u8; 32],
     /// WireError>`, good for one connection within `limits::LOCAL_TICKET_S`.
     Bulk,
+    /// Reads at most `limits::READ_RANGES_MAX` ranges. Answer, for each chunk in turn: `Result<ReadReply, WireError>`,
+    /// then for each range and each frame that overlaps it the frame's header and a `frame_slice::FrameSlice`. The
+    /// stream ends at the first chunk or range that the datanode cannot serve in full.
+    ReadRanges(Vec<ChunkRanges>),
+}
+
+/// The ranges to read from one chunk.
+#[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
+pub struct ChunkRanges {
+    pub chunk: ChunkId,
+    pub capability: Capability,
+    /// Offset and length.
+    pub ranges: Vec<(u32, u32)>,
 }
 
 /// The way to a datanode for who is on its machine.

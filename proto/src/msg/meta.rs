@@ -314,6 +314,9 @@ pub enum Op {
     Share { inodes: Vec<InodeId> },
     /// This chunk of the session's, which is open and empty, becomes the journal of a file: from now on the session alone
     /// sees and changes the file, until it shares it. Refused with `Exists` while the file has another one. Reply: `Attr`.
+    ///
+    /// With `ChunkId::NONE` the session asks for the file's delegation alone. That is refused with `NotSupported` while
+    /// the cluster's delegations are off.
     BeginJournal {
         inode: InodeId,
         /// A write grant of this session.

@@ -16,7 +16,12 @@ const LOCATE_BYTES: u64 = 256 << 20;
 impl Client {
     /// The extents in `[start, end)`, cut to it.
     pub async fn extents(self: &Arc<Self>, file: &Arc<FileState>, start: u64, end: u64) -> Result<Vec<Extent>> {
+        if let Some(extents) = file.inner.lock().map.get(start, end) {
+            return Ok(extents);
+        }
         let deadline = self.deadline();
+        // Prefetches reach the end of the known map together, and one answer serves them all.
+        let _one = deadline.bound("locating the file's data", file.locating.lock()).await?;
         loop {
             let from = {
                 let inner = file.inner.lock();

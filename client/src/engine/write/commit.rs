@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::limits::COMMIT_CHUNKS_MAX;
-use dfs_proto::msg::meta::{FileCommit, OpReply};
+use dfs_proto::msg::meta::{FileCommit, OpReply, Query};
 use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, Grant, InodeId, Timestamp};
 use dfs_rpc::trace::{self, TraceId};
 use parking_lot::{Mutex, MutexGuard};
@@ -35,8 +35,11 @@ use crate::inode::state::{FileState, Inner};
 /// Before a grant is asked for again that nobody has given or refused.
 const GRANT_PAUSE: Duration = Duration::from_millis(500);
 
-/// Before a file is committed again that another client has for itself.
+/// Before a file is committed again that another client has for itself, unless the leader reports it free earlier.
 const SHARE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The least pause before such a commit.
+const SHARED_PAUSE: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
 pub(crate) struct Committer {
@@ -435,6 +438,7 @@ impl Client {
     /// Another client has the file for itself, and was asked to share it. Others' commits do not wait for that.
     fn commit_again(self: &Arc<Self>, batch: Batch) {
         for entry in batch.entries {
+            tokio::spawn(self.clone().commit_when_shared(entry.file.clone()));
             match entry.append {
                 Some(append) => {
                     append.file.inner.lock().commit_after = Some(Instant::now() + SHARE_PAUSE);
@@ -454,6 +458,19 @@ impl Client {
             tokio::time::sleep(2 * SHARE_PAUSE).await;
             client.commit_soon();
         });
+    }
+
+    /// The leader answers a query when the other client has returned the file. Retrying right then keeps that client from
+    /// getting the delegation again first.
+    async fn commit_when_shared(self: Arc<Self>, file: Arc<FileState>) {
+        let Some(session) = self.sessions.current() else { return };
+        let query =
+            self.query_in(&session, &ON_BEHALF_OF_GRANTS, Query::GetAttr { inode: file.inode }, self.deadline());
+        if let Ok(Ok(_)) = tokio::time::timeout(2 * SHARE_PAUSE, query).await {
+            tokio::time::sleep(SHARED_PAUSE).await;
+            file.inner.lock().commit_after = None;
+            self.commit_soon();
+        }
     }
 
     /// What cannot be halved has been refused.

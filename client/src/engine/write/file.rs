@@ -50,19 +50,25 @@ impl Client {
             let replaced = {
                 let mut inner = file.inner.lock();
                 let time = inner.write_time();
+                inner.delegation.written(offset, offset + len as u64);
                 let replaced = inner.writes.write(offset, part, time);
                 self.list_dirty(file, &mut inner);
                 replaced
             };
             self.free(replaced);
             offset += len as u64;
-            if self.writes.budget.available_permits() < self.writes.budget_max / 2 {
-                self.start_writeback(file);
-            } else {
-                self.kick_uploader(file);
-            }
+            self.upload_if_due(file);
         }
         Ok(())
+    }
+
+    /// Called after each write. Stores all of the file if the write buffer is more than half full.
+    pub(super) fn upload_if_due(self: &Arc<Self>, file: &Arc<FileState>) {
+        if self.writes.budget.available_permits() < self.writes.budget_max / 2 {
+            self.start_writeback(file);
+        } else {
+            self.kick_uploader(file);
+        }
     }
 
     /// Everything written so far is synced on enough datanodes and committed.
@@ -248,7 +254,7 @@ impl Client {
     }
 
     /// Takes room for bytes; it is given back when they are committed.
-    async fn reserve(self: &Arc<Self>, len: usize, deadline: Deadline) -> Result<()> {
+    pub(super) async fn reserve(self: &Arc<Self>, len: usize, deadline: Deadline) -> Result<()> {
         let permit = match self.writes.budget.try_acquire_many(len as u32) {
             Ok(permit) => permit,
             Err(_) => {
@@ -308,7 +314,7 @@ impl Client {
 impl Inner {
     /// The time of a write that happens now. It becomes the file's ctime, which must advance even if this machine's clock is
     /// behind the one that set it last.
-    fn write_time(&self) -> Timestamp {
+    pub(super) fn write_time(&self) -> Timestamp {
         let Timestamp { secs, nanos } = self.attr.ctime;
         let next = match nanos {
             999_999_999.. => Timestamp { secs: secs.saturating_add(1), nanos: 0 },

@@ -1,6 +1,8 @@
 //! Journals. If a file gets frequent small syncs, the client writes their data to a dedicated chunk, each after a
 //! record ("note") that gives its place in the file. `fsync` then waits only for datanodes, and the next flush or
 //! write-back commits the data. `namenode/CONSISTENCY.md`, section 4.1, shows why no acknowledged write is lost.
+//!
+//! A journal comes with the file's delegation. This module also returns the delegations that have no journal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Error, Result, unexpected_answer};
-use crate::inode::dirty::{Noting, UploadId};
+use crate::inode::dirty::{Mark, Noting, UploadId};
 use crate::inode::state::{FileState, Journal, Keeping};
 
 /// Files with a journal at one time: each has append streams of its own.
@@ -30,24 +32,43 @@ const JOURNALS_MAX: usize = 16;
 /// Between two attempts to give a file back to everybody.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The files with a journal.
+/// The files that are delegated to this client, each with whether it has a journal. Locked after a file's `inner`.
 #[derive(Default)]
-pub(crate) struct Journals(Mutex<BTreeMap<InodeId, Arc<FileState>>>);
+pub(crate) struct Journals(Mutex<BTreeMap<InodeId, (Arc<FileState>, bool)>>);
 
 impl Journals {
+    /// Whether the file is delegated.
     pub fn has(&self, inode: InodeId) -> bool {
         self.0.lock().contains_key(&inode)
     }
 
-    fn files(&self) -> Vec<Arc<FileState>> {
-        self.0.lock().values().cloned().collect()
+    pub(super) fn len(&self) -> usize {
+        self.0.lock().len()
+    }
+
+    pub(super) fn files(&self) -> Vec<Arc<FileState>> {
+        self.0.lock().values().map(|(file, _)| file.clone()).collect()
+    }
+
+    pub(super) fn remove(&self, file: &FileState) {
+        let mut inner = file.inner.lock();
+        (inner.recalled, inner.journal_ends, inner.delegation.registered) = (false, false, false);
+        self.0.lock().remove(&file.inode);
+    }
+
+    fn is_journaled(&self, inode: InodeId) -> bool {
+        self.0.lock().get(&inode).is_some_and(|(_, journaled)| *journaled)
+    }
+
+    fn journaled_count(&self) -> usize {
+        self.0.lock().values().filter(|(_, journaled)| *journaled).count()
     }
 }
 
 impl Client {
     /// `sync` of a file with a journal. `false` if it has none, or has to commit.
     pub(super) async fn sync_by_note(self: &Arc<Self>, file: &Arc<FileState>) -> Result<bool> {
-        if !self.writes.journals.has(file.inode) {
+        if !self.writes.journals.is_journaled(file.inode) {
             return Ok(false);
         }
         let deadline = self.deadline();
@@ -116,11 +137,11 @@ impl Client {
 
     /// A sync has had to commit: perhaps the file is worth a journal.
     pub(super) async fn synced_by_commit(self: &Arc<Self>, file: &Arc<FileState>) {
-        if !self.private.is_wanted() || self.writes.journals.has(file.inode) {
+        if !self.private.is_wanted() || self.writes.journals.is_journaled(file.inode) {
             return;
         }
         let worth_it = file.keeping.try_lock().is_ok_and(|mut keeping| keeping.heat.rises(Instant::now()));
-        if worth_it && self.writes.journals.0.lock().len() < JOURNALS_MAX {
+        if worth_it && self.writes.journals.journaled_count() < JOURNALS_MAX {
             let (client, file) = (self.clone(), file.clone());
             tokio::spawn(async move {
                 if let Err(error) = client.begin_journal(&file).await {
@@ -146,10 +167,7 @@ impl Client {
         let location = self.new_chunk(replication, false).await?;
         let required = self.required_copies(replication).await?;
         let op = Op::BeginJournal { inode: file.inode, grant, chunk: location.chunk };
-        // From here on it may have one, and has to be given back. Without the stream nobody can ask for that.
-        self.watch.life(session.id());
-        file.inner.lock().recalled = false;
-        self.writes.journals.0.lock().insert(file.inode, file.clone());
+        self.register_delegation(&session, file, true);
         // Its nodes make it meanwhile.
         let writer = self.start_writer(location.clone(), Shape::FanOut, required);
         let begun = self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await;
@@ -173,8 +191,19 @@ impl Client {
         Ok(())
     }
 
-    /// To be called before this client changes the file otherwise than by writing: from then on it has no journal, and
-    /// everything that notes promised is committed.
+    /// Records that the file may be delegated from now on, and so has to be returned. Returns whether that is new.
+    pub(super) fn register_delegation(&self, session: &Session, file: &Arc<FileState>, journaled: bool) -> bool {
+        // The leader sends recalls on this stream.
+        self.watch.life(session.id());
+        let mut inner = file.inner.lock();
+        let is_new = !std::mem::replace(&mut inner.delegation.registered, true);
+        inner.recalled &= !is_new;
+        self.writes.journals.0.lock().entry(file.inode).or_insert_with(|| (file.clone(), false)).1 |= journaled;
+        is_new
+    }
+
+    /// Returns the file's delegation, after committing its journaled writes and its buffered appends and extensions. Must
+    /// be called before this client changes the file in any other way than by writing.
     pub(super) async fn end_journal(self: &Arc<Self>, file: &Arc<FileState>, deadline: Deadline) -> Result<()> {
         if !self.writes.journals.has(file.inode) {
             return Ok(());
@@ -189,7 +218,7 @@ impl Client {
     /// Somebody else wants to see these files.
     pub(crate) fn share_files(self: &Arc<Self>, inodes: Vec<InodeId>) {
         for inode in inodes {
-            let file = self.writes.journals.0.lock().get(&inode).cloned();
+            let file = self.writes.journals.0.lock().get(&inode).map(|(file, _)| file.clone());
             // Asked for again and again until it is done.
             if let Some(file) = file.filter(|file| !std::mem::replace(&mut file.inner.lock().recalled, true)) {
                 self.end_journal_soon(&file);
@@ -210,6 +239,13 @@ impl Client {
             return;
         }
         let journal = keeping.journal.take();
+        // Buffered appends have fixed offsets, so they must be in the file before another client can append.
+        let buffered = {
+            let mut inner = file.inner.lock();
+            let buffered = inner.delegation.end(Instant::now()).then(|| inner.writes.force());
+            buffered.inspect(|mark| inner.commit_up_to(*mark))
+        };
+        self.kick_uploader(file);
         if let Some(Journal { writer, notes, .. }) = &journal {
             keeping.heat.ended(*notes);
             writer.close().await;
@@ -219,7 +255,7 @@ impl Client {
                 if journal.as_ref().is_some_and(|journal| journal.session != session.id()) {
                     break;
                 }
-                match self.share_file(&session, file).await {
+                match self.share_file(&session, file, buffered).await {
                     Ok(()) => break,
                     Err(error) if error.kind == ErrorKind::SessionExpired => break,
                     Err(error) => warn!(inode = %file.inode, %error, "failed to end the file's journal; will retry"),
@@ -228,24 +264,29 @@ impl Client {
             }
         };
         self.stopped.run_until_cancelled(given_up).await;
-        {
-            let mut inner = file.inner.lock();
-            (inner.recalled, inner.journal_ends) = (false, false);
-        }
-        self.writes.journals.0.lock().remove(&file.inode);
-        debug!(inode = %file.inode, "journal ended");
+        self.writes.journals.remove(file);
+        debug!(inode = %file.inode, "returned the file's delegation");
     }
 
-    /// Commits what notes promised and lets others see the file.
-    async fn share_file(self: &Arc<Self>, session: &Arc<Session>, file: &Arc<FileState>) -> Result<()> {
+    /// Commits the journaled writes and all writes up to `buffered`, and lets other clients see the file.
+    async fn share_file(
+        self: &Arc<Self>,
+        session: &Arc<Session>,
+        file: &Arc<FileState>,
+        buffered: Option<Mark>,
+    ) -> Result<()> {
         loop {
             let progress = file.progress.notified();
             tokio::pin!(progress);
             progress.as_mut().enable();
-            {
+            let owes_promises = {
                 let mut inner = file.inner.lock();
                 inner.journal_ends = inner.writes.owes_promises();
-                if !inner.journal_ends {
+                inner.journal_ends
+            };
+            if !owes_promises {
+                self.fail_if_upload_failed(file);
+                if buffered.is_none_or(|mark| file.inner.lock().writes.is_done(mark)) {
                     break;
                 }
             }
@@ -261,16 +302,19 @@ impl Client {
         Ok(())
     }
 
-    /// To be called again and again. Has the stream opened again on which others ask for files with journals, and ends the
-    /// journals whose chunks take no more: because nothing was put into them for a while, or something failed.
+    /// Called periodically. Reopens the stream for recalls, and returns the delegations that are idle or whose journal chunk
+    /// is closed.
     pub(super) fn look_after_journals(self: &Arc<Self>) {
         let files = self.writes.journals.files();
         if let Some(session) = self.sessions.current().filter(|_| !files.is_empty()) {
             self.watch.life(session.id());
         }
         for file in files {
-            let closed = |keeping: &Keeping| keeping.journal.as_ref().is_some_and(|journal| journal.writer.is_closed());
-            if file.keeping.try_lock().is_ok_and(|keeping| closed(&keeping)) {
+            let is_over = |keeping: &Keeping| match &keeping.journal {
+                Some(journal) => journal.writer.is_closed(),
+                None => !file.inner.lock().delegation.is_in_use(Instant::now()),
+            };
+            if file.keeping.try_lock().is_ok_and(|keeping| is_over(&keeping)) {
                 self.end_journal_soon(&file);
             }
         }

@@ -209,8 +209,16 @@ impl Client {
             file.inner.lock().writes.handle_failure(upload);
             tokio::time::sleep(RETRY).await;
         } else {
-            // What was promised needs no chunk.
+            // Journaled bytes need no chunk, and are committed first.
+            file.inner.lock().upload_error = Some(error);
             let _ = self.end_journal(file, self.deadline()).await;
+            self.fail_if_upload_failed(file);
+        }
+    }
+
+    pub(super) fn fail_if_upload_failed(&self, file: &Arc<FileState>) {
+        let error = file.inner.lock().upload_error.take();
+        if let Some(error) = error {
             self.fail_file(file, &error);
         }
     }
@@ -220,6 +228,10 @@ impl Client {
         let writers: Vec<_> = self.writes.writers.lock().drain().map(|(_, writer)| writer).collect();
         self.writes.stock.clear();
         self.writes.committer.fail_appends(error);
+        // From here on no append is buffered that the loop below would miss.
+        for file in self.writes.journals.files() {
+            file.inner.lock().delegation.end(Instant::now());
+        }
         // Before the chunks end: otherwise their bytes would be sent again.
         for file in self.writes.dirty_files() {
             let left = file.inner.lock().leave_promises();
@@ -270,6 +282,7 @@ impl Client {
             }
         }
         self.look_after_journals();
+        self.writes.closed.forget_committed();
         self.give_unused_chunks_back();
     }
 

@@ -72,6 +72,9 @@ fn check_journals(view: &dyn View, tree: &Tree, storage: &Storage, found: &mut F
         if !tree.inodes.get(&inode).is_some_and(|row| matches!(row.content, Content::File { .. })) {
             found.broken_inode(inode, format!("inode {inode} has a journal but is not a regular file"));
         }
+        if chunk == ChunkId::NONE {
+            continue;
+        }
         let state = storage.chunks.get(&chunk).map(|row| row.state);
         if matches!(state, Some(ChunkState::Open { session: other }) if other != session) || !chunks.insert(chunk) {
             found.broken_chunk(chunk, format!("journal chunk {chunk} of inode {inode} has a second owner"));

@@ -1,4 +1,4 @@
-//! Journals: a file gets one, and what a session that is gone has left in it becomes part of the file.
+//! File delegations and their journals: a session gets one, and the journal of an ended session becomes part of the file.
 
 use dfs_proto::limits::NOTED_RANGES_MAX;
 use dfs_proto::msg::meta::OpReply;
@@ -9,22 +9,27 @@ use crate::chunks;
 use crate::command::Reply;
 use crate::ops::commit::{self, FileChange};
 use crate::rows::{self, ChunkRow, ChunkState, Content, InodeRow, JournalRow};
-use crate::tree;
 use crate::tx::{Failure, Tx, refuse};
 use crate::view::Fault;
+use crate::{rules, tree};
 
 pub(crate) fn begin(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, chunk: ChunkId) -> Result<OpReply, Failure> {
     let row = tree::live_inode(tx.view(), inode)?;
     if !matches!(row.content, Content::File { .. }) {
         return Err(refuse(ErrorKind::InvalidArgument, format!("inode {inode} is not a regular file")));
     }
-    if let Some(JournalRow { chunk, .. }) = rows::journal(tx.view(), inode)? {
+    // The caller has checked that no other session holds the delegation.
+    let journal = rows::journal(tx.view(), inode)?.and_then(|row| row.journal());
+    if chunk == ChunkId::NONE && rules::hold(tx.view(), 4)? {
+        if !rows::delegations_enabled(tx.view())? {
+            return Err(refuse(ErrorKind::NotSupported, "delegations are turned off in this cluster"));
+        }
+    } else if let Some(chunk) = journal {
         return Err(refuse(ErrorKind::Exists, format!("inode {inode} already has a journal (chunk {chunk})")));
-    }
-    if commit::open_chunk(tx, client.session, chunk)?.len > 0 {
+    } else if commit::open_chunk(tx, client.session, chunk)?.len > 0 {
         return Err(refuse(ErrorKind::InvalidArgument, format!("chunk {chunk} is in use and cannot become a journal")));
     }
-    tx.put(JournalRow::key(inode), &JournalRow { session: client.session, chunk })?;
+    tx.put(JournalRow::key(inode), &JournalRow { session: client.session, chunk: journal.unwrap_or(chunk) })?;
     // Whoever remembers the file hears that it is no longer to be believed.
     tx.put(InodeRow::key(inode), &row)?;
     Ok(OpReply::Attr(row.attr(inode)))

@@ -1,4 +1,4 @@
-//! Files of which one session stores what is synced in a journal, and commits it later.
+//! File delegations: one session has exclusive use of a file, and may keep its synced writes in a journal.
 
 use dfs_proto::{ChunkId, InodeId, SessionId};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use crate::view::{Fault, Table, View};
 pub struct JournalRow {
     pub session: SessionId,
     /// The chunk with the notes. It is open for the session, or was sealed or deleted since: then it has no note that
-    /// counts.
+    /// counts. `ChunkId::NONE` if the delegation has no journal.
     pub chunk: ChunkId,
 }
 
@@ -21,6 +21,10 @@ impl Row for JournalRow {
 }
 
 impl JournalRow {
+    pub fn journal(&self) -> Option<ChunkId> {
+        Some(self.chunk).filter(|chunk| *chunk != ChunkId::NONE)
+    }
+
     pub fn key(inode: InodeId) -> Key<JournalRow> {
         Key::new(inode.0.to_be_bytes().to_vec())
     }

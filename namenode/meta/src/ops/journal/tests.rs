@@ -1,4 +1,5 @@
 use dfs_proto::msg::meta::{ChunkCommit, Op, Query};
+use dfs_proto::settings::Setting;
 use dfs_proto::{Epoch, SessionId};
 
 use super::*;
@@ -31,6 +32,10 @@ fn roll_forward(
     extents: Vec<Extent>,
 ) -> Option<ErrorKind> {
     kind_of(rig.apply(Body::RollForward { inode, chunk, version, extents, mtime: None }))
+}
+
+fn delegations(value: u64) -> Body {
+    Body::SetSetting { setting: Setting::DirectoryDelegations, value }
 }
 
 fn expire(rig: &mut Rig) -> SessionId {
@@ -160,4 +165,34 @@ fn a_journal_goes_with_its_file() {
         rig.apply(Body::Reclaim { inodes: vec![inode], extents_max: 99 }).unwrap();
         assert_eq!((rows::journals(&rig.state).unwrap(), rows::chunk(&rig.state, chunk).unwrap()), (vec![], None));
     }
+}
+
+#[test]
+fn a_delegation_without_a_journal_needs_the_setting_and_can_get_a_journal_later() {
+    let mut rig = Rig::new();
+    let inode = rig.write_new(InodeId::ROOT, "a", 500);
+    rig.apply(delegations(0)).unwrap();
+    assert_eq!(kind_of(begin(&mut rig, inode, ChunkId::NONE)), Some(ErrorKind::NotSupported));
+    rig.apply(delegations(1)).unwrap();
+    begin(&mut rig, inode, ChunkId::NONE).unwrap();
+    let chunk = rig.allocate(1)[0];
+    begin(&mut rig, inode, chunk).unwrap();
+    begin(&mut rig, inode, ChunkId::NONE).unwrap();
+    assert_eq!(rows::journal(&rig.state, inode).unwrap(), Some(JournalRow { session: rig.session, chunk }));
+}
+
+#[test]
+fn delegations_without_a_journal_exclude_other_sessions_and_end_after_their_own() {
+    let mut rig = Rig::new();
+    rig.apply(delegations(1)).unwrap();
+    let files = ["a", "b"].map(|name| rig.write_new(InodeId::ROOT, name, 500));
+    for inode in files {
+        begin(&mut rig, inode, ChunkId::NONE).unwrap();
+    }
+    let owner = rig.session;
+    rig.open_session();
+    assert_eq!(kind_of(begin(&mut rig, files[0], ChunkId::NONE)), Some(ErrorKind::Private));
+    rig.apply(Body::ExpireSessions { sessions: vec![owner] }).unwrap();
+    assert_eq!(roll_forward(&mut rig, files[0], ChunkId::NONE, 0, Vec::new()), None);
+    begin(&mut rig, files[0], ChunkId::NONE).unwrap();
 }

@@ -1,0 +1,200 @@
+//! Write-behind for appends and extensions. Both depend on the file's size, so they need the file's delegation: the
+//! exclusive use that also comes with a journal, and that `journal` returns. See `namenode/CONSISTENCY.md`, section 4.3.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use dfs_meta::private::Touched;
+use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::{ChunkId, InodeId, SessionId, Timestamp, XattrKinds};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::debug;
+
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::engine::write::file::require_size;
+use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
+use crate::error::{Result, unexpected_answer};
+use crate::inode::dirty::{Mark, UPLOAD_MAX};
+use crate::inode::state::{FileState, Inner};
+use crate::mode::Fallocate;
+
+/// Delegated files at one time. The end of any session scans all of them.
+const DELEGATIONS_MAX: usize = 256;
+
+const SET_ID_BITS: u16 = 0o6000;
+
+/// Files that were closed with uncommitted appends, each with its writes up to the last close.
+#[derive(Default)]
+pub(super) struct ClosedFiles(Mutex<BTreeMap<InodeId, (Arc<FileState>, Mark)>>);
+
+impl ClosedFiles {
+    pub fn forget_committed(&self) {
+        self.0.lock().retain(|_, (file, mark)| !file.inner.lock().writes.is_done(*mark));
+    }
+}
+
+impl Client {
+    /// Appends across all clients, and returns before the commit if the file is delegated.
+    pub async fn append_buffered(self: &Arc<Self>, file: &Arc<FileState>, bytes: Bytes) -> Result<()> {
+        if self.private.is_wanted() && (1..=UPLOAD_MAX).contains(&(bytes.len() as u64)) {
+            {
+                let mut inner = file.inner.lock();
+                let foreign_changes = inner.foreign_changes;
+                inner.delegation.require_alone(foreign_changes);
+            }
+            let append =
+                |inner: &mut Inner, session, time| inner.append_delegated(session, bytes.clone(), time, Instant::now());
+            if self.buffer_delegated(file, bytes.len(), append).await? {
+                return Ok(());
+            }
+        }
+        Box::pin(self.append(file, bytes)).await.map(drop)
+    }
+
+    /// Buffers an `fallocate` that only extends the file. `false` if the leader has to do it.
+    pub async fn extend_buffered(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        offset: u64,
+        len: u64,
+        how: Fallocate,
+    ) -> Result<bool> {
+        require_size(offset, len)?;
+        if !self.private.is_wanted() || how.keep_size || len == 0 {
+            return Ok(false);
+        }
+        let end = offset + len;
+        let is_simple = {
+            let inner = file.inner.lock();
+            !is_privileged(&inner) && inner.only_extends(offset, end, how.zero)
+        };
+        let extend = |inner: &mut Inner, session, time| {
+            inner.extend_delegated(session, (offset, end), how.zero, time, Instant::now())
+        };
+        Ok(is_simple && self.buffer_delegated(file, 1, extend).await?)
+    }
+
+    /// Runs `write`, which buffers `len` bytes, under the file's delegation. Gets that first if the file is used often
+    /// enough. Returns whether the bytes are buffered.
+    async fn buffer_delegated(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        len: usize,
+        write: impl FnOnce(&mut Inner, SessionId, Timestamp) -> Option<u64>,
+    ) -> Result<bool> {
+        let deadline = self.deadline();
+        if !self.holds_delegation(file) {
+            if !file.inner.lock().delegation.is_wanted(Instant::now()) || self.writes.journals.len() >= DELEGATIONS_MAX
+            {
+                return Ok(false);
+            }
+            // Goes on if the caller stops waiting, so that the client never loses track of a delegation.
+            let (client, wanted) = (self.clone(), file.clone());
+            let requested = tokio::spawn(async move {
+                if let Err(error) = client.request_delegation(&wanted).await {
+                    debug!(inode = %wanted.inode, %error, "failed to get the file's delegation");
+                    wanted.inner.lock().delegation.refused(Instant::now());
+                }
+            });
+            let _ = deadline.bound("requesting the file's delegation", requested).await?;
+        }
+        self.reserve(len, deadline).await?;
+        let freed = {
+            let mut inner = file.inner.lock();
+            let time = inner.write_time();
+            // Under the file's lock: the end of the session either comes first, or finds these bytes and drops them.
+            let freed = self.sessions.current().and_then(|session| write(&mut inner, session.id(), time));
+            if freed.is_some() {
+                self.list_dirty(file, &mut inner);
+            }
+            freed
+        };
+        self.free(freed.unwrap_or(len as u64));
+        self.upload_if_due(file);
+        Ok(freed.is_some())
+    }
+
+    fn holds_delegation(&self, file: &FileState) -> bool {
+        self.sessions.current().is_some_and(|session| file.inner.lock().delegation.is_held(session.id()))
+    }
+
+    async fn request_delegation(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
+        let deadline = self.deadline();
+        let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
+        let _no_append = deadline.bound("waiting for an append to the file", file.appending.lock()).await?;
+        let keeping = deadline.bound("waiting for a sync of the file", file.keeping.lock()).await?;
+        let session = self.session(deadline).await?;
+        // An append that timed out may still be committed, and move the end of the file.
+        let is_unsettled = file.appends.load(Ordering::Acquire) > 0
+            || keeping.journal.as_ref().is_some_and(|journal| journal.session != session.id());
+        if is_unsettled || self.holds_delegation(file) {
+            return Ok(());
+        }
+        self.told_of(file.inode).await?;
+        let op = Op::BeginJournal { inode: file.inode, grant: self.grant(file, true).await?, chunk: ChunkId::NONE };
+        let is_new = self.register_delegation(&session, file, false);
+        let failure = match self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await {
+            Ok(OpReply::Attr(attr)) => {
+                let mut inner = file.inner.lock();
+                // Otherwise this client may know of changes to the mode or the times that the leader does not.
+                if attr.version > inner.attr.version {
+                    inner.observe(&attr);
+                }
+                inner.delegation.granted(session.id(), Instant::now());
+                debug!(inode = %file.inode, "received the file's delegation");
+                return Ok(());
+            }
+            Ok(_) => unexpected_answer("BeginJournal"),
+            Err(failed) if failed.unknown => failed.error,
+            Err(failed) => {
+                if is_new {
+                    self.writes.journals.remove(file);
+                }
+                return Err(failed.error);
+            }
+        };
+        self.end_journal_soon(file);
+        Err(failure)
+    }
+
+    /// Closes a file without waiting for its buffered appends. `false` if the caller has to commit them.
+    pub(crate) fn close_delegated(&self, file: &Arc<FileState>) -> bool {
+        let mark = {
+            let inner = file.inner.lock();
+            if !inner.delegation.has_appends() || is_privileged(&inner) {
+                return false;
+            }
+            inner.writes.mark()
+        };
+        self.writes.closed.0.lock().insert(file.inode, (file.clone(), mark));
+        true
+    }
+
+    /// If `op` changes a name, first commits the files that `close_delegated` has closed: a name must not survive a crash
+    /// without them. Data that the datanodes do not take within the operation deadline delays only one operation.
+    pub(crate) async fn commit_closed_before(self: &Arc<Self>, op: &Op) {
+        if self.writes.closed.0.lock().is_empty() || Touched::by_op(op).names.is_empty() {
+            return;
+        }
+        let closed: Vec<_> = self.writes.closed.0.lock().values().cloned().collect();
+        let deadline = Deadline::after(self.options.op_deadline);
+        // An error is reported through the file.
+        join_all(closed.iter().map(|(file, _)| self.flush(file, deadline))).await;
+        let mut waiting = self.writes.closed.0.lock();
+        for (file, mark) in closed {
+            if waiting.get(&file.inode).is_some_and(|(_, last)| *last == mark) {
+                waiting.remove(&file.inode);
+            }
+        }
+    }
+}
+
+/// Whether a change of the content also removes set-ID bits or a capability, which only the leader does.
+fn is_privileged(inner: &Inner) -> bool {
+    inner.attr.mode & SET_ID_BITS != 0 || inner.attr.xattrs.contains(XattrKinds::CAPABILITY)
+}
