@@ -18,6 +18,7 @@ mod down;
 mod du;
 mod find;
 mod fsck;
+pub mod gateway;
 mod get;
 mod getfacl;
 mod getfattr;
@@ -83,6 +84,7 @@ pub enum Verb {
     WhatIf(what_if::Args),
     Mount(mount::Args),
     Umount(umount::Args),
+    Gateway(gateway::Args),
     Namenode(namenode::Args),
     Datanode(datanode::Args),
     Scrub(scrub::Args),
@@ -139,6 +141,7 @@ impl Verb {
             Verb::Namenode(args) => args.is_role(),
             Verb::Datanode(args) => args.is_role(),
             Verb::Mount(args) => args.is_role(),
+            Verb::Gateway(_) => true,
             _ => false,
         }
     }
@@ -192,6 +195,7 @@ impl Verb {
             Verb::WhatIf(args) => what_if::run(context, args).await,
             Verb::Mount(args) => mount::run(context, args).await,
             Verb::Umount(args) => umount::run(context, args).await,
+            Verb::Gateway(args) => gateway::run(context, args).await,
             Verb::Namenode(args) => namenode::run(context, args).await,
             Verb::Datanode(args) => datanode::run(context, args).await,
             Verb::Scrub(args) => scrub::run(context, args).await,

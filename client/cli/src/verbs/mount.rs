@@ -1,5 +1,5 @@
 pub mod helper;
-mod monitoring;
+pub mod monitoring;
 pub mod options;
 mod wait;
 

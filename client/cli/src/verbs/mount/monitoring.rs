@@ -1,4 +1,4 @@
-//! A mount's `/metrics`, `/healthz` and `/readyz`, served with `-o http=ADDRESS`.
+//! `/metrics`, `/healthz` and `/readyz` of the roles that are clients: mounts and gateways.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use dfs_metrics::{Listen, Listener, Probe, Router, Sample, Server};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::context::host_name;
 use crate::error::{Failure, Result};
 use crate::local::mounts;
 
@@ -22,7 +23,7 @@ pub fn parse(text: &str) -> Result<Option<SocketAddr>> {
     }
 }
 
-/// The endpoints of a mount. They answer while the mount still waits for the cluster.
+/// The endpoints of a mount or gateway. They answer while it still waits for the cluster.
 pub struct Endpoints {
     dfs: Arc<OnceLock<Dfs>>,
     _server: Server,
@@ -30,11 +31,21 @@ pub struct Endpoints {
 
 impl Endpoints {
     pub fn start(addr: SocketAddr, dir: &Path) -> Result<Endpoints> {
+        let dir = mounts::resolve(dir)?;
+        let name = dir.display().to_string();
+        Endpoints::serve(addr, "-o http=HOST:PORT", &name, |client| MountMonitor { client, dir })
+    }
+
+    pub fn of_gateway(addr: SocketAddr) -> Result<Endpoints> {
+        Endpoints::serve(addr, "--http HOST:PORT", &host_name(), GatewayMonitor)
+    }
+
+    fn serve<P: Probe>(addr: SocketAddr, flag: &str, name: &str, probe: impl FnOnce(Client) -> P) -> Result<Endpoints> {
         let failed = |error: anyhow::Error| Failure::failed(format!("{error:#}"));
-        let listener = Listener::bind(addr, "-o http=HOST:PORT").map_err(failed)?;
+        let listener = Listener::bind(addr, flag).map_err(failed)?;
         dfs_metrics::install();
-        let (dfs, dir, runtime) = (Arc::new(OnceLock::new()), mounts::resolve(dir)?, Handle::current());
-        let routes = dfs_metrics::routes(&dir.display().to_string(), Monitor { dfs: dfs.clone(), dir, runtime });
+        let dfs = Arc::new(OnceLock::new());
+        let routes = dfs_metrics::routes(name, probe(Client { dfs: dfs.clone(), runtime: Handle::current() }));
         Ok(Endpoints { dfs, _server: listener.serve(routes, Router::new(), None).map_err(failed)? })
     }
 
@@ -43,24 +54,46 @@ impl Endpoints {
     }
 }
 
-struct Monitor {
+struct Client {
     dfs: Arc<OnceLock<Dfs>>,
-    dir: PathBuf,
     runtime: Handle,
 }
 
-impl Probe for Monitor {
+impl Client {
+    async fn reaches_leader(&self, role: &str) -> std::result::Result<(), String> {
+        let dfs = self.dfs.get().cloned().ok_or_else(|| format!("the {role} is waiting for the cluster"))?;
+        // On the role's runtime, because the request may open a connection that the role goes on to use.
+        let asked = AbortOnDropHandle::new(self.runtime.spawn(async move { dfs.leader().await }));
+        asked.await.map_err(|error| error.to_string())?.map(drop).map_err(|error| error.to_string())
+    }
+}
+
+struct MountMonitor {
+    client: Client,
+    dir: PathBuf,
+}
+
+impl Probe for MountMonitor {
     const ROLE: &'static str = "mount";
 
     /// Does not touch the mount point: a process that waits for its own mount cannot exit.
     async fn ready(&self) -> std::result::Result<(), String> {
-        let dfs = self.dfs.get().cloned().ok_or("the mount is waiting for the cluster")?;
-        if !matches!(mounts::mounted_at(&self.dir), Ok(Some(_))) {
+        if self.client.dfs.get().is_some() && !matches!(mounts::mounted_at(&self.dir), Ok(Some(_))) {
             return Err("the directory is not mounted".to_owned());
         }
-        // On the mount's runtime, because the request may open a connection that the mount goes on to use.
-        let asked = AbortOnDropHandle::new(self.runtime.spawn(async move { dfs.leader().await }));
-        asked.await.map_err(|error| error.to_string())?.map(drop).map_err(|error| error.to_string())
+        self.client.reaches_leader(Self::ROLE).await
+    }
+
+    async fn sample(&self, _: &Sample) {}
+}
+
+struct GatewayMonitor(Client);
+
+impl Probe for GatewayMonitor {
+    const ROLE: &'static str = "gateway";
+
+    async fn ready(&self) -> std::result::Result<(), String> {
+        self.0.reaches_leader(Self::ROLE).await
     }
 
     async fn sample(&self, _: &Sample) {}

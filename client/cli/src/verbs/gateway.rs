@@ -1,0 +1,67 @@
+//! `dfs gateway`: one process and one session that serve the namespace over other protocols.
+
+pub mod hdfs;
+
+use std::net::SocketAddr;
+
+use dfs_client::{Dfs, Options};
+use futures::future::{BoxFuture, join_all};
+
+use crate::context::{Context, host_name};
+use crate::error::{Failure, Result};
+use crate::role;
+use crate::verbs::mount::monitoring::{self, Endpoints};
+
+/// Serve the file system over S3, HDFS and WebHDFS until SIGTERM or Ctrl-C
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// Serve /metrics, /healthz and /readyz on this address, or on this loopback port
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
+    http: Option<SocketAddr>,
+    #[command(flatten)]
+    hdfs: hdfs::Args,
+}
+
+/// Serves one or more protocols until the gateway is told to stop.
+pub type Serving = BoxFuture<'static, Result>;
+
+/// With the buffers of its connections, these keep a gateway below 512 MiB.
+const DIRTY_MAX_BYTES: usize = 128 << 20;
+const READAHEAD_MAX_BYTES: usize = 64 << 20;
+
+/// `HOST:PORT`, or a port on the loopback address.
+pub fn parse_listen(text: &str) -> std::result::Result<SocketAddr, String> {
+    let addr = monitoring::parse(text).ok().flatten();
+    addr.ok_or_else(|| "expected HOST:PORT or a port from 1 to 65535, such as 127.0.0.1:9000".to_owned())
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    if !args.hdfs.is_enabled() {
+        return Err(Failure::usage("no protocol was selected"));
+    }
+    let stop = role::stop_signal()?;
+    let config = context.config()?;
+    let endpoints = args.http.map(Endpoints::of_gateway).transpose()?;
+    let options = Options {
+        description: format!("gateway on {}, process {}", host_name(), std::process::id()),
+        dirty_max_bytes: DIRTY_MAX_BYTES,
+        readahead_max_bytes: READAHEAD_MAX_BYTES,
+        ..Options::default()
+    };
+    let dfs = Dfs::connect(&config, options).await?;
+    let mut servers = Vec::new();
+    if args.hdfs.is_enabled() {
+        servers.push(hdfs::start(args.hdfs, &dfs, &config, stop.clone()).await?);
+    }
+    endpoints.iter().for_each(|endpoints| endpoints.connected(&dfs));
+    // When one protocol fails, the others stop too, so that a supervisor restarts the process.
+    let served = join_all(servers.into_iter().map(|server| async {
+        let ended = server.await;
+        stop.cancel();
+        ended
+    }))
+    .await;
+    let closed = dfs.shutdown().await;
+    served.into_iter().collect::<Result>()?;
+    Ok(closed?)
+}
