@@ -1,1 +1,30 @@
-//! The HDFS and WebHDFS gateways.
+//! The HDFS gateway: Hadoop's RPC and data transfer protocols, and WebHDFS, over a [`Dfs`].
+//!
+//! `fs` holds the semantics of HDFS. `rpc`, `data` and `web` each translate one protocol into calls of it. Write leases
+//! are in the cluster, and a block names its file and its offset, so any gateway can continue what another began.
+//! docs/hadoop.md describes what clients see.
+
+// The futures of the client library nest deeply.
+#![recursion_limit = "256"]
+
+mod checksum;
+mod config;
+mod data;
+mod exception;
+mod fs;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
+mod messages;
+mod metrics;
+mod path;
+mod rpc;
+mod server;
+mod token;
+mod users;
+mod web;
+
+pub use config::{Config, DATA_PORT, Endpoint, parse_network};
+#[doc(no_inline)]
+pub use dfs_client::Dfs;
+pub use ipnet::IpNet;
+pub use server::Gateway;

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use crate::run::{must, target_dir, workspace};
 use crate::tools::CARGO_FUZZ;
 
-const TARGETS: [&str; 6] = ["wire", "fragments", "framing", "chunk_file", "journal", "acl"];
+const TARGETS: [&str; 7] = ["wire", "fragments", "framing", "chunk_file", "journal", "acl", "hdfs"];
 
 #[derive(clap::Args)]
 pub struct Options {

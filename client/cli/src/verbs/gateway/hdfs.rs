@@ -3,33 +3,98 @@
 use std::net::SocketAddr;
 
 use dfs_client::{ClusterConfig, Dfs};
+use dfs_hdfs::{Config, Endpoint, Gateway, IpNet, parse_network};
 use tokio_util::sync::CancellationToken;
 
-use super::Serving;
+use super::{Serving, parse_listen};
+use crate::context::host_name;
 use crate::error::{Failure, Result};
+
+const HEADING: &str = "HDFS and WebHDFS";
 
 #[derive(clap::Args, Debug)]
 #[group(id = "hdfs-options")]
-pub struct Args {}
+pub struct Args {
+    /// Serve hdfs:// on this address, or on this loopback port. Clients are not authenticated
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = HEADING)]
+    hdfs: Option<SocketAddr>,
+    /// Serve the file data of hdfs:// here [default: the host of --hdfs, port 9001]
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, requires = "hdfs", help_heading = HEADING)]
+    hdfs_data: Option<SocketAddr>,
+    /// Serve WebHDFS on this address, or on this loopback port. Clients are not authenticated
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = HEADING)]
+    webhdfs: Option<SocketAddr>,
+    /// Admit only clients in these networks, such as 10.0.0.0/24 [default: loopback]
+    #[arg(long, value_name = "NET", value_parser = parse_network, value_delimiter = ',', help_heading = HEADING)]
+    hdfs_allow: Vec<IpNet>,
+    /// Let this user name act as root. Any admitted client can claim it
+    #[arg(long, value_name = "NAME", help_heading = HEADING)]
+    hdfs_superuser: Option<String>,
+    /// Let these users act for other users, as Hive does
+    #[arg(long, value_name = "NAME", value_delimiter = ',', help_heading = HEADING)]
+    hdfs_proxy_user: Vec<String>,
+    /// The data addresses of all gateways, so that clients can use the one beside the data
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', help_heading = HEADING)]
+    hdfs_peer: Vec<Endpoint>,
+    /// The data address that clients are given, behind a port mapping
+    #[arg(long, value_name = "HOST:PORT", requires = "hdfs", help_heading = HEADING)]
+    hdfs_advertise: Option<Endpoint>,
+    /// The block size that readers see, in MiB; the same on all gateways
+    #[arg(long, value_name = "N", default_value_t = 128, help_heading = HEADING)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=2048))]
+    hdfs_block_mib: u64,
+    /// The start of WebHDFS's redirects, behind a proxy, such as https://files.example.com
+    #[arg(long, value_name = "URL", value_parser = parse_url, requires = "webhdfs", help_heading = HEADING)]
+    webhdfs_url: Option<String>,
+}
 
 impl Args {
     /// Whether either HDFS protocol was asked for.
     pub fn is_enabled(&self) -> bool {
-        false
+        self.hdfs.is_some() || self.webhdfs.is_some()
     }
 }
 
-/// Binds the ports. The result serves them until `stop` is cancelled.
-pub async fn start(_: Args, _: &Dfs, _: &ClusterConfig, _: CancellationToken) -> Result<Serving> {
-    Err(Failure::usage("this program does not serve HDFS"))
+fn parse_url(text: &str) -> std::result::Result<String, String> {
+    let url = text.trim_end_matches('/');
+    let has_scheme = url.starts_with("http://") || url.starts_with("https://");
+    if !has_scheme || !url.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte)) {
+        return Err("expected http://HOST[:PORT] or https://HOST[:PORT]".to_owned());
+    }
+    Ok(url.to_owned())
 }
 
-/// The flags with which `dfs up --gateway` starts its gateway.
-pub fn local_flags(_rpc: SocketAddr, _data: SocketAddr, _web: SocketAddr) -> Vec<String> {
-    Vec::new()
+/// Binds the ports. The result serves them until `stop` is cancelled.
+pub async fn start(args: Args, dfs: &Dfs, cluster: &ClusterConfig, stop: CancellationToken) -> Result<Serving> {
+    let mut config = Config::default();
+    (config.rpc, config.data, config.web) = (args.hdfs, args.hdfs_data, args.webhdfs);
+    (config.allow, config.superuser, config.proxy_users) = (args.hdfs_allow, args.hdfs_superuser, args.hdfs_proxy_user);
+    (config.peers, config.advertise, config.web_url) = (args.hdfs_peer, args.hdfs_advertise, args.webhdfs_url);
+    config.block_bytes = args.hdfs_block_mib << 20;
+    config.replication = cluster.replication;
+    config.host_name = host_name();
+    if let Some(addr) = config.exposed() {
+        return Err(Failure::usage(format!("{addr} is not a loopback address, and HDFS clients are not authenticated"))
+            .hint("list the networks whose machines may act as any user, for example --hdfs-allow 10.0.0.0/24"));
+    }
+    let gateway = Gateway::bind(dfs.clone(), config).await.map_err(|error| {
+        Failure::failed(error.to_string()).hint("choose other addresses with --hdfs, --hdfs-data and --webhdfs")
+    })?;
+    Ok(Box::pin(async move {
+        gateway.serve(stop).await;
+        Ok(())
+    }))
+}
+
+/// The flags with which `dfs up --gateway` starts its gateway. Root stays squashed, since any local user could claim it.
+pub fn local_flags(rpc: SocketAddr, data: SocketAddr, web: SocketAddr) -> Vec<String> {
+    vec![format!("--hdfs={rpc}"), format!("--hdfs-data={data}"), format!("--webhdfs={web}")]
 }
 
 /// What `dfs up --gateway` prints for each protocol: its name, its URL and a shell command that uses it.
-pub fn local_examples(_rpc: SocketAddr, _web: SocketAddr) -> Vec<(&'static str, String, String)> {
-    Vec::new()
+pub fn local_examples(rpc: SocketAddr, web: SocketAddr) -> Vec<(&'static str, String, String)> {
+    vec![
+        ("hdfs", format!("hdfs://{rpc}"), format!("hadoop fs -ls hdfs://{rpc}/")),
+        ("webhdfs", format!("http://{web}"), format!("curl 'http://{web}/webhdfs/v1/?op=LISTSTATUS'")),
+    ]
 }

@@ -1,0 +1,167 @@
+//! The data transfer protocol: reading, writing and summing blocks. A connection carries one operation at a time.
+
+pub mod packet;
+mod read;
+mod write;
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dfs_client::File;
+use prost::Message;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::Semaphore;
+
+use crate::exception::{Class, Exception};
+use crate::messages::{BlockHeader, BlockResponse};
+use crate::metrics;
+use crate::server::{REQUEST_DEADLINE, Shared, within};
+use crate::token::Claims;
+
+const VERSION: u16 = 28;
+const WRITE_BLOCK: u8 = 80;
+const READ_BLOCK: u8 = 81;
+const BLOCK_CHECKSUM: u8 = 85;
+/// A request has a few hundred bytes.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// Clients keep a connection for reuse for three seconds.
+const IDLE_DEADLINE: Duration = Duration::from_secs(30);
+/// For all packets above the usual size that are being received.
+const LARGE_PACKETS_BYTES_MAX: usize = 64 << 20;
+
+/// The discriminants are those of the wire.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Status {
+    Success = 0,
+    Error = 1,
+    BadChecksum = 2,
+    BadToken = 5,
+    Unsupported = 7,
+}
+
+/// What the connections of the data port share.
+pub struct State {
+    large_packets: Semaphore,
+}
+
+impl Default for State {
+    fn default() -> State {
+        State { large_packets: Semaphore::new(LARGE_PACKETS_BYTES_MAX) }
+    }
+}
+
+/// Why an operation ended early. Either way the connection is closed.
+enum Failure {
+    /// The client still waits for the response to its request.
+    Refused(Status, Exception),
+    /// The gateway failed after it had responded.
+    Aborted(Exception),
+    /// The client went away, which is how a reader seeks, or sent something malformed.
+    Connection(io::Error),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        Failure::Connection(error)
+    }
+}
+
+impl From<Exception> for Failure {
+    fn from(exception: Exception) -> Failure {
+        Failure::Refused(Status::Error, exception)
+    }
+}
+
+struct Connection {
+    shared: Arc<Shared>,
+    reader: BufReader<OwnedReadHalf>,
+    writer: OwnedWriteHalf,
+    /// The file that was read last. Columnar formats read many short ranges of one file.
+    open: Option<File>,
+}
+
+pub async fn serve(shared: Arc<Shared>, stream: TcpStream) -> io::Result<()> {
+    let (reader, writer) = stream.into_split();
+    let stop = shared.stop.clone();
+    let mut connection = Connection { shared, reader: BufReader::new(reader), writer, open: None };
+    loop {
+        let waited = stop.run_until_cancelled(within(IDLE_DEADLINE, connection.reader.fill_buf())).await;
+        if waited.transpose()?.is_none_or(<[u8]>::is_empty) {
+            return Ok(());
+        }
+        let mut head = [0; 3];
+        within(REQUEST_DEADLINE, connection.reader.read_exact(&mut head)).await?;
+        let start = Instant::now();
+        let (name, done) = match (u16::from_be_bytes([head[0], head[1]]), head[2]) {
+            (VERSION, READ_BLOCK) => ("readBlock", Box::pin(connection.read_block()).await),
+            (VERSION, WRITE_BLOCK) => ("writeBlock", Box::pin(connection.write_block()).await),
+            (VERSION, BLOCK_CHECKSUM) => ("blockChecksum", Box::pin(connection.block_checksum()).await),
+            (VERSION, op) => (metrics::UNKNOWN, Err(unsupported(&format!("data transfer operation {op}")))),
+            _ => (metrics::UNKNOWN, Err(unsupported("SASL, or data transfer versions other than 28"))),
+        };
+        let exception = match &done {
+            Err(Failure::Refused(_, exception) | Failure::Aborted(exception)) => Some(exception),
+            _ => None,
+        };
+        metrics::record(name, start, exception);
+        match done {
+            Ok(()) => {}
+            Err(Failure::Refused(status, exception)) => {
+                let message = Some(exception.message.clone());
+                connection.respond(BlockResponse { status: status as u32, message, ..BlockResponse::default() }).await?;
+                return Err(exception.into());
+            }
+            Err(Failure::Aborted(exception)) => return Err(exception.into()),
+            Err(Failure::Connection(error)) => return Err(error),
+        }
+    }
+}
+
+impl Connection {
+    async fn request<M: Message + Default>(&mut self) -> Result<M, Failure> {
+        match within(REQUEST_DEADLINE, read_delimited(&mut self.reader)).await {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                Err(Class::IllegalArgument.with(format!("malformed request: {error}")).into())
+            }
+            request => Ok(request?),
+        }
+    }
+
+    async fn respond(&mut self, response: BlockResponse) -> io::Result<()> {
+        within(REQUEST_DEADLINE, self.writer.write_all(&response.encode_length_delimited_to_vec())).await
+    }
+
+    /// The token alone decides which file is meant, and whether it may be read or written.
+    async fn claims(&self, header: &BlockHeader, writes: bool) -> Result<Claims, Failure> {
+        let claims = self.shared.key.get(&self.shared.fs.dfs).await?.verify(&header.token);
+        claims.filter(|claims| claims.epoch.is_some() == writes).ok_or_else(|| {
+            Failure::Refused(Status::BadToken, Class::AccessControl.with("the block token is invalid or has expired"))
+        })
+    }
+}
+
+fn unsupported(what: &str) -> Failure {
+    Failure::Refused(Status::Unsupported, Exception::unsupported(what))
+}
+
+/// Reads a message that has its length in front, as a varint.
+pub async fn read_delimited<M: Message + Default>(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<M> {
+    let mut len = 0;
+    for shift in [0, 7, 14] {
+        let byte = reader.read_u8().await?;
+        len |= usize::from(byte & 0x7f) << shift;
+        if byte < 0x80 && len <= REQUEST_BYTES_MAX {
+            let mut bytes = vec![0; len];
+            reader.read_exact(&mut bytes).await?;
+            return M::decode(&bytes[..]).map_err(invalid);
+        }
+    }
+    Err(invalid(format!("a message is longer than {REQUEST_BYTES_MAX} bytes")))
+}
+
+fn invalid(cause: impl ToString) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, cause.to_string())
+}

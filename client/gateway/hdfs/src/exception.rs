@@ -1,0 +1,113 @@
+//! Errors as Java exceptions. Clients match the exact class names.
+
+use std::fmt::Display;
+
+use dfs_client::{Error, ErrorKind};
+
+pub type Result<T> = std::result::Result<T, Exception>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Class {
+    FileNotFound,
+    AccessControl,
+    Authorization,
+    FileAlreadyExists,
+    ParentNotDirectory,
+    NotEmpty,
+    InvalidPath,
+    IllegalArgument,
+    Acl,
+    AlreadyBeingCreated,
+    LeaseExpired,
+    ReadOnlySnapshot,
+    Unsupported,
+    NoSuchMethod,
+    NoSuchProtocol,
+    BadRpc,
+    Io,
+}
+
+impl Class {
+    pub fn java_name(self) -> &'static str {
+        match self {
+            Class::FileNotFound => "java.io.FileNotFoundException",
+            Class::AccessControl => "org.apache.hadoop.security.AccessControlException",
+            Class::Authorization => "org.apache.hadoop.security.authorize.AuthorizationException",
+            Class::FileAlreadyExists => "org.apache.hadoop.fs.FileAlreadyExistsException",
+            Class::ParentNotDirectory => "org.apache.hadoop.fs.ParentNotDirectoryException",
+            Class::NotEmpty => "org.apache.hadoop.fs.PathIsNotEmptyDirectoryException",
+            Class::InvalidPath => "org.apache.hadoop.fs.InvalidPathException",
+            Class::IllegalArgument => "org.apache.hadoop.HadoopIllegalArgumentException",
+            Class::Acl => "org.apache.hadoop.hdfs.protocol.AclException",
+            Class::AlreadyBeingCreated => "org.apache.hadoop.hdfs.protocol.AlreadyBeingCreatedException",
+            Class::LeaseExpired => "org.apache.hadoop.hdfs.server.namenode.LeaseExpiredException",
+            Class::ReadOnlySnapshot => "org.apache.hadoop.hdfs.protocol.SnapshotAccessControlException",
+            Class::Unsupported => "java.lang.UnsupportedOperationException",
+            Class::NoSuchMethod => "org.apache.hadoop.ipc.RpcNoSuchMethodException",
+            Class::NoSuchProtocol => "org.apache.hadoop.ipc.RpcNoSuchProtocolException",
+            Class::BadRpc => "org.apache.hadoop.ipc.RpcServerException",
+            Class::Io => "java.io.IOException",
+        }
+    }
+
+    pub fn with(self, message: impl Into<String>) -> Exception {
+        Exception { class: self, message: message.into() }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Exception {
+    pub class: Class,
+    pub message: String,
+}
+
+impl Exception {
+    /// Some clients look for these words.
+    pub fn not_found(path: impl Display) -> Exception {
+        Class::FileNotFound.with(format!("File does not exist: {path}"))
+    }
+
+    pub fn unsupported(what: impl Display) -> Exception {
+        Class::Unsupported.with(format!("dfs does not support {what}"))
+    }
+}
+
+impl From<Error> for Exception {
+    fn from(error: Error) -> Exception {
+        let class = match error.kind {
+            ErrorKind::NotFound | ErrorKind::Stale => Class::FileNotFound,
+            ErrorKind::AccessDenied | ErrorKind::NotPermitted => Class::AccessControl,
+            ErrorKind::Exists | ErrorKind::IsADirectory => Class::FileAlreadyExists,
+            ErrorKind::NotADirectory => Class::ParentNotDirectory,
+            ErrorKind::NotEmpty => Class::NotEmpty,
+            ErrorKind::InvalidArgument | ErrorKind::TooBig | ErrorKind::FileTooLarge => Class::IllegalArgument,
+            ErrorKind::NameTooLong => Class::InvalidPath,
+            ErrorKind::WouldBlock => Class::AlreadyBeingCreated,
+            ErrorKind::ReadOnly => Class::ReadOnlySnapshot,
+            ErrorKind::NotSupported => Class::Unsupported,
+            // Also timeouts: the change may have happened, so the client must not simply repeat it.
+            _ => Class::Io,
+        };
+        class.with(error.message)
+    }
+}
+
+impl From<Exception> for std::io::Error {
+    fn from(exception: Exception) -> std::io::Error {
+        std::io::Error::other(exception.message)
+    }
+}
+
+/// Adds the path to an error of the client library.
+pub trait At<T> {
+    fn at(self, path: impl Display) -> Result<T>;
+}
+
+impl<T> At<T> for dfs_client::Result<T> {
+    fn at(self, path: impl Display) -> Result<T> {
+        self.map_err(|error| match error.kind {
+            ErrorKind::NotFound | ErrorKind::Stale => Exception::not_found(path),
+            _ => error.context(path).into(),
+        })
+    }
+}

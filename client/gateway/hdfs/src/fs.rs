@@ -1,0 +1,168 @@
+//! The semantics of HDFS, which both protocols share. This file resolves paths; the submodules hold the operations.
+
+pub mod acl;
+mod attributes;
+mod blocks;
+mod leases;
+mod namespace;
+mod status;
+
+use bytes::Bytes;
+use dfs_client::{Attr, Caller, Dfs, ErrorKind, File, FileKind, InodeId};
+
+pub use attributes::xattr_mode;
+pub use blocks::{Host, Span, write_host};
+pub use leases::{Creation, Writer, lease_error};
+pub use namespace::Mode;
+pub use status::{Page, Status};
+
+use crate::config::Config;
+use crate::exception::{At, Class, Exception, Result};
+use crate::path::Path;
+use crate::users::Users;
+
+/// How much file data a connection holds at a time. A multiple of the bytes that one CRC covers.
+pub const PIECE_BYTES: usize = 256 << 10;
+
+pub struct Fs {
+    pub dfs: Dfs,
+    pub config: Config,
+    pub users: Users,
+}
+
+/// How far a path leads.
+enum Found {
+    Exists {
+        parent: InodeId,
+        attr: Attr,
+    },
+    /// The first `depth` components lead to `dir`, which lacks the next one.
+    Missing {
+        dir: Attr,
+        depth: usize,
+    },
+    /// The first `depth` components lead to something other than a directory, and more follow.
+    Blocked {
+        depth: usize,
+    },
+}
+
+impl Fs {
+    pub fn new(dfs: Dfs, config: Config) -> Fs {
+        Fs { dfs, users: Users::new(&config), config }
+    }
+
+    /// Follows symlinks, except in the last component. Costs one query if the path has none.
+    async fn find(&self, caller: &Caller, path: &Path) -> Result<Found> {
+        let (mut start, mut depth) = (InodeId::ROOT, 0);
+        loop {
+            let resolved = self.dfs.resolve_from(caller, start, &path.names()[depth..], None).await.at(path)?;
+            let attr = resolved.last().clone();
+            depth += resolved.found();
+            if resolved.complete {
+                let parent = resolved.attrs.iter().rev().nth(1).map_or(start, |parent| parent.inode);
+                return Ok(Found::Exists { parent, attr });
+            }
+            match attr.kind {
+                FileKind::Directory => return Ok(Found::Missing { dir: attr, depth }),
+                FileKind::Symlink => match self.follow(caller, &path.prefix(depth)).await? {
+                    Some(target) if target.kind == FileKind::Directory => start = target.inode,
+                    _ => return Ok(Found::Blocked { depth }),
+                },
+                _ => return Ok(Found::Blocked { depth }),
+            }
+        }
+    }
+
+    async fn follow(&self, caller: &Caller, link: &Path) -> Result<Option<Attr>> {
+        match Box::pin(self.dfs.resolve(caller, link.to_string())).await {
+            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            resolved => resolved.map(Some).at(link),
+        }
+    }
+
+    /// Follows all symlinks, because Hadoop's clients have them disabled.
+    pub async fn lookup(&self, caller: &Caller, path: &Path) -> Result<Option<Attr>> {
+        if let Some(inode) = path.inode() {
+            // This skips the permissions of the directories above, so it is only for a file's owner.
+            return match self.dfs.getattr(caller, inode).await {
+                Err(error) if matches!(error.kind, ErrorKind::Stale | ErrorKind::NotFound) => Ok(None),
+                attr => Ok(Some(attr.at(path)?).filter(|attr| {
+                    attr.kind == FileKind::File && attr.nlink > 0 && (caller.uid == 0 || caller.uid == attr.uid)
+                })),
+            };
+        }
+        match self.lookup_link(caller, path).await? {
+            Some(attr) if attr.kind == FileKind::Symlink => self.follow(caller, path).await,
+            attr => Ok(attr),
+        }
+    }
+
+    pub async fn lookup_link(&self, caller: &Caller, path: &Path) -> Result<Option<Attr>> {
+        match self.find(caller, path).await? {
+            Found::Exists { attr, .. } => Ok(Some(attr)),
+            Found::Missing { .. } | Found::Blocked { .. } => Ok(None),
+        }
+    }
+
+    pub async fn existing(&self, caller: &Caller, path: &Path) -> Result<Attr> {
+        self.lookup(caller, path).await?.ok_or_else(|| Exception::not_found(path))
+    }
+
+    pub async fn file(&self, caller: &Caller, path: &Path) -> Result<Attr> {
+        let attr = self.existing(caller, path).await?;
+        if attr.kind != FileKind::File {
+            return Err(Class::FileNotFound.with(format!("Path is not a file: {path}")));
+        }
+        Ok(attr)
+    }
+
+    /// A regular file on which the caller has the permissions in `mask`.
+    pub async fn permitted_file(&self, caller: &Caller, path: &Path, mask: u8) -> Result<Attr> {
+        let attr = self.file(caller, path).await?;
+        self.require(caller, &attr, mask).await.at(path)?;
+        Ok(attr)
+    }
+
+    async fn require(&self, caller: &Caller, attr: &Attr, mask: u8) -> dfs_client::Result<()> {
+        // The owner's bits decide for the owner, with or without an ACL, which saves most callers a query.
+        if caller.uid == 0 || (caller.uid == attr.uid && (attr.mode >> 6) as u8 & mask == mask) {
+            return Ok(());
+        }
+        self.dfs.access(caller, attr.inode, mask).await
+    }
+}
+
+pub const READ: u8 = 4;
+pub const WRITE: u8 = 2;
+
+fn not_a_directory(path: &Path, depth: usize) -> Exception {
+    Class::ParentNotDirectory.with(format!("{} (is not a directory)", path.prefix(depth)))
+}
+
+/// Reads a range of a file in pieces of `PIECE_BYTES`.
+pub struct Pieces {
+    file: File,
+    offset: u64,
+    left: u64,
+}
+
+impl Pieces {
+    pub fn new(file: File, offset: u64, len: u64) -> Pieces {
+        Pieces { file, offset, left: len }
+    }
+
+    pub async fn next(&mut self) -> Result<Option<Bytes>> {
+        if self.left == 0 {
+            return Ok(None);
+        }
+        let len = self.left.min(PIECE_BYTES as u64);
+        let piece = self.file.read(self.offset, len as usize).await?;
+        if (piece.len() as u64) < len {
+            return Err(Class::Io.with("the file was truncated while it was being read"));
+        }
+        self.offset += len;
+        self.left -= len;
+        Ok(Some(piece))
+    }
+}

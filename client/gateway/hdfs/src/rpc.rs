@@ -1,0 +1,166 @@
+//! Hadoop's RPC, version 9: the handshake, frames, and calls that overlap on one connection.
+
+mod calls;
+mod convert;
+pub mod frame;
+mod retries;
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio_util::sync::CancellationToken;
+
+use self::calls::Call;
+use self::frame::{Body, Fatal};
+use self::retries::Retries;
+use crate::exception::{Class, Result};
+use crate::messages::{MethodHeader, RequestHeader, Sasl, UserInformation};
+use crate::metrics;
+use crate::server::{Peer, REQUEST_DEADLINE, Shared, within};
+
+const PROTOCOL: &str = "org.apache.hadoop.hdfs.protocol.ClientProtocol";
+/// Holds the largest extended attribute, or a thousand paths to concatenate.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
+/// What a small call is charged, for its state and its reply.
+const CALL_BYTES_MIN: u32 = 64 << 10;
+/// For all running calls, so at most 512. Connections are not read while it is used up.
+const CALLS_BYTES_MAX: usize = 32 << 20;
+/// So that one client that reads no replies cannot use up that budget.
+const CONNECTION_CALLS_MAX: usize = 64;
+/// Some clients keep one connection and treat its end as a failure of the server.
+const IDLE_DEADLINE: Duration = Duration::from_secs(3600);
+const REPLY_DEADLINE: Duration = Duration::from_secs(30);
+
+/// What the connections of the RPC port share.
+pub struct State {
+    budget: Arc<Semaphore>,
+    retries: Retries,
+}
+
+impl Default for State {
+    fn default() -> State {
+        State { budget: Arc::new(Semaphore::new(CALLS_BYTES_MAX)), retries: Retries::default() }
+    }
+}
+
+struct Connection {
+    shared: Arc<Shared>,
+    peer: Peer,
+    writer: Mutex<OwnedWriteHalf>,
+    /// Cancelled when a reply could not be sent whole, or the gateway stops. No further call is read.
+    closing: CancellationToken,
+}
+
+pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Result<()> {
+    let (reader, writer) = stream.into_split();
+    let closing = shared.stop.child_token();
+    let connection = Arc::new(Connection { shared, peer, writer: Mutex::new(writer), closing: closing.clone() });
+    match closing.run_until_cancelled(read_calls(&connection, BufReader::new(reader))).await.transpose()?.flatten() {
+        Some(fatal) => {
+            connection.send(&fatal.encode()).await;
+            Err(fatal.exception.into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns when the client closes the connection or breaks the protocol.
+async fn read_calls(connection: &Arc<Connection>, mut reader: BufReader<OwnedReadHalf>) -> io::Result<Option<Fatal>> {
+    let mut greeting = [0; 7];
+    within(REQUEST_DEADLINE, reader.read_exact(&mut greeting)).await?;
+    if let Err(fatal) = frame::check_greeting(greeting) {
+        return Ok(Some(fatal));
+    }
+    let slots = Arc::new(Semaphore::new(CONNECTION_CALLS_MAX));
+    let mut user: Option<Arc<UserInformation>> = None;
+    loop {
+        let slot = slots.clone().acquire_owned().await.map_err(io::Error::other)?;
+        if within(if user.is_some() { IDLE_DEADLINE } else { REQUEST_DEADLINE }, reader.fill_buf()).await?.is_empty() {
+            return Ok(None);
+        }
+        let len = within(REQUEST_DEADLINE, reader.read_u32()).await?;
+        if len > FRAME_BYTES_MAX {
+            return Ok(Some(Fatal::malformed(format!("a frame of {len} bytes exceeds the limit of {FRAME_BYTES_MAX}"))));
+        }
+        let budget = connection.shared.rpc.budget.clone().acquire_many_owned(len.max(CALL_BYTES_MIN));
+        let permits = [slot, budget.await.map_err(io::Error::other)?];
+        let mut bytes = vec![0; len as usize];
+        within(REQUEST_DEADLINE, reader.read_exact(&mut bytes)).await?;
+        let (header, body) = match frame::parse(bytes.into()) {
+            Ok(parsed) => parsed,
+            Err(fatal) => return Ok(Some(fatal)),
+        };
+        match (body, user.clone()) {
+            (Body::Ping, _) => {}
+            // State 0 is "success", which tells the client to go on with SIMPLE authentication.
+            (Body::Sasl, None) => connection.send(&frame::reply(&header, &Ok(Sasl { state: 0 }.encode_to_vec()))).await,
+            (Body::Context(named), None) => user = Some(Arc::new(named)),
+            (Body::Call(method, argument), Some(user)) => {
+                let answered = answer(connection.clone(), user, header, method, argument, permits);
+                connection.shared.spawn(Box::pin(answered));
+            }
+            _ => return Ok(Some(Fatal::malformed("one connection context must come before the first call"))),
+        }
+    }
+}
+
+/// Runs in its own task, so that a change is completed and its reply cached although the connection breaks.
+async fn answer(
+    connection: Arc<Connection>,
+    user: Arc<UserInformation>,
+    header: RequestHeader,
+    method: MethodHeader,
+    argument: Bytes,
+    _permits: [OwnedSemaphorePermit; 2],
+) {
+    let start = Instant::now();
+    let (name, result) = match execute(&connection, &user, &header, &method, argument).await {
+        Ok(result) if !result.as_ref().is_err_and(|refusal| refusal.class == Class::NoSuchMethod) => {
+            (method.method.as_str(), result)
+        }
+        result => (metrics::UNKNOWN, result.and_then(|result| result)),
+    };
+    metrics::record(name, start, result.as_ref().err());
+    connection.send(&frame::reply(&header, &result)).await;
+}
+
+/// The outer error is a refusal that comes before the method's name is looked at.
+async fn execute(
+    connection: &Connection,
+    user: &UserInformation,
+    header: &RequestHeader,
+    method: &MethodHeader,
+    argument: Bytes,
+) -> Result<Result<Vec<u8>>> {
+    if method.protocol != PROTOCOL {
+        return Err(Class::NoSuchProtocol.with(format!("Unknown protocol: {:.100}", method.protocol)));
+    }
+    let shared = &*connection.shared;
+    let name = user.effective.as_deref().or(user.real.as_deref()).unwrap_or("nobody");
+    let identity = shared.fs.users.identify(name, user.real.as_deref()).await?;
+    let call = Call { shared, fs: &shared.fs, peer: &connection.peer, caller: &identity.caller, argument };
+    let run = call.run(&method.method);
+    let result = match shared.rpc.retries.slot(name, header, &method.method) {
+        Some(slot) => slot.get_or_init(|| run).await.clone(),
+        None => run.await,
+    };
+    Ok(result.map_err(|exception| identity.explain(exception)))
+}
+
+impl Connection {
+    async fn send(&self, frame: &[u8]) {
+        let mut writer = self.writer.lock().await;
+        if within(REPLY_DEADLINE, writer.write_all(frame)).await.is_err() {
+            // Nothing may follow a part of a frame.
+            _ = writer.shutdown().await;
+            self.closing.cancel();
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! HDFS names users and groups, and dfs numbers them. The gateway's own user database translates.
+
+use std::collections::HashMap;
+use std::ffi::CString;
+use std::hash::Hash;
+use std::time::{Duration, Instant};
+
+use dfs_client::Caller;
+use dfs_client::proto::limits::GROUPS_MAX;
+use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use parking_lot::Mutex;
+
+use crate::config::Config;
+use crate::exception::{Class, Exception, Result};
+
+/// The user and group of root and of unknown names.
+const NOBODY: u32 = 65_534;
+/// How long a change in the user database can go unnoticed.
+const CACHE_TIME: Duration = Duration::from_secs(60);
+/// Clients choose the names, so a full cache is emptied.
+const CACHE_ENTRIES_MAX: usize = 4096;
+const NAME_BYTES_MAX: usize = 255;
+
+/// The user of a request.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    pub name: String,
+    pub caller: Caller,
+}
+
+impl Identity {
+    /// Adds the user to a refusal, since the cause may be that root was squashed.
+    pub fn explain(&self, mut exception: Exception) -> Exception {
+        if exception.class == Class::AccessControl {
+            let squashed = if self.caller.uid == NOBODY && self.name != "nobody" { " (acting as nobody)" } else { "" };
+            exception.message = format!("Permission denied: user={}{squashed}, {}", self.name, exception.message);
+        }
+        exception
+    }
+}
+
+pub struct Users {
+    superuser: Option<String>,
+    proxy_users: Vec<String>,
+    accounts: Cache<String, Option<Caller>>,
+    gids: Cache<String, Option<u32>>,
+    user_names: Cache<u32, Option<String>>,
+    group_names: Cache<u32, Option<String>>,
+}
+
+impl Users {
+    pub fn new(config: &Config) -> Users {
+        Users {
+            superuser: config.superuser.clone(),
+            proxy_users: config.proxy_users.clone(),
+            accounts: Cache::new(account),
+            gids: Cache::new(|name| Ok(Group::from_name(&name)?.map(|group| group.gid.as_raw()).or(number(&name)))),
+            user_names: Cache::new(|uid| Ok(User::from_uid(Uid::from_raw(uid))?.map(|user| user.name))),
+            group_names: Cache::new(|gid| Ok(Group::from_gid(Gid::from_raw(gid))?.map(|group| group.name))),
+        }
+    }
+
+    /// The user that a client claims to be. `real` is the user who claims to act for `name`.
+    pub async fn identify(&self, name: &str, real: Option<&str>) -> Result<Identity> {
+        check_name(name)?;
+        if let Some(real) = real.filter(|real| *real != name && !self.proxy_users.iter().any(|user| user == real)) {
+            check_name(real)?;
+            let message = format!("User: {real} is not allowed to impersonate {name}; see --hdfs-proxy-user");
+            return Err(Class::Authorization.with(message));
+        }
+        let caller = match self.is_superuser(name) {
+            true => Caller::ROOT,
+            false => squash(self.accounts.get(name.to_owned()).await?),
+        };
+        Ok(Identity { name: name.to_owned(), caller })
+    }
+
+    /// For an owner or an ACL entry.
+    pub async fn uid(&self, name: &str) -> Result<u32> {
+        check_name(name)?;
+        if self.is_superuser(name) {
+            return Ok(0);
+        }
+        self.accounts.get(name.to_owned()).await?.map(|caller| caller.uid).ok_or_else(|| unknown("user", name))
+    }
+
+    pub async fn gid(&self, name: &str) -> Result<u32> {
+        check_name(name)?;
+        // HDFS's name for the administrators' group, which copied files bring along.
+        let fallback = (name == "supergroup").then_some(0);
+        self.gids.get(name.to_owned()).await?.or(fallback).ok_or_else(|| unknown("group", name))
+    }
+
+    /// Root has the superuser's name, because Hadoop compares the owner of a job's directory with its own user.
+    pub async fn user_name(&self, uid: u32) -> String {
+        match &self.superuser {
+            Some(name) if uid == 0 => name.clone(),
+            _ => self.user_names.get(uid).await.ok().flatten().unwrap_or_else(|| uid.to_string()),
+        }
+    }
+
+    pub async fn group_name(&self, gid: u32) -> String {
+        self.group_names.get(gid).await.ok().flatten().unwrap_or_else(|| gid.to_string())
+    }
+
+    fn is_superuser(&self, name: &str) -> bool {
+        self.superuser.as_deref() == Some(name)
+    }
+}
+
+fn check_name(name: &str) -> Result<()> {
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+        let message = format!("a user or group name must have 1 to {NAME_BYTES_MAX} bytes and no control characters");
+        return Err(Class::IllegalArgument.with(message));
+    }
+    Ok(())
+}
+
+fn unknown(kind: &str, name: &str) -> Exception {
+    Class::Io.with(format!("the gateway's machine has no {kind} {name}; create it there, or give a numeric ID"))
+}
+
+fn number(name: &str) -> Option<u32> {
+    name.parse().ok().filter(|id| *id != u32::MAX)
+}
+
+/// Looks up a name or a numeric ID.
+fn account(name: String) -> nix::Result<Option<Caller>> {
+    let user = match (User::from_name(&name)?, number(&name)) {
+        (None, Some(uid)) => User::from_uid(Uid::from_raw(uid))?,
+        (user, _) => user,
+    };
+    let Some(user) = user else { return Ok(number(&name).map(|uid| Caller { uid, gid: NOBODY, groups: Vec::new() })) };
+    let groups = getgrouplist(&CString::new(user.name).map_err(|_| nix::Error::EINVAL)?, user.gid)?;
+    let groups = groups.into_iter().map(Gid::as_raw).take(GROUPS_MAX).collect();
+    Ok(Some(Caller { uid: user.uid.as_raw(), gid: user.gid.as_raw(), groups }))
+}
+
+/// Takes away user 0 and group 0, under whatever name they were claimed.
+fn squash(account: Option<Caller>) -> Caller {
+    match account {
+        Some(Caller { uid, gid, mut groups }) if uid != 0 => {
+            groups.retain(|gid| *gid != 0);
+            Caller { uid, gid: if gid == 0 { NOBODY } else { gid }, groups }
+        }
+        _ => Caller { uid: NOBODY, gid: NOBODY, groups: Vec::new() },
+    }
+}
+
+/// Caches a lookup that may block, as one in LDAP does. Failures are not cached.
+struct Cache<K, V> {
+    look_up: fn(K) -> nix::Result<V>,
+    entries: Mutex<HashMap<K, (Instant, V)>>,
+}
+
+impl<K: Clone + Eq + Hash + Send + 'static, V: Clone + Send + 'static> Cache<K, V> {
+    fn new(look_up: fn(K) -> nix::Result<V>) -> Cache<K, V> {
+        Cache { look_up, entries: Mutex::default() }
+    }
+
+    async fn get(&self, key: K) -> Result<V> {
+        let cached = self.entries.lock().get(&key).cloned();
+        if let Some((_, value)) = cached.filter(|(at, _)| at.elapsed() < CACHE_TIME) {
+            return Ok(value);
+        }
+        let (look_up, asked) = (self.look_up, key.clone());
+        let found = tokio::task::spawn_blocking(move || look_up(asked)).await.unwrap_or(Err(nix::Error::ECANCELED));
+        let value = found.map_err(|error| Class::Io.with(format!("cannot read the gateway's user database: {error}")))?;
+        let mut entries = self.entries.lock();
+        if entries.len() >= CACHE_ENTRIES_MAX {
+            entries.clear();
+        }
+        entries.insert(key, (Instant::now(), value.clone()));
+        Ok(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_configured_superuser_is_root() {
+        let users = Users::new(&Config { superuser: Some("admin".into()), ..Config::default() });
+        for name in ["root", "0", "00", "+0", "4294967295", "no-such-user"] {
+            let caller = users.identify(name, None).await.unwrap().caller;
+            assert_eq!((caller.uid, caller.gid, caller.groups.len()), (NOBODY, NOBODY, 0), "{name}");
+        }
+        assert_eq!(users.identify("admin", None).await.unwrap().caller, Caller::ROOT);
+        assert_eq!(users.identify("54321", None).await.unwrap().caller.uid, 54_321);
+        assert_eq!((users.user_name(0).await, users.user_name(54_321).await), ("admin".into(), "54321".into()));
+        assert!(users.identify("a\nb", None).await.is_err() && users.uid("no-such-user").await.is_err());
+    }
+
+    #[test]
+    fn group_0_is_squashed_too() {
+        let squashed = squash(Some(Caller { uid: 7, gid: 0, groups: vec![0, 8] }));
+        assert_eq!(squashed, Caller { uid: 7, gid: NOBODY, groups: vec![8] });
+    }
+
+    #[tokio::test]
+    async fn only_listed_users_may_act_for_others() {
+        let users = Users::new(&Config { proxy_users: vec!["hive".into()], ..Config::default() });
+        assert_eq!(users.identify("54321", Some("hive")).await.unwrap().caller.uid, 54_321);
+        assert!(users.identify("54321", Some("54321")).await.is_ok());
+        assert_eq!(users.identify("54321", Some("other")).await.unwrap_err().class, Class::Authorization);
+    }
+}

@@ -1,0 +1,66 @@
+//! The JSON objects of WebHDFS.
+
+use dfs_client::{FileKind, Summary};
+use serde_json::{Value, json};
+
+use crate::fs::{Host, Span, Status};
+
+pub fn status(status: &Status) -> Value {
+    let mut object = json!({
+        "pathSuffix": status.name,
+        "type": match status.attr.kind {
+            FileKind::Directory => "DIRECTORY",
+            FileKind::Symlink => "SYMLINK",
+            _ => "FILE",
+        },
+        "length": status.len,
+        "owner": status.owner,
+        "group": status.group,
+        "permission": format!("{:o}", status.permission),
+        "accessTime": status.atime_ms,
+        "modificationTime": status.mtime_ms,
+        "blockSize": status.block_bytes,
+        "replication": status.replication,
+        "fileId": status.attr.inode.0,
+        "storagePolicy": 0,
+    });
+    if status.has_acl {
+        object["aclBit"] = true.into();
+    }
+    if let Some(target) = &status.symlink {
+        object["symlink"] = target.as_str().into();
+    }
+    object
+}
+
+/// Serves as both the content summary and the quota usage.
+pub fn summary(summary: &Summary) -> Value {
+    json!({
+        "length": summary.size_bytes,
+        "fileCount": summary.files + summary.others,
+        "directoryCount": summary.directories,
+        "fileAndDirectoryCount": summary.files + summary.others + summary.directories,
+        "spaceConsumed": summary.stored_bytes,
+        "quota": -1,
+        "spaceQuota": -1,
+        "typeQuota": {},
+    })
+}
+
+pub fn location(span: &Span) -> Value {
+    let each = |text: fn(&Host) -> String| span.hosts.iter().map(text).collect::<Vec<_>>();
+    json!({
+        "offset": span.offset,
+        "length": span.len,
+        "corrupt": false,
+        "cachedHosts": [],
+        "hosts": each(|host| host.endpoint.host.clone()),
+        "names": each(|host| host.endpoint.addr.to_string()),
+        "topologyPaths": each(|host| format!("{}/{}", host.rack, host.endpoint.addr)),
+        "storageTypes": each(|_| "DISK".to_owned()),
+    })
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
+}

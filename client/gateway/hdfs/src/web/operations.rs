@@ -1,0 +1,318 @@
+//! The operations of WebHDFS, except those that move file data.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use dfs_client::Caller;
+use futures::future::BoxFuture;
+use http::StatusCode;
+use hyper::body::Incoming;
+use serde_json::{Value, json};
+
+use super::request::{Request, invalid, missing};
+use super::{JSON, Response, empty, json as objects, streamed, with_json};
+use crate::checksum::{CHUNK_BYTES, Kind};
+use crate::exception::{Class, Exception, Result};
+use crate::fs::acl::{Change, parse_rights};
+use crate::fs::{Fs, Mode, Page, READ, xattr_mode};
+use crate::path::Path;
+use crate::server::{Peer, Shared};
+use crate::users::Identity;
+
+pub struct Call {
+    pub shared: Arc<Shared>,
+    pub peer: Peer,
+    pub identity: Identity,
+    pub request: Request,
+    /// The `Host` header.
+    pub host: Option<String>,
+}
+
+pub type Reply = Result<Response>;
+
+impl Call {
+    /// Fails if there is no such operation.
+    pub fn run(&self, method: &str, body: Incoming) -> Result<BoxFuture<'_, Reply>> {
+        let known = |value: Value| -> BoxFuture<'static, Reply> { Box::pin(std::future::ready(object(value))) };
+        let running: BoxFuture<'_, Reply> = match (method, self.request.op.as_str()) {
+            ("GET", "OPEN") => Box::pin(self.open()),
+            ("GET", "GETFILECHECKSUM") => Box::pin(self.checksum()),
+            ("PUT", "CREATE") => Box::pin(self.create(body)),
+            ("POST", "APPEND") => Box::pin(self.append(body)),
+            ("POST", "TRUNCATE") => Box::pin(self.truncate()),
+
+            ("GET", "GETFILESTATUS") => Box::pin(self.status(true)),
+            ("GET", "GETFILELINKSTATUS") => Box::pin(self.status(false)),
+            ("GET", "GETLINKTARGET") => Box::pin(self.link_target()),
+            ("GET", "LISTSTATUS") => Box::pin(self.list()),
+            ("GET", "LISTSTATUS_BATCH") => Box::pin(self.list_batch()),
+            ("GET", "GETCONTENTSUMMARY") => Box::pin(self.summary("ContentSummary")),
+            ("GET", "GETQUOTAUSAGE") => Box::pin(self.summary("QuotaUsage")),
+            ("GET", "GETFILEBLOCKLOCATIONS") => Box::pin(self.locations()),
+            ("GET", "GETSTATUS") => Box::pin(self.space()),
+            ("GET", "CHECKACCESS") => Box::pin(self.check_access()),
+
+            ("PUT", "MKDIRS") => Box::pin(self.mkdirs()),
+            ("PUT", "RENAME") => Box::pin(self.rename()),
+            ("DELETE", "DELETE") => Box::pin(self.delete()),
+            ("POST", "CONCAT") => Box::pin(self.concat()),
+
+            ("PUT", "SETPERMISSION") => Box::pin(self.set_permission()),
+            ("PUT", "SETOWNER") => Box::pin(self.set_owner()),
+            ("PUT", "SETTIMES") => Box::pin(self.set_times()),
+            ("PUT", "SETREPLICATION") => Box::pin(self.set_replication()),
+            ("PUT", "SETXATTR") => Box::pin(self.set_xattr()),
+            ("PUT", "REMOVEXATTR") => Box::pin(self.remove_xattr()),
+            ("GET", "GETXATTRS") => Box::pin(self.xattrs()),
+            ("GET", "LISTXATTRS") => Box::pin(self.xattr_names()),
+            ("GET", "GETACLSTATUS") => Box::pin(self.acl()),
+            ("PUT", "SETACL") => Box::pin(self.change_acl(Change::Set)),
+            ("PUT", "MODIFYACLENTRIES") => Box::pin(self.change_acl(Change::Modify)),
+            ("PUT", "REMOVEACLENTRIES") => Box::pin(self.change_acl(Change::RemoveEntries)),
+            ("PUT", "REMOVEDEFAULTACL") => Box::pin(self.change_acl(Change::RemoveDefault)),
+            ("PUT", "REMOVEACL") => Box::pin(self.change_acl(Change::RemoveAll)),
+
+            ("GET", "GETHOMEDIRECTORY") => known(json!({"Path": format!("/user/{}", self.identity.name)})),
+            ("GET", "GETTRASHROOT") => known(json!({"Path": format!("/user/{}/.Trash", self.identity.name)})),
+            ("GET", "GETDELEGATIONTOKEN") => known(json!({"Token": null})),
+            ("GET", "GETSERVERDEFAULTS") => known(json!({"FsServerDefaults": {
+                "blockSize": self.fs().config.block_bytes,
+                "bytesPerChecksum": CHUNK_BYTES,
+                "checksumType": Kind::Crc32c as u32,
+                "writePacketSize": 65_536,
+                "fileBufferSize": 4096,
+                "replication": self.fs().config.replication,
+                "encryptDataTransfer": false,
+                "trashInterval": 0,
+                "keyProviderUri": "",
+            }})),
+            (_, op) => return Err(invalid("op", &format!("a {method:.20} operation that dfs supports, not {op:.50}"))),
+        };
+        Ok(running)
+    }
+
+    pub(super) fn fs(&self) -> &Fs {
+        &self.shared.fs
+    }
+
+    /// What nearly every operation needs.
+    pub(super) fn parts(&self) -> (&Fs, &Caller, &Path) {
+        (&self.shared.fs, &self.identity.caller, &self.request.path)
+    }
+
+    pub(super) fn mode(&self, default: u64) -> Result<Mode> {
+        let masked = self.request.permission("permission")?.unwrap_or(default);
+        Ok(Mode::new(masked, self.request.permission("unmaskedpermission")?))
+    }
+
+    async fn status(&self, follow: bool) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let status = fs.status(caller, path, follow).await?.ok_or_else(|| Exception::not_found(path))?;
+        object(json!({"FileStatus": objects::status(&status)}))
+    }
+
+    async fn link_target(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let status = fs.status(caller, path, false).await?.ok_or_else(|| Exception::not_found(path))?;
+        let target = status.symlink.ok_or_else(|| Class::Io.with(format!("Path {path} is not a symbolic link")))?;
+        object(json!({"Path": target}))
+    }
+
+    /// Sends a page at a time, so that a large directory does not fill the gateway's memory.
+    async fn list(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let first = page(fs, caller, path, "").await?;
+        let pages = Pages { shared: self.shared.clone(), caller: caller.clone(), path: path.clone() };
+        Ok(streamed(JSON, futures::stream::try_unfold((pages, Step::First(first)), Pages::next)))
+    }
+
+    async fn list_batch(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let page = page(fs, caller, path, self.request.text("startafter").unwrap_or_default()).await?;
+        let statuses: Vec<Value> = page.entries.iter().map(objects::status).collect();
+        let partial = json!({"FileStatuses": {"FileStatus": statuses}});
+        object(json!({"DirectoryListing": {"partialListing": partial, "remainingEntries": u8::from(page.more)}}))
+    }
+
+    async fn summary(&self, key: &str) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let summary = fs.summary(caller, path).await?;
+        object(json!({key: objects::summary(&summary)}))
+    }
+
+    async fn locations(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let (offset, len) = (self.request.number("offset")?, self.request.number("length")?);
+        let file = fs.permitted_file(caller, path, READ).await?;
+        let spans = fs.spans(caller, &self.peer, &file, offset.unwrap_or(0), len.unwrap_or(u64::MAX)).await?;
+        let locations: Vec<Value> = spans.iter().map(objects::location).collect();
+        object(json!({"BlockLocations": {"BlockLocation": locations}}))
+    }
+
+    async fn space(&self) -> Reply {
+        let space = self.fs().dfs.statfs().await?;
+        let used = space.total_bytes.saturating_sub(space.free_bytes);
+        object(json!({"FsStatus": {"capacity": space.total_bytes, "used": used, "remaining": space.free_bytes}}))
+    }
+
+    async fn check_access(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let mask = parse_rights(self.request.required("fsaction")?).ok_or_else(|| invalid("fsaction", "rwx, r-- etc."))?;
+        fs.check_access(caller, path, mask).await.map(done)
+    }
+
+    async fn mkdirs(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        fs.mkdirs(caller, path, self.mode(0o755)?, true).await?;
+        boolean(true)
+    }
+
+    async fn rename(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let to = Path::parse(self.request.required("destination")?)?;
+        if self.request.text("renameoptions").is_none() {
+            return boolean(fs.rename(caller, path, &to).await?);
+        }
+        fs.rename_exactly(caller, path, &to, self.request.lists("renameoptions", "overwrite")).await.map(done)
+    }
+
+    async fn delete(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        boolean(fs.delete(caller, path, self.request.flag("recursive", false)?).await?)
+    }
+
+    async fn concat(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let sources = self.request.required("sources")?.split(',').map(Path::parse).collect::<Result<Vec<_>>>()?;
+        fs.concat(caller, path, &sources).await.map(done)
+    }
+
+    async fn set_permission(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        fs.set_permission(caller, path, self.request.permission("permission")?.unwrap_or(0o755)).await.map(done)
+    }
+
+    async fn set_owner(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let (user, group) = (self.request.text("owner"), self.request.text("group"));
+        user.or(group).ok_or_else(|| missing("owner"))?;
+        fs.set_owner(caller, path, user.unwrap_or_default(), group.unwrap_or_default()).await.map(done)
+    }
+
+    async fn set_times(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let (mtime_ms, atime_ms) = (self.request.number("modificationtime")?, self.request.number("accesstime")?);
+        fs.set_times(caller, path, mtime_ms.unwrap_or(-1), atime_ms.unwrap_or(-1)).await.map(done)
+    }
+
+    async fn set_replication(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let wanted = self.request.number("replication")?.unwrap_or(u64::from(fs.config.replication));
+        boolean(fs.set_replication(caller, path, wanted).await?)
+    }
+
+    async fn set_xattr(&self) -> Reply {
+        let ((fs, caller, path), request) = (self.parts(), &self.request);
+        let mode = xattr_mode(request.lists("flag", "create"), request.lists("flag", "replace"));
+        fs.set_xattr(caller, path, request.required("xattr.name")?, request.xattr_value()?, mode).await.map(done)
+    }
+
+    async fn remove_xattr(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        fs.remove_xattr(caller, path, self.request.required("xattr.name")?).await.map(done)
+    }
+
+    async fn xattrs(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let found = fs.xattrs(caller, path, self.request.all("xattr.name")).await?;
+        let encode = |value: &[u8]| match self.request.text("encoding").map(str::to_ascii_lowercase).as_deref() {
+            Some("hex") => format!("0x{}", objects::hex(value)),
+            Some("base64") => format!("0s{}", STANDARD.encode(value)),
+            _ => format!("\"{}\"", String::from_utf8_lossy(value)),
+        };
+        let found: Vec<Value> = found.iter().map(|(name, value)| json!({"name": name, "value": encode(value)})).collect();
+        object(json!({"XAttrs": found}))
+    }
+
+    /// The names are a JSON array inside a string.
+    async fn xattr_names(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let names = Value::from(fs.xattr_names(caller, path).await?);
+        object(json!({"XAttrNames": names.to_string()}))
+    }
+
+    async fn acl(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let (status, entries) = fs.acl(caller, path).await?;
+        object(json!({"AclStatus": {
+            "owner": status.owner,
+            "group": status.group,
+            "stickyBit": status.permission & 0o1000 != 0,
+            "permission": format!("{:o}", status.permission),
+            "entries": entries.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        }}))
+    }
+
+    async fn change_acl(&self, change: Change) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let entries = match change {
+            Change::RemoveDefault | Change::RemoveAll => Vec::new(),
+            _ => self.request.acl(change != Change::RemoveEntries)?,
+        };
+        fs.change_acl(caller, path, change, &entries).await.map(done)
+    }
+}
+
+async fn page(fs: &Fs, caller: &Caller, path: &Path, after: &str) -> Result<Page> {
+    let page = Box::pin(fs.list(caller, path, after.as_bytes())).await?;
+    page.ok_or_else(|| Class::FileNotFound.with(format!("File {path} does not exist.")))
+}
+
+/// A listing that is being sent.
+struct Pages {
+    shared: Arc<Shared>,
+    caller: Caller,
+    path: Path,
+}
+
+enum Step {
+    First(Page),
+    After(String),
+    End,
+}
+
+impl Pages {
+    async fn next((pages, step): (Pages, Step)) -> Result<Option<(Bytes, (Pages, Step))>> {
+        let (page, mut text, mut separator) = match step {
+            Step::First(page) => (page, r#"{"FileStatuses":{"FileStatus":["#.to_owned(), ""),
+            Step::After(name) => (page(&pages.shared.fs, &pages.caller, &pages.path, &name).await?, String::new(), ","),
+            Step::End => return Ok(None),
+        };
+        for status in &page.entries {
+            text += std::mem::replace(&mut separator, ",");
+            text += &objects::status(status).to_string();
+        }
+        let step = match page.entries.last() {
+            Some(last) if page.more => Step::After(last.name.clone()),
+            _ => {
+                text += "]}}";
+                Step::End
+            }
+        };
+        Ok(Some((text.into(), (pages, step))))
+    }
+}
+
+pub(super) fn object(value: Value) -> Reply {
+    Ok(with_json(&value))
+}
+
+pub(super) fn boolean(value: bool) -> Reply {
+    object(json!({"boolean": value}))
+}
+
+fn done((): ()) -> Response {
+    empty(StatusCode::OK)
+}
