@@ -111,7 +111,9 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream) -> io::Result<()> {
             Ok(()) => {}
             Err(Failure::Refused(status, exception)) => {
                 let message = Some(exception.message.clone());
-                connection.respond(BlockResponse { status: status as u32, message, ..BlockResponse::default() }).await?;
+                connection
+                    .respond(BlockResponse { status: status as u32, message, ..BlockResponse::default() })
+                    .await?;
                 return Err(exception.into());
             }
             Err(Failure::Aborted(exception)) => return Err(exception.into()),

@@ -63,7 +63,10 @@ fn url(text: &str) {
     assert!(target.bytes().all(|byte| byte.is_ascii_graphic()));
     let (path, query) = target.split_once('?').expect("a redirect has a query");
     let second = Request::parse(path, query).expect("a redirect is valid");
-    assert_eq!((&second.path, second.xattr_value(), second.acl(true)), (&first.path, first.xattr_value(), first.acl(true)));
+    assert_eq!(
+        (&second.path, second.xattr_value(), second.acl(true)),
+        (&first.path, first.xattr_value(), first.acl(true))
+    );
     for entry in first.acl(true).unwrap_or_default() {
         assert_eq!(Entry::parse(&entry.to_string(), true), Some(entry));
     }

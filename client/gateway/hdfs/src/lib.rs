@@ -1,4 +1,4 @@
-//! The HDFS gateway: Hadoop's RPC and data transfer protocols, and WebHDFS, over a [`Dfs`].
+//! The HDFS gateway: Hadoop's RPC and data transfer protocols, and WebHDFS, over the client library.
 //!
 //! `fs` holds the semantics of HDFS. `rpc`, `data` and `web` each translate one protocol into calls of it. Write leases
 //! are in the cluster, and a block names its file and its offset, so any gateway can continue what another began.
@@ -24,7 +24,5 @@ mod users;
 mod web;
 
 pub use config::{Config, DATA_PORT, Endpoint, parse_network};
-#[doc(no_inline)]
-pub use dfs_client::Dfs;
 pub use ipnet::IpNet;
 pub use server::Gateway;

@@ -87,7 +87,9 @@ async fn read_calls(connection: &Arc<Connection>, mut reader: BufReader<OwnedRea
         }
         let len = within(REQUEST_DEADLINE, reader.read_u32()).await?;
         if len > FRAME_BYTES_MAX {
-            return Ok(Some(Fatal::malformed(format!("a frame of {len} bytes exceeds the limit of {FRAME_BYTES_MAX}"))));
+            return Ok(Some(Fatal::malformed(format!(
+                "a frame of {len} bytes exceeds the limit of {FRAME_BYTES_MAX}"
+            ))));
         }
         let budget = connection.shared.rpc.budget.clone().acquire_many_owned(len.max(CALL_BYTES_MIN));
         let permits = [slot, budget.await.map_err(io::Error::other)?];

@@ -54,7 +54,9 @@ impl Users {
             superuser: config.superuser.clone(),
             proxy_users: config.proxy_users.clone(),
             accounts: Cache::new(account),
-            gids: Cache::new(|name| Ok(Group::from_name(&name)?.map(|group| group.gid.as_raw()).or(number(&name)))),
+            gids: Cache::new(|name: String| {
+                Ok(Group::from_name(&name)?.map(|group| group.gid.as_raw()).or(number(&name)))
+            }),
             user_names: Cache::new(|uid| Ok(User::from_uid(Uid::from_raw(uid))?.map(|user| user.name))),
             group_names: Cache::new(|gid| Ok(Group::from_gid(Gid::from_raw(gid))?.map(|group| group.name))),
         }
@@ -165,7 +167,8 @@ impl<K: Clone + Eq + Hash + Send + 'static, V: Clone + Send + 'static> Cache<K, 
         }
         let (look_up, asked) = (self.look_up, key.clone());
         let found = tokio::task::spawn_blocking(move || look_up(asked)).await.unwrap_or(Err(nix::Error::ECANCELED));
-        let value = found.map_err(|error| Class::Io.with(format!("cannot read the gateway's user database: {error}")))?;
+        let value =
+            found.map_err(|error| Class::Io.with(format!("cannot read the gateway's user database: {error}")))?;
         let mut entries = self.entries.lock();
         if entries.len() >= CACHE_ENTRIES_MAX {
             entries.clear();

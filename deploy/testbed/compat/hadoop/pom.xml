@@ -69,7 +69,8 @@
     <dependency>
       <groupId>org.assertj</groupId>
       <artifactId>assertj-core</artifactId>
-      <version>3.27.7</version>
+      <!-- The contract tests link only with the version that they were compiled with. -->
+      <version>3.12.2</version>
     </dependency>
     <dependency>
       <groupId>org.mockito</groupId>

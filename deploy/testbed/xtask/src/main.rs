@@ -1,6 +1,7 @@
 //! `cargo xtask`: the project's own commands. `demo` and `test` are the two that the README names.
 
 mod bench;
+mod compat;
 mod demo;
 mod fixture;
 mod fuzz;
@@ -32,6 +33,8 @@ enum Task {
     Test(test::Options),
     /// Run git, sqlite, rsync, fio, pjdfstest, fsx and other programs on a mount
     Programs(programs::Options),
+    /// Run Hadoop, S3 clients and their test suites against the gateways
+    Compat(compat::Options),
     /// Inject crashes, partitions, full disks and corruption into a local cluster, and check its guarantees
     Torture(torture::Options),
     /// Save a data directory in the current format, as a fixture that later versions must be able to open
@@ -53,6 +56,7 @@ fn main() -> ExitCode {
         Task::Demo(options) => demo::run(&options),
         Task::Test(options) => test::run(&options),
         Task::Programs(options) => programs::run(&options),
+        Task::Compat(options) => compat::run(&options),
         Task::Torture(options) => torture::run(&options),
         Task::Fixture(options) => fixture::run(&options),
         Task::Fix => test::fix(),

@@ -78,6 +78,11 @@ const FOR_CLUSTER_TESTS: [Package; 3] = [
     ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
 ];
 
+const FOR_HADOOP: [Package; 2] = [("default-jdk-headless", &["/usr/bin/javac"]), ("maven", &["/usr/bin/mvn"])];
+
+const FOR_HDFS_CLIENTS: [Package; 2] =
+    [("python3-venv", &["/var/lib/dpkg/info/python3-venv.list"]), ("rclone", &["/usr/bin/rclone"])];
+
 /// How long to wait for another program, such as unattended-upgrades, to release a lock of apt or dpkg.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -131,6 +136,14 @@ pub fn install_for_manual() -> Result<()> {
 
 pub fn install_for_cluster_tests() -> Result<()> {
     install_missing(&FOR_CLUSTER_TESTS)
+}
+
+pub fn install_for_hadoop() -> Result<()> {
+    install_missing(&FOR_HADOOP)
+}
+
+pub fn install_for_hdfs_clients() -> Result<()> {
+    install_missing(&FOR_HDFS_CLIENTS)
 }
 
 fn install_missing(packages: &[Package]) -> Result<()> {

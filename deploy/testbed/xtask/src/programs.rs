@@ -5,7 +5,7 @@
 mod everyday;
 mod load;
 mod python;
-mod run;
+pub mod run;
 mod sqlite;
 mod suites;
 

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_cluster::{Cluster, Layout};
 
 use crate::run::{cargo, must, program, workspace};
-use crate::{manual, prerequisites, programs, tools, torture};
+use crate::{compat, manual, prerequisites, programs, tools, torture};
 use executables::{Build, Executable};
 
 /// Tests that run only with `--long`, because they are slow or need an optimised build.
@@ -120,6 +120,7 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
     steps.step("package and manual", || manual::run_pages(&program, true))?;
     let only: &[&str] = if options.long { &[] } else { &SHORT_PROGRAMS };
     steps.step("programs on the mount", || programs::run_named(&program, only))?;
+    steps.step("programs on the gateways", || compat::run_for_test(&program, options.long))?;
     if options.long {
         steps.step("torture, a short part", || torture::run_short(&program))?;
         steps.step("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;

@@ -74,8 +74,10 @@ pub async fn start(args: Args, dfs: &Dfs, cluster: &ClusterConfig, stop: Cancell
     config.replication = cluster.replication;
     config.host_name = host_name();
     if let Some(addr) = config.exposed() {
-        return Err(Failure::usage(format!("{addr} is not a loopback address, and HDFS clients are not authenticated"))
-            .hint("list the networks whose machines may act as any user, for example --hdfs-allow 10.0.0.0/24"));
+        return Err(Failure::usage(format!(
+            "{addr} is not a loopback address, and HDFS clients are not authenticated"
+        ))
+        .hint("list the networks whose machines may act as any user, for example --hdfs-allow 10.0.0.0/24"));
     }
     let gateway = Gateway::bind(dfs.clone(), config).await.map_err(|error| {
         Failure::failed(error.to_string()).hint("choose other addresses with --hdfs, --hdfs-data and --webhdfs")

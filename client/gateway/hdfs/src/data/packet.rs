@@ -32,7 +32,8 @@ impl Lengths {
     /// The first length counts itself and the payload, but neither the second length nor the header.
     pub fn parse([a, b, c, d, e, f]: [u8; 6]) -> io::Result<Lengths> {
         let payload = (u32::from_be_bytes([a, b, c, d]) as usize).checked_sub(4);
-        let payload = payload.filter(|len| *len <= PAYLOAD_BYTES_MAX).ok_or_else(|| invalid("invalid packet length"))?;
+        let payload =
+            payload.filter(|len| *len <= PAYLOAD_BYTES_MAX).ok_or_else(|| invalid("invalid packet length"))?;
         Ok(Lengths { header: u16::from_be_bytes([e, f]).into(), payload })
     }
 

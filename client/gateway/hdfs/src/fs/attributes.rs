@@ -49,7 +49,14 @@ impl Fs {
         self.require(caller, &attr, mask).await.at(path)
     }
 
-    pub async fn set_xattr(&self, caller: &Caller, path: &Path, name: &str, value: Vec<u8>, mode: XattrMode) -> Result<()> {
+    pub async fn set_xattr(
+        &self,
+        caller: &Caller,
+        path: &Path,
+        name: &str,
+        value: Vec<u8>,
+        mode: XattrMode,
+    ) -> Result<()> {
         let (name, value) = (xattr_name(name)?, XattrValue::new(value).map_err(dfs_client::Error::from)?);
         let inode = self.existing(caller, path).await?.inode;
         match Box::pin(self.dfs.set_xattr(caller, inode, &name, value, mode)).await {

@@ -146,7 +146,11 @@ mod tests {
     #[test]
     fn writers_get_the_gateway_on_their_machine_unless_they_exclude_it() {
         let (others, peer) = ([on(1), on(2)], Peer { client: ip(2), gateway: on(3) });
-        let chosen = |excluded: &[u8]| write_host(&peer, &others, |gateway| excluded.iter().any(|m| on(*m) == *gateway));
-        assert_eq!([&[][..], &[2], &[2, 3], &[1, 2, 3]].map(|excluded| chosen(excluded).endpoint), [2, 3, 1, 3].map(on));
+        let chosen =
+            |excluded: &[u8]| write_host(&peer, &others, |gateway| excluded.iter().any(|m| on(*m) == *gateway));
+        assert_eq!(
+            [&[][..], &[2], &[2, 3], &[1, 2, 3]].map(|excluded| chosen(excluded).endpoint),
+            [2, 3, 1, 3].map(on)
+        );
     }
 }

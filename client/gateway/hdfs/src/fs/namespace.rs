@@ -78,7 +78,8 @@ impl Fs {
 
     /// The older rename: it moves into an existing directory, never replaces, and answers most refusals with `false`.
     pub async fn rename(&self, caller: &Caller, from: &Path, to: &Path) -> Result<bool> {
-        let (Found::Exists { parent: from_parent, .. }, Some(from_name)) = (self.find(caller, from).await?, from.name())
+        let (Found::Exists { parent: from_parent, .. }, Some(from_name)) =
+            (self.find(caller, from).await?, from.name())
         else {
             return Ok(false);
         };
@@ -137,7 +138,8 @@ impl Fs {
         let not_empty = || Class::NotEmpty.with(format!("`{path} is non empty': Directory is not empty"));
         let Found::Exists { parent, attr } = self.find(caller, path).await? else { return Ok(false) };
         let Some(name) = path.name() else {
-            let refused = !recursive && self.list(caller, path, &[]).await?.is_some_and(|page| !page.entries.is_empty());
+            let refused =
+                !recursive && self.list(caller, path, &[]).await?.is_some_and(|page| !page.entries.is_empty());
             return if refused { Err(not_empty()) } else { Ok(false) };
         };
         let removed = match (attr.kind, recursive) {

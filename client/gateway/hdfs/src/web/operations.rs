@@ -159,7 +159,8 @@ impl Call {
 
     async fn check_access(&self) -> Reply {
         let (fs, caller, path) = self.parts();
-        let mask = parse_rights(self.request.required("fsaction")?).ok_or_else(|| invalid("fsaction", "rwx, r-- etc."))?;
+        let mask =
+            parse_rights(self.request.required("fsaction")?).ok_or_else(|| invalid("fsaction", "rwx, r-- etc."))?;
         fs.check_access(caller, path, mask).await.map(done)
     }
 
@@ -232,7 +233,8 @@ impl Call {
             Some("base64") => format!("0s{}", STANDARD.encode(value)),
             _ => format!("\"{}\"", String::from_utf8_lossy(value)),
         };
-        let found: Vec<Value> = found.iter().map(|(name, value)| json!({"name": name, "value": encode(value)})).collect();
+        let found: Vec<Value> =
+            found.iter().map(|(name, value)| json!({"name": name, "value": encode(value)})).collect();
         object(json!({"XAttrs": found}))
     }
 

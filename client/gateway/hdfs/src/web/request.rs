@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn each_part_is_decoded_once_also_across_a_redirect() {
-        let request = Request::parse("/webhdfs/v1/a+b%20%2541;=%23%C3%A9", "OP=open&noredirect=true&to=/c+d%2B").unwrap();
+        let request =
+            Request::parse("/webhdfs/v1/a+b%20%2541;=%23%C3%A9", "OP=open&noredirect=true&to=/c+d%2B").unwrap();
         assert_eq!(request.path.to_string(), "/a+b %41;=#é");
         assert_eq!((request.op.as_str(), request.text("to")), ("OPEN", Some("/c d+")));
         let target = request.redirected();

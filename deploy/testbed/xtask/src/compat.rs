@@ -1,0 +1,87 @@
+//! `cargo xtask compat`: third-party programs and their test suites, against the gateways of a local cluster.
+
+mod bed;
+mod clients;
+mod hadoop;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+
+use self::bed::Bed;
+use crate::run::{program, target_dir, workspace};
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Use this dfs binary instead of building one
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Run only the named suite; can be repeated
+    #[arg(long, value_name = "NAME", value_parser = SUITES.map(|(name, ..)| name))]
+    only: Vec<String>,
+}
+
+/// Fails if a test fails, and returns the numbers of tests otherwise.
+type Suite = fn(&Bed) -> Result<String>;
+
+/// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
+const SUITES: [(&str, Suite, &str); 6] = [
+    ("hdfs-contract", hadoop::hdfs_contract, "0 passed, 0 skipped, 0 excluded"),
+    ("webhdfs-contract", hadoop::webhdfs_contract, "0 passed, 0 skipped, 0 excluded"),
+    ("hdfs-gateways", hadoop::gateways, "0 passed, 0 skipped, 0 excluded"),
+    ("hdfs-shell", hadoop::shell, "0 passed, 0 skipped, 0 excluded"),
+    ("hdfs-clients", clients::run, "0 passed, 0 skipped, 0 excluded"),
+    ("mapreduce", hadoop::mapreduce, "0 passed, 0 skipped, 0 excluded"),
+];
+
+/// The suites of `cargo xtask test` without `--long`.
+const SHORT: [&str; 3] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients"];
+
+pub fn run(options: &Options) -> Result<()> {
+    let only = &options.only;
+    run_suites(&program(options.program.as_deref())?, |name| only.is_empty() || only.iter().any(|only| only == name))
+}
+
+/// The step of `cargo xtask test`.
+pub fn run_for_test(program: &Path, long: bool) -> Result<()> {
+    run_suites(program, |name| long || SHORT.contains(&name))
+}
+
+fn run_suites(program: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
+    let dir = std::env::temp_dir().join(format!("dfs-compat-{}", std::process::id()));
+    fs::create_dir_all(&dir)?;
+    let result = Bed::start(program, &dir).and_then(|bed| {
+        let mut failed = Vec::new();
+        for (name, suite, expected) in SUITES.into_iter().filter(|(name, ..)| is_wanted(name)) {
+            let start = Instant::now();
+            let checked = suite(&bed).and_then(|counts| {
+                ensure!(counts == expected, "{counts}; expected {expected}");
+                Ok(counts)
+            });
+            failed.extend(checked.is_err().then_some(name));
+            let said = checked.unwrap_or_else(|error| format!("FAILED: {error:#}"));
+            eprintln!("   {name:<20} {:>6.1} s  {said}", start.elapsed().as_secs_f64());
+        }
+        ensure!(failed.is_empty(), "these suites failed: {}", failed.join(", "));
+        bed.cluster.run(["fsck", "/"]).map(drop)
+    });
+    match &result {
+        Ok(()) => fs::remove_dir_all(&dir)?,
+        Err(_) => eprintln!("the logs are in {}", dir.display()),
+    }
+    result
+}
+
+fn sources() -> PathBuf {
+    workspace().join("deploy/testbed/compat")
+}
+
+/// Where to keep what was installed from a list of packages. A changed list gets another path.
+fn installed(name: &str, list: &Path) -> Result<PathBuf> {
+    let hash = blake3::hash(&fs::read(list).with_context(|| list.display().to_string())?).to_hex();
+    let tools = target_dir()?.join("tools");
+    fs::create_dir_all(&tools)?;
+    Ok(tools.join(format!("{name}-{}", &hash[..12])))
+}
