@@ -28,12 +28,12 @@ type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
 const SUITES: [(&str, Suite, &str); 6] = [
-    ("hdfs-contract", hadoop::hdfs_contract, "0 passed, 0 skipped, 0 excluded"),
-    ("webhdfs-contract", hadoop::webhdfs_contract, "0 passed, 0 skipped, 0 excluded"),
-    ("hdfs-gateways", hadoop::gateways, "0 passed, 0 skipped, 0 excluded"),
-    ("hdfs-shell", hadoop::shell, "0 passed, 0 skipped, 0 excluded"),
-    ("hdfs-clients", clients::run, "0 passed, 0 skipped, 0 excluded"),
-    ("mapreduce", hadoop::mapreduce, "0 passed, 0 skipped, 0 excluded"),
+    ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
+    ("webhdfs-contract", hadoop::webhdfs_contract, "183 passed, 3 skipped, 44 excluded"),
+    ("hdfs-gateways", hadoop::gateways, "16 passed, 0 skipped, 0 excluded"),
+    ("hdfs-shell", hadoop::shell, "94 passed, 0 skipped, 0 excluded"),
+    ("hdfs-clients", clients::run, "16 passed, 0 skipped, 0 excluded"),
+    ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
 ];
 
 /// The suites of `cargo xtask test` without `--long`.

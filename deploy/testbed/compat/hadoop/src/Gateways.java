@@ -113,8 +113,8 @@ public final class Gateways {
       assertThatThrownBy(old::hflush).isInstanceOf(IOException.class);
       out.writeBytes(" writer");
     }
-    assertThat(read(a, file)).asString().isEqualTo("checkpoint,new writer");
-    assertThat(read(b, file)).asString().isEqualTo("checkpoint,new writer");
+    assertThat(new String(read(a, file))).isEqualTo("checkpoint,new writer");
+    assertThat(new String(read(b, file))).isEqualTo("checkpoint,new writer");
   }
 
   @Test
@@ -137,7 +137,7 @@ public final class Gateways {
     write(b, file, "new".getBytes());
     old.writeBytes("older");
     assertThatThrownBy(old::close).isInstanceOf(IOException.class);
-    assertThat(read(a, file)).asString().isEqualTo("new");
+    assertThat(new String(read(a, file))).isEqualTo("new");
   }
 
   @Test
@@ -199,7 +199,7 @@ public final class Gateways {
     write(a, other, "2".getBytes());
     assertThatThrownBy(() -> a.rename(file, other, Rename.NONE)).isInstanceOf(FileAlreadyExistsException.class);
     a.rename(file, other, Rename.OVERWRITE);
-    assertThat(read(b, other)).asString().isEqualTo("1");
+    assertThat(new String(read(b, other))).isEqualTo("1");
     assertThat(a.rename(dir, new Path(dir, "below"))).isFalse();
   }
 
@@ -237,7 +237,7 @@ public final class Gateways {
       assertThat(fs.exists(new Path("/.reserved/.inodes/" + a.getClient().getFileInfo(file.toString()).getFileId()))).isFalse();
     }
     web.modifyAclEntries(file, AclEntry.parseAclSpec("user:54321:r--", true));
-    assertThat(read(client("A", "54321"), file)).asString().isEqualTo("secret");
+    assertThat(new String(read(client("A", "54321"), file))).isEqualTo("secret");
     assertThat(web.getAclStatus(file)).isEqualTo(a.getAclStatus(file));
   }
 
@@ -265,7 +265,7 @@ public final class Gateways {
     refusing.close();
     assertRemote("RpcNoSuchMethodException", () -> { fs.setQuota(dir, 1, 1); return null; });
     write(fs, file, "1".getBytes());
-    assertThat(read(a, file)).asString().isEqualTo("1");
+    assertThat(new String(read(a, file))).isEqualTo("1");
   }
 
   @Test
@@ -274,7 +274,7 @@ public final class Gateways {
     write(web, file, "1".getBytes());
     assertThat(web.rename(file, odd)).isTrue();
     assertThat(a.listStatus(dir)[0].getPath().getName()).isEqualTo(odd.getName());
-    assertThat(read(web, odd)).asString().isEqualTo("1");
+    assertThat(new String(read(web, odd))).isEqualTo("1");
     web.setXAttr(odd, "user.k", Main.bytes(9));
     assertThat(a.getXAttr(odd, "user.k")).isEqualTo(Main.bytes(9)).isEqualTo(web.getXAttr(odd, "user.k"));
     assertThat(web.listXAttrs(odd)).containsExactly("user.k");
