@@ -181,7 +181,7 @@ pub struct Change {
 }
 
 /// A state in memory: a session's private directories, and whatever tests need.
-#[derive(Clone, Default, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemoryView {
     /// By `Table as usize`.
     tables: [BTreeMap<Key, Vec<u8>>; Table::ALL.len()],
@@ -189,6 +189,12 @@ pub struct MemoryView {
 
 /// Short ones, as nearly all are, lie in the tree itself: a look-up compares dozens, and would wait for memory at each.
 type Key = SmallVec<[u8; 32]>;
+
+impl Default for MemoryView {
+    fn default() -> MemoryView {
+        MemoryView { tables: std::array::from_fn(|_| BTreeMap::new()) }
+    }
+}
 
 impl MemoryView {
     pub fn new() -> MemoryView {

@@ -218,7 +218,7 @@ impl StateStore {
 
     /// The newest rows, for whoever writes: nobody else may do so meanwhile.
     pub fn latest(&self) -> Latest {
-        Latest { generation: self.current(), read: RefCell::default() }
+        Latest { generation: self.current(), read: RefCell::new(std::array::from_fn(|_| Rows::new())) }
     }
 
     /// Whether a write would go on at once: RocksDB holds writes up while it is behind with compactions.
