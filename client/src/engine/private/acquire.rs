@@ -84,7 +84,7 @@ impl Client {
             // In a task of its own: the grant must be taken in even if the caller stops waiting.
             let (client, stopped) = (self.clone(), self.stopped.clone());
             let requesting = tokio::spawn(async move {
-                stopped.run_until_cancelled(client.request_delegation(&session, request)).await;
+                stopped.run_until_cancelled(client.request_directory(&session, request)).await;
                 drop(turn);
             });
             if deadline.bound("waiting for a delegation", requesting).await?.is_err() {
@@ -94,7 +94,7 @@ impl Client {
         Ok(())
     }
 
-    async fn request_delegation(&self, session: &Arc<Session>, request: DelegationRequest) {
+    async fn request_directory(&self, session: &Arc<Session>, request: DelegationRequest) {
         // Recalls arrive on this stream.
         self.watch.life(session.id());
         let (directory, held) = (request.directory, request.held);
