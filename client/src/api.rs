@@ -8,6 +8,7 @@ pub(crate) mod diagnose;
 pub(crate) mod fencing;
 pub(crate) mod file;
 mod kernel_cache;
+pub(crate) mod keys;
 pub(crate) mod leases;
 mod locations;
 pub(crate) mod locks;

@@ -1,6 +1,7 @@
 //! Connections to the namenodes and datanodes, and the session.
 
 pub(crate) mod datanodes;
+pub(crate) mod key;
 pub(crate) mod leader;
 pub(crate) mod session;
 pub(crate) mod session_file;

@@ -28,7 +28,8 @@
 //! # Permissions
 //!
 //! Most methods take a [`Caller`]: the user and groups that the namenode checks permissions for. The cluster
-//! authenticates the client's certificate and trusts the client to name the caller.
+//! authenticates the client's certificate and trusts the client to name the caller, within the restrictions of its key
+//! ([`Dfs::scope`]). With a subtree key, paths begin at that subtree ([`Dfs::root`]).
 //!
 //! # Errors
 //!
@@ -40,9 +41,9 @@
 //! | `Timeout`, `Unavailable` | The cluster did not answer within [`Options::op_deadline`]. A change may still take effect. |
 //! | `SessionExpired` | The client lost contact for longer than its lease. Its locks and uncommitted writes are gone. The next call opens a new session. |
 //! | `Forbidden` | The certificate is revoked, belongs to another cluster, or lacks the required role. |
-//! | `AccessDenied` | The caller lacks permission. |
+//! | `AccessDenied` | The caller lacks permission, or the inode is outside the key's scope. |
 //! | `Stale` | The inode no longer exists. |
-//! | `ReadOnly` | The call would change a snapshot. |
+//! | `ReadOnly` | The call would change a snapshot, or the key is read-only. |
 //!
 //! This crate re-exports every type that its signatures use, so an application needs only `dfs-client` and `tokio`.
 
@@ -99,6 +100,7 @@ pub mod admin {
     pub use dfs_proto::msg::admin::*;
     pub use dfs_proto::msg::data::{Manage, ManageReply};
     pub use dfs_proto::msg::group::*;
+    pub use dfs_proto::msg::keys::{Expiring, KeyInfo, Renewal, Scope, Users};
     pub use dfs_proto::msg::meta::ReplicaAt;
     pub use dfs_proto::settings::Setting;
 }

@@ -177,6 +177,8 @@ impl Link {
             let (node, connection) = (node.clone(), connection.clone());
             tokio::spawn(async move { group::ask(&node, &connection).await });
         }
+        let (asker, leader) = (node.clone(), connection.clone());
+        tokio::spawn(async move { crate::credentials::refresh(&asker, &leader).await });
         self.obeyed = self.obeyed.wrapping_add(1);
         node.outcomes.acknowledged(carried);
         for order in reply.orders {

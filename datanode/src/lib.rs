@@ -12,6 +12,7 @@
 mod activity;
 mod clock;
 mod config;
+mod credentials;
 mod drain;
 mod gather;
 mod heartbeat;

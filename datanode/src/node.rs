@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::activity::Meter;
 use crate::clock;
 use crate::config::{Config, NamenodeAddr};
+use crate::credentials::Revocations;
 use crate::heartbeat::{Outcomes, group};
 use crate::orders::Orders;
 use crate::scrub::Wish;
@@ -45,6 +46,7 @@ pub struct Node {
     pub orders: Orders,
     pub outcomes: Outcomes,
     pub scrub: Wish,
+    pub revocations: Revocations,
     pub meter: Meter,
     pub read_memory: Semaphore,
     pub append_streams: Semaphore,
@@ -74,6 +76,7 @@ impl Node {
         Node {
             me: config.identity(),
             scrub: Wish::load(&config.data_dir),
+            revocations: Revocations::load(&config.data_dir),
             namenodes: watch::channel(group::first_contacts(&config)).0,
             config,
             addr,
@@ -124,6 +127,9 @@ impl Node {
         if peer.role == Role::Namenode {
             return Err(WireError::new(ErrorKind::Forbidden, "a namenode certificate does not allow data requests"));
         }
+        self.revocations.check(peer.id)?;
+        // Another datanode may forward the append of a revoked client.
+        self.revocations.check(capability.holder)?;
         let leader = self.leader.read();
         if leader.keys.is_empty() {
             return Err(WireError::new(

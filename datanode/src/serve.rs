@@ -9,6 +9,7 @@ pub mod local;
 mod manage;
 mod read;
 pub mod tcp;
+mod trim;
 mod turn;
 mod window;
 

@@ -40,6 +40,8 @@ pub struct Fs {
     /// The directory that is the top of the mount.
     pub root: InodeId,
     pub squash: Squash,
+    /// The key does not allow root, as which the mount otherwise does its own work.
+    lacks_root: bool,
     pub known: KnownInodes,
     handles: Handles,
     open_inodes: Arc<OpenInodes>,
@@ -50,10 +52,21 @@ pub struct Fs {
 
 impl Fs {
     /// `deadline`: when an operation that is still running is answered with ETIMEDOUT; `None` for never.
-    pub fn new(dfs: Dfs, root: InodeId, squash: Squash, deadline: Option<Duration>) -> Fs {
+    pub fn new(dfs: Dfs, root: InodeId, squash: Squash, lacks_root: bool, deadline: Option<Duration>) -> Fs {
         let open_inodes = Arc::new(OpenInodes::default());
         let admission = Admission::new(deadline);
         let (handles, locks, targets) = (Handles::new(), Locks::new(deadline), Targets::default());
-        Fs { dfs, root, squash, known: KnownInodes::default(), handles, open_inodes, locks, targets, admission }
+        Fs {
+            dfs,
+            root,
+            squash,
+            lacks_root,
+            known: KnownInodes::default(),
+            handles,
+            open_inodes,
+            locks,
+            targets,
+            admission,
+        }
     }
 }

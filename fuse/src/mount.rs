@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use dfs_client::Dfs;
+use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
 use futures::future::BoxFuture;
 use tokio::time::timeout;
@@ -92,12 +93,15 @@ pub fn run(dfs: Dfs, options: MountOptions, shutdown: CancellationToken) -> BoxF
     Box::pin(live(dfs, options, shutdown))
 }
 
-async fn live(dfs: Dfs, options: MountOptions, shutdown: CancellationToken) -> anyhow::Result<()> {
+async fn live(dfs: Dfs, mut options: MountOptions, shutdown: CancellationToken) -> anyhow::Result<()> {
     ensure!(!options.fsname.contains(','), "the file system name must not contain a comma: {}", options.fsname);
+    let scope = dfs.scope().await.context("cannot find out what the key allows")?;
+    options.read_only |= scope.read_only;
+    options.squash = options.squash.within(scope.users);
     let root = top(&dfs, &options.subdir).await?;
     let path = point::claim(&options.mountpoint).await?;
     let deadline = options.op_deadline.map(|deadline| deadline + DEADLINE_MARGIN);
-    let fs = Arc::new(Fs::new(dfs.clone(), root, options.squash, deadline));
+    let fs = Arc::new(Fs::new(dfs.clone(), root, options.squash, scope.users != Users::Any, deadline));
     let ended = CancellationToken::new();
     start(&fs, &path, options, ended.clone()).await?;
     let device = point::device(&path)?;

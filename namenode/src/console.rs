@@ -62,9 +62,11 @@ pub fn serve_http(
     settings: &Settings,
     console: Option<&Arc<Console>>,
 ) -> anyhow::Result<Server> {
-    let own = &namenode.config.tls;
-    let (cert, key) = settings.http_cert.as_ref().zip(settings.http_key.as_ref()).unwrap_or((&own.cert, &own.key));
-    let tls = uses_https(settings, listener.addr()).then(|| dfs_rpc::https_config(cert, key)).transpose();
+    let config = || match settings.http_cert.as_ref().zip(settings.http_key.as_ref()) {
+        Some((cert, key)) => dfs_rpc::https_config(cert, key),
+        None => namenode.credentials.tls.https_config(),
+    };
+    let tls = uses_https(settings, listener.addr()).then(config).transpose();
     let tls = tls.context("cannot use the certificate for HTTPS; check `http_cert` and `http_key`")?;
     let endpoints = dfs_metrics::routes(&namenode.config.name, Monitor(namenode.clone()));
     listener.serve(endpoints, console.map_or_else(Router::new, Console::router), tls)

@@ -5,8 +5,10 @@
 //! `workers`).
 
 mod activity;
+mod audit;
 mod config;
 mod console;
+mod credentials;
 mod fail_stop;
 mod group;
 mod leader;

@@ -8,13 +8,15 @@ use std::time::Duration;
 use dfs_meta::{Body, Fault, Outcome, Reply, View, rows};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError};
-use dfs_rpc::Moment;
+use dfs_rpc::{Moment, Tls};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use crate::activity::Accounts;
+use crate::audit::Audit;
 use crate::config::Config;
+use crate::credentials::Credentials;
 use crate::fail_stop::FailStop;
 use crate::group::Changes;
 use crate::leader::{
@@ -52,6 +54,8 @@ pub struct Namenode {
     pub opens: Arc<Opens>,
     pub changes: Changes,
     pub accounts: Accounts,
+    pub audit: Audit,
+    pub credentials: Credentials,
     /// Limits the scans for `dfs risk` and `dfs what-if` that run at the same time.
     pub diagnosing: Arc<Semaphore>,
     /// Held by who looks at every row: that takes memory for all of them, and a thread.
@@ -78,7 +82,7 @@ pub struct Namenode {
 impl Namenode {
     pub fn new(
         config: Config,
-        cluster: ClusterId,
+        tls: Tls,
         consensus: Consensus,
         state: Arc<StateStore>,
         watches: Arc<Watches>,
@@ -87,8 +91,10 @@ impl Namenode {
         let nodes = Nodes::new(config.timers.patience(), Instant::now());
         let reserve = Reserve::of(&config.data_dir);
         Namenode {
+            audit: Audit::new(&config.data_dir),
             config,
-            cluster,
+            cluster: tls.identity().cluster,
+            credentials: Credentials::new(tls),
             consensus,
             state,
             reserve,

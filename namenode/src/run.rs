@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::config::Config;
+use crate::credentials::RaftGuard;
 use crate::fail_stop::FailStop;
 use crate::leader::Watches;
 use crate::namenode::Namenode;
@@ -24,7 +25,7 @@ use crate::server::Server;
 use crate::store::StoreError;
 use crate::store::reserve::Reserve;
 use crate::store::state::StateStore;
-use crate::{console, workers};
+use crate::{audit, console, workers};
 
 /// What is being answered when the node is told to stop gets so long to finish.
 const DRAIN: Duration = Duration::from_secs(3);
@@ -78,7 +79,7 @@ async fn live(
 
     let fail = FailStop::default();
     let tasks = CancellationToken::new();
-    let built = build(config.clone(), me.cluster, home.disk(), &raft, &fail, &tasks).await;
+    let built = build(config.clone(), home.disk(), &raft, &fail, &tasks).await;
     let (namenode, raft_server, events) = built.map_err(|error| {
         let (folder, name) = (config.data_dir.display(), &config.name);
         // A full disk, or rows of a newer program, are no reason to give up what is there.
@@ -97,6 +98,7 @@ async fn live(
     let http = listener.map(serve_http).transpose()?;
     let mut servers = JoinSet::new();
     let server = Arc::new(Server::new(namenode.clone()));
+    let raft_server = RaftGuard { inner: raft_server, namenode: namenode.clone() };
     servers.spawn(dfs_rpc::serve(raft.clone(), Arc::new(raft_server), tasks.clone(), DRAIN));
     servers.spawn(dfs_rpc::serve(meta.clone(), server, tasks.clone(), DRAIN));
     let mut workers = workers::start(&namenode, events, &tasks);
@@ -134,7 +136,6 @@ async fn live(
 /// Opens the stores and joins the group.
 async fn build(
     config: Config,
-    cluster: dfs_proto::ClusterId,
     disk: u64,
     endpoint: &Endpoint,
     fail: &FailStop,
@@ -158,7 +159,8 @@ async fn build(
     let options = options(&config, disk);
     let (consensus, raft_server) =
         Consensus::start(options, &config.data_dir, state.clone(), links, hints, watches.clone(), fail.clone()).await?;
-    let namenode = Namenode::new(config, cluster, consensus, state, watches, fail.clone());
+    let namenode = Namenode::new(config, endpoint.tls().clone(), consensus, state, watches, fail.clone());
+    namenode.credentials.set_revoked(namenode.read(dfs_meta::rows::revoked)?);
     Ok((Arc::new(namenode), raft_server, events))
 }
 
@@ -178,7 +180,7 @@ fn options(config: &Config, disk: u64) -> Options {
 
 /// Orderly shutdown. Each step ends what the next one would otherwise pull away from under it.
 async fn stop(
-    namenode: &Namenode,
+    namenode: &Arc<Namenode>,
     tasks: &CancellationToken,
     mut servers: JoinSet<()>,
     mut workers: JoinSet<()>,
@@ -193,6 +195,7 @@ async fn stop(
     // A worker may be waiting for a quorum that is gone; what it proposes can be proposed again.
     let _ = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;
     workers.shutdown().await;
+    let _ = tokio::time::timeout(DRAIN, audit::flush(namenode)).await;
     // 2. The group goes on without us; what is committed is in our log.
     namenode.consensus.stop().await;
     // 3. Peers are told that the connections end.

@@ -2,12 +2,14 @@
 
 pub mod activity;
 pub mod admin;
+mod audit;
 mod client;
 mod datanode;
 mod delegations;
 mod diagnose;
 mod duties;
 pub mod group;
+pub mod keys;
 mod locks;
 pub mod opens;
 mod settings;
@@ -22,6 +24,7 @@ use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::console::ConsoleRequest;
 use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::group::GroupRequest;
+use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
 use dfs_proto::{ErrorKind, InodeId, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
@@ -67,8 +70,10 @@ impl Server {
         let span = span_of(&request, id);
         let (operation, (_, session, inode), began) = (events::operation_of(&request), about(&request), Instant::now());
         let pending = activity::Pending::of(&request);
+        let mut audited = audit::Pending::of(&request);
         let reply = async {
             self.check_peer(connection.peer(), &request)?;
+            audited.prepare(&self.namenode).await?;
             let deadline = match request {
                 MetaRequest::Admin(AdminRequest::Fsck { .. } | AdminRequest::Diagnose(_)) => CHECK_DEADLINE,
                 _ => ANSWER_DEADLINE,
@@ -80,6 +85,7 @@ impl Server {
         .instrument(span)
         .await;
         let took = began.elapsed();
+        audited.record(&self.namenode, connection, &reply);
         if let Some(pending) = pending {
             pending.record(&self.namenode, connection, &reply, took);
         }
@@ -96,7 +102,11 @@ impl Server {
             return Err(WireError::new(ErrorKind::Forbidden, "the certificate belongs to another cluster"));
         }
         if permitted(peer.role, request) {
-            return self.check_key(peer, request);
+            self.check_key(peer, request)?;
+            return match is_restricted(peer.id) {
+                true => keys::check_restricted(&self.namenode, peer.id, request),
+                false => Ok(()),
+            };
         }
         let (kind, session, inode) = about(request);
         tracing::info!(
@@ -115,6 +125,9 @@ impl Server {
         let is_user = matches!(peer.role, Role::Client | Role::Admin);
         if needs_none && is_user && self.namenode.read(rows::revoked)?.binary_search(&peer.id).is_ok() {
             return Err(WireError::new(ErrorKind::Forbidden, "this client certificate was revoked"));
+        }
+        if !is_user && self.namenode.is_revoked_node(peer.id) {
+            return Err(WireError::new(ErrorKind::Forbidden, "this node's certificate was revoked"));
         }
         Ok(())
     }
@@ -137,8 +150,18 @@ impl Server {
     async fn carry_out(&self, connection: &Connection, request: MetaRequest) -> Result<MetaReply, WireError> {
         let (namenode, peer) = (&self.namenode, connection.peer());
         match request {
-            MetaRequest::OpenSession { description } => client::open_session(namenode, peer.id, description).await,
-            MetaRequest::Renew { session } => client::renew(namenode, peer.id, session).await,
+            MetaRequest::OpenSession { description } => {
+                let reply = client::open_session(namenode, peer.id, description).await?;
+                if let MetaReply::Session(grant) = &reply {
+                    namenode.sessions.heard_from(grant.session, connection.peer_ip());
+                }
+                Ok(reply)
+            }
+            MetaRequest::Renew { session } => {
+                let reply = client::renew(namenode, peer.id, session).await?;
+                namenode.sessions.heard_from(session, connection.peer_ip());
+                Ok(reply)
+            }
             MetaRequest::Mutate { id, acked_below, caller, op } => {
                 let from = connection.peer_ip();
                 client::mutate(namenode, peer.id, Mutation { id, acked_below, caller, op, life: None, from }).await
@@ -221,6 +244,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         | MetaRequest::ReportReads { .. }
         | MetaRequest::ReportBad { .. } => matches!(role, Role::Client | Role::Admin),
         MetaRequest::Node(_) => role == Role::Datanode,
+        MetaRequest::Admin(AdminRequest::Keys(request)) => keys::permitted(role, request),
         MetaRequest::Admin(AdminRequest::Console(ConsoleRequest::Login)) => role == Role::Admin,
         MetaRequest::Admin(AdminRequest::Console(ConsoleRequest::Page { .. })) => role == Role::Namenode,
         MetaRequest::Admin(

@@ -7,6 +7,7 @@ mod duty;
 mod group;
 mod hints;
 mod journals;
+mod keys;
 mod knock;
 mod reclaim;
 mod reign;
@@ -55,5 +56,7 @@ pub fn start(namenode: &Arc<Namenode>, events: mpsc::Receiver<Event>, shutdown: 
     workers.spawn(snapshots::run(namenode.clone(), shutdown.clone()));
     workers.spawn(group::run(namenode.clone(), shutdown.clone()));
     workers.spawn(room::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(keys::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(crate::audit::run(namenode.clone(), shutdown.clone()));
     workers
 }

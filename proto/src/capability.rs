@@ -3,7 +3,7 @@
 //! A *capability* lets one client read or append one chunk for a while; datanodes check it. A *grant*
 //! proves to any leading namenode that a file was opened with permission, so that a later `chmod`
 //! does not take away what an open file may do, and no open-file table has to be replicated.
-//! Both are BLAKE3 keyed MACs under a key that is kept in replicated state and handed to datanodes.
+//! Both are BLAKE3 keyed MACs under keys in the replicated state. Datanodes get the key for capabilities, which rotates.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use crate::ids::{ChunkId, InodeId, NodeId, SessionId};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapabilityKey {
-    /// Counted up with each rotation; the two newest are accepted.
+    /// Counted up with each rotation.
     pub number: u32,
     pub secret: [u8; 32],
 }
@@ -29,6 +29,25 @@ pub enum Access {
     Read,
     /// Append to an open chunk, and read it.
     Append,
+    /// Read these bytes and no others. Restricted keys get this, because a chunk can hold files of several tenants.
+    Range {
+        offset: u32,
+        len: u32,
+    },
+}
+
+impl Access {
+    /// Whether a capability with this access allows `wanted`.
+    pub fn allows(self, wanted: Access) -> bool {
+        let end = |offset: u32, len: u32| u64::from(offset) + u64::from(len);
+        match (self, wanted) {
+            (Access::Append, _) | (Access::Read, Access::Read | Access::Range { .. }) => true,
+            (Access::Range { offset, len }, Access::Range { offset: from, len: count }) => {
+                offset <= from && end(from, count) <= end(offset, len)
+            }
+            (Access::Read | Access::Range { .. }, Access::Append) | (Access::Range { .. }, Access::Read) => false,
+        }
+    }
 }
 
 /// Why a capability or a grant was refused.
@@ -68,7 +87,7 @@ impl Capability {
         if !same(&self.mac, &self.expected_mac(key)) {
             return Err(Refusal::Forged);
         }
-        if self.chunk != chunk || (access == Access::Append && self.access != Access::Append) {
+        if self.chunk != chunk || !self.access.allows(access) {
             return Err(Refusal::Mismatch);
         }
         if self.expires < now {
@@ -98,7 +117,11 @@ impl Capability {
         let mut mac = blake3::Hasher::new_keyed(&key.secret);
         mac.update(b"chunk capability 1");
         mac.update(&self.chunk.0.to_le_bytes());
-        mac.update(&[self.access as u8]);
+        match self.access {
+            Access::Read => mac.update(&[0]),
+            Access::Append => mac.update(&[1]),
+            Access::Range { offset, len } => mac.update(&[2]).update(&offset.to_le_bytes()).update(&len.to_le_bytes()),
+        };
         mac.update(&self.holder.0.to_le_bytes());
         mac.update(&self.expires.secs.to_le_bytes());
         mac.update(&self.expires.nanos.to_le_bytes());
@@ -199,6 +222,21 @@ mod tests {
         assert_eq!(from(peer(Role::Client, 9)), Ok(()));
         assert_eq!(from(peer(Role::Client, 8)), Err(Refusal::Mismatch));
         assert_eq!(from(peer(Role::Datanode, 3)), Ok(()));
+    }
+
+    #[test]
+    fn a_capability_for_a_range_serves_nothing_outside_it() {
+        let range = |offset, len| Access::Range { offset, len };
+        let signed = Capability::sign(&key(1), ChunkId(5), range(10, 20), NodeId(9), at(100));
+        let check = |wanted| signed.check(&[key(1)], ChunkId(5), wanted, at(50));
+        assert_eq!((check(range(10, 20)), check(range(29, 1))), (Ok(()), Ok(())));
+        for wanted in [range(9, 2), range(10, 21), range(20, u32::MAX), Access::Read, Access::Append] {
+            assert_eq!(check(wanted), Err(Refusal::Mismatch), "{wanted:?}");
+        }
+        for access in [range(0, 30), range(10, 21), Access::Read] {
+            let widened = Capability { access, ..signed.clone() };
+            assert_eq!(widened.check(&[key(1)], ChunkId(5), range(10, 1), at(50)), Err(Refusal::Forged));
+        }
     }
 
     #[test]

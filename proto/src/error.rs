@@ -73,7 +73,7 @@ pub enum ErrorKind {
     /// Too few datanodes take writes for a new chunk. Nothing was done; to be asked again as something new.
     TooFewNodes,
 
-    /// What is in a snapshot does not change (EROFS).
+    /// The inode is in a snapshot, or the key is read-only (EROFS).
     ReadOnly,
 }
 

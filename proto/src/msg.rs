@@ -10,6 +10,7 @@ pub mod delegation;
 pub mod diagnose;
 pub mod gateway;
 pub mod group;
+pub mod keys;
 pub mod meta;
 pub mod node;
 pub mod pages;

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use dfs_proto::msg::{admin, console, data, diagnose, gateway, group, meta, node};
+use dfs_proto::msg::{admin, console, data, diagnose, gateway, group, keys, meta, node};
 use dfs_proto::{
     Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, codec,
 };
@@ -88,6 +88,7 @@ fn samples() -> Samples {
     add!(add_enum: admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);
     add!(add_enum: admin::Liveness, admin::ProblemKind);
     add!(add_enum: console::ConsoleRequest, console::ConsoleReply);
+    add!(add_enum: keys::KeyRequest, keys::KeyReply, keys::Users);
     add!(add_enum: diagnose::DiagnoseRequest, diagnose::DiagnoseReply);
     add!(add_enum: group::GroupRequest, group::GroupReply, group::MemberRole);
     add!(add_enum: data::DataRequest, data::AppendEvent, data::Manage, data::ManageReply);

@@ -71,7 +71,8 @@ impl Context {
     async fn connect_using(&self, options: Options) -> Result<Remote> {
         let description = format!("command on {}, process {}", host_name(), std::process::id());
         let dfs = Dfs::connect(&self.config()?, Options { description, ..options }).await?;
-        Ok(Remote::new(dfs, users::caller()))
+        let caller = dfs.scope().await?.users.map(&users::caller()).into_owned();
+        Ok(Remote::new(dfs, caller))
     }
 
     /// Runs `work` with a session, and ends the session in order whichever way `work` ended.

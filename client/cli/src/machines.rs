@@ -19,10 +19,11 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use dfs_client::{ClusterConfig, NodeAddr, TlsFiles};
+use dfs_proto::NodeId;
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::msg::group::{GroupStatus, NamenodeAddr};
-use dfs_proto::{NodeId, Role};
-use dfs_rpc::pki::Authority;
+use dfs_proto::msg::keys::{RESTRICTED_IDS, Scope};
+use dfs_rpc::pki::{Authority, DEFAULT_LIFETIME, Issued};
 
 use crate::context::load_config;
 use crate::error::{Failure, Result};
@@ -117,7 +118,7 @@ pub fn create(
     let founded = Founded {
         bulk_tcp: setup.bulk_tcp,
         public_http: setup.public_http,
-        ..scaffold::found(&layout.dir, replication, &ports)?
+        ..scaffold::found(&layout.dir, replication, &ports, Some(DEFAULT_LIFETIME))?
     };
     for machine in machines {
         make_private_dir(&layout.dir.join(&machine.name))?;
@@ -201,33 +202,32 @@ fn has_folder(layout: &Layout, member: Member) -> Result<bool> {
     Ok(false)
 }
 
-/// Makes the folder with which another machine is a client, or an administrator's. Returns where it is.
-pub fn make_key(layout: &Layout, config: &ClusterConfig, name: &str, role: Role) -> Result<PathBuf> {
+/// Where a new key goes. Refused if the directory exists, or if `dfs up` may need its name.
+pub fn key_folder(layout: &Layout, name: &str) -> Result<PathBuf> {
     let folder = layout.dir.join(name);
-    if folder.exists() && !folder.join("client.pem").exists() {
+    let is_process = |prefix: &&str| name.strip_prefix(*prefix).is_some_and(|number| number.parse::<usize>().is_ok());
+    let is_reserved = layout.up_toml().exists() && ["nn", "dn", "m"].iter().any(is_process);
+    if is_reserved || (folder.exists() && !folder.join("client.pem").exists()) {
         return Err(Failure::usage(format!("{} is already the directory of a machine's nodes", folder.display()))
             .hint(format!("give the key another name: `dfs cluster key {name}-mount`")));
     }
     check_absent(&folder)?;
-    let authority = Authority::load(&layout.pki())?;
-    make_private_dir(&folder)?;
-    authority.issue(role, NodeId(KEYS_FROM + u64::from(rand::random::<u32>())))?.save(&folder, "client")?;
-    let tls = TlsFiles { ca: folder.join("ca.pem"), cert: folder.join("client.pem"), key: folder.join("client.key") };
-    fs::write(&tls.ca, authority.cert_pem()).map_err(|error| Failure::local(&tls.ca, &error))?;
-    let datanodes = config.datanodes.iter().filter(|node| node.addr != NOWHERE).cloned().collect();
-    ClusterConfig { tls, datanodes, mounts: Vec::new(), ..config.clone() }.save(&folder.join("cluster.toml"))?;
     Ok(folder)
 }
 
-/// The number of a key that `make_key` made.
-pub fn key_of(layout: &Layout, name: &str) -> Result<NodeId> {
-    let config = load_config(&layout.dir.join(name).join("cluster.toml"))
-        .map_err(|failure| failure.hint("you can also give the key's ID, which `dfs clients` shows"))?;
-    let identity = dfs_rpc::Tls::load(&config.tls).map_err(|error| Failure::usage(error.to_string()))?.identity();
-    match identity.role {
-        Role::Client | Role::Admin => Ok(identity.id),
-        Role::Namenode | Role::Datanode => Err(Failure::usage(format!("{name} belongs to a node, not to a client"))),
-    }
+pub fn new_key_id(scope: &Scope) -> NodeId {
+    let first = if *scope == Scope::default() { KEYS_FROM } else { RESTRICTED_IDS.start };
+    NodeId(first + u64::from(rand::random::<u32>()))
+}
+
+/// Creates the directory with which another machine is a client, or an administrator's.
+pub fn save_key(folder: &Path, config: &ClusterConfig, authority: &Authority, key: &Issued) -> Result {
+    make_private_dir(folder)?;
+    key.save(folder, "client")?;
+    let tls = TlsFiles { ca: folder.join("ca.pem"), cert: folder.join("client.pem"), key: folder.join("client.key") };
+    fs::write(&tls.ca, authority.cert_pem()).map_err(|error| Failure::local(&tls.ca, &error))?;
+    let datanodes = config.datanodes.iter().filter(|node| node.addr != NOWHERE).cloned().collect();
+    Ok(ClusterConfig { tls, datanodes, mounts: Vec::new(), ..config.clone() }.save(&folder.join("cluster.toml"))?)
 }
 
 /// Each machine has one folder and one address, and has not been given any yet.
@@ -316,6 +316,8 @@ fn unit(member: Member, setup: &Setup) -> String {
 
 #[cfg(test)]
 mod tests {
+    use dfs_proto::Role;
+
     use super::*;
 
     fn machines(count: u8) -> Vec<Machine> {
@@ -324,6 +326,12 @@ mod tests {
 
     fn setup() -> Setup {
         Setup { home: "/srv/dfs".into(), program: "/opt/dfs".into(), bulk_tcp: false, public_http: false }
+    }
+
+    fn make_key(layout: &Layout, config: &ClusterConfig, name: &str, role: Role) -> Result<PathBuf> {
+        let (folder, authority) = (key_folder(layout, name)?, Authority::load(&layout.pki())?);
+        save_key(&folder, config, &authority, &authority.issue(role, new_key_id(&Scope::default()))?)?;
+        Ok(folder)
     }
 
     #[test]
@@ -444,8 +452,11 @@ mod tests {
         let own = ClusterConfig::load(&folder.join("cluster.toml")).unwrap();
         assert_eq!(dfs_rpc::Tls::load(&own.tls).unwrap().identity().role, Role::Admin);
         assert!(make_key(&layout, &config, "laptop", Role::Client).is_err());
-        assert_eq!(key_of(&layout, "laptop").unwrap(), identity.id);
-        assert!(key_of(&layout, "10.0.0.1").is_err());
+        let found = crate::certificates::find(&layout.dir, config.cluster);
+        let mut names: Vec<_> = found.iter().map(|stored| stored.name.as_str()).collect();
+        names.sort_unstable();
+        assert_eq!(names, ["admin", "deputy", "dn1", "laptop", "nn1"]);
+        assert!(found.iter().all(|stored| stored.certificate.expires.is_some()));
 
         retire(&layout, NodeId(101)).unwrap();
         let config = load_config(&layout.cluster_toml()).unwrap();

@@ -2,6 +2,7 @@
 
 mod args;
 mod attributes;
+mod certificates;
 mod cluster_status;
 mod context;
 mod datanode_trash;

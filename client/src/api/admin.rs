@@ -312,8 +312,11 @@ impl Dfs {
         }
     }
 
-    /// Permanently revokes the certificate of a client or administrator, and ends its sessions. Chunk capabilities that
-    /// it already holds stay valid for up to ten minutes.
+    /// Permanently revokes a certificate and ends its sessions. Datanodes refuse it within seconds. Any ID is accepted,
+    /// because unrestricted keys need no record.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for a member of the namenode group.
     pub async fn revoke(&self, client: NodeId) -> Result<()> {
         self.admin(AdminRequest::Revoke { client }, STATUS).await.map(|_| ())
     }

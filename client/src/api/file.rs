@@ -46,6 +46,12 @@ impl File {
         self.handle.file.inode
     }
 
+    /// A user that has this file open for writing, or else for reading. With a key that cannot act as root, this is the
+    /// caller with which to open the file again.
+    pub fn opener(&self) -> dfs_proto::Caller {
+        self.handle.file.inner.lock().opener(true)
+    }
+
     /// The mode with which the handle was opened.
     pub fn mode(&self) -> OpenMode {
         self.handle.mode

@@ -42,7 +42,9 @@ impl Dfs {
     }
 
     /// Returns the attributes of an inode, including the effect of this client's uncommitted writes.
+    /// [`InodeId::ROOT`] stands for [`Dfs::root`].
     pub async fn getattr(&self, caller: &Caller, inode: InodeId) -> Result<Attr> {
+        let inode = if inode == InodeId::ROOT { self.root().await? } else { inode };
         self.client.getattr(caller, inode).await
     }
 
@@ -113,7 +115,7 @@ impl Dfs {
                 Some(handle) => Some(File::new(handle)),
                 None => {
                     // Whoever makes a file may open it then, whatever its mode says.
-                    let opener = if created { &Caller::ROOT } else { caller };
+                    let opener = if created && !self.client.key.lacks_root() { &Caller::ROOT } else { caller };
                     Some(File::new(self.client.open(opener, attr.inode, mode).await?))
                 }
             },

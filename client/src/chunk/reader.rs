@@ -125,9 +125,10 @@ impl Reader {
         let mut asked = FuturesUnordered::new();
         // A replica that has not delivered everything by then gets company; the first to finish wins.
         let (patience, started) = (self.datanodes.health.patience(), Instant::now());
-        let ask = |replica| self.ask_replica(replica, chunk, extent, capability.clone(), None, &flows);
+        let ask = |replica| self.ask_replica(replica, location, extent, capability.clone(), None, &flows);
         let first = candidates.next();
-        asked.extend(first.map(|replica| self.ask_replica(replica, chunk, extent, capability.clone(), turn, &flows)));
+        asked
+            .extend(first.map(|replica| self.ask_replica(replica, location, extent, capability.clone(), turn, &flows)));
         loop {
             let wait = if candidates.len() > 0 { deadline.cap(patience) } else { deadline.cap(Duration::MAX / 4) };
             tokio::select! {
@@ -205,14 +206,18 @@ impl Reader {
     async fn ask_replica(
         &self,
         replica: ReplicaAt,
-        chunk: ChunkId,
+        location: &ChunkLocation,
         extent: &Extent,
         capability: Capability,
         turn: Option<Turn>,
         flows: &AtomicBool,
     ) -> (ReplicaAt, Result<Bytes, (Bytes, Miss)>) {
         let _reading = self.datanodes.health.reading(replica.node);
-        if let Some(file) = self.local.file(&self.datanodes, &replica, chunk, extent.chunk_end(), &capability).await {
+        let chunk = location.chunk;
+        // A datanode passes the chunk's file only for a capability that covers all of it.
+        if !location.is_partial()
+            && let Some(file) = self.local.file(&self.datanodes, &replica, chunk, extent.chunk_end(), &capability).await
+        {
             let (offset, len) = (extent.chunk_offset, extent.len);
             let read = tokio::task::spawn_blocking(move || {
                 let failed = |(front, reason)| {

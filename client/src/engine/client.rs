@@ -12,6 +12,7 @@ use tracing::debug;
 
 use crate::chunk::reader::Reader;
 use crate::cluster::datanodes::Datanodes;
+use crate::cluster::key::Key;
 use crate::cluster::leader::{ATTEMPT, Answered, CallError, Group};
 use crate::cluster::session::{Renewed, Session, Sessions, Ticket, session_lost};
 use crate::cluster::session_file::SessionFiles;
@@ -36,6 +37,7 @@ pub(crate) struct Client {
     meta: Pool,
     pub datanodes: Arc<Datanodes>,
     pub group: Arc<Group>,
+    pub key: Key,
     pub sessions: Sessions,
     pub session_files: SessionFiles,
     pub files: Files,
@@ -71,6 +73,7 @@ impl Client {
         let namenodes = config.namenodes.iter().map(|node| (node.id, node.name.clone(), node.addr));
         let group = Arc::new(Group::new(meta.clone(), namenodes));
         let client = Arc::new(Client {
+            key: Key::new(tls.clone(), group.clone()),
             sessions: Sessions::new(group.clone(), &options.description),
             session_files: SessionFiles::new(options.session_folder.clone(), &tls.identity()),
             files: Files::default(),
@@ -105,6 +108,7 @@ impl Client {
 
     /// The session, opened and kept alive from then on.
     pub async fn session(self: &Arc<Self>, deadline: Deadline) -> Result<Arc<Session>> {
+        self.key.prepare(deadline).await?;
         let (session, opened) = self.sessions.ensure(deadline).await?;
         if opened {
             self.session_files.keep(session.id());
@@ -297,6 +301,9 @@ const TOO_FEW_PAUSE: Duration = Duration::from_millis(500);
 /// over by a new leader. If nobody led for all that time, a chunk may stay open until the session ends.
 const DECIDED: Duration = Duration::from_secs(30);
 
+/// How often a client asks for a renewed certificate while its own has a long time left.
+const CERTIFICATE_REFRESH: Duration = Duration::from_secs(60);
+
 /// So much later than it should a lease is renewed at most after the machine was suspended.
 const LATE: Duration = Duration::from_millis(500);
 
@@ -315,6 +322,7 @@ async fn pause(time: Duration) {
 /// Renews the lease every third of it, until the session is over or nobody uses the client.
 async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
     let period = Duration::from_millis(session.grant.lease_ms) / 3;
+    let mut refreshed = Instant::now();
     loop {
         pause(period).await;
         let Some(client) = client.upgrade() else { return };
@@ -336,5 +344,9 @@ async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
         }
         // Members may have come and gone; the leader has just answered.
         client.group.learn_from_leader().await;
+        if client.key.is_due() || refreshed.elapsed() >= CERTIFICATE_REFRESH {
+            refreshed = Instant::now();
+            tokio::spawn(async move { client.key.refresh().await });
+        }
     }
 }

@@ -93,6 +93,7 @@ impl Client {
         mode: OpenMode,
         made: bool,
     ) -> Result<Option<Handle>> {
+        let caller = &*self.key.caller(caller);
         let mask = if made { 0 } else { mode.mask() };
         // A task that shares its directory or changes its mode from here on says that it is open.
         let attach = || self.files.attach_unproven(attr, caller, mode);
@@ -143,7 +144,10 @@ impl Client {
         {
             return Ok(grant);
         }
-        let caller = file.inner.lock().reopener(write);
+        let caller = {
+            let mut inner = file.inner.lock();
+            inner.reopener(write).map(|root| if self.key.lacks_root() { inner.opener(write) } else { root })
+        };
         let caller = caller.ok_or_else(|| {
             let access = if write { "writing" } else { "reading" };
             Error::new(ErrorKind::InvalidArgument, format!("the file is not open for {access}"))

@@ -304,7 +304,7 @@ impl Client {
     fn decide_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op) -> Decided {
         let place = self.private.place_of(op);
         let mut state = self.private.state.write();
-        let mut decided = state.decide(caller, op, &self.files, Moment::now());
+        let mut decided = state.decide(&self.key.caller(caller), op, &self.files, Moment::now());
         if let Decided::Ask { busy, .. } = &mut decided
             && self.private.wanted
         {
@@ -342,10 +342,10 @@ impl Client {
 
     /// The answer if all that the query touches is private. Otherwise waits until the namenode knows enough to answer.
     pub async fn answer_privately(self: &Arc<Self>, caller: &Caller, query: &Query) -> Result<Option<Answer>> {
-        let mut answered = self.private.state.read().answer(caller, query);
+        let mut answered = self.private.state.read().answer(&self.key.caller(caller), query);
         if matches!(answered, Answered::Here(_)) && !self.lease_lasts() {
             self.require_lease(self.deadline()).await?;
-            answered = self.private.state.read().answer(caller, query);
+            answered = self.private.state.read().answer(&self.key.caller(caller), query);
         }
         match answered {
             Answered::Here(answer) => Ok(Some(answer?)),

@@ -9,7 +9,7 @@ mod neighbours;
 mod report;
 mod seek;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dfs_proto::msg::meta::ChunkLocation;
-use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId};
+use dfs_proto::{Access, ChunkId, ErrorKind, Extent, InodeId, NodeId};
 use dfs_rpc::trace;
 use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
@@ -51,6 +51,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The read side of one client.
 pub(crate) struct Reads {
     locations: Mutex<HashMap<ChunkId, ChunkLocation>>,
+    /// Locations whose capability covers only a part of the chunk, by the start of that part. Restricted keys get them.
+    partial: Mutex<BTreeMap<(ChunkId, u32), ChunkLocation>>,
     /// Where chunks end whose end was cut off, as the namenode has said: what a file has behind that is lost. An end
     /// never comes back, so nothing here is ever out of date in a way that matters.
     ends: Mutex<HashMap<ChunkId, u32>>,
@@ -68,6 +70,7 @@ impl Reads {
     pub fn new(options: &Options, reader: Reader) -> Reads {
         Reads {
             locations: Mutex::default(),
+            partial: Mutex::default(),
             ends: Mutex::default(),
             reader,
             neighbours: Mutex::default(),
@@ -79,6 +82,18 @@ impl Reads {
     }
 
     pub fn remember(&self, location: ChunkLocation) {
+        if let Some(Access::Range { offset, .. }) = location.capability.as_ref().map(|capability| capability.access)
+            && location.is_partial()
+        {
+            // An older location of the whole chunk would be tried first, with its expired capability.
+            self.locations.lock().remove(&location.chunk);
+            let mut partial = self.partial.lock();
+            if partial.len() >= LOCATIONS_MAX {
+                partial.clear();
+            }
+            partial.insert((location.chunk, offset), location);
+            return;
+        }
         let mut locations = self.locations.lock();
         if locations.len() >= LOCATIONS_MAX {
             locations.clear();
@@ -108,6 +123,16 @@ impl Reads {
 
     fn location(&self, chunk: ChunkId) -> Option<ChunkLocation> {
         self.locations.lock().get(&chunk).cloned()
+    }
+
+    /// A location whose capability covers the extent, and possibly no more of its chunk.
+    fn location_of(&self, extent: &Extent) -> Option<ChunkLocation> {
+        let covers = |location: &ChunkLocation| location.covers(extent.chunk_offset, extent.len);
+        self.location(extent.chunk).filter(covers).or_else(|| {
+            let partial = self.partial.lock();
+            let (_, nearest) = partial.range((extent.chunk, 0)..=(extent.chunk, extent.chunk_offset)).next_back()?;
+            covers(nearest).then(|| nearest.clone())
+        })
     }
 }
 

@@ -170,6 +170,13 @@ impl Inner {
         self.permit(write).successor()
     }
 
+    /// A user that has opened the file, preferably for this access. It stands in for root if the key does not allow root.
+    pub fn opener(&self, write: bool) -> Caller {
+        let permits = if write { [&self.write, &self.read] } else { [&self.read, &self.write] };
+        let user = permits.into_iter().find_map(|permit| permit.caller.as_ref().filter(|caller| caller.uid != 0));
+        user.cloned().unwrap_or(Caller::ROOT)
+    }
+
     fn permit(&mut self, write: bool) -> &mut Permit {
         if write { &mut self.write } else { &mut self.read }
     }

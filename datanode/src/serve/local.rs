@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, LocalChunk, LocalHello, LocalOpen, LocalUse};
-use dfs_proto::{Access, FrameHeader, PeerIdentity, WireError};
+use dfs_proto::{Access, ErrorKind, FrameHeader, PeerIdentity, WireError};
 use dfs_rpc::{Handler, LocalListener, LocalStream, RpcError};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
@@ -100,9 +100,20 @@ async fn open(
     request: &LocalOpen,
 ) -> Result<(LocalChunk, File, Vec<FrameHeader>), WireError> {
     let chunk = request.chunk;
-    node.admit(peer, &request.capability, chunk, Access::Read)?;
+    let access = request.capability.access;
+    node.admit(peer, &request.capability, chunk, access)?;
     let opened = node.store.blocking(move |store| store.local_file(chunk)).await;
-    opened.and_then(|opened| opened).map_err(|error| error.to_wire())
+    let opened = opened.and_then(|opened| opened).map_err(|error| error.to_wire())?;
+    // A descriptor reads the whole file, including what is appended later.
+    let is_allowed = access.allows(Access::Read)
+        || (access.allows(Access::Range { offset: 0, len: opened.0.len })
+            && node.store.is_sealed_at(chunk, opened.0.len));
+    match is_allowed {
+        true => Ok(opened),
+        false => {
+            Err(WireError::new(ErrorKind::Forbidden, format!("the capability covers only a part of chunk {chunk}")))
+        }
+    }
 }
 
 async fn send(

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dfs_proto::limits::{PATH_MAX, SHARD_PAGE_MAX};
 use dfs_proto::msg::data::{Manage, ManageReply};
+use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, Role, WireError};
 use dfs_rpc::{Connection, HomeError, SendStream, probe};
 use tracing::info;
@@ -26,6 +27,10 @@ pub async fn serve(node: &Arc<Node>, connection: &Connection, request: Manage, m
 
 async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> Result<ManageReply, WireError> {
     let peer = connection.peer();
+    node.revocations.check(peer.id)?;
+    if is_restricted(peer.id) {
+        return Err(WireError::new(ErrorKind::Forbidden, "a restricted key does not allow this request"));
+    }
     let (allowed, path) = match &request {
         Manage::AddVolume { path } | Manage::DrainVolume { path } | Manage::ReplaceVolume { path } => {
             (peer.role == Role::Admin, path.as_str())

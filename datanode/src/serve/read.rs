@@ -81,7 +81,9 @@ async fn serve_chunk(
     send: &mut SendStream,
 ) -> Result<(), Stop> {
     let opened = async {
-        node.admit(&peer, &request.capability, request.chunk, Access::Read)?;
+        let start = request.ranges.iter().map(|(offset, _)| *offset).min().unwrap_or(0);
+        let end = request.ranges.iter().map(|(offset, len)| offset.saturating_add(*len)).max().unwrap_or(0);
+        node.admit(&peer, &request.capability, request.chunk, Access::Range { offset: start, len: end - start })?;
         let is_inside =
             |&(offset, len): &(u32, u32)| len > 0 && offset.checked_add(len).is_some_and(|end| end <= CHUNK_MAX);
         if request.ranges.is_empty() || !request.ranges.iter().all(is_inside) {
@@ -164,10 +166,11 @@ async fn stream(
 
 async fn open(node: &Arc<Node>, request: &Request) -> Result<(Records, Vec<Bytes>), StoreError> {
     let (&Request { chunk, epoch, sliced, .. }, ranges) = (request, request.ranges.clone());
+    let access = request.capability.access;
     node.store
         .blocking(move |store| {
             let (offset, len) = ranges[0];
-            let mut records = Records::new(chunk, store.reader(chunk, epoch, offset, len)?, ranges, sliced);
+            let mut records = Records::new(chunk, store.reader(chunk, epoch, offset, len)?, ranges, sliced, access);
             let first = records.next_batch()?;
             Ok((records, first))
         })

@@ -12,6 +12,10 @@ use super::error::StoreError;
 use super::format::{State, data_offset};
 
 impl Store {
+    pub fn is_sealed_at(&self, chunk: ChunkId, len: u32) -> bool {
+        self.chunks.get(chunk).is_some_and(|replica| replica.state == State::Sealed && replica.len == len)
+    }
+
     /// Opens a chunk for reading, with all frame headers that it has now. What is behind them in an open one belongs to
     /// frames that nobody was told of yet. `NotSealed` for a damaged one, of which single frames may be good.
     pub fn local_file(&self, chunk: ChunkId) -> Result<(LocalChunk, File, Vec<FrameHeader>), StoreError> {

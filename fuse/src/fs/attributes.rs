@@ -84,7 +84,7 @@ impl Fs {
         if !is_for_write || !self.may_drop_privilege(who, &attr).await? {
             return Err(refusal.into());
         }
-        Ok(self.dfs.setattr(&Caller::ROOT, inode, set.clone(), None).await?)
+        Ok(self.dfs.setattr(&self.privileged_for(&attr), inode, set.clone(), None).await?)
     }
 
     /// Whether a request to remove set-id bits or a file capability may be the kernel's own, made before the caller
@@ -111,7 +111,7 @@ impl Fs {
         let mode = self.dfs.getattr(&Caller::ROOT, attr.inode).await?.mode;
         if privilege(mode) != 0 {
             let set = SetAttr { mode: Some(mode & !privilege(mode)), ..SetAttr::default() };
-            self.dfs.setattr(&Caller::ROOT, attr.inode, set, None).await?;
+            self.dfs.setattr(&self.privileged_for(attr), attr.inode, set, None).await?;
             // The kernel has asked for a write and does not know that this came of it.
             self.dfs.take_back(attr.inode).await;
         }

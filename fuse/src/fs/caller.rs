@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dfs_proto::Caller;
 use dfs_proto::limits::GROUPS_MAX;
+use dfs_proto::msg::keys::{NOBODY, Users};
 use dfs_proto::msg::meta::{LockRange, LockSpace};
 
 /// What the kernel says about who makes a request.
@@ -37,6 +38,15 @@ pub struct Identity {
 }
 
 impl Squash {
+    /// The squashing of a mount whose key allows only these users.
+    pub(crate) fn within(self, users: Users) -> Squash {
+        match (users, self) {
+            (Users::Only { uid, gid }, _) => Squash::All(Identity { uid, gid }),
+            (Users::RootSquash, Squash::Off) => Squash::Root(Identity { uid: NOBODY, gid: NOBODY }),
+            (Users::RootSquash | Users::Any, asked) => asked,
+        }
+    }
+
     pub fn apply(self, who: Requester) -> Requester {
         let squashed = |to: Identity| Requester { uid: to.uid, gid: to.gid, thread: who.thread, squashed: true };
         match self {

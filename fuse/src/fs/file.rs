@@ -64,7 +64,8 @@ impl Fs {
             // A program that may be run need not be readable.
             self.permitted(who, move |caller: Caller| async move { self.dfs.access(&caller, inode, EXECUTE).await })
                 .await?;
-            self.dfs.open(&Caller::ROOT, inode, OpenMode::READ).await?
+            let reader = if self.lacks_root { who.caller() } else { Caller::ROOT };
+            self.dfs.open(&reader, inode, OpenMode::READ).await?
         } else {
             let mode = open_mode(flags)?;
             self.permitted(who, move |caller: Caller| async move { self.dfs.open(&caller, inode, mode).await }).await?
@@ -208,7 +209,11 @@ impl OpenFile {
         if !self.file.mode().append {
             return Ok(&self.file);
         }
-        let open = async || dfs.open(&Caller::ROOT, self.file.inode(), OpenMode::WRITE).await;
+        let open = async || {
+            let has_root = dfs.scope().await?.users == dfs_proto::msg::keys::Users::Any;
+            let caller = if has_root { Caller::ROOT } else { self.file.opener() };
+            dfs.open(&caller, self.file.inode(), OpenMode::WRITE).await
+        };
         Ok(self.positioned.get_or_try_init(open).await?)
     }
 

@@ -34,6 +34,11 @@ pub(super) fn owner_of(attr: &Attr) -> Caller {
 }
 
 impl Fs {
+    /// The caller with the most rights over an inode that the key may allow.
+    pub(super) fn privileged_for(&self, attr: &Attr) -> Caller {
+        if self.lacks_root { owner_of(attr) } else { Caller::ROOT }
+    }
+
     /// Whether the kernel's permission check overrules the namenode's for this caller.
     pub(super) fn kernel_decides(&self, who: Requester) -> bool {
         self.squash == Squash::Off && who.uid != 0 && who.may_have_more_rights()

@@ -8,16 +8,17 @@ use crate::dedup::{self, Request};
 use crate::ops::make::Make;
 use crate::ops::rename::Rename;
 use crate::ops::{
-    allocate, clone, commit, compact, datanode, fallocate, genesis, journal, link, lock, namenode, note_reads, open,
-    passed, reclaim, recover, release, replica, reserve, revoke, rmdir, sequence, session, set_attr, share, snapshot,
-    trash, unlink, xattr,
+    allocate, clone, commit, compact, datanode, fallocate, genesis, journal, keys, link, lock, namenode, note_reads,
+    open, passed, reclaim, recover, release, replica, reserve, revoke, rmdir, sequence, session, set_attr, share,
+    snapshot, trash, unlink, xattr,
 };
 use crate::ops::{concat, lease, publish, remove_tree};
 use crate::private::{self, Touched};
 use crate::rows::SnapshotRow;
+use crate::scope::Guard;
 use crate::tx::{Failure, Tx};
 use crate::view::{Fault, View};
-use crate::{removal, rules};
+use crate::{chunk_keys, parents, removal, rules};
 
 /// On whose behalf an operation is done.
 pub(crate) struct Client<'a> {
@@ -97,12 +98,18 @@ fn once<'v>(
     }
 }
 
-/// `perform`, unless another session has one of the directories that it touches for itself.
+/// `perform`, unless the key forbids it or another session has one of the directories that it touches for itself.
 fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeId>]) -> Result<OpReply, Failure> {
     let touched = Touched::by_op(op);
     snapshot::require_present(tx, op, &touched)?;
     let parents = touched.names.iter().map(|(parent, _)| parent);
     removal::require_attached(tx.view(), touched.inodes.iter().chain(parents).copied())?;
+    let guard = Guard::of_session(tx, client.session)?;
+    if let Some(guard) = &guard {
+        guard.admit(tx, op)?;
+    }
+    let caller = Guard::caller(guard, client.caller);
+    let client = &Client { caller: &caller, ..*client };
     match private::in_the_way(tx.view(), client.session, &touched)?.first() {
         Some((inode, session)) => Err(private::refusal(*inode, *session)),
         None => perform(tx, client, op, placement),
@@ -217,6 +224,10 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         Body::AdmitNamenode { node, disk } => namenode::admit(tx, *node, *disk),
         Body::RetireNamenode { node } => namenode::retire(tx, *node),
         Body::RevokeKey { client } => revoke::apply(tx, *client),
+        Body::RegisterKey(key) => keys::register(tx, key),
+        Body::PublishCertificate(renewal) => keys::publish(tx, renewal),
+        Body::RotateChunkKey { key } => chunk_keys::rotate(tx, now, key),
+        Body::IndexDirectory { directory, names } => parents::index_directory(tx, *directory, names),
         Body::Recover { survivor, others } => recover::apply(tx, *survivor, others),
         Body::SetRules(rules) => rules::set(tx, *rules),
         Body::SetTrash(wanted) => trash::set(tx, now, *wanted),

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use dfs_proto::msg::admin::{Balance, Duty, Trash};
+use dfs_proto::msg::keys::{KeyInfo, Renewal};
 use dfs_proto::msg::meta::{Op, OpReply, SessionGrant};
 use dfs_proto::msg::node::Piece;
 use dfs_proto::settings::Setting;
@@ -129,6 +130,14 @@ pub enum Body {
     Prune { top: InodeId, entries: Vec<Pruned>, last: bool },
     /// Changes a cluster setting.
     SetSetting { setting: Setting, value: u64 },
+    /// Records a key with its restrictions.
+    RegisterKey(KeyInfo),
+    /// Stores a renewed certificate for its holder to fetch.
+    PublishCertificate(Renewal),
+    /// A new secret for chunk capabilities (`crate::chunk_keys`).
+    RotateChunkKey { key: CapabilityKey },
+    /// Adds these names of a directory to the parent index, and the next page of its other names.
+    IndexDirectory { directory: InodeId, names: Vec<Name> },
 }
 
 /// An entry of a detached tree, as the leader saw it.
@@ -168,6 +177,10 @@ impl Body {
             | Body::RetireNamenode { .. }
             | Body::Recover { .. }
             | Body::RevokeKey { .. }
+            | Body::RegisterKey(_)
+            | Body::PublishCertificate(_)
+            | Body::RotateChunkKey { .. }
+            | Body::IndexDirectory { .. }
             | Body::SetRules(_)
             | Body::SetTrash(_)
             | Body::SetSetting { .. }

@@ -7,6 +7,7 @@ mod delegations;
 mod hashes;
 mod leases;
 mod locks;
+mod parents;
 mod sessions;
 mod storage;
 mod tree;
@@ -42,6 +43,7 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
     xattrs::check(view, &tree, &mut found)?;
     hashes::check(view, &tree, &mut found)?;
     delegations::check(view, &tree, &mut found)?;
+    parents::check(view, &tree, &mut found)?;
     if whole {
         let counts = tree.counts(None, storage.chunks.len(), rows::sessions(view)?.len());
         found.compare_counts(&counts, &rows::totals(view)?.counts);

@@ -5,6 +5,8 @@
 //! that applies the same commands to the same rows computes the same changes, byte for byte. The
 //! argument why the whole is consistent is told in `namenode/CONSISTENCY.md`.
 
+pub mod audit;
+pub mod chunk_keys;
 pub mod command;
 pub mod compaction;
 pub mod delegation;
@@ -24,6 +26,7 @@ pub mod repair;
 pub mod risk;
 pub mod rows;
 pub mod rules;
+pub mod scope;
 pub mod spread;
 pub mod top_level;
 pub mod trash;
@@ -38,6 +41,7 @@ mod local;
 #[cfg(test)]
 mod model;
 mod ops;
+mod parents;
 mod permission;
 #[cfg(test)]
 mod testing;

@@ -13,6 +13,7 @@ pub(crate) mod delegate;
 pub(crate) mod fallocate;
 pub(crate) mod genesis;
 pub(crate) mod journal;
+pub(crate) mod keys;
 pub(crate) mod lease;
 pub(crate) mod link;
 pub(crate) mod lock;

@@ -24,6 +24,7 @@ use crate::placement::NodeView;
 use crate::private::{self, Touched};
 use crate::removal;
 use crate::rows::{self, Content, UNDECIDED};
+use crate::scope::Guard;
 use crate::tree;
 use crate::tx::{Failure, refuse};
 use crate::view::{Fault, View};
@@ -64,9 +65,14 @@ pub fn answer(
     query: &Query,
     nodes: &dyn Fn(NodeId) -> Liveness,
 ) -> Result<Result<Answer, WireError>, Fault> {
-    let admitted = require_session(view, asker.session, asker.holder)
-        .and_then(|()| removal::require_attached(view, query.inode()));
-    settle(admitted.and_then(|()| dispatch(view, asker, query, nodes)))
+    settle(require_session(view, asker.session, asker.holder).and_then(|()| {
+        removal::require_attached(view, query.inode())?;
+        let Some(guard) = Guard::of_key(view, asker.holder, asker.session)? else {
+            return dispatch(view, asker, query, nodes);
+        };
+        let caller = Guard::caller(Some(guard), asker.caller);
+        guard.answer(view, query, |query| dispatch(view, &Asker { caller: &caller, ..*asker }, query, nodes))
+    }))
 }
 
 /// Answers a query about names and attributes as root and without a session, for the console.
@@ -378,7 +384,7 @@ fn forbidden_grant(inode: InodeId, refusal: Refusal) -> WireError {
     WireError::new(kind, format!("grant for inode {inode}: {refusal}"))
 }
 
-fn settle<T>(result: Result<T, Failure>) -> Result<Result<T, WireError>, Fault> {
+pub(crate) fn settle<T>(result: Result<T, Failure>) -> Result<Result<T, WireError>, Fault> {
     match result {
         Ok(done) => Ok(Ok(done)),
         Err(Failure::Refused(error)) => Ok(Err(error)),

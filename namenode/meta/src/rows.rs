@@ -39,6 +39,9 @@
 //! | `Counters` | `removals`; `removal/`, inode | [`RemovalsRow`], [`RemovalRow`]: detached trees |
 //! | `Delegations` | inode | [`DelegationRow`]: the session to which an existing inode was delegated |
 //! | `SessionDelegations` | session, inode | [`SessionDelegationRow`]: the reverse index of `Delegations` |
+//! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`RenewalRow`]: a renewed certificate |
+//! | `Counters` | `scoped`, `chunk keys` | [`ScopedRow`], [`ChunkKeysRow`] |
+//! | `Parents` | kind (u8), inode, and for a name its directory and bytes | [`IndexedRow`], [`ParentRow`], [`LastPlaceRow`] |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
@@ -52,8 +55,10 @@ mod duties;
 mod files;
 mod hashes;
 mod journals;
+mod keys;
 mod leases;
 mod locks;
+mod parents;
 mod removals;
 mod sessions;
 mod settings;
@@ -86,8 +91,11 @@ pub use files::{
 };
 pub use hashes::HashesRow;
 pub use journals::{JournalRow, journal, journals};
+pub use keys::{ChunkKeysRow, KeyRow, RenewalRow, ScopedRow, key_info, key_infos, renewal};
 pub use leases::{HeldLease, LeaseHolderRow, LeaseRow};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};
+pub(crate) use parents::parent_index;
+pub use parents::{IndexedRow, LastPlaceRow, ParentRow, parents};
 pub use removals::{RemovalRow, RemovalsRow, removals};
 pub(crate) use sessions::stored_refusals;
 pub use sessions::{

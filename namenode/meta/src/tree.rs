@@ -6,10 +6,10 @@ use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SessionId, Timestamp};
 
 use crate::apply::Client;
 use crate::ops::reclaim;
-use crate::past;
 use crate::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RECLAIM_QUEUE, UNDECIDED};
 use crate::tx::{Failure, Tx, refuse};
 use crate::view::{Fault, View};
+use crate::{parents, past};
 
 /// An inode that a client may still name: not one that is being taken apart.
 pub(crate) fn live_inode(view: &dyn View, inode: InodeId) -> Result<InodeRow, Failure> {
@@ -65,6 +65,7 @@ pub(crate) fn remove(
     entry: &DentryRow,
     now: Timestamp,
 ) -> Result<(), Fault> {
+    parents::unlinked(tx, parent, name, entry)?;
     tx.remove(DentryRow::key(parent, name))?;
     tx.remove(DirIndexRow::key(parent, entry.cookie))?;
     change_directory(tx, parent, now, |row, _| row.nlink -= u32::from(entry.kind == FileKind::Directory))
@@ -83,6 +84,7 @@ pub(crate) fn redirect(
         row.nlink += u32::from(to.kind == FileKind::Directory);
         row.nlink -= u32::from(old.kind == FileKind::Directory);
     })?;
+    parents::unlinked(tx, parent, name, old)?;
     put_entry(tx, parent, name, DentryRow { cookie: old.cookie, ..*to })
 }
 
@@ -96,6 +98,7 @@ pub(crate) fn rename_within(
     entry: &DentryRow,
     now: Timestamp,
 ) -> Result<(), Fault> {
+    parents::unlinked(tx, parent, from, entry)?;
     tx.remove(DentryRow::key(parent, from))?;
     change_directory(tx, parent, now, |_, _| {})?;
     put_entry(tx, parent, to, *entry)
@@ -176,6 +179,7 @@ pub(crate) fn existing(view: &dyn View, inode: InodeId) -> Result<InodeRow, Faul
 }
 
 fn put_entry(tx: &mut Tx<'_>, parent: InodeId, name: &Name, entry: DentryRow) -> Result<(), Fault> {
+    parents::linked(tx, parent, name, &entry)?;
     tx.put(DentryRow::key(parent, name), &entry)?;
     let listed = DirIndexRow { name: name.clone(), inode: entry.inode, kind: entry.kind };
     tx.put(DirIndexRow::key(parent, entry.cookie), &listed)

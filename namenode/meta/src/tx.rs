@@ -4,7 +4,7 @@ use dfs_proto::{ErrorKind, InodeId, SessionId, SnapshotId, WireError};
 
 use crate::command::Event;
 use crate::past::{self, Named};
-use crate::rows::{self, Config, InodeRow, Key, PastRow, Row, SnapshotsRow, Totals, TrashRow};
+use crate::rows::{self, Config, InodeRow, Key, PastRow, Row, ScopedRow, SnapshotsRow, Totals, TrashRow};
 use crate::view::{Change, Fault, Mark, Overlay, Table, View};
 
 /// Why a command was not done.
@@ -41,6 +41,8 @@ pub(crate) struct Tx<'v> {
     pub totals: Totals,
     /// `None` until one is taken.
     pub snapshots: Option<SnapshotsRow>,
+    /// Whether the cluster has ever had a restricted key.
+    pub scoped: bool,
     /// These two as the rows have them.
     stored: (Totals, Option<SnapshotsRow>),
     /// Whether snapshots may lead to this inode, which was asked last by the same command.
@@ -72,6 +74,7 @@ impl<'v> Tx<'v> {
             trash,
             totals,
             snapshots,
+            scoped: rows::get(view, &ScopedRow::key())?.is_some(),
             stored: (totals, snapshots),
             was_named: None,
             events: Vec::new(),

@@ -50,10 +50,12 @@ pub enum Table {
     LeaseHolders,
     Delegations,
     SessionDelegations,
+    Keys,
+    Parents,
 }
 
 impl Table {
-    pub const ALL: [Table; 33] = [
+    pub const ALL: [Table; 35] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -87,6 +89,8 @@ impl Table {
         Table::LeaseHolders,
         Table::Delegations,
         Table::SessionDelegations,
+        Table::Keys,
+        Table::Parents,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -139,6 +143,8 @@ impl Table {
             Table::LeaseHolders => "lease_holders",
             Table::Delegations => "delegations",
             Table::SessionDelegations => "session_delegations",
+            Table::Keys => "keys",
+            Table::Parents => "parents",
         }
     }
 }

@@ -4,6 +4,7 @@
 //! leader cannot know it and gives every session a full lease.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use dfs_proto::{ErrorKind, NodeId, SessionId, WireError};
@@ -27,11 +28,13 @@ struct Lease {
     heard: bool,
     /// Its certificate was revoked.
     is_cut: bool,
+    /// Where its last renewal came from.
+    address: Option<IpAddr>,
 }
 
 impl Lease {
     fn new(holder: NodeId, renewed: Instant, heard: bool) -> Lease {
-        Lease { holder, renewed, heard, is_cut: false }
+        Lease { holder, renewed, heard, is_cut: false, address: None }
     }
 }
 
@@ -53,6 +56,21 @@ impl Sessions {
 
     pub fn opened(&self, session: SessionId, holder: NodeId, now: Instant) {
         self.0.lock().sessions.insert(session, Lease::new(holder, now, true));
+    }
+
+    pub fn heard_from(&self, session: SessionId, address: IpAddr) {
+        if let Some(lease) = self.0.lock().sessions.get_mut(&session) {
+            lease.address = Some(address);
+        }
+    }
+
+    /// The known addresses of the oldest sessions.
+    pub fn addresses(&self, limit: usize) -> Vec<(SessionId, IpAddr)> {
+        let mut known: Vec<_> =
+            self.0.lock().sessions.iter().filter_map(|(session, lease)| Some((*session, lease.address?))).collect();
+        known.sort_unstable();
+        known.truncate(limit);
+        known
     }
 
     pub fn closed(&self, session: SessionId) {

@@ -14,7 +14,7 @@ use dfs_rpc::Connection;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{activity, diagnose, duties, group, snapshots, status};
+use super::{activity, diagnose, duties, group, keys, snapshots, status};
 use crate::namenode::Namenode;
 use crate::raft;
 use crate::store::StoreError;
@@ -127,13 +127,8 @@ pub async fn answer(
             Ok(AdminReply::Disk(disk.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?))
         }
         AdminRequest::Clients => clients(namenode).await.map(AdminReply::Clients),
-        AdminRequest::Revoke { client } => {
-            namenode.leading()?;
-            namenode.propose(Body::RevokeKey { client }).await?;
-            info!(target: "audit", %client, "client certificate revoked");
-            namenode.sessions.cut_short(&[client]);
-            Ok(AdminReply::Done)
-        }
+        AdminRequest::Revoke { client } => keys::revoke(namenode, client).await.map(|()| AdminReply::Done),
+        AdminRequest::Keys(request) => keys::answer(namenode, connection.peer(), request).await.map(AdminReply::Keys),
         AdminRequest::Activity { detail } => {
             let directories = detail && connection.peer().role == Role::Admin;
             Ok(AdminReply::Activity(Box::new(activity::report(namenode, detail, directories).await?)))

@@ -8,7 +8,7 @@ use dfs_meta::placement::{self, Wanted};
 use dfs_meta::private::{self, Touched};
 use dfs_meta::query::{self, Asker};
 use dfs_meta::rows::{self, DatanodeRow};
-use dfs_meta::{Body, Reply};
+use dfs_meta::{Body, Reply, scope};
 use dfs_proto::limits::{ALLOCATE_MAX, GROUPS_MAX, OPEN_AHEAD_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{Answer, LockOwner, MetaReply, Op, OpReply, Query, RenameMode, RevocationDone, Told};
@@ -555,20 +555,25 @@ async fn read(
             }
             if let (Query::StatFs, Ok(_)) = (&query, &answer) {
                 let nodes = me.nodes.for_placement(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
-                return Ok((Ok(Answer::StatFs(query::stat_fs(view, &nodes)?)), Vec::new()));
+                return Ok((Ok(Answer::StatFs(query::stat_fs(view, &nodes)?)), Vec::new(), None));
             }
             let private = query::private_in_answer(view, session, &query, &answer)?;
-            Ok((answer, private))
+            let unindexed = match &answer {
+                Ok(answer) => scope::unindexed(view, holder, &query, answer)?,
+                Err(_) => None,
+            };
+            Ok((answer, private, unindexed))
         }
     };
     let mut recall = Recall::new(namenode);
     loop {
-        let (answer, private) = match long {
+        let (answer, private, unindexed) = match long {
             true => namenode.read_long(answer.clone()).await?,
             false => namenode.read(&answer)?,
         };
         if recall.shared(|_| Ok(private)).await? {
-            return Ok(answer);
+            let Some((directory, names)) = unindexed else { return Ok(answer) };
+            Box::pin(namenode.propose(Body::IndexDirectory { directory, names })).await?;
         }
         // What is read next is read under a lease of its own.
         namenode.read_barrier().await?;

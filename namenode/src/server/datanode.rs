@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::reconcile::{self, Verdict};
 use dfs_meta::{Body, Fault, View, duty, rows};
 use dfs_proto::chunk::{digest_shard, replica_digest};
@@ -107,8 +108,9 @@ async fn heartbeat_came(
     for outcome in heartbeat.outcomes {
         outcome_came(namenode, node, outcome).await;
     }
-    let (keys, counted) =
-        namenode.read(|view| Ok((rows::capability_keys(view)?.0, rows::node_digests(view, node)?)))?;
+    let (keys, counted) = namenode.read(|view| {
+        Ok((ChunkKeys::read(view)?.accepted(namenode.consensus.now()), rows::node_digests(view, node)?))
+    })?;
     let want_shards = match heartbeat.scanned {
         true => namenode.reports.compare(node, &heartbeat.digests, &counted, now),
         // Nothing may be concluded from what a node that is still scanning does not list.

@@ -170,7 +170,8 @@ fn order(
             let replicas = rows::chunk(view, *source)?.map_or_else(Vec::new, |row| row.replicas);
             Ok((*source, *epoch, replicas))
         });
-        Ok((rows::capability_keys(view)?.0.pop(), addrs, sources.collect::<Result<Vec<_>, _>>()?))
+        let key = dfs_meta::chunk_keys::ChunkKeys::read(view)?.signing(namenode.consensus.now()).cloned();
+        Ok((key, addrs, sources.collect::<Result<Vec<_>, _>>()?))
     })?;
     let Some(key) = key else { return Ok(()) };
     let now = namenode.consensus.now();

@@ -116,7 +116,8 @@ async fn pass(
 /// Collects what the planner needs; `None` before genesis, and while datanodes may be there that were not
 /// heard yet.
 fn look(namenode: &Namenode, view: &dyn View, count: bool, survey: Option<Survey>) -> Result<Option<Sight>, Fault> {
-    let (Some(config), Some(key)) = (rows::config(view)?, rows::capability_keys(view)?.0.pop()) else {
+    let key = dfs_meta::chunk_keys::ChunkKeys::read(view)?.signing(namenode.consensus.now()).cloned();
+    let (Some(config), Some(key)) = (rows::config(view)?, key) else {
         return Ok(None);
     };
     let datanodes = rows::datanodes(view)?;

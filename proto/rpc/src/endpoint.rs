@@ -2,7 +2,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::{ErrorKind, NodeId, PeerIdentity, Plane, Role, WireError};
+use dfs_proto::{ErrorKind, NodeId, PeerIdentity, Plane, Role, Timestamp, WireError};
 use quinn::VarInt;
 
 use crate::error::RpcError;
@@ -11,7 +11,7 @@ use crate::network::Network;
 use crate::stream::{RecvStream, SendStream};
 use crate::tcp::Way;
 use crate::tls::Tls;
-use crate::{memory, quic, route};
+use crate::{certificate, memory, quic, route};
 
 /// A handshake that takes longer is given up, by either side.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
@@ -108,6 +108,10 @@ impl Endpoint {
         self.tls.identity()
     }
 
+    pub fn tls(&self) -> &Tls {
+        &self.tls
+    }
+
     pub fn local_addr(&self) -> Result<SocketAddr, RpcError> {
         match &self.inner {
             Inner::Quic(endpoint) => endpoint.local_addr(),
@@ -157,7 +161,13 @@ impl Endpoint {
             _ => return Err(RpcError::Closed("the incoming connection belongs to a different transport".into())),
         };
         match (peer.filter(|peer| peer.cluster == self.identity().cluster), plane) {
-            (Some(peer), Some(plane)) => Ok(Connection::new(line, peer, plane)),
+            (Some(peer), Some(plane)) => {
+                let expires = match &line {
+                    Line::Quic(line) => quic::peer_certificate(line).as_ref().and_then(certificate::expiry_of),
+                    Line::Memory(_) => None,
+                };
+                Ok(Connection { expires, ..Connection::new(line, peer, plane) })
+            }
             _ => {
                 line.close(1, "not a member of this cluster");
                 Err(RpcError::Refused(WireError::new(
@@ -193,6 +203,8 @@ pub struct Connection {
     near: Arc<Near>,
     /// The way past QUIC, for who has dialled.
     way: Option<Arc<Way>>,
+    /// Of an accepted connection: when the certificate expires that the peer has presented.
+    expires: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug)]
@@ -212,7 +224,11 @@ impl Line {
 
 impl Connection {
     fn new(line: Line, peer: PeerIdentity, plane: Plane) -> Connection {
-        Connection { line, peer, plane, near: Arc::default(), way: None }
+        Connection { line, peer, plane, near: Arc::default(), way: None, expires: None }
+    }
+
+    pub(crate) fn has_expired(&self) -> bool {
+        certificate::has_passed(self.expires)
     }
 
     pub(crate) fn near(&self) -> &Near {

@@ -4,15 +4,31 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::time::Duration;
 
-use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
+use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PublicKeyData, SubjectPublicKeyInfo,
 };
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
+use crate::certificate::{expiry_of, replace_file};
+use crate::moment::since_1970;
+use crate::quantity::parse_duration;
+use crate::tls::identity_of;
 
 const CERT: &str = "ca.pem";
 const KEY: &str = "ca.key";
 const CLUSTER: &str = "cluster";
+const LIFETIME: &str = "lifetime";
+
+/// The authority's key may be kept offline, so renewal has to be rare.
+pub const DEFAULT_LIFETIME: Duration = Duration::from_secs(5 * 365 * 86_400);
+
+/// A longer lifetime is cut to this.
+pub const LIFETIME_MAX: Duration = Duration::from_secs(1000 * 365 * 86_400);
 
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
@@ -33,12 +49,33 @@ pub struct Authority {
     cluster: ClusterId,
     cert_pem: String,
     issuer: Issuer<'static, KeyPair>,
+    /// Of the certificates that it signs; `None` for no end.
+    lifetime: Option<Duration>,
 }
 
 /// A certificate and its private key, as PEM text.
 pub struct Issued {
     pub cert_pem: String,
     pub key_pem: String,
+}
+
+/// What a certificate says.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Described {
+    pub identity: PeerIdentity,
+    /// `None` if it never does.
+    pub expires: Option<Timestamp>,
+}
+
+/// Reads a certificate without verifying it. `None` if the text is not a dfs certificate.
+pub fn describe(cert_pem: &str) -> Option<Described> {
+    let cert = CertificateDer::from_pem_slice(cert_pem.as_bytes()).ok()?;
+    Some(Described { identity: identity_of(&cert)?, expires: expiry_of(&cert) })
+}
+
+/// Replaces the certificate in a file atomically.
+pub fn replace_certificate(path: &Path, cert_pem: &str) -> Result<(), PkiError> {
+    replace_file(path, cert_pem).map_err(|source| PkiError::Io { path: path.display().to_string(), source })
 }
 
 impl Authority {
@@ -49,7 +86,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let cert_pem = params.self_signed(&key)?.pem();
-        Ok(Authority { cluster, cert_pem, issuer: Issuer::new(params, key) })
+        Ok(Authority { cluster, cert_pem, issuer: Issuer::new(params, key), lifetime: Some(DEFAULT_LIFETIME) })
     }
 
     /// Loads what `save` wrote.
@@ -62,13 +99,33 @@ impl Authority {
         let issuer = Issuer::from_ca_cert_pem(&cert_pem, KeyPair::from_pem(&read(KEY)?)?)?;
         let cluster = read(CLUSTER)?.trim().parse();
         let cluster = cluster.map_err(|_| PkiError::NoCluster(dir.join(CLUSTER).display().to_string()))?;
-        Ok(Authority { cluster, cert_pem, issuer })
+        let lifetime = match read(LIFETIME) {
+            Err(PkiError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Some(DEFAULT_LIFETIME),
+            Err(error) => return Err(error),
+            Ok(text) if text.trim() == "never" => None,
+            Ok(text) => Some(parse_duration(&text).map_err(|cause| PkiError::Io {
+                path: dir.join(LIFETIME).display().to_string(),
+                source: io::Error::new(io::ErrorKind::InvalidData, cause),
+            })?),
+        };
+        Ok(Authority { cluster, cert_pem, issuer, lifetime })
     }
 
-    /// Writes `ca.pem`, `ca.key` (readable by the owner only) and `cluster` into an existing folder.
+    /// Sets how long the certificates last that it signs from now on; `None` for no end.
+    pub fn with_lifetime(self, lifetime: Option<Duration>) -> Authority {
+        Authority { lifetime, ..self }
+    }
+
+    /// Writes `ca.pem`, `ca.key` (readable by the owner only), `cluster` and `lifetime` into an existing folder.
     pub fn save(&self, dir: &Path) -> Result<(), PkiError> {
         write_private(&dir.join(KEY), &self.issuer.key().serialize_pem())?;
         write_private(&dir.join(CERT), &self.cert_pem)?;
+        let lifetime = match self.lifetime.map(|lifetime| lifetime.as_secs()) {
+            Some(secs) if secs.is_multiple_of(86_400) => format!("{}d\n", secs / 86_400),
+            Some(secs) => format!("{secs}s\n"),
+            None => "never\n".to_owned(),
+        };
+        write_private(&dir.join(LIFETIME), &lifetime)?;
         write_private(&dir.join(CLUSTER), &format!("{}\n", self.cluster))
     }
 
@@ -82,14 +139,37 @@ impl Authority {
 
     /// A new key and a certificate that says who holds it.
     pub fn issue(&self, role: Role, id: NodeId) -> Result<Issued, PkiError> {
-        let identity = PeerIdentity { cluster: self.cluster, role, id };
         let key = KeyPair::generate()?;
+        Ok(Issued { cert_pem: self.sign(role, id, &key)?, key_pem: key.serialize_pem() })
+    }
+
+    /// A new certificate for the holder and the key of an old one, which may have expired. `None` if this authority has
+    /// not signed the old one.
+    pub fn renew(&self, cert_pem: &str) -> Result<Option<String>, PkiError> {
+        let signed = || {
+            let own = CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).ok()?;
+            let old = CertificateDer::from_pem_slice(cert_pem.as_bytes()).ok()?;
+            let (_, authority) = x509_parser::parse_x509_certificate(&own).ok()?;
+            let (_, parsed) = x509_parser::parse_x509_certificate(&old).ok()?;
+            parsed.verify_signature(Some(authority.public_key())).ok()?;
+            let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw).ok()?;
+            Some((identity_of(&old)?, key))
+        };
+        signed().map(|(holder, key)| self.sign(holder.role, holder.id, &key)).transpose()
+    }
+
+    /// Validity begins in 1975, so a clock that is behind breaks no handshake.
+    fn sign(&self, role: Role, id: NodeId, key: &impl PublicKeyData) -> Result<String, PkiError> {
+        let identity = PeerIdentity { cluster: self.cluster, role, id };
         let mut params = CertificateParams::new(vec![identity.to_string()])?;
         params.distinguished_name.push(DnType::CommonName, format!("dfs {} {id}", role.as_str()));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let cert_pem = params.signed_by(&key, &self.issuer)?.pem();
-        Ok(Issued { cert_pem, key_pem: key.serialize_pem() })
+        if let Some(lifetime) = self.lifetime {
+            let end_s = (since_1970() + lifetime.min(LIFETIME_MAX)).as_secs();
+            params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(end_s);
+        }
+        Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 }
 

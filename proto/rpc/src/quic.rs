@@ -132,10 +132,7 @@ impl Endpoint {
             .await
             .map_err(|_| unreachable("the handshake timed out".into()))?
             .map_err(|e| unreachable(e.to_string()))?;
-        let peer = inner
-            .peer_identity()
-            .and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok())
-            .and_then(|chain| chain.first().and_then(identity_of));
+        let peer = peer_certificate(&inner).as_ref().and_then(identity_of);
         let plane = inner
             .handshake_data()
             .and_then(|any| any.downcast::<HandshakeData>().ok())
@@ -161,6 +158,10 @@ impl Endpoint {
         // A peer that is gone does not answer; there is nothing to do about that.
         let _ = tokio::time::timeout(self.farewell, idle).await;
     }
+}
+
+pub(crate) fn peer_certificate(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
+    connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?.first().cloned()
 }
 
 /// Binds a socket and runs QUIC on it.

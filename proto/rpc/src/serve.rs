@@ -99,6 +99,12 @@ async fn serve_connection<H: Handler>(
         tokio::select! {
             () = shutdown.cancelled() => break,
             stream = connection.accept() => match stream {
+                // A peer with a renewed certificate presents it when it connects again.
+                Ok(_) if connection.has_expired() => {
+                    info!("closing the connection: the peer's certificate has expired");
+                    connection.close();
+                    break;
+                }
                 Ok((send, recv)) => {
                     // Ended ones are taken out here and not as they end: to be woken for each would be in the way of
                     // its answer, which another task is about to send.

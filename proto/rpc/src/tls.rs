@@ -3,15 +3,18 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dfs_proto::{PeerIdentity, Plane};
-use rustls::client::WebPkiServerVerifier;
+use dfs_proto::{PeerIdentity, Plane, Timestamp};
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::server::WebPkiClientVerifier;
+use rustls::sign::CertifiedKey;
 use rustls::{CipherSuite, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use serde::{Deserialize, Serialize};
+use tracing::{debug, info, warn};
 
+use crate::certificate::{self, Own};
 use crate::error::RpcError;
 
 /// Where a process finds its own certificate and key, and the authority it trusts. PEM files.
@@ -28,7 +31,7 @@ pub struct TlsFiles {
 pub struct Tls {
     identity: PeerIdentity,
     roots: Arc<RootCertStore>,
-    chain: Vec<CertificateDer<'static>>,
+    own: Arc<Own>,
     key: Arc<PrivateKeyDer<'static>>,
 }
 
@@ -50,7 +53,48 @@ impl Tls {
             .first()
             .and_then(identity_of)
             .ok_or_else(|| RpcError::Tls(format!("{}: the certificate has no dfs identity", files.cert.display())))?;
-        Ok(Tls { identity, roots: Arc::new(roots), chain, key: Arc::new(key) })
+        let certified = CertifiedKey::from_der(chain, key.clone_key(), &provider()).map_err(unusable)?;
+        let own = Arc::new(Own::new(files.cert.clone(), identity, certified));
+        if let Some(expired) = own.current().expires.filter(|expires| certificate::has_passed(Some(*expires))) {
+            return Err(RpcError::Tls(format!(
+                "the certificate {} expired at {}; replace the file after `dfs cluster renew`",
+                files.cert.display(),
+                certificate::date(expired)
+            )));
+        }
+        Ok(Tls { identity, roots: Arc::new(roots), own, key: Arc::new(key) })
+    }
+
+    /// When the certificate in this process's file expires; `None` if it never does.
+    pub fn stored_expiry(&self) -> Option<Timestamp> {
+        self.own.current().stored_expires
+    }
+
+    /// Uses a renewed certificate for new connections and writes it to the certificate's file. A failure is logged, and
+    /// [`Tls::stored_expiry`] then stays as it was.
+    pub async fn install(&self, pem: String) {
+        let tls = self.clone();
+        // It fails only when the runtime shuts down.
+        let _ = tokio::task::spawn_blocking(move || tls.install_now(&pem)).await;
+    }
+
+    fn install_now(&self, pem: &str) {
+        let (path, before) = (self.own.path.display(), self.own.current().expires);
+        let verified = self.own.successor(pem.as_bytes()).and_then(|new| self.verify_chain(&new.cert).map(|_| new));
+        match verified.map(|new| self.own.adopt(new)) {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(error) => return info!(error, "cannot use the renewed certificate"),
+        }
+        let expires = self.own.current().expires;
+        match certificate::replace_file(&self.own.path, pem) {
+            Ok(()) => {
+                self.own.stored();
+                info!(%path, expires = expires.map(certificate::date), "installed a renewed certificate");
+            }
+            Err(error) if expires == before => debug!(%path, %error, "still cannot save the renewed certificate"),
+            Err(error) => warn!(%path, %error, "cannot save the renewed certificate; it is used until a restart"),
+        }
     }
 
     pub fn identity(&self) -> PeerIdentity {
@@ -62,8 +106,8 @@ impl Tls {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(unusable)?
             .with_root_certificates(self.roots.clone())
-            .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(unusable)?;
+            .with_client_cert_resolver(self.own.clone());
+        config.resumption = Resumption::disabled();
         config.alpn_protocols = vec![plane.alpn().to_vec()];
         Ok(config)
     }
@@ -76,18 +120,27 @@ impl Tls {
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(unusable)?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(unusable)?;
+            .with_cert_resolver(self.own.clone());
+        // A resumed session would keep the peer's certificate from before its renewal or expiry.
+        config.send_tls13_tickets = 0;
         config.alpn_protocols = planes.iter().map(|plane| plane.alpn().to_vec()).collect();
         // 0-RTT could be replayed by anyone who saw it: off.
         config.max_early_data_size = 0;
         Ok(config)
     }
 
+    /// For an HTTPS port that shows this process's current certificate, and asks for no client certificate.
+    pub fn https_config(&self) -> Result<Arc<rustls::ServerConfig>, RpcError> {
+        let builder = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().map_err(unusable)?;
+        Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(self.own.clone())))
+    }
+
     /// What the one who dials finds out about the peer in a handshake: whether its certificate is of our authority and
     /// names just `expected`.
     pub(crate) fn verify_server(&self, peer: &Tls, expected: PeerIdentity) -> Result<(), String> {
-        let (own, others) = peer.chain.split_first().ok_or("no certificate")?;
+        let certified = peer.own.current().certified;
+        let (own, others) = certified.cert.split_first().ok_or("no certificate")?;
         let name = ServerName::try_from(expected.to_string()).map_err(|e| e.to_string())?;
         WebPkiServerVerifier::builder_with_provider(self.roots.clone(), provider())
             .build()
@@ -99,7 +152,11 @@ impl Tls {
 
     /// What the one who is dialled finds out: who the peer is, if its certificate is of our authority.
     pub(crate) fn verify_client(&self, peer: &Tls) -> Result<PeerIdentity, String> {
-        let (own, others) = peer.chain.split_first().ok_or("no certificate")?;
+        self.verify_chain(&peer.own.current().certified.cert)
+    }
+
+    fn verify_chain(&self, chain: &[CertificateDer<'static>]) -> Result<PeerIdentity, String> {
+        let (own, others) = chain.split_first().ok_or("no certificate")?;
         WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider())
             .build()
             .map_err(|e| e.to_string())?

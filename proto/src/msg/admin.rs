@@ -10,6 +10,7 @@ use crate::msg::activity::Activity;
 use crate::msg::console::{ConsoleReply, ConsoleRequest};
 use crate::msg::diagnose::{DiagnoseReply, DiagnoseRequest};
 use crate::msg::group::{GroupReply, GroupRequest};
+use crate::msg::keys::{KeyReply, KeyRequest};
 use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use crate::msg::pages::StatusCursor;
 use crate::name::Name;
@@ -52,7 +53,7 @@ pub enum AdminRequest {
     Disk,
     /// Who has a session. Answer: `Clients`.
     Clients,
-    /// The certificate of a client or administrator with this number is good no longer. Answer: `Done`.
+    /// Revokes the certificate with this ID, unless it belongs to a member of the namenode group. Answer: `Done`.
     Revoke { client: NodeId },
     /// As `Status`, for a cluster of any size. Answer: `StatusPage`.
     StatusPage { from: StatusCursor },
@@ -69,6 +70,8 @@ pub enum AdminRequest {
     Settings,
     /// Changes a cluster setting. Answer: `Done`.
     SetSetting { setting: Setting, value: u64 },
+    /// Answer: `Keys`.
+    Keys(KeyRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -103,6 +106,7 @@ pub enum AdminReply {
     Console(ConsoleReply),
     /// Every cluster setting with its value.
     Settings(Vec<(Setting, u64)>),
+    Keys(KeyReply),
 }
 
 /// The snapshots that there are.

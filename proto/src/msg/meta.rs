@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::attr::{Attr, Caller, FileKind, SetAttr, Timestamp};
-use crate::capability::{Capability, Grant};
+use crate::capability::{Access, Capability, Grant};
 use crate::chunk::Extent;
 use crate::content_hash::FileHashes;
 use crate::error::WireError;
@@ -367,8 +367,8 @@ pub struct Step {
     /// The number of what it makes, one of those that the session has reserved.
     pub inode: Option<InodeId>,
     /// `MakeMasked`, `Open`, `Link`, `Unlink`, `Rmdir`, `Rename`, `SetAttr` without a size, `SetXattr`,
-    /// `RemoveXattr`, `Release` or `Passed`. The last step may be a `Commit`; its grants are not checked, because the
-    /// sequence may create its files.
+    /// `RemoveXattr`, `Release` or `Passed`. The last step may be a `Commit`; its grants may be unsigned, because
+    /// the sequence may create its files. A restricted key must then have opened each file in the sequence, or own it.
     #[serde(deserialize_with = "op_of_step")]
     pub op: Op,
 }
@@ -711,7 +711,7 @@ pub struct FileMap {
     pub size_bytes: u64,
     /// By file offset; what no extent covers below the size is a hole.
     pub extents: Vec<Extent>,
-    /// Every chunk that the extents name, by id.
+    /// Every chunk that the extents name, by id. A restricted key gets a chunk once for each range that it may read.
     pub chunks: Vec<ChunkLocation>,
     /// The map is whole up to this file offset (a limit of extents cuts it).
     pub complete_to: u64,
@@ -728,6 +728,18 @@ pub struct ChunkLocation {
     pub replicas: Vec<ReplicaAt>,
     /// `None` in replicated replies: the leader signs it while answering.
     pub capability: Option<Capability>,
+}
+
+impl ChunkLocation {
+    /// Whether its capability allows reading these bytes of the chunk.
+    pub fn covers(&self, offset: u32, len: u32) -> bool {
+        self.capability.as_ref().is_none_or(|capability| capability.access.allows(Access::Range { offset, len }))
+    }
+
+    /// Whether its capability allows reading only a part of the chunk.
+    pub fn is_partial(&self) -> bool {
+        !self.covers(0, self.len)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]

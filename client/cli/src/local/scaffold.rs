@@ -4,6 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dfs_client::{ClusterConfig, MountDir, NodeAddr, TlsFiles};
 use dfs_metrics::Listen;
@@ -29,7 +30,7 @@ pub fn create(layout: &Layout, settings: &Settings, ports: &Ports) -> Result<Clu
     settings.save(layout)?;
     // The loopback address of a node's own network namespace is out of this machine's reach.
     let founded =
-        Founded { public_http: settings.network.is_some(), ..found(&layout.dir, settings.replication, ports)? };
+        Founded { public_http: settings.network.is_some(), ..found(&layout.dir, settings.replication, ports, None)? };
     for member in nodes(&founded.config) {
         make_node(layout, settings.fs, &founded, member, "")?;
     }
@@ -50,10 +51,11 @@ pub struct Founded {
 }
 
 /// Makes a cluster's authority and its administrator's certificate in `dir`, and gives everybody a number and a name.
-pub fn found(dir: &Path, replication: u8, ports: &Ports) -> Result<Founded> {
+/// Certificates last for `lifetime`. Those of `dfs up` have no end, because the authority's key lies beside them anyway.
+pub fn found(dir: &Path, replication: u8, ports: &Ports, lifetime: Option<Duration>) -> Result<Founded> {
     let pki = dir.join(PKI);
     make_private_dir(&pki)?;
-    let authority = Authority::create(ClusterId(rand::random()))?;
+    let authority = Authority::create(ClusterId(rand::random()))?.with_lifetime(lifetime);
     authority.save(&pki)?;
     authority.issue(Role::Admin, ADMIN_ID)?.save(&pki, "admin")?;
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use dfs_client::{File, MakeOptions, OpenMode};
 use dfs_proto::limits::READDIR_PAGE_MAX;
+use dfs_proto::msg::keys::Users;
 use dfs_proto::msg::meta::{DirEntry, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode};
 use dfs_proto::{
     Attr, ErrorKind, FileKind, InodeId, Name, SessionId, SetAttr, SetTime, XattrMode, XattrName, XattrValue,
@@ -187,13 +188,18 @@ impl Tree for ClusterTree {
     }
 
     fn contains(&self, outer: &Node, inner: &Node) -> Result<bool> {
-        let mut at = inode(inner);
+        let (mut at, scope) = (inode(inner), self.ask(&inner.path, self.remote.dfs.scope())?);
         for _ in 0..READDIR_PAGE_MAX {
-            if at == inode(outer) || at == InodeId::ROOT {
+            if at == inode(outer) || at == scope.root() {
                 break;
             }
-            // Only the parent is used, so the caller needs no permission to read the directory.
-            at = self.ask(&inner.path, self.remote.dfs.read_dir(&dfs_proto::Caller::ROOT, at, 0, 1, false))?.parent;
+            // Only the parent is used, so the caller needs no permission to read the directory, unless the key maps root.
+            let caller = if scope.users == Users::Any { &dfs_proto::Caller::ROOT } else { &self.remote.caller };
+            match self.bridge.wait(self.remote.dfs.read_dir(caller, at, 0, 1, false))? {
+                // A copy cannot descend through a directory that it cannot list.
+                Err(error) if error.kind == ErrorKind::AccessDenied => break,
+                page => at = self.ask(&inner.path, std::future::ready(page))?.parent,
+            }
         }
         Ok(at == inode(outer))
     }
@@ -279,6 +285,7 @@ impl Tree for ClusterTree {
     fn token(&self, preferred: u32) -> Result<u32> {
         let dfs = &self.remote.dfs;
         let session = self.bridge.wait(dfs.lock_session())??;
+        let root = self.bridge.wait(dfs.root())??;
         let mut claim = self.claim.lock();
         let mut token = match *claim {
             Some((holder, token)) if holder == session => return Ok(token),
@@ -287,7 +294,7 @@ impl Tree for ClusterTree {
             None => preferred,
         };
         for _ in 0..TOKEN_ATTEMPTS {
-            match self.bridge.wait(dfs.lock(session, InodeId::ROOT, claim_of(token)))? {
+            match self.bridge.wait(dfs.lock(session, root, claim_of(token)))? {
                 Ok(_) => break,
                 // Without any lock the copy still works, but another copy may remove its temporary files.
                 Err(error) if matches!(error.kind, ErrorKind::WouldBlock | ErrorKind::NoLocks) => {
@@ -321,7 +328,8 @@ impl Tree for ClusterTree {
         let Remote { dfs, caller, .. } = &self.remote;
         let Some((_, token)) = temporary::parse(name) else { return Ok(None) };
         let Some(reserved) = self.reserve(dir, name) else { return Ok(None) };
-        let holder = self.ask(&dir.path, dfs.test_lock(InodeId::ROOT, claim_of(token)))?;
+        let root = self.ask(&dir.path, dfs.root())?;
+        let holder = self.ask(&dir.path, dfs.test_lock(root, claim_of(token)))?;
         if holder.is_some_and(|(_, is_own)| !is_own) {
             return Ok(None);
         }

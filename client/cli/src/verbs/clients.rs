@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_client::{Dfs, Options};
@@ -5,8 +6,10 @@ use dfs_proto::limits::CLIENTS_MAX;
 use dfs_proto::msg::admin::ClientStatus;
 use serde_json::json;
 
+use crate::certificates;
 use crate::context::Context;
 use crate::error::Result;
+use crate::local::layout::Layout;
 use crate::table::Table;
 use crate::units;
 
@@ -19,23 +22,32 @@ pub struct Args {}
 const SILENT: Duration = Duration::from_secs(8);
 
 pub async fn run(context: &Context, _: Args) -> Result {
-    let clients = Dfs::connect(&context.config()?, Options::default()).await?.clients().await?;
+    let config = context.config()?;
+    let dfs = Dfs::connect(&config, Options::default()).await?;
+    let (clients, addresses, records) = tokio::try_join!(dfs.clients(), dfs.client_addresses(), dfs.keys())?;
+    let stored = certificates::find(&Layout::of(None, &context.global.cluster)?.dir, config.cluster);
+    let holders = certificates::combine(records, stored, &[]).into_iter();
+    let names: BTreeMap<_, _> = holders.map(|holder| (holder.info.id, holder.info.name)).collect();
+    let addresses: BTreeMap<_, _> = addresses.into_iter().collect();
     if context.out.json {
         let client = |client: &ClientStatus| {
             json!({
                 "session": client.session, "client": client.client, "description": client.description,
                 "opened": units::utc_time(client.opened), "silent_ms": client.silent_ms,
+                "name": names.get(&client.client), "address": addresses.get(&client.session),
             })
         };
         return context.out.object(json!({"clients": clients.iter().map(client).collect::<Vec<_>>()}));
     }
-    let mut table = Table::new(["SINCE", "KEY", "CLIENT"]);
+    let mut table = Table::new(["SINCE", "KEY", "NAME", "ADDRESS", "CLIENT"]);
     for client in &clients {
         let silence = Duration::from_millis(client.silent_ms);
         let silent =
             if silence > SILENT { format!(", last seen {} ago", units::duration(silence)) } else { String::new() };
         let who = format!("{}{silent}", client.description);
-        table.row([units::local_time(client.opened), client.client.to_string(), who]);
+        let name = names.get(&client.client).map_or("-", String::as_str).to_owned();
+        let address = addresses.get(&client.session).map_or("-".to_owned(), ToString::to_string);
+        table.row([units::local_time(client.opened), client.client.to_string(), name, address, who]);
     }
     context.out.table(&table)?;
     if clients.len() == CLIENTS_MAX {

@@ -1,12 +1,14 @@
 //! `dfs cluster`: a cluster of several machines.
 
+mod keys;
+mod renew;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{Liveness, Status, Trash};
 use dfs_proto::msg::group::NamenodeAddr;
-use dfs_proto::{NodeId, Role};
 use serde_json::json;
 
 use crate::context::{Context, load_config};
@@ -32,6 +34,10 @@ Examples:
   dfs cluster add 10.0.0.4 10.0.0.5     prepare two more datanodes
   dfs cluster add --namenode 10.0.0.4   prepare an extra or replacement namenode
   dfs cluster key laptop                create credentials for a client machine
+  dfs cluster key guest --read-only --subtree /pub --expires 90d
+      the same, limited to reading /pub for 90 days
+  dfs cluster keys                      list the keys
+  dfs cluster renew                     extend certificates without a restart
   dfs cluster revoke laptop             revoke a lost or compromised key")]
 pub struct Args {
     #[command(subcommand)]
@@ -48,21 +54,13 @@ enum Task {
     /// Generate directories for more datanode machines, or for one more namenode
     Add(Add),
     /// Generate a directory with the key, certificate and cluster file that a client machine needs
-    Key {
-        /// Name for the key
-        #[arg(value_name = "NAME", value_parser = |name: &str| machines::check_name(name).map(|()| name.to_owned()))]
-        name: String,
-        /// Create an administrator key, which can also change the cluster, for example with `dfs datanode`,
-        /// `dfs balance` or `dfs trash keep`
-        #[arg(long)]
-        admin: bool,
-    },
-    /// Permanently revoke a client key; mounts that use it fail
-    Revoke {
-        /// Name of the key, or its ID as shown by `dfs clients`
-        #[arg(value_name = "NAME")]
-        name: String,
-    },
+    Key(keys::Key),
+    /// List the keys, with their restrictions and expiry
+    Keys(keys::Keys),
+    /// Permanently revoke the key of a client or node; mounts that use it fail
+    Revoke(keys::Revoke),
+    /// Replace certificates before they expire, without restarting nodes or mounts
+    Renew(renew::Renew),
 }
 
 #[derive(clap::Args, Debug)]
@@ -118,8 +116,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::New(new) => make(context, &new),
         Task::Form => form(context).await,
         Task::Add(more) => add(context, &more).await,
-        Task::Key { name, admin } => key(context, &name, admin),
-        Task::Revoke { name } => revoke(context, &name).await,
+        Task::Key(key) => keys::create(context, key).await,
+        Task::Keys(list) => keys::list(context, list).await,
+        Task::Revoke(key) => keys::revoke(context, key).await,
+        Task::Renew(renewal) => renew::run(context, renewal).await,
     }
 }
 
@@ -201,44 +201,6 @@ async fn add(context: &Context, args: &Add) -> Result {
         "Or replace the lost namenode OLD. If both share a machine, first run `systemctl disable --now dfs-OLD` there:",
     )?;
     context.out.command(format!("dfs namenode replace OLD {name} {addr} {raft_addr} --id {node}"))
-}
-
-fn key(context: &Context, name: &str, admin: bool) -> Result {
-    let layout = of_machines(context)?;
-    let _lock = layout.lock_folder()?;
-    let config = load_config(&layout.cluster_toml())?;
-    let folder = machines::make_key(&layout, &config, name, if admin { Role::Admin } else { Role::Client })?;
-    if context.out.json {
-        return context.out.object(json!({"dir": folder, "cluster_file": folder.join("cluster.toml")}));
-    }
-    context.out.say("Install the key and this program on the machine, and mount the cluster:")?;
-    context.out.command(format!("scp {} root@{name}:/usr/local/bin/dfs", quote_path(&this_program()?)))?;
-    context.out.command(format!("ssh root@{name} mkdir -p -m 700 /etc/dfs"))?;
-    context.out.command(format!("scp -p {}/* root@{name}:/etc/dfs/", quote_path(&folder)))?;
-    context.out.command(format!("ssh root@{name} dfs mount /mnt"))?;
-    context.out.note("anyone who can read this key can act as any user of the file system");
-    Ok(())
-}
-
-async fn revoke(context: &Context, name: &str) -> Result {
-    let named = of_machines(context).and_then(|layout| machines::key_of(&layout, name));
-    let client = match (named, name.parse()) {
-        (Ok(client), _) => client,
-        (Err(_), Ok(number)) => NodeId(number),
-        (Err(failure), Err(_)) => return Err(failure),
-    };
-    let config = context.config()?;
-    let own = dfs_rpc::Tls::load(&config.tls).map_err(|error| Failure::usage(error.to_string()))?.identity();
-    if own.id == client {
-        return Err(Failure::usage("cannot revoke the key that this command is using").hint(
-            "create another administrator's key with `dfs cluster key --admin NAME`, and revoke this one with it",
-        ));
-    }
-    Dfs::connect(&config, Options::default()).await?.revoke(client).await?;
-    if context.out.json {
-        return context.out.object(json!({"client": client, "revoked": true}));
-    }
-    context.out.say(format!("key {name} is revoked: namenodes reject it now, and datanodes within ten minutes"))
 }
 
 /// The folder of `dfs cluster new`, by its cluster file.

@@ -42,10 +42,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Ok(status) => {
                 // Members that the cluster file does not name yet have names all the same.
                 let group = tokio::time::timeout(DEADLINE, dfs.group_members());
-                let (group, disks, trash) = tokio::join!(group, dfs.namenode_disks(), DatanodeTrash::ask(&dfs));
+                let (group, disks, trash, expiring) =
+                    tokio::join!(group, dfs.namenode_disks(), DatanodeTrash::ask(&dfs), dfs.expiring_certificates());
                 let group = group.ok().and_then(std::result::Result::ok);
                 let names = names.clone().with_members(group.as_ref());
-                print(context, &args, &names, &status, group.as_ref(), &disks, &trash)
+                let now_s = dfs_rpc::since_1970().as_secs() as i64;
+                let health = judge(&status, group.as_ref(), &disks, &names).with_expiring(&expiring, now_s, &names);
+                print(context, &args, &names, (&status, &health), group.as_ref(), &disks, &trash)
             }
             Err(failure) => Err(unreachable(&config, failure)),
         };
@@ -81,14 +84,13 @@ fn print(
     context: &Context,
     args: &Args,
     names: &NodeNames,
-    status: &Status,
+    (status, health): (&Status, &Health),
     group: Option<&GroupStatus>,
     disks: &[NamenodeDisk],
     trash: &DatanodeTrash,
 ) -> Result {
-    let health = judge(status, group, disks, names);
     if context.out.json {
-        let mut object = object(status, &health, names);
+        let mut object = object(status, health, names);
         object["group"] = group.map_or(Value::Null, group_object);
         object["namenode_disks"] = json!(disks);
         trash.add_to_status(&mut object);
@@ -98,7 +100,7 @@ fn print(
             // Home, and clear what is below: the block stays in place.
             context.out.bytes(b"\x1b[H\x1b[J")?;
         }
-        for line in report::lines(&context.out, status, &health, names, trash) {
+        for line in report::lines(&context.out, status, health, names, trash) {
             context.out.line(line)?;
         }
     }

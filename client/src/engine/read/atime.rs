@@ -22,7 +22,7 @@ const UNPROVEN_SECS: i64 = 10;
 
 impl Client {
     pub(super) fn note_read(&self, file: &Arc<FileState>) {
-        if !self.options.atime || file.inode.snapshot().is_some() {
+        if !self.options.atime || file.inode.snapshot().is_some() || self.key.known_scope().read_only {
             return;
         }
         let at = now();

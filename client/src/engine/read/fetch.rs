@@ -42,8 +42,9 @@ impl Client {
         let mut left = *extent;
         let mut parts: Vec<Bytes> = Vec::new();
         // With whether it is the namenode's latest word.
-        let mut known = self.reads.location(chunk).map(|location| (location, false));
+        let mut known = self.reads.location_of(extent).map(|location| (location, false));
         if let Some((location, _)) = &known
+            && !location.is_partial()
             && let Some(bytes) = self.read_with_neighbours(file, location, extent, deadline).await
         {
             self.count_read(file.inode, bytes.len());
@@ -56,7 +57,7 @@ impl Client {
         let rest = loop {
             let (location, fresh) = match known.take() {
                 Some(known) => known,
-                None => match self.relocate(file, chunk).await {
+                None => match self.relocate(file, &left).await {
                     Ok(location) => (location.ok_or(Moved)?, true),
                     Err(error) => break Some(verdict.unwrap_or(error)),
                 },

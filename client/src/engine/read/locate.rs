@@ -42,16 +42,22 @@ impl Client {
         }
     }
 
-    /// Where the chunk is by now. `None` if the file has nothing in it any more.
+    /// Where the extent's chunk is by now. `None` if the file has nothing in it any more.
     pub(super) async fn relocate(
         self: &Arc<Self>,
         file: &Arc<FileState>,
-        chunk: ChunkId,
+        extent: &Extent,
     ) -> Result<Option<ChunkLocation>> {
-        let ask = |grant| Query::LocateChunks { inode: file.inode, grant, chunks: vec![chunk] };
+        let (inode, &Extent { file_offset, chunk, chunk_offset, len }) = (file.inode, extent);
+        // A restricted key gets capabilities only for the bytes of a range of the file.
+        let ask = |grant| match self.key.is_restricted() {
+            true => Query::Locate { inode, grant, offset: file_offset, len: u64::from(len) },
+            false => Query::LocateChunks { inode, grant, chunks: vec![chunk] },
+        };
         match self.ask_about(file, ask).await {
-            Ok(Answer::Chunks(locations)) => {
-                let location = locations.into_iter().find(|location| location.chunk == chunk);
+            Ok(Answer::Chunks(locations) | Answer::Map(FileMap { chunks: locations, .. })) => {
+                let fits = |location: &ChunkLocation| location.chunk == chunk && location.covers(chunk_offset, len);
+                let location = locations.into_iter().find(fits);
                 if let Some(location) = &location {
                     self.reads.remember(location.clone());
                 }

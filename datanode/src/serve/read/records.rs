@@ -1,11 +1,12 @@
 //! Turns the ranges of one replica into the bytes of a response. Its methods block on the disk.
 
 use bytes::{Bytes, BytesMut};
-use dfs_proto::ChunkId;
 use dfs_proto::frame_slice::FrameSlice;
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, ReadReply};
+use dfs_proto::{Access, ChunkId};
 
 use crate::monitoring::events;
+use crate::serve::trim;
 use crate::store::{Batch, Reader, State, StoreError};
 
 /// Short ranges are collected until this many bytes were read, so that each does not cost a change of threads.
@@ -19,12 +20,14 @@ pub struct Records {
     /// The index of the range that `reader` is in.
     current: usize,
     sliced: bool,
+    /// What the capability allows. No byte outside it is sent.
+    access: Access,
 }
 
 impl Records {
     /// `reader` must be open at the first range.
-    pub fn new(chunk: ChunkId, reader: Reader, ranges: Vec<(u32, u32)>, sliced: bool) -> Records {
-        Records { chunk, reader, ranges, current: 0, sliced }
+    pub fn new(chunk: ChunkId, reader: Reader, ranges: Vec<(u32, u32)>, sliced: bool, access: Access) -> Records {
+        Records { chunk, reader, ranges, current: 0, sliced, access }
     }
 
     pub fn reply(&self) -> ReadReply {
@@ -66,7 +69,7 @@ impl Records {
             self.reader.seek(offset, len)?;
             self.current += 1;
         }
-        self.reader.next_batch()
+        self.reader.next_batch()?.map(|batch| trim::to_access(batch, self.chunk, self.access)).transpose()
     }
 
     fn encode(&self, batch: &Batch, pieces: &mut Vec<Bytes>) {

@@ -4,7 +4,7 @@
 //! A fixture is a folder of `dfs up` after an orderly `dfs down`, packed, and a list of what must be found in it. What
 //! belongs to the machine on which it was made is left out (logs, start scripts, RocksDB's own logs) or is rewritten
 //! when it is opened, as an administrator does who moves a cluster: the ports, and the place of the mount. Paths in
-//! configurations are relative to them, and the certificates are valid until the year 4096.
+//! configurations are relative to them, and the certificates of `dfs up` never expire.
 
 mod contents;
 mod manifest;

@@ -28,6 +28,7 @@ const LONG_TESTS: &[&str] = &[
     "disks::dead_bytes_give_their_room_back_on_disks_that_are_full_to_the_last_byte",
     "disks::room_of_dead_bytes_comes_back_although_something_in_each_chunk_lives",
     "fixtures::fixtures_before_the_release_open_hold_their_files_and_accept_changes",
+    "keys::certificates_are_renewed_without_a_restart_and_revoked_everywhere",
     "memory::a_large_copy_does_not_grow_the_mount_past_its_limits",
     "tcp::bulk_bytes_take_tcp_and_quic_where_a_firewall_drops_that",
     "trash::a_tree_that_was_removed_comes_back_as_it_was",

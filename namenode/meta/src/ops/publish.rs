@@ -28,6 +28,7 @@ pub(crate) fn make_nameless(
     let row = InodeRow { nlink: 0, ..row };
     let attr = row.attr(inode);
     reclaim::hold(tx, inode, row, &BTreeSet::from([client.session]))?;
+    crate::parents::created_nameless(tx, inode, parent)?;
     let grant = Grant::sign(rows::capability_keys(tx.view())?.newest()?, inode, client.session, true, true);
     Ok(OpReply::Made { attr, created: true, grant: Some(grant) })
 }

@@ -100,6 +100,7 @@ fn take_apart(tx: &mut Tx<'_>, inode: InodeId, mut row: InodeRow, limit: usize) 
     if taken < limit {
         tx.delete(OrphanRow::key(RECLAIM_QUEUE, inode));
         hashes::forget(tx, inode)?;
+        crate::parents::forget(tx, inode)?;
         tx.remove(InodeRow::key(inode))?;
         journal::forget(tx, inode)?;
         lease::forget(tx, inode)?;

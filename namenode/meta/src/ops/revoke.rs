@@ -13,7 +13,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: NodeId) -> Result<Reply, Failure> {
     let mut revoked = rows::revoked(tx.view())?;
     let Err(place) = revoked.binary_search(&client) else { return Ok(Reply::Done) };
     if revoked.len() >= REVOKED_KEYS_MAX {
-        let message = format!("the limit of {REVOKED_KEYS_MAX} revoked client certificates has been reached");
+        let message = format!("the limit of {REVOKED_KEYS_MAX} revoked certificates has been reached");
         return Err(refuse(ErrorKind::NotSupported, message));
     }
     revoked.insert(place, client);

@@ -11,7 +11,7 @@ use crate::tree;
 use crate::tx::{Failure, Tx, refuse};
 use crate::usage::shifted;
 use crate::view::Fault;
-use crate::xattrs;
+use crate::{parents, xattrs};
 
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, parent: InodeId, name: &Name) -> Result<OpReply, Failure> {
     let directory = tree::directory(tx.view(), parent)?;
@@ -44,6 +44,7 @@ pub(crate) fn require_empty(tx: &Tx<'_>, directory: InodeId, row: &InodeRow, nam
 /// open of it is only a place in its listing. Its extended attributes go at once: their limits bound the work.
 pub(crate) fn forget_directory(tx: &mut Tx<'_>, directory: InodeId, row: &InodeRow) -> Result<(), Fault> {
     xattrs::take(tx, directory, row, usize::MAX)?;
+    parents::forget(tx, directory)?;
     tx.remove(InodeRow::key(directory))?;
     delegate::forget(tx, directory)?;
     tx.totals.counts.directories = shifted(tx.totals.counts.directories, -1, "directories")?;

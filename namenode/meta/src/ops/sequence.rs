@@ -9,6 +9,7 @@ use dfs_proto::msg::meta::{Op, OpReply, Step};
 
 use crate::apply::{Client, perform};
 use crate::private::{self, Touched};
+use crate::scope::Guard;
 use crate::tx::{Failure, Tx, refuse};
 use crate::{rows, rules};
 
@@ -20,6 +21,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
         return Err(refuse(ErrorKind::Malformed, format!("more than {SEQUENCE_MAX} steps in one sequence")));
     }
     let mut grants = Vec::new();
+    let guard = Guard::of_session(tx, client.session)?;
     for (index, step) in steps.iter().enumerate() {
         if index < changes && !may_be_step(&step.op) || step.caller.groups.len() > GROUPS_MAX {
             return Err(refuse(ErrorKind::Malformed, "this operation is not allowed in a sequence"));
@@ -34,9 +36,10 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
                 return Err(refuse(ErrorKind::Forbidden, message));
             }
         }
-        let by =
-            Client { session: client.session, caller: &step.caller, now: step.at, knowledge: None, chosen: step.inode };
-        match perform(tx, &by, &step.op, &[]) {
+        let caller = Guard::caller(guard, &step.caller);
+        let by = Client { session: client.session, caller: &caller, now: step.at, knowledge: None, chosen: step.inode };
+        let admitted = guard.map_or(Ok(()), |guard| guard.admit_step(tx, &step.op, &grants));
+        match admitted.and_then(|()| perform(tx, &by, &step.op, &[])) {
             Ok(OpReply::Made { grant: Some(grant), .. } | OpReply::Opened { grant }) => grants.push(grant),
             Ok(OpReply::Committed { files }) => return Ok(OpReply::SequenceCommitted { grants, files }),
             // It changes nothing, and whoever needs the proof asks for it again.

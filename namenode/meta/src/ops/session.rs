@@ -22,6 +22,7 @@ pub(crate) fn open(tx: &mut Tx<'_>, now: Timestamp, description: &str, holder: N
         let message = format!("the session description exceeds {DESCRIPTION_MAX} bytes");
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
+    crate::scope::of_key(tx.view(), holder)??;
     let session = tx.totals.next_session;
     tx.totals.next_session = SessionId(session.0 + 1);
     tx.totals.counts.sessions += 1;

@@ -126,6 +126,11 @@ fn directory(tx: &Tx<'_>) -> Option<InodeId> {
     tx.trash.and_then(|row| row.directory)
 }
 
+/// As `is_bin`, whether or not there is a trash.
+pub(crate) fn is_any_bin(tx: &Tx<'_>, inode: InodeId) -> Result<bool, Fault> {
+    directory(tx).map_or(Ok(false), |trash| is_bin(tx, inode, trash))
+}
+
 /// Whether what is removed is kept in this directory.
 fn is_bin(tx: &Tx<'_>, inode: InodeId, trash: InodeId) -> Result<bool, Fault> {
     let row = if inode == InodeId::ROOT { None } else { rows::inode(tx.view(), inode)? };

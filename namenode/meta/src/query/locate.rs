@@ -1,16 +1,17 @@
 //! Where bytes are, with the capabilities to reach them.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use dfs_proto::limits::{LOCATE_EXTENTS_MAX, OPENED_EXTENTS_MAX};
 use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{Answer, ChunkLocation, FileMap, OpReply, ReplicaAt};
 use dfs_proto::{
     Access, Capability, CapabilityKey, ChunkId, ErrorKind, Extent, Grant, InodeId, NodeId, Refusal, Timestamp,
 };
 
 use super::{Asker, forbidden_grant};
+use crate::chunk_keys::ChunkKeys;
 use crate::rows::{self, ChunkFileRow, ChunkRow, ChunkState, Content, InodeRow};
 use crate::tree;
 use crate::tx::{Failure, refuse};
@@ -32,8 +33,7 @@ pub fn sign_reply(
     nodes: &dyn Fn(NodeId) -> Liveness,
 ) -> Result<(), Fault> {
     let OpReply::Chunks(locations) = reply else { return Ok(()) };
-    let keys = rows::capability_keys(view)?;
-    let key = keys.newest()?;
+    let key = &signing_key(view, asker)?;
     for location in locations {
         location.replicas.sort_by_key(|at| rank(nodes(at.node)));
         let open = rows::chunk(view, location.chunk)?
@@ -100,7 +100,7 @@ fn map_of(
     limit: u32,
 ) -> Result<Option<FileMap>, Failure> {
     let Content::File { size_bytes, .. } = row.content else { return Ok(None) };
-    let keys = rows::capability_keys(view)?;
+    let key = signing_key(view, asker)?;
     let mut extents: Vec<Extent> = Vec::new();
     let mut complete_to = range.end;
     rows::extents_past(view, row.span(inode), range.start, &mut |extent| {
@@ -115,15 +115,38 @@ fn map_of(
         true
     })?;
 
-    let ids: BTreeSet<ChunkId> = extents.iter().map(|extent| extent.chunk).collect();
-    let mut chunks = Vec::with_capacity(ids.len());
-    for chunk in ids {
+    let mut chunks = Vec::new();
+    for ranges in ranges_of(&extents).chunk_by(|a, b| a.0 == b.0) {
+        let chunk = ranges[0].0;
         let found = rows::chunk(view, chunk)?
             .ok_or_else(|| Fault(format!("inode {inode} refers to chunk {chunk}, which does not exist")))?;
-        let capability = sign(keys.newest()?, asker, chunk, access_to(asker, &found));
-        chunks.push(location(view, nodes, chunk, &found, capability)?);
+        let accesses = match access_to(asker, &found) {
+            Some(whole) => vec![whole],
+            None => ranges
+                .iter()
+                .map(|(_, bytes)| Access::Range { offset: bytes.start, len: bytes.end - bytes.start })
+                .collect(),
+        };
+        for access in accesses {
+            chunks.push(location(view, nodes, chunk, &found, sign(&key, asker, chunk, access))?);
+        }
     }
     Ok(Some(FileMap { version: row.version, size_bytes, extents, chunks, complete_to }))
+}
+
+/// The bytes that extents use, by chunk and offset. Ranges that touch are joined.
+fn ranges_of(extents: &[Extent]) -> Vec<(ChunkId, Range<u32>)> {
+    let mut ranges: Vec<_> =
+        extents.iter().map(|extent| (extent.chunk, extent.chunk_offset..extent.chunk_end())).collect();
+    ranges.sort_unstable_by_key(|(chunk, bytes)| (*chunk, bytes.start));
+    ranges.dedup_by(|(chunk, bytes), (earlier_chunk, earlier)| {
+        let touches = chunk == earlier_chunk && bytes.start <= earlier.end;
+        if touches {
+            earlier.end = earlier.end.max(bytes.end);
+        }
+        touches
+    });
+    ranges
 }
 
 /// Chunks by id, for a client that knows them from an earlier answer. It gets only those that it may
@@ -146,13 +169,13 @@ pub(super) fn locate_chunks(
         allows(true).map_err(|refusal: Refusal| forbidden_grant(inode, refusal))?;
     }
 
-    let mut found = Vec::new();
+    let (key, mut found) = (signing_key(view, asker)?, Vec::new());
     for chunk in chunks {
         let Some(row) = rows::chunk(view, *chunk)? else { continue };
-        let access = access_to(asker, &row);
+        let Some(access) = access_to(asker, &row) else { continue };
         let of_this_file = || rows::get(view, &ChunkFileRow::key(*chunk, inode)).map(|row| row.is_some());
         if access == Access::Append || (may_read && of_this_file()?) {
-            let capability = sign(keys.newest()?, asker, *chunk, access);
+            let capability = sign(&key, asker, *chunk, access);
             found.push(location(view, nodes, *chunk, &row, capability)?);
         }
     }
@@ -166,21 +189,26 @@ pub(super) fn chunks(
     nodes: &dyn Fn(NodeId) -> Liveness,
     chunks: &[ChunkId],
 ) -> Result<Answer, Failure> {
-    let keys = rows::capability_keys(view)?;
+    let key = signing_key(view, asker)?;
     let mut found = Vec::with_capacity(chunks.len());
-    for chunk in chunks {
+    for chunk in chunks.iter().filter(|_| !is_restricted(asker.holder)) {
         let Some(row) = rows::chunk(view, *chunk)? else { continue };
-        let capability = sign(keys.newest()?, asker, *chunk, Access::Read);
+        let capability = sign(&key, asker, *chunk, Access::Read);
         found.push(location(view, nodes, *chunk, &row, capability)?);
     }
     Ok(Answer::Chunks(found))
 }
 
-fn access_to(asker: &Asker<'_>, row: &ChunkRow) -> Access {
+/// The access to the whole chunk. A restricted key has none, unless its own session has written every byte.
+fn access_to(asker: &Asker<'_>, row: &ChunkRow) -> Option<Access> {
     match row.state == (ChunkState::Open { session: asker.session }) {
-        true => Access::Append,
-        false => Access::Read,
+        true => Some(Access::Append),
+        false => (!is_restricted(asker.holder)).then_some(Access::Read),
     }
+}
+
+fn signing_key(view: &dyn View, asker: &Asker<'_>) -> Result<CapabilityKey, Fault> {
+    ChunkKeys::read(view)?.signing(asker.now).cloned().ok_or_else(|| Fault("the capability key is missing".into()))
 }
 
 fn location(

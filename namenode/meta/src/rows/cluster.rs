@@ -29,7 +29,7 @@ impl Config {
     }
 }
 
-/// The two newest capability keys, newest last.
+/// The two newest keys for grants, newest last. Chunk capabilities have their own: see `crate::chunk_keys`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct CapabilityKeys(pub Vec<CapabilityKey>);
 
@@ -160,7 +160,7 @@ impl FencingRow {
     }
 }
 
-/// Numbers of clients' and administrators' certificates that are good no longer, in order.
+/// The IDs of revoked certificates, in order.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct RevokedRow(pub Vec<NodeId>);
 

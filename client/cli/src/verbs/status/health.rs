@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use dfs_proto::NodeId;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, NamenodeStatus, Status};
 use dfs_proto::msg::group::{GroupStatus, MemberRole};
+use dfs_proto::msg::keys::Expiring;
+use dfs_proto::{NodeId, Role};
 
 use crate::node_names::NodeNames;
 use crate::text::{self, plural};
@@ -109,6 +110,25 @@ impl Health {
             }
         }
         self.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
+        self
+    }
+
+    /// Adds one warning for the certificates that expire soon, which are given earliest first.
+    pub fn with_expiring(mut self, expiring: &[Expiring], now_s: i64, names: &NodeNames) -> Health {
+        let Some(first) = expiring.first() else { return self };
+        let holder = match first.role {
+            Role::Namenode | Role::Datanode => names.of(first.id),
+            Role::Client | Role::Admin => format!("key {}", first.id),
+        };
+        let end = match u64::try_from(first.expires.secs - now_s) {
+            Ok(left_s) => format!("expires in {}", units::duration(Duration::from_secs(left_s))),
+            Err(_) => "has expired".to_owned(),
+        };
+        let others = match expiring.len() - 1 {
+            0 => String::new(),
+            more => format!(", and {more} more within 30 days"),
+        };
+        self.warn(format!("the certificate of {holder} {end}{others}"), "dfs cluster renew");
         self
     }
 

@@ -37,6 +37,13 @@ pub fn name(text: &str) -> Result<Name> {
 
 /// The directories of the trash into which the caller may look: root into all, and others into their own.
 pub async fn bins(remote: &Remote) -> Result<Vec<(Name, InodeId)>> {
+    if remote.dfs.scope().await?.subtree.is_some() {
+        return Err(crate::error::Failure::of(
+            dfs_proto::ErrorKind::AccessDenied,
+            "the trash is outside this key's directory",
+        )
+        .hint("ask an administrator to restore the files"));
+    }
     let Some(trash) = remote.lookup(InodeId::ROOT, &name(DIRECTORY)?).await? else { return Ok(Vec::new()) };
     if remote.caller.uid != 0 {
         let own = name(&remote.caller.uid.to_string())?;

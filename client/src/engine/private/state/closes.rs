@@ -63,21 +63,23 @@ impl State {
             return answer;
         };
         if let Some(written) = written.filter(|written| *written > own.ctime) {
-            self.restore_times(answer.inode, written);
+            self.restore_times(&own, written);
         }
         Attr { mode: own.mode, xattrs: own.xattrs, mtime: written.unwrap_or(own.mtime), ..answer }
     }
 
     /// The write came after steps that the namenode will apply after its commit. One more step restores the write's times.
-    fn restore_times(&mut self, inode: InodeId, written: Timestamp) {
+    /// It is the owner's step, because the key may not allow root.
+    fn restore_times(&mut self, file: &Attr, written: Timestamp) {
+        let (inode, owner) = (file.inode, Caller { uid: file.uid, gid: file.gid, groups: Vec::new() });
         let op = Op::SetAttr {
             inode,
             set: SetAttr { mtime: Some(SetTime::At(written)), ..SetAttr::default() },
             grant: None,
         };
-        match self.tree.as_mut().map(|tree| tree.apply(&Caller::ROOT, written, &op)) {
+        match self.tree.as_mut().map(|tree| tree.apply(&owner, written, &op)) {
             Some(Ok(Ok(_))) => {
-                let position = self.queue.push(Step { at: written, caller: Caller::ROOT, inode: None, op });
+                let position = self.queue.push(Step { at: written, caller: owner, inode: None, op });
                 self.touched.insert(inode, position);
             }
             Some(Err(fault)) => self.damaged(&fault),

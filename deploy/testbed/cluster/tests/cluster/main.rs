@@ -16,6 +16,7 @@ mod file_verbs;
 mod fixtures;
 mod gateway_api;
 mod hashes_and_locks;
+mod keys;
 mod links;
 mod logs;
 mod machines;

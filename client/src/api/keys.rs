@@ -1,0 +1,108 @@
+//! This client's key, and the administration of keys.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, Renewal, Scope, expires_soon};
+use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::{InodeId, NodeId, SessionId};
+use futures::future::join_all;
+
+use crate::api::dfs::Dfs;
+use crate::clock::now;
+use crate::cluster::key::key_reply;
+use crate::error::{Result, unexpected_answer};
+
+/// A namenode that does not answer by then is left out.
+const EXPIRING: Duration = Duration::from_secs(1);
+
+impl Dfs {
+    /// Returns what this client's key allows. Only the first call with a restricted key contacts the cluster.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the cluster has no record of a restricted key.
+    pub async fn scope(&self) -> Result<Scope> {
+        self.client.key.scope(self.client.deadline()).await
+    }
+
+    /// Returns the directory at which paths begin: the key's subtree, or else [`InodeId::ROOT`].
+    pub async fn root(&self) -> Result<InodeId> {
+        Ok(self.scope().await?.root())
+    }
+
+    /// Records a new key. A restricted key works only after this.
+    ///
+    /// # Errors
+    /// `Exists` if another key has the ID, and `InvalidArgument` if the ID or role does not fit the scope.
+    pub async fn register_key(&self, key: KeyInfo) -> Result<()> {
+        self.ask_keys(KeyRequest::Register(key)).await.map(drop)
+    }
+
+    /// Lists the recorded keys by ID. Unrestricted keys also work without a record.
+    pub async fn keys(&self) -> Result<Vec<KeyInfo>> {
+        let mut keys: Vec<KeyInfo> = Vec::new();
+        loop {
+            let from = keys.last().map_or(NodeId(0), |key| NodeId(key.id.0.saturating_add(1)));
+            let KeyReply::Page(page) = self.ask_keys(KeyRequest::List { from }).await? else {
+                return Err(unexpected_answer("List"));
+            };
+            let is_last = page.len() < KEY_PAGE_MAX;
+            keys.extend(page);
+            if is_last {
+                return Ok(keys);
+            }
+        }
+    }
+
+    /// Lists the IDs of revoked certificates, in order.
+    pub async fn revoked_keys(&self) -> Result<Vec<NodeId>> {
+        match self.ask_keys(KeyRequest::Revoked).await? {
+            KeyReply::Revoked(ids) => Ok(ids),
+            _ => Err(unexpected_answer("Revoked")),
+        }
+    }
+
+    /// Stores a renewed certificate in the cluster. Its holder fetches and installs it while it runs.
+    ///
+    /// # Errors
+    /// `NotPermitted` if the key was revoked.
+    pub async fn publish_certificate(&self, renewal: Renewal) -> Result<()> {
+        self.ask_keys(KeyRequest::Publish(renewal)).await.map(drop)
+    }
+
+    /// Returns the address from which the leader last heard each session.
+    pub async fn client_addresses(&self) -> Result<Vec<(SessionId, IpAddr)>> {
+        match self.ask_keys(KeyRequest::Addresses).await? {
+            KeyReply::Addresses(addresses) => Ok(addresses),
+            _ => Err(unexpected_answer("Addresses")),
+        }
+    }
+
+    /// Returns the certificates of running nodes, running clients and this client that expire within 30 days, earliest
+    /// first. Namenodes that do not answer within 1 s are left out.
+    pub async fn expiring_certificates(&self) -> Vec<Expiring> {
+        let (group, key) = (&self.client.group, &self.client.key);
+        if key.is_due() {
+            key.refresh().await;
+        }
+        let request = MetaRequest::Admin(AdminRequest::Keys(KeyRequest::Expiring));
+        let known = (0..group.len()).filter(|index| !group.is_gone(*index));
+        let me = key.tls.identity();
+        let mut all = Vec::new();
+        for answer in join_all(known.map(|index| group.ask(index, &request, EXPIRING))).await {
+            if let Some(KeyReply::Expiring(found)) = answer.ok().and_then(key_reply) {
+                all.extend(found.into_iter().filter(|found| found.id != me.id));
+            }
+        }
+        let own = key.tls.stored_expiry().filter(|expires| expires_soon(*expires, now().secs));
+        all.extend(own.map(|expires| Expiring { id: me.id, role: me.role, expires }));
+        all.sort_by_key(|found| (found.expires, found.id));
+        all.dedup();
+        all
+    }
+
+    async fn ask_keys(&self, request: KeyRequest) -> Result<KeyReply> {
+        self.client.key.ask(request, self.client.deadline()).await
+    }
+}

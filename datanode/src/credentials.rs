@@ -1,0 +1,92 @@
+//! The revocation list and this node's renewed certificate, which the datanode fetches from the leader.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::keys::{KeyReply, KeyRequest};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::{ErrorKind, NodeId, WireError};
+use dfs_rpc::{Connection, call};
+use parking_lot::RwLock;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+
+use crate::node::Node;
+
+/// A revocation reaches the node within this time and one heartbeat.
+const REFRESH_EVERY: Duration = Duration::from_secs(2);
+
+const CALL_DEADLINE: Duration = Duration::from_secs(3);
+
+pub struct Revocations {
+    /// One ID a line, so that the list holds after a restart before a leader has answered.
+    path: PathBuf,
+    ids: RwLock<BTreeSet<NodeId>>,
+    /// What the leader sent with the last list.
+    digest: AtomicU64,
+    /// When the last refresh began. Locked while one runs.
+    refreshed: Mutex<Option<Instant>>,
+}
+
+impl Revocations {
+    /// A file that cannot be read counts as empty: the leader sends the list again.
+    pub fn load(data_dir: &Path) -> Revocations {
+        let path = data_dir.join("REVOKED");
+        let text = std::fs::read_to_string(&path).unwrap_or_default();
+        let ids = text.lines().filter_map(|line| line.parse().ok()).map(NodeId).collect();
+        Revocations { path, ids: RwLock::new(ids), digest: AtomicU64::new(0), refreshed: Mutex::new(None) }
+    }
+
+    pub fn check(&self, id: NodeId) -> Result<(), WireError> {
+        if !self.ids.read().contains(&id) {
+            return Ok(());
+        }
+        info!(target: "audit", key = %id, "request refused: the certificate was revoked");
+        Err(WireError::new(ErrorKind::Forbidden, "this certificate was revoked"))
+    }
+
+    /// Revocation is permanent, so the list only grows, whichever leader sends it.
+    async fn add(&self, ids: Vec<NodeId>, digest: u64) {
+        let text: String = {
+            let mut known = self.ids.write();
+            known.extend(ids);
+            known.iter().map(|id| format!("{id}\n")).collect()
+        };
+        self.digest.store(digest, Ordering::Relaxed);
+        let temporary = self.path.with_extension("new");
+        let saved = async {
+            tokio::fs::write(&temporary, text).await?;
+            tokio::fs::rename(&temporary, &self.path).await
+        };
+        if let Err(error) = saved.await {
+            warn!(%error, "cannot save the revocation list; it is fetched again after a restart");
+        }
+    }
+}
+
+/// Asks the leader for news, unless the node has done so a moment ago.
+pub async fn refresh(node: &Node, leader: &Connection) {
+    let Ok(mut refreshed) = node.revocations.refreshed.try_lock() else { return };
+    if refreshed.is_some_and(|at| at.elapsed() < REFRESH_EVERY) {
+        return;
+    }
+    *refreshed = Some(Instant::now());
+    let (tls, revoked_digest) = (node.pool.endpoint().tls(), node.revocations.digest.load(Ordering::Relaxed));
+    let request = AdminRequest::Keys(KeyRequest::Refresh { expires: tls.stored_expiry(), revoked_digest });
+    let reply = match call(leader, &MetaRequest::Admin(request), CALL_DEADLINE).await {
+        Ok(MetaReply::Admin(reply)) => *reply,
+        other => return debug!(reply = ?other, "cannot refresh the credentials"),
+    };
+    if let AdminReply::Keys(KeyReply::Refreshed { certificate, revoked }) = reply {
+        if let Some((ids, digest)) = revoked {
+            node.revocations.add(ids, digest).await;
+        }
+        if let Some(pem) = certificate {
+            tls.install(pem).await;
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Sends the requests that the client library would not, to check the guards of the test's own cluster.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use dfs_client::ClusterConfig;
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::data::{
+    DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse, Manage, ManageReply, ReadReply,
+};
+use dfs_proto::msg::keys::{KeyReply, KeyRequest};
+use dfs_proto::msg::meta::{Answer, ChunkLocation, MetaReply, MetaRequest, Query};
+use dfs_proto::{Access, Caller, Capability, Epoch, ErrorKind, Name, NodeId, Plane, Role, WireError};
+use dfs_rpc::{Connection, Endpoint, Pool, RpcError, Target, Tls, call};
+use tokio::runtime::Runtime;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+pub struct Peer {
+    config: ClusterConfig,
+    pool: Pool,
+    runtime: Runtime,
+}
+
+impl Peer {
+    pub fn new(cluster_file: &Path) -> Peer {
+        let (config, runtime) = (ClusterConfig::load(cluster_file).unwrap(), Runtime::new().unwrap());
+        let endpoint = runtime.block_on(async { Endpoint::client(&Tls::load(&config.tls).unwrap()).unwrap() });
+        Peer { config, pool: Pool::new(endpoint), runtime }
+    }
+
+    pub fn leader_answers(&self) -> bool {
+        self.runtime.block_on(self.ask(MetaRequest::Admin(AdminRequest::Keys(KeyRequest::Scope)))).is_ok()
+    }
+
+    /// The refusal of an administrator's request, if any.
+    pub fn manage_first_datanode(&self) -> Option<ErrorKind> {
+        let node = &self.config.datanodes[0];
+        self.runtime.block_on(async {
+            let connection = self.datanode(node.id, node.addr).await;
+            let reply = call::<_, ManageReply>(&connection, &DataRequest::Manage(Manage::EmptyTrash), DEADLINE).await;
+            reply.err().map(|error| error.kind())
+        })
+    }
+
+    /// Whether the first namenode replies to a message that is no Raft request, rather than ending the connection.
+    pub fn raft_port_answers(&self, addr: SocketAddr) -> bool {
+        let target = Target { plane: Plane::Raft, role: Role::Namenode, node: self.config.namenodes[0].id, addr };
+        self.runtime.block_on(async {
+            let connection = self.pool.get(&target).await.unwrap();
+            matches!(call::<_, ()>(&connection, &u32::MAX, DEADLINE).await, Err(RpcError::Refused(_)))
+        })
+    }
+
+    pub fn capability_of(&self, path: &[&str]) -> Capability {
+        self.runtime.block_on(self.locate(path)).capability.unwrap()
+    }
+
+    /// Checks that a small file shares its chunk, and that the datanode gives out nothing else of that chunk.
+    pub fn reads_only_its_own_bytes_of(&self, path: &[&str], content: &[u8]) {
+        self.runtime.block_on(async {
+            let location = self.locate(path).await;
+            assert!(location.len as usize > content.len(), "the file has a chunk of its own");
+            let (chunk, capability) = (location.chunk, location.capability.unwrap());
+            let Access::Range { offset, len } = capability.access else { panic!("{capability:?}") };
+            let connection = self.datanode(location.replicas[0].node, location.replicas[0].addr).await;
+            let read = |offset, len| DataRequest::Read {
+                chunk,
+                epoch: Epoch::FIRST,
+                offset,
+                len,
+                capability: capability.clone(),
+            };
+            for (offset, len) in [(0, location.len), (offset, len + 1)] {
+                let refused = call::<_, ReadReply>(&connection, &read(offset, len), DEADLINE).await;
+                assert_eq!(refused.err().map(|error| error.kind()), Some(ErrorKind::Forbidden));
+            }
+
+            let (mut send, mut recv) = connection.open().await.unwrap();
+            send.send_request(&read(offset, len)).await.unwrap();
+            send.finish();
+            recv.recv::<Result<ReadReply, WireError>>().await.unwrap().unwrap();
+            let mut record = vec![0; FRAME_HEADER_LEN + content.len()];
+            recv.read_exact(&mut record).await.unwrap();
+            assert_eq!(&record[FRAME_HEADER_LEN..], content);
+            assert!(!recv.read_exact_or_end(&mut [0]).await.unwrap(), "more than the file's bytes were sent");
+
+            let mut local = connection.enter(LocalUse::Files).await.unwrap();
+            local.send(&LocalOpen { chunk, capability: capability.clone() }).await.unwrap();
+            let opened = local.recv::<Result<LocalChunk, WireError>>().await.unwrap();
+            assert_eq!(opened.err().map(|error| error.kind), Some(ErrorKind::Forbidden));
+        });
+    }
+
+    /// The first chunk of a file below the key's root.
+    async fn locate(&self, path: &[&str]) -> ChunkLocation {
+        let scope = self.ask(MetaRequest::Admin(AdminRequest::Keys(KeyRequest::Scope))).await.unwrap();
+        let MetaReply::Admin(scope) = scope else { panic!("{scope:?}") };
+        let AdminReply::Keys(KeyReply::Scope(scope)) = *scope else { panic!("no scope") };
+        let opened = self.ask(MetaRequest::OpenSession { description: "test".into() }).await;
+        let Ok(MetaReply::Session(grant)) = opened else { panic!("{opened:?}") };
+        let query = |query| self.ask(MetaRequest::Query { session: grant.session, caller: Caller::ROOT, query });
+        let mut inode = scope.root();
+        for name in path {
+            let found = query(Query::Lookup { parent: inode, name: Name::new(*name).unwrap() }).await;
+            let Ok(MetaReply::Answer(Answer::Attr(attr))) = found else { panic!("{found:?}") };
+            inode = attr.inode;
+        }
+        let opened = query(Query::Open { inode, read: true, write: false }).await;
+        let Ok(MetaReply::Answer(Answer::Opened(opened))) = opened else { panic!("{opened:?}") };
+        opened.front.unwrap().chunks.remove(0)
+    }
+
+    /// Asks each namenode in turn, until one answers as the leader.
+    async fn ask(&self, request: MetaRequest) -> Result<MetaReply, RpcError> {
+        let mut last = Err(RpcError::Closed("there are no namenodes".into()));
+        for node in &self.config.namenodes {
+            let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
+            last = call(&self.pool.get(&target).await?, &request, DEADLINE).await;
+            if !last.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotLeader) {
+                break;
+            }
+        }
+        last
+    }
+
+    async fn datanode(&self, node: NodeId, addr: SocketAddr) -> Connection {
+        self.pool.get(&Target { plane: Plane::Data, role: Role::Datanode, node, addr }).await.unwrap()
+    }
+}

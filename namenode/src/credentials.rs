@@ -1,0 +1,101 @@
+//! What a namenode keeps in memory about certificates: which are revoked, and which are about to expire.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_proto::msg::keys::Expiring;
+use dfs_proto::{NodeId, PeerIdentity};
+use dfs_rpc::{Connection, Handler, RecvStream, SendStream, Tls};
+use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
+
+use crate::audit::Record;
+use crate::namenode::Namenode;
+
+/// A holder whose certificate expires soon reports that every few seconds. After this long it no longer runs.
+const REPORT_KEPT: Duration = Duration::from_secs(60);
+
+/// More warnings than this tell an administrator nothing new.
+const REPORTS_MAX: usize = 4096;
+
+pub struct Credentials {
+    pub tls: Tls,
+    /// A copy of the row, at most a second old, with its digest.
+    revoked: RwLock<(Vec<NodeId>, u64)>,
+    expiring: Mutex<BTreeMap<NodeId, (Expiring, Instant)>>,
+}
+
+impl Credentials {
+    pub fn new(tls: Tls) -> Credentials {
+        Credentials { tls, revoked: RwLock::default(), expiring: Mutex::default() }
+    }
+
+    /// Revocation is permanent, so a list that was read earlier does not replace a longer one.
+    pub fn set_revoked(&self, ids: Vec<NodeId>) {
+        let mut revoked = self.revoked.write();
+        if ids.len() > revoked.0.len() {
+            let mut hasher = blake3::Hasher::new();
+            for id in &ids {
+                hasher.update(&id.0.to_le_bytes());
+            }
+            let digest = hasher.finalize().as_bytes()[..8].iter().fold(0, |sum, byte| (sum << 8) | u64::from(*byte));
+            *revoked = (ids, digest);
+        }
+    }
+
+    pub fn is_revoked(&self, id: NodeId) -> bool {
+        self.revoked.read().0.binary_search(&id).is_ok()
+    }
+
+    /// The list and its digest, unless that is `known`.
+    pub fn revoked_unless(&self, known: u64) -> Option<(Vec<NodeId>, u64)> {
+        let revoked = self.revoked.read();
+        (revoked.1 != known).then(|| revoked.clone())
+    }
+
+    /// `None`: this holder needs no warning.
+    pub fn reported(&self, id: NodeId, report: Option<Expiring>, now: Instant) {
+        let mut expiring = self.expiring.lock();
+        expiring.remove(&id);
+        if expiring.len() >= REPORTS_MAX {
+            expiring.retain(|_, (_, at)| now.saturating_duration_since(*at) < REPORT_KEPT);
+        }
+        if let Some(report) = report.filter(|_| expiring.len() < REPORTS_MAX) {
+            expiring.insert(id, (report, now));
+        }
+    }
+
+    pub fn expiring(&self, now: Instant) -> Vec<Expiring> {
+        let mut expiring = self.expiring.lock();
+        expiring.retain(|id, (_, at)| now.saturating_duration_since(*at) < REPORT_KEPT && !self.is_revoked(*id));
+        expiring.values().map(|(report, _)| *report).collect()
+    }
+}
+
+/// Keeps revoked namenodes away from the Raft port.
+pub struct RaftGuard<H> {
+    pub inner: H,
+    pub namenode: Arc<Namenode>,
+}
+
+impl<H: Handler> Handler for RaftGuard<H> {
+    fn admits(&self, peer: &PeerIdentity) -> bool {
+        self.inner.admits(peer)
+    }
+
+    async fn handle(&self, connection: &Connection, send: SendStream, recv: RecvStream) {
+        if !self.namenode.is_revoked_node(connection.peer().id) {
+            return self.inner.handle(connection, send, recv).await;
+        }
+        self.namenode.audit.push([Record::refusal(connection, "raft", "this certificate was revoked")]);
+        connection.close();
+    }
+}
+
+impl Namenode {
+    /// Older versions accepted the revocation of a member's ID without effect. It must not split the group now.
+    pub fn is_revoked_node(&self, id: NodeId) -> bool {
+        self.credentials.is_revoked(id) && !self.consensus.standing().members.contains_key(&id.0)
+    }
+}

@@ -1,0 +1,201 @@
+//! Turns requests and their replies into records of [`crate::audit`].
+
+use std::sync::Arc;
+
+use dfs_meta::audit::{self, Act, Action};
+use dfs_meta::scope;
+use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::keys::{KeyRequest, Users, is_restricted};
+use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, OpReply, Query};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Role, SessionId, WireError};
+use dfs_rpc::Connection;
+
+use super::{about, permitted};
+use crate::audit::{Outcome, Record};
+use crate::namenode::Namenode;
+
+/// Characters of a request's text that are logged.
+const DETAIL_MAX: usize = 512;
+
+/// What the log needs of a request once it is answered.
+pub struct Pending {
+    kind: &'static str,
+    session: Option<SessionId>,
+    inode: Option<InodeId>,
+    uid: Option<u32>,
+    acts: Vec<Act>,
+    /// The name that a look-up asks for.
+    name: Option<Name>,
+    /// The names that a path resolution asks for.
+    names: Vec<Name>,
+    /// Set for a request that is logged although it changes no file.
+    detail: Option<String>,
+}
+
+impl Pending {
+    pub fn of(request: &MetaRequest) -> Pending {
+        let (kind, session, inode) = about(request);
+        let (session, inode) = (session.map(SessionId), inode.map(InodeId));
+        let mut pending =
+            Pending { kind, session, inode, uid: None, acts: Vec::new(), name: None, names: Vec::new(), detail: None };
+        match request {
+            MetaRequest::Mutate { caller, op, .. } | MetaRequest::WatchedMutate { caller, op, .. } => {
+                (pending.uid, pending.acts) = (Some(caller.uid), audit::acts(op, caller.uid));
+            }
+            MetaRequest::Query { caller, query, .. } | MetaRequest::WatchedQuery { caller, query, .. } => {
+                pending.uid = Some(caller.uid);
+                match query {
+                    Query::Lookup { name, .. } => pending.name = Some(name.clone()),
+                    Query::Resolve { names, .. } => pending.names.clone_from(names),
+                    Query::Open { inode, write: true, .. } => {
+                        pending.acts.push(Act::on_inode(Action::OpenForWriting, pending.uid, *inode));
+                    }
+                    _ => {}
+                }
+            }
+            MetaRequest::OpenSession { description } => pending.detail = Some(shortened(description)),
+            MetaRequest::Admin(admin) if permitted(Role::Admin, request) && !permitted(Role::Client, request) => {
+                pending.detail = Some(describe(admin));
+            }
+            _ => {}
+        }
+        pending
+    }
+
+    /// Finds the paths before the request changes them. The leader's cache usually has them.
+    pub async fn prepare(&mut self, namenode: &Arc<Namenode>) -> Result<(), WireError> {
+        let Some(term) = namenode.reign.term().filter(|_| !self.acts.is_empty()) else { return Ok(()) };
+        if self.acts.iter().any(|act| act.to.is_some()) {
+            namenode.read(|view| audit::find_moved(view, &mut self.acts))?;
+        }
+        let missing = namenode.audit.paths(term).missing(&self.acts);
+        if !missing.is_empty() {
+            let links = Box::pin(namenode.read_long(move |view| audit::links_above(view, missing))).await?;
+            namenode.audit.paths(term).complete(links);
+        }
+        Ok(())
+    }
+
+    pub fn record(mut self, namenode: &Namenode, connection: &Connection, reply: &Result<MetaReply, WireError>) {
+        let term = namenode.reign.term().unwrap_or(0);
+        let denied;
+        let error = match reply {
+            Err(error) | Ok(MetaReply::Watched { answer: Err(error), .. }) => Some(error),
+            Ok(MetaReply::Answer(answer) | MetaReply::Watched { answer: Ok(answer), .. }) => {
+                self.learn(namenode, term, answer);
+                match answer {
+                    Answer::Resolved { resolved, denied: true } => {
+                        (self.inode, self.name) =
+                            (Some(resolved.last().inode), self.names.get(resolved.found()).cloned());
+                        denied = WireError::new(ErrorKind::AccessDenied, "permission denied");
+                        Some(&denied)
+                    }
+                    _ => None,
+                }
+            }
+            Ok(
+                MetaReply::Mutated(reply)
+                | MetaReply::MutatedWatched { reply, .. }
+                | MetaReply::MutatedTold { reply, .. },
+            ) => {
+                self.complete(reply);
+                None
+            }
+            Ok(MetaReply::Session(grant)) => {
+                self.session = Some(grant.session);
+                None
+            }
+            Ok(_) => None,
+        };
+        let (key, changes) = (connection.peer().id, !self.acts.is_empty() || self.detail.is_some());
+        let outcome = match error.map(|error| error.kind) {
+            None if changes => Outcome::Done,
+            Some(ErrorKind::AccessDenied | ErrorKind::NotPermitted | ErrorKind::Forbidden | ErrorKind::ReadOnly) => {
+                Outcome::Refused
+            }
+            Some(ErrorKind::Timeout) if changes => Outcome::Unknown,
+            _ => return,
+        };
+        let scope = is_restricted(key).then(|| namenode.read(|view| scope::of_key(view, key)).ok()?.ok()).flatten();
+        let base = Record {
+            session: self.session,
+            outcome,
+            error: error.map(|error| shortened(&error.message)),
+            ..Record::new(connection, self.kind)
+        };
+        self.push(namenode, term, base, scope.map_or(Users::Any, |scope| scope.users));
+    }
+
+    fn push(self, namenode: &Namenode, term: u64, base: Record, users: Users) {
+        let mut paths = namenode.audit.paths(term);
+        let Some(session) = self.session.filter(|_| !self.acts.is_empty()) else {
+            let path = self.inode.map(|inode| match self.name {
+                Some(name) => paths.of_name(&(inode, name)),
+                None => paths.of_inode(inode),
+            });
+            let uid = self.uid.map(|uid| users.map_uid(uid));
+            return namenode.audit.push([Record { path, uid, detail: self.detail, ..base }]);
+        };
+        let mut records = Vec::with_capacity(self.acts.len());
+        for act in &self.acts {
+            if base.outcome == Outcome::Done && !paths.follow(act, session, base.time.secs) {
+                continue;
+            }
+            records.push(Record {
+                action: act.action.name(),
+                uid: paths.user(act, session).map(|uid| users.map_uid(uid)),
+                path: paths.of_act(act),
+                to: act.to.as_ref().map(|to| paths.of_name(to)),
+                inode: act.inode,
+                ..base.clone()
+            });
+        }
+        namenode.audit.push(records);
+    }
+
+    /// Remembers the names that an answer reveals: the client may change those inodes next.
+    fn learn(&self, namenode: &Namenode, term: u64, answer: &Answer) {
+        match (answer, self.inode, &self.name) {
+            (Answer::Attr(attr), Some(parent), Some(name)) => {
+                namenode.audit.paths(term).learn(attr.inode, parent, name)
+            }
+            (Answer::Resolved { resolved, .. }, ..) => {
+                let mut paths = namenode.audit.paths(term);
+                for (pair, name) in resolved.attrs.windows(2).zip(&self.names) {
+                    paths.learn(pair[1].inode, pair[0].inode, name);
+                }
+            }
+            (Answer::Page(page), Some(parent), _) => {
+                let mut paths = namenode.audit.paths(term);
+                for entry in
+                    page.entries.iter().filter(|entry| entry.attr.is_some() || entry.kind == FileKind::Directory)
+                {
+                    paths.learn(entry.inode, parent, &entry.name);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Adds what only the reply tells about a single operation.
+    fn complete(&mut self, reply: &OpReply) {
+        match (&mut self.acts[..], reply) {
+            ([act], OpReply::Made { attr, created: true, .. } | OpReply::Leased { attr, .. }) => {
+                act.inode = Some(attr.inode)
+            }
+            ([act], OpReply::Made { attr, .. }) => (act.action, act.inode) = (Action::OpenForWriting, Some(attr.inode)),
+            _ => {}
+        }
+    }
+}
+
+fn describe(request: &AdminRequest) -> String {
+    match request {
+        AdminRequest::Keys(KeyRequest::Publish(renewal)) => format!("Renew {{ id: {} }}", renewal.id),
+        _ => shortened(&format!("{request:?}")),
+    }
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(DETAIL_MAX).collect()
+}

@@ -1,0 +1,202 @@
+//! Requests about keys, revocation, and the requests that a restricted key may send. `dfs_meta::scope` decides about
+//! operations and queries.
+
+use dfs_meta::chunk_keys::ChunkKeys;
+use dfs_meta::{Body, rows, scope};
+use dfs_proto::limits::CLIENTS_MAX;
+use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::group::GroupRequest;
+use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyReply, KeyRequest, expires_soon};
+use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError};
+use tokio::time::Instant;
+use tracing::info;
+
+use crate::namenode::Namenode;
+use crate::raft::machine_time;
+
+/// What a restricted key needs for a request.
+#[derive(PartialEq, Eq, Debug)]
+enum Rule {
+    Allowed,
+    /// The inode must be within the key's reach.
+    Reaches(InodeId),
+    Refused,
+}
+
+/// No wildcard arm: a new request must state its rule.
+fn rule(request: &MetaRequest) -> Rule {
+    match request {
+        // `dfs_meta::scope` checks these.
+        MetaRequest::OpenSession { .. }
+        | MetaRequest::Mutate { .. }
+        | MetaRequest::WatchedMutate { .. }
+        | MetaRequest::Query { .. }
+        | MetaRequest::WatchedQuery { .. } => Rule::Allowed,
+        // These concern the sender's own session, and neither reveal nor change a file.
+        MetaRequest::Renew { .. }
+        | MetaRequest::Watch { .. }
+        | MetaRequest::Closed { .. }
+        | MetaRequest::Announce { .. }
+        | MetaRequest::Stored { .. }
+        | MetaRequest::ReportReads { .. }
+        | MetaRequest::ReportBad { .. } => Rule::Allowed,
+        MetaRequest::AwaitLock { wait_ms: 0, .. } => Rule::Allowed,
+        MetaRequest::AwaitLock { inode, .. } => Rule::Reaches(*inode),
+        MetaRequest::Node(_) => Rule::Refused,
+        MetaRequest::Admin(request) => match request {
+            AdminRequest::Status
+            | AdminRequest::StatusPage { .. }
+            | AdminRequest::Disk
+            | AdminRequest::Settings
+            | AdminRequest::Activity { detail: false }
+            | AdminRequest::Group(GroupRequest::Show)
+            | AdminRequest::Keys(KeyRequest::Scope | KeyRequest::Refresh { .. } | KeyRequest::Expiring) => {
+                Rule::Allowed
+            }
+            AdminRequest::FileInfo { inode } | AdminRequest::FileInfoPage { inode, .. } => Rule::Reaches(*inode),
+            AdminRequest::Initialize { .. }
+            | AdminRequest::Fsck { .. }
+            | AdminRequest::PurgeLog
+            | AdminRequest::ChangeDuty { .. }
+            | AdminRequest::Scrub { .. }
+            | AdminRequest::Group(_)
+            | AdminRequest::SetBalance(_)
+            | AdminRequest::SetTrash(_)
+            | AdminRequest::SetSetting { .. }
+            | AdminRequest::TakeSnapshot { .. }
+            | AdminRequest::RemoveSnapshot { .. }
+            | AdminRequest::Snapshots
+            | AdminRequest::Clients
+            | AdminRequest::Revoke { .. }
+            | AdminRequest::Activity { detail: true }
+            | AdminRequest::Diagnose(_)
+            | AdminRequest::Console(_)
+            | AdminRequest::Keys(_) => Rule::Refused,
+        },
+    }
+}
+
+/// Refuses what a restricted key may not ask for.
+pub fn check_restricted(namenode: &Namenode, key: NodeId, request: &MetaRequest) -> Result<(), WireError> {
+    if let MetaRequest::Mutate { op, .. } | MetaRequest::WatchedMutate { op, .. } = request {
+        scope::require_supported(op)?;
+    }
+    match rule(request) {
+        Rule::Allowed => Ok(()),
+        Rule::Reaches(inode) => {
+            namenode.leading()?;
+            namenode.read(|view| scope::check_inode(view, key, inode))?
+        }
+        Rule::Refused => Err(WireError::new(ErrorKind::Forbidden, "a restricted key does not allow this request")),
+    }
+}
+
+/// Which roles may send a request about keys.
+pub fn permitted(role: Role, request: &KeyRequest) -> bool {
+    match request {
+        KeyRequest::Register(_) | KeyRequest::Publish(_) => role == Role::Admin,
+        KeyRequest::Refresh { .. } => true,
+        KeyRequest::List { .. }
+        | KeyRequest::Revoked
+        | KeyRequest::Scope
+        | KeyRequest::Expiring
+        | KeyRequest::Addresses => {
+            matches!(role, Role::Client | Role::Admin)
+        }
+    }
+}
+
+pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest) -> Result<KeyReply, WireError> {
+    if !matches!(request, KeyRequest::Expiring) {
+        namenode.leading()?;
+        namenode.read_barrier().await?;
+    }
+    match request {
+        KeyRequest::Register(key) => namenode.propose(Body::RegisterKey(key)).await.map(|_| KeyReply::Done),
+        KeyRequest::Publish(renewal) => {
+            namenode.propose(Body::PublishCertificate(renewal)).await.map(|_| KeyReply::Done)
+        }
+        KeyRequest::List { from } => {
+            namenode.read(|view| rows::key_infos(view, from, KEY_PAGE_MAX)).map(KeyReply::Page)
+        }
+        KeyRequest::Revoked => namenode.read(rows::revoked).map(KeyReply::Revoked),
+        KeyRequest::Scope => namenode.read(|view| scope::of_key(view, peer.id))?.map(KeyReply::Scope),
+        KeyRequest::Addresses => Ok(KeyReply::Addresses(namenode.sessions.addresses(CLIENTS_MAX))),
+        KeyRequest::Refresh { expires, revoked_digest } => {
+            let credentials = &namenode.credentials;
+            let mut warning = warning(peer, expires);
+            if warning.is_some()
+                && namenode.read(|view| rows::key_info(view, peer.id))?.is_some_and(|key| key.temporary)
+            {
+                warning = None;
+            }
+            credentials.reported(peer.id, warning, Instant::now());
+            let revoked = if peer.role == Role::Datanode { credentials.revoked_unless(revoked_digest) } else { None };
+            Ok(KeyReply::Refreshed { certificate: renewed(namenode, peer.id, expires)?, revoked })
+        }
+        KeyRequest::Expiring => {
+            let (credentials, leads) = (&namenode.credentials, namenode.leading().is_ok());
+            let mut all = if leads { credentials.expiring(Instant::now()) } else { Vec::new() };
+            all.extend(warning(credentials.tls.identity(), credentials.tls.stored_expiry()));
+            Ok(KeyReply::Expiring(all))
+        }
+    }
+}
+
+fn warning(holder: PeerIdentity, expires: Option<Timestamp>) -> Option<Expiring> {
+    let expires = expires.filter(|expires| expires_soon(*expires, machine_time().secs))?;
+    Some(Expiring { id: holder.id, role: holder.role, expires })
+}
+
+/// The published certificate of a holder, if it lasts longer than the one that the holder has.
+pub fn renewed(namenode: &Namenode, id: NodeId, expires: Option<Timestamp>) -> Result<Option<String>, WireError> {
+    let Some(expires) = expires else { return Ok(None) };
+    let renewal = namenode.read(|view| rows::renewal(view, id))?;
+    Ok(renewal.filter(|renewal| renewal.expires > expires).map(|renewal| renewal.pem))
+}
+
+pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {
+    namenode.leading()?;
+    if namenode.consensus.standing().members.contains_key(&id.0) {
+        let text = format!("namenode {id} is a member of the group; remove it with `dfs namenode remove` first");
+        return Err(WireError::new(ErrorKind::InvalidArgument, text));
+    }
+    namenode.propose(Body::RevokeKey { client: id }).await?;
+    info!(target: "audit", client = %id, "certificate revoked");
+    namenode.sessions.cut_short(&[id]);
+    namenode.credentials.set_revoked(namenode.read(rows::revoked)?);
+    let knew_secret = namenode.read(|view| {
+        Ok(rows::datanode(view, id)?.is_some() || rows::namenode_ids(view)?.0.iter().any(|row| row.node == id))
+    })?;
+    if knew_secret { rotate(namenode).await } else { Ok(()) }
+}
+
+/// Replaces the secret that signs chunk capabilities.
+pub async fn rotate(namenode: &Namenode) -> Result<(), WireError> {
+    let number = namenode.read(ChunkKeys::read)?.next_number();
+    namenode.propose(Body::RotateChunkKey { key: CapabilityKey { number, secret: rand::random() } }).await?;
+    info!(target: "audit", number, "capability secret rotated");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restricted_key_learns_nothing_about_other_clients_or_their_files() {
+        let of = |request| rule(&MetaRequest::Admin(request));
+        assert_eq!(of(AdminRequest::Status), Rule::Allowed);
+        assert_eq!(of(AdminRequest::FileInfoPage { inode: InodeId(9), from: 0 }), Rule::Reaches(InodeId(9)));
+        for request in [
+            AdminRequest::Fsck { root: InodeId::ROOT },
+            AdminRequest::Clients,
+            AdminRequest::Activity { detail: true },
+            AdminRequest::Keys(KeyRequest::List { from: NodeId(0) }),
+            AdminRequest::Keys(KeyRequest::Addresses),
+        ] {
+            assert_eq!(of(request), Rule::Refused);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! This process's own certificate, which can be replaced while connections are being accepted and made.
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use dfs_proto::{PeerIdentity, Timestamp};
+use parking_lot::RwLock;
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+
+use crate::moment::since_1970;
+use crate::tls::identity_of;
+
+/// A certificate that lasts beyond this time, in the year 3871, counts as one without an end.
+const NEVER_S: i64 = 60_000_000_000;
+
+/// When a certificate expires. `None` if it never does, or is not a certificate.
+pub(crate) fn expiry_of(cert: &CertificateDer<'_>) -> Option<Timestamp> {
+    let (_, cert) = x509_parser::parse_x509_certificate(cert).ok()?;
+    let secs = cert.validity().not_after.timestamp();
+    (secs < NEVER_S).then_some(Timestamp { secs, nanos: 0 })
+}
+
+pub(crate) fn has_passed(expires: Option<Timestamp>) -> bool {
+    expires.is_some_and(|expires| expires.secs < since_1970().as_secs() as i64)
+}
+
+pub(crate) fn date(time: Timestamp) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.secs.max(0) as u64)).to_string()
+}
+
+#[derive(Debug)]
+pub(crate) struct Own {
+    pub path: PathBuf,
+    identity: PeerIdentity,
+    current: RwLock<Current>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Current {
+    pub certified: Arc<CertifiedKey>,
+    pub expires: Option<Timestamp>,
+    /// The end of the certificate in the file, which is the one that a restart finds.
+    pub stored_expires: Option<Timestamp>,
+}
+
+impl Own {
+    pub fn new(path: PathBuf, identity: PeerIdentity, certified: CertifiedKey) -> Own {
+        let expires = certified.cert.first().and_then(expiry_of);
+        let current = Current { certified: Arc::new(certified), expires, stored_expires: expires };
+        Own { path, identity, current: RwLock::new(current) }
+    }
+
+    pub fn current(&self) -> Current {
+        self.current.read().clone()
+    }
+
+    /// Pairs another certificate for the same holder with this process's private key.
+    pub fn successor(&self, pem: &[u8]) -> Result<CertifiedKey, String> {
+        let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
+        if chain.first().and_then(identity_of) != Some(self.identity) {
+            return Err(format!("it was not issued to {}", self.identity));
+        }
+        let certified = CertifiedKey::new(chain, self.current().certified.key.clone());
+        certified.keys_match().map_err(|_| "it does not match the private key".to_owned())?;
+        Ok(certified)
+    }
+
+    /// Uses a successor for new connections, unless the current certificate lasts longer. Returns whether it is the one
+    /// in use now.
+    pub fn adopt(&self, certified: CertifiedKey) -> bool {
+        let expires = certified.cert.first().and_then(expiry_of);
+        let end = |expires: Option<Timestamp>| expires.map_or(i64::MAX, |time| time.secs);
+        let mut current = self.current.write();
+        let lasts = end(expires) >= end(current.expires);
+        if lasts {
+            (current.certified, current.expires) = (Arc::new(certified), expires);
+        }
+        lasts
+    }
+
+    /// The file has the certificate that is in use.
+    pub fn stored(&self) {
+        let mut current = self.current.write();
+        current.stored_expires = current.expires;
+    }
+
+    /// An expired certificate cannot fetch its successor, so an administrator puts that into the file.
+    fn for_handshake(&self) -> Arc<CertifiedKey> {
+        if has_passed(self.current().expires)
+            && let Ok(pem) = fs::read(&self.path)
+            && let Ok(certified) = self.successor(&pem)
+            && self.adopt(certified)
+        {
+            self.stored();
+        }
+        self.current().certified
+    }
+}
+
+impl ResolvesServerCert for Own {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.for_handshake())
+    }
+}
+
+impl ResolvesClientCert for Own {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.for_handshake())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+/// Replaces a file atomically and durably, and keeps its owner and mode. Several processes may share one key.
+pub(crate) fn replace_file(path: &Path, text: &str) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    let old = fs::metadata(&path)?;
+    let temporary = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
+    let write = || {
+        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+        let new = file.metadata()?;
+        if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
+            fchown(&file, Some(old.uid()), Some(old.gid()))?;
+        }
+        file.set_permissions(old.permissions())?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, &path)
+    };
+    write().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    path.parent().map_or(Ok(()), |directory| fs::File::open(directory)?.sync_all())
+}

@@ -1,0 +1,193 @@
+//! Keys: their restrictions, their renewal and their revocation. See `docs/security.md`.
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::attr::{Caller, Timestamp};
+use crate::identity::Role;
+use crate::ids::{InodeId, NodeId, SessionId};
+
+/// The IDs of restricted keys. The ID alone says that a key has restrictions, so other keys cost no look-up, and a
+/// cluster that has no record of a restricted key refuses it.
+pub const RESTRICTED_IDS: Range<u64> = 1 << 40..1 << 41;
+
+/// The user and group that root becomes under [`Users::RootSquash`].
+pub const NOBODY: u32 = 65_534;
+
+/// `dfs status` warns this long before a certificate expires.
+pub const EXPIRY_WARNING_S: i64 = 30 * 86_400;
+
+/// Bytes of a key's name.
+pub const KEY_NAME_MAX: usize = 255;
+
+/// Bytes of a certificate in PEM form. One of ours has about 700.
+pub const CERTIFICATE_MAX: usize = 8192;
+
+/// Keys in one page. With the longest paths they fill half of a control frame.
+pub const KEY_PAGE_MAX: usize = 100;
+
+pub fn is_restricted(key: NodeId) -> bool {
+    RESTRICTED_IDS.contains(&key.0)
+}
+
+/// Whether a certificate that is valid until `expires` is due for renewal.
+pub fn expires_soon(expires: Timestamp, now_s: i64) -> bool {
+    expires.secs.saturating_sub(now_s) < EXPIRY_WARNING_S
+}
+
+/// What a key allows. The default is everything.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct Scope {
+    pub read_only: bool,
+    /// The directory that the key's holder sees as the root.
+    pub subtree: Option<InodeId>,
+    pub users: Users,
+}
+
+/// The users as whom a key may act.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub enum Users {
+    #[default]
+    Any,
+    /// User 0 and group 0 become [`NOBODY`].
+    RootSquash,
+    /// Every caller becomes this user, without supplementary groups.
+    Only { uid: u32, gid: u32 },
+}
+
+impl Scope {
+    /// Whether some inodes are out of the key's reach.
+    pub fn is_confined(&self) -> bool {
+        self.subtree.is_some() || self.users != Users::Any
+    }
+
+    pub fn root(&self) -> InodeId {
+        self.subtree.unwrap_or(InodeId::ROOT)
+    }
+}
+
+impl Users {
+    /// The caller for whom a request is checked. Mapping it again changes nothing, so the client and the namenode can
+    /// both do it.
+    pub fn map(self, caller: &Caller) -> Cow<'_, Caller> {
+        match self {
+            Users::Any => Cow::Borrowed(caller),
+            Users::RootSquash if caller.uid == 0 => Cow::Owned(Caller { uid: NOBODY, gid: NOBODY, groups: Vec::new() }),
+            Users::RootSquash if caller.in_group(0) => Cow::Owned(Caller {
+                uid: caller.uid,
+                gid: if caller.gid == 0 { NOBODY } else { caller.gid },
+                groups: caller.groups.iter().copied().filter(|group| *group != 0).collect(),
+            }),
+            Users::RootSquash => Cow::Borrowed(caller),
+            Users::Only { uid, gid } => Cow::Owned(Caller { uid, gid, groups: Vec::new() }),
+        }
+    }
+
+    /// The user that `uid` becomes.
+    pub fn map_uid(self, uid: u32) -> u32 {
+        self.map(&Caller { uid, gid: NOBODY, groups: Vec::new() }).uid
+    }
+}
+
+/// The cluster's record of a client's or administrator's key.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct KeyInfo {
+    pub id: NodeId,
+    pub name: String,
+    pub role: Role,
+    pub scope: Scope,
+    /// The path that the subtree had when the key was created; empty without a subtree.
+    pub subtree_path: String,
+    /// The end of its newest certificate.
+    pub expires: Option<Timestamp>,
+    /// The administrator chose its end, so it is renewed only on request and causes no warning.
+    pub temporary: bool,
+}
+
+/// A new certificate for an existing key. It holds no secret.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Renewal {
+    pub id: NodeId,
+    pub expires: Timestamp,
+    pub pem: String,
+}
+
+/// A certificate in use that expires within [`EXPIRY_WARNING_S`].
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Expiring {
+    pub id: NodeId,
+    pub role: Role,
+    pub expires: Timestamp,
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum KeyRequest {
+    /// Records a new key. A recorded key never changes its scope. Answer: `Done`.
+    Register(KeyInfo),
+    /// The recorded keys with IDs from `from` on. Answer: `Page`.
+    List { from: NodeId },
+    /// Answer: `Revoked`.
+    Revoked,
+    /// The scope of the sender's key. Answer: `Scope`.
+    Scope,
+    /// Stores a certificate until its holder asks with `Refresh`. Answer: `Done`.
+    Publish(Renewal),
+    /// Reports when the sender's stored certificate expires. A datanode also gives the digest that came with its last
+    /// revocation list. Answer: `Refreshed`.
+    Refresh { expires: Option<Timestamp>, revoked_digest: u64 },
+    /// Answered by any namenode, about itself and about the holders that have reported to it. Answer: `Expiring`.
+    Expiring,
+    /// Answer: `Addresses`.
+    Addresses,
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum KeyReply {
+    Done,
+    /// At most [`KEY_PAGE_MAX`] keys, by ID. A shorter page is the last one.
+    Page(Vec<KeyInfo>),
+    Revoked(Vec<NodeId>),
+    Scope(Scope),
+    Refreshed {
+        /// A certificate that lasts longer than the sender's, in PEM form.
+        certificate: Option<String>,
+        /// For a datanode whose digest differs: the revoked IDs and their digest.
+        revoked: Option<(Vec<NodeId>, u64)>,
+    },
+    Expiring(Vec<Expiring>),
+    /// The address from which the leader last heard each session, for at most `limits::CLIENTS_MAX` sessions.
+    Addresses(Vec<(SessionId, IpAddr)>),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn caller(uid: u32, gid: u32, groups: &[u32]) -> Caller {
+        Caller { uid, gid, groups: groups.to_vec() }
+    }
+
+    #[test]
+    fn callers_are_mapped_and_mapping_twice_changes_nothing() {
+        for (users, given, expected) in [
+            (Users::Any, caller(0, 0, &[4]), caller(0, 0, &[4])),
+            (Users::RootSquash, caller(0, 7, &[4]), caller(NOBODY, NOBODY, &[])),
+            (Users::RootSquash, caller(5, 0, &[4]), caller(5, NOBODY, &[4])),
+            (Users::RootSquash, caller(5, 6, &[0, 4]), caller(5, 6, &[4])),
+            (Users::RootSquash, caller(5, 6, &[4]), caller(5, 6, &[4])),
+            (Users::Only { uid: 8, gid: 9 }, caller(0, 0, &[4]), caller(8, 9, &[])),
+        ] {
+            assert_eq!(*users.map(&given), expected);
+            assert_eq!(*users.map(&expected), expected);
+        }
+    }
+
+    #[test]
+    fn ids_of_released_keys_are_not_restricted() {
+        assert!([1, 101, 1000, 1 << 32, (1 << 33) - 1].iter().all(|id| !is_restricted(NodeId(*id))));
+        assert!(is_restricted(NodeId(RESTRICTED_IDS.start)));
+    }
+}
