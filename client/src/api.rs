@@ -1,6 +1,7 @@
 //! The public methods of `Dfs` and `File`. They check their arguments and call the engine.
 
 pub(crate) mod admin;
+mod backup;
 pub(crate) mod bulk;
 pub(crate) mod content_hash;
 pub(crate) mod dfs;

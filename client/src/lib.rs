@@ -98,6 +98,7 @@ pub use dfs_rpc::{Fabric, Host, Network, RpcError, TlsFiles};
 /// The arguments and results of the administrative methods of [`Dfs`].
 pub mod admin {
     pub use dfs_proto::msg::admin::*;
+    pub use dfs_proto::msg::backup::*;
     pub use dfs_proto::msg::data::{Manage, ManageReply};
     pub use dfs_proto::msg::group::*;
     pub use dfs_proto::msg::keys::{Expiring, KeyInfo, Renewal, Scope, Users};

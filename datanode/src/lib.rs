@@ -31,7 +31,7 @@ pub use config::{Config, NamenodeAddr};
 pub use run::{prepare, run, run_monitored};
 #[cfg(any(test, fuzzing))]
 pub use store::fuzz;
-pub use store::{FileReport, VerifyError, verify_file};
+pub use store::{FileReport, VerifyError, directories, verify_file};
 
 #[cfg(test)]
 mod scratch;

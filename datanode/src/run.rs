@@ -6,6 +6,7 @@ use dfs_metrics::{Listener, Router, Settings};
 use dfs_proto::Plane;
 use dfs_rpc::{Endpoint, Pool, Tls, serve};
 use futures::future::BoxFuture;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -27,7 +28,10 @@ const LAST_SYNC_DEADLINE: Duration = Duration::from_secs(10);
 /// Makes the node's folders, once, before its first start. With `Config::must_exist` the node then refuses
 /// to start on folders that have gone, instead of starting as one without chunks.
 pub fn prepare(config: &Config) -> anyhow::Result<()> {
-    Store::open(&Config { must_exist: false, ..config.clone() }).map(drop)
+    let store = Store::open(&Config { must_exist: false, ..config.clone() })?;
+    let reasons: Vec<_> = store.volume_status().into_iter().filter_map(|volume| volume.failed).collect();
+    ensure!(!store.usable_volumes().is_empty(), "no volume is usable: {}", reasons.join("; "));
+    Ok(())
 }
 
 /// Runs a datanode until `shutdown`, then stops it in order.
@@ -35,20 +39,27 @@ pub fn prepare(config: &Config) -> anyhow::Result<()> {
 /// Fails if the configuration, the certificate or the folders do not fit together, if the port is taken,
 /// or if a part of the node ends that should not.
 pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_monitored(config, Settings::off(), shutdown)
+    run_monitored(config, Settings::off(), oneshot::channel().0, shutdown)
 }
 
 /// As [`run`], which opens no HTTP port, with the metrics and the HTTP server that `settings` ask for.
+/// It sends on `started` once it listens, before it has scanned its volumes.
 pub fn run_monitored(
     config: Config,
     settings: Settings,
+    started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(config, settings, shutdown))
+    Box::pin(live(config, settings, started, shutdown))
 }
 
-async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -> anyhow::Result<()> {
+async fn live(
+    config: Config,
+    settings: Settings,
+    started: oneshot::Sender<()>,
+    shutdown: CancellationToken,
+) -> anyhow::Result<()> {
     config.check()?;
     settings.apply();
     let tls = Tls::load(&config.tls)?;
@@ -102,6 +113,7 @@ async fn live(config: Config, settings: Settings, shutdown: CancellationToken) -
         }
     });
 
+    let _ = started.send(());
     let ended = tokio::select! {
         () = shutdown.cancelled() => Ok(()),
         Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task ended unexpectedly: {ended:?}")),

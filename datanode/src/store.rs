@@ -100,13 +100,17 @@ enum Access {
 impl Store {
     /// Opens the node's folder and its volumes. Chunks are known after `scan`.
     ///
-    /// Fails if a folder belongs to somebody else or is in use, or if no volume can be used. A volume
-    /// that was here before and is missing or empty is kept as failed, not made anew.
+    /// Fails if a directory belongs to another node or is in use. A known volume that is missing or empty is kept as
+    /// failed and is not created again. The store opens even if all volumes have failed, so that they can be replaced.
     pub fn open(config: &Config) -> anyhow::Result<Store> {
         let home = open_home(config, &config.data_dir)?;
         let mut register = Register::load(&config.data_dir)?;
         let mut dirs = config.volume_dirs();
-        dirs.retain(|dir| !register.known(dir).is_some_and(|known| known.retired));
+        let is_retired = |dir: &PathBuf| register.known(dir).is_some_and(|known| known.retired);
+        for dir in config.volumes.iter().filter(|dir| is_retired(dir)) {
+            warn!(volume = %dir.display(), "this entry of `volumes` has no effect, because the volume was drained");
+        }
+        dirs.retain(|dir| !is_retired(dir));
         let added = register.volumes().iter().filter(|known| known.added && !known.retired);
         let added: Vec<PathBuf> = added.map(|known| known.path.clone()).filter(|path| !dirs.contains(path)).collect();
         dirs.extend(added);
@@ -128,13 +132,7 @@ impl Store {
             }
         }
         if volumes.iter().all(|volume| volume.check().is_err()) {
-            let reasons: Vec<_> = volumes.iter().filter_map(|v| v.check().err()).map(|e| e.to_string()).collect();
-            bail!(
-                "no usable volume: {} (to retry a failed volume, delete its `failed` line in {}; to use a new \
-                 disk, delete the volume's whole entry)",
-                reasons.join("; "),
-                config.data_dir.join("VOLUMES").display()
-            );
+            error!("no volume is usable; waiting for `dfs volume add` or `dfs volume replace`");
         }
         Ok(Store {
             cluster: config.cluster,
@@ -344,6 +342,13 @@ impl Store {
         }
         StoreError::VolumeFailed { path: volume.path().to_owned(), reason }
     }
+}
+
+/// Every directory that the datanode uses, including the volumes that were added while it ran.
+pub fn directories(config: &Config) -> anyhow::Result<Vec<PathBuf>> {
+    let register = Register::load(&config.data_dir)?;
+    let added = register.volumes().iter().filter(|known| known.added).map(|known| known.path.clone());
+    Ok(config.volume_dirs().into_iter().chain(added).chain([config.data_dir.clone()]).collect())
 }
 
 /// Opens one volume as the register and the folder say.

@@ -502,6 +502,7 @@ async fn a_volume_is_added_and_emptied_by_an_administrator_only() {
     let rig = Rig::start(1).await;
     let [first, second] = ["volume1", "second"].map(|name| rig.data_dir(1).join(name));
     let path = |dir: &std::path::Path| dir.to_str().unwrap().to_owned();
+    std::fs::create_dir(&second).unwrap();
     let add = Manage::AddVolume { path: path(&second) };
     let refused = rig.manage(Role::Client, 1, add.clone()).await;
     assert!(matches!(refused, Err(RpcError::Refused(error)) if error.kind == ErrorKind::Forbidden));

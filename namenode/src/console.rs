@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 
 use crate::monitoring::Monitor;
 use crate::namenode::Namenode;
-use crate::server::{admin, group, status};
+use crate::server::{admin, group, safe_mode, status};
 
 /// For another namenode to provide a page. It may itself wait for a quorum and for the others' disks.
 const PAGE_DEADLINE: Duration = Duration::from_secs(3);
@@ -140,7 +140,9 @@ impl Source for Local {
             let asked: Vec<_> =
                 status.namenodes.iter().filter(|node| node.reachable).map(|node| self.disk(node.node)).collect();
             let disks = join_all(asked).await.into_iter().flatten().collect();
-            Ok(HealthInput { status, group, disks })
+            let leads = self.namenode.leading().is_ok();
+            let safe_mode = if leads { safe_mode::status(&self.namenode)? } else { None };
+            Ok(HealthInput { status, group, disks, safe_mode })
         })
     }
 

@@ -4,6 +4,8 @@
 //! requests (`server`), and while it leads it watches over sessions, datanodes and replicas (`leader`,
 //! `workers`).
 
+pub mod backup;
+
 mod activity;
 mod audit;
 mod config;

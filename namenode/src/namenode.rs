@@ -1,7 +1,7 @@
 //! The parts of one namenode, shared by its server and its workers.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use crate::credentials::Credentials;
 use crate::fail_stop::FailStop;
 use crate::group::Changes;
 use crate::leader::{
-    Board, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Recalls, Reign, Reports, Sessions, Snapshots, Watches,
+    Board, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Recalls, Reign, Reports, Sessions,
+    Snapshots, Watches,
 };
 use crate::raft::{Consensus, Kept};
 use crate::store::reserve::Reserve;
@@ -51,6 +52,7 @@ pub struct Namenode {
     pub lock_waits: LockWaits,
     pub recalls: Recalls,
     pub snapshots: Snapshots,
+    pub exports: Exports,
     pub opens: Arc<Opens>,
     pub changes: Changes,
     pub accounts: Accounts,
@@ -70,6 +72,8 @@ pub struct Namenode {
     pub compaction_wanted: Notify,
     /// A snapshot was removed.
     pub sweep_wanted: Notify,
+    /// A backup was completed or removed.
+    pub backups_changed: Notify,
     /// A session has left a journal, or a replica of one has answered.
     pub journals_wanted: Notify,
     /// Room is scarce, and things leave the trash before their time.
@@ -77,6 +81,8 @@ pub struct Namenode {
     /// Weak, because the console refers to the namenode.
     pub console: OnceLock<Weak<dfs_console::Console>>,
     last_tick: Mutex<Instant>,
+    /// The rows were seen without safe mode, which only an offline restore turns on.
+    safe_mode_is_off: AtomicBool,
 }
 
 impl Namenode {
@@ -111,6 +117,7 @@ impl Namenode {
             lock_waits: LockWaits::default(),
             recalls: Recalls::default(),
             snapshots: Snapshots::default(),
+            exports: Exports::default(),
             opens: Arc::default(),
             changes: Changes::default(),
             accounts: Accounts::new(Instant::now()),
@@ -121,10 +128,12 @@ impl Namenode {
             removal_wanted: Notify::new(),
             compaction_wanted: Notify::new(),
             sweep_wanted: Notify::new(),
+            backups_changed: Notify::new(),
             journals_wanted: Notify::new(),
             trash_is_short: AtomicBool::new(false),
             console: OnceLock::new(),
             last_tick: Mutex::new(Instant::now()),
+            safe_mode_is_off: AtomicBool::new(false),
         }
     }
 
@@ -134,6 +143,16 @@ impl Namenode {
     /// `NotLeader` or, shortly after an election, `Unavailable`.
     pub fn leading(&self) -> Result<u64, WireError> {
         self.reign.require(self.config.node, self.consensus.leader())
+    }
+
+    /// Whether the cluster was restored from a backup and has not left safe mode. Only a leader may ask.
+    pub fn in_safe_mode(&self) -> bool {
+        if self.safe_mode_is_off.load(Ordering::Relaxed) {
+            return false;
+        }
+        let is_off = matches!(self.read(rows::safe_mode), Ok(None));
+        self.safe_mode_is_off.fetch_or(is_off, Ordering::Relaxed);
+        !is_off
     }
 
     /// Reads rows as they are now. A store that cannot be read latches and ends the process.

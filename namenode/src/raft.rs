@@ -23,6 +23,7 @@ mod network;
 mod node;
 mod presence;
 mod prevote;
+mod restored;
 mod retention;
 mod snapshot;
 mod snapshot_transfer;
@@ -36,6 +37,7 @@ pub use clock::machine_time;
 pub use links::Links;
 pub use network::RaftServer;
 pub use node::{Consensus, Options, Standing};
+pub use restored::{found_group, position};
 pub use types::Member;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! What is left to do when a majority of the namenodes has lost its disks for good.
 
 use anyhow::{Context, ensure};
-use dfs_proto::{NodeId, Role, Timestamp};
+use dfs_proto::{NodeId, PeerIdentity, Role, Timestamp};
 use dfs_rpc::{Home, Tls};
 
 use crate::config::Config;
@@ -45,11 +45,16 @@ pub fn recover(config: &Config) -> anyhow::Result<()> {
 
 /// The folder, locked: a running namenode has it.
 fn own_folder(config: &Config) -> anyhow::Result<Home> {
+    Home::open(&config.data_dir, own_identity(config)?).context("cannot use the data directory")
+}
+
+/// The identity in the namenode's certificate, if it matches the configuration.
+pub fn own_identity(config: &Config) -> anyhow::Result<PeerIdentity> {
     config.check()?;
     let me = Tls::load(&config.tls).context("cannot load the TLS certificate")?.identity();
     ensure!(
         me.role == Role::Namenode && me.id == NodeId(config.node),
         "the certificate was issued to {me}, not to this node; check `node` and `tls` in the configuration"
     );
-    Home::open(&config.data_dir, me).context("cannot use the data directory")
+    Ok(me)
 }

@@ -10,12 +10,12 @@ use dfs_metrics::{Listener, Settings};
 use dfs_proto::{NodeId, Plane, Role};
 use dfs_rpc::{Endpoint, Home, Tls};
 use futures::future::BoxFuture;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::config::Config;
+use crate::config::{Config, Timers};
 use crate::credentials::RaftGuard;
 use crate::fail_stop::FailStop;
 use crate::leader::Watches;
@@ -38,29 +38,35 @@ const EVENTS: usize = 16_384;
 /// When it cannot start (configuration, certificate, data folder, port, damaged store), or when its
 /// store fails while it runs: it must then not go on.
 pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_monitored(config, Settings::off(), None, shutdown)
+    run_monitored(config, Settings::off(), None, oneshot::channel().0, shutdown)
 }
 
 /// As [`run`], which opens no HTTP port, with the metrics and the HTTP server that `settings` ask for.
-/// With `rules` it also runs the web console.
+/// With `rules` it also runs the web console. It sends on `started` once it listens, with or without a leader.
 pub fn run_monitored(
     config: Config,
     settings: Settings,
     rules: Option<HealthRules>,
+    started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(config, settings, rules, shutdown))
+    Box::pin(live(config, settings, rules, started, shutdown))
 }
 
 async fn live(
     config: Config,
     settings: Settings,
     rules: Option<HealthRules>,
+    started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
     config.check()?;
     settings.apply();
+    let Timers { datanode_vanished_ms: vanished_ms, datanode_dead_ms: dead_ms, .. } = config.timers;
+    if vanished_ms > dead_ms && vanished_ms != Timers::default().datanode_vanished_ms {
+        warn!(vanished_ms, dead_ms, "datanode_vanished_ms has no effect, because it exceeds datanode_dead_ms");
+    }
     let tls = Tls::load(&config.tls).context("cannot load the TLS certificate")?;
     let me = tls.identity();
     ensure!(
@@ -110,6 +116,7 @@ async fn live(
         node = namenode.config.node, name = namenode.config.name, listen = %namenode.config.listen,
         "namenode started"
     );
+    let _ = started.send(());
 
     let failure = tokio::select! {
         () = shutdown.cancelled() => None,
@@ -191,6 +198,7 @@ async fn stop(
     tasks.cancel();
     namenode.watches.break_streams();
     namenode.orders.stop();
+    namenode.exports.clear();
     while servers.join_next().await.is_some() {}
     // A worker may be waiting for a quorum that is gone; what it proposes can be proposed again.
     let _ = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;

@@ -3,6 +3,7 @@
 pub mod activity;
 pub mod admin;
 mod audit;
+mod backups;
 mod client;
 mod datanode;
 mod delegations;
@@ -12,6 +13,7 @@ pub mod group;
 pub mod keys;
 mod locks;
 pub mod opens;
+pub mod safe_mode;
 mod settings;
 mod snapshots;
 pub mod status;
@@ -21,6 +23,7 @@ use std::time::Duration;
 
 use dfs_meta::rows;
 use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::console::ConsoleRequest;
 use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::group::GroupRequest;
@@ -264,6 +267,9 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
             | AdminRequest::Settings
             | AdminRequest::Clients,
         ) => matches!(role, Role::Client | Role::Admin),
+        MetaRequest::Admin(AdminRequest::Backup(request)) => {
+            role == Role::Admin || (role == Role::Client && matches!(request, BackupRequest::SafeMode))
+        }
         // Where the namenodes are is what everybody who may speak to one has to know.
         MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show)) => true,
         MetaRequest::Admin(

@@ -2,6 +2,7 @@
 //! one step; the steps do nothing on a namenode that does not lead, and nothing is lost when the lead moves between two
 //! steps.
 
+mod backups;
 mod compaction;
 mod duty;
 mod group;
@@ -54,6 +55,7 @@ pub fn start(namenode: &Arc<Namenode>, events: mpsc::Receiver<Event>, shutdown: 
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));
     workers.spawn(trash::run(namenode.clone(), shutdown.clone()));
     workers.spawn(snapshots::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(backups::run(namenode.clone(), shutdown.clone()));
     workers.spawn(group::run(namenode.clone(), shutdown.clone()));
     workers.spawn(room::run(namenode.clone(), shutdown.clone()));
     workers.spawn(keys::run(namenode.clone(), shutdown.clone()));

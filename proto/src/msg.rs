@@ -4,6 +4,7 @@
 
 pub mod activity;
 pub mod admin;
+pub mod backup;
 pub mod console;
 pub mod data;
 pub mod delegation;

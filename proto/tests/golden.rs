@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use dfs_proto::msg::{admin, console, data, diagnose, gateway, group, keys, meta, node};
+use dfs_proto::msg::{admin, backup, console, data, diagnose, gateway, group, keys, meta, node};
 use dfs_proto::{
     Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, codec,
 };
@@ -87,6 +87,7 @@ fn samples() -> Samples {
     add!(add_enum: node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
     add!(add_enum: admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);
     add!(add_enum: admin::Liveness, admin::ProblemKind);
+    add!(add_enum: backup::BackupRequest, backup::BackupReply);
     add!(add_enum: console::ConsoleRequest, console::ConsoleReply);
     add!(add_enum: keys::KeyRequest, keys::KeyReply, keys::Users);
     add!(add_enum: diagnose::DiagnoseRequest, diagnose::DiagnoseReply);

@@ -6,7 +6,7 @@
 //! DIR/setup.toml       where machines have what they are given, for those that come later
 //! DIR/pki/             the cluster's authority and the administrator's certificate
 //! DIR/10.0.0.1/        for that machine: nn1/ and dn1/, each with configuration, certificate and data, and
-//!                      dfs-nn1.service and dfs-dn1.service for systemd
+//!                      dfs-nn1.service and dfs-dn1.service for systemd, and 60-dfs.conf for sysctl
 //! DIR/10.0.0.4-nn4/    for that machine as well: a namenode that came later
 //! DIR/laptop/          for a machine that mounts the cluster: cluster.toml and a key of its own
 //! ```
@@ -36,6 +36,10 @@ use crate::text;
 pub use setup::{Setup, Wishes};
 
 const UNIT: &str = include_str!("../../../deploy/systemd/node.service.in");
+/// Replaces `{hardening}` in every unit.
+const HARDENING: &str = include_str!("../../../deploy/systemd/hardening.in");
+/// The services cannot raise their socket buffers beyond these limits.
+const SYSCTL: &str = include_str!("../../../deploy/sysctl/60-dfs.conf");
 
 /// Their numbers end where that of the administrator is.
 const DATANODES_MAX: usize = (ADMIN_ID.0 - 101) as usize;
@@ -275,7 +279,9 @@ pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program
         echo 'these files in {home} belong to another cluster:' >&2
         echo 'stop its services and move its files away' >&2; exit 1
       fi
-      tar --no-same-owner --skip-old-files -x &&
+      tar --no-same-owner --skip-old-files -x || exit
+      cp 60-dfs.conf /etc/sysctl.d/ && sysctl -q -p ./60-dfs.conf
+      systemd-sysusers --inline 'u dfs' &&
       cp $units /etc/systemd/system/ && systemctl enable --now $units"
   done"#
     )
@@ -300,15 +306,20 @@ fn make_node(layout: &Layout, founded: &Founded, machine: &Machine, member: Memb
 }
 
 fn write_unit(folder: &Layout, member: Member, setup: &Setup) -> Result {
-    let path = folder.dir.join(format!("dfs-{}.service", member.name()));
-    fs::write(&path, unit(member, setup)).map_err(|error| Failure::local(&path, &error))
+    let write = |name: &str, text: &str| {
+        let path = folder.dir.join(name);
+        fs::write(&path, text).map_err(|error| Failure::local(&path, &error))
+    };
+    write("60-dfs.conf", SYSCTL)?;
+    write(&format!("dfs-{}.service", member.name()), &unit(member, setup))
 }
 
 /// The node as a service of its machine.
 fn unit(member: Member, setup: &Setup) -> String {
     let role = if member.kind == Kind::Namenode { "namenode" } else { "datanode" };
     // `Wishes` allows no braces in these paths, so one replacement cannot feed the next.
-    UNIT.replace("{role}", role)
+    UNIT.replace("{hardening}\n", HARDENING)
+        .replace("{role}", role)
         .replace("{name}", &member.name())
         .replace("{home}", &setup.home.to_string_lossy())
         .replace("{program}", &setup.program.to_string_lossy())
@@ -367,7 +378,7 @@ mod tests {
         assert!(offers_tcp("10.0.0.9/dn5/datanode.toml") && !offers_tcp("10.0.0.3/dn3/datanode.toml"));
         let http = |node: &str| dfs_datanode::Config::load_monitored(&layout.dir.join(node)).unwrap().1.http_listen;
         assert_eq!(http("10.0.0.9/dn5/datanode.toml"), "10.0.0.9:9891".parse().unwrap());
-        assert_eq!(http("10.0.0.3/dn3/datanode.toml"), "127.0.0.1:9891".parse().unwrap());
+        assert_eq!(http("10.0.0.3/dn3/datanode.toml"), dfs_metrics::Listen::Default);
         let rack = |node: &str| dfs_datanode::Config::load(&layout.dir.join(node)).unwrap().rack;
         assert_eq!([rack("10.0.0.9/dn5/datanode.toml"), rack("10.0.0.3/dn3/datanode.toml")], ["b2", ""]);
         assert_eq!((grown.datanodes[4].id, grown.datanodes[4].name.as_str()), (NodeId(105), "dn5"));
@@ -383,7 +394,7 @@ mod tests {
     fn install(dir: &Path, layout: &Layout, machine: &Machine, setup: &Setup) -> (bool, String) {
         let (stubs, log) = (dir.join("stubs"), dir.join("log"));
         fs::create_dir_all(&stubs).unwrap();
-        for name in ["ssh", "scp", "cp", "systemctl"] {
+        for name in ["ssh", "scp", "cp", "sysctl", "systemd-sysusers", "systemctl"] {
             let does = if name == "ssh" { "shift; exec sh -c \"$*\"" } else { "echo ${0##*/} \"$@\" >>$LOG" };
             fs::write(stubs.join(name), format!("#!/bin/sh\n{does}\n")).unwrap();
             fs::set_permissions(stubs.join(name), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
@@ -412,6 +423,9 @@ mod tests {
         });
         let install = |layout: &Layout| install(dir.path(), layout, &machine, &setup);
         let done = "scp /my $(programs)/dfs root@[::1]:/opt/dfs\n\
+                    cp 60-dfs.conf /etc/sysctl.d/\n\
+                    sysctl -q -p ./60-dfs.conf\n\
+                    systemd-sysusers --inline u dfs\n\
                     cp dfs-dn1.service dfs-nn1.service /etc/systemd/system/\n\
                     systemctl enable --now dfs-dn1.service dfs-nn1.service\n";
         assert_eq!(install(&first), (true, done.to_owned()));

@@ -19,6 +19,7 @@ mod path;
 mod pattern;
 mod remote;
 mod role;
+mod service;
 mod table;
 mod text;
 mod transfer;

@@ -1,6 +1,7 @@
 //! The verbs. Each file has its flags and its code; here they are only named and called.
 
 mod append;
+mod backup;
 mod balance;
 mod cat;
 mod chmod;
@@ -33,10 +34,12 @@ mod mkdir;
 pub mod mount;
 mod mv;
 pub mod namenode;
+mod prepare_service;
 mod put;
 mod risk;
 mod rm;
 mod rmdir;
+mod safe_mode;
 mod scrub;
 mod setfacl;
 mod setfattr;
@@ -93,6 +96,8 @@ pub enum Verb {
     Config(config::Args),
     Trash(trash::Args),
     Snapshot(snapshot::Args),
+    Backup(backup::Args),
+    SafeMode(safe_mode::Args),
 
     // Files.
     Ls(ls::Args),
@@ -132,6 +137,8 @@ pub enum Verb {
     Completion(completion::Args),
     #[command(hide = true)]
     Manpages(manpages::Args),
+    #[command(hide = true)]
+    PrepareService(prepare_service::Args),
 }
 
 impl Verb {
@@ -167,6 +174,7 @@ impl Verb {
     pub fn interrupt_grace(&self) -> Duration {
         match self {
             Verb::Put(_) | Verb::Get(_) | Verb::Cp(_) | Verb::Sync(_) => Duration::from_secs(3),
+            Verb::Backup(_) => Duration::from_secs(3),
             // It stores what it has read.
             Verb::Append(_) => Duration::from_secs(10),
             // It forwards the signal, and holds the lock until its command has ended.
@@ -204,6 +212,9 @@ impl Verb {
             Verb::Config(args) => config::run(context, args).await,
             Verb::Trash(args) => trash::run(context, args).await,
             Verb::Snapshot(args) => snapshot::run(context, args).await,
+            Verb::Backup(args) => backup::run(context, args).await,
+            Verb::SafeMode(args) => safe_mode::run(context, args).await,
+            Verb::PrepareService(args) => prepare_service::run(context, &args),
             Verb::Ls(args) => ls::run(context, args).await,
             Verb::Tree(args) => tree::run(context, args).await,
             Verb::Put(args) => put::run(context, args).await,

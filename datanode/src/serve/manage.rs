@@ -32,9 +32,10 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
         return Err(WireError::new(ErrorKind::Forbidden, "a restricted key does not allow this request"));
     }
     let (allowed, path) = match &request {
-        Manage::AddVolume { path } | Manage::DrainVolume { path } | Manage::ReplaceVolume { path } => {
-            (peer.role == Role::Admin, path.as_str())
-        }
+        Manage::AddVolume { path }
+        | Manage::DrainVolume { path }
+        | Manage::ReplaceVolume { path }
+        | Manage::SameFileSystem { path } => (peer.role == Role::Admin, path.as_str()),
         Manage::EmptyTrash | Manage::Probe { disks: true } => (peer.role == Role::Admin, ""),
         Manage::Replicas { .. } | Manage::Probe { disks: false } => {
             (matches!(peer.role, Role::Admin | Role::Client), "")
@@ -66,6 +67,10 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
             // Administrators know a volume by its own path.
             probe.disks.iter_mut().for_each(|disk| disk.path.truncate(disk.path.rfind('/').unwrap_or(0)));
             Ok(ManageReply::Probe(probe))
+        }
+        Manage::SameFileSystem { path } => {
+            let others = node.store.blocking(move |store| store.on_same_file_system(&PathBuf::from(path))).await;
+            others.map(ManageReply::Volumes).map_err(|error| error.to_wire())
         }
         Manage::AddVolume { path } => {
             info!(target: "audit", %peer, path, "adding a volume");
@@ -103,12 +108,15 @@ async fn added(node: &Arc<Node>, dir: PathBuf, replaces: bool) -> Result<ManageR
 fn refusal(error: &VolumeError) -> WireError {
     let kind = match error {
         VolumeError::Relative(_) => ErrorKind::InvalidArgument,
-        VolumeError::Unknown(_) => ErrorKind::NotFound,
+        VolumeError::Unknown(_) | VolumeError::Missing(_) => ErrorKind::NotFound,
         VolumeError::InUse(_) => ErrorKind::Exists,
         VolumeError::Working(_) | VolumeError::SameDisk(_) | VolumeError::OtherDisk(_) => ErrorKind::NotEmpty,
         VolumeError::Only(_) | VolumeError::NotMounted(_) => ErrorKind::NotSupported,
         VolumeError::Home(HomeError::NotOurs(_) | HomeError::Foreign { .. } | HomeError::InUse(_)) => {
             ErrorKind::NotEmpty
+        }
+        VolumeError::Home(HomeError::Io { source, .. }) if source.kind() == std::io::ErrorKind::PermissionDenied => {
+            ErrorKind::AccessDenied
         }
         VolumeError::Home(_) | VolumeError::Open(_) | VolumeError::Register(_) => ErrorKind::Internal,
     };

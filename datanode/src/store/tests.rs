@@ -439,7 +439,7 @@ fn a_failed_sync_latches_the_volume_for_good() {
     assert_eq!(read_all(&store, CHUNK).unwrap(), frames[..1]);
     assert!(matches!(verify(&store, CHUNK), Err(StoreError::VolumeFailed { .. })));
     drop((open, store));
-    assert!(Store::open(&rig.config).is_err_and(|error| error.to_string().contains("sync")));
+    assert!(rig.open().volume_status()[0].failed.as_ref().is_some_and(|reason| reason.contains("sync")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -543,7 +543,7 @@ fn a_volume_that_is_missing_or_empty_is_never_taken_for_one_without_chunks() {
     drop(store);
     fs::create_dir_all(&rig.config.volumes[0]).unwrap();
     fs::remove_dir_all(&rig.config.volumes[1]).unwrap();
-    assert!(Store::open(&rig.config).is_err());
+    assert!(rig.open().volume_status().iter().all(|volume| volume.failed.is_some()));
 }
 
 #[test]
@@ -563,10 +563,10 @@ fn folders_that_must_exist_are_not_made() {
     assert!(Store::open(&rig.config).is_err());
     crate::prepare(&rig.config).unwrap();
     drop(rig.open());
-    for gone in [rig.config.volumes[0].clone(), rig.config.data_dir.clone()] {
-        fs::remove_dir_all(gone).unwrap();
-        assert!(Store::open(&rig.config).is_err());
-    }
+    fs::remove_dir_all(&rig.config.volumes[0]).unwrap();
+    assert!(rig.open().usable_volumes().is_empty() && !rig.config.volumes[0].exists());
+    fs::remove_dir_all(&rig.config.data_dir).unwrap();
+    assert!(Store::open(&rig.config).is_err());
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! before it is done, so that a restart finds the same volumes.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -20,6 +21,8 @@ use crate::config::Config;
 pub enum VolumeError {
     #[error("{} is not an absolute path", .0.display())]
     Relative(PathBuf),
+    #[error("{} does not exist on this datanode's machine", .0.display())]
+    Missing(PathBuf),
     #[error("{} is not a volume of this datanode", .0.display())]
     Unknown(PathBuf),
     #[error("{} is already a volume of this datanode", .0.display())]
@@ -92,6 +95,9 @@ impl Store {
             }
             drop(home);
             register.change(dir, |known| (known.failed, known.draining) = (None, false))?;
+        } else if matches!(dir.try_exists(), Ok(false)) {
+            // Creating it would put the volume on whichever disk holds its parent.
+            return Err(VolumeError::Missing(dir.to_owned()));
         } else {
             // Made before it is noted: a folder that was emptied earlier may be used again as well.
             drop(Home::create_or_open(dir, config.identity())?);
@@ -112,6 +118,15 @@ impl Store {
         self.volumes.write().push(Arc::new(volume));
         info!(volume = %dir.display(), number, "volume added");
         Ok(Some(number))
+    }
+
+    /// The other usable volumes on the file system that holds `dir`.
+    pub fn on_same_file_system(&self, dir: &Path) -> Vec<String> {
+        let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
+        let Some(own) = device(dir) else { return Vec::new() };
+        let others = self.volumes().into_iter().filter(|volume| volume.path() != dir && volume.check().is_ok());
+        let same = others.filter(|volume| device(volume.path()) == Some(own));
+        same.map(|volume| volume.path().display().to_string()).collect()
     }
 
     /// Takes volumes into use that were not there when the node started: a disk may be mounted later than that. Which are to

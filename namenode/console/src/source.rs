@@ -9,6 +9,7 @@ use dfs_proto::msg::admin::{
     BalanceStatus, ChunkHealth, ClientStatus, CompactionStatus, Drain, Duty, FileInfo, Liveness, NamenodeDisk,
     RepairStatus, Status,
 };
+use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
@@ -138,6 +139,7 @@ pub struct HealthInput {
     pub status: Status,
     pub group: GroupStatus,
     pub disks: Vec<NamenodeDisk>,
+    pub safe_mode: Option<SafeMode>,
 }
 
 /// The rules of `dfs status`, which the program passes in. The map holds the datanodes' names. Worst reasons first.

@@ -3,6 +3,7 @@
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
 
+use crate::backup;
 use crate::command::{Applied, Body, Command, Outcome, Reply};
 use crate::dedup::{self, Request};
 use crate::ops::make::Make;
@@ -240,6 +241,7 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         Body::RemoveSnapshot { name } => snapshot::remove(tx, now, name),
         Body::ForgetPast { keys, swept } => snapshot::forget(tx, keys, *swept),
         Body::Prune { top, entries, last } => remove_tree::prune(tx, now, *top, entries, *last),
+        Body::Backup(command) => backup::apply(tx, now, command),
         Body::CheckState => Ok(Reply::Done),
         Body::SetBalance(balance) => datanode::set_balance(tx, *balance),
         Body::CutChunk { chunk, epoch, len, replicas } => replica::cut(tx, *chunk, *epoch, *len, replicas),

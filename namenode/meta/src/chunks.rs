@@ -1,8 +1,9 @@
 //! The life of a chunk, and the tables that follow it: what each node keeps, the digests, who needs attention.
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
-use dfs_proto::{ChunkId, NodeId};
+use dfs_proto::{ChunkId, Epoch, NodeId};
 
+use crate::backup;
 use crate::command::Event;
 use crate::rows::{
     AttentionRow, ChunkRow, ChunkState, CompactionRow, LostEndRow, NodeChunkRow, NodeDigestRow, SessionChunkRow,
@@ -12,7 +13,7 @@ use crate::tx::Tx;
 use crate::view::Fault;
 
 /// Ends an open chunk at its committed length: `kept` are its replicas from here on, the epoch rises
-/// so that nobody appends under the old one. One without living bytes is deleted at once.
+/// so that nobody appends under the old one. One without living bytes is deleted at once, unless a backup may name it.
 pub(crate) fn seal(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, kept: Vec<NodeId>) -> Result<(), Fault> {
     let ChunkState::Open { session } = row.state else {
         return Err(Fault(format!("chunk {chunk} is already sealed")));
@@ -26,7 +27,7 @@ pub(crate) fn seal(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, kept: Vec<Nod
     for node in &row.replicas {
         flip_digest(tx, *node, chunk, &row)?;
     }
-    if row.live_bytes == 0 {
+    if row.live_bytes == 0 && !backup::retain(tx, chunk, &row)? {
         return delete(tx, chunk, &row);
     }
     tx.put(ChunkRow::key(chunk), &row)?;
@@ -76,12 +77,12 @@ pub(crate) fn forget_gathering(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) 
 
 /// A sealed chunk ends at `len`, in front of where it did: no disk has the rest. Its replicas go on counting, under a
 /// new epoch; those that are shorter still are bad ones, as after any seal.
-pub(crate) fn cut(tx: &mut Tx<'_>, chunk: ChunkId, before: &ChunkRow, len: u32) -> Result<(), Fault> {
+pub(crate) fn cut(tx: &mut Tx<'_>, chunk: ChunkId, before: &ChunkRow, epoch: Epoch, len: u32) -> Result<(), Fault> {
     let known = lost_end(tx.view(), chunk)?;
     let lost = before.len.checked_sub(len).and_then(|more| more.checked_add(known));
     let lost =
         lost.ok_or_else(|| Fault(format!("chunk {chunk} cannot be shortened from {} to {len} bytes", before.len)))?;
-    let row = ChunkRow { epoch: before.epoch.next(), len, ..before.clone() };
+    let row = ChunkRow { epoch, len, ..before.clone() };
     for node in &row.replicas {
         flip_digest(tx, *node, chunk, before)?;
         flip_digest(tx, *node, chunk, &row)?;

@@ -13,6 +13,7 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::backup::BackupCommand;
 use crate::view::Change;
 
 /// One entry of the log. The leader has put everything into it that applying must not look up
@@ -138,6 +139,8 @@ pub enum Body {
     RotateChunkKey { key: CapabilityKey },
     /// Adds these names of a directory to the parent index, and the next page of its other names.
     IndexDirectory { directory: InodeId, names: Vec<Name> },
+    /// Changes the pins of backups, or safe mode.
+    Backup(BackupCommand),
 }
 
 /// An entry of a detached tree, as the leader saw it.
@@ -189,6 +192,7 @@ impl Body {
             | Body::RemoveSnapshot { .. }
             | Body::ForgetPast { .. }
             | Body::Prune { .. }
+            | Body::Backup(_)
             | Body::CheckState
             | Body::CutChunk { .. }
             | Body::BeginCompaction { .. }

@@ -74,7 +74,8 @@ pub fn candidates(view: &dyn View, known: Known<'_>, live_nodes: usize, limit: u
     let kept: BTreeSet<ChunkId> = rows::kept(view)?.into_iter().map(|(chunk, _)| chunk).collect();
     let mut found = Vec::new();
     rows::chunks(view, &mut |chunk, row| {
-        let mostly_dead = row.is_sealed() && row.live_bytes * 2 < u64::from(row.len);
+        // A chunk without live bytes is retained for backups.
+        let mostly_dead = row.is_sealed() && row.live_bytes > 0 && row.live_bytes * 2 < u64::from(row.len);
         let excepted = busy.contains(&chunk) || kept.contains(&chunk) || lost_ends.contains_key(&chunk);
         if !mostly_dead || excepted {
             return;

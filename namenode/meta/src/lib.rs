@@ -6,6 +6,7 @@
 //! argument why the whole is consistent is told in `namenode/CONSISTENCY.md`.
 
 pub mod audit;
+pub mod backup;
 pub mod chunk_keys;
 pub mod command;
 pub mod compaction;

@@ -8,6 +8,7 @@ use dfs_proto::chunk::digest_shard;
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
+use crate::ops::recover::EPOCHS_PASSED_OVER;
 use crate::rows::{self, ChunkRow};
 use crate::view::{Fault, View};
 
@@ -19,7 +20,7 @@ pub enum Verdict {
     Seal { epoch: Epoch, len: u32 },
     /// Order: delete it, if its epoch is still at most this.
     Delete { epoch: Epoch },
-    /// A whole copy of a chunk that has too few good ones: propose `AddReplica`.
+    /// Has all bytes of a chunk with too few good replicas: propose `AddReplica` with the row's epoch and length.
     Adopt,
     /// Counted, sealed and too short: propose `DropReplica`, if good copies remain, and repair.
     Short,
@@ -73,7 +74,10 @@ fn judge_counted(row: &ChunkRow, report: &ReplicaReport) -> Verdict {
 fn judge_uncounted(row: &ChunkRow, report: &ReplicaReport, good: &dyn Fn(NodeId) -> bool) -> Verdict {
     let good_copies = row.replicas.iter().filter(|replica| good(**replica)).count();
     let whole = report.sealed && report.epoch == row.epoch && report.len == row.len;
-    if whole && good_copies < usize::from(row.target) {
+    // A recovery or restore sealed the chunk, which the lost namenodes had sealed further on. A seal order trims it.
+    let skipped = row.epoch.0.saturating_sub(report.epoch.0) >= EPOCHS_PASSED_OVER;
+    let longer = report.sealed && skipped && report.len >= row.len;
+    if (whole || longer) && good_copies < usize::from(row.target) {
         return Verdict::Adopt;
     }
     if good_copies == 0 {

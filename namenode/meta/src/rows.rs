@@ -24,6 +24,7 @@
 //! | `Counters` | `namenodes`, `balance`, `trash`, `snapshots` | [`NamenodeIds`], [`BalanceRow`], [`TrashRow`], [`SnapshotsRow`] |
 //! | `Counters` | `fencing` | [`FencingRow`] |
 //! | `Counters` | `setting/KEY` | [`SettingRow`]: a cluster setting |
+//! | `Counters` | `backups`, `safe_mode` | [`BackupsRow`], [`SafeModeRow`] |
 //! | `Xattrs` | inode, name bytes | [`XattrRow`]: an extended attribute |
 //! | `Duties` | node | [`DutyRow`]: of datanodes that do not simply serve; a removed one's stays for ever |
 //! | `SessionInodes` | session, first inode | [`SessionInodesRow`]: numbers that the session may give to what it makes |
@@ -33,6 +34,7 @@
 //! | `Snapshots` | snapshot | [`SnapshotRow`]: its name |
 //! | `Past` | table (u8), a key of that, snapshot | [`PastRow`]: what that row was when the snapshot was taken |
 //! | `Kept` | chunk | [`KeptRow`]: how much of it only snapshots have |
+//! | `Retained` | chunk | [`RetainedRow`]: only backups need the chunk |
 //! | `Hashes` | inode | [`HashesRow`]: recorded parts of the file's BLAKE3 tree |
 //! | `Leases` | inode | [`LeaseRow`]: the file's write lease and its fenced sessions |
 //! | `LeaseHolders` | holder's name | [`LeaseHolderRow`]: its last renewal |
@@ -47,6 +49,7 @@
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
 //! starts within one chunk's length before the offset.
 
+mod backups;
 mod chunks;
 mod cluster;
 mod compactions;
@@ -73,6 +76,7 @@ use serde::de::DeserializeOwned;
 
 use crate::view::{Fault, Table, View};
 
+pub use backups::{BackupsRow, Pin, RetainedRow, SafeModeRow, backups, retained_from, safe_mode};
 pub use chunks::{
     AttentionRow, ChunkFileRow, ChunkRow, ChunkState, DatanodeRow, LostEndRow, NodeChunkRow, NodeDigestRow, attention,
     attention_from, chunk, chunk_files, chunk_files_from, chunks, chunks_from, datanode, datanodes, lost_end,

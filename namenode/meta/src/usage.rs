@@ -9,7 +9,7 @@ use dfs_proto::{ChunkId, Extent, InodeId};
 use crate::rows::{self, ChunkFileRow, ChunkRow, ExtentRow, FileSpan, KeptRow};
 use crate::tx::Tx;
 use crate::view::{Fault, View};
-use crate::{chunks, extents};
+use crate::{backup, chunks, extents};
 
 /// Extents in one piece. Few in tests, so that small files already take several commands.
 pub(crate) const PIECE_EXTENTS_MAX: usize = if cfg!(test) { 5 } else { RANGE_EXTENTS_MAX };
@@ -153,7 +153,7 @@ impl Usage {
         self.users.entry((past.chunk, User::Snapshots)).or_default().bytes -= i64::from(past.len);
     }
 
-    /// Brings the chunks' rows up to date. A sealed chunk that nobody uses any more is deleted.
+    /// Brings the chunks' rows up to date. A sealed chunk without any use is deleted, unless a backup may name it.
     pub fn settle(self, tx: &mut Tx<'_>) -> Result<(), Fault> {
         let mut deltas = self.users.into_iter().peekable();
         while let Some((chunk, _)) = deltas.peek().map(|(key, _)| *key) {
@@ -177,7 +177,7 @@ impl Usage {
                 }
                 count_file(tx, chunk, inode, delta.bytes)?;
             }
-            if row.is_sealed() && row.live_bytes == 0 {
+            if row.is_sealed() && row.live_bytes == 0 && !backup::retain(tx, chunk, &row)? {
                 chunks::delete(tx, chunk, &row)?;
             } else {
                 tx.put(ChunkRow::key(chunk), &row)?;

@@ -52,10 +52,11 @@ pub enum Table {
     SessionDelegations,
     Keys,
     Parents,
+    Retained,
 }
 
 impl Table {
-    pub const ALL: [Table; 35] = [
+    pub const ALL: [Table; 36] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -91,6 +92,7 @@ impl Table {
         Table::SessionDelegations,
         Table::Keys,
         Table::Parents,
+        Table::Retained,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -145,6 +147,7 @@ impl Table {
             Table::SessionDelegations => "session_delegations",
             Table::Keys => "keys",
             Table::Parents => "parents",
+            Table::Retained => "retained",
         }
     }
 }

@@ -155,6 +155,18 @@ impl Nodes {
         self.table.lock().seen.get(&node).cloned()
     }
 
+    /// Whether a datanode has said that it is still reading its disks.
+    pub fn any_is_scanning(&self) -> bool {
+        let table = self.table.lock();
+        table.seen.values().any(|seen| !seen.scanned && seen.heard.elapsed() < self.patience.suspect)
+    }
+
+    /// A datanode whose last heartbeat showed replicas.
+    pub fn any_with_replicas(&self) -> Option<NodeId> {
+        let has_replicas = |seen: &Seen| seen.volumes.iter().any(|volume| volume.chunks > 0);
+        self.table.lock().seen.iter().filter(|(_, seen)| has_replicas(seen)).map(|(node, _)| *node).min()
+    }
+
     /// What a node that has read its disks has said last of one shard.
     pub fn digest(&self, node: NodeId, shard: usize) -> Option<u64> {
         let table = self.table.lock();

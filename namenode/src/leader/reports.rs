@@ -33,6 +33,8 @@ struct Node {
     /// Per shard, while its digest differs.
     differing: Vec<Option<Differing>>,
     partial: Option<Partial>,
+    /// Per shard: it has agreed with the rows, or its report was judged in safe mode.
+    reported: Vec<bool>,
 }
 
 #[derive(Clone, Copy)]
@@ -50,7 +52,12 @@ struct Partial {
 
 impl Default for Node {
     fn default() -> Self {
-        Node { open_looked_at: None, differing: vec![None; DIGEST_SHARDS], partial: None }
+        Node {
+            open_looked_at: None,
+            differing: vec![None; DIGEST_SHARDS],
+            partial: None,
+            reported: vec![false; DIGEST_SHARDS],
+        }
     }
 }
 
@@ -59,10 +66,10 @@ impl Reports {
     /// Of a node that has lost a disk nearly all go on differing until its chunks are copied.
     pub fn compare(&self, node: NodeId, said: &[u64], counted: &[u64], now: Instant) -> Vec<u16> {
         let mut nodes = self.0.lock();
-        let differing = &mut nodes.entry(node).or_default().differing;
+        let Node { differing, reported, .. } = nodes.entry(node).or_default();
         for (shard, differs) in differing.iter_mut().enumerate() {
             match said.get(shard) == counted.get(shard) {
-                true => *differs = None,
+                true => (*differs, reported[shard]) = (None, true),
                 false => _ = differs.get_or_insert(Differing { since: now, asked: now }),
             }
         }
@@ -74,6 +81,16 @@ impl Reports {
         // Asked again only if it still differs as long again.
         due.iter_mut().for_each(|(_, differs)| differs.asked = now);
         due.into_iter().map(|(shard, _)| shard as u16).collect()
+    }
+
+    /// Notes that the rows now reflect the report of a shard.
+    pub fn judged(&self, node: NodeId, shard: u16) {
+        self.0.lock().entry(node).or_default().reported[usize::from(shard)] = true;
+    }
+
+    /// Whether this leader has compared every shard of the node with the rows.
+    pub fn has_reported(&self, node: NodeId) -> bool {
+        self.0.lock().get(&node).is_some_and(|node| !node.reported.contains(&false))
     }
 
     /// Whether to look again at the open replicas of a node, which no digest speaks of. Says so once.

@@ -19,7 +19,7 @@ const READ_BYTES: usize = 4 << 20;
 
 /// Terms that are passed over: the others may have had many since this one heard of them, and datanodes obey no leader of an
 /// older one than they have seen.
-const TERMS_PASSED_OVER: u64 = 1 << 32;
+pub(super) const TERMS_PASSED_OVER: u64 = 1 << 32;
 
 /// Who was in the group, and where its log ended here.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -123,7 +123,7 @@ fn open(data_dir: &Path) -> Result<(LogDb, StateStore), StoreError> {
     Ok((LogDb::open(&data_dir.join("log"))?, StateStore::open(&data_dir.join("state"))?))
 }
 
-fn encode<T: serde::Serialize>(value: &T) -> Result<Vec<u8>, StoreError> {
+pub(super) fn encode<T: serde::Serialize>(value: &T) -> Result<Vec<u8>, StoreError> {
     codec::encode(value).map_err(|error| StoreError::Damaged(error.to_string()))
 }
 

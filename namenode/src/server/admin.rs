@@ -14,7 +14,7 @@ use dfs_rpc::Connection;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{activity, diagnose, duties, group, keys, snapshots, status};
+use super::{activity, backups, diagnose, duties, group, keys, snapshots, status};
 use crate::namenode::Namenode;
 use crate::raft;
 use crate::store::StoreError;
@@ -121,6 +121,7 @@ pub async fn answer(
         }
         AdminRequest::TakeSnapshot { name, mark } => snapshots::take(namenode, name, mark).await,
         AdminRequest::RemoveSnapshot { name } => snapshots::remove(namenode, name).await,
+        AdminRequest::Backup(request) => backups::answer(namenode, request).await.map(AdminReply::Backup),
         AdminRequest::Snapshots => snapshots::list(namenode).await,
         AdminRequest::Disk => {
             let disk = namenode.reserve.disk(NodeId(namenode.config.node));
@@ -224,6 +225,15 @@ async fn initialize(
     }
     if !namenode.consensus.is_initialized().await? {
         all_are_empty(namenode, &ids)?;
+        // A new cluster would reuse the IDs of these chunks, and delete them.
+        if let Some(node) = namenode.nodes.any_with_replicas() {
+            return invalid(&format!(
+                "datanode {node} has data of this cluster, but the namenodes are empty; run `dfs backup restore`"
+            ));
+        }
+        if namenode.nodes.any_is_scanning() {
+            return Err(WireError::new(ErrorKind::Unavailable, "a datanode is still scanning its volumes"));
+        }
         namenode.consensus.initialize(members).await?;
     }
     let command = Body::Genesis {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dfs_meta::audit::{self, Act, Action};
 use dfs_meta::scope;
 use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::keys::{KeyRequest, Users, is_restricted};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, OpReply, Query};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Role, SessionId, WireError};
@@ -54,6 +55,8 @@ impl Pending {
                 }
             }
             MetaRequest::OpenSession { description } => pending.detail = Some(shortened(description)),
+            // One record for the start of a backup is enough.
+            MetaRequest::Admin(AdminRequest::Backup(BackupRequest::Page { .. } | BackupRequest::List)) => {}
             MetaRequest::Admin(admin) if permitted(Role::Admin, request) && !permitted(Role::Client, request) => {
                 pending.detail = Some(describe(admin));
             }

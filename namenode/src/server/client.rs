@@ -177,6 +177,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             })
         })?
         .inspect_err(refused)?;
+    super::safe_mode::check(namenode, &op).inspect_err(refused)?;
     let placement = match require_room(namenode, &op).and_then(|()| place(namenode, &op, from)) {
         Ok(placement) => placement,
         // Carried out under a leader that could not say so: it is answered again, whatever there is no room for by now.

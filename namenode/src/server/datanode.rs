@@ -96,7 +96,7 @@ async fn heartbeat_came(
     };
     register(namenode, node, &heartbeat).await?;
     namenode.board.copying(node, &heartbeat.copying, now);
-    if !heartbeat.open.is_empty() && namenode.reports.is_time_for_open(node, now) {
+    if !heartbeat.open.is_empty() && !namenode.in_safe_mode() && namenode.reports.is_time_for_open(node, now) {
         // What comes of it waits for the next heartbeat, and not this one for it.
         let (namenode, open) = (namenode.clone(), heartbeat.open);
         tokio::spawn(async move {
@@ -123,7 +123,11 @@ async fn heartbeat_came(
 /// The oldest orders of a node, without deletions that may no longer be given. Those are forgotten: what the node has is
 /// judged anew when it says so again.
 fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -> Result<Vec<Order>, WireError> {
-    let orders = namenode.orders.take(node, ORDERS_MAX);
+    let mut orders = namenode.orders.take(node, ORDERS_MAX);
+    if namenode.in_safe_mode() {
+        // Even a seal would destroy bytes that a newer backup needs.
+        orders.retain(|order| matches!(order, Order::Verify { .. } | Order::Scrub { .. }));
+    }
     let deleted = |order: &Order| match order {
         Order::Delete { chunk, .. } => Some(*chunk),
         _ => None,
@@ -378,6 +382,9 @@ async fn report_came(
     }
     // The rows must be at least as new as what the node was told by anybody.
     namenode.read_barrier().await?;
+    if namenode.in_safe_mode() {
+        return super::safe_mode::reconcile(namenode, node, shard, report).await;
+    }
     let judge = namenode.clone();
     let (verdicts, missing) = namenode
         .read_long(move |view| {
@@ -390,7 +397,7 @@ async fn report_came(
                 let row = rows::chunk(view, replica.chunk)?;
                 let good = |other| judge.liveness(other) == Liveness::Live && !judge.board.is_bad(replica.chunk, other);
                 let verdict = reconcile::judge(row.as_ref(), next_chunk, node, replica, &good);
-                verdicts.push((*replica, verdict));
+                verdicts.push((*replica, verdict, row.map(|row| (replica.chunk, row.epoch, row.len))));
             }
             let reported: Vec<ChunkId> = report.iter().map(|replica| replica.chunk).collect();
             Ok((verdicts, reconcile::missing(view, node, usize::from(shard), &reported)?))
@@ -398,7 +405,7 @@ async fn report_came(
         .await?;
     debug!(%node, shard, replicas = verdicts.len(), missing = missing.len(), "block report processed");
     let mut whole = Vec::new();
-    for (replica, verdict) in verdicts {
+    for (replica, verdict, sealed_as) in verdicts {
         let ReplicaReport { chunk, epoch: own_epoch, len, .. } = replica;
         match verdict {
             Verdict::Agrees | Verdict::Ignore => {}
@@ -411,7 +418,7 @@ async fn report_came(
                 namenode.board.deletion_ordered(chunk, node, Instant::now());
                 namenode.orders.push(node, Order::Delete { chunk, epoch });
             }
-            Verdict::Adopt => whole.push((chunk, own_epoch, len)),
+            Verdict::Adopt => whole.extend(sealed_as),
             Verdict::Short => {
                 warn!(%chunk, %node, len, "sealed replica is shorter than the committed length");
                 namenode.board.found_bad(chunk, node, own_epoch, None);

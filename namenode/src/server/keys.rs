@@ -5,6 +5,7 @@ use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::{Body, rows, scope};
 use dfs_proto::limits::CLIENTS_MAX;
 use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyReply, KeyRequest, expires_soon};
 use dfs_proto::msg::meta::MetaRequest;
@@ -51,6 +52,7 @@ fn rule(request: &MetaRequest) -> Rule {
             | AdminRequest::Settings
             | AdminRequest::Activity { detail: false }
             | AdminRequest::Group(GroupRequest::Show)
+            | AdminRequest::Backup(BackupRequest::SafeMode)
             | AdminRequest::Keys(KeyRequest::Scope | KeyRequest::Refresh { .. } | KeyRequest::Expiring) => {
                 Rule::Allowed
             }
@@ -71,6 +73,7 @@ fn rule(request: &MetaRequest) -> Rule {
             | AdminRequest::Revoke { .. }
             | AdminRequest::Activity { detail: true }
             | AdminRequest::Diagnose(_)
+            | AdminRequest::Backup(_)
             | AdminRequest::Console(_)
             | AdminRequest::Keys(_) => Rule::Refused,
         },

@@ -66,7 +66,7 @@ async fn names_are_known(namenode: &Namenode) -> Result<(), WireError> {
 
 /// Sessions that may have made names of which nobody has heard: mounts. A command that still runs has done nothing yet
 /// that could be asked for.
-fn busy(view: &dyn View) -> Result<Vec<SessionId>, Fault> {
+pub(super) fn busy(view: &dyn View) -> Result<Vec<SessionId>, Fault> {
     let mut busy = Vec::new();
     for (session, _) in rows::sessions(view)? {
         if !rows::session_inodes(view, session)?.is_empty() {
@@ -77,7 +77,7 @@ fn busy(view: &dyn View) -> Result<Vec<SessionId>, Fault> {
 }
 
 /// Files with a journal, and whose it is.
-fn journals(view: &dyn View) -> Result<Vec<(InodeId, SessionId)>, Fault> {
+pub(super) fn journals(view: &dyn View) -> Result<Vec<(InodeId, SessionId)>, Fault> {
     Ok(rows::journals(view)?.into_iter().map(|(inode, row)| (inode, row.session)).collect())
 }
 

@@ -243,6 +243,11 @@ impl StateStore {
         self.current().mark()
     }
 
+    /// Makes all writes so far durable.
+    pub fn sync(&self) -> Result<(), StoreError> {
+        self.current().db.flush_wal(true).map_err(db("cannot sync the metadata store"))
+    }
+
     /// Makes `path` a checkpoint of the state, durable with everything in it, and returns its mark. The
     /// live state is then durable up to that mark too: the log behind it may be purged.
     pub fn checkpoint(&self, path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
@@ -295,6 +300,12 @@ pub fn recount_hash(view: &dyn View) -> Result<Option<String>, Fault> {
     let counted = StateHash::of(view)?;
     let differ = || format!("the metadata rows hash to {counted:?}, but the stored state hash is {kept:?}");
     Ok((kept != counted).then(differ))
+}
+
+/// The mark and the state hash that are stored with the rows of `view`.
+pub fn mark_and_hash(view: &dyn View) -> Result<(Option<Vec<u8>>, StateHash), Fault> {
+    let hash = view.get(Table::Meta, HASH_KEY)?.ok_or_else(|| fault("the state hash is missing"))?;
+    Ok((view.get(Table::Meta, MARK_KEY)?, codec::decode(&hash).map_err(fault)?))
 }
 
 /// The mark inside a checkpoint.

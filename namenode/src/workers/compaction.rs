@@ -50,6 +50,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             () = tokio::time::sleep(TICK) => {}
         }
         if namenode.leading().is_ok()
+            && !namenode.in_safe_mode()
             && let Err(error) = step(&namenode, &mut search).await
         {
             super::log_retry("compaction failed", &error);
@@ -271,9 +272,11 @@ async fn begin(namenode: &Arc<Namenode>, search: &mut Search, under_way: usize) 
     let (datanodes, duties) = namenode.read(|view| Ok((namenode.datanodes(view)?, rows::duties(view)?)))?;
     let mut nodes = namenode.nodes.for_placement(&datanodes, &duties, now);
     let settled_after = Duration::from_millis(namenode.config.timers.compaction_after_ms);
+    let backups = namenode.read(rows::backups)?;
     let ripe = |candidate: &Candidate| {
         let full = compaction::room(&nodes, candidate.target) < CHUNK_MAX;
-        search.is_ripe(candidate, settled_after, full, now)
+        // A pinned source stays, so compacting it would only use up the last free space.
+        !(full && backups.covers(candidate.chunk)) && search.is_ripe(candidate, settled_after, full, now)
     };
     let ripe: Vec<Candidate> = candidates.into_iter().filter(ripe).collect();
     if ripe.is_empty() {

@@ -21,7 +21,8 @@ pub async fn run(namenode: Arc<Namenode>, mut events: mpsc::Receiver<Event>, shu
             },
         };
         // Followers apply the same commands; the orders are the leader's.
-        if namenode.leading().is_ok() {
+        // In safe mode the datanodes change nothing, and their reports make up for it afterwards.
+        if namenode.leading().is_ok() && (!namenode.in_safe_mode() || matches!(event, Event::LocksReleased(_))) {
             act(&namenode, event);
         }
     }

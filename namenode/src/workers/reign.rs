@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::config::Timers;
 use crate::namenode::Namenode;
 
 /// How soon a beginning that failed is tried again.
@@ -76,6 +77,13 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
         namenode.propose(Body::SetRules(rules::NEWEST)).await?;
         info!(rules = rules::NEWEST, "upgraded the metadata rules version");
     }
+    let configured_ms = namenode.config.timers.session_lease_ms;
+    if ![config.lease_ms, Timers::default().session_lease_ms].contains(&configured_ms) {
+        warn!(
+            configured_ms,
+            config.lease_ms, "session_lease_ms has no effect: it was fixed when the cluster was formed"
+        );
+    }
     let lease = Duration::from_millis(config.lease_ms);
     namenode.opens.begin(sessions.iter().map(|(session, _)| *session));
     let sessions = sessions.into_iter().map(|(session, row)| (session, row.holder));
@@ -86,6 +94,7 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     namenode.board.clear();
     namenode.gatherings.clear();
     namenode.journals.clear();
+    namenode.exports.clear();
     namenode.lock_waits.clear();
     let standing = namenode.consensus.standing();
     if !standing.leads() || standing.term != term {

@@ -110,6 +110,9 @@ async fn pass(
     let queued = (plan.copies.len() - moves + plan.cuts.len() + plan.waits.len()) as u64 + survey.shortlist.omitted;
     *last_survey = Some(survey);
     namenode.board.pass_done(census.map(|(census, _)| census), plan.wait_summary(), queued, started);
+    if namenode.in_safe_mode() {
+        return Ok(());
+    }
     carry_out(namenode, plan, &addrs, &key).await
 }
 

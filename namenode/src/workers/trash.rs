@@ -50,7 +50,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             () = tokio::time::sleep(TICK) => {}
         }
         let now = expiry.now(clock.agreed(), Moment::now());
-        if namenode.leading().is_err() {
+        if namenode.leading().is_err() || namenode.in_safe_mode() {
             scarce = 0;
             continue;
         }

@@ -25,7 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
-use crate::settings::{Listen, Settings};
+use crate::settings::{Listen, Settings, fallback_addr};
 
 /// Open connections. One more closes the oldest, so idle or slow clients cannot keep a scrape out.
 const CONNECTIONS_MAX: usize = 256;
@@ -75,13 +75,19 @@ impl Listener {
     }
 
     /// Binds the port of the node whose `listen` key is `udp`. A configured port must be free. A node without
-    /// `http_listen` runs without HTTP if its default port is taken, since its file may be older than that port.
+    /// `http_listen` tries a second loopback address if its default port is taken, and then runs without HTTP.
     pub fn of_node(settings: &Settings, udp: SocketAddr) -> anyhow::Result<Option<Listener>> {
         let Some(addr) = settings.addr(udp) else { return Ok(None) };
-        match Listener::bind(addr, "`http_listen` in the node's configuration file, or set that to \"off\"") {
+        let bind =
+            |addr| Listener::bind(addr, "`http_listen` in the node's configuration file, or set that to \"off\"");
+        match bind(addr) {
             Err(error) if settings.http_listen == Listen::Default => {
-                info!(%error, "running without HTTP");
-                Ok(None)
+                let listener = fallback_addr(udp).and_then(|addr| bind(addr).ok());
+                match &listener {
+                    Some(listener) => info!(%error, addr = %listener.addr, "serving HTTP on another loopback address"),
+                    None => info!(%error, "running without HTTP"),
+                }
+                Ok(listener)
             }
             bound => bound.map(Some),
         }

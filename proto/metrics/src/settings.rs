@@ -1,6 +1,6 @@
 //! The monitoring keys of a node's configuration file.
 
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -89,6 +89,9 @@ impl Settings {
         if self.http_listen != Listen::Off {
             crate::install();
         }
+        if self.http_listen == Listen::Off && (self.http_cert.is_some() || !self.http_hosts.is_empty()) {
+            tracing::warn!("http_cert, http_key and http_hosts have no effect, because http_listen is \"off\"");
+        }
         if let Some(ms) = self.slow_operation_ms {
             crate::set_slow_threshold(Duration::from_millis(ms));
         }
@@ -116,6 +119,19 @@ pub fn default_addr(udp: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, port)
 }
 
+/// For nodes that use the same port on different addresses of one host: the default port on the loopback address that
+/// ends in the last three bytes of the node's own address.
+pub(crate) fn fallback_addr(udp: SocketAddr) -> Option<SocketAddr> {
+    let [b, c, d] = match udp.ip() {
+        ip if ip.is_loopback() || ip.is_unspecified() => return None,
+        IpAddr::V4(ip) => *ip.octets().last_chunk::<3>()?,
+        IpAddr::V6(ip) => *ip.octets().last_chunk::<3>()?,
+    };
+    // 127.0.0.1 is the address that was taken.
+    let b = if [b, c, d] == [0, 0, 1] { 1 } else { b };
+    Some(SocketAddr::from(([127, b, c, d], default_addr(udp).port())))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,6 +144,15 @@ mod tests {
 
     fn split(text: &str) -> anyhow::Result<(Role, Settings)> {
         Settings::split(text, Path::new("/etc/dfs"))
+    }
+
+    #[test]
+    fn nodes_on_different_addresses_of_one_host_have_different_fallback_addresses() {
+        let fallback = |udp: &str| fallback_addr(udp.parse().unwrap()).map(|addr| addr.to_string());
+        assert_eq!(fallback("10.0.0.2:8020").unwrap(), "127.0.0.2:9890");
+        assert_eq!(fallback("10.0.0.1:9866").unwrap(), "127.1.0.1:9891");
+        assert_eq!(fallback("[fd00::7]:9866").unwrap(), "127.0.0.7:9891");
+        assert_eq!([fallback("127.0.0.1:8020"), fallback("0.0.0.0:8020")], [None, None]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::attr::Timestamp;
 use crate::ids::{ChunkId, ClusterId, InodeId, NodeId, SessionId};
 use crate::msg::activity::Activity;
+use crate::msg::backup::{BackupReply, BackupRequest};
 use crate::msg::console::{ConsoleReply, ConsoleRequest};
 use crate::msg::diagnose::{DiagnoseReply, DiagnoseRequest};
 use crate::msg::group::{GroupReply, GroupRequest};
@@ -72,6 +73,8 @@ pub enum AdminRequest {
     SetSetting { setting: Setting, value: u64 },
     /// Answer: `Keys`.
     Keys(KeyRequest),
+    /// Answer: `Backup`.
+    Backup(BackupRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -107,6 +110,7 @@ pub enum AdminReply {
     /// Every cluster setting with its value.
     Settings(Vec<(Setting, u64)>),
     Keys(KeyReply),
+    Backup(BackupReply),
 }
 
 /// The snapshots that there are.

@@ -134,6 +134,8 @@ pub enum Manage {
     EmptyTrash,
     /// Measures the node's machine. Clients may ask without `disks`, which times syncs on each volume. Answer: `Probe`.
     Probe { disks: bool },
+    /// The other volumes that are on the file system of this one. Answer: `Volumes`.
+    SameFileSystem { path: String },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -145,6 +147,7 @@ pub enum ManageReply {
         freed_bytes: u64,
     },
     Probe(Probe),
+    Volumes(Vec<String>),
 }
 
 /// One replica as its node knows it.

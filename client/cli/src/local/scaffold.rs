@@ -380,7 +380,10 @@ fn node_file(config: &ClusterConfig, member: Member, listen: SocketAddr, public_
     file["cluster"] = value(config.cluster.to_string());
     file["data_dir"] = value("data");
     file["listen"] = value(listen.to_string());
-    file["http_listen"] = value(http.to_string());
+    // Without the key, the node takes another loopback address if a node on the same host has the default one.
+    if public_http || listen.ip().is_loopback() {
+        file["http_listen"] = value(http.to_string());
+    }
     let tls = [("ca", "ca.pem".to_owned()), ("cert", format!("{name}.pem")), ("key", format!("{name}.key"))];
     file["tls"] = Table::from_iter(tls).into();
     file

@@ -300,12 +300,17 @@ async fn form(context: &Context) -> Result {
     let mut progress = Progress { context, start, shown: String::new() };
     while let Err(error) = progress.during(ready::form(&dfs, &config)).await {
         let cause = names.in_text(&error.to_string());
+        if error.kind == dfs_proto::ErrorKind::InvalidArgument {
+            return Err(Failure::failed("cannot initialise the namenodes").cause(cause));
+        }
         if !error.kind.retryable() || start.elapsed() >= DEADLINE {
             return Err(late("cannot initialise the namenodes".to_owned()).cause(cause));
         }
         progress.report(&cause);
         tokio::time::sleep(POLL).await;
     }
+    // Before the trash is set up, which changes the root directory.
+    let claimed = ready::claim_root(&config).await?;
     let status = loop {
         let missing = match progress.during(status::ask_leader(&dfs)).await {
             // Also if a node is missing, and for as long as somebody has not said otherwise.
@@ -326,7 +331,7 @@ async fn form(context: &Context) -> Result {
         progress.report(&missing);
         tokio::time::sleep(POLL).await;
     };
-    let claimed = ready::claim_root(&config).await?;
+    status::warn_of_ignored_replication(context, &config, &status);
     // Of both there may be some that the file does not name.
     let (namenodes, datanodes) = (status.namenodes.len(), status.datanodes.len());
     if context.out.json {

@@ -144,7 +144,9 @@ pub fn health_rules(file: &Path, config: &dfs_namenode::Config) -> anyhow::Resul
             mounts: Vec::new(),
         };
         let names = NodeNames::new(&config).with_starts(&cluster_file).with_members(group);
-        let reasons = judge(status, group, &input.disks, &names.with_datanodes(status)).reasons.into_iter();
+        let names = names.with_datanodes(status);
+        let health = judge(status, group, &input.disks, &names).with_safe_mode(input.safe_mode.as_ref(), &names);
+        let reasons = health.reasons.into_iter();
         reasons
             .map(|reason| Reason {
                 level: reason.word.text(),

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result, Tally};
 use crate::output::Tone;
-use crate::role;
+use crate::{role, service};
 
 /// Run a datanode, manage datanodes, or verify chunk files
 #[derive(clap::Args, Debug)]
@@ -95,7 +95,7 @@ async fn serve(path: PathBuf) -> Result {
         dfs_datanode::Config::load_monitored(&path).map_err(|error| role::bad_config(&path, &error))?;
     let name = config.name.clone();
     let stop = role::stop_signal()?;
-    dfs_datanode::run_monitored(config, settings, stop)
+    dfs_datanode::run_monitored(config, settings, service::supervise(&stop), stop)
         .await
         .map_err(|error| role::failed(&format!("datanode {name} failed"), &error))
 }

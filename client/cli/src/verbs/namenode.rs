@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::Result;
-use crate::role;
+use crate::{role, service};
 
 pub use group::object as group_object;
 
@@ -114,7 +114,7 @@ async fn serve(path: PathBuf) -> Result {
     let name = config.name.clone();
     let rules = super::console::health_rules(&path, &config).map_err(|error| role::bad_config(&path, &error))?;
     let stop = role::stop_signal()?;
-    dfs_namenode::run_monitored(config, settings, Some(rules), stop)
+    dfs_namenode::run_monitored(config, settings, Some(rules), service::supervise(&stop), stop)
         .await
         .map_err(|error| role::failed(&format!("namenode {name} failed"), &error))
 }

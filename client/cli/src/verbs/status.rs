@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::Timestamp;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
+use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::GroupStatus;
+use dfs_proto::msg::keys::Expiring;
 use serde_json::{Value, json};
 
 use self::health::{Health, Word};
@@ -42,13 +44,19 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Ok(status) => {
                 // Members that the cluster file does not name yet have names all the same.
                 let group = tokio::time::timeout(DEADLINE, dfs.group_members());
-                let (group, disks, trash, expiring) =
-                    tokio::join!(group, dfs.namenode_disks(), DatanodeTrash::ask(&dfs), dfs.expiring_certificates());
+                let (group, disks, trash, safe_mode, expiring) = tokio::join!(
+                    group,
+                    dfs.namenode_disks(),
+                    DatanodeTrash::ask(&dfs),
+                    ask_safe_mode(&dfs, &status),
+                    dfs.expiring_certificates()
+                );
                 let group = group.ok().and_then(std::result::Result::ok);
                 let names = names.clone().with_members(group.as_ref());
-                let now_s = dfs_rpc::since_1970().as_secs() as i64;
-                let health = judge(&status, group.as_ref(), &disks, &names).with_expiring(&expiring, now_s, &names);
-                print(context, &args, &names, (&status, &health), group.as_ref(), &disks, &trash)
+                if !args.watch {
+                    warn_of_ignored_replication(context, &config, &status);
+                }
+                print(context, &args, &names, &status, &Details { group, disks, trash, safe_mode, expiring })
             }
             Err(failure) => Err(unreachable(&config, failure)),
         };
@@ -80,19 +88,45 @@ pub fn judge(status: &Status, group: Option<&GroupStatus>, disks: &[NamenodeDisk
     Health::of(status, names).with_group(group, names).with_disks(disks, status.leader, names)
 }
 
-fn print(
-    context: &Context,
-    args: &Args,
-    names: &NodeNames,
-    (status, health): (&Status, &Health),
-    group: Option<&GroupStatus>,
-    disks: &[NamenodeDisk],
-    trash: &DatanodeTrash,
-) -> Result {
+/// Warns if the cluster file names a default replication that is not the cluster's.
+pub fn warn_of_ignored_replication(context: &Context, config: &ClusterConfig, status: &Status) {
+    let (written, actual) = (config.replication, status.default_replication);
+    if status.leader == Some(status.from) && status.cluster.is_some() && written != actual {
+        context.out.warning(format!(
+            "`replication = {written}` in the cluster file has no effect, because the cluster has been formed; its \
+             default is {actual}"
+        ));
+    }
+}
+
+/// Only the leader knows.
+async fn ask_safe_mode(dfs: &Dfs, status: &Status) -> Option<SafeMode> {
+    if status.leader != Some(status.from) || status.cluster.is_none() {
+        return None;
+    }
+    tokio::time::timeout(DEADLINE, dfs.safe_mode()).await.ok()?.ok()?
+}
+
+/// The replies that complete a `Status`.
+struct Details {
+    group: Option<GroupStatus>,
+    disks: Vec<NamenodeDisk>,
+    trash: DatanodeTrash,
+    safe_mode: Option<SafeMode>,
+    expiring: Vec<Expiring>,
+}
+
+fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, details: &Details) -> Result {
+    let Details { group, disks, trash, safe_mode, expiring } = details;
+    let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
+    let now_s = dfs_rpc::since_1970().as_secs() as i64;
+    let health =
+        judge(status, group, disks, names).with_expiring(expiring, now_s, names).with_safe_mode(safe_mode, names);
     if context.out.json {
-        let mut object = object(status, health, names);
+        let mut object = object(status, &health, names);
         object["group"] = group.map_or(Value::Null, group_object);
         object["namenode_disks"] = json!(disks);
+        object["safe_mode"] = super::safe_mode::object(safe_mode);
         trash.add_to_status(&mut object);
         context.out.object(object)?;
     } else {
@@ -100,7 +134,7 @@ fn print(
             // Home, and clear what is below: the block stays in place.
             context.out.bytes(b"\x1b[H\x1b[J")?;
         }
-        for line in report::lines(&context.out, status, health, names, trash) {
+        for line in report::lines(&context.out, status, &health, names, trash) {
             context.out.line(line)?;
         }
     }

@@ -95,6 +95,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let start_datanodes = Instant::now();
     started += start_members(&layout, &settings, &config, Kind::Datanode, log, removed)?;
     let status = waiter.datanodes().await?;
+    super::status::warn_of_ignored_replication(context, &config, &status);
     ready::claim_root(&config).await?;
     report.datanodes(&status, start_datanodes.elapsed())?;
 

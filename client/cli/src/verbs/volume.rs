@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use dfs_client::{Dfs, Options};
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::admin::{DatanodeStatus, Liveness, Status};
-use dfs_proto::msg::data::Manage;
+use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::VolumeStatus;
 use serde_json::json;
@@ -36,7 +36,7 @@ enum Task {
         #[arg(value_name = "NODE")]
         node: Option<String>,
     },
-    /// Add a directory as a volume, or return a failed volume to service after repair
+    /// Add an existing directory as a volume, or return a failed volume to service after repair
     Add(Where),
     /// Move a volume's chunks to other volumes or datanodes, then stop using it; `add` cancels the drain
     Drain(Where),
@@ -77,6 +77,20 @@ pub async fn run(context: &Context, args: Args) -> Result {
     };
     let asked = dfs.manage(ReplicaAt { node: node.node, addr: node.addr }, request.clone()).await;
     asked.map_err(|error| refused(error.into(), &request, &names.argument(node.node)))?;
+    if !matches!(request, Manage::DrainVolume { .. }) {
+        let at = ReplicaAt { node: node.node, addr: node.addr };
+        // The volume is in use by now, so a failure of this request is not one of the command.
+        if let Ok(ManageReply::Volumes(others)) = dfs.manage(at, Manage::SameFileSystem { path: path.clone() }).await
+            && let Some(other) = others.first()
+        {
+            context.out.warning(format!(
+                "{} is on the same file system as the volume {} of {name}, so it adds no capacity; if a disk should \
+                 be mounted there, drain the new volume first",
+                escape(&path),
+                escape(other)
+            ));
+        }
+    }
     if context.out.json {
         return context.out.object(json!({"node": node.node, "name": name, "path": path, "done": true}));
     }
@@ -115,6 +129,12 @@ fn refused(failure: Failure, request: &Manage, name: &str) -> Failure {
         }
         (Manage::AddVolume { path }, Some(ErrorKind::Internal | ErrorKind::NotEmpty)) => {
             format!("use an empty directory; to replace a failed disk, run `dfs volume replace {name} {}`", quote(path))
+        }
+        (Manage::AddVolume { .. }, Some(ErrorKind::NotFound)) => {
+            "check the path; mount the disk and create an empty directory on it first".to_owned()
+        }
+        (Manage::AddVolume { path } | Manage::ReplaceVolume { path }, Some(ErrorKind::AccessDenied)) => {
+            format!("give the directory to the datanode's user; for a service, run `chown -R dfs: {}`", quote(path))
         }
         (_, Some(ErrorKind::NotFound)) => format!("`dfs volume list {name}` shows its volumes"),
         _ => return failure,

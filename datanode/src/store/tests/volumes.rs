@@ -102,6 +102,22 @@ fn a_volume_whose_folder_vanishes_fails_and_a_new_disk_takes_its_place() {
 }
 
 #[test]
+fn a_datanode_whose_only_volume_has_failed_starts_and_accepts_a_new_disk() {
+    let rig = Rig::with_volumes(1);
+    let (store, dir) = (rig.open(), &rig.config.volumes[0]);
+    fs::remove_dir_all(dir).unwrap();
+    store.maintain(0);
+    drop(store);
+    fs::create_dir(dir).unwrap();
+    let store = rig.open();
+    assert!(store.usable_volumes().is_empty() && store.create(CHUNK, FIRST, SyncPace::Prompt).is_err());
+    store.scan_added(store.replace_volume(&rig.config, dir).unwrap().unwrap());
+    let frames = frames(CHUNK, &[1000]);
+    sealed(&store, &frames);
+    assert_eq!(read_all(&store, CHUNK).unwrap(), frames);
+}
+
+#[test]
 fn a_failed_volume_that_is_in_order_again_comes_back_with_its_replicas() {
     let rig = Rig::with_volumes(2);
     let frames = frames(CHUNK, &[1000]);
@@ -128,7 +144,11 @@ fn an_added_volume_is_used_at_once_and_after_a_restart() {
     let store = rig.open();
     let dir = rig.config.volumes[0].with_file_name("more");
     assert!(matches!(store.add_volume(&rig.config, Path::new("more")), Err(VolumeError::Relative(_))));
+    assert!(matches!(store.add_volume(&rig.config, &dir), Err(VolumeError::Missing(_))) && !dir.exists());
+    fs::create_dir(&dir).unwrap();
     store.add_volume(&rig.config, &dir).unwrap();
+    assert_eq!(store.on_same_file_system(&dir), [rig.config.volumes[0].to_str().unwrap()]);
+    assert!(store.on_same_file_system(Path::new("/proc")).is_empty());
     assert!(matches!(store.add_volume(&rig.config, &dir), Err(VolumeError::InUse(_))));
     drop(store);
     let store = rig.open();

@@ -22,7 +22,9 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 
 /// Files and directories of the checkout, and their places below `/usr`.
-const COPIED: [(&str, &str); 4] = [
+const COPIED: [(&str, &str); 6] = [
+    ("deploy/systemd/dfs-backup.timer", "lib/systemd/system/dfs-backup.timer"),
+    ("deploy/systemd/sysusers.conf", "lib/sysusers.d/dfs.conf"),
     ("deploy/sysctl/60-dfs.conf", "lib/sysctl.d/60-dfs.conf"),
     ("deploy/config", "share/dfs/config"),
     ("deploy/monitoring", "share/dfs/monitoring"),
@@ -65,9 +67,8 @@ fn stage(program: &Path, usr: &Path) -> Result<()> {
     for helper in MOUNT_HELPERS {
         symlink("../bin/dfs", place(&format!("sbin/{helper}"))?)?;
     }
-    let template = fs::read_to_string(workspace().join("deploy/systemd/node.service.in"))?;
-    for role in ["namenode", "datanode"] {
-        fs::write(place(&format!("lib/systemd/system/dfs-{role}@.service"))?, unit(&template, role))?;
+    for (name, text) in units()? {
+        fs::write(place(&format!("lib/systemd/system/{name}"))?, text)?;
     }
     for (source, target) in COPIED {
         must(Command::new("cp").arg("-r").arg(workspace().join(source)).arg(place(target)?))?;
@@ -83,10 +84,25 @@ fn stage(program: &Path, usr: &Path) -> Result<()> {
     must(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(usr.join("..")))
 }
 
-/// The template unit of a role: `dfs-datanode@dn1` runs the node in `/var/lib/dfs/dn1`.
-fn unit(template: &str, role: &str) -> String {
-    let values = [("{role}", role), ("{name}", "%i"), ("{home}", "/var/lib/dfs"), ("{program}", "/usr/bin/dfs")];
-    values.iter().fold(template.to_owned(), |text, (name, value)| text.replace(name, value))
+/// The names and texts of the services. `dfs-datanode@dn1` runs the node in `/var/lib/dfs/dn1`.
+fn units() -> Result<Vec<(String, String)>> {
+    let read = |name: &str| fs::read_to_string(workspace().join("deploy/systemd").join(name));
+    let hardening = read("hardening.in")?;
+    let fill = |template: &str, role: &str| -> Result<String> {
+        let values = [
+            ("{hardening}\n", hardening.as_str()),
+            ("{role}", role),
+            ("{name}", "%i"),
+            ("{home}", "/var/lib/dfs"),
+            ("{program}", "/usr/bin/dfs"),
+        ];
+        Ok(values.iter().fold(read(template)?, |text, (name, value)| text.replace(name, value)))
+    };
+    Ok(vec![
+        ("dfs-namenode@.service".to_owned(), fill("node.service.in", "namenode")?),
+        ("dfs-datanode@.service".to_owned(), fill("node.service.in", "datanode")?),
+        ("dfs-backup.service".to_owned(), fill("backup.service.in", "")?),
+    ])
 }
 
 fn tarball(root: &Path, out: &Path) -> Result<PathBuf> {
@@ -98,7 +114,14 @@ fn tarball(root: &Path, out: &Path) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// The package needs no maintainer scripts: systemd and man-db have triggers for its directories.
+/// Creates the services' users. For the other files, systemd and man-db have triggers.
+const POSTINST: &str = "#!/bin/sh
+set -e
+if [ \"$1\" = configure ] && command -v systemd-sysusers >/dev/null; then
+    systemd-sysusers dfs.conf
+fi
+";
+
 fn deb(work: &Path, root: &Path, out: &Path) -> Result<PathBuf> {
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
     let size = output(Command::new("du").args(["-sk", "--apparent-size"]).arg(root))?;
@@ -120,6 +143,8 @@ Description: distributed file system
     );
     fs::create_dir(root.join("DEBIAN"))?;
     fs::write(root.join("DEBIAN/control"), control)?;
+    fs::write(root.join("DEBIAN/postinst"), POSTINST)?;
+    must(Command::new("chmod").arg("u+x").arg(root.join("DEBIAN/postinst")))?;
     must(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(root.join("DEBIAN")))?;
     let file = out.join(format!("dfs_{VERSION}_{architecture}.deb"));
     output(Command::new("dpkg-deb").args(["--root-owner-group", "-Zgzip", "-z6", "--build"]).arg(root).arg(&file))?;

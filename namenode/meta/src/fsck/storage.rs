@@ -26,6 +26,8 @@ pub(super) struct Storage {
     usage: BTreeMap<(ChunkId, InodeId), u64>,
     /// Bytes of each chunk that only snapshots have, counted from what extents were.
     kept: BTreeMap<ChunkId, u64>,
+    /// Chunks that are marked as retained for backups.
+    retained: BTreeSet<ChunkId>,
 }
 
 impl Storage {
@@ -37,6 +39,7 @@ impl Storage {
             lost: BTreeMap::new(),
             usage: BTreeMap::new(),
             kept: BTreeMap::new(),
+            retained: rows::retained_from(view, ChunkId(0), usize::MAX)?.into_iter().map(|(chunk, _)| chunk).collect(),
         };
         rows::chunks(view, &mut |chunk, row| {
             storage.chunks.insert(chunk, row);
@@ -62,6 +65,10 @@ impl Storage {
             let damaged: Vec<NodeId> = row.replicas.iter().copied().filter(|node| (known.live)(*node)).collect();
             let users = || self.usage.range((*chunk, InodeId(0))..=(*chunk, InodeId(u64::MAX)));
             if copies == 0 {
+                if self.retained.contains(chunk) {
+                    let text = format!("chunk {chunk}, which only backups need, has no healthy replica");
+                    found.chunk(ProblemKind::Missing, *chunk, None, text);
+                }
                 if let Some(bytes) = self.kept.get(chunk) {
                     let text = format!(
                         "{bytes} bytes used only by snapshots are in chunk {chunk}, which has no healthy replica"
@@ -218,7 +225,7 @@ impl Storage {
                     format!("chunk {chunk} records {} live bytes but has {live}", row.live_bytes),
                 );
             }
-            if row.is_sealed() && live == 0 {
+            if row.is_sealed() && live == 0 && !self.retained.contains(chunk) {
                 found.broken_chunk(*chunk, format!("chunk {chunk} is sealed, but no file uses it"));
             }
             if row.len > CHUNK_MAX {
@@ -237,6 +244,11 @@ impl Storage {
             }
             if *chunk >= next_chunk {
                 found.broken_chunk(*chunk, format!("chunk {chunk} has an ID that was never allocated"));
+            }
+        }
+        for chunk in &self.retained {
+            if !self.chunks.get(chunk).is_some_and(|row| row.is_sealed() && row.live_bytes == 0) {
+                found.broken_chunk(*chunk, format!("chunk {chunk} is retained for backups, but is missing or in use"));
             }
         }
         for (chunk, lost) in &self.lost_ends {

@@ -18,7 +18,7 @@ const PASSED_OVER: u64 = 1 << 40;
 const INODES_PASSED_OVER: u64 = 1 << 28;
 
 /// The same for the epochs of chunks that were open.
-const EPOCHS_PASSED_OVER: u64 = 1 << 10;
+pub(crate) const EPOCHS_PASSED_OVER: u64 = 1 << 10;
 
 /// All namenodes but the `survivor` are none any more: those that the rows know, and `others`.
 pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Result<Reply, Failure> {
@@ -28,6 +28,17 @@ pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Res
     for node in all.into_iter().filter(|node| *node != survivor) {
         namenode::retire(tx, node)?;
     }
+    end_sessions_and_skip_ids(tx, Epoch(0))?;
+    Ok(Reply::Done)
+}
+
+/// An epoch above any that the lost namenodes gave to an open chunk, and at least `floor`.
+pub(crate) fn later_epoch(epoch: Epoch, floor: Epoch) -> Epoch {
+    Epoch(epoch.0 + EPOCHS_PASSED_OVER).max(floor)
+}
+
+/// Ends all sessions, and skips the numbers that the lost namenodes may have used.
+pub(crate) fn end_sessions_and_skip_ids(tx: &mut Tx<'_>, epoch_floor: Epoch) -> Result<(), Failure> {
     let sessions: Vec<SessionId> = rows::sessions(tx.view())?.into_iter().map(|(session, _)| session).collect();
     let journals: BTreeSet<ChunkId> =
         rows::journals(tx.view())?.into_iter().map(|(_, journal)| journal.chunk).collect();
@@ -35,7 +46,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Res
         for chunk in rows::session_chunks(tx.view(), *session)? {
             if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|_| !journals.contains(&chunk)) {
                 // Its datanodes may have sealed it already, further on.
-                let epoch = Epoch(row.epoch.0 + EPOCHS_PASSED_OVER);
+                let epoch = later_epoch(row.epoch, epoch_floor);
                 tx.put(ChunkRow::key(chunk), &ChunkRow { epoch, ..row })?;
             }
         }
@@ -48,7 +59,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Res
     totals.next_inode = InodeId(totals.next_inode.0 + INODES_PASSED_OVER);
     totals.next_chunk = ChunkId(totals.next_chunk.0 + PASSED_OVER);
     totals.next_session = SessionId(totals.next_session.0 + PASSED_OVER);
-    Ok(Reply::Done)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ pub(crate) fn cut(
         let message = format!("the replicas of chunk {chunk} have changed since they were checked");
         return Err(refuse(ErrorKind::StaleEpoch, message));
     }
-    chunks::cut(tx, chunk, &row, len)?;
+    chunks::cut(tx, chunk, &row, epoch.next(), len)?;
     Ok(Reply::Done)
 }
 

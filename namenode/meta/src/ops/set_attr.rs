@@ -230,7 +230,8 @@ pub(crate) fn retarget(tx: &mut Tx<'_>, chunk: ChunkId, wanted: u8) -> Result<()
     let mut target = wanted;
     if wanted < row.target {
         // Files of which only snapshots have bytes here may have wanted as many as there are.
-        if rows::kept_of(tx.view(), chunk)?.is_some() {
+        // The same holds for a chunk that is retained for backups.
+        if rows::kept_of(tx.view(), chunk)?.is_some() || (row.is_sealed() && row.live_bytes == 0) {
             return Ok(());
         }
         // Files that share a pack mostly want the same: the first one that keeps the target ends the walk.

@@ -6,8 +6,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
-use crate::role;
-use crate::units;
+use crate::{role, service, units};
 
 pub fn run(context: &Context, path: &Path, others_are_lost: bool) -> Result {
     let config = dfs_namenode::Config::load(path).map_err(|error| role::bad_config(path, &error))?;
@@ -16,6 +15,8 @@ pub fn run(context: &Context, path: &Path, others_are_lost: bool) -> Result {
             .hint("the namenode must be stopped, and its data directory must be intact")
     };
     let left = dfs_namenode::look(&config).map_err(failed)?;
+    // Opening the stores creates files, which the namenode must be able to use.
+    service::inherit_owner(path, &config.data_dir)?;
     let others = left.others.join(", ");
     if !others_are_lost {
         return Err(Failure::usage(format!(
@@ -30,6 +31,7 @@ pub fn run(context: &Context, path: &Path, others_are_lost: bool) -> Result {
         .hint("if the others will never be started again, repeat the command with --others-are-lost"));
     }
     dfs_namenode::recover(&config).map_err(failed)?;
+    service::inherit_owner(path, &config.data_dir)?;
     if context.out.json {
         return context
             .out

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, NamenodeStatus, Status};
+use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::{GroupStatus, MemberRole};
 use dfs_proto::msg::keys::Expiring;
 use dfs_proto::{NodeId, Role};
@@ -10,6 +11,7 @@ use dfs_proto::{NodeId, Role};
 use crate::node_names::NodeNames;
 use crate::text::{self, plural};
 use crate::units;
+use crate::verbs::safe_mode;
 
 /// Clocks that differ by more confuse times of files and the expiry of capabilities.
 const SKEW_MAX_MS: i64 = 500;
@@ -129,6 +131,19 @@ impl Health {
             more => format!(", and {more} more within 30 days"),
         };
         self.warn(format!("the certificate of {holder} {end}{others}"), "dfs cluster renew");
+        self
+    }
+
+    /// Adds the safe mode that follows a restore.
+    pub fn with_safe_mode(mut self, safe_mode: Option<&SafeMode>, names: &NodeNames) -> Health {
+        let Some(state) = safe_mode else { return self };
+        let taken = units::local_time(state.taken);
+        let text = format!("safe mode: the cluster was restored from the backup of {taken} and is read-only");
+        let (text, command) = match safe_mode::waiting_for(state, names) {
+            Some(waiting) => (format!("{text}; {waiting}"), "dfs safe-mode wait"),
+            None => (text, "dfs safe-mode leave"),
+        };
+        self.reasons.insert(0, Reason { word: Word::Err, text, command: command.to_owned(), if_lost: None });
         self
     }
 

@@ -46,6 +46,12 @@ check_installed() {
     bash -ec '. /usr/share/bash-completion/completions/dfs; complete -p dfs >/dev/null'
     grep -q rmem_max /usr/lib/sysctl.d/60-dfs.conf
     test -s /usr/share/dfs/config/datanode.toml
+    test -s /usr/lib/systemd/system/dfs-backup.timer
+    for unit in /usr/lib/systemd/system/dfs-*.service; do
+        id "$(sed -n 's/^User=//p' "$unit")" >/dev/null
+        # The threshold is in tenths.
+        systemd-analyze security --offline=true --threshold=30 "$unit" | tail -n 1
+    done
 }
 
 check_removed() {
@@ -69,16 +75,17 @@ check_mounted() {
     test "$(dfs cat /file)" = text
 }
 
-# There is no ssh or systemd here: copies the machines' directories and runs the package's units by hand.
+# There is no ssh or systemd here: copies the machines' directories as root, and runs the package's units by hand.
 start_nodes() {
     nodes=()
     cp -r dfs-data/10.0.0.*/{nn,dn}[0-9]* /var/lib/dfs/
     for config in /var/lib/dfs/*/{namenode,datanode}.toml; do
         name=$(basename "$(dirname "$config")")
-        # Real machines each have their own loopback address.
-        sed -i "/^http_listen/s/127.0.0.1/127.0.0.${name#?n}/" "$config"
         unit=/usr/lib/systemd/system/dfs-$(basename "$config" .toml)@.service
-        $(sed -n "s/%i/$name/g; s/^ExecStart=//p" "$unit") >"$name.log" 2>&1 &
+        user=$(sed -n 's/^User=//p' "$unit")
+        $(sed -n "s/%i/$name/g; s/^ExecStartPre=+//p" "$unit")
+        setpriv --reuid "$user" --regid "$user" --clear-groups \
+            $(sed -n "s/%i/$name/g; s/^ExecStart=//p" "$unit") >"$name.log" 2>&1 &
         nodes+=($!)
     done
 }

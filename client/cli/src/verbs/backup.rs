@@ -1,0 +1,201 @@
+//! `dfs backup`: copies of the metadata, for the loss of all namenodes.
+
+mod create;
+mod files;
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+
+use dfs_client::{Dfs, Options};
+use dfs_namenode::backup::BackupError;
+use dfs_proto::ErrorKind;
+use dfs_proto::msg::backup::BackupManifest;
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::table::Table;
+use crate::text::{escape, plural};
+use crate::{role, service, units};
+
+/// Back up the metadata, or restore it after the loss of all namenodes
+#[derive(clap::Args, Debug)]
+#[command(
+    before_help = "\
+Examples:
+  dfs backup create /backups --keep 7   write a backup, and keep the newest 7
+  dfs backup list                       list backups and the space they hold
+  dfs backup verify /backups            check the newest backup in /backups
+  dfs backup restore /backups --config /var/lib/dfs/nn1/namenode.toml",
+    after_help = "\
+A backup holds no file data. Instead, the datanodes keep the chunks that it
+names until it is removed. It contains the cluster's secrets: keep it private."
+)]
+pub struct Args {
+    #[command(subcommand)]
+    task: Task,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Task {
+    /// Write a backup while the cluster serves, and pin the chunks that it names
+    Create {
+        /// Local directory for the backup file; created if necessary
+        #[arg(value_name = "DIR")]
+        dir: PathBuf,
+        /// Keep only the newest N backups of this cluster in DIR, and unpin the chunks of the others
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+        keep: Option<u32>,
+    },
+    /// List the backups that pin chunks, and the space that they hold
+    List,
+    /// Verify the checksums of a backup; needs no running cluster
+    Verify {
+        /// Backup file, or a directory whose newest backup to use
+        #[arg(value_name = "BACKUP")]
+        backup: PathBuf,
+    },
+    /// Unpin the chunks of backups, which can then no longer be restored; their files are not deleted
+    Remove {
+        /// Names of the backups as `dfs backup list` shows them, or their files
+        #[arg(value_name = "NAME", required = true)]
+        names: Vec<String>,
+    },
+    /// Restore a backup into one stopped namenode without metadata; the cluster then starts in safe mode
+    #[command(after_help = "\
+Run this on the namenode's machine. The other namenodes must be stopped, and
+their data directories must be empty. If one namenode still has its disk, use
+`dfs namenode recover` instead, which loses less.")]
+    Restore {
+        /// Backup file, or a directory whose newest backup to use
+        #[arg(value_name = "BACKUP")]
+        backup: PathBuf,
+        /// Configuration file of the namenode
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        /// Make this namenode the only one, and retire the other namenodes of the backup
+        #[arg(long)]
+        alone: bool,
+    },
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    match args.task {
+        Task::Create { dir, keep } => create::run(context, &dir, keep).await,
+        Task::List => list(context).await,
+        Task::Verify { backup } => verify(context, &files::choose(&backup)?).await,
+        Task::Remove { names } => remove(context, &names).await,
+        Task::Restore { backup, config, alone } => restore(context, &files::choose(&backup)?, &config, alone).await,
+    }
+}
+
+async fn list(context: &Context) -> Result {
+    let backups = Dfs::connect(&context.config()?, Options::default()).await?.backups().await?;
+    if context.out.json {
+        let list = backups.list.iter().map(|backup| {
+            let taken = units::utc_time(backup.taken);
+            json!({"name": backup.name, "location": backup.location, "taken": taken, "complete": backup.complete})
+        });
+        return context.out.object(json!({
+            "backups": list.collect::<Vec<_>>(),
+            "retained_chunks": backups.retained_chunks, "retained_bytes": backups.retained_bytes,
+        }));
+    }
+    if backups.list.is_empty() {
+        return context.out.line("there are no backups; `dfs backup create DIR` writes one");
+    }
+    let mut table = Table::new(["NAME", "LOCATION"]);
+    for backup in &backups.list {
+        let state = if backup.complete { "" } else { " (incomplete)" };
+        table.row([backup.name.clone(), format!("{}{state}", backup.location)]);
+    }
+    context.out.table(&table)?;
+    let (bytes, chunks) = (units::human(backups.retained_bytes), plural(backups.retained_chunks, "chunk"));
+    context.out.say(format!("backups hold {bytes} of deleted data in {chunks}"))
+}
+
+async fn remove(context: &Context, names: &[String]) -> Result {
+    let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
+    let known = dfs.backups().await?.list;
+    let names: Vec<_> = names.iter().map(|typed| files::name_in(typed)).collect();
+    if let Some(name) = names.iter().find(|name| known.iter().all(|backup| backup.name != **name)) {
+        return Err(Failure::of(ErrorKind::NotFound, format!("there is no backup `{name}`"))
+            .hint("`dfs backup list` shows the backups"));
+    }
+    for name in names {
+        dfs.remove_backup(name).await?;
+        context.out.note(format!("backup {} removed; its file is now useless", escape(name)));
+    }
+    Ok(())
+}
+
+async fn verify(context: &Context, path: &Path) -> Result {
+    let manifest = verified(path).await?;
+    if context.out.json {
+        return context.out.object(object(path, &manifest));
+    }
+    context.out.line(format!("{}: intact", escape(&path.to_string_lossy())))?;
+    context.out.say(format!("cluster {}, {}", &manifest.cluster.to_string()[..8], contents(&manifest)))
+}
+
+async fn verified(path: &Path) -> Result<BackupManifest> {
+    let input = open(path)?;
+    blocking(move || dfs_namenode::backup::verify(input)).await?.map_err(|error| unreadable(path, &error))
+}
+
+async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool) -> Result {
+    let config = dfs_namenode::Config::load(config_path).map_err(|error| role::bad_config(config_path, &error))?;
+    let (input, node) = (open(path)?, config.clone());
+    let restored = blocking(move || dfs_namenode::backup::restore(&node, input, alone)).await?;
+    // Also after a failure: the namenode must be able to use what root has created.
+    service::inherit_owner(config_path, &config.data_dir)?;
+    let (manifest, others) = restored.map_err(|error| match error.downcast_ref() {
+        Some(error) => unreadable(path, error),
+        None => role::failed(&format!("cannot restore {} into {}", path.display(), config.name), &error),
+    })?;
+    if context.out.json {
+        let mut object = object(path, &manifest);
+        (object["namenode"], object["other_namenodes"]) = (json!(config.name), json!(others));
+        return context.out.object(object);
+    }
+    context.out.say(format!("restored {} into {}", contents(&manifest), escape(&config.name)))?;
+    let others = match others.is_empty() {
+        true => String::new(),
+        false => format!(", and {} with empty data directories", others.join(" and ")),
+    };
+    context.out.say(escape(&format!("Next: start {}{others}. The cluster starts in safe mode:", config.name)))?;
+    context.out.command("dfs safe-mode")
+}
+
+fn open(path: &Path) -> Result<BufReader<File>> {
+    File::open(path).map(BufReader::new).map_err(|error| Failure::local(path, &error))
+}
+
+/// Runs long file work on another thread, so that Ctrl-C still ends the command.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Failure::failed(error.to_string()))
+}
+
+fn unreadable(path: &Path, error: &BackupError) -> Failure {
+    let message = format!("{}: {error}", path.display());
+    match error {
+        BackupError::Io(error) => Failure::local(path, error),
+        BackupError::Damaged(_) => Failure::of(ErrorKind::Corrupt, message).hint("use another copy or an older backup"),
+        BackupError::Newer { .. } => Failure::failed(message).hint("use the newer version of dfs"),
+        BackupError::NotABackup => Failure::failed(message),
+    }
+}
+
+fn contents(manifest: &BackupManifest) -> String {
+    let (files, directories) = (plural(manifest.files, "file"), plural(manifest.directories, "directory"));
+    format!("{files} and {directories} as of {}", units::local_time(manifest.taken))
+}
+
+fn object(path: &Path, manifest: &BackupManifest) -> Value {
+    json!({
+        "name": manifest.name, "path": path.to_string_lossy(), "cluster": manifest.cluster.to_string(),
+        "taken": units::utc_time(manifest.taken), "log_index": manifest.log_index, "files": manifest.files,
+        "directories": manifest.directories, "late": manifest.late,
+    })
+}

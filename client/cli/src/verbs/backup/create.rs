@@ -1,0 +1,139 @@
+//! `dfs backup create`: writes a backup, verifies it, and only then removes older ones.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::Duration;
+
+use dfs_client::{Dfs, Options};
+use dfs_namenode::backup::Writer;
+use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
+use dfs_proto::{ClusterId, ErrorKind};
+
+use super::files::{self, COMPLETE, PARTIAL};
+use crate::context::{Context, host_name};
+use crate::error::{Failure, Result};
+use crate::operands::mounts;
+use crate::text::escape;
+
+/// A change of leader ends an attempt.
+const ATTEMPTS: usize = 3;
+
+/// For removing the pin of a failed attempt. Otherwise the leader removes it later.
+const UNPIN_DEADLINE: Duration = Duration::from_secs(2);
+
+pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
+    let config = context.config()?;
+    let dfs = Dfs::connect(&config, Options::default()).await?;
+    let failed = |error: io::Error| Failure::local(dir, &error);
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
+    let dir = &dir.canonicalize().map_err(failed)?;
+    if mounts::is_mounted(dir) {
+        context
+            .out
+            .warning("the directory is on a dfs mount; a backup inside its own cluster is lost with the cluster");
+    }
+    let location = format!("{}:{}", host_name(), dir.display());
+    let mut attempts = 0;
+    let manifest = loop {
+        attempts += 1;
+        match attempt(context, &dfs, dir, &location, &files::new_name(config.cluster, jiff::Timestamp::now())).await {
+            Err(failure) if failure.wire_kind() == Some(ErrorKind::Stale) && attempts < ATTEMPTS => {
+                context.out.note("the leader changed; starting again");
+            }
+            written => break written?,
+        }
+    };
+    if manifest.late > 0 {
+        context.out.warning(format!(
+            "the backup may lack the latest changes of clients or files that did not flush in time ({})",
+            manifest.late
+        ));
+    }
+    let path = files::path(dir, &manifest.name, COMPLETE);
+    if context.out.json {
+        context.out.object(super::object(&path, &manifest))?;
+    } else {
+        context.out.line(escape(&path.to_string_lossy()).as_bytes())?;
+        context.out.flush()?;
+        context.out.note(format!("backed up {}", super::contents(&manifest)));
+    }
+    rotate(context, &dfs, config.cluster, dir, &location, &manifest.name, keep).await
+}
+
+/// Leaves either a verified file with a complete pin, or neither.
+async fn attempt(context: &Context, dfs: &Dfs, dir: &Path, location: &str, name: &str) -> Result<BackupManifest> {
+    let partial = files::path(dir, name, PARTIAL);
+    let failed = |error: io::Error| Failure::local(&partial, &error);
+    // The rows contain the capability secret and every file name.
+    let file = File::options().write(true).create_new(true).mode(0o600).open(&partial).map_err(failed)?;
+    let write = async {
+        let manifest = dfs.begin_backup(name, location).await?;
+        let mut writer = Writer::new(io::BufWriter::new(&file), &manifest).map_err(failed)?;
+        let mut next = Some(BackupCursor::default());
+        while let Some(from) = next {
+            let page;
+            (page, next) = dfs.backup_page(name, &from).await?;
+            if !page.rows.is_empty() {
+                writer.page(&page).map_err(failed)?;
+            }
+        }
+        writer.finish().and_then(|mut out| out.flush()).and_then(|()| file.sync_all()).map_err(failed)?;
+        super::verified(&partial).await?;
+        dfs.finish_backup(name).await?;
+        fs::rename(&partial, files::path(dir, name, COMPLETE)).map_err(failed)?;
+        Ok(manifest)
+    };
+    let written: Result<_> =
+        context.interrupt.run_until_cancelled(write).await.unwrap_or_else(|| Err(Failure::interrupted()));
+    if written.is_err() {
+        // The first failure is the one to report.
+        let _ = fs::remove_file(&partial);
+        let _ = tokio::time::timeout(UNPIN_DEADLINE, dfs.remove_backup(name)).await;
+        return written;
+    }
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| Failure::local(dir, &error))?;
+    written
+}
+
+/// Removes what killed commands left in `dir`, and with `keep` the oldest backups.
+async fn rotate(
+    context: &Context,
+    dfs: &Dfs,
+    cluster: ClusterId,
+    dir: &Path,
+    location: &str,
+    new: &str,
+    keep: Option<u32>,
+) -> Result {
+    let delete = |name: &str, suffix: &str| {
+        let path = files::path(dir, name, suffix);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Failure::local(&path, &error)),
+            _ => Ok(()),
+        }
+    };
+    let partial = files::names(dir, PARTIAL)?;
+    if partial.is_empty() && keep.is_none() {
+        return Ok(());
+    }
+    let pinned = dfs.backups().await?.list;
+    for name in partial.iter().filter(|name| files::belongs_to(name, cluster) && name.as_str() < new) {
+        if pinned.iter().all(|backup| backup.name != *name) {
+            delete(name, PARTIAL)?;
+        }
+    }
+    let Some(keep) = keep else { return Ok(()) };
+    // A backup whose file was moved to other storage still counts.
+    let mut names = files::names(dir, COMPLETE)?;
+    names.extend(pinned.into_iter().filter(|pin| pin.complete && pin.location == location).map(|pin| pin.name));
+    names.retain(|name| files::belongs_to(name, cluster));
+    for name in files::surplus(names, new, keep as usize) {
+        // The file goes first, so that no file is left whose chunks are gone.
+        delete(&name, COMPLETE)?;
+        dfs.remove_backup(&name).await?;
+        context.out.note(format!("backup {name} removed"));
+    }
+    Ok(())
+}

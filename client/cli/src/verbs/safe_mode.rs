@@ -1,0 +1,122 @@
+//! `dfs safe-mode`: the read-only state that follows `dfs backup restore`.
+
+use std::time::{Duration, Instant};
+
+use dfs_client::{Dfs, Options};
+use dfs_proto::msg::admin::{Liveness, ProblemKind};
+use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::{InodeId, NodeId};
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::node_names::NodeNames;
+use crate::units::{self, TypedDuration};
+use crate::verbs::status;
+
+/// Show or leave the safe mode in which a restored cluster starts
+#[derive(clap::Args, Debug)]
+#[command(
+    before_help = "\
+Examples:
+  dfs safe-mode         show the restored backup and the datanodes' progress
+  dfs safe-mode wait    wait until every datanode has reported its replicas
+  dfs safe-mode leave   allow writes, and delete data newer than the backup",
+    after_help = "\
+In safe mode the file system is read-only, and the datanodes delete nothing, so
+you can still restore a different backup."
+)]
+pub struct Args {
+    #[command(subcommand)]
+    task: Option<Task>,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Task {
+    /// Wait until every datanode has reported its replicas
+    Wait {
+        /// Timeout in seconds, or with a unit such as 5m; exit with code 5 if it expires
+        #[arg(long, value_name = "TIME", default_value = "10m", value_parser = units::parse_seconds)]
+        timeout: TypedDuration,
+    },
+    /// Allow writes again; the datanodes then permanently delete all data written after the backup
+    Leave {
+        /// Leave even if datanodes have not reported or data is missing
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+const POLL: Duration = Duration::from_millis(500);
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let config = context.config()?;
+    let (dfs, names) = (Dfs::connect(&config, Options::default()).await?, NodeNames::new(&config));
+    let mut state = dfs.safe_mode().await?;
+    match args.task {
+        None => {}
+        Some(Task::Wait { timeout }) => {
+            let (start, timeout) = (Instant::now(), context.out.checked(&timeout));
+            while let Some(waiting) = state.as_ref().and_then(|state| waiting_for(state, &names)) {
+                if start.elapsed() >= timeout {
+                    return Err(Failure::temporary(waiting).hint("`dfs datanode list` shows which datanodes are live"));
+                }
+                tokio::time::sleep(POLL).await;
+                state = dfs.safe_mode().await?;
+            }
+        }
+        Some(Task::Leave { force }) => {
+            if let Some(current) = state.take() {
+                if !force {
+                    check_complete(&dfs, &current, &names).await?;
+                }
+                dfs.leave_safe_mode().await?;
+                context.out.note("all other backups are now invalid; create a new one with `dfs backup create`");
+            }
+        }
+    }
+    if context.out.json {
+        return context.out.object(json!({"safe_mode": object(state.as_ref())}));
+    }
+    let Some(state) = state else { return context.out.line("safe mode is off") };
+    context.out.say(format!("safe mode is on: restored from the backup of {}", units::local_time(state.taken)))?;
+    match waiting_for(&state, &names) {
+        Some(waiting) => context.out.say(waiting),
+        None => context.out.say("all datanodes have reported; check the files, then run `dfs safe-mode leave`"),
+    }
+}
+
+async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Result {
+    if let Some(waiting) = waiting_for(state, names) {
+        let datanodes = status::ask_leader(dfs).await?.datanodes;
+        let is_live = |id: &NodeId| datanodes.iter().any(|node| node.node == *id && node.liveness == Liveness::Live);
+        return Err(Failure::temporary(waiting).hint(match state.unreported.iter().all(is_live) {
+            true => "run `dfs safe-mode wait`",
+            false => "start the stopped datanodes; if they are permanently lost, check `dfs fsck` and pass --force",
+        }));
+    }
+    let report = dfs.fsck(InodeId::ROOT).await?;
+    if report.chunks.missing > 0 || report.problems.iter().any(|problem| problem.kind == ProblemKind::Inconsistent) {
+        return Err(Failure::failed("some data of the backup is missing or inconsistent")
+            .cause("`dfs fsck` names the affected files")
+            .hint("restore a newer backup, or accept the loss with --force"));
+    }
+    Ok(())
+}
+
+/// Names the datanodes that have not reported, if there are any.
+pub fn waiting_for(state: &SafeMode, names: &NodeNames) -> Option<String> {
+    const SHOWN: usize = 8;
+    let mut nodes: Vec<_> = state.unreported.iter().take(SHOWN).map(|node| names.of(*node)).collect();
+    if state.unreported.len() > SHOWN {
+        nodes.push(format!("{} more", state.unreported.len() - SHOWN));
+    }
+    (!nodes.is_empty()).then(|| format!("waiting for the replica reports of {}", nodes.join(", ")))
+}
+
+pub fn object(state: Option<&SafeMode>) -> Value {
+    state.map_or(
+        Value::Null,
+        |state| json!({"backup": state.backup, "taken": units::utc_time(state.taken), "unreported": state.unreported}),
+    )
+}

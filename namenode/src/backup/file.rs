@@ -1,0 +1,211 @@
+//! The format of a backup file: `CONSISTENCY.md`, section 13.2.
+
+use std::io::{self, Read, Write};
+
+use dfs_meta::{Change, Table};
+use dfs_proto::codec;
+use dfs_proto::limits::CONTROL_FRAME_MAX;
+use dfs_proto::msg::backup::{BackupManifest, BackupPage};
+use dfs_proto::version::STATE_VERSION;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::store::hash::StateHash;
+
+const MAGIC: &[u8; 8] = b"DFSBACK\n";
+const FORMAT_VERSION: u32 = 1;
+
+/// Why a backup cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    #[error("the file is not a dfs backup")]
+    NotABackup,
+    #[error("a newer version of dfs wrote the backup (file format {format}, state format {state})")]
+    Newer { format: u32, state: u32 },
+    #[error("the backup is damaged: {0}")]
+    Damaged(String),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Writes a backup file block by block.
+pub struct Writer<W> {
+    out: W,
+    /// Has been fed every byte so far, except the checksums.
+    hasher: blake3::Hasher,
+}
+
+impl<W: Write> Writer<W> {
+    pub fn new(mut out: W, manifest: &BackupManifest) -> io::Result<Writer<W>> {
+        let header = [&MAGIC[..], &FORMAT_VERSION.to_le_bytes(), &STATE_VERSION.to_le_bytes()].concat();
+        out.write_all(&header)?;
+        let mut writer = Writer { out, hasher: blake3::Hasher::new() };
+        writer.hasher.update(&header);
+        writer.value(manifest)?;
+        Ok(writer)
+    }
+
+    pub fn page(&mut self, page: &BackupPage) -> io::Result<()> {
+        self.value(page)
+    }
+
+    /// Writes the end mark. The caller flushes and syncs the output.
+    pub fn finish(mut self) -> io::Result<W> {
+        self.block(&[])?;
+        Ok(self.out)
+    }
+
+    fn value(&mut self, value: &impl Serialize) -> io::Result<()> {
+        self.block(&codec::encode(value).map_err(io::Error::other)?)
+    }
+
+    fn block(&mut self, payload: &[u8]) -> io::Result<()> {
+        let len = (payload.len() as u32).to_le_bytes();
+        let checksum = self.hasher.update(&len).update(payload).finalize();
+        [&len[..], payload, checksum.as_bytes()].into_iter().try_for_each(|bytes| self.out.write_all(bytes))
+    }
+}
+
+/// Reads a backup file. The rows are verified only when `next_rows` has returned `None`.
+pub struct Reader<R> {
+    blocks: Blocks<R>,
+    pub manifest: BackupManifest,
+    hash: StateHash,
+}
+
+impl<R: Read> Reader<R> {
+    pub fn new(mut input: R) -> Result<Reader<R>, BackupError> {
+        let mut header = Vec::new();
+        input.by_ref().take(16).read_to_end(&mut header)?;
+        let Some(&[a, b, c, d, e, f, g, h]) = header.strip_prefix(MAGIC) else { return Err(BackupError::NotABackup) };
+        let (format, state) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]));
+        let mut blocks = Blocks { input, hasher: blake3::Hasher::new(), offset: header.len() as u64 };
+        blocks.hasher.update(&header);
+        // Every format keeps the framing of the first block, so damage to a version is not taken for a newer one.
+        let first = blocks.read()?;
+        if format > FORMAT_VERSION || state > STATE_VERSION {
+            return Err(BackupError::Newer { format, state });
+        }
+        Ok(Reader { blocks, manifest: decode(&first)?, hash: StateHash::default() })
+    }
+
+    pub fn next_rows(&mut self) -> Result<Option<Vec<Change>>, BackupError> {
+        let block = self.blocks.read()?;
+        if block.is_empty() {
+            return self.check_end().map(|()| None);
+        }
+        let BackupPage { table: name, rows } = decode(&block)?;
+        let table = Table::ALL.into_iter().find(|table| table.name() == name && *table != Table::Meta);
+        let table = table.ok_or_else(|| BackupError::Damaged(format!("it has rows of the unknown table {name:?}")))?;
+        rows.iter().for_each(|(key, value)| self.hash.change(table, key, None, Some(value)));
+        Ok(Some(rows.into_iter().map(|(key, value)| Change { table, key, value: Some(value) }).collect()))
+    }
+
+    fn check_end(&mut self) -> Result<(), BackupError> {
+        if self.blocks.input.read(&mut [0])? > 0 {
+            return Err(BackupError::Damaged(format!("bytes follow its end at offset {}", self.blocks.offset)));
+        }
+        if self.hash.to_bytes() != self.manifest.state_hash {
+            return Err(BackupError::Damaged("its rows do not match the leader's state hash".into()));
+        }
+        Ok(())
+    }
+}
+
+struct Blocks<R> {
+    input: R,
+    hasher: blake3::Hasher,
+    /// Where the next block starts.
+    offset: u64,
+}
+
+impl<R: Read> Blocks<R> {
+    fn read(&mut self) -> Result<Vec<u8>, BackupError> {
+        let offset = self.offset;
+        let damaged = |what: &str| BackupError::Damaged(format!("the block at offset {offset} {what}"));
+        let mut fill = |buffer: &mut [u8]| match self.input.read_exact(buffer) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(damaged("is truncated")),
+            read => read.map_err(BackupError::Io),
+        };
+        let (mut len, mut checksum) = ([0; 4], [0; 32]);
+        fill(&mut len)?;
+        let bytes = u32::from_le_bytes(len) as usize;
+        if bytes > CONTROL_FRAME_MAX {
+            return Err(damaged("has an invalid length"));
+        }
+        let mut payload = vec![0; bytes];
+        fill(&mut payload)?;
+        fill(&mut checksum)?;
+        if self.hasher.update(&len).update(&payload).finalize() != checksum {
+            return Err(damaged("has a wrong checksum"));
+        }
+        self.offset += (len.len() + bytes + checksum.len()) as u64;
+        Ok(payload)
+    }
+}
+
+fn decode<T: DeserializeOwned>(block: &[u8]) -> Result<T, BackupError> {
+    codec::decode(block).map_err(|error| BackupError::Damaged(error.to_string()))
+}
+
+/// Reads a whole backup, checks every checksum and the state hash, and returns its manifest.
+pub fn verify(input: impl Read) -> Result<BackupManifest, BackupError> {
+    let mut reader = Reader::new(input)?;
+    while reader.next_rows()?.is_some() {}
+    Ok(reader.manifest)
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::{ClusterId, Timestamp};
+
+    use super::*;
+
+    fn sample(stored_value: &[u8]) -> Vec<u8> {
+        let mut hash = StateHash::default();
+        hash.change(Table::Inodes, b"key", None, Some(b"value"));
+        let manifest = BackupManifest {
+            name: "b".into(),
+            cluster: ClusterId([1; 16]),
+            taken: Timestamp::default(),
+            log_index: 7,
+            term: 2,
+            namenodes: Vec::new(),
+            files: 1,
+            directories: 1,
+            state_hash: hash.to_bytes(),
+            late: 0,
+        };
+        let mut writer = Writer::new(Vec::new(), &manifest).unwrap();
+        let rows = vec![(b"key".to_vec(), stored_value.to_vec())];
+        writer.page(&BackupPage { table: "inodes".into(), rows }).unwrap();
+        writer.finish().unwrap()
+    }
+
+    #[test]
+    fn every_changed_missing_or_added_byte_is_detected() {
+        let file = sample(b"value");
+        assert_eq!(verify(&file[..]).unwrap().log_index, 7);
+        let is_refused = |bytes: &[u8]| matches!(verify(bytes), Err(BackupError::Damaged(_) | BackupError::NotABackup));
+        for at in 0..file.len() {
+            let mut changed = file.clone();
+            changed[at] ^= 0x40;
+            assert!(is_refused(&changed) && is_refused(&file[..at]), "byte {at}");
+        }
+        assert!(is_refused(&[&file[..], &[0]].concat()));
+    }
+
+    #[test]
+    fn rows_that_differ_from_the_state_hash_are_refused() {
+        assert!(verify(&sample(b"other")[..]).unwrap_err().to_string().contains("state hash"));
+    }
+
+    #[test]
+    fn a_backup_of_a_newer_version_is_not_reported_as_damaged() {
+        let header = [&MAGIC[..], &FORMAT_VERSION.to_le_bytes(), &(STATE_VERSION + 1).to_le_bytes()].concat();
+        let mut writer = Writer { out: header.clone(), hasher: blake3::Hasher::new() };
+        writer.hasher.update(&header);
+        writer.block(b"a manifest with other fields").unwrap();
+        assert!(matches!(verify(&writer.out[..]), Err(BackupError::Newer { .. })));
+    }
+}

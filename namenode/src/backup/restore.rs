@@ -1,0 +1,102 @@
+//! Fills the empty data directory of a stopped namenode from a backup.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use dfs_meta::backup::{self, Restore};
+use dfs_proto::NodeId;
+use dfs_proto::msg::backup::BackupManifest;
+use dfs_rpc::Home;
+
+use super::file::Reader;
+use crate::config::Config;
+use crate::raft::{self, Member};
+use crate::recover::own_identity;
+use crate::store::files::{remove_dir, sync_dir};
+use crate::store::state::StateStore;
+
+/// The directory in which the stores are built, so that a failed restore leaves no state.
+const STAGING: &str = "restoring";
+
+/// Restores a backup into this namenode, and returns its manifest and the names of the other members of the new group.
+/// These are the other voters of the backup, or none with `alone`. They must start with empty data directories.
+///
+/// # Errors
+/// A [`BackupError`](super::BackupError) if the backup cannot be read. Also if it belongs to another cluster, or if the
+/// namenode is running or has metadata.
+pub fn restore(config: &Config, input: impl Read, alone: bool) -> anyhow::Result<(BackupManifest, Vec<String>)> {
+    let me = own_identity(config)?;
+    let mut reader = Reader::new(input)?;
+    let manifest = reader.manifest.clone();
+    let (name, dir) = (&config.name, &config.data_dir);
+    ensure!(
+        manifest.cluster == me.cluster,
+        "the backup belongs to cluster {}, but {name} belongs to cluster {}",
+        manifest.cluster,
+        me.cluster
+    );
+    let members = members(config, &manifest, alone)?;
+    let _home = Home::create_or_open(dir, me).context("cannot use the data directory")?;
+    let has_snapshot = fs::read_dir(dir.join("snapshots")).is_ok_and(|mut entries| entries.next().is_some());
+    ensure!(
+        !has_snapshot && StateStore::open(&dir.join("state"))?.mark()?.is_none(),
+        "{name} already has metadata in {}; if it is intact, use `dfs namenode recover`, which loses less; otherwise \
+         move that directory away",
+        dir.display()
+    );
+    let staging = dir.join(STAGING);
+    remove_dir(&staging)?;
+    let built = build(&staging, &mut reader, config.node, &members).and_then(|()| install(&staging, dir));
+    let removed = remove_dir(&staging);
+    built?;
+    removed?;
+    let others = members.into_iter().filter(|(id, _)| *id != config.node).map(|(_, member)| member.name);
+    Ok((manifest, others.collect()))
+}
+
+fn members(config: &Config, manifest: &BackupManifest, alone: bool) -> anyhow::Result<BTreeMap<u64, Member>> {
+    let mut members = BTreeMap::new();
+    for node in manifest.namenodes.iter().filter(|_| !alone) {
+        let member = Member { addr: node.addr, name: node.name.clone(), raft_addr: Some(node.raft_addr) };
+        members.insert(node.node.0, member);
+    }
+    let names: Vec<_> = manifest.namenodes.iter().map(|node| node.name.as_str()).collect();
+    ensure!(
+        alone || members.contains_key(&config.node),
+        "{} is not among the namenodes of the backup ({}); restore one of those, or pass --alone",
+        config.name,
+        names.join(", ")
+    );
+    members.insert(config.node, config.member());
+    Ok(members)
+}
+
+fn build(dir: &Path, reader: &mut Reader<impl Read>, own: u64, members: &BTreeMap<u64, Member>) -> anyhow::Result<()> {
+    let now = raft::machine_time().max(reader.manifest.taken);
+    let mark = raft::found_group(own, members, &reader.manifest, now, dir)?;
+    let state = StateStore::open(&dir.join("state"))?;
+    while let Some(rows) = reader.next_rows()? {
+        state.latest().write(&rows, &mark, None)?;
+    }
+    let namenodes: Vec<_> = members.keys().copied().map(NodeId).collect();
+    let BackupManifest { name, taken, .. } = &reader.manifest;
+    let wanted = Restore { name, taken: *taken, now, namenodes: &namenodes, secret: rand::random() };
+    let changes = state.read(|view| backup::restore(view, &wanted))?;
+    state.latest().write(&changes, &mark, None)?;
+    Ok(state.sync()?)
+}
+
+/// The state comes last. Until then the namenode refuses to start, because its log begins after its state ends, and the
+/// restore can be repeated.
+fn install(staging: &Path, dir: &Path) -> anyhow::Result<()> {
+    for store in ["log", "state"] {
+        let target = dir.join(store);
+        remove_dir(&target)?;
+        fs::rename(staging.join(store), &target).with_context(|| format!("cannot create {}", target.display()))?;
+        sync_dir(dir)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,117 @@
+//! Safe mode: after a restore, the leader finds the replicas again and changes nothing on the datanodes.
+
+use std::sync::Arc;
+
+use dfs_meta::backup::{self, BackupCommand, Finding};
+use dfs_meta::rows::{self, ChunkRow};
+use dfs_meta::{Body, reconcile};
+use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::node::ReplicaReport;
+use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
+use futures::{StreamExt, TryStreamExt};
+use tracing::warn;
+
+use crate::namenode::Namenode;
+
+/// Corrections of one report that are proposed at a time, so that they share log entries.
+const CORRECTIONS: usize = 64;
+
+pub fn status(namenode: &Namenode) -> Result<Option<SafeMode>, WireError> {
+    let Some(row) = namenode.read(rows::safe_mode)? else { return Ok(None) };
+    let mut unreported = namenode.read(|view| namenode.datanodes(view))?;
+    unreported.retain(|node| !namenode.reports.has_reported(*node));
+    Ok(Some(SafeMode { backup: row.backup, taken: row.taken, unreported }))
+}
+
+pub fn require_off(namenode: &Namenode) -> Result<(), WireError> {
+    if namenode.in_safe_mode() {
+        let text = "the cluster is read-only, because it is in safe mode after a restore; see `dfs safe-mode`";
+        return Err(WireError::new(ErrorKind::ReadOnly, text));
+    }
+    Ok(())
+}
+
+/// Refuses, in safe mode, every operation that a reader does not need.
+pub fn check(namenode: &Namenode, op: &Op) -> Result<(), WireError> {
+    let reads = matches!(
+        op,
+        Op::Open { write: false, .. }
+            | Op::Release { .. }
+            | Op::NoteReads { .. }
+            | Op::Lock { .. }
+            | Op::LockFenced { .. }
+            | Op::Unlock { .. }
+            | Op::Share { .. }
+            | Op::CloseSession
+    );
+    if reads { Ok(()) } else { require_off(namenode) }
+}
+
+/// Makes the rows count exactly those replicas of one shard that the datanode has. Nothing is written in safe mode, so
+/// a report cannot be out of date. `report` is sorted.
+pub async fn reconcile(
+    namenode: &Arc<Namenode>,
+    node: NodeId,
+    shard: u16,
+    report: Vec<ReplicaReport>,
+) -> Result<(), WireError> {
+    let differences = namenode.read_long(move |view| {
+        let reported: Vec<ChunkId> = report.iter().map(|replica| replica.chunk).collect();
+        let missing = reconcile::missing(view, node, usize::from(shard), &reported)?;
+        let mut found: Vec<_> = missing.into_iter().map(|(chunk, row)| (chunk, row, None)).collect();
+        for replica in report {
+            found.extend(rows::chunk(view, replica.chunk)?.map(|row| (replica.chunk, row, Some(replica))));
+        }
+        Ok(found)
+    });
+    let correct = |(chunk, row, replica)| correct(namenode, node, chunk, row, replica);
+    let corrections: Vec<_> = differences.await?.into_iter().map(correct).collect();
+    futures::stream::iter(corrections).buffer_unordered(CORRECTIONS).try_collect::<Vec<()>>().await?;
+    namenode.reports.judged(node, shard);
+    namenode.repair_wanted.notify_one();
+    Ok(())
+}
+
+/// `replica` is `None` if the row counts a replica that the datanode does not have.
+async fn correct(
+    namenode: &Namenode,
+    node: NodeId,
+    chunk: ChunkId,
+    row: ChunkRow,
+    replica: Option<ReplicaReport>,
+) -> Result<(), WireError> {
+    let ChunkRow { epoch, len, .. } = row;
+    let command = match replica.map(|replica| (backup::judge(&row, node, &replica), replica)) {
+        Some((Finding::Nothing, _)) => return Ok(()),
+        Some((Finding::Adopt, _)) => Body::AddReplica { chunk, epoch, len, node },
+        Some((Finding::Shortened, ReplicaReport { epoch, len, .. })) => {
+            warn!(%chunk, len, "data lost: the chunk was truncated after the backup");
+            Body::Backup(BackupCommand::Shorten { chunk, epoch, len })
+        }
+        // A short replica may be all that is left, so it stays in the row.
+        Some((Finding::Short, _)) => {
+            namenode.board.found_bad(chunk, node, epoch, None);
+            return Ok(());
+        }
+        None if row.replicas.len() == 1 => {
+            namenode.board.found_bad(chunk, node, epoch, None);
+            return Ok(());
+        }
+        None => Body::DropReplica { chunk, epoch, node },
+    };
+    match namenode.propose(command).await {
+        Err(error) if error.kind.retryable() => Err(error),
+        // Another datanode's report has left this one as the last replica, which is never dropped.
+        Err(_) if replica.is_none() => {
+            namenode.board.found_bad(chunk, node, epoch, None);
+            Ok(())
+        }
+        Ok(_) if replica.is_none() => {
+            namenode.board.dropped(chunk, node);
+            Ok(())
+        }
+        // A refusal means that the row has changed. The shard still differs, so it is reported again.
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,54 @@
+//! Removes the pins of abandoned backups, and deletes the chunks that no backup needs any more.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_meta::backup::{self, BackupCommand};
+use dfs_meta::rows::{self, BackupsRow};
+use dfs_meta::{Body, View};
+use dfs_proto::{ChunkId, WireError};
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use crate::namenode::Namenode;
+
+/// How soon a new leader continues the work of the last one.
+const TICK: Duration = Duration::from_secs(10);
+
+pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
+    // The pins at the start of the last complete sweep. Chunks become releasable only when the pins change.
+    let mut swept = BackupsRow::default();
+    loop {
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = namenode.backups_changed.notified() => {}
+            () = tokio::time::sleep(TICK) => {}
+        }
+        if namenode.leading().is_err() {
+            namenode.exports.clear();
+        } else if let Some(Err(error)) = shutdown.run_until_cancelled(step(&namenode, &mut swept)).await {
+            super::log_retry("cannot release the chunks of removed backups", &error);
+        }
+    }
+}
+
+async fn step(namenode: &Arc<Namenode>, swept: &mut BackupsRow) -> Result<(), WireError> {
+    namenode.exports.end_idle();
+    for pin in namenode.read(rows::backups)?.pins {
+        if pin.next_chunk.is_none() && !namenode.exports.contains(&pin.name) {
+            info!(name = ?pin.name, "removing the pin of an abandoned backup");
+            namenode.propose(Body::Backup(BackupCommand::Unpin { name: pin.name, only_incomplete: true })).await?;
+        }
+    }
+    let pins = namenode.read(rows::backups)?;
+    let mut next = (pins != *swept).then_some(ChunkId(0));
+    while let Some(first) = next {
+        let chunks;
+        (chunks, next) = namenode.read_long(move |view: &dyn View| backup::releasable(view, first)).await?;
+        if !chunks.is_empty() {
+            namenode.propose(Body::Backup(BackupCommand::Release { chunks })).await?;
+        }
+    }
+    *swept = pins;
+    Ok(())
+}

@@ -1,0 +1,118 @@
+//! Metadata backups, and the safe mode that follows a restore. `namenode/CONSISTENCY.md`, section 13.
+
+use serde::{Deserialize, Serialize};
+
+use crate::attr::Timestamp;
+use crate::ids::{ClusterId, NodeId};
+use crate::msg::group::NamenodeAddr;
+
+/// Backups that pin chunks at one time.
+pub const BACKUPS_MAX: usize = 256;
+
+/// Bytes of a backup's name, and of its location.
+pub const BACKUP_TEXT_MAX: usize = 1024;
+
+/// Bytes of keys and values in one page, unless its only row is larger: half of `CONTROL_FRAME_MAX`.
+pub const BACKUP_PAGE_BYTES: usize = 512 << 10;
+
+/// All requests go to the leader. Only `SafeMode` is allowed without an administrator's certificate.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum BackupRequest {
+    /// Pins the chunks and freezes a view of the rows. `location` says where the caller stores the backup. Answer:
+    /// `Begun`.
+    Begin { name: String, location: String },
+    /// Rows of the frozen view. Refused as `Stale` if this leader does not hold the view. Answer: `Page`.
+    Page { name: String, from: BackupCursor },
+    /// The backup is stored, so its pin stays until `Remove`. Answer: `Done`.
+    Finish { name: String },
+    /// Releases a pin, if it exists. Answer: `Done`.
+    Remove { name: String },
+    /// Answer: `List`.
+    List,
+    /// Answer: `SafeMode`.
+    SafeMode,
+    /// Answer: `Done`.
+    LeaveSafeMode,
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum BackupReply {
+    Done,
+    Begun(Box<BackupManifest>),
+    /// `next` is `None` on the last page.
+    Page {
+        page: BackupPage,
+        next: Option<BackupCursor>,
+    },
+    List(Backups),
+    /// `None` unless the cluster is in safe mode.
+    SafeMode(Option<SafeMode>),
+}
+
+/// Describes one backup. It is also the first block of a backup file.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct BackupManifest {
+    pub name: String,
+    pub cluster: ClusterId,
+    pub taken: Timestamp,
+    /// The last log entry that the rows include, and its term.
+    pub log_index: u64,
+    pub term: u64,
+    /// The voting namenodes.
+    pub namenodes: Vec<NamenodeAddr>,
+    pub files: u64,
+    pub directories: u64,
+    /// The state hash that the leader had stored for these rows.
+    pub state_hash: [u8; 32],
+    /// Clients and files that did not flush in time, and whose latest changes may be missing.
+    pub late: u32,
+}
+
+/// The first row of a page. The default is the start of the backup.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug, Default)]
+pub struct BackupCursor {
+    pub table: u32,
+    pub key: Vec<u8>,
+}
+
+/// Consecutive rows of one table, as keys and values.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupPage {
+    pub table: String,
+    pub rows: Vec<(Vec<u8>, Vec<u8>)>,
+}
+
+/// Rows contain secrets, which must not reach a log.
+impl std::fmt::Debug for BackupPage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "BackupPage({} rows of {})", self.rows.len(), self.table)
+    }
+}
+
+/// The backups that pin chunks.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct Backups {
+    /// Oldest first.
+    pub list: Vec<BackupInfo>,
+    /// Chunks that only backups need, and their bytes without replication.
+    pub retained_chunks: u64,
+    pub retained_bytes: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct BackupInfo {
+    pub name: String,
+    pub location: String,
+    pub taken: Timestamp,
+    /// False while the backup is being written.
+    pub complete: bool,
+}
+
+/// The state of a cluster that was restored from a backup and has not left safe mode.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct SafeMode {
+    pub backup: String,
+    pub taken: Timestamp,
+    /// Datanodes whose replicas the leader has not yet compared with the restored metadata.
+    pub unreported: Vec<NodeId>,
+}
