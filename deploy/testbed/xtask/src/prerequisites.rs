@@ -69,10 +69,12 @@ const FOR_TORTURE: [Package; 4] = [
 
 const FOR_PACKAGE: [Package; 2] = [("binutils", &["/usr/bin/strip"]), ("dpkg-dev", &["/usr/bin/dpkg-shlibdeps"])];
 
-const FOR_MANUAL: [Package; 1] = [("iproute2", &["/usr/sbin/ip", "/sbin/ip"])];
+const FOR_MANUAL: [Package; 2] =
+    [("iproute2", &["/usr/sbin/ip", "/sbin/ip"]), ("systemd", &["/usr/bin/systemd-analyze"])];
 
 /// The programs that the cluster tests compare with or drive.
-const FOR_CLUSTER_TESTS: [Package; 3] = [
+const FOR_CLUSTER_TESTS: [Package; 4] = [
+    ("systemd", &["/usr/bin/systemd-analyze"]),
     ("b3sum", &["/usr/bin/b3sum"]),
     ("chromium", &["/usr/bin/chromium"]),
     ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),

@@ -25,6 +25,7 @@ mod memory;
 mod monitoring;
 mod mounting;
 mod operator;
+mod procedures;
 mod racks;
 mod samples;
 mod snapshots;

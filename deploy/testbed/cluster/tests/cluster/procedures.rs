@@ -1,0 +1,83 @@
+//! The numbered procedures of docs/operations.md and the files in `deploy/docker`, run on real processes.
+//!
+//! Each test runs one shell script of `procedures/` in its own mount, network and process namespaces. `site.sh` there
+//! explains how to write one.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::bed::program;
+use crate::mounting::is_root;
+
+const DIR: &str = env!("CARGO_MANIFEST_DIR");
+
+fn run(script: &str) {
+    if !is_root() {
+        return eprintln!("skipped: namespaces need root");
+    }
+    // The variable names the checkout even if the test was compiled elsewhere.
+    let package = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| DIR.to_owned());
+    let dir = tempfile::Builder::new().prefix("dfs-procedure-").tempdir().unwrap();
+    let log = dir.path().join("output");
+    let output = File::create(&log).unwrap();
+    let mut shell = Command::new("timeout");
+    shell.args([
+        "--signal=KILL",
+        "900",
+        "unshare",
+        "--mount",
+        "--net",
+        "--pid",
+        "--mount-proc",
+        "--kill-child",
+        "bash",
+    ]);
+    shell.arg(Path::new(&package).join("tests/cluster/procedures").join(script)).current_dir(dir.path());
+    shell.env("DFS_TEST_PROGRAM", program().canonicalize().unwrap()).env_remove("DFS_CLUSTER").env_remove("DFS_LOG");
+    let status = shell.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output).status().unwrap();
+    if !status.success() {
+        let printed = String::from_utf8_lossy(&fs::read(&log).unwrap()).into_owned();
+        panic!("{printed}\n{script} ended with {status}; its files are in {}", dir.keep().display());
+    }
+}
+
+#[test]
+fn a_restore_returns_every_file_of_the_backup() {
+    run("restore.sh");
+}
+
+#[test]
+fn services_report_readiness_and_take_over_files_owned_by_root() {
+    run("services.sh");
+}
+
+#[test]
+fn adding_a_machine_and_replacing_a_disk_lose_nothing() {
+    run("grow_and_replace_disk.sh");
+}
+
+#[test]
+fn replacing_a_lost_machine_loses_nothing() {
+    run("lose_machine.sh");
+}
+
+#[test]
+fn recovery_from_a_lost_quorum_loses_nothing() {
+    run("lose_quorum.sh");
+}
+
+#[test]
+fn recovery_from_the_loss_of_all_namenodes_loses_nothing_before_the_backup() {
+    run("lose_namenodes.sh");
+}
+
+#[test]
+fn renewing_certificates_and_sharing_a_directory_lose_nothing() {
+    run("keys.sh");
+}
+
+#[test]
+fn the_compose_file_forms_a_cluster_that_survives_new_addresses() {
+    run("compose.sh");
+}
