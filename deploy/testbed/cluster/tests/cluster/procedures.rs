@@ -73,8 +73,13 @@ fn recovery_from_the_loss_of_all_namenodes_loses_nothing_before_the_backup() {
 }
 
 #[test]
-fn renewing_certificates_and_sharing_a_directory_lose_nothing() {
-    run("keys.sh");
+fn renewed_certificates_outlast_the_old_ones_without_a_restart() {
+    run("renew_certificates.sh");
+}
+
+#[test]
+fn a_laptop_reads_one_directory_until_its_key_is_revoked() {
+    run("laptop.sh");
 }
 
 #[test]
