@@ -3,6 +3,9 @@
 //! They are done one after the other, now by one mount and now by the other, and files are closed at once: then both
 //! mounts must show what the model has, always. `DFS_TEST_MODEL_SEEDS` (as in `7,8,9`) and `DFS_TEST_MODEL_STEPS`
 //! choose other runs than the fixed ones.
+//!
+//! In every second phase one mount works alone, after enough changes to get an existing directory delegated. The next phase
+//! recalls it.
 
 mod tree;
 
@@ -27,6 +30,12 @@ const STEPS: usize = 2000;
 
 /// Steps between comparisons of everything.
 const COMPARE_EACH: usize = 400;
+
+/// Steps in one phase.
+const PHASE: usize = 50;
+
+/// More changes than a mount makes in a directory before it asks for its delegation.
+const STREAK: usize = 10;
 
 /// Few, so that operations meet on the same names.
 const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "ö-longer than others", "f"];
@@ -66,6 +75,7 @@ fn both_mounts_show_what_was_done_on_either() {
             mounts: [dir.path().to_owned(), other],
             tree: Tree::new(mode),
             done: VecDeque::new(),
+            alone: None,
         };
         for step in 1..=steps {
             run.step(step);
@@ -82,11 +92,20 @@ struct Run {
     mounts: [PathBuf; 2],
     tree: Tree,
     done: VecDeque<String>,
+    /// The only mount that works in this phase.
+    alone: Option<usize>,
 }
 
 impl Run {
     fn step(&mut self, step: usize) {
         let mount = self.rng.random_range(0..2);
+        if step.is_multiple_of(PHASE) {
+            self.alone = self.alone.is_none().then_some(mount);
+            if self.alone.is_some() {
+                (0..3).for_each(|_| self.ask_for_delegation(mount));
+            }
+        }
+        let mount = self.alone.unwrap_or(mount);
         let (what, real, model) = match self.rng.random_range(0..100) {
             0..12 => self.create(mount),
             12..22 => self.mkdir(mount),
@@ -111,6 +130,18 @@ impl Run {
         let real = real.map_err(|error| error.raw_os_error().and_then(|raw| Errno::from_raw_os_error(raw).into()));
         let model_says = model.map_err(Some);
         assert!(real == model_says, "{}the mount says {real:?}", self.told());
+    }
+
+    /// Makes a streak of changes in some directory.
+    fn ask_for_delegation(&mut self, mount: usize) {
+        let at = At { name: "streak".to_owned(), ..self.some(true) };
+        let path = self.path(mount, &at);
+        for _ in 0..STREAK / 2 {
+            patiently(|| std::os::unix::fs::symlink("target", &path)).unwrap();
+            patiently(|| fs::remove_file(&path)).unwrap();
+        }
+        self.tree.make(&at, Kind::Symlink("target".to_owned()), 0o777).unwrap();
+        self.tree.unlink(&at).unwrap();
     }
 
     /// Whom to blame.
