@@ -281,9 +281,11 @@ impl Client {
                     // Others may be about to see and to change files, and this client has asked nobody to tell it.
                     // Names stay as they are until the directory is shared: nobody else comes to them before.
                     self.watch.lent.take_back(&left).await;
-                    // A change of a name must not overtake anything that the client did before it.
-                    let changes_names = !Touched::by_op(op).names.is_empty();
-                    let after = if changes_names { self.private.state.read().last() } else { after };
+                    // A change of a name must not overtake anything that the client did before it. Nor may a truncation:
+                    // the queue may have a backup copy of the file.
+                    let truncates = matches!(&*op, Op::SetAttr { set, .. } if set.size_bytes.is_some());
+                    let is_ordered = truncates || !Touched::by_op(op).names.is_empty();
+                    let after = if is_ordered { self.private.state.read().last() } else { after };
                     self.sent(after, deadline).await?;
                     let open = [&left[..], &open].concat();
                     if let Some(session) = self.sessions.current().filter(|_| !open.is_empty()) {

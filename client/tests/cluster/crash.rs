@@ -91,6 +91,34 @@ async fn a_renamed_file_is_whole_at_every_crash_point_and_costs_no_request_of_it
 }
 
 #[tokio::test]
+async fn a_file_that_is_saved_by_rename_is_whole_at_every_crash_point_and_costs_no_request_of_its_own() {
+    const SAVES: usize = 200;
+    let points = crash_points(async |dfs, directory| {
+        for _ in 0..SAVES {
+            publish(dfs, directory, 0).await;
+        }
+    })
+    .await;
+    assert_eq!(whole_outputs(&points, LEN), 1);
+    assert!(points.len() < SAVES / 2, "{} requests", points.len());
+}
+
+#[tokio::test]
+async fn a_truncation_follows_the_backup_copy_that_was_closed_before_it() {
+    let points = crash_points(async |dfs, directory| {
+        let original = create(dfs, "original").await;
+        original.set_size(LEN).await.unwrap();
+        write(dfs, directory, "backup", &pattern(1, LEN as usize)).await.unwrap();
+        original.set_size(1).await.unwrap();
+    })
+    .await;
+    let size = |files: &BTreeMap<String, Attr>, path: &str| files.get(path).map(|attr| attr.size_bytes);
+    let truncated = points.iter().filter(|files| size(files, "/original") == Some(1));
+    let backups: Vec<_> = truncated.map(|files| size(files, "/own/backup")).collect();
+    assert!(!backups.is_empty() && backups.iter().all(|backup| *backup == Some(LEN)), "{backups:?}");
+}
+
+#[tokio::test]
 async fn a_file_that_a_later_sequence_removes_is_whole_until_then() {
     let points = crash_points(async |dfs, directory| {
         for number in 0..SEQUENCE_MAX {

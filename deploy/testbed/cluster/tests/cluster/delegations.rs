@@ -5,7 +5,7 @@ use std::io::Read;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dfs_cluster::fault::process;
 use dfs_cluster::fixture::expect_fsck_clean;
@@ -18,7 +18,8 @@ const FILES: usize = 1500;
 const STREAK: usize = 20;
 
 fn log_index(bed: &Bed) -> u64 {
-    bed.cluster.status().unwrap()["namenodes"][0]["applied_index"].as_u64().unwrap()
+    let status = bed.cluster.status().unwrap();
+    status["namenodes"].as_array().unwrap().iter().filter_map(|node| node["applied_index"].as_u64()).max().unwrap()
 }
 
 fn sync(path: &Path) {
@@ -40,8 +41,6 @@ fn existing(bed: &Bed, name: &str, fill: impl FnOnce(&Path)) -> (PathBuf, PathBu
     fill(&there);
     // This recalls it.
     assert!(here.is_dir());
-    // The second mount reports its closed files within half a second. Until then they cannot be delegated.
-    std::thread::sleep(Duration::from_secs(1));
     (here, there)
 }
 
@@ -118,7 +117,8 @@ fn removing_a_tree_of_another_mount_needs_one_commit_per_fifty_entries() {
 #[test]
 fn other_mounts_see_every_change_in_a_delegated_directory_and_keep_their_open_files() {
     promised("A namespace operation that has returned is seen by every other mount at its next look-up.");
-    let bed = Bed::start_with_default_mounts(1, 3, 2, &[]);
+    // Mounts cache nothing with a single namenode.
+    let bed = Bed::start_with_default_mounts(3, 3, 2, &[]);
     let (here, there) = existing(&bed, "dir", |dir| write_files(dir, 4 * STREAK));
     let mut open = File::open(there.join("70")).unwrap();
     // The leader does not know of this descriptor, which reaches the file by its number.
