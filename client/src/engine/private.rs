@@ -132,6 +132,11 @@ impl Private {
         (!state.holds(inode)).then(|| Busy { private: self.clone(), inodes: state.occupy_all(vec![inode]) })
     }
 
+    /// Whether a `Share` of the inode may be on its way because of a recall.
+    pub fn is_sharing(&self, inode: InodeId) -> bool {
+        self.sharing.lock().contains(&inode)
+    }
+
     /// Begins to tell the namenode what it has not been told, if there is anything. Whoever will wait for it can do other
     /// things meanwhile.
     pub fn tell_soon(&self) {

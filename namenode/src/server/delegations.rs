@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_meta::{delegation, rows};
+use dfs_meta::{Fault, View, delegation, rows};
 use dfs_proto::limits::REVOKED_MAX;
 use dfs_proto::msg::delegation::{DelegatedDirectory, DelegationRequest};
 use dfs_proto::{ErrorKind, RequestId, WireError};
@@ -41,6 +41,15 @@ pub async fn prepare(
 /// Recalls every delegation of an existing file or directory, and waits until none is left.
 pub async fn recall_all(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let mut recall = Recall::new(namenode);
-    while !recall.shared(|view| rows::delegations(view, REVOKED_MAX)).await? {}
+    // Their holders may be buffering appends. Journals that begin from now on do not allow that.
+    let journals = namenode.read(rows::journals)?;
+    let left = |view: &dyn View| -> Result<Vec<_>, Fault> {
+        let mut left = rows::delegations(view, REVOKED_MAX)?;
+        for (inode, row) in &journals {
+            left.extend(rows::journal(view, *inode)?.filter(|now| now == row).map(|row| (*inode, row.session)));
+        }
+        Ok(left)
+    };
+    while !recall.shared(left).await? {}
     Ok(())
 }

@@ -17,7 +17,8 @@ Examples:
     after_help = "\
 Settings:
   directory-delegations   on or off. Lets a mount that is the only client
-                          changing a directory commit its changes in batches.
+                          changing a directory commit its changes in batches,
+                          and one that appends to a file alone buffer its data.
                           If that mount dies, it can lose the last two seconds
                           of changes that were not synced. On for new clusters,
                           off for upgraded ones."

@@ -261,6 +261,13 @@ impl Client {
                 directories.retain(|inode| {
                     !returned.contains(inode) && !self.writes.journals.has(*inode) && !self.private.holds(*inode)
                 });
+                if recalled.files.is_none() {
+                    // An unknown inode may be a file of a grant whose reply was lost.
+                    for inodes in directories.chunks(DELEGATED_MAX) {
+                        let op = Op::Return { inodes: inodes.to_vec() };
+                        self.mutate_in(&current, &Caller::ROOT, op, Deadline::NEVER).await?;
+                    }
+                }
                 for directories in directories.chunks(SEQUENCE_MAX) {
                     let op = Op::Share { inodes: directories.to_vec() };
                     self.mutate_in(&current, &Caller::ROOT, op, Deadline::NEVER).await?;

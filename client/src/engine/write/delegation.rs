@@ -137,7 +137,7 @@ impl Client {
         }
         self.told_of(file.inode).await?;
         let op = Op::BeginJournal { inode: file.inode, grant: self.grant(file, true).await?, chunk: ChunkId::NONE };
-        let is_new = self.register_delegation(&session, file, false);
+        let Some(is_new) = self.register_delegation(&session, file, false) else { return Ok(()) };
         let failure = match self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await {
             Ok(OpReply::Attr(attr)) => {
                 let mut inner = file.inner.lock();

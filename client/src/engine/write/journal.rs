@@ -167,7 +167,10 @@ impl Client {
         let location = self.new_chunk(replication, false).await?;
         let required = self.required_copies(replication).await?;
         let op = Op::BeginJournal { inode: file.inode, grant, chunk: location.chunk };
-        self.register_delegation(&session, file, true);
+        if self.register_delegation(&session, file, true).is_none() {
+            self.give_back(vec![location]);
+            return Ok(());
+        }
         // Its nodes make it meanwhile.
         let writer = self.start_writer(location.clone(), Shape::FanOut, required);
         let begun = self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await;
@@ -191,15 +194,27 @@ impl Client {
         Ok(())
     }
 
-    /// Records that the file may be delegated from now on, and so has to be returned. Returns whether that is new.
-    pub(super) fn register_delegation(&self, session: &Session, file: &Arc<FileState>, journaled: bool) -> bool {
+    /// Records that the file may be delegated from now on, and so has to be returned. Returns whether that is new,
+    /// or `None` if the client must not ask for the delegation now.
+    pub(super) fn register_delegation(
+        &self,
+        session: &Session,
+        file: &Arc<FileState>,
+        journaled: bool,
+    ) -> Option<bool> {
         // The leader sends recalls on this stream.
         self.watch.life(session.id());
         let mut inner = file.inner.lock();
         let is_new = !std::mem::replace(&mut inner.delegation.registered, true);
         inner.recalled &= !is_new;
         self.writes.journals.0.lock().entry(file.inode).or_insert_with(|| (file.clone(), false)).1 |= journaled;
-        is_new
+        drop(inner);
+        // A late recall could end the new delegation unnoticed. Recalls from now on find the entry above.
+        if is_new && self.private.is_sharing(file.inode) {
+            self.writes.journals.remove(file);
+            return None;
+        }
+        Some(is_new)
     }
 
     /// Returns the file's delegation, after committing its journaled writes and its buffered appends and extensions. Must

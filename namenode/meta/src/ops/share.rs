@@ -21,9 +21,12 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, inodes: &[InodeId]) ->
         if rows::journal(tx.view(), *inode)?.is_some_and(|journal| journal.session == client.session) {
             tx.delete(JournalRow::key(*inode));
         }
-        delegate::release(tx, client.session, *inode)?;
         // What is gone meanwhile, or was shared before, needs nothing.
         let Some(mut row) = rows::inode(tx.view(), *inode)? else { continue };
+        // The end of a file's journal must leave the file in the session's copy of its directory.
+        if !matches!(row.content, Content::File { .. }) {
+            delegate::release(tx, client.session, *inode)?;
+        }
         if row.private() == Some(client.session)
             && let Content::Directory { private, .. } = &mut row.content
         {

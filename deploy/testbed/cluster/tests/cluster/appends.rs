@@ -91,5 +91,15 @@ fn a_lone_mount_appends_and_extends_without_a_commit_per_call_and_others_see_the
     killed.undo().unwrap();
     let left = fs::read_to_string(there.join("killed")).unwrap();
     assert!(left.len() >= lines('a', 100).len() && lines('a', 200).starts_with(&left), "{} bytes", left.len());
+
+    // Turning the setting off recalls a delegation that is in use.
+    let mut log = open(&here.join("off"));
+    (0..100).for_each(|number| log.write_all(line('a', number).as_bytes()).unwrap());
+    bed.cluster.run(["config", "set", "directory-delegations", "off"]).unwrap();
+    (100..110).for_each(|number| log.write_all(line('a', number).as_bytes()).unwrap());
+    let killed = process::kill(&bed.cluster, &["m1".to_owned()]).unwrap();
+    drop(log);
+    killed.undo().unwrap();
+    assert!(fs::read_to_string(there.join("off")).unwrap() == lines('a', 110));
     assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
 }

@@ -201,3 +201,16 @@ fn a_move_that_may_form_a_cycle_through_other_directories_is_left_to_the_leader(
     pair.acquire(request(between, "none")).unwrap();
     assert_eq!(kind_of(pair.here(&Caller::ROOT, op)), Some(ErrorKind::InvalidArgument));
 }
+
+#[test]
+fn the_end_of_a_journal_leaves_the_file_delegated_with_its_directory() {
+    let mut pair = existing();
+    let (top, session) = (pair.top, pair.rig.session);
+    let inode = pair.rig.create(top, "log").inode;
+    pair.acquire(request(top, "log")).unwrap();
+    let grant = pair.rig.grant(inode);
+    pair.rig.op(Op::BeginJournal { inode, grant, chunk: dfs_proto::ChunkId::NONE }).unwrap();
+    pair.rig.op(Op::Share { inodes: vec![inode] }).unwrap();
+    assert_eq!(rows::journal(&pair.rig.state, inode).unwrap(), None);
+    assert_eq!(rows::delegation(&pair.rig.state, inode).unwrap(), Some(session));
+}
