@@ -24,6 +24,7 @@ pub enum Class {
     NoSuchMethod,
     NoSuchProtocol,
     BadRpc,
+    EndOfFile,
     Io,
 }
 
@@ -46,6 +47,7 @@ impl Class {
             Class::NoSuchMethod => "org.apache.hadoop.ipc.RpcNoSuchMethodException",
             Class::NoSuchProtocol => "org.apache.hadoop.ipc.RpcNoSuchProtocolException",
             Class::BadRpc => "org.apache.hadoop.ipc.RpcServerException",
+            Class::EndOfFile => "java.io.EOFException",
             Class::Io => "java.io.IOException",
         }
     }

@@ -10,7 +10,7 @@ use crate::exception::Result;
 use crate::messages::Token;
 
 /// The extended attribute of the root directory that holds the key of all gateways. Only root can read it.
-pub const KEY_XATTR: &str = "trusted.dfs.block-token-key";
+const KEY_XATTR: &str = "trusted.dfs.block-token-key";
 /// As in HDFS. A client asks for a new token when its own is refused.
 const LIFETIME: Duration = Duration::from_secs(10 * 3600);
 const TAG_BYTES: usize = 32;

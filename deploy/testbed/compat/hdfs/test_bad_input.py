@@ -171,6 +171,14 @@ class BadInput(unittest.TestCase):
         self.assertEqual(web("GET", "/bad", "GETFILESTATUS").status_code, 404)
         self.assertEqual(web("GET", "/", "LISTSTATUS", headers={"X-Large": "x" * 66_000}).status_code, 431)
 
+    def test_the_superuser_cannot_reach_the_secrets_of_the_gateways(self):
+        web("PUT", "/key", "CREATE", data=b"1")
+        self.assertIn(1, Rpc(self).call(b"getBlockLocations", {1: b"/key", 3: 1}))
+        self.assertEqual(web("GET", "/", "GETXATTRS").json(), {"XAttrs": []})
+        for name in ["trusted.dfs.block-token-key", "trusted.dfs.s3-key.NEW"]:
+            self.assertEqual(web("PUT", "/", "SETXATTR", **{"xattr.name": name}).status_code, 403)
+            self.assertEqual(web("GET", "/", "GETXATTRS", **{"xattr.name": name}).status_code, 403)
+
     def test_a_broken_upload_keeps_its_data_and_releases_its_lease(self):
         with connect("A_WEB") as connection:
             line = b"PUT /webhdfs/v1/broken?op=CREATE&user.name=hdfs&data=true HTTP/1.1\r\n"

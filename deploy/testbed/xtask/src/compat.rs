@@ -27,12 +27,13 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 6] = [
+const SUITES: [(&str, Suite, &str); 7] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
-    ("webhdfs-contract", hadoop::webhdfs_contract, "183 passed, 3 skipped, 44 excluded"),
-    ("hdfs-gateways", hadoop::gateways, "16 passed, 0 skipped, 0 excluded"),
+    ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
+    ("hdfs-gateways", hadoop::gateways, "17 passed, 0 skipped, 0 excluded"),
     ("hdfs-shell", hadoop::shell, "94 passed, 0 skipped, 0 excluded"),
-    ("hdfs-clients", clients::run, "16 passed, 0 skipped, 0 excluded"),
+    ("hdfs-clients", clients::run, "17 passed, 0 skipped, 0 excluded"),
+    ("s3a-contract", hadoop::s3a_contract, "177 passed, 4 skipped, 49 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
 ];
 

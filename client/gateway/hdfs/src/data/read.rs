@@ -51,6 +51,9 @@ impl Connection {
         let ChecksumBlock { header, kind } = self.request().await?;
         let (offset, len) = (header.block.id, header.block.len);
         let file = self.open(&header, len).await?;
+        if len > self.shared.fs.config.block_bytes {
+            return Err(Class::IllegalArgument.with("the block is longer than this gateway's block size").into());
+        }
         let (kind, checksum) = match kind.map(|kind| kind.value) {
             Some(COMPOSITE_CRC) => (COMPOSITE_CRC, checksum::composite_crc(&file, offset, len).await?),
             _ => (MD5_OF_CRCS, checksum::md5_of_crcs(&file, offset, len).await?),

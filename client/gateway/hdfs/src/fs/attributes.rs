@@ -5,9 +5,10 @@ use dfs_client::{Caller, ErrorKind, FileKind, SetAttr, SetTime, Timestamp, Xattr
 use super::{Fs, leases};
 use crate::exception::{At, Class, Exception, Result};
 use crate::path::Path;
-use crate::token::KEY_XATTR;
 
 const SET_GID: u16 = 0o2000;
+/// The gateways keep their secrets under these names, which not even the superuser may read.
+const RESERVED_XATTRS: &str = "trusted.dfs.";
 
 impl Fs {
     async fn set(&self, caller: &Caller, path: &Path, set: SetAttr) -> Result<()> {
@@ -104,8 +105,8 @@ fn time(ms: i64) -> Option<SetTime> {
 
 /// As in HDFS, clients reach only two namespaces.
 fn xattr_name(name: &str) -> Result<XattrName> {
-    if name == KEY_XATTR || !(name.starts_with("user.") || name.starts_with("trusted.")) {
-        return Err(Class::AccessControl.with("only the user. and trusted. attributes of files are available"));
+    if name.starts_with(RESERVED_XATTRS) || !(name.starts_with("user.") || name.starts_with("trusted.")) {
+        return Err(Class::AccessControl.with("only user. and trusted. attributes are available, except trusted.dfs."));
     }
     XattrName::new(name).map_err(|bad| Exception::from(dfs_client::Error::from(bad)))
 }

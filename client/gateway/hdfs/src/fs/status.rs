@@ -1,5 +1,6 @@
 //! File statuses, listings and totals.
 
+use dfs_client::proto::trash;
 use dfs_client::{Attr, Caller, FileKind, InodeId, Summary, XattrKinds};
 
 use super::Fs;
@@ -10,8 +11,6 @@ use crate::path::Path;
 const PAGE_ENTRIES: u32 = 1000;
 /// Bounds the work that one call can give the leader.
 const SUMMARY_ENTRIES_MAX: u64 = 50_000_000;
-/// The cluster's own directories. Listings of the root leave them out, so that `distcp /` and `rm -r '/*'` skip them.
-const UNLISTED: [&str; 2] = [".gateway", ".trash"];
 
 /// An inode as HDFS describes it. A special file appears as an empty regular one.
 pub struct Status {
@@ -79,7 +78,8 @@ impl Fs {
             for entry in page.entries {
                 after = entry.name.into();
                 let Ok(name) = str::from_utf8(&after) else { continue };
-                if dir.inode != InodeId::ROOT || !UNLISTED.contains(&name) {
+                // So that `distcp /` and `rm -r '/*'` skip the trash.
+                if dir.inode != InodeId::ROOT || name != trash::DIRECTORY {
                     entries.push(self.describe(caller, entry.attr, name.to_owned()).await);
                 }
             }

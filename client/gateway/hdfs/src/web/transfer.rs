@@ -32,7 +32,7 @@ impl Call {
         let (offset, wanted) = (self.request.number("offset")?.unwrap_or(0), self.request.number("length")?);
         let available = |size: u64| {
             let message = || format!("Offset={offset} out of the range [0, {size}); OPEN, path={path}");
-            size.checked_sub(offset).ok_or_else(|| Class::IllegalArgument.with(message()))
+            size.checked_sub(offset).ok_or_else(|| Class::EndOfFile.with(message()))
         };
         if !self.request.flag(DATA, false)? {
             available(fs.permitted_file(caller, path, READ).await?.size_bytes)?;
@@ -54,12 +54,12 @@ impl Call {
         if self.request.flag("noredirect", false)? {
             return self.redirect();
         }
-        let (file, block_bytes) = (self.open_file().await?, self.fs().config.block_bytes);
-        let (size, mut md5s) = (file.attr().size_bytes, Vec::new());
-        for offset in (0..size).step_by(block_bytes as usize) {
-            md5s.extend(checksum::md5_of_crcs(&file, offset, block_bytes.min(size - offset)).await?);
+        let ((fs, caller, _), file) = (self.parts(), self.open_file().await?);
+        let (attr, mut md5s) = (file.attr(), Vec::new());
+        for span in fs.spans(caller, &self.peer, &attr, 0, u64::MAX).await? {
+            md5s.extend(checksum::md5_of_crcs(&file, span.offset, span.len).await?);
         }
-        let (algorithm, bytes) = checksum::of_file(md5s, block_bytes);
+        let (algorithm, bytes) = checksum::of_file(md5s, fs.config.block_bytes);
         object(json!({"FileChecksum": {"algorithm": algorithm, "bytes": objects::hex(&bytes), "length": bytes.len()}}))
     }
 

@@ -38,7 +38,10 @@ public final class Contracts {
       + " rename-returns-false-if-dest-exists rename-returns-false-if-source-missing ";
   private static final Map<String, String> PROMISES = Map.of(
       "hdfs", HDFS + "supports-hflush supports-hsync supports-file-reference supports-content-check",
-      "webhdfs", HDFS + "create-visibility-delayed");
+      "webhdfs", HDFS + "create-visibility-delayed",
+      "s3a", COMMON + "is-blobstore create-visibility-delayed create-overwrites-directory rename-creates-dest-dirs"
+          + " create-file-under-file-allowed rename-remove-dest-if-empty-dir supports-seek-on-closed-file"
+          + " supports-available-on-closed-file vector-io-early-eof-check");
 
   private static final class Contract extends AbstractFSContract {
     private static FileSystem fs;
@@ -53,15 +56,31 @@ public final class Contracts {
     @Override
     public FileSystem getTestFileSystem() throws IOException {
       if (fs == null) {
-        URI uri = Main.gateway(Main.scheme, "A");
-        if (System.getenv("COMPAT_REAL_HDFS") != null) {
-          MiniDFSCluster real = Main.realHdfs();
-          int port = Main.scheme.equals("hdfs") ? real.getNameNodePort() : real.getNameNode().getHttpAddress().getPort();
-          uri = URI.create(Main.scheme + "://127.0.0.1:" + port);
-        }
-        fs = FileSystem.get(Main.configuration(uri));
+        fs = FileSystem.get(Main.scheme.equals("s3a") ? bucket() : Main.configuration(cluster()));
       }
       return fs;
+    }
+
+    private static URI cluster() throws IOException {
+      if (System.getenv("COMPAT_REAL_HDFS") == null) {
+        return Main.gateway(Main.scheme, "A");
+      }
+      MiniDFSCluster real = Main.realHdfs();
+      int port = Main.scheme.equals("hdfs") ? real.getNameNodePort() : real.getNameNode().getHttpAddress().getPort();
+      return URI.create(Main.scheme + "://127.0.0.1:" + port);
+    }
+
+    /** With one provider of credentials and a fixed region, the SDK contacts nothing but the gateway. */
+    private static Configuration bucket() {
+      Configuration conf = Main.configuration(URI.create("s3a://contract"));
+      conf.set("fs.s3a.endpoint", "http://" + System.getenv("S3_ADDRESS"));
+      conf.set("fs.s3a.endpoint.region", "us-east-1");
+      conf.setBoolean("fs.s3a.path.style.access", true);
+      conf.set("fs.s3a.aws.credentials.provider", "org.apache.hadoop.fs.s3a.SimpleAWSCredentialsProvider");
+      conf.set("fs.s3a.access.key", System.getenv("S3_ACCESS_KEY"));
+      conf.set("fs.s3a.secret.key", System.getenv("S3_SECRET_KEY"));
+      conf.setInt("fs.s3a.retry.limit", 1);
+      return conf;
     }
 
     @Override

@@ -3,6 +3,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.IOException;
 import java.net.InetSocketAddress;
+import java.net.ServerSocket;
 import java.net.Socket;
 import java.net.URI;
 import java.security.PrivilegedExceptionAction;
@@ -266,6 +267,39 @@ public final class Gateways {
     assertRemote("RpcNoSuchMethodException", () -> { fs.setQuota(dir, 1, 1); return null; });
     write(fs, file, "1".getBytes());
     assertThat(new String(read(a, file))).isEqualTo("1");
+  }
+
+  @Test
+  void whenAGatewayDiesItsReaderGoesOnAndItsWriterKeepsWhatWasFlushed() throws Exception {
+    byte[] data = Main.bytes(3 * BLOCK);
+    write(a, file, data);
+    URI uri;
+    ProcessBuilder command;
+    try (ServerSocket rpc = new ServerSocket(0); ServerSocket blocks = new ServerSocket(0)) {
+      uri = URI.create("hdfs://127.0.0.1:" + rpc.getLocalPort());
+      command = new ProcessBuilder(System.getenv("DFS_PROGRAM"), "gateway", "--hdfs=" + rpc.getLocalPort(),
+          "--hdfs-data=" + blocks.getLocalPort(), "--hdfs-block-mib=1", "--hdfs-superuser=hdfs",
+          "--hdfs-peer=" + System.getenv("GATEWAY_B_DATA"));
+    }
+    Process gateway = command.inheritIO().start();
+    try {
+      // The client retries its first connection until the gateway listens.
+      FileSystem doomed = FileSystem.newInstance(Main.configuration(uri));
+      Path log = new Path(dir, "log");
+      FSDataOutputStream out = doomed.create(log);
+      out.writeBytes("flushed");
+      out.hflush();
+      FSDataInputStream in = doomed.open(file);
+      assertThat(in.readNBytes(100)).isEqualTo(Arrays.copyOf(data, 100));
+
+      gateway.destroyForcibly().waitFor();
+      assertThat(in.readAllBytes()).isEqualTo(Arrays.copyOfRange(data, 100, data.length));
+      assertThatThrownBy(() -> { out.write(1); out.hflush(); }).isInstanceOf(IOException.class);
+      assertThat(b.recoverLease(log)).isTrue();
+      assertThat(new String(read(b, log))).isEqualTo("flushed");
+    } finally {
+      gateway.destroyForcibly();
+    }
   }
 
   @Test

@@ -24,8 +24,12 @@ public final class Shell {
     try (InputStream script = Shell.class.getResourceAsStream("shell.txt")) {
       return new String(script.readAllBytes(), StandardCharsets.UTF_8).lines()
           .filter(line -> !line.isEmpty() && !line.startsWith("#"))
-          .map(line -> DynamicTest.dynamicTest(
-              line, () -> assertThat(run(gateway, line)).as(line).isEqualTo(run(real, line))));
+          .map(line -> DynamicTest.dynamicTest(line, () -> {
+            String arguments = line.replaceFirst("^! ", "");
+            String expected = run(real, arguments);
+            assertThat(run(gateway, arguments)).as(line).isEqualTo(expected);
+            assertThat(expected.startsWith("exit 0\n")).as("%s: %s", line, expected).isEqualTo(arguments.equals(line));
+          }));
     }
   }
 

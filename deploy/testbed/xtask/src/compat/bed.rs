@@ -26,7 +26,8 @@ pub struct Bed {
     variables: Vec<(String, String)>,
 }
 
-struct Gateway(std::process::Child);
+/// Killed when it is dropped.
+pub struct Gateway(std::process::Child);
 
 impl Drop for Gateway {
     fn drop(&mut self) {
@@ -60,15 +61,26 @@ impl Bed {
             command.arg(format!("--{flag}={addr}"));
             self.variables.push((format!("GATEWAY_{name}_{port}"), addr.to_string()));
         }
+        let gateway = self.spawn_gateway(name, command.args(flags), &addrs)?;
+        self.gateways.push(gateway);
+        Ok(())
+    }
+
+    /// Starts a gateway that serves only S3, and returns its address.
+    pub fn start_s3_gateway(&self) -> Result<(Gateway, SocketAddr)> {
+        let addr = free_addresses()?[0][0];
+        Ok((self.spawn_gateway("S3", &mut self.cluster.dfs(["gateway", &format!("--s3={addr}")]), &[addr])?, addr))
+    }
+
+    fn spawn_gateway(&self, name: &str, command: &mut Command, addrs: &[SocketAddr]) -> Result<Gateway> {
         let log = fs::File::create(self.dir.join(format!("gateway-{name}.log")))?;
-        let mut gateway = Gateway(command.args(flags).stdout(log.try_clone()?).stderr(log).process_group(0).spawn()?);
+        let mut gateway = Gateway(command.stdout(log.try_clone()?).stderr(log).process_group(0).spawn()?);
         let end = Instant::now() + START_DEADLINE;
         while !addrs.iter().all(|addr| TcpStream::connect(addr).is_ok()) {
             ensure!(gateway.0.try_wait()?.is_none() && Instant::now() < end, "gateway {name} did not start");
             std::thread::sleep(Duration::from_millis(20));
         }
-        self.gateways.push(gateway);
-        Ok(())
+        Ok(gateway)
     }
 
     /// Starts a suite in a new directory, with its output in a log.

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use super::bed::Bed;
 use super::{installed, sources};
@@ -21,6 +22,18 @@ pub fn hdfs_contract(bed: &Bed) -> Result<String> {
 
 pub fn webhdfs_contract(bed: &Bed) -> Result<String> {
     run(bed, "webhdfs-contract", &["Contracts", "webhdfs"])
+}
+
+pub fn s3a_contract(bed: &Bed) -> Result<String> {
+    let mut java = java(bed, "s3a")?;
+    let (_gateway, addr) = bed.start_s3_gateway()?;
+    bed.cluster.run(["mkdir", "-p", "/buckets/contract"])?;
+    let key: Value = serde_json::from_str(&bed.cluster.run(["s3", "key", "add", "root", "--json"])?)?;
+    for (variable, field) in [("S3_ACCESS_KEY", "access_key"), ("S3_SECRET_KEY", "secret_key")] {
+        java.env(variable, key[field].as_str().with_context(|| format!("the new key has no {field}"))?);
+    }
+    java.args(["Contracts", "s3a"]).env("S3_ADDRESS", addr.to_string()).env("AWS_EC2_METADATA_DISABLED", "true");
+    counts(&bed.start_suite("s3a-contract", &mut java)?.finish()?)
 }
 
 pub fn gateways(bed: &Bed) -> Result<String> {
@@ -66,7 +79,7 @@ fn java(bed: &Bed, profile: &str) -> Result<Command> {
         eprintln!("downloading Hadoop with Maven");
         let mut maven = Command::new("mvn");
         maven.args(["--batch-mode", "--quiet", CLASS_PATH_GOAL]).arg(format!("-Dmdep.outputFile={}", list.display()));
-        maven.args(Some(format!("-P{profile}")).filter(|_| !profile.is_empty()));
+        maven.args((!profile.is_empty()).then(|| format!("-P{profile}")));
         must(maven.current_dir(&dir))?;
     }
     let jars = fs::read_to_string(&list)?;
