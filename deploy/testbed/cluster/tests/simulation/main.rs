@@ -3,7 +3,7 @@
 //!
 //! * `bed`: the machines, their nodes and their clients.
 //! * `faults`: what is done to them.
-//! * `work`, `locking`: what the clients do, and what they were promised.
+//! * `work`, `locking`, `delegating`: what the clients do, and what they were promised.
 //! * `checks`: what must hold in the end.
 //! * `returning`, `moved`, `sessions`: courses of events that no seed need come upon.
 //!
@@ -13,6 +13,7 @@
 
 mod bed;
 mod checks;
+mod delegating;
 mod faults;
 mod locking;
 mod moved;
@@ -28,6 +29,7 @@ use dfs_cluster::{Invariant, Verdict};
 use dfs_rpc::VirtualTime;
 
 use bed::Bed;
+use delegating::Counting;
 use work::Work;
 
 /// Those that always run: every shape of fault is in one of them.
@@ -129,20 +131,24 @@ async fn run(seed: u64) -> Result<Outcome> {
     let mut verdict = Verdict::default();
     let mut bed = Bed::start(seed).await?;
     let work = Work::start(&bed, seed).await?;
+    let counting = Counting::start(&bed, seed).await?;
     faults::inflict(&mut bed, seed).await;
 
     // Everything is whole again: it has to work as if nothing had been.
     bed.make_whole();
     tokio::time::sleep(GRACE).await;
     work.expect_no_error();
+    counting.expect_no_error();
     tokio::time::sleep(CALM).await;
     let report = work.finish().await?;
     report.check(&mut verdict);
+    let delegated = counting.finish(&bed, &mut verdict).await?;
     let healthy = checks::at_rest(&bed, &report, &mut verdict).await;
     bed.check_nodes(&mut verdict);
     let compaction = bed.observer.status_any().await.map(|status| status.compaction).unwrap_or_default();
     let figures = format!(
-        "{} faults, {} leaders, {} register operations, {} files synced, {} chunks compacted by the last leader, {} calls \
+        "{} faults, {} leaders, {} register operations, {delegated} delegated renames, {} files synced, \
+         {} chunks compacted by the last leader, {} calls \
          failed, healthy after {:.0} s, {:.0} s of virtual time",
         bed.faults,
         bed.terms.len(),
