@@ -5,12 +5,13 @@
 //! DIR/up.toml          what `dfs up` was asked for
 //! DIR/initialized      the namenode group has been formed, which happens once
 //! DIR/pki/             the cluster's authority and the administrator's certificate
-//! DIR/nn1/             all state of a node: configuration, certificate, data   (dn1, m1 alike)
+//! DIR/nn1/             all state of a node: configuration, certificate, data   (dn1, m1, gw1 alike)
 //! DIR/nn1.pid  .log    its process and what that says
 //! DIR/nn1.start        a script that starts it again exactly as before
 //! DIR/nn1.img          with --fs: the file system that is mounted on DIR/nn1
 //! ```
 
+pub mod gateway;
 pub mod images;
 pub mod layout;
 pub mod mounts;

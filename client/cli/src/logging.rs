@@ -27,7 +27,8 @@ pub fn format_flag() -> Option<&'static str> {
 ///   peers and every fatal Raft error.
 /// * quinn warns about single packets that it discards.
 /// * fuser logs an error when the kernel no longer waits for a reply, which is normal for interrupted requests.
-const ROLE_FILTER: &str = "info,openraft=off,quinn_proto=error,fuser::reply=off";
+/// * s3s logs every refused request as an error, some with their bodies. The gateway itself logs its faults.
+const ROLE_FILTER: &str = "info,openraft=off,quinn_proto=error,fuser::reply=off,s3s=off";
 
 /// Installs the subscriber. A role's log goes to a file that others read, so its lines carry the time;
 /// a command's go to somebody who sees them at once.

@@ -39,6 +39,7 @@ mod put;
 mod risk;
 mod rm;
 mod rmdir;
+mod s3;
 mod safe_mode;
 mod scrub;
 mod setfacl;
@@ -88,6 +89,7 @@ pub enum Verb {
     Mount(mount::Args),
     Umount(umount::Args),
     Gateway(gateway::Args),
+    S3(s3::Args),
     Namenode(namenode::Args),
     Datanode(datanode::Args),
     Scrub(scrub::Args),
@@ -204,6 +206,7 @@ impl Verb {
             Verb::Mount(args) => mount::run(context, args).await,
             Verb::Umount(args) => umount::run(context, args).await,
             Verb::Gateway(args) => gateway::run(context, args).await,
+            Verb::S3(args) => s3::run(context, args).await,
             Verb::Namenode(args) => namenode::run(context, args).await,
             Verb::Datanode(args) => datanode::run(context, args).await,
             Verb::Scrub(args) => scrub::run(context, args).await,

@@ -13,9 +13,10 @@ pub enum Kind {
     Namenode,
     Datanode,
     Mount,
+    Gateway,
 }
 
-/// A process of the cluster: `nn1`, `dn4`, `m1`.
+/// A process of the cluster: `nn1`, `dn4`, `m1`, `gw1`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Member {
     pub kind: Kind,
@@ -54,16 +55,18 @@ impl Member {
             Kind::Namenode => "nn",
             Kind::Datanode => "dn",
             Kind::Mount => "m",
+            Kind::Gateway => "gw",
         };
         format!("{prefix}{}", self.index)
     }
 
-    /// Namenodes from 1, datanodes from 101, mounts from 1001: one number space, so that none is used twice.
+    /// Namenodes from 1, datanodes from 101, mounts from 1001, gateways from 1901: no number is used twice.
     pub fn id(self) -> NodeId {
         let base = match self.kind {
             Kind::Namenode => 0,
             Kind::Datanode => 100,
             Kind::Mount => ADMIN_ID.0,
+            Kind::Gateway => 1900,
         };
         NodeId(base + self.index as u64)
     }
@@ -72,7 +75,7 @@ impl Member {
         match self.kind {
             Kind::Namenode => Role::Namenode,
             Kind::Datanode => Role::Datanode,
-            Kind::Mount => Role::Client,
+            Kind::Mount | Kind::Gateway => Role::Client,
         }
     }
 
@@ -80,7 +83,7 @@ impl Member {
         match self.kind {
             Kind::Namenode => "namenode.toml",
             Kind::Datanode => "datanode.toml",
-            Kind::Mount => "cluster.toml",
+            Kind::Mount | Kind::Gateway => "cluster.toml",
         }
     }
 }

@@ -152,8 +152,9 @@ fn write_down(layout: &Layout, config: &mut ClusterConfig, group: &GroupStatus) 
             _ => replace_tables(&layout.config(member), "namenodes", scaffold::namenode_tables(&config.namenodes))?,
         }
     }
-    for index in 1..=config.mounts.len() {
-        let path = layout.config(Member { kind: Kind::Mount, index });
+    let gateway = super::gateway::exists(layout).then_some(super::gateway::MEMBER);
+    for client in scaffold::members(config, Kind::Mount).into_iter().chain(gateway) {
+        let path = layout.config(client);
         let mut own = ClusterConfig::load(&path)?;
         own.namenodes.clone_from(&config.namenodes);
         own.save(&path)?;

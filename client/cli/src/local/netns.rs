@@ -118,7 +118,8 @@ impl Network {
         let base = match member.kind {
             Kind::Namenode => NAMENODES,
             Kind::Datanode => DATANODES,
-            Kind::Mount => MOUNTS,
+            // A gateway stays in the host's namespace, where its clients are.
+            Kind::Mount | Kind::Gateway => MOUNTS,
         };
         self.last(u8::try_from(base + member.index).unwrap_or(u8::MAX))
     }

@@ -13,6 +13,7 @@ use dfs_proto::{ClusterId, NodeId, Role};
 use dfs_rpc::pki::{Authority, PkiError};
 use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 
+use super::gateway::{self, Gateway};
 use super::images;
 use super::layout::{ADMIN_ID, Kind, Layout, Member, PKI};
 use super::ports::{self, Ports};
@@ -174,7 +175,7 @@ pub fn add_mount(layout: &Layout, config: &mut ClusterConfig, dir: PathBuf, opti
     }
     give_certificate(layout, &Authority::load(&layout.pki())?, member)?;
     config.mounts.push(MountDir { name: member.name(), dir, options: options.to_vec() });
-    write_mount_config(layout, config, member)?;
+    write_client_config(layout, config, member)?;
     config.save(&layout.cluster_toml())?;
     Ok(())
 }
@@ -185,7 +186,7 @@ fn monitoring(layout: &Layout, member: Member) -> Option<(SocketAddr, dfs_metric
     match member.kind {
         Kind::Namenode => dfs_namenode::Config::load_monitored(&path).map(|(node, keys)| (node.listen, keys)).ok(),
         Kind::Datanode => dfs_datanode::Config::load_monitored(&path).map(|(node, keys)| (node.listen, keys)).ok(),
-        Kind::Mount => None,
+        Kind::Mount | Kind::Gateway => None,
     }
 }
 
@@ -219,11 +220,13 @@ pub fn members(config: &ClusterConfig, kind: Kind) -> Vec<Member> {
         Kind::Namenode => namenodes(config),
         Kind::Datanode => Member::all(kind, config.datanodes.len()),
         Kind::Mount => Member::all(kind, config.mounts.len()),
+        // `cluster.toml` does not say whether it exists.
+        Kind::Gateway => vec![gateway::MEMBER],
     }
 }
 
-/// The mount's own cluster file: the same cluster, its own certificate.
-fn write_mount_config(layout: &Layout, config: &ClusterConfig, member: Member) -> Result {
+/// The cluster file of a mount or gateway: the same cluster, its own certificate.
+pub fn write_client_config(layout: &Layout, config: &ClusterConfig, member: Member) -> Result {
     let folder = layout.folder(member);
     let tls = TlsFiles {
         ca: folder.join("ca.pem"),
@@ -246,7 +249,7 @@ pub fn write_start_script(
     // A binary that was replaced while it ran: the new one is under the old name.
     let binary = binary.to_string_lossy().trim_end_matches(" (deleted)").to_owned();
     let config_file = layout.config(member);
-    let mut command = settings.network().map_or_else(Vec::new, |network| network.prefix(member));
+    let mut command = settings.network_of(member).map_or_else(Vec::new, |network| network.prefix(member));
     command.push(binary);
     command.extend(log.map(|filter| format!("--log={filter}")));
     command.extend(crate::logging::format_flag().map(str::to_owned));
@@ -261,8 +264,12 @@ pub fn write_start_script(
             command.extend(mount.options.iter().flat_map(|option| ["-o".into(), option.clone()]));
             command.push(text(&mount.dir)?);
         }
+        Kind::Gateway => {
+            command.extend(["gateway".into(), "--cluster".into(), text(&config_file)?]);
+            command.extend(Gateway::load(layout)?.flags());
+        }
     }
-    let image = settings.fs.is_some() && member.kind != Kind::Mount;
+    let image = settings.fs.is_some() && matches!(member.kind, Kind::Namenode | Kind::Datanode);
     let script = start_script(&text(&layout.dir)?, &member.name(), &command, image);
     let path = layout.start(member);
     // A new inode: a shell that is reading the old script must not meet the new text.

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use dfs_proto::limits::REPLICATION_MAX;
 use serde::{Deserialize, Serialize};
 
-use super::layout::Layout;
+use super::layout::{Kind, Layout, Member};
 use super::netns::Network;
 use crate::error::{Failure, Result};
 use crate::units::parse_size;
@@ -81,6 +81,11 @@ impl Settings {
 
     pub fn network(&self) -> Option<Network> {
         self.network.map(|number| Network { number })
+    }
+
+    /// The network in which a process has a namespace of its own. The gateway has none, because it serves on loopback.
+    pub fn network_of(&self, member: Member) -> Option<Network> {
+        self.network().filter(|_| member.kind != Kind::Gateway)
     }
 
     pub fn load(layout: &Layout) -> Result<Settings> {

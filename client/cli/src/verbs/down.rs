@@ -46,7 +46,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut tally = Tally::default();
     let mut stopped = 0;
     // Clients before what they use, data before the metadata that describes it.
-    for (kind, name) in [(Kind::Mount, "mounts"), (Kind::Datanode, "datanodes"), (Kind::Namenode, "namenodes")] {
+    for (kind, name) in [
+        (Kind::Gateway, "gateway"),
+        (Kind::Mount, "mounts"),
+        (Kind::Datanode, "datanodes"),
+        (Kind::Namenode, "namenodes"),
+    ] {
         let began = Instant::now();
         let grace = if kind == Kind::Mount { MOUNT_GRACE } else { GRACE };
         let ended = stop_all(context, &layout, &scaffold::members(&config, kind), grace, &mut tally).await?;

@@ -1,6 +1,7 @@
 //! `dfs gateway`: one process and one session that serve the namespace over other protocols.
 
 pub mod hdfs;
+pub mod s3;
 
 use std::net::SocketAddr;
 
@@ -8,18 +9,26 @@ use dfs_client::{Dfs, Options};
 use futures::future::{BoxFuture, join_all};
 
 use crate::context::{Context, host_name};
-use crate::error::{Failure, Result};
-use crate::role;
+use crate::error::Result;
 use crate::verbs::mount::monitoring::{self, Endpoints};
+use crate::{role, service};
 
 /// Serve the file system over S3, HDFS and WebHDFS until SIGTERM or Ctrl-C
 #[derive(clap::Args, Debug)]
+#[command(before_help = "\
+Examples:
+  dfs gateway                          serve S3 on 127.0.0.1:9000
+  dfs gateway --s3 0.0.0.0:9000 --s3-cert s3.pem --s3-key s3.key
+  dfs gateway --hdfs 8020 --webhdfs 9870 --s3 9000 --http 9002
+  dfs up --gateway                     start a local cluster with a gateway")]
 pub struct Args {
     /// Serve /metrics, /healthz and /readyz on this address, or on this loopback port
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     http: Option<SocketAddr>,
     #[command(flatten)]
     hdfs: hdfs::Args,
+    #[command(flatten)]
+    s3: s3::Args,
 }
 
 /// Serves one or more protocols until the gateway is told to stop.
@@ -36,9 +45,6 @@ pub fn parse_listen(text: &str) -> std::result::Result<SocketAddr, String> {
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
-    if !args.hdfs.is_enabled() {
-        return Err(Failure::usage("no protocol was selected"));
-    }
     let stop = role::stop_signal()?;
     let config = context.config()?;
     let endpoints = args.http.map(Endpoints::of_gateway).transpose()?;
@@ -50,10 +56,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
     };
     let dfs = Dfs::connect(&config, options).await?;
     let mut servers = Vec::new();
+    if args.s3.is_enabled() || !args.hdfs.is_enabled() {
+        servers.push(s3::start(args.s3, &dfs, stop.clone()).await?);
+    }
     if args.hdfs.is_enabled() {
         servers.push(hdfs::start(args.hdfs, &dfs, &config, stop.clone()).await?);
     }
     endpoints.iter().for_each(|endpoints| endpoints.connected(&dfs));
+    let _ = service::supervise(&stop).send(());
     // When one protocol fails, the others stop too, so that a supervisor restarts the process.
     let served = join_all(servers.into_iter().map(|server| async {
         let ended = server.await;

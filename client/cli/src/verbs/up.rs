@@ -6,10 +6,12 @@ use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::Status;
 use dfs_proto::msg::group::GroupRequest;
+use dfs_s3::keys::AccessKey;
 use serde_json::{Value, json};
 
 use crate::context::{Context, load_config};
 use crate::error::{Failure, Result};
+use crate::local::gateway::{self, Gateway};
 use crate::local::layout::{Kind, Layout, Member};
 use crate::local::ports::{self, Claim};
 use crate::local::process::{self, Process};
@@ -18,12 +20,13 @@ use crate::local::settings::{Filesystem, Settings, Wishes};
 use crate::local::{images, mounts, namenodes, scaffold};
 use crate::text::{self, plural};
 use crate::units;
+use crate::verbs::gateway::{hdfs, s3};
 use crate::verbs::mount::options::MountWishes;
 
 /// Start a local cluster on this machine, or restart its stopped processes
 #[derive(clap::Args, Debug)]
 #[command(
-    before_help = "Examples:\n  dfs up\n  dfs up --mount ./mnt\n  dfs up --mount ./mnt -o dirsync\n  dfs up --dir /tmp/try --namenodes 1 --datanodes 3\n  sudo dfs up --fs xfs:400M\n  sudo dfs up --netns"
+    before_help = "Examples:\n  dfs up\n  dfs up --mount ./mnt\n  dfs up --mount ./mnt -o dirsync\n  dfs up --gateway\n  dfs up --dir /tmp/try --namenodes 1 --datanodes 3\n  sudo dfs up --fs xfs:400M\n  sudo dfs up --netns"
 )]
 pub struct Args {
     /// Number of namenodes: 1, 3 or 5; default 3; a higher number adds namenodes to an existing cluster
@@ -44,6 +47,9 @@ pub struct Args {
     /// Options for the mounts that this command adds, as for `dfs mount -o`
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
+    /// Also start a gateway that serves S3, HDFS and WebHDFS on loopback
+    #[arg(long)]
+    gateway: bool,
     /// Give each node its own file system image, such as xfs:400M or ext4:400M; requires root
     #[arg(long, value_name = "KIND:SIZE")]
     fs: Option<Filesystem>,
@@ -109,7 +115,22 @@ pub async fn run(context: &Context, args: Args) -> Result {
         failure.cause("only the mount failed: the namenodes and datanodes are running, and `dfs down` stops them")
     })?;
     report.mounts(start_mounts.elapsed())?;
-    report.end(&status, started, start.elapsed())
+
+    if args.gateway && !gateway::exists(&layout) {
+        Gateway::create(&layout, &config)?;
+    }
+    let mut serving = None;
+    if gateway::exists(&layout) {
+        let (start_gateway, mut gateway) = (Instant::now(), Gateway::load(&layout)?);
+        started += usize::from(start_member(&layout, &settings, &config, gateway::MEMBER, log)?);
+        gateway.wait_until_ready(&layout).await.map_err(|failure| {
+            failure.cause("only the gateway failed: the other processes are running, and `dfs down` stops them")
+        })?;
+        let key = gateway.access_key(&layout, &config, args.gateway).await?;
+        report.line("gateway", "ready".to_owned(), start_gateway.elapsed())?;
+        serving = Some((gateway, key));
+    }
+    report.end(&status, serving.as_ref(), started, start.elapsed())
 }
 
 /// Makes a new cluster, or reads the one that is there. What a new one has claimed is to be held until its nodes run.
@@ -228,7 +249,7 @@ pub fn start_member(
     if Process::find(layout, member).is_some() {
         return Ok(false);
     }
-    if let Some(network) = settings.network() {
+    if let Some(network) = settings.network_of(member) {
         network.make(member)?;
     } else if let Some(addr) = address(config, member) {
         ports::check_free(addr)
@@ -244,10 +265,13 @@ fn address(config: &ClusterConfig, member: Member) -> Option<std::net::SocketAdd
     let nodes = match member.kind {
         Kind::Namenode => &config.namenodes,
         Kind::Datanode => &config.datanodes,
-        Kind::Mount => return None,
+        Kind::Mount | Kind::Gateway => return None,
     };
     nodes.iter().find(|node| node.id == member.id()).map(|node| node.addr)
 }
+
+/// A running gateway, and the access key to print.
+type Serving = (Gateway, Option<AccessKey>);
 
 /// What `up` tells, a line as each part is ready.
 struct Report<'a> {
@@ -288,10 +312,12 @@ impl Report<'_> {
         self.context.out.flush()
     }
 
-    fn end(&self, status: &Status, started: usize, time: Duration) -> Result {
+    fn end(&self, status: &Status, serving: Option<&Serving>, started: usize, time: Duration) -> Result {
         let out = &self.context.out;
         if out.json {
-            return out.object(self.object(status, started, time));
+            let mut object = self.object(status, started, time);
+            object["gateway"] = serving.map(|serving| self.gateway_object(serving)).into();
+            return out.object(object);
         }
         if out.quiet {
             return Ok(());
@@ -318,6 +344,7 @@ impl Report<'_> {
         out.line(
             out.field("directory", &format!("{} (data and logs)", text::escape(&self.layout.dir.to_string_lossy()))),
         )?;
+        serving.into_iter().try_for_each(|serving| self.gateway_examples(serving))?;
         out.line("Next:")?;
         if !self.context.uses(&file) {
             out.command(format!("export DFS_CLUSTER={}", text::quote_path(&file)))?;
@@ -326,6 +353,38 @@ impl Report<'_> {
         out.line("  dfs ls -l /      list it")?;
         out.line("  dfs status       check the cluster's health")?;
         out.line("  dfs down         stop the cluster; `dfs up` starts it again with its data")
+    }
+
+    fn gateway_examples(&self, (gateway, key): &Serving) -> Result {
+        let (out, url) = (&self.context.out, format!("http://{}", gateway.s3));
+        out.line(out.field("s3", &format!("{url} (buckets are in /buckets)")))?;
+        match key {
+            Some(key) => {
+                out.command(format!("export AWS_ACCESS_KEY_ID={} AWS_DEFAULT_REGION={}", key.id, s3::DEFAULT_REGION))?;
+                out.command(format!("export AWS_SECRET_ACCESS_KEY={}", key.secret))?;
+            }
+            None => out.command("eval \"$(dfs s3 key add)\"")?,
+        }
+        out.command(format!("aws --endpoint-url {url} s3 mb s3://demo"))?;
+        for (name, url, command) in hdfs::local_examples(gateway.hdfs, gateway.webhdfs) {
+            out.line(out.field(name, &url))?;
+            out.command(command)?;
+        }
+        Ok(())
+    }
+
+    fn gateway_object(&self, (gateway, key): &Serving) -> Value {
+        let mut object = json!({
+            "pid": Process::find(self.layout, gateway::MEMBER).map(|process| process.pid),
+            "http": gateway.http,
+            "s3": format!("http://{}", gateway.s3),
+            "access_key": key.as_ref().map(|key| &key.id),
+            "secret_key": key.as_ref().map(|key| &key.secret),
+        });
+        for (name, url, _) in hdfs::local_examples(gateway.hdfs, gateway.webhdfs) {
+            object[name] = url.into();
+        }
+        object
     }
 
     fn object(&self, status: &Status, started: usize, time: Duration) -> Value {

@@ -11,6 +11,7 @@ mod leader;
 mod moosefs;
 mod peers;
 mod rows;
+mod s3;
 mod seaweedfs;
 mod servers;
 mod table;
@@ -49,6 +50,8 @@ enum With {
     Group(group::Options),
     /// Compare put, get, rm and sync with cp, rm and rsync on a mount, and measure their peak memory
     Copy(copy::Options),
+    /// Compare the S3 gateway with that of SeaweedFS, through s5cmd
+    S3(s3::Options),
 }
 
 /// With what and where a benchmark runs.
@@ -97,6 +100,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(With::Leader(options)) => leader::run(options),
         Some(With::Group(options)) => group::run(options),
         Some(With::Copy(options)) => copy::run(options),
+        Some(With::S3(options)) => s3::run(options),
         None => run_own(&options.own),
     }
 }

@@ -3,15 +3,19 @@
 mod bed;
 mod clients;
 mod hadoop;
+mod s3;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 
 use self::bed::Bed;
-use crate::run::{program, target_dir, workspace};
+use crate::prerequisites;
+use crate::programs::PYTHON;
+use crate::run::{must, program, target_dir, workspace};
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -27,7 +31,7 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 7] = [
+const SUITES: [(&str, Suite, &str); 9] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "17 passed, 0 skipped, 0 excluded"),
@@ -35,10 +39,12 @@ const SUITES: [(&str, Suite, &str); 7] = [
     ("hdfs-clients", clients::run, "17 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", hadoop::s3a_contract, "177 passed, 4 skipped, 49 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
+    ("s3", s3::short, "49 passed, 0 skipped"),
+    ("s3-long", s3::long, "12 passed, 0 skipped"),
 ];
 
 /// The suites of `cargo xtask test` without `--long`.
-const SHORT: [&str; 3] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients"];
+const SHORT: [&str; 4] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "s3"];
 
 pub fn run(options: &Options) -> Result<()> {
     let only = &options.only;
@@ -85,4 +91,18 @@ fn installed(name: &str, list: &Path) -> Result<PathBuf> {
     let tools = target_dir()?.join("tools");
     fs::create_dir_all(&tools)?;
     Ok(tools.join(format!("{name}-{}", &hash[..12])))
+}
+
+/// The interpreter of a virtual environment that has the requirements. Debian's clients are installed too.
+fn python(name: &str, requirements: &Path) -> Result<PathBuf> {
+    prerequisites::install_for_gateway_clients()?;
+    let venv = installed(name, requirements)?;
+    let (python, complete) = (venv.join("bin/python"), venv.join("complete"));
+    if !complete.exists() {
+        eprintln!("installing {name} with pip");
+        must(Command::new(PYTHON).args(["-m", "venv", "--clear"]).arg(&venv))?;
+        must(Command::new(&python).args(["-m", "pip", "install", "--quiet", "--no-compile", "-r"]).arg(requirements))?;
+        fs::write(complete, "")?;
+    }
+    Ok(python)
 }

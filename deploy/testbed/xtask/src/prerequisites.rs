@@ -82,8 +82,11 @@ const FOR_CLUSTER_TESTS: [Package; 4] = [
 
 const FOR_HADOOP: [Package; 2] = [("default-jdk-headless", &["/usr/bin/javac"]), ("maven", &["/usr/bin/mvn"])];
 
-const FOR_HDFS_CLIENTS: [Package; 2] =
-    [("python3-venv", &["/var/lib/dpkg/info/python3-venv.list"]), ("rclone", &["/usr/bin/rclone"])];
+const FOR_GATEWAY_CLIENTS: [Package; 3] = [
+    ("python3-venv", &["/var/lib/dpkg/info/python3-venv.list"]),
+    ("rclone", &["/usr/bin/rclone"]),
+    ("openssl", &["/usr/bin/openssl"]),
+];
 
 /// How long to wait for another program, such as unattended-upgrades, to release a lock of apt or dpkg.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
@@ -144,8 +147,8 @@ pub fn install_for_hadoop() -> Result<()> {
     install_missing(&FOR_HADOOP)
 }
 
-pub fn install_for_hdfs_clients() -> Result<()> {
-    install_missing(&FOR_HDFS_CLIENTS)
+pub fn install_for_gateway_clients() -> Result<()> {
+    install_missing(&FOR_GATEWAY_CLIENTS)
 }
 
 fn install_missing(packages: &[Package]) -> Result<()> {

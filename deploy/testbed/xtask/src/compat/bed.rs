@@ -20,6 +20,7 @@ pub struct Bed {
     /// Before the cluster, so that they are dropped first.
     gateways: Vec<Gateway>,
     pub cluster: Cluster,
+    pub program: PathBuf,
     /// For logs and local files.
     pub dir: PathBuf,
     /// The environment variables by which the suites find the gateways.
@@ -39,7 +40,13 @@ impl Bed {
     /// Gateways `A` and `B` are peers. `C` sends its clients' data to `B`, squashes every user, and admits one address.
     pub fn start(program: &Path, dir: &Path) -> Result<Bed> {
         let cluster = Cluster::up(program, &dir.join("data"), Layout::default()).context("start the cluster")?;
-        let mut bed = Bed { gateways: Vec::new(), cluster, dir: dir.to_owned(), variables: Vec::new() };
+        let mut bed = Bed {
+            gateways: Vec::new(),
+            cluster,
+            program: program.to_owned(),
+            dir: dir.to_owned(),
+            variables: Vec::new(),
+        };
         let [a, b, c] = free_addresses()?;
         let peers = format!("--hdfs-peer={},{}", a[1], b[1]);
         bed.start_gateway("A", a, &[&peers, "--hdfs-superuser=hdfs"])?;

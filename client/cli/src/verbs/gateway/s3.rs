@@ -1,0 +1,77 @@
+//! The flags and the server of S3.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dfs_client::Dfs;
+use dfs_s3::{Config, Server, Tls};
+use tokio_util::sync::CancellationToken;
+
+use super::{Serving, parse_listen};
+use crate::error::{Failure, Result};
+use crate::path::DfsPath;
+use crate::units;
+
+const DEFAULT_PORT: u16 = 9000;
+pub const DEFAULT_REGION: &str = "us-east-1";
+
+#[derive(clap::Args, Debug)]
+#[group(id = "s3-options")]
+#[command(next_help_heading = "S3")]
+pub struct Args {
+    /// Serve S3 on this address, or on this loopback port; default: 127.0.0.1:9000, unless another protocol is selected
+    #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
+    s3: Option<SocketAddr>,
+    /// Directory in the cluster whose subdirectories are the buckets
+    #[arg(long, value_name = "PATH", default_value = "/buckets")]
+    s3_root: DfsPath,
+    /// Region that clients must sign their requests for
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_REGION, value_parser = parse_region)]
+    s3_region: String,
+    /// Serve HTTPS instead of HTTP, with this PEM certificate chain
+    #[arg(long, value_name = "FILE", requires = "s3_key")]
+    s3_cert: Option<PathBuf>,
+    /// PEM private key of the certificate
+    #[arg(long, value_name = "FILE", requires = "s3_cert")]
+    s3_key: Option<PathBuf>,
+    /// Remove a multipart upload that has had no new part for this long
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = parse_expiry)]
+    s3_upload_expiry: Duration,
+}
+
+fn parse_region(text: &str) -> std::result::Result<String, &'static str> {
+    let is_valid = !text.is_empty() && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+    is_valid.then(|| text.to_owned()).ok_or("a region has lower-case letters, digits and hyphens, as in us-east-1")
+}
+
+fn parse_expiry(text: &str) -> std::result::Result<Duration, String> {
+    let time = units::parse_seconds(text)?.time;
+    if time.as_secs() == 0 { Err("it must be at least one second".to_owned()) } else { Ok(time) }
+}
+
+impl Args {
+    pub fn is_enabled(&self) -> bool {
+        self.s3.is_some()
+    }
+}
+
+/// Binds the port. The result serves it until `stop` is cancelled.
+pub async fn start(args: Args, dfs: &Dfs, stop: CancellationToken) -> Result<Serving> {
+    let listen = args.s3.unwrap_or((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into());
+    let config = Config {
+        listen,
+        root: args.s3_root.names().to_vec(),
+        region: args.s3_region,
+        upload_expiry: args.s3_upload_expiry,
+        tls: args.s3_cert.zip(args.s3_key).map(|(cert, key)| Tls { cert, key }),
+    };
+    let server = Server::bind(dfs.clone(), config).await.map_err(|error| {
+        let failure = Failure::io(format!("cannot serve S3 on {listen}"), &error);
+        if error.raw_os_error().is_some() { failure.hint("choose another address with --s3") } else { failure }
+    })?;
+    Ok(Box::pin(async move {
+        server.serve(stop).await;
+        Ok(())
+    }))
+}

@@ -1,0 +1,157 @@
+use std::ffi::CString;
+
+use dfs_client::{Caller, Dfs, Options};
+use dfs_proto::{Timestamp, limits};
+use dfs_s3::keys::{self, AccessKey};
+use nix::unistd::{Uid, User, getgrouplist};
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::error::{Failure, Result, Tally};
+use crate::table::Table;
+use crate::{units, users};
+
+/// Manage the access keys of the S3 gateway
+#[derive(clap::Args, Debug)]
+#[command(before_help = "\
+Examples:
+  dfs s3 key add spark       create a key that acts as the user spark
+  dfs s3 key add 1500:1500   the same for a user and group given by number
+  dfs s3 key list
+  dfs s3 key remove DFSEXAMPLEACCESSKEYS")]
+pub struct Args {
+    #[command(subcommand)]
+    subject: Subject,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Subject {
+    /// Add, list or remove access keys
+    Key {
+        #[command(subcommand)]
+        task: Task,
+    },
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Task {
+    /// Create an access key and print its secret
+    Add {
+        /// User that the key acts as, by name or number; default: you
+        #[arg(value_name = "USER[:GROUP]")]
+        user: Option<String>,
+        /// Supplementary groups; default: those that the user has on this machine now
+        #[arg(long, value_name = "GROUP,...", value_delimiter = ',')]
+        groups: Option<Vec<String>>,
+    },
+    /// List the access keys, without their secrets
+    List,
+    /// Remove access keys; gateways refuse them within a second
+    Remove {
+        #[arg(required = true, value_name = "ACCESS_KEY")]
+        keys: Vec<String>,
+    },
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let Subject::Key { task } = args.subject;
+    let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
+    let done = match task {
+        Task::Add { user, groups } => add(context, &dfs, user, groups).await,
+        Task::List => list(context, &dfs).await,
+        Task::Remove { keys } => remove(context, &dfs, &keys).await,
+    };
+    let closed = dfs.shutdown().await;
+    done.and(closed.map_err(Failure::from))
+}
+
+async fn add(context: &Context, dfs: &Dfs, user: Option<String>, groups: Option<Vec<String>>) -> Result {
+    let mut caller = user.as_deref().map_or_else(|| Ok(users::caller()), identity)?;
+    if let Some(groups) = groups {
+        caller.groups = groups.iter().map(|group| users::group_id(group)).collect::<Result<_>>()?;
+    }
+    if caller.groups.len() > limits::GROUPS_MAX {
+        return Err(Failure::usage(format!("a key can have at most {} groups", limits::GROUPS_MAX))
+            .hint("name those that it needs with --groups"));
+    }
+    let key = keys::add(dfs, caller).await?;
+    if key.caller.uid == 0 {
+        context.out.warning("this key acts as root, so it can read and change every bucket");
+    }
+    if context.out.json {
+        let mut object = object(&key);
+        object["secret_key"] = key.secret.into();
+        return context.out.object(object);
+    }
+    context.out.line(format!("export AWS_ACCESS_KEY_ID={}", key.id))?;
+    context.out.line(format!("export AWS_SECRET_ACCESS_KEY={}", key.secret))?;
+    context.out.note(format!("the key acts as {}; its secret is not shown again", users::user_name(key.caller.uid)));
+    Ok(())
+}
+
+/// `USER` or `USER:GROUP`, with the groups that the user has on this machine.
+fn identity(text: &str) -> Result<Caller> {
+    let (uid, gid) = users::parse_owner(text)?;
+    let uid = uid.ok_or_else(|| Failure::usage(format!("`{text}` names no user")))?;
+    let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
+    let gid = gid.or(user.as_ref().map(|user| user.gid.as_raw())).ok_or_else(|| {
+        Failure::usage(format!("user {uid} has no group on this machine")).hint(format!("name one, as in {uid}:{uid}"))
+    })?;
+    let groups = user.and_then(|user| getgrouplist(&CString::new(user.name).ok()?, user.gid).ok());
+    Ok(Caller { uid, gid, groups: groups.into_iter().flatten().map(|group| group.as_raw()).collect() })
+}
+
+async fn list(context: &Context, dfs: &Dfs) -> Result {
+    let keys = keys::list(dfs).await?;
+    if context.out.json {
+        return keys.iter().try_for_each(|key| context.out.object(object(key)));
+    }
+    if keys.is_empty() {
+        return context.out.line("there are no access keys; `dfs s3 key add` creates one");
+    }
+    let mut table = Table::new(["ACCESS KEY", "USER", "GROUPS", "CREATED"]);
+    for key in keys {
+        let Caller { uid, gid, groups } = &key.caller;
+        let groups = std::iter::once(gid).chain(groups.iter().filter(|other| *other != gid));
+        let groups: Vec<_> = groups.map(|gid| users::group_name(*gid)).collect();
+        table.row([key.id.clone(), users::user_name(*uid), groups.join(","), units::local_time(created(&key))]);
+    }
+    context.out.table(&table)
+}
+
+async fn remove(context: &Context, dfs: &Dfs, ids: &[String]) -> Result {
+    let mut tally = Tally::default();
+    for id in ids {
+        let removed = keys::remove(dfs, id).await.map(|()| context.out.note(format!("access key {id} removed")));
+        context.out.keep_going(&mut tally, removed.map_err(Failure::from))?;
+    }
+    tally.end()
+}
+
+fn created(key: &AccessKey) -> Timestamp {
+    Timestamp { secs: key.created_s, nanos: 0 }
+}
+
+fn object(key: &AccessKey) -> Value {
+    let Caller { uid, gid, groups } = &key.caller;
+    json!({
+        "access_key": key.id,
+        "user": users::user_name(*uid),
+        "uid": uid,
+        "gid": gid,
+        "groups": groups,
+        "created": units::utc_time(created(key)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_without_an_account_needs_a_group() {
+        assert_eq!(identity("3999999:7").unwrap(), Caller { uid: 3_999_999, gid: 7, groups: Vec::new() });
+        assert!(identity("3999999").is_err() && identity(":7").is_err());
+        assert_eq!(identity("root").unwrap().gid, 0);
+    }
+}

@@ -1,0 +1,122 @@
+//! CopyObject and UploadPartCopy. The copy shares the source's extents.
+
+use std::ops::Range;
+
+use dfs_client::{Caller, File};
+use http::HeaderMap;
+use s3s::dto::{
+    self, CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, UploadPartCopyInput,
+    UploadPartCopyOutput,
+};
+use s3s::{S3Request, S3Response};
+
+use super::Reply;
+use super::multipart::check_part_number;
+use super::put::directory_with_content;
+use crate::admission::features::check_version;
+use crate::checksum::Algorithm;
+use crate::conditions::{self, Verdict};
+use crate::error::{Error, Result};
+use crate::object_key::ObjectKey;
+use crate::record::{Object, Record, stored_headers};
+use crate::store::Store;
+use crate::transfer;
+
+pub async fn copy_object(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<CopyObjectInput>,
+) -> Reply<CopyObjectOutput> {
+    let S3Request { input, headers, .. } = request;
+    let key = ObjectKey::parse(&input.key)?;
+    let algorithm = input.checksum_algorithm.map(|name| Algorithm::parse(name.as_str())).transpose()?;
+    let source = Source::open(store, caller, &input.copy_source, &headers).await?;
+    let is_itself = matches!(&input.copy_source,
+        CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
+    let stored = match input.metadata_directive.as_ref().map_or("COPY", |directive| directive.as_str()) {
+        "COPY" if is_itself && algorithm.is_none() => {
+            return Err(refuse!(InvalidRequest, "An object can be copied to itself only to change its metadata."));
+        }
+        "COPY" => source.object.record.headers.clone(),
+        "REPLACE" => stored_headers(&headers)?,
+        _ => return Err(refuse!(InvalidArgument, "x-amz-metadata-directive must be COPY or REPLACE.")),
+    };
+    let object = if key.is_directory {
+        if source.object.size() > 0 {
+            return Err(directory_with_content());
+        }
+        store.put_directory(caller, &input.bucket, &key, &headers, stored).await?
+    } else {
+        let draft = store.draft(caller, &input.bucket, key, &headers).await?;
+        source.copy_to(store, caller, &draft.file, 0..source.object.size()).await?;
+        let mut record = Record { headers: stored, ..source.object.record };
+        if algorithm.is_some() && algorithm != record.checksum.as_ref().map(|checksum| checksum.algorithm) {
+            record.checksum = transfer::digest(&draft.file, algorithm).await?.checksum;
+        }
+        store.publish(caller, draft, record).await?
+    };
+    let result =
+        CopyObjectResult { e_tag: Some(object.etag()), last_modified: Some(object.modified()), ..Default::default() };
+    let copy_object_result = Some(with_checksum!(result, object.record.checksum));
+    Ok(S3Response::new(CopyObjectOutput { copy_object_result, ..CopyObjectOutput::default() }))
+}
+
+pub async fn upload_part_copy(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<UploadPartCopyInput>,
+) -> Reply<UploadPartCopyOutput> {
+    let S3Request { input, headers, .. } = request;
+    check_part_number(input.part_number)?;
+    let upload = store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
+    let source = Source::open(store, caller, &input.copy_source, &headers).await?;
+    let size = source.object.size();
+    let range = match input.copy_source_range.as_deref().map(dto::Range::parse) {
+        None => 0..size,
+        Some(Ok(dto::Range::Int { first, last: Some(last) })) if last < size => first..last + 1,
+        Some(_) => {
+            return Err(refuse!(InvalidArgument, "The source range must be bytes=FIRST-LAST within {size} bytes."));
+        }
+    };
+    let file = store.draft_part(&upload).await?;
+    source.copy_to(store, caller, &file, range).await?;
+    // The ETag of a part is its MD5, so the gateway reads the bytes although it does not write them.
+    let digests = transfer::digest(&file, upload.description.algorithm).await?;
+    let part = store.publish_part(&upload, input.part_number, &file, digests).await?;
+    let result =
+        CopyPartResult { e_tag: Some(part.etag()), last_modified: Some(part.modified()), ..Default::default() };
+    let copy_part_result = Some(with_checksum!(result, part.record.checksum));
+    Ok(S3Response::new(UploadPartCopyOutput { copy_part_result, ..UploadPartCopyOutput::default() }))
+}
+
+struct Source {
+    object: Object,
+    /// `None` for a directory.
+    file: Option<File>,
+}
+
+impl Source {
+    async fn open(store: &Store, caller: &Caller, source: &CopySource, headers: &HeaderMap) -> Result<Source> {
+        let CopySource::Bucket { bucket, key, version_id } = source else {
+            return Err(refuse!(NotImplemented, "Access points and outposts are not supported."));
+        };
+        check_version(version_id.as_deref())?;
+        let (object, file) = store.read(caller, bucket, key, true).await?;
+        match conditions::of_read(headers, "x-amz-copy-source-", &object.record.etag, &object.modified()) {
+            Verdict::Proceed => Ok(Source { object, file }),
+            Verdict::NotModified | Verdict::Failed => Err(conditions::failed()),
+        }
+    }
+
+    /// Fails if a mount has written to the source meanwhile, because its ETag would not describe the copy.
+    async fn copy_to(&self, store: &Store, caller: &Caller, target: &File, range: Range<u64>) -> Result {
+        let Some(file) = &self.file else { return Ok(()) };
+        let len = range.end - range.start;
+        let copied = target.copy_all_from(caller, file, range.start, 0, len).await?;
+        let version = store.dfs.getattr(caller, file.inode()).await?.version;
+        if copied != len || version != self.object.attr.version {
+            return Err(Error::contended());
+        }
+        Ok(target.flush().await?)
+    }
+}

@@ -1,0 +1,78 @@
+//! DeleteObject and DeleteObjects.
+
+use dfs_client::Caller;
+use futures::StreamExt;
+use s3s::dto::{
+    self, DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, ETag,
+    ObjectIdentifier,
+};
+use s3s::{S3Request, S3Response};
+
+use super::Reply;
+use crate::admission::features::check_version;
+use crate::conditions;
+use crate::error::Result;
+use crate::query::header;
+use crate::record::Object;
+use crate::store::Store;
+
+/// S3's limit.
+const KEYS_MAX: usize = 1000;
+/// Enough for the leader to put many removals into one log entry.
+const REMOVALS_AT_ONCE: usize = 32;
+
+pub async fn delete_object(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<DeleteObjectInput>,
+) -> Reply<DeleteObjectOutput> {
+    let input = request.input;
+    let target = ObjectIdentifier {
+        e_tag: header(&request.headers, "if-match").map(|tags| ETag::Strong(tags.to_owned())),
+        key: input.key,
+        last_modified_time: input.if_match_last_modified_time,
+        size: input.if_match_size,
+        version_id: input.version_id,
+    };
+    remove(store, caller, &input.bucket, &target).await?;
+    Ok(S3Response::new(DeleteObjectOutput::default()))
+}
+
+pub async fn delete_objects(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<DeleteObjectsInput>,
+) -> Reply<DeleteObjectsOutput> {
+    let (bucket, delete) = (request.input.bucket.as_str(), request.input.delete);
+    if !(1..=KEYS_MAX).contains(&delete.objects.len()) {
+        return Err(refuse!(MalformedXML, "A batch must have from 1 to {KEYS_MAX} keys."));
+    }
+    store.locate(caller, bucket, &[]).await?;
+    let removals = futures::stream::iter(delete.objects)
+        .map(|target| async move { (remove(store, caller, bucket, &target).await, target) });
+    let outcomes: Vec<_> = removals.buffered(REMOVALS_AT_ONCE).collect().await;
+    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    for (outcome, ObjectIdentifier { key, version_id, .. }) in outcomes {
+        match outcome {
+            Ok(()) if delete.quiet == Some(true) => {}
+            Ok(()) => deleted.push(DeletedObject { key: Some(key), version_id, ..DeletedObject::default() }),
+            Err(error) => {
+                let (code, message) = (Some(error.code().to_owned()), error.0.message().map(str::to_owned));
+                errors.push(dto::Error { code, key: Some(key), message, version_id });
+            }
+        }
+    }
+    Ok(S3Response::new(DeleteObjectsOutput { deleted: Some(deleted), errors: Some(errors), request_charged: None }))
+}
+
+async fn remove(store: &Store, caller: &Caller, bucket: &str, target: &ObjectIdentifier) -> Result {
+    let ObjectIdentifier { e_tag, key, last_modified_time, size, version_id } = target;
+    check_version(version_id.as_deref())?;
+    let matches = |object: &Object| {
+        e_tag.as_ref().is_none_or(|tags| conditions::names(tags.value(), &object.record.etag))
+            && last_modified_time.as_ref().is_none_or(|time| *time == object.modified())
+            && size.is_none_or(|size| u64::try_from(size) == Ok(object.size()))
+    };
+    let is_conditional = e_tag.is_some() || last_modified_time.is_some() || size.is_some();
+    store.remove(caller, bucket, key, is_conditional.then_some(matches)).await
+}

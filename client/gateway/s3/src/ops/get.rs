@@ -1,0 +1,142 @@
+//! GetObject, HeadObject and GetObjectTagging.
+
+use std::ops::Range;
+
+use dfs_client::Caller;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use s3s::dto::{
+    self, GetObjectInput, GetObjectOutput, GetObjectTaggingInput, GetObjectTaggingOutput, HeadObjectInput,
+    HeadObjectOutput, TimestampFormat,
+};
+use s3s::{S3Request, S3Response};
+
+use super::Reply;
+use crate::checksum::checksum_type;
+use crate::conditions::{self, Verdict};
+use crate::error::{Error, Result};
+use crate::query::{Query, header};
+use crate::record::{Object, STORED_HEADERS};
+use crate::store::Store;
+use crate::transfer;
+
+pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetObjectInput>) -> Reply<GetObjectOutput> {
+    let input = &request.input;
+    let (object, file) = store.read(caller, &input.bucket, &input.key, true).await?;
+    let (range, headers) = describe(&object, &request, input.range, input.part_number)?;
+    let body = match file {
+        Some(file) if !range.is_empty() => Some(transfer::send(file, range).await?),
+        _ => None,
+    };
+    // s3s chooses the status by this field.
+    let content_range = header(&headers, "content-range").map(str::to_owned);
+    Ok(S3Response::with_headers(GetObjectOutput { body, content_range, ..GetObjectOutput::default() }, headers))
+}
+
+pub async fn head_object(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<HeadObjectInput>,
+) -> Reply<HeadObjectOutput> {
+    let input = &request.input;
+    let (object, _) = store.read(caller, &input.bucket, &input.key, false).await?;
+    let (_, headers) = describe(&object, &request, input.range, input.part_number)?;
+    Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
+}
+
+/// No object has tags. The AWS command line asks for them before it copies a large object.
+pub async fn get_object_tagging(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<GetObjectTaggingInput>,
+) -> Reply<GetObjectTaggingOutput> {
+    store.read(caller, &request.input.bucket, &request.input.key, false).await?;
+    Ok(S3Response::new(GetObjectTaggingOutput::default()))
+}
+
+/// Evaluates the preconditions, and returns the bytes to send and the headers of the response.
+fn describe<T>(
+    object: &Object,
+    request: &S3Request<T>,
+    range: Option<dto::Range>,
+    part: Option<i32>,
+) -> Result<(Range<u64>, HeaderMap)> {
+    let (record, size, mut headers) = (&object.record, object.size(), HeaderMap::new());
+    let mut modified = Vec::new();
+    let formatted = object.modified().format(TimestampFormat::HttpDate, &mut modified);
+    formatted.map_err(|error| refuse!(InternalError, "{error}"))?;
+    set(&mut headers, "last-modified", modified);
+    set(&mut headers, "etag", format!("\"{}\"", record.etag));
+    match conditions::of_read(&request.headers, "", &record.etag, &object.modified()) {
+        Verdict::Proceed => {}
+        Verdict::Failed => return Err(conditions::failed()),
+        Verdict::NotModified => {
+            let mut error = refuse!(NotModified, "The object has not changed.");
+            error.0.set_headers(headers);
+            return Err(error);
+        }
+    }
+    let is_current = header(&request.headers, "if-range").is_none_or(|tag| conditions::names(tag, &record.etag));
+    let selected = select(object, range.filter(|_| is_current), part)?;
+
+    set(&mut headers, "accept-ranges", "bytes");
+    set(
+        &mut headers,
+        "content-type",
+        if object.is_directory() { "application/x-directory" } else { "binary/octet-stream" },
+    );
+    // The file's owner can write any record, so this passes on only the headers that an upload can store.
+    for (name, value) in &record.headers {
+        if name.starts_with("x-amz-meta-") || STORED_HEADERS.contains(&name.as_str()) {
+            set(&mut headers, name, value);
+        }
+    }
+    for (name, value) in Query::of(&request.uri).0 {
+        if let Some(name) = name.strip_prefix("response-").filter(|name| STORED_HEADERS.contains(name)) {
+            set(&mut headers, name, value);
+        }
+    }
+    if part.is_some() && record.part_count() > 0 {
+        set(&mut headers, "x-amz-mp-parts-count", record.part_count().to_string());
+    }
+    if let Some(range) = &selected {
+        set(&mut headers, "content-range", format!("bytes {}-{}/{size}", range.start, range.end - 1));
+    } else if let Some(checksum) =
+        record.checksum.as_ref().filter(|_| request.headers.contains_key("x-amz-checksum-mode"))
+    {
+        checksum.add_to(&mut headers);
+        set(&mut headers, "x-amz-checksum-type", checksum_type(checksum.is_composite()).as_str());
+    }
+    let range = selected.unwrap_or(0..size);
+    set(&mut headers, "content-length", (range.end - range.start).to_string());
+    Ok((range, headers))
+}
+
+/// The range that the request asks for, which is not empty, or `None` for the whole object.
+fn select(object: &Object, range: Option<dto::Range>, part: Option<i32>) -> Result<Option<Range<u64>>> {
+    let (record, size) = (&object.record, object.size());
+    let range = match (range, part) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => return Err(refuse!(InvalidRequest, "A request cannot have both Range and partNumber.")),
+        (Some(range), None) => {
+            let range = range.check(size).ok().filter(|range| !range.is_empty());
+            return range.map(Some).ok_or_else(|| refuse!(InvalidRange, "The range is outside the {size} bytes."));
+        }
+        (None, Some(_)) if record.upload.is_some() && record.parts.is_empty() => {
+            return Err(refuse!(NotImplemented, "The part sizes of this object were too irregular to keep."));
+        }
+        (None, Some(1)) if record.parts.is_empty() => Some(0..size),
+        (None, Some(number)) => u64::try_from(number).ok().and_then(|number| record.part_range(number)),
+    };
+    let missing = || Error::custom(StatusCode::RANGE_NOT_SATISFIABLE, "InvalidPartNumber", "The part does not exist.");
+    match range.filter(|range| range.end <= size).ok_or_else(missing)? {
+        range if !range.is_empty() => Ok(Some(range)),
+        _ if size == 0 => Ok(None),
+        _ => Err(missing()),
+    }
+}
+
+fn set(headers: &mut HeaderMap, name: &str, value: impl AsRef<[u8]>) {
+    if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_ref())) {
+        headers.insert(name, value);
+    }
+}

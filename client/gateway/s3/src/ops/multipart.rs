@@ -1,0 +1,192 @@
+//! Starting, filling, listing and aborting multipart uploads.
+
+use std::collections::BTreeMap;
+
+use dfs_client::Caller;
+use s3s::dto::{
+    AbortMultipartUploadInput, AbortMultipartUploadOutput, CommonPrefix, CreateMultipartUploadInput,
+    CreateMultipartUploadOutput, Initiator, ListMultipartUploadsInput, ListMultipartUploadsOutput, ListPartsInput,
+    ListPartsOutput, MultipartUpload, Part, UploadPartInput, UploadPartOutput,
+};
+use s3s::{S3Request, S3Response};
+
+use super::Reply;
+use super::list::{self, Encoding, page_size};
+use super::put::directory_with_content;
+use crate::checksum::{Algorithm, checksum_type};
+use crate::error::{Result, is_gone};
+use crate::object_key::ObjectKey;
+use crate::record::{owner, stored_headers, timestamp};
+use crate::store::Store;
+use crate::transfer::Incoming;
+use crate::uploads::{Description, name_prefix};
+
+pub const PARTS_MAX: usize = 10_000;
+
+pub fn check_part_number(number: i32) -> Result {
+    if (1..=PARTS_MAX as i32).contains(&number) {
+        return Ok(());
+    }
+    Err(refuse!(InvalidArgument, "A part number must be from 1 to {PARTS_MAX}."))
+}
+
+fn initiator(uid: u32) -> Initiator {
+    Initiator { id: Some(uid.to_string()), display_name: Some(uid.to_string()) }
+}
+
+pub async fn create_multipart_upload(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<CreateMultipartUploadInput>,
+) -> Reply<CreateMultipartUploadOutput> {
+    let S3Request { input, headers, .. } = request;
+    let key = ObjectKey::parse(&input.key)?;
+    if key.is_directory {
+        return Err(directory_with_content());
+    }
+    let algorithm = input.checksum_algorithm.map(|name| Algorithm::parse(name.as_str())).transpose()?;
+    let composite = match (input.checksum_type.as_ref().map(|kind| kind.as_str()), algorithm) {
+        (None, _) => algorithm != Some(Algorithm::Crc64Nvme),
+        (Some("COMPOSITE"), Some(algorithm)) if algorithm != Algorithm::Crc64Nvme => true,
+        (Some("FULL_OBJECT"), Some(algorithm)) if algorithm.polynomial().is_some() => false,
+        _ => return Err(refuse!(InvalidRequest, "The checksum type does not fit the checksum algorithm.")),
+    };
+    let place = store.locate(caller, &input.bucket, &key.names).await?;
+    match store.dfs.access(caller, place.directory_for_file()?, 3).await {
+        // A directory that was just pruned is no obstacle: the completion checks the permissions again.
+        Err(error) if !is_gone(&error) => return Err(error.into()),
+        _ => {}
+    }
+    let headers = stored_headers(&headers)?;
+    let description = Description { key: input.key.clone(), uid: caller.uid, headers, algorithm, composite };
+    Ok(S3Response::new(CreateMultipartUploadOutput {
+        upload_id: Some(store.create_upload(place.bucket(), &description).await?),
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        checksum_algorithm: algorithm.map(Algorithm::dto),
+        checksum_type: algorithm.map(|_| checksum_type(composite)),
+        ..CreateMultipartUploadOutput::default()
+    }))
+}
+
+pub async fn upload_part(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<UploadPartInput>,
+) -> Reply<UploadPartOutput> {
+    let S3Request { input, headers, trailing_headers, .. } = request;
+    check_part_number(input.part_number)?;
+    let upload = store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
+    let body = Incoming::new(input.body, &headers, trailing_headers, upload.description.algorithm)?;
+    let file = store.draft_part(&upload).await?;
+    let digests = body.receive(Some(&file)).await?;
+    let part = store.publish_part(&upload, input.part_number, &file, digests).await?;
+    let output = UploadPartOutput { e_tag: Some(part.etag()), ..UploadPartOutput::default() };
+    Ok(S3Response::new(with_checksum!(output, part.record.checksum)))
+}
+
+pub async fn abort_multipart_upload(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<AbortMultipartUploadInput>,
+) -> Reply<AbortMultipartUploadOutput> {
+    let input = request.input;
+    store.end_upload(store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?).await?;
+    Ok(S3Response::new(AbortMultipartUploadOutput::default()))
+}
+
+pub async fn list_parts(store: &Store, caller: &Caller, request: S3Request<ListPartsInput>) -> Reply<ListPartsOutput> {
+    let input = request.input;
+    let (max, after) = (page_size(input.max_parts)?, input.part_number_marker.unwrap_or(0));
+    let upload = store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
+    let mut parts = store.parts(&upload, after, max + 1).await?;
+    let is_truncated = parts.len() > max && max > 0;
+    parts.truncate(max);
+    let next_part_number_marker = parts.last().map(|(number, _)| *number);
+    let parts = parts.into_iter().map(|(number, part)| {
+        let (e_tag, last_modified, size) = (Some(part.etag()), Some(part.modified()), Some(part.size() as i64));
+        let listed = Part { part_number: Some(number), e_tag, last_modified, size, ..Part::default() };
+        with_checksum!(listed, part.record.checksum)
+    });
+    let Description { uid, algorithm, composite, .. } = upload.description;
+    Ok(S3Response::new(ListPartsOutput {
+        bucket: Some(input.bucket),
+        key: Some(input.key),
+        upload_id: Some(input.upload_id),
+        checksum_algorithm: algorithm.map(Algorithm::dto),
+        checksum_type: algorithm.map(|_| checksum_type(composite)),
+        initiator: Some(initiator(uid)),
+        owner: Some(owner(uid)),
+        storage_class: Some("STANDARD".to_owned().into()),
+        is_truncated: Some(is_truncated),
+        max_parts: Some(max as i32),
+        part_number_marker: Some(after),
+        next_part_number_marker,
+        parts: Some(parts.collect()),
+        ..ListPartsOutput::default()
+    }))
+}
+
+/// Uploads are stored in the order of their IDs, so each page reads all uploads of the bucket and keeps the first.
+pub async fn list_multipart_uploads(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<ListMultipartUploadsInput>,
+) -> Reply<ListMultipartUploadsOutput> {
+    let input = request.input;
+    let encoding = Encoding::parse(input.encoding_type.as_ref())?;
+    let request = list::request(&input.prefix, &input.delimiter, &input.key_marker, page_size(input.max_uploads)?);
+    let id_marker = input.upload_id_marker.as_deref().filter(|id| !id.is_empty());
+    let prefix = name_prefix(store.locate(caller, &input.bucket, &[]).await?.bucket());
+    let mut entries = store.uploads(prefix.clone()).await?;
+    // By key and ID. A common prefix has an empty ID and no upload.
+    let mut first = BTreeMap::new();
+    while let Some(entry) = entries.next().await? {
+        let Some(upload) = Description::read(&entry) else { continue };
+        let id = String::from_utf8_lossy(&entry.name.as_bytes()[prefix.len()..]).into_owned();
+        let (key, id, details) = match request.common_prefix(&upload.key) {
+            Some(common) => (common, String::new(), None),
+            None => (upload.key.as_str(), id, Some((upload.uid, entry.attr.crtime))),
+        };
+        let is_after = key > request.marker || (key == request.marker && id_marker.is_some_and(|marker| *id > *marker));
+        if is_after && upload.key.starts_with(request.prefix) && upload.is_visible_to(caller) {
+            first.insert((key.to_owned(), id), details);
+        }
+        if first.len() > request.max + 1 {
+            first.pop_last();
+        }
+    }
+    let is_truncated = first.len() > request.max && first.pop_last().is_some() && request.max > 0;
+    let next = first.keys().next_back().filter(|_| is_truncated).cloned();
+    let (mut uploads, mut prefixes) = (Vec::new(), Vec::new());
+    for ((key, id), details) in first {
+        let key = encoding.apply(Some(&key));
+        match details {
+            None => prefixes.push(CommonPrefix { prefix: key }),
+            Some((uid, initiated)) => uploads.push(MultipartUpload {
+                key,
+                upload_id: Some(id),
+                initiated: Some(timestamp(initiated)),
+                initiator: Some(initiator(uid)),
+                owner: Some(owner(uid)),
+                storage_class: Some("STANDARD".to_owned().into()),
+                ..MultipartUpload::default()
+            }),
+        }
+    }
+    Ok(S3Response::new(ListMultipartUploadsOutput {
+        bucket: Some(input.bucket),
+        prefix: encoding.apply(input.prefix.as_deref()),
+        delimiter: encoding.apply(input.delimiter.as_deref()),
+        key_marker: encoding.apply(Some(request.marker)),
+        upload_id_marker: input.upload_id_marker,
+        max_uploads: Some(request.max as i32),
+        is_truncated: Some(is_truncated),
+        next_key_marker: encoding.apply(next.as_ref().map(|(key, _)| key.as_str())),
+        next_upload_id_marker: next.map(|(_, id)| id),
+        uploads: Some(uploads),
+        common_prefixes: Some(prefixes),
+        encoding_type: input.encoding_type,
+        request_charged: None,
+    }))
+}

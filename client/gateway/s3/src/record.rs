@@ -1,0 +1,203 @@
+//! What S3 knows about an object beyond its bytes. The record is JSON in one extended attribute of the file.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::LazyLock;
+use std::time::{Duration, SystemTime};
+
+use dfs_client::{Attr, FileKind, XattrName, XattrValue};
+use http::HeaderMap;
+use s3s::dto::{ETag, Owner, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use crate::checksum::Checksum;
+use crate::error::Result;
+
+pub static XATTR: LazyLock<XattrName> = LazyLock::new(|| XattrName::new("user.dfs.s3").expect("the name is valid"));
+
+/// The attribute's value on a directory that exists only for the objects in it.
+pub const IMPLICIT: &[u8] = b"implicit";
+
+/// The standard headers that are stored with an object.
+pub const STORED_HEADERS: [&str; 6] =
+    ["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
+
+/// S3's limit for the names and values of user metadata, in bytes.
+const METADATA_MAX: usize = 2048;
+/// Every listing carries the records, so the part sizes of a very irregular upload are not kept.
+const PART_RUNS_MAX: usize = 256;
+const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
+
+pub type Headers = BTreeMap<String, String>;
+
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
+    /// The record is valid while the file has this inode number and version. `cp -a` copies it to another inode, and a
+    /// write through another protocol raises the version.
+    pub inode: u64,
+    pub version: u64,
+    pub etag: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<Checksum>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub headers: Headers,
+    /// The ID of the multipart upload that made the object.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upload: Option<String>,
+    /// The sizes of its parts, as runs of a size and a count.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<(u64, u16)>,
+}
+
+/// The inode number that a file also has in every snapshot.
+fn own_number(attr: &Attr) -> u64 {
+    attr.inode.snapshot().map_or(attr.inode, |(_, own)| own).0
+}
+
+pub fn to_xattr(value: &impl Serialize) -> Result<XattrValue> {
+    let json = serde_json::to_vec(value).map_err(|error| refuse!(InternalError, "{error}"))?;
+    XattrValue::new(json).map_err(|_| refuse!(MetadataTooLarge, "The object's headers are too large."))
+}
+
+impl Record {
+    /// The stored record, if it describes the file as it is now.
+    pub fn read(attr: &Attr, xattr: Option<&XattrValue>) -> Option<Record> {
+        let record: Record = serde_json::from_slice(xattr?.as_bytes()).ok()?;
+        let is_current = record.inode == own_number(attr) && record.version == attr.version;
+        (is_current || attr.kind == FileKind::Directory).then_some(record)
+    }
+
+    pub fn of_directory(headers: Headers) -> Record {
+        Record { etag: EMPTY_MD5.to_owned(), headers, ..Record::default() }
+    }
+
+    /// Ties the record to a file whose writes are all committed.
+    pub fn for_file(self, attr: &Attr) -> Record {
+        let (inode, version) = (own_number(attr), attr.version);
+        // The suffix tells clients that this is not an MD5.
+        let etag = if self.etag.is_empty() { format!("{inode:016x}{version:016x}-1") } else { self.etag };
+        Record { inode, version, etag, ..self }
+    }
+
+    pub fn part_runs(sizes: impl IntoIterator<Item = u64>) -> Vec<(u64, u16)> {
+        let mut runs: Vec<(u64, u16)> = Vec::new();
+        for size in sizes {
+            match runs.last_mut() {
+                Some((same, count)) if *same == size => *count += 1,
+                _ => runs.push((size, 1)),
+            }
+        }
+        if runs.len() > PART_RUNS_MAX { Vec::new() } else { runs }
+    }
+
+    pub fn part_count(&self) -> usize {
+        self.parts.iter().map(|(_, count)| usize::from(*count)).sum()
+    }
+
+    /// The bytes of a part, counted from 1.
+    pub fn part_range(&self, number: u64) -> Option<Range<u64>> {
+        let (mut start, mut index) = (0u64, number.checked_sub(1)?);
+        for &(size, count) in &self.parts {
+            start = start.checked_add(size.checked_mul(index.min(count.into()))?)?;
+            if index < u64::from(count) {
+                return Some(start..start.checked_add(size)?);
+            }
+            index -= u64::from(count);
+        }
+        None
+    }
+}
+
+/// A file, or a directory that stands for the key with a slash at its end.
+#[derive(Clone, Debug)]
+pub struct Object {
+    pub attr: Attr,
+    pub record: Record,
+}
+
+impl Object {
+    pub fn new(attr: Attr, xattr: Option<&XattrValue>) -> Object {
+        let record = Record::read(&attr, xattr).unwrap_or_else(|| match attr.kind {
+            FileKind::Directory => Record::of_directory(Headers::new()),
+            _ => Record::default().for_file(&attr),
+        });
+        Object { attr, record }
+    }
+
+    pub fn is_directory(&self) -> bool {
+        self.attr.kind == FileKind::Directory
+    }
+
+    pub fn size(&self) -> u64 {
+        if self.is_directory() { 0 } else { self.attr.size_bytes }
+    }
+
+    pub fn etag(&self) -> ETag {
+        ETag::Strong(self.record.etag.clone())
+    }
+
+    pub fn modified(&self) -> Timestamp {
+        timestamp(if self.is_directory() { self.attr.crtime } else { self.attr.mtime })
+    }
+}
+
+/// In whole seconds, as in HTTP dates, and within the years that they can express.
+pub fn timestamp(time: dfs_client::Timestamp) -> Timestamp {
+    const END_OF_9999: i64 = 253_402_300_799;
+    (SystemTime::UNIX_EPOCH + Duration::from_secs(time.secs.clamp(0, END_OF_9999) as u64)).into()
+}
+
+pub fn owner(uid: u32) -> Owner {
+    Owner { id: Some(uid.to_string()), display_name: Some(uid.to_string()) }
+}
+
+/// The headers of an upload that a download returns.
+pub fn stored_headers(request: &HeaderMap) -> Result<Headers> {
+    let (mut stored, mut metadata_len) = (Headers::new(), 0);
+    for (name, value) in request {
+        let (name, mut value) = (name.as_str(), String::from_utf8_lossy(value.as_bytes()).into_owned());
+        if name == "content-encoding" {
+            value = value.split(',').filter(|coding| coding.trim() != "aws-chunked").collect::<Vec<_>>().join(",");
+        }
+        if let Some(own_name) = name.strip_prefix("x-amz-meta-") {
+            metadata_len += own_name.len() + value.len();
+        } else if !STORED_HEADERS.contains(&name) || value.is_empty() {
+            continue;
+        }
+        stored.insert(name.to_owned(), value.trim().to_owned());
+    }
+    if metadata_len > METADATA_MAX {
+        return Err(refuse!(MetadataTooLarge, "The user metadata is larger than {METADATA_MAX} bytes."));
+    }
+    Ok(stored)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::query::headers;
+
+    #[test]
+    fn parts_are_found_in_their_runs() {
+        let record = Record { parts: Record::part_runs([5, 5, 7, 2]), ..Record::default() };
+        assert_eq!((record.parts.len(), record.part_count()), (3, 4));
+        let ranges = [0, 1, 2, 3, 4, 5].map(|number| record.part_range(number));
+        assert_eq!(ranges, [None, Some(0..5), Some(5..10), Some(10..17), Some(17..19), None]);
+    }
+
+    #[test]
+    fn the_transfer_encoding_is_not_stored() {
+        let stored = |coding| stored_headers(&headers(&[("content-encoding", coding), ("host", "a")])).unwrap();
+        assert!(stored("aws-chunked").is_empty());
+        assert_eq!(stored("aws-chunked, gzip")["content-encoding"], "gzip");
+    }
+
+    #[test]
+    fn the_stored_format_is_read() {
+        let json = r#"{"inode":7,"version":2,"etag":"e-2","checksum":{"algorithm":"CRC64NVME","value":"v"},
+            "headers":{"content-type":"a/b"},"upload":"u","parts":[[5,2]],"later":1}"#;
+        let record: Record = serde_json::from_str(json).unwrap();
+        assert_eq!((record.inode, record.part_count(), record.checksum.unwrap().algorithm.name()), (7, 2, "CRC64NVME"));
+    }
+}

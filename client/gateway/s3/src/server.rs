@@ -1,0 +1,190 @@
+//! The listening socket, TLS and the limits of a connection.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_client::{Dfs, Name};
+use http::HeaderValue;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::{debug, info, warn};
+
+use crate::admission::{Admission, XML_BYTES_MAX};
+use crate::ops::Operations;
+use crate::store::Store;
+use crate::{call, keys, metrics, uploads};
+
+/// Further clients wait in the kernel's backlog.
+const CONNECTIONS_MAX: usize = 2048;
+/// Each of a connection's two buffers.
+const BUFFER_BYTES: usize = 256 << 10;
+/// Above these, hyper answers 431 without an S3 error.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+const HEADERS_MAX: usize = 256;
+/// For each of the TLS handshake and the request head. An idle connection is closed after as long.
+const HEAD_DEADLINE: Duration = Duration::from_secs(30);
+/// For the client to accept more of a response. Hadoop leaves downloads open between its reads.
+const WRITE_DEADLINE_MS: u32 = 120_000;
+/// How long the rest of a refused upload is read and discarded. Closing at once would reset the connection, and the
+/// client would not see the error.
+const LINGER: Duration = Duration::from_secs(2);
+/// For running requests when the gateway stops.
+const STOP_DEADLINE: Duration = Duration::from_secs(10);
+/// After `accept` fails, which it does again at once while the process has no file descriptor left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+pub struct Config {
+    pub listen: SocketAddr,
+    /// The path of the directory that holds the buckets.
+    pub root: Vec<Name>,
+    /// The region that clients must sign for.
+    pub region: String,
+    /// How long a multipart upload may go without a new part before the gateway removes it.
+    pub upload_expiry: Duration,
+    pub tls: Option<Tls>,
+}
+
+/// PEM files.
+pub struct Tls {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+}
+
+/// A bound port that does not answer yet.
+pub struct Server {
+    listener: TcpListener,
+    connections: Connections,
+    store: Store,
+    upload_expiry: Duration,
+}
+
+#[derive(Clone)]
+struct Connections {
+    service: S3Service,
+    region: HeaderValue,
+    tls: Option<TlsAcceptor>,
+    tasks: TaskTracker,
+}
+
+impl Server {
+    /// Reads the certificate and binds the port. It does not contact the cluster.
+    pub async fn bind(dfs: Dfs, config: Config) -> io::Result<Server> {
+        let Config { listen, root, region, upload_expiry, tls } = config;
+        let tls = tls.as_ref().map(acceptor).transpose()?;
+        let listener = TcpListener::bind(listen).await?;
+        if tls.is_none() && !listen.ip().is_loopback() {
+            warn!(%listen, "serving S3 without TLS: objects and presigned URLs cross the network unencrypted");
+        }
+        let store = Store { dfs: dfs.clone(), root: root.into(), region: region.clone(), tasks: TaskTracker::new() };
+        let admission = Admission::new(keys::Cache::new(dfs), region.clone());
+        let mut limits = S3Config::default();
+        limits.xml_max_body_size = XML_BYTES_MAX;
+        limits.post_object_max_file_size = 0;
+        let mut service = S3ServiceBuilder::new(Operations(store.clone()));
+        service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(limits))));
+        service.set_auth(admission.clone());
+        service.set_access(admission);
+        let region = HeaderValue::try_from(region).map_err(io::Error::other)?;
+        let connections = Connections { service: service.build(), region, tls, tasks: store.tasks.clone() };
+        metrics::register();
+        info!(%listen, tls = connections.tls.is_some(), "serving S3");
+        Ok(Server { listener, connections, store, upload_expiry })
+    }
+
+    /// Serves until `stop` is cancelled, then lets running requests finish.
+    pub async fn serve(self, stop: CancellationToken) {
+        let Server { listener, connections, store, upload_expiry } = self;
+        let work = futures::future::join(connections.accept(listener, &stop), uploads::expire(&store, upload_expiry));
+        stop.run_until_cancelled(work).await;
+        store.tasks.close();
+        if timeout(STOP_DEADLINE, store.tasks.wait()).await.is_err() {
+            warn!("stopping with unfinished S3 requests");
+        }
+    }
+}
+
+fn acceptor(tls: &Tls) -> io::Result<TlsAcceptor> {
+    let unusable = |path: &Path, cause: String| io::Error::other(format!("cannot use {}: {cause}", path.display()));
+    let chain = CertificateDer::pem_file_iter(&tls.cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain = chain.map_err(|error| unusable(&tls.cert, error.to_string()))?;
+    let key = PrivateKeyDer::from_pem_file(&tls.key).map_err(|error| unusable(&tls.key, error.to_string()))?;
+    let config = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+    Ok(Arc::new(config.map_err(|error| unusable(&tls.cert, error.to_string()))?).into())
+}
+
+impl Connections {
+    async fn accept(&self, listener: TcpListener, stop: &CancellationToken) {
+        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        while let Ok(slot) = slots.clone().acquire_owned().await {
+            let (stream, peer) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    debug!(%error, "cannot accept an S3 connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let (this, stop) = (self.clone(), stop.clone());
+            self.tasks.spawn(async move {
+                metrics::CONNECTIONS.increment(1);
+                if let Err(error) = this.serve(stream, &stop).await {
+                    debug!(%peer, %error, "an S3 connection failed");
+                }
+                metrics::CONNECTIONS.decrement(1);
+                drop(slot);
+            });
+        }
+    }
+
+    async fn serve(&self, stream: TcpStream, stop: &CancellationToken) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_DEADLINE_MS)?;
+        match &self.tls {
+            Some(tls) => self.requests(timeout(HEAD_DEADLINE, tls.accept(stream)).await??, stop).await,
+            None => self.requests(stream, stop).await,
+        }
+    }
+
+    async fn requests(&self, mut io: impl AsyncRead + AsyncWrite + Unpin, stop: &CancellationToken) -> io::Result<()> {
+        let this = self.clone();
+        let service = service_fn(move |request| {
+            // In a task of its own, so that a client that disconnects does not cancel a change halfway.
+            let answered = this.tasks.spawn(call::answer(this.service.clone(), this.region.clone(), request));
+            async move { Ok::<_, Infallible>(answered.await.unwrap_or_else(|error| call::error_response(error.into()))) }
+        });
+        let mut http = hyper::server::conn::http1::Builder::new();
+        http.timer(TokioTimer::new()).header_read_timeout(HEAD_DEADLINE).half_close(true);
+        http.max_buf_size(BUFFER_BYTES).max_header_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
+        let served = {
+            let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(&mut io), service));
+            match stop.run_until_cancelled(connection.as_mut()).await {
+                Some(served) => served,
+                None => {
+                    connection.as_mut().graceful_shutdown();
+                    connection.await
+                }
+            }
+        };
+        let linger = async {
+            let _ = io.shutdown().await;
+            tokio::io::copy(&mut io, &mut tokio::io::sink()).await
+        };
+        stop.run_until_cancelled(timeout(LINGER, linger)).await;
+        served.map_err(io::Error::other)
+    }
+}

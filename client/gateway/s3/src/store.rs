@@ -1,0 +1,323 @@
+//! Buckets and objects as directories and files. No path follows a symlink.
+
+use std::sync::Arc;
+
+use dfs_client::{
+    Attr, Caller, Condition, Dfs, ErrorKind, File, FileKind, InodeId, MakeOptions, Name, NewFile, NewNode, OpenMode,
+    XattrMode, XattrValue,
+};
+use http::HeaderMap;
+use tokio_util::task::TaskTracker;
+
+use crate::conditions;
+use crate::error::{Error, Result, is_gone};
+use crate::object_key::ObjectKey;
+use crate::record::{Headers, IMPLICIT, Object, Record, XATTR, to_xattr};
+
+/// How often a request starts again because another one has replaced its file or pruned its directory.
+const TRIES: usize = 16;
+/// It does not apply below a default ACL.
+pub const UMASK: u16 = 0o022;
+
+#[derive(Clone)]
+pub struct Store {
+    pub dfs: Dfs,
+    /// The path of the directory that holds the buckets.
+    pub root: Arc<[Name]>,
+    pub region: String,
+    /// Work that the gateway waits for when it stops.
+    pub tasks: TaskTracker,
+}
+
+/// How far a path exists in a bucket.
+pub struct Place {
+    /// The bucket, then each component that was found.
+    pub attrs: Vec<Attr>,
+    pub complete: bool,
+    pub xattr: Option<XattrValue>,
+}
+
+impl Place {
+    pub fn bucket(&self) -> InodeId {
+        self.attrs[0].inode
+    }
+
+    pub fn last(&self) -> &Attr {
+        &self.attrs[self.attrs.len() - 1]
+    }
+
+    /// The directories of the path that exist, from the bucket down.
+    fn directories(&self) -> Vec<InodeId> {
+        self.attrs.iter().filter(|attr| attr.kind == FileKind::Directory).map(|attr| attr.inode).collect()
+    }
+
+    /// The deepest existing directory of a file that is about to be written.
+    pub fn directory_for_file(&self) -> Result<InodeId> {
+        match (self.complete, self.last().kind) {
+            (true, FileKind::File) => Ok(self.attrs[self.attrs.len() - 2].inode),
+            (true, _) => Err(Error::is_a_directory()),
+            (false, FileKind::Directory) => Ok(self.last().inode),
+            (false, _) => Err(Error::parent_is_a_file()),
+        }
+    }
+
+    pub fn file(&self) -> Option<Object> {
+        let is_file = self.complete && self.last().kind == FileKind::File;
+        is_file.then(|| Object::new(self.last().clone(), self.xattr.as_ref()))
+    }
+}
+
+/// An object that is being written. It has no name until it is published, and dropping it frees its space.
+pub struct Draft {
+    pub file: File,
+    bucket: String,
+    key: ObjectKey,
+    condition: Condition,
+}
+
+pub fn bucket_name(bucket: &str) -> Result<Name> {
+    Name::new(bucket).map_err(|_| refuse!(InvalidBucketName, "The bucket name is not valid."))
+}
+
+impl Store {
+    pub async fn locate(&self, caller: &Caller, bucket: &str, names: &[Name]) -> Result<Place> {
+        let path = [&self.root[..], &[bucket_name(bucket)?], names].concat();
+        let found = self.dfs.resolve_from(caller, InodeId::ROOT, &path, Some(&XATTR)).await?;
+        let attrs: Vec<_> = found.attrs.into_iter().skip(self.root.len() + 1).collect();
+        if attrs.first().is_none_or(|bucket| bucket.kind != FileKind::Directory) {
+            return Err(refuse!(NoSuchBucket, "The bucket does not exist."));
+        }
+        Ok(Place { attrs, complete: found.complete, xattr: found.xattr })
+    }
+
+    /// The directory that holds the buckets, if it exists.
+    pub async fn find_root(&self, caller: &Caller) -> Result<Option<InodeId>> {
+        let found = self.dfs.resolve_from(caller, InodeId::ROOT, &self.root, None).await?;
+        Ok(found.target().filter(|attr| attr.kind == FileKind::Directory).map(|attr| attr.inode))
+    }
+
+    /// Returns the directory `name`, and whether this call created it.
+    pub async fn ensure_directory(
+        &self,
+        caller: &Caller,
+        parent: InodeId,
+        name: &Name,
+        mode: u16,
+        umask: u16,
+    ) -> dfs_client::Result<(Attr, bool)> {
+        let options = MakeOptions { exclusive: true, umask, ..MakeOptions::default() };
+        let attr = match self.dfs.make(caller, parent, name, NewNode::Directory, mode, options).await {
+            Ok(made) => return Ok((made.attr, true)),
+            Err(error) if error.kind == ErrorKind::Exists => self.dfs.lookup(caller, parent, name).await?,
+            Err(error) => return Err(error),
+        };
+        match attr.kind {
+            FileKind::Directory => Ok((attr, false)),
+            _ => Err(dfs_client::Error::new(ErrorKind::NotADirectory, format!("{name} is not a directory"))),
+        }
+    }
+
+    /// The object at a place. A directory is one if it was uploaded as one, or if it is empty.
+    async fn object_at(&self, caller: &Caller, place: &Place, key: &ObjectKey) -> dfs_client::Result<Option<Object>> {
+        let attr = place.last();
+        if !key.is_directory {
+            return Ok(place.file());
+        }
+        if !place.complete || attr.kind != FileKind::Directory {
+            return Ok(None);
+        }
+        let exists = Record::read(attr, place.xattr.as_ref()).is_some() || self.is_empty(caller, attr.inode).await?;
+        Ok(exists.then(|| Object::new(attr.clone(), place.xattr.as_ref())))
+    }
+
+    async fn is_empty(&self, caller: &Caller, directory: InodeId) -> dfs_client::Result<bool> {
+        Ok(self.dfs.list_by_name(caller, directory, b"", b"", 1, None).await?.entries.is_empty())
+    }
+
+    /// Finds an object that the caller may read. With `open`, it also opens the object if that is a file.
+    pub async fn read(&self, caller: &Caller, bucket: &str, key: &str, open: bool) -> Result<(Object, Option<File>)> {
+        let key = ObjectKey::parse(key)?;
+        for _ in 0..TRIES {
+            let place = self.locate(caller, bucket, &key.names).await?;
+            let opened = async {
+                let Some(object) = self.object_at(caller, &place, &key).await? else { return Ok(None) };
+                if open && !key.is_directory {
+                    let file = self.dfs.open(caller, object.attr.inode, OpenMode::READ).await?;
+                    return Ok(Some((Object::new(file.attr(), place.xattr.as_ref()), Some(file))));
+                }
+                // The leader returns the record only to a caller who may read the file.
+                if place.xattr.is_none() {
+                    self.dfs.access(caller, object.attr.inode, 4).await?;
+                }
+                Ok::<_, dfs_client::Error>(Some((object, None)))
+            };
+            match opened.await {
+                Err(error) if is_gone(&error) => {}
+                opened => return opened?.ok_or_else(Error::no_such_key),
+            }
+        }
+        Err(Error::contended())
+    }
+
+    /// Starts to write a file, after checking the permissions and the preconditions in `headers`.
+    pub async fn draft(&self, caller: &Caller, bucket: &str, key: ObjectKey, headers: &HeaderMap) -> Result<Draft> {
+        for _ in 0..TRIES {
+            let place = self.locate(caller, bucket, &key.names).await?;
+            let directory = place.directory_for_file()?;
+            let condition = conditions::of_write(headers, place.file().as_ref())?;
+            let new = NewFile { mode: 0o666, umask: UMASK, ..NewFile::default() };
+            match self.dfs.create_nameless(caller, directory, new).await {
+                Err(error) if is_gone(&error) => {}
+                file => return Ok(Draft { file: file?, bucket: bucket.to_owned(), key, condition }),
+            }
+        }
+        Err(Error::contended())
+    }
+
+    /// Makes the data durable, creates the missing directories, and gives the file its name and record atomically.
+    pub async fn publish(&self, caller: &Caller, draft: Draft, record: Record) -> Result<Object> {
+        let Draft { file, bucket, key, condition } = draft;
+        file.flush().await?;
+        let record = record.for_file(&file.attr());
+        let xattr = to_xattr(&record)?;
+        for _ in 0..TRIES {
+            // Again, because a directory may have been renamed or pruned during the upload.
+            let place = self.locate(caller, &bucket, &key.names).await?;
+            place.directory_for_file()?;
+            let mut directories = place.directories();
+            let published = async {
+                let parent = self.make_directories(caller, &mut directories, key.parents()).await?;
+                self.dfs
+                    .publish(caller, &file, parent, key.name(), condition, vec![(XATTR.clone(), xattr.clone())])
+                    .await
+            };
+            let error = match published.await {
+                Ok(attr) => return Ok(Object { attr, record }),
+                Err(error) => error,
+            };
+            self.prune(caller, &directories, &key.names).await;
+            match (error.kind, condition) {
+                (ErrorKind::Exists, Condition::Absent) => return Err(conditions::failed()),
+                (ErrorKind::Exists | ErrorKind::NotFound, Condition::Is { .. }) => return Err(conditions::conflict()),
+                _ if is_gone(&error) => {}
+                _ => return Err(error.into()),
+            }
+        }
+        Err(Error::contended())
+    }
+
+    /// Stores the object whose key ends in a slash.
+    pub async fn put_directory(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        key: &ObjectKey,
+        request: &HeaderMap,
+        headers: Headers,
+    ) -> Result<Object> {
+        if request.contains_key("if-match") || request.contains_key("if-none-match") {
+            return Err(refuse!(NotImplemented, "A key that ends in a slash cannot be written conditionally."));
+        }
+        let record = Record::of_directory(headers);
+        let xattr = to_xattr(&record)?;
+        for _ in 0..TRIES {
+            let place = self.locate(caller, bucket, &key.names).await?;
+            if place.last().kind != FileKind::Directory {
+                return Err(Error::parent_is_a_file());
+            }
+            let marked = async {
+                let directory = self.make_directories(caller, &mut place.directories(), &key.names).await?;
+                self.dfs.set_xattr(caller, directory, &XATTR, xattr.clone(), XattrMode::Set).await
+            };
+            let attr = match marked.await {
+                Err(error) if is_gone(&error) => continue,
+                attr => attr?,
+            };
+            // A directory that was pruned meanwhile is in the trash, where it still accepts attributes.
+            if self.locate(caller, bucket, &key.names).await?.last().inode == attr.inode {
+                return Ok(Object { attr, record });
+            }
+        }
+        Err(Error::contended())
+    }
+
+    /// Extends `directories`, which begins with the bucket, until it covers `names`. Returns the last one.
+    async fn make_directories(
+        &self,
+        caller: &Caller,
+        directories: &mut Vec<InodeId>,
+        names: &[Name],
+    ) -> dfs_client::Result<InodeId> {
+        for depth in directories.len() - 1..names.len() {
+            let (attr, created) =
+                self.ensure_directory(caller, directories[depth], &names[depth], 0o777, UMASK).await?;
+            directories.push(attr.inode);
+            if created {
+                let implicit = XattrValue::new(IMPLICIT)?;
+                match self.dfs.set_xattr(caller, attr.inode, &XATTR, implicit, XattrMode::Create).await {
+                    Err(error) if error.kind != ErrorKind::Exists => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        Ok(directories[names.len()])
+    }
+
+    /// Removes an object if `check` accepts it. A key that does not exist is no error.
+    pub async fn remove(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        key: &str,
+        check: Option<impl Fn(&Object) -> bool + Send + Sync>,
+    ) -> Result {
+        let key = ObjectKey::parse(key)?;
+        let place = self.locate(caller, bucket, &key.names).await?;
+        let object = match self.object_at(caller, &place, &key).await {
+            Err(error) if is_gone(&error) => None,
+            object => object?,
+        };
+        let Some(object) = object else { return Ok(()) };
+        if check.as_ref().is_some_and(|check| !check(&object)) {
+            return Err(conditions::failed());
+        }
+        let (mut directories, Attr { inode, version, .. }) = (place.directories(), object.attr);
+        let parent = directories[key.parents().len()];
+        let removed = if key.is_directory {
+            match self.dfs.rmdir(caller, parent, key.name()).await {
+                Err(error) if error.kind == ErrorKind::NotEmpty => {
+                    let implicit = XattrValue::new(IMPLICIT).map_err(dfs_client::Error::from)?;
+                    self.dfs.set_xattr(caller, inode, &XATTR, implicit, XattrMode::Set).await.map(drop)
+                }
+                removed => {
+                    directories.pop();
+                    removed
+                }
+            }
+        } else if check.is_some() {
+            self.dfs.unlink_if(caller, parent, key.name(), inode, version).await
+        } else {
+            self.dfs.unlink(caller, parent, key.name()).await.map(drop)
+        };
+        match removed {
+            Err(error) if error.kind == ErrorKind::Exists => return Err(conditions::conflict()),
+            Err(error) if !is_gone(&error) => return Err(error.into()),
+            _ => self.prune(caller, &directories, &key.names).await,
+        }
+        Ok(())
+    }
+
+    /// Removes the empty implicit directories at the end of `directories`. One that stays is listed as an object, so a
+    /// failure hides nothing and is not reported.
+    async fn prune(&self, caller: &Caller, directories: &[InodeId], names: &[Name]) {
+        for depth in (1..directories.len()).rev() {
+            let (parent, directory) = (directories[depth - 1], directories[depth]);
+            let pruned = self.is_empty(caller, directory).await.unwrap_or(false)
+                && self.dfs.get_xattr(caller, directory, &XATTR).await.is_ok_and(|mark| mark.as_bytes() == IMPLICIT)
+                && self.dfs.rmdir(caller, parent, &names[depth - 1]).await.is_ok();
+            if !pruned {
+                return;
+            }
+        }
+    }
+}

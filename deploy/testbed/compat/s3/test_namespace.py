@@ -1,0 +1,82 @@
+"""An object is the same file for a mount, and the gateway is a process like the others."""
+
+import os
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from bed import Cluster, keys_of, read, refused
+
+
+def test_a_mount_and_the_gateway_see_the_same_file(s3, bucket, mounted):
+    etag = s3.put_object(Bucket=bucket, Key="d/k", Body=b"from S3")["ETag"]
+    assert (mounted / "d/k").read_bytes() == b"from S3"
+    (mounted / "d/k").rename(mounted / "d/moved")
+    assert s3.head_object(Bucket=bucket, Key="d/moved")["ETag"] == etag
+    shutil.copy2(mounted / "d/moved", mounted / "copy")
+    with (mounted / "d/moved").open("r+b") as file:
+        file.write(b"FROM")
+    changed = s3.get_object(Bucket=bucket, Key="d/moved")
+    assert changed["Body"].read() == b"FROM S3"
+    assert changed["ETag"].endswith('-1"') and "ChecksumCRC32" not in changed
+    assert s3.head_object(Bucket=bucket, Key="copy")["ETag"] not in [etag, changed["ETag"]]
+    with refused("PreconditionFailed"):
+        s3.put_object(Bucket=bucket, Key="d/moved", IfMatch=etag)
+    s3.put_object(Bucket=bucket, Key="d/moved", Body=b"again", IfMatch=changed["ETag"])
+    assert (mounted / "d/moved").read_bytes() == b"again"
+
+
+def test_files_and_directories_of_a_mount_are_listed(s3, bucket, mounted):
+    (mounted / "tree/empty").mkdir(parents=True)
+    (mounted / "tree/file").write_bytes(b"x")
+    os.utime(mounted / "tree/file", (0, 1 << 40))
+    (mounted / os.fsdecode(b"latin-\xe9")).touch()
+    assert keys_of(s3, bucket) == ["tree/empty/", "tree/file"]
+    for key in "tree/empty/", "tree/file":
+        s3.delete_object(Bucket=bucket, Key=key)
+    assert keys_of(s3, bucket) == ["tree/"], "the gateway prunes only the directories that it made"
+
+
+def test_symlinks_are_not_followed(s3, bucket, mounted):
+    outside = mounted.with_name(f"{bucket}-outside")
+    outside.mkdir()
+    (outside / "secret").write_bytes(b"secret")
+    (mounted / "dir").symlink_to(f"../{outside.name}")
+    (mounted / "file").symlink_to(f"../{outside.name}/secret")
+    mounted.with_name(f"{bucket}-link").symlink_to(outside.name)
+    assert keys_of(s3, bucket) == keys_of(s3, bucket, Prefix="dir/") == []
+    for key, conflict in [("file", "ExistingObjectIsDirectory"), ("dir/secret", "ObjectParentIsFile")]:
+        with refused("NoSuchKey"):
+            read(s3, bucket, key)
+        with refused("NoSuchKey"):
+            s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/{key}")
+        with refused(conflict):
+            s3.put_object(Bucket=bucket, Key=key, Body=b"changed")
+        s3.delete_object(Bucket=bucket, Key=key)
+    with refused("NoSuchBucket"):
+        read(s3, f"{bucket}-link", "secret")
+    assert (outside / "secret").read_bytes() == b"secret"
+
+
+def test_the_manual_lists_exactly_the_exported_metrics(gateway, bucket):
+    page, manual = gateway.page("/metrics"), (Path(__file__).parents[4] / "docs/s3.md").read_text()
+    assert set(re.findall(r"# TYPE (dfs_s3_\w+)", page)) == set(re.findall(r"dfs_s3_\w+", manual))
+    assert 'dfs_s3_request_duration_seconds_count{op="CreateBucket"}' in page and 'role="gateway"' in page
+    assert gateway.page("/healthz") == "ok\n"
+
+
+@pytest.mark.long
+def test_down_stops_the_gateway_and_up_starts_it_with_the_same_key(tmp_path):
+    cluster = Cluster(tmp_path)
+    try:
+        first = cluster.up("--namenodes", 1, "--datanodes", 1, "--replication", 1, "--gateway")
+        first.client().create_bucket(Bucket="kept")
+        first.client().put_object(Bucket="kept", Key="k", Body=b"x")
+        cluster.dfs("down")
+        assert not first.is_ready()
+        assert first.key["secret_key"] in cluster.dfs("up")
+        assert read(first.client(), "kept", "k") == b"x"
+    finally:
+        cluster.dfs("down")

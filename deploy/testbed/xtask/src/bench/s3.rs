@@ -1,0 +1,118 @@
+//! `cargo xtask bench s3`: s5cmd uploads and downloads the same files through the S3 gateways of dfs and SeaweedFS.
+
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use dfs_cluster::{Cluster, Layout};
+use serde_json::Value;
+
+use super::rows::drop_caches;
+use super::{Place, seaweedfs};
+use crate::run::{must, output};
+
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    place: Place,
+    /// The program of SeaweedFS [default: `weed` on PATH]
+    #[arg(long, value_name = "FILE")]
+    weed: Option<PathBuf>,
+    /// The program s5cmd
+    #[arg(long, value_name = "FILE", default_value = "s5cmd")]
+    s5cmd: PathBuf,
+    /// Number of 64 MiB objects
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
+    large: u64,
+    /// Number of 4 KiB objects
+    #[arg(long, value_name = "N", default_value_t = 4000, value_parser = clap::value_parser!(u64).range(1..))]
+    small: u64,
+}
+
+struct Workload {
+    name: &'static str,
+    count: u64,
+    bytes: u64,
+    /// Objects in flight.
+    workers: u32,
+}
+
+pub fn run(options: &Options) -> Result<()> {
+    let weed = options.weed.clone().or_else(seaweedfs::find).context("put `weed` on PATH, or name it with --weed")?;
+    let (weed, (program, dir)) = (weed.canonicalize()?, options.place.take()?);
+    let workloads = [
+        Workload { name: "64 MiB", count: options.large, bytes: 64 << 20, workers: 4 },
+        Workload { name: "4 KiB", count: options.small, bytes: 4 << 10, workers: 32 },
+    ];
+    for Workload { name, count, bytes, .. } in &workloads {
+        fs::create_dir(dir.join(name))?;
+        for number in 0..*count {
+            let mut file = File::create(dir.join(name).join(number.to_string()))?;
+            std::io::copy(&mut File::open("/dev/urandom")?.take(*bytes), &mut file)?;
+        }
+    }
+    let ours = {
+        let cluster = Cluster::up(&program, &dir.join("dfs"), Layout { datanodes: 3, ..Layout::default() })?;
+        let started: Value = serde_json::from_str(&cluster.run(["up", "--gateway", "--json"])?)?;
+        let [url, id, secret] =
+            ["s3", "access_key", "secret_key"].map(|field| started["gateway"][field].as_str().unwrap_or_default());
+        ensure!(!url.is_empty(), "`dfs up` reported no gateway");
+        let client = || connect(Command::new(&options.s5cmd), url, id, secret);
+        output(client().args(["mb", "s3://bench"]))?;
+        measure(&dir, &workloads, client)?
+    };
+    fs::remove_dir_all(dir.join("dfs"))?;
+    let theirs = {
+        let (servers, url) = seaweedfs::start_s3(&weed, &dir.join("seaweedfs"))?;
+        let client = || connect(servers.command(0, &options.s5cmd), &url, seaweedfs::S3_KEY, seaweedfs::S3_KEY);
+        servers.wait("a bucket", || Ok(output(client().args(["mb", "s3://bench"])).is_ok()))?;
+        // A bucket gets its volumes with its first object.
+        let first = dir.join(workloads[1].name).join("0");
+        servers.wait("volumes", || Ok(output(client().arg("cp").arg(&first).arg("s3://bench/first")).is_ok()))?;
+        measure(&dir, &workloads, client)?
+    };
+    println!("{:<28} {:>9} {:>9} {:>6}", "", "dfs", "SeaweedFS", "ratio");
+    for ((row, ours), (_, theirs)) in ours.iter().zip(&theirs) {
+        println!("{row:<28} {ours:>9.0} {theirs:>9.0} {:>6.2}", ours / theirs);
+    }
+    println!("Both keep three copies. Before it answers an upload, dfs syncs two copies");
+    println!("and the metadata. SeaweedFS, with its defaults, syncs nothing.");
+    Ok(fs::remove_dir_all(&dir)?)
+}
+
+fn connect(mut s5cmd: Command, url: &str, id: &str, secret: &str) -> Command {
+    s5cmd.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    s5cmd.envs([("AWS_ACCESS_KEY_ID", id), ("AWS_SECRET_ACCESS_KEY", secret), ("AWS_REGION", "us-east-1")]);
+    s5cmd.env("AWS_EC2_METADATA_DISABLED", "true").args([
+        "--log",
+        "error",
+        "--retry-count",
+        "0",
+        "--endpoint-url",
+        url,
+    ]);
+    s5cmd
+}
+
+/// The name and the rate of each row.
+fn measure(dir: &Path, workloads: &[Workload], client: impl Fn() -> Command) -> Result<Vec<(String, f64)>> {
+    let mut rows = Vec::new();
+    for &Workload { name, count, bytes, workers } in workloads {
+        let (source, back, objects) = (dir.join(name), dir.join("back"), format!("s3://bench/{bytes}/"));
+        let (unit, amount) = if bytes >= 1 << 20 { ("MiB/s", (count * bytes) >> 20) } else { ("objects/s", count) };
+        let [from, to] = [&source, &back].map(|dir| format!("{}/", dir.display()));
+        for (verb, operands) in [("upload", [from, objects.clone()]), ("download", [format!("{objects}*"), to])] {
+            drop_caches();
+            let start = Instant::now();
+            // With this part size, every object takes one request.
+            output(client().args(["--numworkers", &workers.to_string(), "cp", "--part-size", "128"]).args(operands))?;
+            rows.push((format!("{verb} {name}, {unit}"), amount as f64 / start.elapsed().as_secs_f64()));
+        }
+        must(Command::new("diff").arg("-rq").args([&source, &back]))?;
+        fs::remove_dir_all(back)?;
+    }
+    Ok(rows)
+}
