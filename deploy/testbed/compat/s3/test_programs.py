@@ -50,8 +50,6 @@ def test_s5cmd(gateway, s3, bucket, tree):
     def s5cmd(*args):
         return run("s5cmd", "--endpoint-url", gateway.url, "-r", 0, *args, env={**os.environ, **settings(gateway)})
 
-    # s5cmd encodes a space in the source of a copy as `+`, which the gateway reads as a plus.
-    (tree / "a b+c%.txt").rename(tree / "a+c%.txt")
     s5cmd("cp", "--part-size", 5, f"{tree}/", f"s3://{bucket}/first/")
     assert s5cmd("sync", "--size-only", f"{tree}/", f"s3://{bucket}/first/") == ""
     s5cmd("mv", f"s3://{bucket}/first/*", f"s3://{bucket}/second/")

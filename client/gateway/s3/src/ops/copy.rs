@@ -18,6 +18,7 @@ use crate::checksum::Algorithm;
 use crate::conditions::{self, Verdict};
 use crate::error::{Error, Result};
 use crate::object_key::ObjectKey;
+use crate::query::header;
 use crate::record::{Object, Record, stored_headers};
 use crate::store::Store;
 use crate::transfer;
@@ -30,8 +31,9 @@ pub async fn copy_object(
     let S3Request { input, headers, .. } = request;
     let key = ObjectKey::parse(&input.key)?;
     let algorithm = input.checksum_algorithm.map(|name| Algorithm::parse(name.as_str())).transpose()?;
-    let source = Source::open(store, caller, &input.copy_source, &headers).await?;
-    let is_itself = matches!(&input.copy_source,
+    let named = named_source(&headers)?;
+    let source = Source::open(store, caller, &named, &headers).await?;
+    let is_itself = matches!(&named,
         CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
     let stored = match input.metadata_directive.as_ref().map_or("COPY", |directive| directive.as_str()) {
         "COPY" if is_itself && algorithm.is_none() => {
@@ -69,7 +71,7 @@ pub async fn upload_part_copy(
     let S3Request { input, headers, .. } = request;
     check_part_number(input.part_number)?;
     let upload = store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
-    let source = Source::open(store, caller, &input.copy_source, &headers).await?;
+    let source = Source::open(store, caller, &named_source(&headers)?, &headers).await?;
     let size = source.object.size();
     let range = match input.copy_source_range.as_deref().map(dto::Range::parse) {
         None => 0..size,
@@ -87,6 +89,12 @@ pub async fn upload_part_copy(
         CopyPartResult { e_tag: Some(part.etag()), last_modified: Some(part.modified()), ..Default::default() };
     let copy_part_result = Some(with_checksum!(result, part.record.checksum));
     Ok(S3Response::new(UploadPartCopyOutput { copy_part_result, ..UploadPartCopyOutput::default() }))
+}
+
+/// S3 reads `+` in this header as a space, and s5cmd relies on that. s3s reads it as a plus.
+fn named_source(headers: &HeaderMap) -> Result<CopySource> {
+    let text = header(headers, "x-amz-copy-source").unwrap_or_default().replace('+', "%20");
+    CopySource::parse(&text).map_err(|_| refuse!(InvalidArgument, "x-amz-copy-source must be BUCKET/KEY."))
 }
 
 struct Source {
