@@ -9,7 +9,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Timestamp};
 use crate::apply::{Client, Knowledge};
 use crate::command::{Pruned, Reply};
 use crate::ops::{rmdir, trash, unlink};
-use crate::permission::{self, EXECUTE};
+use crate::permission::{self, EXECUTE, READ};
 use crate::private::{self, Touched};
 use crate::removal::{self, STEP_MAX};
 use crate::rows::{self, Content, InodeRow, RECLAIM_QUEUE, RemovalRow, RemovalsRow};
@@ -62,13 +62,18 @@ pub(crate) fn prune(
     last: bool,
 ) -> Result<Reply, Failure> {
     let Some(mut removal) = tx.get(&RemovalRow::key(top))? else { return Ok(Reply::Done) };
-    let mut inside = top;
+    let mut checked = None;
     for entry in entries.iter().take(STEP_MAX) {
-        // A session with a delegation may have moved the directory out of the tree since the leader listed it.
-        if entry.parent != inside && !removal::lies_in(tx.view(), entry.parent, &[top])? {
-            continue;
+        if checked != Some(entry.parent) {
+            // A session with a delegation may have moved the directory out of the tree since the leader listed it.
+            if !removal::lies_in(tx.view(), entry.parent, &[top])? {
+                continue;
+            }
+            if !may_list(tx, &removal, top, entry.parent)? {
+                return reattach(tx, now, top, &removal).map(|()| Reply::Done);
+            }
+            checked = Some(entry.parent);
         }
-        inside = entry.parent;
         match tx.attempt(|tx| remove(tx, now, &removal, entry))? {
             Ok(removed) => removal.removed += u64::from(removed),
             Err(_) => return reattach(tx, now, top, &removal).map(|()| Reply::Done),
@@ -80,6 +85,20 @@ pub(crate) fn prune(
         dispose(tx, (removal.parent, &removal.name), top, removal.skip_trash, now)?;
     }
     Ok(Reply::Done)
+}
+
+/// Whether the caller may read and search every directory from `top` down to `directory`, which lies in `top`.
+fn may_list(tx: &Tx<'_>, removal: &RemovalRow, top: InodeId, mut directory: InodeId) -> Result<bool, Fault> {
+    loop {
+        let row = tree::existing(tx.view(), directory)?;
+        if !permission::allows(tx.view(), directory, &row, &removal.caller, READ | EXECUTE)? {
+            return Ok(false);
+        }
+        match row.content {
+            Content::Directory { parent, .. } if directory != top => directory = parent,
+            _ => return Ok(true),
+        }
+    }
 }
 
 /// Returns whether the entry was removed. A refusal means that the caller lacks permission.

@@ -154,3 +154,23 @@ fn a_delegated_directory_stays_until_it_is_returned_and_what_leaves_it_survives(
     pass(&mut rig, top, &[]);
     assert_eq!((progress(&rig, top), rig.lookup(moved, "f").unwrap().inode), (Ok(None), file));
 }
+
+#[test]
+fn entries_below_a_directory_that_the_caller_may_not_search_survive() {
+    for top_is_closed in [false, true] {
+        let mut rig = Rig::new();
+        let top = rig.mkdir(ROOT, "top").inode;
+        let middle = rig.mkdir(top, "middle").inode;
+        let (inner, sub) = tree(&mut rig, middle);
+        for directory in [ROOT, top, middle, inner, sub] {
+            rig.chmod(directory, 0o777).unwrap();
+        }
+        rig.chmod(if top_is_closed { top } else { middle }, 0o700).unwrap();
+        let files = rig.totals().counts.files;
+        rig.become_user(7, 7);
+        detach(&mut rig, ROOT, top, true).unwrap();
+        pass(&mut rig, top, &[]);
+        assert_eq!(progress(&rig, top), Err(ErrorKind::AccessDenied));
+        assert_eq!(rig.totals().counts.files, files);
+    }
+}
