@@ -80,8 +80,8 @@ pub fn delegations(view: &dyn View, top: InodeId, entries: &[Pruned]) -> Result<
 
 /// The delegations that keep `Body::Prune` from giving the tree a name again.
 pub fn delegations_above(view: &dyn View, top: InodeId) -> Result<Vec<(InodeId, SessionId)>, Fault> {
-    let parent = rows::get(view, &RemovalRow::key(top))?.map(|row| row.parent);
-    let inodes = parent.into_iter().chain([InodeId::ROOT]).collect();
+    let parents = rows::get(view, &RemovalRow::key(top))?.map(|row| [row.parent, row.key_root]);
+    let inodes = parents.into_iter().flatten().chain([InodeId::ROOT]).collect();
     private::in_the_way(view, RECLAIM_QUEUE, &Touched { inodes, ..Touched::default() })
 }
 

@@ -101,6 +101,11 @@ impl Guard {
         }
     }
 
+    /// The top of the tree that the key can use.
+    pub fn root(guard: Option<Guard>) -> InodeId {
+        guard.map_or(InodeId::ROOT, |guard| guard.scope.root())
+    }
+
     /// The caller for whom the request is carried out.
     pub fn caller(guard: Option<Guard>, claimed: &Caller) -> Cow<'_, Caller> {
         guard.map_or(Users::Any, |guard| guard.scope.users).map(claimed)

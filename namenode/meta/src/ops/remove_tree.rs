@@ -13,6 +13,7 @@ use crate::permission::{self, EXECUTE, READ};
 use crate::private::{self, Touched};
 use crate::removal::{self, STEP_MAX};
 use crate::rows::{self, Content, InodeRow, RECLAIM_QUEUE, RemovalRow, RemovalsRow};
+use crate::scope::Guard;
 use crate::tree;
 use crate::tx::{Failure, Tx, refuse};
 use crate::view::Fault;
@@ -47,7 +48,8 @@ pub(crate) fn detach(
     }
     tops.push(top);
     tx.put(RemovalsRow::key(), &RemovalsRow(tops))?;
-    let removal = RemovalRow { parent, name: name.clone(), caller: client.caller.clone(), skip_trash, removed: 0 };
+    let (caller, key_root) = (client.caller.clone(), Guard::root(Guard::of_session(tx, client.session)?));
+    let removal = RemovalRow { parent, name: name.clone(), key_root, caller, skip_trash, removed: 0 };
     tx.put(RemovalRow::key(top), &removal)?;
     // The old parent may be removed first, and walks towards the root must still end.
     set_parent(tx, top, row, InodeId::ROOT)?;
@@ -143,19 +145,13 @@ fn dispose(
 /// Gives the rest of the tree a name again, because it has an entry that the caller may not remove.
 fn reattach(tx: &mut Tx<'_>, now: Timestamp, top: InodeId, removal: &RemovalRow) -> Result<(), Failure> {
     let mut row = tree::existing(tx.view(), top)?;
-    let parent = match rows::inode(tx.view(), removal.parent)? {
-        Some(old)
-            if trash::require_outside(tx, removal.parent, &old).is_ok()
-                && !removal::lies_in(tx.view(), removal.parent, &[top])? =>
-        {
-            removal.parent
-        }
-        _ => {
-            // The directories that restricted access to the tree are gone.
-            (row.uid, row.mode) = (0, 0o700);
-            crate::xattrs::follow_mode(tx, top, &mut row)?;
-            InodeId::ROOT
-        }
+    let parent = if can_take(tx, removal.parent, top)? {
+        removal.parent
+    } else {
+        // The directories that restricted access to the tree are gone.
+        (row.uid, row.mode) = (0, 0o700);
+        crate::xattrs::follow_mode(tx, top, &mut row)?;
+        if can_take(tx, removal.key_root, top)? { removal.key_root } else { InodeId::ROOT }
     };
     if is_delegated(tx, parent)? || is_delegated(tx, top)? {
         return Err(refuse(ErrorKind::Private, format!("directory {parent} or {top} is delegated")));
@@ -170,6 +166,12 @@ fn reattach(tx: &mut Tx<'_>, now: Timestamp, top: InodeId, removal: &RemovalRow)
         }
     }
     Err(refuse(ErrorKind::Exists, format!("directory {parent} has no free name for directory {top}")))
+}
+
+/// Whether `directory` exists, and is neither in the trash nor in the tree `top`.
+fn can_take(tx: &Tx<'_>, directory: InodeId, top: InodeId) -> Result<bool, Fault> {
+    let Some(row) = rows::inode(tx.view(), directory)? else { return Ok(false) };
+    Ok(trash::require_outside(tx, directory, &row).is_ok() && !removal::lies_in(tx.view(), directory, &[top])?)
 }
 
 fn end(tx: &mut Tx<'_>, top: InodeId) -> Result<(), Fault> {

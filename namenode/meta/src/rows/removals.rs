@@ -26,6 +26,8 @@ pub struct RemovalRow {
     /// Where its top directory was.
     pub parent: InodeId,
     pub name: Name,
+    /// The root directory of the caller's key. It gets the entries that must stay if `parent` is gone.
+    pub key_root: InodeId,
     /// Each entry is removed with this caller's permissions.
     pub caller: Caller,
     pub skip_trash: bool,

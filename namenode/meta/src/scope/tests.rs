@@ -452,3 +452,19 @@ fn unrestricted_queries_read_no_more_rows_and_unrestricted_changes_write_no_inde
     t.rig.create(t.theirs, "more");
     assert_eq!(indexed(&t.rig), before);
 }
+
+#[test]
+fn the_rest_of_a_removed_tree_stays_in_the_subtree_when_its_parent_is_gone() {
+    let mut t = Tenants::new(subtree);
+    let parent = t.rig.mkdir(t.ours, "parent").inode;
+    let top = t.rig.mkdir(parent, "top").inode;
+    let file = t.rig.create(top, "kept").inode;
+    t.rig.chmod(parent, 0o777).unwrap();
+    t.rig.become_user(7, 7);
+    t.op(Op::RemoveTree { parent, name: name("top"), inode: top, skip_trash: true }).unwrap();
+    t.rig.become_root();
+    t.rig.rmdir(t.ours, "parent").unwrap();
+    let entries = vec![crate::command::Pruned { parent: top, name: name("kept"), inode: file, open: false }];
+    t.rig.apply(Body::Prune { top, entries, last: true }).unwrap();
+    assert_eq!(t.rig.parent_of(top), t.ours);
+}
