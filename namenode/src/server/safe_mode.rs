@@ -34,7 +34,11 @@ pub fn require_off(namenode: &Namenode) -> Result<(), WireError> {
 
 /// Refuses, in safe mode, every operation that a reader does not need.
 pub fn check(namenode: &Namenode, op: &Op) -> Result<(), WireError> {
-    let reads = matches!(
+    if is_for_readers(op) { Ok(()) } else { require_off(namenode) }
+}
+
+fn is_for_readers(op: &Op) -> bool {
+    matches!(
         op,
         Op::Open { write: false, .. }
             | Op::Release { .. }
@@ -43,9 +47,9 @@ pub fn check(namenode: &Namenode, op: &Op) -> Result<(), WireError> {
             | Op::LockFenced { .. }
             | Op::Unlock { .. }
             | Op::Share { .. }
+            | Op::Return { .. }
             | Op::CloseSession
-    );
-    if reads { Ok(()) } else { require_off(namenode) }
+    )
 }
 
 /// Makes the rows count exactly those replicas of one shard that the datanode has. Nothing is written in safe mode, so
@@ -113,5 +117,17 @@ async fn correct(
         }
         // A refusal means that the row has changed. The shard still differs, so it is reported again.
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_can_answer_a_recall_in_safe_mode() {
+        assert!(is_for_readers(&Op::Return { inodes: Vec::new() }));
+        assert!(is_for_readers(&Op::Share { inodes: Vec::new() }));
+        assert!(!is_for_readers(&Op::Reserve { count: 1 }));
     }
 }
