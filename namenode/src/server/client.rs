@@ -508,6 +508,7 @@ async fn admit_query(
 ) -> Result<Query, WireError> {
     check_caller(caller)?;
     heard(namenode, holder, session).await?;
+    super::safe_mode::check_query(namenode, &query)?;
     match &mut query {
         Query::Open { inode, .. } => namenode.opens.open(session, *inode).await?,
         Query::OpenAhead { inode, others } => {

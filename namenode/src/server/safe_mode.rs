@@ -6,7 +6,7 @@ use dfs_meta::backup::{self, BackupCommand, Finding};
 use dfs_meta::rows::{self, ChunkRow};
 use dfs_meta::{Body, reconcile};
 use dfs_proto::msg::backup::SafeMode;
-use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::meta::{Op, Query};
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
 use futures::{StreamExt, TryStreamExt};
@@ -35,6 +35,15 @@ pub fn require_off(namenode: &Namenode) -> Result<(), WireError> {
 /// Refuses, in safe mode, every operation that a reader does not need.
 pub fn check(namenode: &Namenode, op: &Op) -> Result<(), WireError> {
     if is_for_readers(op) { Ok(()) } else { require_off(namenode) }
+}
+
+/// Refuses, in safe mode, to open a file for writing. Buffered writes would otherwise fail only at `close`.
+pub fn check_query(namenode: &Namenode, query: &Query) -> Result<(), WireError> {
+    if opens_for_writing(query) { require_off(namenode) } else { Ok(()) }
+}
+
+fn opens_for_writing(query: &Query) -> bool {
+    matches!(query, Query::Open { write: true, .. })
 }
 
 fn is_for_readers(op: &Op) -> bool {
@@ -129,5 +138,11 @@ mod tests {
         assert!(is_for_readers(&Op::Return { inodes: Vec::new() }));
         assert!(is_for_readers(&Op::Share { inodes: Vec::new() }));
         assert!(!is_for_readers(&Op::Reserve { count: 1 }));
+    }
+
+    #[test]
+    fn safe_mode_refuses_only_opens_for_writing() {
+        let open = |write| Query::Open { inode: dfs_proto::InodeId::ROOT, read: true, write };
+        assert!(opens_for_writing(&open(true)) && !opens_for_writing(&open(false)));
     }
 }
