@@ -56,6 +56,13 @@ pub fn run_for_test(program: &Path, long: bool) -> Result<()> {
     run_suites(program, |name| long || SHORT.contains(&name))
 }
 
+/// Runs ruff on the Python tests.
+pub fn lint() -> Result<()> {
+    let mut ruff = Command::new(python("ruff", &sources().join("lint-requirements.txt"))?);
+    ruff.args(["-m", "ruff", "check", "--no-cache", "compat", "cluster/tests/cluster/procedures/bin/systemctl"]);
+    must(ruff.current_dir(workspace().join("deploy/testbed")))
+}
+
 fn run_suites(program: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("dfs-compat-{}", std::process::id()));
     fs::create_dir_all(&dir)?;

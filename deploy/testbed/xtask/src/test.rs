@@ -85,6 +85,7 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
         must(deny.args(["--workspace", "--locked", "check", "licenses", "bans", "sources"]).current_dir(workspace()))
     })?;
     steps.step("lints", || {
+        compat::lint()?;
         must(cargo(["clippy", "--release", "--workspace", "--all-targets"]).args(["--", "--deny", "warnings"]))?;
         // `--all-targets` leaves out the mount tests, which run only when asked for by name.
         must(cargo(["clippy", "--release", "--workspace", "--test", "mount"]).args(["--", "--deny", "warnings"]))
@@ -120,8 +121,8 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = std::env::join_paths([tools::prometheus()?].into_iter().chain(std::env::split_paths(&path)))?;
         let mut tests = cluster.command();
-        // One cluster at a time: eight processes each are enough for two cores.
-        tests.args(["--test-threads=1", "--nocapture"]).args(&skipped);
+        // Two clusters at a time: the tests often wait, but more would overload two cores.
+        tests.args(["--test-threads=2"]).args(&skipped);
         must(tests.env("DFS_TEST_PROGRAM", &program).env("PATH", path))
     })?;
     steps.step("mount tests", || mount_tests(&program, mount))?;
