@@ -1,6 +1,7 @@
 //! What a power cut or the death of a client leaves, at every point between two of its requests.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dfs_client::{Dfs, OpenMode};
@@ -101,6 +102,25 @@ async fn a_file_that_is_saved_by_rename_is_whole_at_every_crash_point_and_costs_
     .await;
     assert_eq!(whole_outputs(&points, LEN), 1);
     assert!(points.len() < SAVES / 2, "{} requests", points.len());
+}
+
+#[tokio::test]
+async fn a_renamed_file_is_whole_at_every_crash_point_after_the_leader_refuses_its_chunk() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let dfs = cluster.client_with(behind()).await;
+    let directory = private_directory(&dfs).await;
+    *cluster.namenode.crash_points.lock() = Some(Vec::new());
+    // The first rename creates the name, and the second replaces it.
+    for _ in 0..2 {
+        cluster.namenode.stale_commit.store(true, Ordering::SeqCst);
+        publish(&dfs, directory, 0).await;
+        dfs.sync_names().await.unwrap();
+        assert!(!cluster.namenode.stale_commit.load(Ordering::SeqCst), "no commit was refused");
+    }
+    let mut points = cluster.namenode.crash_points.lock().take().unwrap();
+    points.push(cluster.namenode.files());
+    assert_eq!(whole_outputs(&points, LEN), 1);
+    assert!(read_elsewhere(&cluster, "/own/out0").await == pattern(1, LEN as usize));
 }
 
 #[tokio::test]

@@ -299,6 +299,8 @@ pub struct Namenode {
     pub sequences: tokio::sync::RwLock<()>,
     /// If it is `Some`, all files before each mutation.
     pub crash_points: Mutex<Option<Vec<BTreeMap<String, Attr>>>>,
+    /// The next commit is refused as if the leader had just sealed its chunk.
+    pub stale_commit: AtomicBool,
     /// No datanode has room for another chunk.
     pub full: AtomicBool,
     /// Mutations of this kind cannot be carried out now.
@@ -330,6 +332,7 @@ impl Namenode {
             commits_waiting: AtomicU32::new(0),
             sequences: tokio::sync::RwLock::new(()),
             crash_points: Mutex::default(),
+            stale_commit: AtomicBool::new(false),
             full: AtomicBool::new(false),
             unavailable: Mutex::default(),
             put_off: Mutex::default(),
@@ -466,6 +469,9 @@ impl Namenode {
             }
             MetaRequest::Mutate { op: Op::AllocateChunks { .. }, .. } if self.full.load(Ordering::SeqCst) => {
                 return Err(WireError::new(ErrorKind::NoSpace, "no datanode has room"));
+            }
+            MetaRequest::Mutate { op, .. } if commits(&op) && self.stale_commit.swap(false, Ordering::SeqCst) => {
+                return Err(WireError::new(ErrorKind::StaleEpoch, "the chunk is not open for this session"));
             }
             MetaRequest::Mutate { id, acked_below, op, .. } if *self.unavailable.lock() == Some(kind_of(&op)) => {
                 self.put_off.lock().push((id.number, acked_below));

@@ -196,6 +196,11 @@ impl Client {
             Ok(_) => unexpected_answer("Sequence"),
             Err(error) => error,
         };
+        if error.kind == ErrorKind::StaleEpoch {
+            // The closes stay in the queue, so the next attempt waits for the new upload.
+            commit.stale(self, &error);
+            return Ok(());
+        }
         commit.refused(self);
         if error.kind.retryable() || error.kind == ErrorKind::SessionExpired {
             return Err(error);

@@ -473,8 +473,8 @@ impl Client {
         }
     }
 
-    /// What cannot be halved has been refused.
-    fn refused(self: &Arc<Self>, batch: Batch, error: &Error) {
+    /// Handles the refusal of a batch that is not tried again in halves.
+    pub(super) fn refused(self: &Arc<Self>, batch: Batch, error: &Error) {
         let stale = error.kind == ErrorKind::StaleEpoch;
         let retired = error.kind == ErrorKind::CapabilityExpired;
         if error.kind == ErrorKind::Private {

@@ -12,7 +12,7 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::private::Busy;
 use crate::engine::write::batch::{Batch, chunk_lens};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::inode::dirty::Mark;
 use crate::inode::state::{FileState, Inner};
 
@@ -85,6 +85,12 @@ impl JointCommit {
     pub fn committed(self, client: &Arc<Client>, attrs: Vec<Attr>) {
         self.batch.handle_committed(&self.lens);
         client.committed(self.batch, attrs);
+    }
+
+    /// The namenode has applied nothing, because the session no longer owns one of the chunks. The client uploads the bytes
+    /// again.
+    pub fn stale(self, client: &Arc<Client>, error: &Error) {
+        client.refused(self.batch, error);
     }
 
     /// The namenode has applied nothing of the sequence.
