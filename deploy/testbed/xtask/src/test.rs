@@ -117,15 +117,20 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
             tested.and(building.join().expect("the build thread does not panic"))
         })
     })?;
-    steps.step("cluster tests", || {
+    steps.step("cluster and mount tests", || {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = std::env::join_paths([tools::prometheus()?].into_iter().chain(std::env::split_paths(&path)))?;
         let mut tests = cluster.command();
-        // Two clusters at a time: the tests often wait, but more would overload two cores.
-        tests.args(["--test-threads=2"]).args(&skipped);
-        must(tests.env("DFS_TEST_PROGRAM", &program).env("PATH", path))
+        // One at a time: a new cluster could take the ports of one that its test has stopped and will restart.
+        tests.args(["--test-threads=1", "--nocapture"]).args(&skipped);
+        tests.env("DFS_TEST_PROGRAM", &program).env("PATH", path);
+        // The cluster of the mount tests starts at the beginning and never restarts.
+        std::thread::scope(|scope| {
+            let mounting = scope.spawn(|| mount_tests(&program, mount).context("mount tests"));
+            let tested = must(&mut tests);
+            tested.and(mounting.join().expect("the thread of the mount tests does not panic"))
+        })
     })?;
-    steps.step("mount tests", || mount_tests(&program, mount))?;
     steps.step("package and manual", || manual::run_pages(&program, true))?;
     let only: &[&str] = if options.long { &[] } else { &SHORT_PROGRAMS };
     steps.step("programs on the mount", || programs::run_named(&program, only))?;
