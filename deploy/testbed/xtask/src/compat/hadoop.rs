@@ -58,6 +58,9 @@ pub fn mapreduce(bed: &Bed) -> Result<String> {
     }
     let counts = counts(&running.finish()?)?;
     bed.cluster.start_all()?;
+    // TeraSort asks for ten replicas of this file, which is more than the cluster has datanodes.
+    bed.cluster.run(["setrep", "3", "/tera/sorted/_partition.lst"])?;
+    bed.cluster.wait_healthy(Duration::from_secs(180))?;
     Ok(counts)
 }
 
