@@ -81,9 +81,9 @@ impl Plane {
             // 9: datanodes gather chunks out of pieces of others.
             // 10: administrators set the balance of datanodes, and status tells of it.
             // 13: administrators revoke keys, and ask who the clients are.
-            Plane::Meta => b"dfs-meta/19",
-            Plane::Raft => b"dfs-raft/1",
-            Plane::Data => b"dfs-data/5",
+            Plane::Meta => b"dfs-meta/20",
+            Plane::Raft => b"dfs-raft/2",
+            Plane::Data => b"dfs-data/6",
         }
     }
 }

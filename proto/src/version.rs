@@ -23,7 +23,8 @@ pub const PROGRAM: &str = env!("CARGO_PKG_VERSION");
 /// apply the commands. 14: rules 2, and the stored reply to a sequence that commits bytes. Rows of 13 are rows of 14.
 /// 15: rules 3, with the table of content hashes and the counter of fencing tokens. Rows of 14 are rows of 15.
 /// 16: rules 4. Rows of 15 are rows of 16.
-pub const STATE_VERSION: u32 = 16;
+/// 17: rules 5. Rows of 16 are rows of 17.
+pub const STATE_VERSION: u32 = 17;
 
 /// Version of a chunk file, in its header; drawn in `datanode/FORMAT.md`.
 ///

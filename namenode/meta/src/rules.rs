@@ -22,7 +22,9 @@ use crate::view::{Fault, View};
 /// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
 ///
 /// 4: see CONSISTENCY.md, section 11.4.
-pub const NEWEST: u32 = 4;
+///
+/// 5: see CONSISTENCY.md, section 11.4.
+pub const NEWEST: u32 = 5;
 
 /// Whether all namenodes that have applied the same entries have the same state hash. Before rules 3 they may not, because
 /// an older program stored error texts in `Replies` and this one does not.
