@@ -6,8 +6,10 @@
 pub mod attr;
 pub mod capability;
 pub mod chunk;
+pub mod class;
 pub mod codec;
 pub mod content_hash;
+pub mod erasure;
 pub mod error;
 pub mod frame_slice;
 #[cfg(any(test, fuzzing))]
