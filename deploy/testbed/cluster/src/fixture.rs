@@ -11,7 +11,6 @@ mod manifest;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -22,6 +21,7 @@ use serde_json::Value;
 
 use crate::fault::{poll_until, tool};
 use crate::local::{Cluster, Layout};
+use crate::ports::PortBlock;
 pub use manifest::Manifest;
 
 /// Nodes of every fixture.
@@ -36,10 +36,6 @@ const NO_MOUNT: &str = "/nonexistent/mount";
 
 /// Passing it means "never".
 const DEADLINE: Duration = Duration::from_secs(180);
-
-/// Ports of one cluster lie in a block of so many, below those that the kernel gives to anybody.
-const PORTS_STEP: u16 = 100;
-const PORTS_END: u16 = 32_000;
 
 pub struct Fixture {
     folder: PathBuf,
@@ -59,7 +55,7 @@ impl Fixture {
         let fixture = Fixture { folder: folder().join(name) };
         ensure!(!fixture.folder.exists(), "{} is there already, and is never changed", fixture.folder.display());
         let (data, mount, local) = (scratch.join("data"), scratch.join("mount"), scratch.join("local"));
-        let cluster = Cluster::up(program, &data, layout(std::slice::from_ref(&mount)))?;
+        let cluster = Cluster::up_on_usual_ports(program, &data, layout(std::slice::from_ref(&mount)))?;
         fs::create_dir(&local)?;
         for (number, step) in contents::STEPS.into_iter().enumerate() {
             step(&local).context("on a file system of the machine")?;
@@ -107,11 +103,13 @@ impl Fixture {
         tar.args(["--extract", "--sparse", "--preserve-permissions", "--no-same-owner", "--file"]).arg(archive);
         tool(tar.arg("--directory").arg(dir))?;
         let first = mounts.first().context("one mount at least")?;
-        let shift = free_shift(&ports(dir)?)?;
+        let block = PortBlock::reserve()?;
+        let lowest = *ports(dir)?.first().context("the fixture names no port")?;
+        let shift = block.base.checked_sub(lowest).context("the fixture's ports are above those of test clusters")?;
         rewrite(dir, |text| Ok(moved(text, shift).replace(NO_MOUNT, path_text(first)?)))?;
         tell_namenodes(program, dir)?;
         let extra = extra.iter().map(|arg| (*arg).to_owned()).collect();
-        Cluster::up(program, dir, Layout { extra, ..layout(mounts) })
+        Cluster::up_on(Some(block), program, dir, Layout { extra, ..layout(mounts) })
     }
 }
 
@@ -219,17 +217,6 @@ fn ports(data: &Path) -> Result<BTreeSet<u16>> {
         ports.extend(ports_in(&text).map(|(port, _)| port));
     }
     Ok(ports)
-}
-
-/// By how much these ports can be raised so that all of them are free. `dfs up` looks for free ones from below; this
-/// looks from above, so that the two do not meet.
-fn free_shift(ports: &BTreeSet<u16>) -> Result<u16> {
-    let highest = *ports.last().context("a cluster has ports")?;
-    let shifts = (1..).map(|step| step * PORTS_STEP).take_while(|shift| highest + shift < PORTS_END);
-    let is_free = |port: u16| UdpSocket::bind(("127.0.0.1", port)).is_ok();
-    let found =
-        shifts.collect::<Vec<_>>().into_iter().rev().find(|shift| ports.iter().all(|port| is_free(port + shift)));
-    found.with_context(|| format!("no free UDP ports for {ports:?}"))
 }
 
 /// Runs the namenodes alone until the group knows where each of them is reached now.

@@ -11,6 +11,7 @@ mod launcher;
 mod ledger;
 mod local;
 mod mount_helper;
+mod ports;
 mod registers;
 mod renames;
 mod stream;

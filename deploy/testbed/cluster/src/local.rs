@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::fault::poll_until;
 use crate::launcher::Launcher;
 use crate::ledger::Names;
+use crate::ports::PortBlock;
 
 /// `dfs down` kills what has not stopped after 20 s.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
@@ -60,16 +61,29 @@ pub struct Cluster {
     dir: PathBuf,
     layout: Layout,
     launcher: Arc<Launcher>,
+    ports: Option<PortBlock>,
 }
 
 impl Cluster {
     /// Starts one in `dir` with the program at `program`; its messages go to our stderr.
     pub fn up(program: &Path, dir: &Path, layout: Layout) -> Result<Cluster> {
+        let has_addresses = dir.join("cluster.toml").exists()
+            || layout.extra.iter().any(|arg| arg == "--netns" || arg == "--base-port");
+        let ports = if has_addresses { None } else { Some(PortBlock::reserve()?) };
+        Cluster::up_on(ports, program, dir, layout)
+    }
+
+    /// As `up`, on the ports that `dfs up` chooses for a user. Another cluster can take them while a node is stopped.
+    pub fn up_on_usual_ports(program: &Path, dir: &Path, layout: Layout) -> Result<Cluster> {
+        Cluster::up_on(None, program, dir, layout)
+    }
+
+    pub(crate) fn up_on(ports: Option<PortBlock>, program: &Path, dir: &Path, layout: Layout) -> Result<Cluster> {
         for mount in &layout.mounts {
             std::fs::create_dir_all(mount)?;
         }
         let launcher = Arc::new(Launcher::new()?);
-        let cluster = Cluster { program: program.to_owned(), dir: dir.to_owned(), layout, launcher };
+        let cluster = Cluster { program: program.to_owned(), dir: dir.to_owned(), layout, launcher, ports };
         cluster.start_all()?;
         Ok(cluster)
     }
@@ -102,6 +116,9 @@ impl Cluster {
             command.arg("--mount").arg(mount);
         }
         command.args(self.layout.mount_options.iter().flat_map(|option| ["-o", option]));
+        if let Some(ports) = self.ports.as_ref().filter(|_| !self.config().exists()) {
+            command.args(["--base-port", &ports.base.to_string()]);
+        }
         command.args(&self.layout.extra);
         command
     }

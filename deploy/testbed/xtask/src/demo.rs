@@ -63,8 +63,9 @@ pub fn run(options: &Options) -> Result<()> {
     );
 
     let layout = Layout { mounts: vec![mount.clone()], mount_options: Vec::new(), ..Layout::default() };
-    let cluster =
-        show.step("start 3 namenodes, 4 datanodes, a mount", || Cluster::up(&program, &dir.join("data"), layout))?;
+    let cluster = show.step("start 3 namenodes, 4 datanodes, a mount", || {
+        Cluster::up_on_usual_ports(&program, &dir.join("data"), layout)
+    })?;
     if let Some(address) = console(&cluster, "address") {
         println!("    watch the repair at {address}#/map");
     }
