@@ -29,6 +29,8 @@ const LONG_TESTS: &[&str] = &[
     "disks::room_of_dead_bytes_comes_back_although_something_in_each_chunk_lives",
     "fixtures::fixtures_before_the_release_open_hold_their_files_and_accept_changes",
     "keys::certificates_are_renewed_without_a_restart_and_revoked_everywhere",
+    "large::info_lists_a_million_extents",
+    "large::namenodes_catch_up_from_a_large_snapshot_without_an_election",
     "memory::a_large_copy_does_not_grow_the_mount_past_its_limits",
     "procedures::a_laptop_reads_one_directory_until_its_key_is_revoked",
     "procedures::adding_a_machine_and_replacing_a_disk_lose_nothing",
@@ -43,6 +45,9 @@ const LONG_TESTS: &[&str] = &[
     "two_mounts::a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended",
     "unmounting::a_mount_that_dies_leaves_what_it_has_synced_and_its_directories_to_everybody",
 ];
+
+/// Cluster tests mostly wait for timeouts and elections, so even two cores run several at once.
+const CLUSTERS_AT_ONCE: usize = 3;
 
 /// The programs that run on a mount without `--long`.
 const SHORT_PROGRAMS: [&str; 5] = ["tar", "rsync", "sqlite-wal", "pjdfstest", "fsck"];
@@ -121,10 +126,8 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = std::env::join_paths([tools::prometheus()?].into_iter().chain(std::env::split_paths(&path)))?;
         let mut tests = cluster.command();
-        // One at a time: a new cluster could take the ports of one that its test has stopped and will restart.
-        tests.args(["--test-threads=1", "--nocapture"]).args(&skipped);
+        tests.arg(format!("--test-threads={CLUSTERS_AT_ONCE}")).args(&skipped);
         tests.env("DFS_TEST_PROGRAM", &program).env("PATH", path);
-        // The cluster of the mount tests starts at the beginning and never restarts.
         std::thread::scope(|scope| {
             let mounting = scope.spawn(|| mount_tests(&program, mount).context("mount tests"));
             let tested = must(&mut tests);

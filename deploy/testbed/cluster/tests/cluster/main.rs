@@ -17,6 +17,7 @@ mod fixtures;
 mod gateway_api;
 mod hashes_and_locks;
 mod keys;
+mod large;
 mod links;
 mod logs;
 mod machines;
