@@ -190,10 +190,13 @@ impl Private {
         }
     }
 
-    /// Does `work` while nobody sees what an inode in a private directory is.
-    pub fn while_unseen<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _state = self.state.write();
-        work()
+    /// Runs `discard`, which drops the uncommitted data of a file, while no other task can read the file's attributes.
+    pub fn lose_data(&self, inode: InodeId, error: &Error, discard: impl FnOnce()) {
+        let mut state = self.state.write();
+        state.data_lost(inode, error);
+        discard();
+        drop(state);
+        self.progress.notify_waiters();
     }
 
     /// Does `work` while a name in a private directory leads to this inode.

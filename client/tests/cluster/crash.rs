@@ -1,12 +1,11 @@
 //! What a power cut or the death of a client leaves, at every point between two of its requests.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dfs_client::{Dfs, OpenMode};
 use dfs_proto::limits::{COMMIT_EXTENTS_MAX, SEQUENCE_MAX};
-use dfs_proto::{Attr, InodeId, SetAttr, SetTime, Timestamp};
+use dfs_proto::{Attr, ErrorKind, InodeId, SetAttr, SetTime, Timestamp};
 
 use crate::fake::Cluster;
 use crate::private::{private_directory, rename, write};
@@ -105,22 +104,64 @@ async fn a_file_that_is_saved_by_rename_is_whole_at_every_crash_point_and_costs_
 }
 
 #[tokio::test]
-async fn a_renamed_file_is_whole_at_every_crash_point_after_the_leader_refuses_its_chunk() {
+async fn a_renamed_file_is_whole_at_every_crash_point_after_the_leader_refuses_its_chunk_or_lacks_space() {
+    for refusal in [ErrorKind::StaleEpoch, ErrorKind::NoSpace] {
+        let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+        let dfs = cluster.client_with(behind()).await;
+        let directory = private_directory(&dfs).await;
+        *cluster.namenode.crash_points.lock() = Some(Vec::new());
+        // The first rename creates the name, and the second replaces it.
+        for _ in 0..2 {
+            cluster.namenode.commit_refusals.lock().push(refusal);
+            publish(&dfs, directory, 0).await;
+            dfs.sync_names().await.unwrap();
+            assert!(cluster.namenode.commit_refusals.lock().is_empty(), "no commit was refused");
+        }
+        let mut points = cluster.namenode.crash_points.lock().take().unwrap();
+        points.push(cluster.namenode.files());
+        assert_eq!(whole_outputs(&points, LEN), 1);
+        assert!(read_elsewhere(&cluster, "/own/out0").await == pattern(1, LEN as usize));
+    }
+}
+
+#[tokio::test]
+async fn a_rejected_batch_is_sent_again_file_by_file_and_names_stay_behind_their_data() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs = cluster.client_with(behind()).await;
     let directory = private_directory(&dfs).await;
-    *cluster.namenode.crash_points.lock() = Some(Vec::new());
-    // The first rename creates the name, and the second replaces it.
-    for _ in 0..2 {
-        cluster.namenode.stale_commit.store(true, Ordering::SeqCst);
-        publish(&dfs, directory, 0).await;
-        dfs.sync_names().await.unwrap();
-        assert!(!cluster.namenode.stale_commit.load(Ordering::SeqCst), "no commit was refused");
-    }
+    // The sender is busy with the first file until the others are queued, so they share a batch.
+    write(&dfs, directory, "first", &pattern(1, 0)).await.unwrap();
+    let held = cluster.namenode.sequences.write().await;
+    let queue = async {
+        for number in 0..5 {
+            publish(&dfs, directory, number).await;
+        }
+        *cluster.namenode.crash_points.lock() = Some(Vec::new());
+        cluster.namenode.commit_refusals.lock().push(ErrorKind::AccessDenied);
+        drop(held);
+    };
+    tokio::join!(dfs.sync_names(), queue).0.unwrap();
+    dfs.sync_names().await.unwrap();
+    assert!(cluster.namenode.commit_refusals.lock().is_empty(), "no commit was refused");
     let mut points = cluster.namenode.crash_points.lock().take().unwrap();
     points.push(cluster.namenode.files());
-    assert_eq!(whole_outputs(&points, LEN), 1);
-    assert!(read_elsewhere(&cluster, "/own/out0").await == pattern(1, LEN as usize));
+    assert_eq!(whole_outputs(&points, LEN), 5);
+}
+
+#[tokio::test]
+async fn a_rename_whose_data_is_rejected_is_reported_lost_and_replaces_nothing() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let dfs = cluster.client_with(behind()).await;
+    let directory = private_directory(&dfs).await;
+    publish(&dfs, directory, 0).await;
+    dfs.sync_names().await.unwrap();
+    let held = cluster.namenode.commits.write().await;
+    write(&dfs, directory, "tmp", &pattern(2, 2 * LEN as usize)).await.unwrap();
+    rename(&dfs, directory, "tmp", "out0").await.unwrap();
+    *cluster.namenode.commit_refusals.lock() = vec![ErrorKind::AccessDenied; 2];
+    drop(held);
+    assert_eq!(dfs.sync_names().await.unwrap_err().kind, ErrorKind::AccessDenied);
+    assert_eq!(whole_outputs(&[cluster.namenode.files()], LEN), 1);
 }
 
 #[tokio::test]

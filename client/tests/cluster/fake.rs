@@ -206,6 +206,14 @@ impl Handler for Seat {
             drop(self.namenode.commits.read().await);
             self.namenode.commits_waiting.fetch_sub(1, Ordering::SeqCst);
         }
+        if matches!(request, MetaRequest::Mutate { op: Op::RemoveTree { .. }, .. }) {
+            self.namenode.removals_seen.fetch_add(1, Ordering::SeqCst);
+            drop(self.namenode.removals.read().await);
+        }
+        while self.namenode.summary_meets_delegation(peer, &request) {
+            self.namenode.summary_waits.store(true, Ordering::SeqCst);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         let watches = matches!(request, MetaRequest::Watch { .. });
         let recalls = watches.then(|| self.namenode.recalls.lock().take()).flatten();
         if let Some(recalls) = recalls {
@@ -299,8 +307,14 @@ pub struct Namenode {
     pub sequences: tokio::sync::RwLock<()>,
     /// If it is `Some`, all files before each mutation.
     pub crash_points: Mutex<Option<Vec<BTreeMap<String, Attr>>>>,
-    /// The next commit is refused as if the leader had just sealed its chunk.
-    pub stale_commit: AtomicBool,
+    /// The next commits are refused with these errors, the last one first.
+    pub commit_refusals: Mutex<Vec<ErrorKind>>,
+    /// While it is held, recursive removals that arrive wait.
+    pub removals: tokio::sync::RwLock<()>,
+    /// The recursive removals that have arrived.
+    pub removals_seen: AtomicU32,
+    /// A `Summarize` query has met a delegation, and waits until it is returned.
+    pub summary_waits: AtomicBool,
     /// No datanode has room for another chunk.
     pub full: AtomicBool,
     /// Mutations of this kind cannot be carried out now.
@@ -332,7 +346,10 @@ impl Namenode {
             commits_waiting: AtomicU32::new(0),
             sequences: tokio::sync::RwLock::new(()),
             crash_points: Mutex::default(),
-            stale_commit: AtomicBool::new(false),
+            commit_refusals: Mutex::default(),
+            removals: tokio::sync::RwLock::new(()),
+            removals_seen: AtomicU32::new(0),
+            summary_waits: AtomicBool::new(false),
             full: AtomicBool::new(false),
             unavailable: Mutex::default(),
             put_off: Mutex::default(),
@@ -470,8 +487,8 @@ impl Namenode {
             MetaRequest::Mutate { op: Op::AllocateChunks { .. }, .. } if self.full.load(Ordering::SeqCst) => {
                 return Err(WireError::new(ErrorKind::NoSpace, "no datanode has room"));
             }
-            MetaRequest::Mutate { op, .. } if commits(&op) && self.stale_commit.swap(false, Ordering::SeqCst) => {
-                return Err(WireError::new(ErrorKind::StaleEpoch, "the chunk is not open for this session"));
+            MetaRequest::Mutate { op, .. } if commits(&op) && !self.commit_refusals.lock().is_empty() => {
+                return Err(WireError::new(self.commit_refusals.lock().pop().unwrap(), "the test refuses this commit"));
             }
             MetaRequest::Mutate { id, acked_below, op, .. } if *self.unavailable.lock() == Some(kind_of(&op)) => {
                 self.put_off.lock().push((id.number, acked_below));
@@ -543,6 +560,15 @@ impl Namenode {
             }
             other => panic!("{other:?}"),
         }))
+    }
+
+    fn summary_meets_delegation(&self, peer: PeerIdentity, request: &MetaRequest) -> bool {
+        let MetaRequest::Query { session, caller, query: query @ Query::Summarize { .. } } = request else {
+            return false;
+        };
+        let (rows, asker) = (self.rows.lock(), Asker { caller, session: *session, holder: peer.id, now: now() });
+        let answer = query::answer(&*rows, &asker, query, &|_| Liveness::Live).unwrap();
+        !query::private_in_answer(&*rows, *session, query, &answer).unwrap().is_empty()
     }
 
     fn answer_query(

@@ -13,6 +13,7 @@ use super::Busy;
 use super::queue::Close;
 use super::state::Sending;
 use crate::engine::client::Client;
+use crate::engine::write::file::Syncing;
 use crate::engine::write::joint::JointCommit;
 use crate::error::{Result, unexpected_answer};
 use crate::inode::dirty::Mark;
@@ -44,8 +45,9 @@ impl Client {
         if !self.private.holds(file.inode) || self.writes.journals.has(file.inode) || self.writes.are_behind() {
             return false;
         }
+        let _syncing = Syncing::start(file);
         let (mark, failures) = self.force(file);
-        let is_durable = self.prepare_joint_commit(&[(file.clone(), mark)]).await.is_ok();
+        let is_durable = self.make_durable(&[(file.clone(), mark)]).await.is_ok();
         let is_whole = file.inner.lock().failures.count() == failures;
         is_durable && is_whole && self.private.state.write().close_replacement(file.inode, mark)
     }
@@ -114,8 +116,15 @@ impl Client {
         owner: SessionId,
         mut steps: Vec<Step>,
         mut sending: Sending,
-        closed: &[Pending],
+        mut closed: &[Pending],
     ) -> Result<()> {
+        if let [first, second, ..] = closed
+            && self.private.state.read().was_rejected(&first.close)
+        {
+            sending = self.private.state.read().before(sending, &second.close);
+            steps.truncate(sending.count);
+            closed = &closed[..1];
+        }
         let mut commit = None;
         if !closed.is_empty() {
             let files: Vec<_> = closed.iter().map(|pending| (pending.file.clone(), pending.mark)).collect();
@@ -130,7 +139,7 @@ impl Client {
                 Err(error) => {
                     // Other clients may be waiting for the names, and removals may be what frees space.
                     warn!(%error, "cannot upload the data of closed files; sending the namespace changes without it");
-                    self.private.state.write().drop_closes(None);
+                    self.private.state.write().drop_optional_closes();
                     if closed.iter().any(|pending| pending.close.is_required) {
                         // The next attempt has only the closes whose bytes are durable already.
                         tokio::time::sleep(REQUIRED_RETRY).await;
@@ -138,6 +147,10 @@ impl Client {
                     }
                 }
             }
+        }
+        if self.private.state.read().is_lost(sending) {
+            commit.into_iter().for_each(|commit| commit.cancel(self));
+            return Ok(());
         }
         match commit {
             Some(commit) => return self.send_joint(owner, steps, sending, commit).await,
@@ -196,18 +209,18 @@ impl Client {
             Ok(_) => unexpected_answer("Sequence"),
             Err(error) => error,
         };
-        if error.kind == ErrorKind::StaleEpoch {
-            // The closes stay in the queue, so the next attempt waits for the new upload.
-            commit.stale(self, &error);
-            return Ok(());
-        }
-        commit.refused(self);
-        if error.kind.retryable() || error.kind == ErrorKind::SessionExpired {
+        // The closes stay in the queue in every case, so no later step is sent before their data.
+        if error.kind.retryable() || matches!(error.kind, ErrorKind::NoSpace | ErrorKind::SessionExpired) {
+            commit.cancel(self);
             return Err(error);
         }
-        // The commit alone may be at fault. The committer handles its errors, and the steps get another attempt.
-        debug!(%error, "the leader rejected a batch that includes a commit");
-        self.private.state.write().drop_closes(Some(sending));
+        if error.kind == ErrorKind::StaleEpoch || commit.write_times().len() == 1 {
+            commit.refused(self, &error);
+        } else {
+            debug!(%error, "the leader rejected a batch that includes a commit; sending one file at a time");
+            commit.cancel(self);
+            self.private.state.write().rejected(sending);
+        }
         Ok(())
     }
 }

@@ -127,6 +127,10 @@ impl Queue {
         self.last_closes.contains_key(&inode)
     }
 
+    pub fn has_required_close(&self, inode: InodeId) -> bool {
+        self.has_close(inode) && self.closes.iter().any(|close| close.inode == inode && close.is_required)
+    }
+
     /// The closes up to this position.
     pub fn closes_mut(&mut self, up_to: u64) -> impl Iterator<Item = &mut Close> {
         self.closes.iter_mut().take_while(move |close| close.position <= up_to)

@@ -95,6 +95,8 @@ pub(super) struct State {
     epoch: u64,
     /// The directory of the last step.
     last_changed: Option<InodeId>,
+    /// The last position of a batch that the leader refused while it had the data of several files.
+    rejected_up_to: u64,
 }
 
 struct Unshared {

@@ -345,12 +345,12 @@ pub(super) fn require_size(offset: u64, len: u64) -> Result<()> {
 }
 
 /// While it lives, what the file sends last is synced at once.
-struct Syncing<'a> {
+pub(crate) struct Syncing<'a> {
     file: &'a FileState,
 }
 
 impl<'a> Syncing<'a> {
-    fn start(file: &'a FileState) -> Syncing<'a> {
+    pub fn start(file: &'a FileState) -> Syncing<'a> {
         file.inner.lock().syncing += 1;
         Syncing { file }
     }

@@ -25,12 +25,23 @@ pub(crate) struct JointCommit {
 }
 
 impl Client {
-    /// Waits until the bytes of these files are uploaded up to their marks and synced, and then for the turn to commit. Fails if
-    /// the datanodes make no progress for the operation deadline, also on a `hard` mount: other clients may be waiting.
+    /// Makes the data of these files durable, and then waits for the turn to commit.
     pub(crate) async fn prepare_joint_commit(
         self: &Arc<Self>,
         files: &[(Arc<FileState>, Mark)],
     ) -> Result<JointCommit> {
+        self.make_durable(files).await?;
+        Ok(self.begin_joint_commit().await)
+    }
+
+    pub(super) async fn begin_joint_commit(&self) -> JointCommit {
+        let turn = self.writes.committer.turn.clone().lock_owned().await;
+        JointCommit { batch: Batch::default(), lens: Vec::new(), _turn: turn }
+    }
+
+    /// Waits until the bytes of these files are uploaded up to their marks and synced. Fails if the datanodes make no progress
+    /// for the operation deadline, also on a `hard` mount: other clients may be waiting.
+    pub(crate) async fn make_durable(self: &Arc<Self>, files: &[(Arc<FileState>, Mark)]) -> Result<()> {
         let deadline = || Deadline::after(self.options.op_deadline);
         let mut ends: BTreeMap<ChunkId, u32> = BTreeMap::new();
         for (file, mark) in files {
@@ -51,8 +62,7 @@ impl Client {
         // The bytes of a chunk that fails here are uploaded again, and go with a later sequence.
         let syncs = join_all(writers.iter().map(|(writer, end)| writer.sync(*end)));
         deadline().bound("syncing closed files", syncs).await?;
-        let turn = self.writes.committer.turn.clone().lock_owned().await;
-        Ok(JointCommit { batch: Batch::default(), lens: Vec::new(), _turn: turn })
+        Ok(())
     }
 }
 
@@ -64,9 +74,10 @@ impl JointCommit {
     /// Adds the durable bytes of the file, as far as they fit.
     pub fn add(&mut self, client: &Arc<Client>, session: SessionId, file: &Arc<FileState>, busy: Busy) {
         if self.batch.room() > 0 {
-            // The namenode cannot have signed a grant for a file that this sequence creates, and checks none in a step.
+            // The namenode cannot have signed a grant for a file that this sequence creates, and needs none in a step.
             let unsigned = Grant { inode: file.inode, session, read: false, write: true, key: 0, mac: [0; 32] };
-            client.take_into(&mut self.batch, file, file.inner.lock(), unsigned, busy);
+            let grant = file.inner.lock().grant(true, session).unwrap_or(unsigned);
+            client.take_into(&mut self.batch, file, file.inner.lock(), grant, busy);
         }
     }
 
@@ -87,14 +98,13 @@ impl JointCommit {
         client.committed(self.batch, attrs);
     }
 
-    /// The namenode has applied nothing, because the session no longer owns one of the chunks. The client uploads the bytes
-    /// again.
-    pub fn stale(self, client: &Arc<Client>, error: &Error) {
+    /// The leader has refused the data. After `StaleEpoch` the client uploads it again; otherwise it is lost.
+    pub fn refused(self, client: &Arc<Client>, error: &Error) {
         client.refused(self.batch, error);
     }
 
-    /// The namenode has applied nothing of the sequence.
-    pub fn refused(self, client: &Arc<Client>) {
+    /// The namenode has applied nothing. The data goes into a later commit.
+    pub fn cancel(self, client: &Arc<Client>) {
         for entry in &self.batch.entries {
             entry.file.inner.lock().writes.handle_refused();
             client.kick_uploader(&entry.file);

@@ -148,7 +148,7 @@ impl Client {
         warn!(inode = %file.inode, %error, "written data was lost");
         file.inner.lock().failures.note(error.clone());
         // Either what is lent has these bytes, and is taken back, or it has not.
-        self.private.while_unseen(|| self.discard(file));
+        self.private.lose_data(file.inode, error, || self.discard(file));
         self.watch.lent.take_back_soon(vec![file.inode]);
     }
 

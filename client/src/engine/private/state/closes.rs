@@ -6,6 +6,7 @@ use dfs_rpc::Moment;
 
 use super::{Sending, State};
 use crate::engine::private::queue::Close;
+use crate::error::Error;
 use crate::inode::dirty::Mark;
 
 impl State {
@@ -34,15 +35,33 @@ impl State {
         Sending { count: self.queue.count_up_to(reach).min(sending.count), reach, ..sending }
     }
 
-    /// Stops ordering the steps behind the closes up to here, or behind all closes that are not required. Their files are
-    /// committed on their own.
-    pub fn drop_closes(&mut self, sending: Option<Sending>) {
-        match sending {
-            Some(sending) => self.done(Sending { count: 0, ..sending }),
-            None => {
-                self.queue.drop_optional_closes();
-                self.drain(0, 0);
-            }
+    /// Stops ordering the steps behind the closes that are not required. Their files are committed on their own.
+    pub fn drop_optional_closes(&mut self) {
+        self.queue.drop_optional_closes();
+        self.drain(0, 0);
+    }
+
+    /// The leader has refused this batch, possibly because of the data of one of its files.
+    pub fn rejected(&mut self, sending: Sending) {
+        self.rejected_up_to = sending.reach;
+    }
+
+    /// Whether the close was part of a refused batch, and so must be the only one in its next batch.
+    pub fn was_rejected(&self, close: &Close) -> bool {
+        close.position <= self.rejected_up_to
+    }
+
+    /// Whether the queue has been discarded since these steps were taken from it.
+    pub fn is_lost(&self, sending: Sending) -> bool {
+        sending.losses != self.losses
+    }
+
+    /// The file's uncommitted data is lost. A queued rename must not replace another file with it, and a step cannot be
+    /// undone, so the whole queue is discarded in that case.
+    pub fn data_lost(&mut self, inode: InodeId, error: &Error) {
+        if self.queue.has_required_close(inode) {
+            tracing::error!(%inode, %error, "discarding namespace changes, because a rename among them has lost its data");
+            self.lose(error);
         }
     }
 
