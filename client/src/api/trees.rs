@@ -123,7 +123,11 @@ impl Dfs {
             }
             deadline.bound("waiting for the leader to remove other trees", tokio::time::sleep(POLL_MAX)).await?;
         }
-        if wait || summary.hard_links > 0 { self.await_removal(caller, attr.inode).await } else { Ok(()) }
+        // A subdirectory may have been delegated since the first visit, and its holder would go on accepting changes. A
+        // second visit recalls it, and so does the removal itself.
+        let may_return =
+            !wait && summary.hard_links == 0 && self.visit_tree(caller, attr.inode, u64::MAX, true).await.is_ok();
+        if may_return { Ok(()) } else { self.await_removal(caller, attr.inode).await }
     }
 
     async fn visit_tree(&self, caller: &Caller, inode: InodeId, entries_max: u64, removal: bool) -> Result<Summary> {

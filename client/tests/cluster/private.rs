@@ -299,3 +299,33 @@ async fn a_directory_is_shared_when_the_kernel_has_forgotten_its_names_however_o
     assert!(lent.elapsed() >= term, "the kernel still believes the name");
     dfs.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_recursive_removal_does_not_return_while_a_directory_in_the_tree_is_delegated() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let (remover, holder) = (cluster.client().await, cluster.client_with(behind()).await);
+    let (top, recall) = (private_directory(&remover).await, cluster.namenode.recalls());
+    let until = async |done: &dyn Fn() -> bool| {
+        while !done() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let (held, own) = (cluster.namenode.removals.write().await, name("own"));
+    let removal = async {
+        remover.remove_tree(&ROOT, InodeId::ROOT, &own).await.unwrap();
+        assert!(cluster.namenode.summary_waits.load(Ordering::SeqCst), "the removal did not wait for the delegation");
+    };
+    let race = async {
+        // Between the check and the detachment.
+        until(&|| cluster.namenode.removals_seen.load(Ordering::SeqCst) > 0).await;
+        let made = holder.make(&ROOT, top, &name("sub"), NewNode::Directory, 0o755, MakeOptions::default()).await;
+        let sub = made.unwrap().attr.inode;
+        write(&holder, sub, "early", &pattern(1, 100)).await.unwrap();
+        drop(held);
+        until(&|| cluster.namenode.summary_waits.load(Ordering::SeqCst)).await;
+        recall.send(sub).unwrap();
+        sub
+    };
+    let ((), sub) = tokio::time::timeout(SOON, async { tokio::join!(removal, race) }).await.unwrap();
+    assert_eq!(write(&holder, sub, "late", &pattern(1, 100)).await.unwrap_err().kind, ErrorKind::Stale);
+}

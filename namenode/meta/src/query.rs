@@ -66,7 +66,9 @@ pub fn answer(
     nodes: &dyn Fn(NodeId) -> Liveness,
 ) -> Result<Result<Answer, WireError>, Fault> {
     settle(require_session(view, asker.session, asker.holder).and_then(|()| {
-        removal::require_attached(view, query.inode())?;
+        // A client that has detached a tree visits it again, to recall the delegations in it.
+        let is_removal_check = matches!(query, Query::Summarize { removal: true, .. });
+        removal::require_attached(view, query.inode().filter(|_| !is_removal_check))?;
         let Some(guard) = Guard::of_key(view, asker.holder, asker.session)? else {
             return dispatch(view, asker, query, nodes);
         };
