@@ -123,6 +123,14 @@ groups:
           summary: "Datanode {{ $labels.instance }} has not verified all its replicas within the scrub period."
           runbook_url: docs/operations.md#dfsscruboverdue
 
+      - alert: DfsBackupOverdue
+        expr: max by (cluster) (dfs_cluster_newest_backup_age_seconds) > 2 * 86400 or max by (cluster) (dfs_cluster_backups) == 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has no metadata backup from the last two days."
+          runbook_url: docs/operations.md#dfsbackupoverdue
+
       - alert: DfsMountErrors
         expr: sum by (cluster, instance) (increase(dfs_mount_operation_errors_total[5m])) > 0
         labels: {severity: warning}

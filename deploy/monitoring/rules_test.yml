@@ -229,6 +229,30 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'dfs_cluster_newest_backup_age_seconds{cluster="stale",instance="nn1"}'
+        values: 172500+60x90
+      - series: 'dfs_cluster_newest_backup_age_seconds{cluster="fresh",instance="nn1"}'
+        values: 0+60x90
+      - series: 'dfs_cluster_backups{cluster="fresh",instance="nn1"}'
+        values: 7x90
+      - series: 'dfs_cluster_backups{cluster="none",instance="nn1"}'
+        values: 0x90
+    alert_rule_test:
+      - {alertname: DfsBackupOverdue, eval_time: 59m, exp_alerts: []}
+      - alertname: DfsBackupOverdue
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {cluster: "none", severity: "warning"}
+            exp_annotations:
+              summary: "The cluster has no metadata backup from the last two days."
+              runbook_url: docs/operations.md#dfsbackupoverdue
+          - exp_labels: {cluster: "stale", severity: "warning"}
+            exp_annotations:
+              summary: "The cluster has no metadata backup from the last two days."
+              runbook_url: docs/operations.md#dfsbackupoverdue
+
+  - interval: 1m
+    input_series:
       - series: 'dfs_mount_operation_errors_total{cluster="c",instance="m1",op="read"}'
         values: 0x9 4x50
     alert_rule_test:

@@ -49,6 +49,7 @@ impl Probe for Monitor {
         );
         if let Some(status) = leading {
             cluster::sample(&status, sample);
+            backups(namenode, sample);
         }
         let _ = stored.await;
     }
@@ -75,6 +76,15 @@ fn raft(namenode: &Namenode, sample: &Sample) {
         let help = "Entries of the leader's log that a follower has not confirmed.";
         sample.gauge("dfs_raft_follower_lag_entries", help, &[("follower", &node.to_string())], lag);
     }
+}
+
+fn backups(namenode: &Namenode, sample: &Sample) {
+    let Ok(row) = namenode.read(dfs_meta::rows::backups) else { return };
+    let complete = || row.pins.iter().filter(|pin| pin.next_chunk.is_some());
+    sample.level("dfs_cluster_backups", "Complete metadata backups.", complete().count() as u64);
+    let newest_s = complete().map(|pin| pin.taken.secs).max();
+    let age_s = newest_s.map_or(0, |taken_s| namenode.consensus.now().secs.saturating_sub(taken_s).max(0));
+    sample.level("dfs_cluster_newest_backup_age_seconds", "Age of the newest backup; 0 without one.", age_s as u64);
 }
 
 /// Can block on the disk.
