@@ -165,7 +165,12 @@ async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool
         false => format!(", and {} with empty data directories", others.join(" and ")),
     };
     context.out.say(escape(&format!("Next: start {}{others}. The cluster starts in safe mode:", config.name)))?;
-    context.out.command("dfs safe-mode")
+    context.out.command("dfs safe-mode")?;
+    context.out.warning(
+        "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke` as soon as the \
+         namenodes run",
+    );
+    Ok(())
 }
 
 fn open(path: &Path) -> Result<BufReader<File>> {
