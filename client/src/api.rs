@@ -18,3 +18,4 @@ pub(crate) mod paths;
 mod publish;
 pub(crate) mod stream;
 pub(crate) mod trees;
+mod upgrade;

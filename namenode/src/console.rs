@@ -142,7 +142,7 @@ impl Source for Local {
             let disks = join_all(asked).await.into_iter().flatten().collect();
             let leads = self.namenode.leading().is_ok();
             let safe_mode = if leads { safe_mode::status(&self.namenode)? } else { None };
-            Ok(HealthInput { status, group, disks, safe_mode })
+            Ok(HealthInput { status, group, disks, safe_mode, finalized: self.namenode.is_finalized() })
         })
     }
 

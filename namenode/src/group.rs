@@ -127,6 +127,9 @@ async fn run(namenode: &Arc<Namenode>, change: &Change, lacks: &AtomicU64) -> Re
                 format!("namenode {id} already has data; a new namenode must start with an empty data directory");
             return Err(WireError::new(ErrorKind::InvalidArgument, text));
         }
+        if namenode.is_finalized() {
+            crate::server::upgrade::require_current(namenode, id)?;
+        }
         namenode.propose(Body::AdmitNamenode { node: NodeId(id), disk: said.disk }).await?;
         namenode.consensus.teach(id, member, |entries| lacks.store(entries, Ordering::Relaxed)).await?;
         lacks.store(0, Ordering::Relaxed);

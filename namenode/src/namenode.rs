@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dfs_meta::{Body, Fault, Outcome, Reply, View, rows};
 use dfs_proto::msg::admin::Liveness;
-use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError};
+use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError, release};
 use dfs_rpc::{Moment, Tls};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -24,6 +24,7 @@ use crate::leader::{
     Snapshots, Watches,
 };
 use crate::raft::{Consensus, Kept};
+use crate::server::upgrade::DatanodeReleases;
 use crate::store::reserve::Reserve;
 use crate::store::state::StateStore;
 
@@ -44,6 +45,7 @@ pub struct Namenode {
     pub sessions: Sessions,
     pub watches: Arc<Watches>,
     pub nodes: Nodes,
+    pub datanode_releases: DatanodeReleases,
     pub orders: Orders,
     pub reports: Reports,
     pub board: Board,
@@ -109,6 +111,7 @@ impl Namenode {
             sessions: Sessions::default(),
             watches,
             nodes,
+            datanode_releases: DatanodeReleases::default(),
             orders: Orders::default(),
             reports: Reports::default(),
             board: Board::default(),
@@ -153,6 +156,11 @@ impl Namenode {
         let is_off = matches!(self.read(rows::safe_mode), Ok(None));
         self.safe_mode_is_off.fetch_or(is_off, Ordering::Relaxed);
         !is_off
+    }
+
+    /// Whether the newest rules are in force. Until then, the previous release may be running beside this one.
+    pub fn is_finalized(&self) -> bool {
+        self.state.is_finalized()
     }
 
     /// Reads rows as they are now. A store that cannot be read latches and ends the process.
@@ -213,6 +221,13 @@ impl Namenode {
     /// As `propose`. `kept` lasts until the command is applied or never will be in this reign, although nobody may be
     /// waiting for it any more.
     pub async fn propose_keeping(&self, body: Body, kept: Option<Kept>) -> Result<Reply, WireError> {
+        // Before genesis, all members are known to run this release.
+        if !self.is_finalized()
+            && let Some(variant) = release::new_variant(&body)
+            && self.read(rows::config)?.is_some()
+        {
+            return Err(variant.refusal());
+        }
         let outcome: Outcome = self.consensus.propose(body, kept).await?;
         outcome
     }

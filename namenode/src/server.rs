@@ -17,6 +17,7 @@ pub mod safe_mode;
 mod settings;
 mod snapshots;
 pub mod status;
+pub mod upgrade;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
+use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{ErrorKind, InodeId, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
@@ -75,7 +77,7 @@ impl Server {
         let pending = activity::Pending::of(&request);
         let mut audited = audit::Pending::of(&request);
         let reply = async {
-            self.check_peer(connection.peer(), &request)?;
+            self.admit(connection, &request)?;
             audited.prepare(&self.namenode).await?;
             let deadline = match request {
                 MetaRequest::Admin(AdminRequest::Fsck { .. } | AdminRequest::Diagnose(_)) => CHECK_DEADLINE,
@@ -97,6 +99,11 @@ impl Server {
             dfs_metrics::finish!(operation, took, failed, request_id = trace::field(id), session, inode);
         }
         reply
+    }
+
+    fn admit(&self, connection: &Connection, request: &MetaRequest) -> Result<(), WireError> {
+        self.check_peer(connection.peer(), request)?;
+        upgrade::admit(&self.namenode, connection, request)
     }
 
     /// Whether this kind of peer may ask for that at all.
@@ -156,13 +163,13 @@ impl Server {
             MetaRequest::OpenSession { description } => {
                 let reply = client::open_session(namenode, peer.id, description).await?;
                 if let MetaReply::Session(grant) = &reply {
-                    namenode.sessions.heard_from(grant.session, connection.peer_ip());
+                    namenode.sessions.heard_from(grant.session, connection.peer_ip(), connection.release());
                 }
                 Ok(reply)
             }
             MetaRequest::Renew { session } => {
                 let reply = client::renew(namenode, peer.id, session).await?;
-                namenode.sessions.heard_from(session, connection.peer_ip());
+                namenode.sessions.heard_from(session, connection.peer_ip(), connection.release());
                 Ok(reply)
             }
             MetaRequest::Mutate { id, acked_below, caller, op } => {
@@ -207,7 +214,7 @@ impl Handler for Server {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
         let reply = match self.receive(&mut recv).await {
-            Ok((request @ MetaRequest::Watch { session }, id)) => match self.check_peer(peer, &request) {
+            Ok((request @ MetaRequest::Watch { session }, id)) => match self.admit(connection, &request) {
                 Ok(()) => {
                     let span = span_of(&request, id);
                     let watch = client::watch(&self.namenode, peer.id, session, send, recv);
@@ -218,6 +225,7 @@ impl Handler for Server {
             Ok((request, id)) => self.answer(connection, request, id).await,
             Err(error) => Err(error),
         };
+        let reply = send.check(&reply).and(reply);
         if let Err(error) = &reply {
             debug!(peer = %peer.id, kind = ?error.kind, %error, "request refused");
         }
@@ -269,6 +277,9 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         ) => matches!(role, Role::Client | Role::Admin),
         MetaRequest::Admin(AdminRequest::Backup(request)) => {
             role == Role::Admin || (role == Role::Client && matches!(request, BackupRequest::SafeMode))
+        }
+        MetaRequest::Admin(AdminRequest::Upgrade(request)) => {
+            role == Role::Admin || (role == Role::Client && *request == UpgradeRequest::Status)
         }
         // Where the namenodes are is what everybody who may speak to one has to know.
         MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show)) => true,

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterId, NodeId};
+use crate::release::Release;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Debug)]
 pub enum Role {
@@ -73,18 +74,26 @@ pub enum Plane {
 impl Plane {
     pub const ALL: [Plane; 3] = [Plane::Meta, Plane::Raft, Plane::Data];
 
+    /// The name of this release's version.
     pub fn alpn(self) -> &'static [u8] {
-        match self {
-            // 2: attributes carry the kinds of extended attributes in the bits above the mode.
-            // 3: heartbeats and their answers carry what clock skew and scrubbing need, status the datanodes' duties.
-            // 4: status and checks tell of chunks whose end was cut off, datanodes of replicas that are short.
-            // 9: datanodes gather chunks out of pieces of others.
-            // 10: administrators set the balance of datanodes, and status tells of it.
-            // 13: administrators revoke keys, and ask who the clients are.
-            Plane::Meta => b"dfs-meta/20",
-            Plane::Raft => b"dfs-raft/2",
-            Plane::Data => b"dfs-data/6",
+        self.alpn_of(Release::Current)
+    }
+
+    pub fn alpn_of(self, release: Release) -> &'static [u8] {
+        match (self, release) {
+            (Plane::Meta, Release::Current) => b"dfs-meta/20",
+            (Plane::Meta, Release::Previous) => b"dfs-meta/19",
+            (Plane::Raft, Release::Current) => b"dfs-raft/2",
+            (Plane::Raft, Release::Previous) => b"dfs-raft/1",
+            (Plane::Data, Release::Current) => b"dfs-data/6",
+            (Plane::Data, Release::Previous) => b"dfs-data/5",
         }
+    }
+
+    /// The plane and the release that a negotiated name stands for.
+    pub fn of_alpn(name: &[u8]) -> Option<(Plane, Release)> {
+        let mut all = Plane::ALL.into_iter().flat_map(|plane| Release::ALL.map(|release| (plane, release)));
+        all.find(|(plane, release)| plane.alpn_of(*release) == name)
     }
 }
 

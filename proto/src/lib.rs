@@ -20,6 +20,7 @@ pub mod limits;
 pub mod msg;
 pub mod name;
 pub mod note;
+pub mod release;
 pub mod settings;
 pub mod trash;
 pub mod version;

@@ -15,3 +15,4 @@ pub mod keys;
 pub mod meta;
 pub mod node;
 pub mod pages;
+pub mod upgrade;

@@ -26,6 +26,9 @@ pub const PROGRAM: &str = env!("CARGO_PKG_VERSION");
 /// 17: rules 5. Rows of 16 are rows of 17.
 pub const STATE_VERSION: u32 = 17;
 
+/// The state version of the previous release. A state and its backups keep it until the upgrade is finalized.
+pub const PREVIOUS_STATE_VERSION: u32 = 16;
+
 /// Version of a chunk file, in its header; drawn in `datanode/FORMAT.md`.
 ///
 /// 1: two header slots, frame index region, data region.

@@ -13,7 +13,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use dfs_proto::msg::{admin, backup, console, data, diagnose, gateway, group, keys, meta, node};
+use dfs_proto::msg::{admin, backup, console, data, diagnose, gateway, group, keys, meta, node, upgrade};
+use dfs_proto::release::{self, PREVIOUS_ENUMS};
 use dfs_proto::{
     Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, codec,
 };
@@ -34,6 +35,10 @@ struct Samples {
     sampled_enums: BTreeSet<&'static str>,
     /// Includes the enums that are nested in the samples.
     enums: Enums,
+    /// The enums that occur in variants of the previous release.
+    previous_enums: BTreeSet<&'static str>,
+    /// The samples that the previous release cannot decode, according to `release::new_variant`.
+    gated: BTreeSet<String>,
 }
 
 /// The name of a type without its module and parameters, as serde has it.
@@ -59,7 +64,15 @@ impl Samples {
         sample::<T>(0, &self.enums).unwrap();
         let variants = self.enums.borrow()[name];
         for (index, variant) in (0..).zip(variants) {
-            let value: T = sample(index, &self.enums).unwrap();
+            let inside = Enums::default();
+            let value: T = sample(index, &inside).unwrap();
+            if release::previous_variants(name).is_some_and(|variants| index < variants) {
+                self.previous_enums.extend(inside.borrow().keys());
+            }
+            if release::new_variant(&value).is_some() {
+                self.gated.insert(format!("{name}::{variant}"));
+            }
+            self.enums.borrow_mut().extend(inside.take());
             self.add(format!("{name}::{variant}"), &value);
         }
         self.sampled_enums.insert(name);
@@ -89,6 +102,7 @@ fn samples() -> Samples {
     add!(add_enum: admin::Liveness, admin::ProblemKind);
     add!(add_enum: backup::BackupRequest, backup::BackupReply);
     add!(add_enum: console::ConsoleRequest, console::ConsoleReply);
+    add!(add_enum: upgrade::UpgradeRequest, upgrade::ProcessKind, release::Release);
     add!(add_enum: keys::KeyRequest, keys::KeyReply, keys::Users);
     add!(add_enum: diagnose::DiagnoseRequest, diagnose::DiagnoseReply);
     add!(add_enum: group::GroupRequest, group::GroupReply, group::MemberRole);
@@ -165,6 +179,27 @@ fn golden_bytes_decode_without_loss() {
         assert_eq!(hex(&again), *golden, "{name}");
     }
     assert_eq!(codec::decode::<Attr>(&unhex(&GOLDEN["Attr"])).unwrap(), attr());
+}
+
+#[test]
+fn the_table_of_the_previous_release_matches_the_messages() {
+    let samples = samples();
+    let is_foreign = |name: &str| ["IpAddr", "Result", "SocketAddr"].contains(&name);
+    for name in &samples.previous_enums {
+        assert!(is_foreign(name) || release::previous_variants(name).is_some(), "{name} is not in PREVIOUS_ENUMS");
+    }
+    // These belong to the namenode's crates.
+    let elsewhere = ["BackupCommand", "Body", "RaftReply", "RaftRequest"];
+    for (name, variants, last) in PREVIOUS_ENUMS.iter().filter(|(name, ..)| !elsewhere.contains(name)) {
+        let tag = |sample: &Sample| u32::from_le_bytes(*sample.bytes.first_chunk().unwrap());
+        assert_eq!(tag(&samples.by_name[&format!("{name}::{last}")]), variants - 1, "{name}::{last} has moved");
+        let prefix = format!("{name}::");
+        let sampled =
+            |(full, _): &(&String, &Sample)| samples.sampled_enums.contains(name) && full.starts_with(&prefix);
+        for (full, sample) in samples.by_name.iter().filter(sampled) {
+            assert_eq!(samples.gated.contains(full), tag(sample) >= *variants, "{full}");
+        }
+    }
 }
 
 #[test]

@@ -176,6 +176,8 @@ mod tests {
             "dfs namenode purge-log",
             "dfs backup create /backups --keep 7",
             "dfs backup restore /backups --config nn.toml --alone",
+            "dfs upgrade status",
+            "dfs upgrade finalize --timeout 1m",
             "dfs safe-mode",
             "dfs safe-mode leave --force",
             "dfs snapshot",

@@ -58,6 +58,7 @@ mod tree;
 mod truncate;
 mod umount;
 pub mod up;
+mod upgrade;
 mod volume;
 mod wait_healthy;
 mod watch;
@@ -76,6 +77,7 @@ pub enum Verb {
     Up(up::Args),
     Down(down::Args),
     Cluster(cluster::Args),
+    Upgrade(upgrade::Args),
     Status(status::Args),
     Clients(clients::Args),
     Console(console::Args),
@@ -193,6 +195,7 @@ impl Verb {
             Verb::Up(args) => up::run(context, args).await,
             Verb::Down(args) => down::run(context, args).await,
             Verb::Cluster(args) => cluster::run(context, args).await,
+            Verb::Upgrade(args) => upgrade::run(context, args).await,
             Verb::Status(args) => status::run(context, args).await,
             Verb::Clients(args) => clients::run(context, args).await,
             Verb::Console(args) => console::run(context, args).await,

@@ -38,6 +38,11 @@ function health(cluster) {
       h("button", { class: "more", "data-action": "allReasons" }, allReasons ? "Show fewer" : `Show all ${reasons.length}`));
 }
 
+const upgrade = () =>
+  card("Upgrade not finalized",
+    h("p", null, "New features are off, and the previous release can still be put back. This command shows what is left to do:"),
+    command("dfs upgrade status"));
+
 function capacity({ capacity }) {
   const { total_bytes: total, used_bytes: used, reclaimable_bytes: reclaimable, free_bytes: free } = capacity;
   if (!total) return card("Capacity", empty("No live datanode has reported a disk."));
@@ -56,7 +61,7 @@ export const overview = {
   title: "Overview",
   everyMs: 2500,
   load: () => api.get("history"),
-  render: (history, cluster) => [health(cluster), capacity(cluster), activity(history)],
+  render: (history, cluster) => [health(cluster), cluster.upgrade_pending && upgrade(), capacity(cluster), activity(history)],
   actions: { range: setRange, allReasons: () => (allReasons = !allReasons) },
   pointermove,
   keydown,

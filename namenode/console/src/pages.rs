@@ -29,6 +29,7 @@ pub fn overview(seen: &Observation, input: &HealthInput, reasons: &[Reason]) -> 
         "term": status.term,
         "health": reasons.first().map_or("HEALTH_OK", |reason| reason.level),
         "reasons": reasons,
+        "upgrade_pending": status.cluster.is_some() && !input.finalized,
         "namenodes": {
             "total": status.namenodes.len(),
             "reachable": status.namenodes.iter().filter(|node| node.reachable).count(),

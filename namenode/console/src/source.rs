@@ -140,6 +140,8 @@ pub struct HealthInput {
     pub group: GroupStatus,
     pub disks: Vec<NamenodeDisk>,
     pub safe_mode: Option<SafeMode>,
+    /// False while the cluster waits for `dfs upgrade finalize`.
+    pub finalized: bool,
 }
 
 /// The rules of `dfs status`, which the program passes in. The map holds the datanodes' names. Worst reasons first.

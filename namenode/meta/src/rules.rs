@@ -4,14 +4,16 @@
 //! still have some to apply that others applied with the older. So what this program decides otherwise than one before
 //! it begins with an entry, `Body::SetRules`, and not with the program: see CONSISTENCY.md, section 11.4.
 
+use dfs_proto::codec;
+
 use crate::command::Reply;
 use crate::dedup;
-use crate::rows::{self, RulesRow};
+use crate::rows::{self, Row, RulesRow};
 use crate::tx::{Failure, Tx};
-use crate::view::{Fault, View};
+use crate::view::{Change, Fault, Table, View};
 
-/// The newest rules that this program knows. Whoever leads puts them in force. Whoever raises this raises
-/// `STATE_VERSION` too: a snapshot brings an older program the row and not the entry.
+/// The newest rules that this program knows. `dfs upgrade finalize` puts them in force. `STATE_VERSION`
+/// rises with them, because a snapshot brings an older program the row and not the entry.
 ///
 /// 1: a replacing rename leaves the name its place in listings; a range that is cloned or punched takes the file's
 /// capabilities away, as writing does; a truncation in pieces leaves access control lists to the last piece; a chunk whose
@@ -26,6 +28,31 @@ use crate::view::{Fault, View};
 /// 5: see CONSISTENCY.md, section 11.4.
 pub const NEWEST: u32 = 5;
 
+/// The rules of the previous release. While they are in force, that release can run beside this one.
+pub const PREVIOUS: u32 = 4;
+
+/// The previous release has so many of `Table::ALL`.
+const PREVIOUS_TABLES: usize = 36;
+
+/// The tables that exist under these rules. The others have no rows.
+pub fn tables(rules: u32) -> &'static [Table] {
+    const ALL: &[Table] = &Table::ALL;
+    if rules > PREVIOUS { ALL } else { &ALL[..PREVIOUS_TABLES] }
+}
+
+/// The rules that these changes put in force, if any.
+pub fn set_by(changes: &[Change]) -> Option<u32> {
+    let key = RulesRow::key();
+    let change = changes.iter().rfind(|change| change.table == RulesRow::TABLE && change.key == key.bytes())?;
+    codec::decode(change.value.as_deref()?).ok().map(|RulesRow(rules)| rules)
+}
+
+/// The change that puts these rules in force, for tests of a store.
+#[doc(hidden)]
+pub fn change_to(rules: u32) -> Change {
+    Change { table: RulesRow::TABLE, key: RulesRow::key().into_bytes(), value: codec::encode(&RulesRow(rules)).ok() }
+}
+
 /// Whether all namenodes that have applied the same entries have the same state hash. Before rules 3 they may not, because
 /// an older program stored error texts in `Replies` and this one does not.
 pub fn state_is_comparable(view: &dyn View) -> Result<bool, Fault> {
@@ -33,7 +60,7 @@ pub fn state_is_comparable(view: &dyn View) -> Result<bool, Fault> {
 }
 
 /// Whether the rules with this number, or later ones, are in force.
-pub(crate) fn hold(view: &dyn View, rules: u32) -> Result<bool, Fault> {
+pub fn hold(view: &dyn View, rules: u32) -> Result<bool, Fault> {
     Ok(rows::rules(view)? >= rules)
 }
 
@@ -59,8 +86,25 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
 mod tests {
     use super::*;
     use crate::apply;
-    use crate::command::Body;
+    use crate::command::{Body, Command};
     use crate::testing::Rig;
+
+    #[test]
+    fn tables_and_commands_of_the_previous_release_keep_their_positions() {
+        assert_eq!(tables(PREVIOUS).last(), Some(&Table::Retained));
+        assert_eq!(tables(NEWEST), Table::ALL);
+        let last = codec::encode(&Body::Backup(crate::backup::BackupCommand::LeaveSafeMode)).unwrap();
+        let tag = |name| (dfs_proto::release::previous_variants(name).unwrap() - 1).to_le_bytes();
+        assert_eq!(last, [tag("Body"), tag("BackupCommand")].concat());
+    }
+
+    #[test]
+    fn the_store_can_tell_which_rules_a_batch_puts_in_force() {
+        let rig = Rig::under_rules(PREVIOUS);
+        let changes = |body| apply(&rig.state, &[Command { now: Default::default(), body }]).unwrap().changes;
+        assert_eq!(set_by(&changes(Body::SetRules(NEWEST))), Some(NEWEST));
+        assert_eq!(set_by(&changes(Body::SetRules(PREVIOUS))), None);
+    }
 
     #[test]
     fn rules_are_never_taken_back_and_unknown_ones_stop_the_namenode() {

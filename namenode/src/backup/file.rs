@@ -36,8 +36,9 @@ pub struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub fn new(mut out: W, manifest: &BackupManifest) -> io::Result<Writer<W>> {
-        let header = [&MAGIC[..], &FORMAT_VERSION.to_le_bytes(), &STATE_VERSION.to_le_bytes()].concat();
+    /// `state_version` is that of the cluster's rows, which is older than this program's until an upgrade is finalized.
+    pub fn new(mut out: W, manifest: &BackupManifest, state_version: u32) -> io::Result<Writer<W>> {
+        let header = [&MAGIC[..], &FORMAT_VERSION.to_le_bytes(), &state_version.to_le_bytes()].concat();
         out.write_all(&header)?;
         let mut writer = Writer { out, hasher: blake3::Hasher::new() };
         writer.hasher.update(&header);
@@ -176,7 +177,7 @@ mod tests {
             state_hash: hash.to_bytes(),
             late: 0,
         };
-        let mut writer = Writer::new(Vec::new(), &manifest).unwrap();
+        let mut writer = Writer::new(Vec::new(), &manifest, STATE_VERSION).unwrap();
         let rows = vec![(b"key".to_vec(), stored_value.to_vec())];
         writer.page(&BackupPage { table: "inodes".into(), rows }).unwrap();
         writer.finish().unwrap()

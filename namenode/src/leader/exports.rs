@@ -106,7 +106,9 @@ impl Exports {
 
 /// The rows of one table from `from` on, and the start of the next page. `None` if `from` names no table.
 pub fn page(view: &dyn View, from: &BackupCursor) -> Result<Option<(BackupPage, Option<BackupCursor>)>, Fault> {
-    let mut tables = Table::ALL.into_iter().filter(|table| *table != Table::Meta).skip(from.table as usize);
+    // The previous release refuses a backup that names a later table.
+    let existing = dfs_meta::rules::tables(dfs_meta::rows::rules(view)?);
+    let mut tables = existing.iter().copied().filter(|table| *table != Table::Meta).skip(from.table as usize);
     let Some(table) = tables.next() else { return Ok(None) };
     let mut next = tables.next().map(|_| BackupCursor { table: from.table + 1, key: Vec::new() });
     let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -136,7 +138,7 @@ mod tests {
         let state = Arc::new(StateStore::open(dir.path()).unwrap());
         let put = |table, key: u8| Change { table, key: vec![key], value: Some(vec![key; BACKUP_PAGE_BYTES / 3]) };
         let mut written: Vec<_> = (0..5).map(|key| put(Table::Inodes, key)).collect();
-        written.push(put(Table::ALL[Table::ALL.len() - 1], 9));
+        written.push(put(Table::Retained, 9));
         state.latest().write(&written, b"mark", None).unwrap();
         let frozen = Frozen::new(state.clone());
         frozen.read(|_| Ok(())).await.unwrap();
@@ -146,6 +148,7 @@ mod tests {
         while let Some(from) = next {
             let found;
             (found, next) = frozen.read(move |view| page(view, &from)).await.unwrap().unwrap();
+            assert!(dfs_meta::rules::tables(0).iter().any(|table| table.name() == found.table));
             pages.push(found.rows.iter().map(|(key, _)| key[0]).collect::<Vec<_>>());
         }
         pages.retain(|keys| !keys.is_empty());

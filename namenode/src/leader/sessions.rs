@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, SessionId, WireError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -30,11 +31,13 @@ struct Lease {
     is_cut: bool,
     /// Where its last renewal came from.
     address: Option<IpAddr>,
+    /// The release that sent it.
+    release: Option<Release>,
 }
 
 impl Lease {
     fn new(holder: NodeId, renewed: Instant, heard: bool) -> Lease {
-        Lease { holder, renewed, heard, is_cut: false, address: None }
+        Lease { holder, renewed, heard, is_cut: false, address: None, release: None }
     }
 }
 
@@ -58,10 +61,15 @@ impl Sessions {
         self.0.lock().sessions.insert(session, Lease::new(holder, now, true));
     }
 
-    pub fn heard_from(&self, session: SessionId, address: IpAddr) {
+    pub fn heard_from(&self, session: SessionId, address: IpAddr, release: Release) {
         if let Some(lease) = self.0.lock().sessions.get_mut(&session) {
-            lease.address = Some(address);
+            (lease.address, lease.release) = (Some(address), Some(release));
         }
+    }
+
+    /// `None` until the session has been opened or renewed with this leader.
+    pub fn release(&self, session: SessionId) -> Option<Release> {
+        self.0.lock().sessions.get(&session)?.release
     }
 
     /// The known addresses of the oldest sessions.

@@ -4,7 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dfs_proto::{ErrorKind, WireError};
+use dfs_proto::msg::activity::VERSION_MAX;
+use dfs_proto::msg::upgrade::Program;
+use dfs_proto::release::Release;
+use dfs_proto::{ErrorKind, WireError, version};
 use openraft::ChangeMembers;
 use openraft::error::{ClientWriteError, RaftError};
 use tokio::time::Instant;
@@ -119,6 +122,26 @@ impl Consensus {
     /// What a member has said of itself lately.
     pub fn presence(&self, node: u64) -> Option<Presence> {
         if node == self.presences.own().node { Some(self.presences.tell()) } else { self.presences.said(node) }
+    }
+
+    /// The release of another namenode, if there is a connection to it.
+    pub fn release_of(&self, node: u64) -> Option<Release> {
+        Some(self.links.get(node)?.connection()?.release())
+    }
+
+    /// Asks a namenode what it runs.
+    pub async fn program_of(&self, node: u64) -> Program {
+        let current = |version| Program { release: Some(Release::Current), version: Some(version) };
+        if node == self.presences.own().node {
+            return current(version::PROGRAM.to_owned());
+        }
+        match self.release_of(node).filter(|_| self.reachable(node)) {
+            Some(Release::Current) => match self.call(node, &RaftRequest::Version, CALL).await {
+                Ok(RaftReply::Version(version)) if version.len() <= VERSION_MAX => current(version),
+                _ => Program::default(),
+            },
+            release => Program { release, version: None },
+        }
     }
 
     async fn change(&self, changes: ChangeMembers<u64, Member>) -> Result<(), WireError> {

@@ -59,6 +59,8 @@ pub enum RaftRequest {
     PreVote {
         last: Option<LogId>,
     },
+    /// Asks for the version number of the receiver's program.
+    Version,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,6 +71,7 @@ pub enum RaftReply {
     Presence(Box<(Presence, Opinion)>),
     Standing,
     PreVote { agreed: bool },
+    Version(String),
 }
 
 /// One request to the node, on the connection there is.
@@ -336,7 +339,7 @@ impl RaftServer {
             .map_err(|_| WireError::new(ErrorKind::Timeout, "timed out receiving the request"))?
             .map_err(|error| error.to_wire())?;
         let failed = |error: String| WireError::new(ErrorKind::Unavailable, error);
-        if !matches!(request, RaftRequest::Presence(..)) && !self.presences.is_recognised() {
+        if !matches!(request, RaftRequest::Presence(..) | RaftRequest::Version) && !self.presences.is_recognised() {
             return Err(failed("the group has not yet confirmed this namenode's membership".into()));
         }
         match request {
@@ -344,6 +347,7 @@ impl RaftServer {
                 let (said, opinion) = *told;
                 Ok(RaftReply::Presence(Box::new(self.presences.meet(peer, said, &opinion))))
             }
+            RaftRequest::Version => Ok(RaftReply::Version(dfs_proto::version::PROGRAM.to_owned())),
             RaftRequest::Stand { term } => {
                 let followed = {
                     let standing = self.standing.borrow();

@@ -226,7 +226,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             _ => 0,
         };
         let few = entries.iter().map(size).sum::<usize>() <= HERE_BYTES_MAX;
-        if few && self.0.state.takes_writes() {
+        // Finalizing creates tables, which syncs the disk.
+        if few && self.0.state.is_finalized() && self.0.state.takes_writes() {
             return self.0.apply(entries).map_err(|error| self.failed(format!("{WHAT}: {error}")));
         }
         self.on_disk(WHAT, move |inner| inner.apply(entries)).await

@@ -122,6 +122,7 @@ pub async fn answer(
         AdminRequest::TakeSnapshot { name, mark } => snapshots::take(namenode, name, mark).await,
         AdminRequest::RemoveSnapshot { name } => snapshots::remove(namenode, name).await,
         AdminRequest::Backup(request) => backups::answer(namenode, request).await.map(AdminReply::Backup),
+        AdminRequest::Upgrade(request) => super::upgrade::answer(namenode, connection.peer().id, request).await,
         AdminRequest::Snapshots => snapshots::list(namenode).await,
         AdminRequest::Disk => {
             let disk = namenode.reserve.disk(NodeId(namenode.config.node));
@@ -262,7 +263,7 @@ fn all_are_empty(namenode: &Namenode, ids: &BTreeSet<u64>) -> Result<(), WireErr
                 let text = format!("namenode {id} already belongs to a group");
                 return Err(WireError::new(ErrorKind::Exists, text));
             }
-            Some(_) => {}
+            Some(_) => super::upgrade::require_current(namenode, *id)?,
             None => {
                 let text =
                     format!("namenode {id} is not responding; all namenodes must be running to create the cluster");

@@ -9,6 +9,7 @@ use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyReply, KeyRequest, expires_soon};
 use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError};
 use tokio::time::Instant;
 use tracing::info;
@@ -49,6 +50,7 @@ fn rule(request: &MetaRequest) -> Rule {
             AdminRequest::Status
             | AdminRequest::StatusPage { .. }
             | AdminRequest::Disk
+            | AdminRequest::Upgrade(UpgradeRequest::Status)
             | AdminRequest::Settings
             | AdminRequest::Activity { detail: false }
             | AdminRequest::Group(GroupRequest::Show)
@@ -74,6 +76,7 @@ fn rule(request: &MetaRequest) -> Rule {
             | AdminRequest::Activity { detail: true }
             | AdminRequest::Diagnose(_)
             | AdminRequest::Backup(_)
+            | AdminRequest::Upgrade(UpgradeRequest::Finalize)
             | AdminRequest::Console(_)
             | AdminRequest::Keys(_) => Rule::Refused,
         },

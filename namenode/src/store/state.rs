@@ -3,23 +3,27 @@
 //!
 //! The database can be replaced while the node runs, when a snapshot arrives from the leader. Each one
 //! is a generation in a folder of its own; the file `LIVE` names the one in use.
+//!
+//! Until the newest rules are in force, the database has only the column families and the version of the previous
+//! release, so that release can open it and its checkpoints.
 
 mod statistics;
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use dfs_meta::{Change, Fault, Table, View};
+use dfs_meta::{Change, Fault, Table, View, rules};
 use dfs_proto::codec::{self, CodecError};
-use dfs_proto::version::STATE_VERSION;
+use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, Direction,
-    IteratorMode, ReadOptions, SnapshotWithThreadMode, WriteBatch,
+    BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
+    DBWithThreadMode, Direction, IteratorMode, MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch,
 };
 
 use super::files::{Folder, clone_database, remove_dir, sync_dir, write_durably};
@@ -59,9 +63,16 @@ const DELETED_RATIO: f64 = 0.25;
 /// A log of writes longer than this makes RocksDB flush, so that opening after a crash stays quick.
 const WAL_BYTES_MAX: u64 = 256 << 20;
 
+/// In this mode, column families can be created while the database is shared.
+type Db = DBWithThreadMode<MultiThreaded>;
+
 /// One generation: an open database.
 struct Generation {
-    db: DB,
+    db: Db,
+    /// For the column families that are created later.
+    table_options: Options,
+    /// The newest rules are in force, and all tables exist.
+    is_finalized: AtomicBool,
     /// Of all rows, and at the last entries where the log asked for it.
     hashes: Mutex<Hashes>,
     /// Declared after `db`: a doomed folder goes when the database in it is closed.
@@ -82,9 +93,15 @@ impl Generation {
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_db_write_buffer_size(WRITE_BUFFERS_BYTES);
         options.set_max_total_wal_size(WAL_BYTES_MAX);
+        // A new database has no list. If the list is unreadable, opening fails and reports why.
+        let mut names: BTreeSet<String> = Db::list_cf(&options, path).unwrap_or_default().into_iter().collect();
+        names.extend(rules::tables(rules::PREVIOUS).iter().map(|table| table.name().to_owned()));
+        names.insert(rocksdb::DEFAULT_COLUMN_FAMILY_NAME.to_owned());
+        let table_options = table_options()?;
+        let descriptors = names.into_iter().map(|name| ColumnFamilyDescriptor::new(name, table_options.clone()));
         let db_handle =
-            DB::open_cf_descriptors(&options, path, descriptors()?).map_err(db("cannot open the metadata store"))?;
-        let generation = Generation { db: db_handle, hashes: Mutex::default(), folder: Folder::new(path.to_owned()) };
+            Db::open_cf_descriptors(&options, path, descriptors).map_err(db("cannot open the metadata store"))?;
+        let generation = Generation::new(db_handle, table_options, path);
         generation.check_version()?;
         let hashes = generation.read_hashes()?;
         *generation.hashes.lock() = hashes;
@@ -96,19 +113,37 @@ impl Generation {
     fn open_read_only(path: &Path) -> Result<Generation, StoreError> {
         let names = [Table::Meta.name(), rocksdb::DEFAULT_COLUMN_FAMILY_NAME];
         let meta = names.map(|name| ColumnFamilyDescriptor::new(name, options()));
-        let db_handle = DB::open_cf_descriptors_read_only(&options(), path, meta, false)
+        let db_handle = Db::open_cf_descriptors_read_only(&options(), path, meta, false)
             .map_err(db("cannot open the Raft snapshot"))?;
-        Ok(Generation { db: db_handle, hashes: Mutex::default(), folder: Folder::new(path.to_owned()) })
+        Ok(Generation::new(db_handle, options(), path))
     }
 
-    fn table(&self, table: Table) -> Result<&ColumnFamily, StoreError> {
-        let found = self.db.cf_handle(table.name());
-        found.ok_or_else(|| StoreError::Damaged(format!("the metadata store has no table {}", table.name())))
+    fn new(db: Db, table_options: Options, path: &Path) -> Generation {
+        let (hashes, folder) = (Mutex::default(), Folder::new(path.to_owned()));
+        Generation { db, table_options, is_finalized: AtomicBool::new(false), hashes, folder }
+    }
+
+    /// `None` for a table that the rules in force do not have yet. Such a table is empty.
+    fn find(&self, table: Table) -> Option<Arc<BoundColumnFamily<'_>>> {
+        self.db.cf_handle(table.name())
+    }
+
+    fn table(&self, table: Table) -> Result<Arc<BoundColumnFamily<'_>>, StoreError> {
+        self.find(table).ok_or_else(|| StoreError::Damaged(format!("the metadata store has no table {}", table.name())))
+    }
+
+    /// Creates the tables of the newest rules. The previous release cannot open the database afterwards.
+    fn finalize(&self) -> Result<(), StoreError> {
+        for table in Table::ALL.into_iter().filter(|table| self.find(*table).is_none()) {
+            self.db.create_cf(table.name(), &self.table_options).map_err(db("cannot create a metadata table"))?;
+        }
+        self.is_finalized.store(true, Ordering::Release);
+        Ok(())
     }
 
     fn version(&self) -> Result<Option<u32>, StoreError> {
         let Some(bytes) =
-            self.db.get_cf(self.table(Table::Meta)?, VERSION_KEY).map_err(db("cannot read the metadata store"))?
+            self.db.get_cf(&self.table(Table::Meta)?, VERSION_KEY).map_err(db("cannot read the metadata store"))?
         else {
             return Ok(None);
         };
@@ -118,23 +153,24 @@ impl Generation {
         }
     }
 
-    /// Refuses rows written by a newer program; marks a new or older database with this program's version, so that
-    /// an older program refuses it from then on.
+    /// Refuses rows written by a newer program; marks a new or older database with the version of the previous
+    /// release, so that programs before that one refuse it from then on.
     fn check_version(&self) -> Result<(), StoreError> {
         match self.version()? {
             Some(found) if found > STATE_VERSION => Err(StoreError::Newer { found, known: STATE_VERSION }),
-            Some(STATE_VERSION) => Ok(()),
+            Some(STATE_VERSION) => self.finalize(),
+            Some(PREVIOUS_STATE_VERSION) => Ok(()),
             // Older rows are read as they are: see `STATE_VERSION`.
             _ => self
                 .db
-                .put_cf(self.table(Table::Meta)?, VERSION_KEY, STATE_VERSION.to_le_bytes())
+                .put_cf(&self.table(Table::Meta)?, VERSION_KEY, PREVIOUS_STATE_VERSION.to_le_bytes())
                 .map_err(db("cannot write the metadata store")),
         }
     }
 
     /// What is kept beside the rows. A state of before hashes were kept is counted once.
     fn read_hashes(&self) -> Result<Hashes, StoreError> {
-        let meta = self.table(Table::Meta)?;
+        let meta = &self.table(Table::Meta)?;
         let read = |key| self.db.get_cf(meta, key).map_err(db("cannot read the metadata store"));
         let damaged = |error: CodecError| StoreError::Damaged(format!("cannot decode the state hash: {error}"));
         let checks = read(CHECKS_KEY)?.map(|bytes| codec::decode(&bytes)).transpose().map_err(damaged)?;
@@ -152,11 +188,11 @@ impl Generation {
     }
 
     fn mark(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.db.get_cf(self.table(Table::Meta)?, MARK_KEY).map_err(db("cannot read the metadata store"))
+        self.db.get_cf(&self.table(Table::Meta)?, MARK_KEY).map_err(db("cannot read the metadata store"))
     }
 }
 
-fn descriptors() -> Result<Vec<ColumnFamilyDescriptor>, StoreError> {
+fn table_options() -> Result<Options, StoreError> {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
     blocks.set_bloom_filter(10.0, false);
@@ -170,8 +206,7 @@ fn descriptors() -> Result<Vec<ColumnFamilyDescriptor>, StoreError> {
     // Most rows that are looked for before they are written are new. Ten bits for each row of a full buffer.
     table.set_memtable_whole_key_filtering(true);
     table.set_memtable_prefix_bloom_ratio(0.01);
-    let names = Table::ALL.iter().map(|table| table.name()).chain([rocksdb::DEFAULT_COLUMN_FAMILY_NAME]);
-    Ok(names.map(|name| ColumnFamilyDescriptor::new(name, table.clone())).collect())
+    Ok(table)
 }
 
 /// The state of this node.
@@ -221,6 +256,11 @@ impl StateStore {
         Latest { generation: self.current(), read: RefCell::new(std::array::from_fn(|_| Rows::new())) }
     }
 
+    /// Whether the newest rules are in force. It is true shortly before readers see their row.
+    pub fn is_finalized(&self) -> bool {
+        self.live.read().is_finalized.load(Ordering::Acquire)
+    }
+
     /// Whether a write would go on at once: RocksDB holds writes up while it is behind with compactions.
     pub fn takes_writes(&self) -> bool {
         let stopped = self.current().db.property_int_value(rocksdb::properties::IS_WRITE_STOPPED);
@@ -266,9 +306,8 @@ impl StateStore {
     pub fn has_room_for_checkpoint(&self) -> Result<bool, StoreError> {
         let generation = self.current();
         let mut needed = CHECKPOINT_MARGIN;
-        for table in Table::ALL {
-            let handle = generation.table(table)?;
-            let unwritten = generation.db.property_int_value_cf(handle, "rocksdb.cur-size-all-mem-tables");
+        for handle in Table::ALL.into_iter().filter_map(|table| generation.find(table)) {
+            let unwritten = generation.db.property_int_value_cf(&handle, "rocksdb.cur-size-all-mem-tables");
             needed += unwritten.map_err(db("cannot determine the size of the metadata store"))?.unwrap_or(0);
         }
         let room = rustix::fs::statvfs(&self.dir).map_err(|error| io(&self.dir)(error.into()))?;
@@ -352,6 +391,11 @@ impl Latest {
         let Latest { generation, read } = self;
         let read = read.into_inner();
         let mut batch = WriteBatch::default();
+        let meta = &generation.table(Table::Meta)?;
+        if !generation.is_finalized.load(Ordering::Acquire) && rules::set_by(changes) > Some(rules::PREVIOUS) {
+            generation.finalize()?;
+            batch.put_cf(meta, VERSION_KEY, STATE_VERSION.to_le_bytes());
+        }
         let mut hashes = generation.hashes.lock().clone();
         if let Some(index) = check {
             hashes.checks.push((index, hashes.now));
@@ -359,7 +403,10 @@ impl Latest {
             hashes.checks.drain(..surplus);
         }
         for change in changes {
-            let table = generation.table(change.table)?;
+            if change.value.is_none() && generation.find(change.table).is_none() {
+                continue;
+            }
+            let table = &generation.table(change.table)?;
             let (key, after) = (&change.key[..], change.value.as_deref());
             match read[change.table as usize].get(key) {
                 Some(before) => hashes.now.change(change.table, key, before.as_deref(), after),
@@ -374,7 +421,6 @@ impl Latest {
                 None => batch.delete_cf(table, &change.key),
             }
         }
-        let meta = generation.table(Table::Meta)?;
         batch.put_cf(meta, MARK_KEY, mark);
         let encoded = |bytes: Result<Vec<u8>, CodecError>| bytes.map_err(|e| StoreError::Damaged(e.to_string()));
         batch.put_cf(meta, HASH_KEY, encoded(codec::encode(&hashes.now))?);
@@ -392,7 +438,8 @@ impl View for Latest {
         if let Some(row) = self.read.borrow()[table as usize].get(key) {
             return Ok(row.clone());
         }
-        let row = self.generation.db.get_cf(self.generation.table(table).map_err(fault)?, key).map_err(fault)?;
+        let Some(handle) = self.generation.find(table) else { return Ok(None) };
+        let row = self.generation.db.get_cf(&handle, key).map_err(fault)?;
         self.read.borrow_mut()[table as usize].insert(key.to_vec(), row.clone());
         Ok(row)
     }
@@ -407,9 +454,9 @@ impl View for Latest {
         if start >= end {
             return Ok(());
         }
-        let table = self.generation.table(table).map_err(fault)?;
+        let Some(table) = self.generation.find(table) else { return Ok(()) };
         let mode = IteratorMode::From(start, Direction::Forward);
-        visit_rows(self.generation.db.iterator_cf_opt(table, up_to(end), mode), visit)
+        visit_rows(self.generation.db.iterator_cf_opt(&table, up_to(end), mode), visit)
     }
 
     fn scan_back(
@@ -422,19 +469,20 @@ impl View for Latest {
         if start >= end {
             return Ok(());
         }
-        let table = self.generation.table(table).map_err(fault)?;
-        visit_rows(self.generation.db.iterator_cf_opt(table, between(start, end), IteratorMode::End), visit)
+        let Some(table) = self.generation.find(table) else { return Ok(()) };
+        visit_rows(self.generation.db.iterator_cf_opt(&table, between(start, end), IteratorMode::End), visit)
     }
 }
 
 struct SnapshotView<'a> {
     generation: &'a Generation,
-    snapshot: SnapshotWithThreadMode<'a, DB>,
+    snapshot: SnapshotWithThreadMode<'a, Db>,
 }
 
 impl View for SnapshotView<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        self.snapshot.get_cf(self.generation.table(table).map_err(fault)?, key).map_err(fault)
+        let Some(table) = self.generation.find(table) else { return Ok(None) };
+        self.snapshot.get_cf(&table, key).map_err(fault)
     }
 
     fn scan(
@@ -447,9 +495,9 @@ impl View for SnapshotView<'_> {
         if start >= end {
             return Ok(());
         }
-        let table = self.generation.table(table).map_err(fault)?;
+        let Some(table) = self.generation.find(table) else { return Ok(()) };
         let mode = IteratorMode::From(start, Direction::Forward);
-        visit_rows(self.snapshot.iterator_cf_opt(table, up_to(end), mode), visit)
+        visit_rows(self.snapshot.iterator_cf_opt(&table, up_to(end), mode), visit)
     }
 
     fn scan_back(
@@ -462,8 +510,8 @@ impl View for SnapshotView<'_> {
         if start >= end {
             return Ok(());
         }
-        let table = self.generation.table(table).map_err(fault)?;
-        visit_rows(self.snapshot.iterator_cf_opt(table, between(start, end), IteratorMode::End), visit)
+        let Some(table) = self.generation.find(table) else { return Ok(()) };
+        visit_rows(self.snapshot.iterator_cf_opt(&table, between(start, end), IteratorMode::End), visit)
     }
 }
 
@@ -525,7 +573,7 @@ mod tests {
         let in_memory = || {
             let live = store.current();
             let deleted = live.db.property_int_value_cf(
-                live.table(Table::Inodes).unwrap(),
+                &live.table(Table::Inodes).unwrap(),
                 rocksdb::properties::NUM_DELETES_ACTIVE_MEM_TABLE,
             );
             deleted.unwrap().unwrap() as usize
@@ -579,7 +627,7 @@ mod tests {
         assert_eq!(store.checks(), [(7, before)]);
         // A row that was changed behind the hash's back.
         let live = store.current();
-        live.db.put_cf(live.table(Table::Inodes).unwrap(), b"a", b"9").unwrap();
+        live.db.put_cf(&live.table(Table::Inodes).unwrap(), b"a", b"9").unwrap();
         assert!(store.read(recount_hash).unwrap().is_some());
     }
 
@@ -639,13 +687,45 @@ mod tests {
     }
 
     #[test]
+    fn the_state_and_its_checkpoints_keep_the_previous_format_until_the_newest_rules() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
+        let format = |store: &StateStore, name: &str| {
+            let path = dir.path().join(name);
+            store.checkpoint(&path).unwrap();
+            let version = Generation::open_read_only(&path).unwrap().version().unwrap().unwrap();
+            // One column family is RocksDB's own.
+            (store.is_finalized(), version, Db::list_cf(&options(), &path).unwrap().len() - 1)
+        };
+        let store = StateStore::open(&state).unwrap();
+        store.latest().write(&[rules::change_to(rules::PREVIOUS)], b"mark", None).unwrap();
+        let previous = rules::tables(rules::PREVIOUS).len();
+        let rows: Vec<_> = Table::ALL[previous..].iter().map(|&table| Change { table, ..put(b"a", b"1") }).collect();
+        for row in &rows {
+            assert_eq!(store.latest().get(row.table, b"a"), Ok(None));
+            store.latest().write(&[Change { value: None, ..row.clone() }], b"mark", None).unwrap();
+            assert!(store.latest().write(std::slice::from_ref(row), b"mark", None).is_err());
+        }
+        assert_eq!(store.read(recount_hash), Ok(None));
+        assert_eq!(format(&store, "before"), (false, PREVIOUS_STATE_VERSION, previous));
+
+        store.latest().write(&[rows, vec![rules::change_to(rules::NEWEST)]].concat(), b"mark", None).unwrap();
+        assert_eq!(format(&store, "after"), (true, STATE_VERSION, Table::ALL.len()));
+        drop(store);
+        let store = StateStore::open(&state).unwrap();
+        assert!(store.is_finalized());
+        assert_eq!(store.read(recount_hash), Ok(None));
+    }
+
+    #[test]
     fn a_state_of_a_newer_program_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         {
             let store = StateStore::open(dir.path()).unwrap();
             let live = store.current();
             let meta = live.table(Table::Meta).unwrap();
-            live.db.put_cf(meta, VERSION_KEY, (STATE_VERSION + 1).to_le_bytes()).unwrap();
+            live.db.put_cf(&meta, VERSION_KEY, (STATE_VERSION + 1).to_le_bytes()).unwrap();
+            live.db.create_cf("newer", &options()).unwrap();
         }
         assert!(matches!(StateStore::open(dir.path()), Err(StoreError::Newer { .. })));
     }

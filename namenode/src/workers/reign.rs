@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dfs_meta::{Body, rows, rules};
 use dfs_proto::WireError;
+use dfs_proto::release::Release;
 use dfs_rpc::{Outage, OutageReport};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -56,7 +57,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     }
 }
 
-/// Gets ready to lead: applies what was committed before, puts the newest rules in force, gives each session a full lease,
+/// Gets ready to lead: applies what was committed before, raises rules that are too old, gives each session a full lease,
 /// and forgets what belonged to an earlier reign. Returns false if there is no cluster yet, the clock awaits
 /// confirmation, or the term has passed.
 async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> Result<bool, WireError> {
@@ -73,10 +74,7 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     {
         return Ok(false);
     }
-    if namenode.read(rows::rules)? < rules::NEWEST {
-        namenode.propose(Body::SetRules(rules::NEWEST)).await?;
-        info!(rules = rules::NEWEST, "upgraded the metadata rules version");
-    }
+    raise_old_rules(namenode).await?;
     let configured_ms = namenode.config.timers.session_lease_ms;
     if ![config.lease_ms, Timers::default().session_lease_ms].contains(&configured_ms) {
         warn!(
@@ -106,4 +104,18 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     namenode.compaction_wanted.notify_one();
     namenode.journals_wanted.notify_one();
     Ok(true)
+}
+
+/// A new cluster, and one that is older than the previous release, has no release to go back to. It gets the newest rules
+/// at once, unless a member runs the previous release. Any other cluster waits for `dfs upgrade finalize`.
+async fn raise_old_rules(namenode: &Namenode) -> Result<(), WireError> {
+    if namenode.read(rows::rules)? >= rules::PREVIOUS {
+        return Ok(());
+    }
+    let members = namenode.consensus.standing().members;
+    let is_mixed = members.keys().any(|id| namenode.consensus.release_of(*id) == Some(Release::Previous));
+    let rules = if is_mixed { rules::PREVIOUS } else { rules::NEWEST };
+    namenode.propose(Body::SetRules(rules)).await?;
+    info!(rules, "upgraded the metadata rules version");
+    Ok(())
 }

@@ -2,6 +2,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, PeerIdentity, Plane, Role, Timestamp, WireError};
 use quinn::VarInt;
 
@@ -200,6 +201,7 @@ pub struct Connection {
     line: Line,
     peer: PeerIdentity,
     plane: Plane,
+    release: Release,
     near: Arc<Near>,
     /// The way past QUIC, for who has dialled.
     way: Option<Arc<Way>>,
@@ -224,7 +226,11 @@ impl Line {
 
 impl Connection {
     fn new(line: Line, peer: PeerIdentity, plane: Plane) -> Connection {
-        Connection { line, peer, plane, near: Arc::default(), way: None, expires: None }
+        let release = match &line {
+            Line::Quic(line) => quic::protocol(line).map_or(Release::Previous, |(_, release)| release),
+            Line::Memory(_) => Release::Current,
+        };
+        Connection { line, peer, plane, release, near: Arc::default(), way: None, expires: None }
     }
 
     pub(crate) fn has_expired(&self) -> bool {
@@ -243,12 +249,17 @@ impl Connection {
         self.plane
     }
 
+    /// The release whose messages both sides understand. Streams refuse to send later ones.
+    pub fn release(&self) -> Release {
+        self.release
+    }
+
     /// A stream for one request. Waits while the peer has `STREAMS_MAX` of ours under way.
     pub async fn open(&self) -> Result<(SendStream, RecvStream), RpcError> {
         match &self.line {
             Line::Quic(line) => {
                 let (send, recv) = line.open_bi().await?;
-                Ok((SendStream::quic(send), RecvStream::quic(recv)))
+                Ok((SendStream::quic(send).limited_to(self.release), RecvStream::quic(recv)))
             }
             Line::Memory(line) => {
                 let (send, recv) = line.open().await?;
@@ -262,7 +273,7 @@ impl Connection {
         match &self.line {
             Line::Quic(line) => {
                 let (send, recv) = line.accept_bi().await?;
-                Ok((SendStream::quic(send), RecvStream::quic(recv)))
+                Ok((SendStream::quic(send).limited_to(self.release), RecvStream::quic(recv)))
             }
             Line::Memory(line) => {
                 let (send, recv) = line.accept().await?;

@@ -55,7 +55,7 @@ impl Connection {
             None => None,
         };
         match quicker {
-            Some(stream) => Ok(stream),
+            Some((send, recv)) => Ok((send.limited_to(self.release()), recv)),
             None => self.open().await,
         }
     }

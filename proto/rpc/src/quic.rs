@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::release::Release;
 use dfs_proto::{PeerIdentity, Plane};
 use parking_lot::Mutex;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
@@ -133,11 +134,7 @@ impl Endpoint {
             .map_err(|_| unreachable("the handshake timed out".into()))?
             .map_err(|e| unreachable(e.to_string()))?;
         let peer = peer_certificate(&inner).as_ref().and_then(identity_of);
-        let plane = inner
-            .handshake_data()
-            .and_then(|any| any.downcast::<HandshakeData>().ok())
-            .and_then(|data| data.protocol)
-            .and_then(|alpn| Plane::ALL.into_iter().find(|plane| plane.alpn() == alpn));
+        let plane = protocol(&inner).map(|(plane, _)| plane);
         Ok((inner, peer, plane))
     }
 
@@ -158,6 +155,11 @@ impl Endpoint {
         // A peer that is gone does not answer; there is nothing to do about that.
         let _ = tokio::time::timeout(self.farewell, idle).await;
     }
+}
+
+/// What the handshake has agreed on.
+pub(crate) fn protocol(connection: &quinn::Connection) -> Option<(Plane, Release)> {
+    Plane::of_alpn(&connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol?)
 }
 
 pub(crate) fn peer_certificate(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use dfs_proto::codec;
 use dfs_proto::limits::{CONTROL_FRAME_MAX, RAFT_FRAME_MAX};
+use dfs_proto::release::{self, Release};
+use dfs_proto::{WireError, codec};
 use quinn::VarInt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -39,6 +40,7 @@ fn framed_with<T: Serialize>(value: &T, id: Option<TraceId>) -> Result<Bytes, Rp
 /// The sending half. Dropped without `finish`, it ends the stream in order all the same.
 pub struct SendStream {
     inner: Sending,
+    release: Release,
 }
 
 enum Sending {
@@ -49,11 +51,11 @@ enum Sending {
 
 impl SendStream {
     pub(crate) fn quic(inner: quinn::SendStream) -> SendStream {
-        SendStream { inner: Sending::Quic(inner) }
+        SendStream { inner: Sending::Quic(inner), release: Release::Current }
     }
 
     pub(crate) fn socket(inner: runs::SendStream) -> SendStream {
-        SendStream { inner: Sending::Socket(inner) }
+        SendStream { inner: Sending::Socket(inner), release: Release::Current }
     }
 
     /// Whether it does not leave this machine.
@@ -70,16 +72,30 @@ impl SendStream {
     }
 
     pub(crate) fn memory(inner: memory::SendStream) -> SendStream {
-        SendStream { inner: Sending::Memory(inner) }
+        SendStream { inner: Sending::Memory(inner), release: Release::Current }
     }
 
-    /// Sends a message, `framed`.
+    pub(crate) fn limited_to(self, release: Release) -> SendStream {
+        SendStream { release, ..self }
+    }
+
+    /// Fails with `NotSupported` if the peer runs the previous release and could not decode the message.
+    pub fn check<T: Serialize>(&self, value: &T) -> Result<(), WireError> {
+        match self.release {
+            Release::Current => Ok(()),
+            Release::Previous => release::new_variant(value).map_or(Ok(()), |variant| Err(variant.refusal())),
+        }
+    }
+
+    /// Sends a message, `framed`, if it passes `check`.
     pub async fn send<T: Serialize>(&mut self, value: &T) -> Result<(), RpcError> {
+        self.check(value).map_err(RpcError::Refused)?;
         self.send_raw(framed(value)?).await
     }
 
     /// Sends the first message of a stream, with the current request ID if there is one.
     pub async fn send_request<T: Serialize>(&mut self, value: &T) -> Result<(), RpcError> {
+        self.check(value).map_err(RpcError::Refused)?;
         self.send_raw(framed_with(value, trace::current())?).await
     }
 

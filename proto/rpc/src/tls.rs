@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use dfs_proto::release::Release;
 use dfs_proto::{PeerIdentity, Plane, Timestamp};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
@@ -33,6 +34,8 @@ pub struct Tls {
     roots: Arc<RootCertStore>,
     own: Arc<Own>,
     key: Arc<PrivateKeyDer<'static>>,
+    /// The protocol versions that are offered and accepted, best first.
+    releases: &'static [Release],
 }
 
 impl Tls {
@@ -62,7 +65,18 @@ impl Tls {
                 certificate::date(expired)
             )));
         }
-        Ok(Tls { identity, roots: Arc::new(roots), own, key: Arc::new(key) })
+        Ok(Tls { identity, roots: Arc::new(roots), own, key: Arc::new(key), releases: &Release::ALL })
+    }
+
+    /// Offers and accepts only the protocol versions of the previous release, for tests.
+    #[doc(hidden)]
+    pub fn posing_as_previous_release(self) -> Tls {
+        Tls { releases: &[Release::Previous], ..self }
+    }
+
+    fn protocols(&self, planes: &[Plane]) -> Vec<Vec<u8>> {
+        let names = |release: Release| planes.iter().map(move |plane| plane.alpn_of(release).to_vec());
+        self.releases.iter().copied().flat_map(names).collect()
     }
 
     /// When the certificate in this process's file expires; `None` if it never does.
@@ -108,7 +122,7 @@ impl Tls {
             .with_root_certificates(self.roots.clone())
             .with_client_cert_resolver(self.own.clone());
         config.resumption = Resumption::disabled();
-        config.alpn_protocols = vec![plane.alpn().to_vec()];
+        config.alpn_protocols = self.protocols(&[plane]);
         Ok(config)
     }
 
@@ -123,7 +137,7 @@ impl Tls {
             .with_cert_resolver(self.own.clone());
         // A resumed session would keep the peer's certificate from before its renewal or expiry.
         config.send_tls13_tickets = 0;
-        config.alpn_protocols = planes.iter().map(|plane| plane.alpn().to_vec()).collect();
+        config.alpn_protocols = self.protocols(planes);
         // 0-RTT could be replayed by anyone who saw it: off.
         config.max_early_data_size = 0;
         Ok(config)

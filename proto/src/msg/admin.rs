@@ -14,6 +14,7 @@ use crate::msg::group::{GroupReply, GroupRequest};
 use crate::msg::keys::{KeyReply, KeyRequest};
 use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use crate::msg::pages::StatusCursor;
+use crate::msg::upgrade::{UpgradeRequest, UpgradeStatus};
 use crate::name::Name;
 use crate::settings::Setting;
 
@@ -75,6 +76,8 @@ pub enum AdminRequest {
     Keys(KeyRequest),
     /// Answer: `Backup`.
     Backup(BackupRequest),
+    /// The only request that is new in this release and is served before the upgrade is finalized.
+    Upgrade(UpgradeRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -111,6 +114,7 @@ pub enum AdminReply {
     Settings(Vec<(Setting, u64)>),
     Keys(KeyReply),
     Backup(BackupReply),
+    Upgrade(UpgradeStatus),
 }
 
 /// The snapshots that there are.

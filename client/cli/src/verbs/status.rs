@@ -9,6 +9,7 @@ use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::keys::Expiring;
+use dfs_proto::msg::upgrade::UpgradeStatus;
 use serde_json::{Value, json};
 
 use self::health::{Health, Word};
@@ -44,19 +45,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Ok(status) => {
                 // Members that the cluster file does not name yet have names all the same.
                 let group = tokio::time::timeout(DEADLINE, dfs.group_members());
-                let (group, disks, trash, safe_mode, expiring) = tokio::join!(
+                let (group, disks, trash, safe_mode, expiring, upgrade) = tokio::join!(
                     group,
                     dfs.namenode_disks(),
                     DatanodeTrash::ask(&dfs),
                     ask_safe_mode(&dfs, &status),
-                    dfs.expiring_certificates()
+                    dfs.expiring_certificates(),
+                    dfs.upgrade_status()
                 );
                 let group = group.ok().and_then(std::result::Result::ok);
                 let names = names.clone().with_members(group.as_ref());
                 if !args.watch {
                     warn_of_ignored_replication(context, &config, &status);
                 }
-                print(context, &args, &names, &status, &Details { group, disks, trash, safe_mode, expiring })
+                let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
+                print(context, &args, &names, &status, &Details { group, disks, trash, safe_mode, expiring, upgrade })
             }
             Err(failure) => Err(unreachable(&config, failure)),
         };
@@ -114,10 +117,12 @@ struct Details {
     trash: DatanodeTrash,
     safe_mode: Option<SafeMode>,
     expiring: Vec<Expiring>,
+    /// The result of `Dfs::upgrade_status`, if it succeeded.
+    upgrade: Option<Option<UpgradeStatus>>,
 }
 
 fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, details: &Details) -> Result {
-    let Details { group, disks, trash, safe_mode, expiring } = details;
+    let Details { group, disks, trash, safe_mode, expiring, upgrade } = details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
     let now_s = dfs_rpc::since_1970().as_secs() as i64;
     let health =
@@ -127,6 +132,7 @@ fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, det
         object["group"] = group.map_or(Value::Null, group_object);
         object["namenode_disks"] = json!(disks);
         object["safe_mode"] = super::safe_mode::object(safe_mode);
+        object["upgrade"] = json!(upgrade.as_ref().map(|upgrade| super::upgrade::object(upgrade.as_ref(), names)));
         trash.add_to_status(&mut object);
         context.out.object(object)?;
     } else {
@@ -134,7 +140,8 @@ fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, det
             // Home, and clear what is below: the block stays in place.
             context.out.bytes(b"\x1b[H\x1b[J")?;
         }
-        for line in report::lines(&context.out, status, &health, names, trash) {
+        let versions = upgrade.as_ref().map(|upgrade| super::upgrade::rows(upgrade.as_ref())).unwrap_or_default();
+        for line in report::lines(&context.out, status, &health, names, trash, versions) {
             context.out.line(line)?;
         }
     }

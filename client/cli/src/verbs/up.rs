@@ -130,6 +130,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
         report.line("gateway", "ready".to_owned(), start_gateway.elapsed())?;
         serving = Some((gateway, key));
     }
+    if dfs.upgrade_status().await.is_ok_and(|status| status.is_some_and(|status| !status.finalized)) {
+        context.out.warning(
+            "this cluster keeps the format of the previous release, which can still run it; new features are off until \
+             you run `dfs upgrade finalize`",
+        );
+    }
     report.end(&status, serving.as_ref(), started, start.elapsed())
 }
 

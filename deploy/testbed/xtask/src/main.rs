@@ -13,6 +13,7 @@ mod run;
 mod test;
 mod tools;
 mod torture;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -37,6 +38,8 @@ enum Task {
     Compat(compat::Options),
     /// Inject crashes, partitions, full disks and corruption into a local cluster, and check its guarantees
     Torture(torture::Options),
+    /// Upgrade a cluster from the previous release under load, roll it back, upgrade it again and finalize
+    Upgrade(upgrade::Options),
     /// Save a data directory in the current format, as a fixture that later versions must be able to open
     Fixture(fixture::Options),
     /// Apply clippy's suggested fixes and format the code
@@ -58,6 +61,7 @@ fn main() -> ExitCode {
         Task::Programs(options) => programs::run(&options),
         Task::Compat(options) => compat::run(&options),
         Task::Torture(options) => torture::run(&options),
+        Task::Upgrade(options) => upgrade::run(&options),
         Task::Fixture(options) => fixture::run(&options),
         Task::Fix => test::fix(),
         Task::Bench(options) => bench::run(&options),

@@ -22,7 +22,7 @@ impl StateStore {
     pub fn sample(&self, sample: &Sample) {
         let generation = self.current();
         let property =
-            |table: Table, name: &str| generation.db.property_int_value_cf(generation.table(table).ok()?, name).ok()?;
+            |table: Table, name: &str| generation.db.property_int_value_cf(&generation.find(table)?, name).ok()?;
         for (name, metric, help) in OF_TABLES {
             sample.level(metric, help, Table::ALL.into_iter().filter_map(|table| property(table, name)).sum());
         }

@@ -13,7 +13,14 @@ use crate::text::{self, escape, plural};
 use crate::units::{self, count, human};
 use crate::verbs::balance;
 
-pub fn lines(out: &Output, status: &Status, health: &Health, names: &NodeNames, trash: &DatanodeTrash) -> Vec<String> {
+pub fn lines(
+    out: &Output,
+    status: &Status,
+    health: &Health,
+    names: &NodeNames,
+    trash: &DatanodeTrash,
+    last_rows: Vec<(&'static str, String)>,
+) -> Vec<String> {
     let cluster = status.cluster.map_or("not initialised".into(), |cluster| cluster.to_string()[..8].to_owned());
     let word = out.paint(tone(health.word()), health.word().text());
     let problems = match health.reasons.len() {
@@ -32,6 +39,7 @@ pub fn lines(out: &Output, status: &Status, health: &Health, names: &NodeNames, 
         rows.extend(leader_rows(status, names));
         rows.extend(trash.sentence().map(|sentence| ("reclaimable", sentence)));
     }
+    rows.extend(last_rows);
     let mut lines = vec![out.field("cluster", &format!("{cluster}  {word}{problems}"))];
     lines.extend(rows.iter().map(|(title, text)| out.field(title, &escape(text))));
     lines.extend(health.reasons.iter().map(|reason| problem(out, reason)));

@@ -35,3 +35,4 @@ mod this_machine;
 mod trash;
 mod two_mounts;
 mod unmounting;
+mod upgrade;

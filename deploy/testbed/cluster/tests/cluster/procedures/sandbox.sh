@@ -18,6 +18,12 @@ for dir in /run /var/log /var/backups; do mount -t tmpfs -o mode=755 tmpfs "$dir
 mkdir /run/program
 touch /run/program/dfs
 mount --bind "$DFS_TEST_PROGRAM" /run/program/dfs
+if [ -n "${DFS_PREVIOUS_PROGRAM:-}" ]; then
+    mkdir -p /run/releases/{old,new}
+    touch /run/releases/{old,new}/dfs
+    mount --bind "$DFS_PREVIOUS_PROGRAM" /run/releases/old/dfs
+    mount --bind "$DFS_TEST_PROGRAM" /run/releases/new/dfs
+fi
 ip link set lo up
 
 # eventually COMMAND...: repeats the command until it succeeds.

@@ -1,0 +1,72 @@
+//! The gates of a rolling upgrade, on data of the previous release. `cargo xtask upgrade` tests with its real program.
+
+use std::time::Duration;
+
+use dfs_client::ClusterConfig;
+use dfs_cluster::Cluster;
+use dfs_cluster::fixture::Fixture;
+use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
+use dfs_proto::msg::upgrade::UpgradeRequest;
+use dfs_proto::release::Release;
+use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
+use dfs_proto::{Caller, ErrorKind, Plane, RequestId, Role};
+use dfs_rpc::{Endpoint, RpcError, Target, Tls};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::bed::{DEADLINE, program};
+
+/// Sends one request to the leader, with the protocol version of the previous release.
+fn ask_as_previous(cluster: &Cluster, request: &MetaRequest) -> Result<MetaReply, RpcError> {
+    let (config, leader) = (ClusterConfig::load(&cluster.config()).unwrap(), cluster.leader(DEADLINE).unwrap());
+    let node = config.namenodes.iter().find(|node| node.name == leader).unwrap();
+    let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
+    Runtime::new().unwrap().block_on(async {
+        let tls = Tls::load(&config.tls).unwrap().posing_as_previous_release();
+        let connection = Endpoint::client(&tls)?.connect(&target).await?;
+        assert_eq!(connection.release(), Release::Previous);
+        dfs_rpc::call(&connection, request, Duration::from_secs(30)).await
+    })
+}
+
+fn expect_error(result: anyhow::Result<String>, text: &str) {
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains(text), "{error}");
+}
+
+#[test]
+fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
+    let suffix = format!("-state-{PREVIOUS_STATE_VERSION}");
+    let fixture = Fixture::all().unwrap().into_iter().find(|fixture| fixture.name().ends_with(&suffix)).unwrap();
+    let dir = TempDir::new().unwrap();
+    let cluster = fixture.open(&program(), &dir.path().join("data"), &[dir.path().join("mnt")], &[]).unwrap();
+    let backup_version = || {
+        let path = cluster.run(["backup", "create", dir.path().join("backups").to_str().unwrap()]).unwrap();
+        u32::from_le_bytes(std::fs::read(path.trim()).unwrap()[12..16].try_into().unwrap())
+    };
+    assert!(cluster.run(["status"]).unwrap().contains("not finalized"));
+    assert_eq!(backup_version(), PREVIOUS_STATE_VERSION);
+
+    let new_request = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status));
+    let refusal = ask_as_previous(&cluster, &new_request).unwrap_err();
+    assert_eq!(refusal.kind(), ErrorKind::NotSupported);
+    assert!(refusal.to_string().contains("`dfs upgrade finalize`"), "{refusal}");
+
+    let open = MetaRequest::OpenSession { description: "an old mount".into() };
+    let Ok(MetaReply::Session(grant)) = ask_as_previous(&cluster, &open) else { panic!("no session") };
+    expect_error(cluster.run(["upgrade", "finalize"]), "(an old mount) runs the previous release");
+    let id = RequestId { session: grant.session, number: 1 };
+    let close = MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op: Op::CloseSession };
+    ask_as_previous(&cluster, &close).unwrap();
+    assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], false);
+
+    for _ in 0..2 {
+        cluster.run(["upgrade", "finalize", "--timeout", "1m"]).unwrap();
+    }
+    assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], true);
+    assert_eq!(backup_version(), STATE_VERSION);
+    let refusal = ask_as_previous(&cluster, &open).unwrap_err();
+    assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
+    cluster.run(["namenode", "hash"]).unwrap();
+}

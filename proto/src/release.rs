@@ -1,0 +1,172 @@
+//! What the previous release understands. `PROTOCOL.md`, section 1.
+//!
+//! Messages and commands change only by variants that are appended to enums. The previous release can therefore decode
+//! a value exactly if the index of every variant in it is below the number of variants that its enum had then.
+
+mod walk;
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{ErrorKind, WireError};
+
+/// The protocol versions that a peer speaks, as the handshake has shown.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
+pub enum Release {
+    Previous,
+    Current,
+}
+
+impl Release {
+    /// In the order of preference.
+    pub const ALL: [Release; 2] = [Release::Current, Release::Previous];
+}
+
+/// The commit of the previous release, which `cargo xtask upgrade` builds.
+pub const PREVIOUS_COMMIT: &str = "2499e0a";
+
+/// The enums in the messages and commands of the previous release: the name, the number of variants and the last one.
+pub const PREVIOUS_ENUMS: &[(&str, u32, &str)] = &[
+    ("Access", 3, "Range"),
+    ("AdminReply", 18, "Backup"),
+    ("AdminRequest", 25, "Backup"),
+    ("Answer", 18, "Locations"),
+    ("AppendEvent", 3, "Failed"),
+    ("BackupCommand", 6, "LeaveSafeMode"),
+    ("BackupReply", 5, "SafeMode"),
+    ("BackupRequest", 7, "LeaveSafeMode"),
+    ("Body", 36, "Backup"),
+    ("Condition", 3, "Is"),
+    ("ConsoleReply", 2, "Json"),
+    ("ConsoleRequest", 2, "Page"),
+    ("DataRequest", 6, "ReadRanges"),
+    ("DiagnoseReply", 5, "Probe"),
+    ("DiagnoseRequest", 5, "Probe"),
+    ("Duty", 6, "Removed"),
+    ("DutyChange", 4, "Remove"),
+    ("ErrorKind", 35, "ReadOnly"),
+    ("FileKind", 7, "BlockDevice"),
+    ("GroupReply", 3, "Leads"),
+    ("GroupRequest", 6, "CheckState"),
+    ("KeyReply", 7, "Addresses"),
+    ("KeyRequest", 8, "Addresses"),
+    ("LeaseChange", 4, "Recover"),
+    ("List", 4, "Removed"),
+    ("Liveness", 4, "Leaving"),
+    ("LocalUse", 3, "RingStream"),
+    ("LockMode", 2, "Exclusive"),
+    ("LockSpace", 3, "Delegation"),
+    ("Manage", 7, "SameFileSystem"),
+    ("ManageReply", 5, "Volumes"),
+    ("MemberRole", 3, "Leaving"),
+    ("MetaReply", 11, "MutatedTold"),
+    ("MetaRequest", 15, "ReportReads"),
+    ("NewNode", 4, "Special"),
+    ("NodeReply", 2, "Heartbeat"),
+    ("NodeRequest", 4, "Report"),
+    ("Op", 36, "Return"),
+    ("OpReply", 14, "Delegated"),
+    ("Order", 8, "EndJournal"),
+    ("Outcome", 10, "JournalEnded"),
+    ("ProblemKind", 4, "Lost"),
+    ("Query", 20, "Locations"),
+    ("RaftReply", 6, "PreVote"),
+    ("RaftRequest", 6, "PreVote"),
+    ("RenameMode", 3, "Exchange"),
+    ("ReplicaState", 3, "Damaged"),
+    ("Role", 4, "Admin"),
+    ("SetTime", 2, "At"),
+    ("Setting", 1, "DirectoryDelegations"),
+    ("Users", 3, "Only"),
+    ("XattrMode", 3, "Replace"),
+];
+
+/// A variant that the previous release does not have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NewVariant {
+    pub of: &'static str,
+    pub name: &'static str,
+}
+
+impl NewVariant {
+    /// The error for a request or a command with this variant, while the upgrade is not finalized.
+    pub fn refusal(self) -> WireError {
+        let text = format!(
+            "this feature ({}) is off until the upgrade is finalized; upgrade every node and client, then run \
+             `dfs upgrade finalize`",
+            self.name
+        );
+        WireError::new(ErrorKind::NotSupported, text)
+    }
+}
+
+impl fmt::Display for NewVariant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}::{}", self.of, self.name)
+    }
+}
+
+/// The first variant in `value`, at any depth, that the previous release cannot decode.
+pub fn new_variant(value: &impl Serialize) -> Option<NewVariant> {
+    match value.serialize(walk::Walk) {
+        Err(walk::Stop::Found(variant)) => Some(variant),
+        // The encoder reports a value that cannot be serialized.
+        Ok(()) | Err(walk::Stop::Invalid) => None,
+    }
+}
+
+/// The number of variants that an enum had in the previous release. `None` for an enum of another crate, such as
+/// `Result`, and for a new one, which occurs only inside a new variant.
+pub fn previous_variants(name: &str) -> Option<u32> {
+    PREVIOUS_ENUMS.iter().find(|(known, ..)| *known == name).map(|(_, variants, _)| *variants)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// Stands for a later form of the enum of this name, which had two variants.
+    #[derive(Serialize)]
+    enum LockMode {
+        Shared,
+        Exclusive(Vec<LockMode>),
+        Unit,
+        Newtype(u8),
+        Tuple(u8, u8),
+        Struct { field: u8 },
+    }
+
+    #[derive(Serialize)]
+    struct Outer<T> {
+        text: &'static str,
+        inner: T,
+    }
+
+    fn name(value: &impl Serialize) -> Option<&'static str> {
+        new_variant(value).map(|variant| variant.name)
+    }
+
+    #[test]
+    fn appended_variants_of_every_shape_are_new() {
+        assert_eq!(name(&LockMode::Exclusive(vec![LockMode::Shared])), None);
+        assert_eq!(name(&LockMode::Unit), Some("Unit"));
+        assert_eq!(name(&LockMode::Newtype(1)), Some("Newtype"));
+        assert_eq!(name(&LockMode::Tuple(1, 2)), Some("Tuple"));
+        assert_eq!(name(&LockMode::Struct { field: 1 }), Some("Struct"));
+    }
+
+    #[test]
+    fn a_new_variant_is_found_at_any_depth() {
+        let nested = |last| {
+            let map = BTreeMap::from([(1u8, (2u8, Some(LockMode::Exclusive(vec![LockMode::Shared, last]))))]);
+            Ok::<_, ()>(Box::new(Outer { text: "a", inner: map }))
+        };
+        assert_eq!(name(&nested(LockMode::Shared)), None);
+        let refusal = new_variant(&nested(LockMode::Unit)).unwrap().refusal();
+        assert_eq!(refusal.kind, ErrorKind::NotSupported);
+        assert!(refusal.message.contains("`dfs upgrade finalize`"));
+    }
+}
