@@ -9,7 +9,7 @@ use dfs_proto::{ChunkId, ErrorKind, NodeId, Timestamp, WireError};
 use crate::command::Body;
 use crate::fsck;
 use crate::repair::NodeView;
-use crate::rows::{self, ChunkRow};
+use crate::rows::{self, ChunkRow, NodeChunkRow};
 use crate::view::{Fault, View};
 
 /// How long a maintenance may take: whoever needs longer decommissions the node.
@@ -17,6 +17,12 @@ pub const MAINTENANCE_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// Files named in a plan.
 const FILES_MAX: usize = 10;
+
+/// Chunks in which a plan looks for those files.
+const LOST_CHUNKS_MAX: usize = 4096;
+
+/// Names that a plan searches for the paths of those files: some seconds of work. Other files are named by inode.
+const NAMES_MAX: usize = if cfg!(test) { 50 } else { 8 << 20 };
 
 /// Whether the node is to hold nothing in the end.
 pub fn leaves(duty: &Duty) -> bool {
@@ -177,7 +183,9 @@ pub fn plan(
     {
         return Ok(Err(refused));
     }
-    let lost_files = if weighed.lost_in.is_empty() { Vec::new() } else { fsck::paths(view, &weighed.lost_in)? };
+    let inodes: Vec<_> = weighed.lost_in.iter().copied().collect();
+    let paths = fsck::paths(view, &inodes, NAMES_MAX)?.into_iter().zip(inodes);
+    let lost_files = paths.map(|(path, inode)| path.unwrap_or_else(|| format!("inode {inode}"))).collect();
     Ok(Ok(DutyPlan {
         before,
         after,
@@ -222,15 +230,21 @@ fn weigh(
         weighed.bytes += u64::from(row.len);
         weighed.open += u64::from(!row.is_sealed());
         let others = row.replicas.iter().filter(|other| live.contains(other) && !bad(chunk, **other)).count();
-        let possible = others + receivers.iter().filter(|other| !row.replicas.contains(other)).count();
+        let possible =
+            others + receivers.len() - row.replicas.iter().filter(|holder| receivers.contains(holder)).count();
         weighed.stuck += u64::from(possible < usize::from(row.target));
         match others {
-            0 if row.len > 0 => lost.push(chunk),
+            0 if row.len > 0 => {
+                weighed.lost += 1;
+                // A chunk that only backups need belongs to no file.
+                if row.live_bytes > 0 && lost.len() < LOST_CHUNKS_MAX {
+                    lost.push(chunk);
+                }
+            }
             1 => weighed.one_copy += u64::from(row.target > 1),
             _ => {}
         }
     })?;
-    weighed.lost = lost.len() as u64;
     for chunk in lost {
         if weighed.lost_in.len() >= FILES_MAX {
             break;
@@ -248,15 +262,16 @@ fn receivers(node: NodeId, nodes: &[NodeView]) -> impl Iterator<Item = &NodeView
     nodes.iter().filter(move |view| view.node != node && view.liveness == Liveness::Live && view.writable)
 }
 
-/// Visits the chunks of a node; the rows are collected page by page, as nothing may be read within a scan.
+/// Visits the chunks of a node, one at a time.
 fn each_replica(view: &dyn View, node: NodeId, visit: &mut dyn FnMut(ChunkId, ChunkRow)) -> Result<(), Fault> {
-    for chunk in rows::node_chunks(view, node, usize::MAX)? {
+    rows::try_scan_prefix::<NodeChunkRow>(view, &node.0.to_be_bytes(), &mut |key, _| {
+        let chunk = ChunkId(rows::key_number::<NodeChunkRow>(key, 10)?);
         let row = rows::chunk(view, chunk)?.ok_or_else(|| {
             Fault(format!("node {node} is listed as a replica of chunk {chunk}, which does not exist"))
         })?;
         visit(chunk, row);
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 fn later(now: Timestamp, ms: u64) -> Timestamp {

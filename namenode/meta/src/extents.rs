@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::{ChunkId, Extent};
+use dfs_proto::Extent;
 
 /// Extents of one file that do not overlap: of two that did, the later one is whole.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -102,40 +102,40 @@ pub(crate) fn mapped_bytes(extents: &[Extent]) -> u64 {
     extents.iter().map(|extent| u64::from(extent.len)).sum()
 }
 
-/// Recounts a whole file: order, overlaps, its size, and the chunks' committed lengths. Says what is wrong.
-pub(crate) fn check(
-    extents: &[Extent],
-    size_bytes: u64,
-    committed: &dyn Fn(ChunkId) -> Option<u32>,
-) -> Result<(), String> {
-    let mut end = 0;
-    for extent in extents {
-        if !extent.is_sound() {
-            return Err(format!("{extent:?} is invalid"));
-        }
-        if extent.file_offset < end {
-            return Err(format!("{extent:?} overlaps the previous extent, which ends at {end}"));
-        }
-        end = extent.file_end();
-        if end > size_bytes {
-            return Err(format!("{extent:?} ends beyond the file size of {size_bytes} bytes"));
-        }
-        match committed(extent.chunk) {
-            None => return Err(format!("{extent:?} refers to a chunk that does not exist")),
-            Some(len) if extent.chunk_end() > len => {
-                return Err(format!("{extent:?} ends beyond the chunk's {len} committed bytes"));
-            }
-            Some(_) => {}
-        }
+/// Says what is wrong with the extent of a file that follows one that ends at `end`. `committed` is the length of its
+/// chunk, if that exists.
+pub(crate) fn check_next(extent: &Extent, end: u64, size_bytes: u64, committed: Option<u32>) -> Result<(), String> {
+    if !extent.is_sound() {
+        return Err(format!("{extent:?} is invalid"));
     }
-    Ok(())
+    if extent.file_offset < end {
+        return Err(format!("{extent:?} overlaps the previous extent, which ends at {end}"));
+    }
+    if extent.file_end() > size_bytes {
+        return Err(format!("{extent:?} ends beyond the file size of {size_bytes} bytes"));
+    }
+    match committed {
+        None => Err(format!("{extent:?} refers to a chunk that does not exist")),
+        Some(len) if extent.chunk_end() > len => {
+            Err(format!("{extent:?} ends beyond the chunk's {len} committed bytes"))
+        }
+        Some(_) => Ok(()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use dfs_proto::ChunkId;
     use proptest::prelude::*;
 
     use super::*;
+
+    fn check(extents: &[Extent], size_bytes: u64, committed: &dyn Fn(ChunkId) -> Option<u32>) -> Result<(), String> {
+        let next = |end, extent: &Extent| {
+            check_next(extent, end, size_bytes, committed(extent.chunk)).map(|()| extent.file_end())
+        };
+        extents.iter().try_fold(0, next).map(drop)
+    }
 
     fn extent(file_offset: u64, chunk: u64, chunk_offset: u32, len: u32) -> Extent {
         Extent { file_offset, chunk: ChunkId(chunk), chunk_offset, len }

@@ -1,128 +1,179 @@
-//! Recounts everything from the rows, without believing any of the tables that are kept in step by
-//! `apply`: each is derived again from the others and compared.
+//! Verifies the state: every table that `apply` derives is recomputed from its sources and compared.
 //!
-//! Takes memory in proportion to the number of inodes, names and chunks, for as long as it runs.
+//! The checks stream the tables and look up single rows. Their memory does not grow with the number of inodes, names,
+//! extents or chunks. [`tally`] compares tables that are stored in different orders.
 
+mod availability;
 mod delegations;
 mod hashes;
 mod leases;
 mod locks;
+mod nodes;
 mod parents;
 mod sessions;
 mod storage;
+mod subtree;
+mod tally;
 mod tree;
 mod xattrs;
 
-use std::collections::BTreeSet;
-
-use dfs_proto::msg::admin::{ChunkHealth, Counts, FsckReport, Problem, ProblemKind};
-use dfs_proto::{ChunkId, InodeId};
+use dfs_proto::msg::admin::{Counts, FsckReport, Problem, ProblemKind};
+use dfs_proto::{ChunkId, InodeId, Name};
 
 use crate::repair::{self, Known};
-use crate::rows;
+use crate::risk;
+use crate::rows::{self, ChunkRow, Content, InodeRow};
 use crate::view::{Fault, View};
 
-use storage::Storage;
-use tree::Tree;
+use subtree::Window;
 
-/// Problems that are told in words. The rest is only counted.
+/// Problems that a report lists. The rest are only counted.
 const PROBLEMS_MAX: usize = 1000;
 
-/// Recounts and compares. `root` limits it to what lies below one directory, or to one file; the
-/// cluster's root means everything.
+/// Checks the state. `root` limits the report to one file or to what lies below one directory; the cluster's root means
+/// everything.
 pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckReport, Fault> {
-    let whole = root == InodeId::ROOT;
-    let mut found = Findings::default();
-    let tree = Tree::load(view, &mut found)?;
-    let storage = Storage::load(view, &tree, &mut found)?;
-    storage.check_files(known, &mut found);
-    storage.check_lost(&mut found);
-    sessions::check(view, &tree, &storage, &mut found)?;
-    leases::check(view, &tree, &mut found)?;
-    locks::check(view, &tree, &mut found)?;
-    xattrs::check(view, &tree, &mut found)?;
-    hashes::check(view, &tree, &mut found)?;
-    delegations::check(view, &tree, &mut found)?;
-    parents::check(view, &tree, &mut found)?;
-    if whole {
-        let counts = tree.counts(None, storage.chunks.len(), rows::sessions(view)?.len());
-        found.compare_counts(&counts, &rows::totals(view)?.counts);
-        let trash = rows::trash(view)?.and_then(|trash| trash.directory);
-        if trash.is_some_and(|trash| !tree.inodes.get(&trash).is_some_and(|row| row.is_directory())) {
-            found.broken("the trash directory is missing".into());
-        }
-    }
-
-    let (inodes, chunks) = match whole {
-        true => (None, storage.chunks.keys().copied().collect()),
-        false => {
-            let inodes = tree.below(root);
-            let chunks = storage.used_by(&inodes);
-            if inodes.is_empty() {
-                found.inode(ProblemKind::Missing, root, format!("inode {root} does not exist"));
-            }
-            (Some(inodes), chunks)
-        }
-    };
-    let mut report = FsckReport {
-        counts: tree.counts(inodes.as_ref(), chunks.len(), 0),
-        chunks: health(view, &storage, &chunks, known)?,
-        ..FsckReport::default()
-    };
-    if whole {
+    let live_nodes = rows::datanodes(view)?.iter().filter(|(node, _)| (known.live)(*node)).count();
+    let (mut report, mut found) = (FsckReport::default(), Findings::default());
+    if root == InodeId::ROOT {
+        check_rows(view, known, &mut found)?;
+        rows::inodes(view, &mut |_, row| count_inode(&mut report.counts, &row))?;
+        each_chunk(view, &mut |chunk, row| count_chunk(view, &mut report, chunk, &row, known, live_nodes))?;
         report.counts.sessions = rows::sessions(view)?.len() as u64;
-    }
-    for mut problem in found.problems {
-        let inside = match (&inodes, problem.inode, problem.chunk) {
-            (None, _, _) => true,
-            (Some(inodes), Some(inode), _) => inode == root || inodes.contains(&inode),
-            (Some(_), None, Some(chunk)) => chunks.contains(&chunk),
-            (Some(_), None, None) => false,
-        };
-        if inside {
-            report.problems_total += 1;
-            if report.problems.len() < PROBLEMS_MAX {
-                problem.path = problem.inode.and_then(|inode| tree.path(inode));
-                report.problems.push(problem);
+        check_counters(view, &report.counts, &mut found)?;
+    } else if rows::inode(view, root)?.is_none() {
+        found.inode(ProblemKind::Missing, root, format!("inode {root} does not exist"));
+    } else {
+        let mut next = Some(Window::first());
+        while let Some(mut window) = next {
+            window.load(view, root)?;
+            for inode in window.inodes() {
+                if let Some(row) = rows::inode(view, inode)? {
+                    count_inode(&mut report.counts, &row);
+                }
             }
+            for chunk in window.chunks() {
+                if let Some(row) = rows::chunk(view, chunk)? {
+                    count_chunk(view, &mut report, chunk, &row, known, live_nodes)?;
+                }
+            }
+            next = window.following();
+            found.only = Some(window);
+            check_rows(view, known, &mut found)?;
         }
+    }
+    report.problems_total = found.total;
+    report.problems = found.into_problems();
+    let inodes: Vec<InodeId> = report.problems.iter().filter_map(|problem| problem.inode).collect();
+    let with_inode = report.problems.iter_mut().filter(|problem| problem.inode.is_some());
+    for (problem, path) in with_inode.zip(paths(view, &inodes, usize::MAX)?) {
+        problem.path = path;
     }
     Ok(report)
 }
 
-/// The paths of inodes, as far as they have names; their numbers otherwise. Reads all names.
-pub(crate) fn paths(view: &dyn View, inodes: &BTreeSet<InodeId>) -> Result<Vec<String>, Fault> {
-    let tree = Tree::load(view, &mut Findings::default())?;
-    Ok(inodes.iter().map(|inode| tree.path(*inode).unwrap_or_else(|| format!("inode {inode}"))).collect())
+fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result<(), Fault> {
+    tree::check(view, found)?;
+    storage::check(view, found)?;
+    nodes::check(view, found)?;
+    availability::check(view, known, found)?;
+    sessions::check(view, found)?;
+    leases::check(view, found)?;
+    locks::check(view, found)?;
+    xattrs::check(view, found)?;
+    hashes::check(view, found)?;
+    delegations::check(view, found)?;
+    parents::check(view, found)?;
+    Ok(())
 }
 
-fn health(
-    view: &dyn View,
-    storage: &Storage,
-    chunks: &BTreeSet<ChunkId>,
-    known: Known<'_>,
-) -> Result<ChunkHealth, Fault> {
-    let live_nodes = rows::datanodes(view)?.iter().filter(|(node, _)| (known.live)(*node)).count();
-    let mut health = ChunkHealth::default();
-    for (chunk, row) in storage.chunks.iter().filter(|(chunk, _)| chunks.contains(chunk)) {
-        repair::count(&mut health, *chunk, row, known, live_nodes);
-        health.lost_ends += u64::from(storage.lost_ends.contains_key(chunk));
+fn check_counters(view: &dyn View, recounted: &Counts, found: &mut Findings) -> Result<(), Fault> {
+    let stored = rows::totals(view)?.counts;
+    if stored != *recounted {
+        found.broken(format!("the stored counters are {stored:?}, but a recount gives {recounted:?}"));
     }
-    Ok(health)
+    if let Some(trash) = rows::trash(view)?.and_then(|trash| trash.directory)
+        && !rows::inode(view, trash)?.is_some_and(|row| row.is_directory())
+    {
+        found.broken("the trash directory is missing".into());
+    }
+    Ok(())
 }
 
+/// One path for each inode, or `None` if the first `names_max` names of the cluster do not give it.
+pub(crate) fn paths(view: &dyn View, inodes: &[InodeId], names_max: usize) -> Result<Vec<Option<String>>, Fault> {
+    let text = |path: Vec<u8>| {
+        let names = path.split(|byte| *byte == b'/').filter_map(|name| Name::new(name).ok());
+        format!("/{}", names.map(|name| name.to_string()).collect::<Vec<_>>().join("/"))
+    };
+    let mut paths: Vec<_> =
+        risk::paths_among(view, inodes, names_max)?.into_iter().map(|path| path.map(text)).collect();
+    paths.resize(inodes.len(), None);
+    Ok(paths)
+}
+
+fn count_inode(counts: &mut Counts, row: &InodeRow) {
+    match &row.content {
+        Content::File { mapped_bytes, .. } => {
+            counts.files += 1;
+            counts.mapped_bytes += mapped_bytes;
+        }
+        Content::Directory { .. } => counts.directories += 1,
+        Content::Symlink { .. } | Content::Special { .. } => counts.symlinks_and_specials += 1,
+    }
+}
+
+fn count_chunk(
+    view: &dyn View,
+    report: &mut FsckReport,
+    chunk: ChunkId,
+    row: &ChunkRow,
+    known: Known<'_>,
+    live_nodes: usize,
+) -> Result<(), Fault> {
+    repair::count(&mut report.chunks, chunk, row, known, live_nodes);
+    report.chunks.lost_ends += u64::from(rows::lost_end(view, chunk)? > 0);
+    report.counts.chunks += 1;
+    Ok(())
+}
+
+fn each_inode(view: &dyn View, visit: &mut dyn FnMut(InodeId, InodeRow) -> Result<(), Fault>) -> Result<(), Fault> {
+    rows::try_scan_all::<InodeRow>(view, &mut |key, row| visit(InodeId(rows::key_number::<InodeRow>(key, 0)?), row))
+}
+
+fn each_chunk(view: &dyn View, visit: &mut dyn FnMut(ChunkId, ChunkRow) -> Result<(), Fault>) -> Result<(), Fault> {
+    rows::try_scan_all::<ChunkRow>(view, &mut |key, row| visit(ChunkId(rows::key_number::<ChunkRow>(key, 0)?), row))
+}
+
+/// The problems found so far.
 #[derive(Default)]
 struct Findings {
-    problems: Vec<Problem>,
+    total: u64,
+    /// The two lists are separate so that a lack of replicas cannot displace damage from the report.
+    damage: Vec<Problem>,
+    under_replicated: Vec<Problem>,
+    /// Problems outside this window are ignored.
+    only: Option<Window>,
 }
 
 impl Findings {
+    fn add(&mut self, kind: ProblemKind, inode: Option<InodeId>, chunk: Option<ChunkId>, text: String) {
+        if self.only.as_ref().is_some_and(|window| !window.covers(inode, chunk)) {
+            return;
+        }
+        self.total += 1;
+        let list = if kind == ProblemKind::UnderReplicated { &mut self.under_replicated } else { &mut self.damage };
+        if list.len() < PROBLEMS_MAX {
+            list.push(Problem { kind, text, inode, chunk, path: None });
+        }
+    }
+
     fn inode(&mut self, kind: ProblemKind, inode: InodeId, text: String) {
-        self.problems.push(Problem { kind, text, inode: Some(inode), chunk: None, path: None });
+        self.add(kind, Some(inode), None, text);
     }
 
     fn chunk(&mut self, kind: ProblemKind, chunk: ChunkId, inode: Option<InodeId>, text: String) {
-        self.problems.push(Problem { kind, text, inode, chunk: Some(chunk), path: None });
+        self.add(kind, inode, Some(chunk), text);
     }
 
     /// Rows of an inode contradict each other.
@@ -134,15 +185,20 @@ impl Findings {
         self.chunk(ProblemKind::Inconsistent, chunk, None, text);
     }
 
-    /// Rows of neither.
+    /// The contradiction concerns no single inode or chunk.
     fn broken(&mut self, text: String) {
-        self.problems.push(Problem { kind: ProblemKind::Inconsistent, text, inode: None, chunk: None, path: None });
+        self.add(ProblemKind::Inconsistent, None, None, text);
     }
 
-    fn compare_counts(&mut self, recounted: &Counts, kept: &Counts) {
-        if recounted != kept {
-            self.broken(format!("the stored counters are {kept:?}, but a recount gives {recounted:?}"));
-        }
+    /// A check could not list all that it found. Any directory may be affected.
+    fn incomplete(&mut self, text: String) {
+        let only = self.only.take();
+        self.broken(text);
+        self.only = only;
+    }
+
+    fn into_problems(self) -> Vec<Problem> {
+        self.damage.into_iter().chain(self.under_replicated).take(PROBLEMS_MAX).collect()
     }
 }
 

@@ -76,7 +76,16 @@ pub fn files(
 /// The answer to `DiagnoseRequest::Paths`. A file's row names no parent, so this takes two passes over all names: one for
 /// the files, one for the directories above them.
 pub fn paths(view: &dyn View, inodes: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>, Fault> {
-    let mut entries = entries_of(view, inodes.iter().copied().collect())?;
+    paths_among(view, inodes, usize::MAX)
+}
+
+/// As [`paths`], but each pass reads at most `names_max` names.
+pub(crate) fn paths_among(
+    view: &dyn View,
+    inodes: &[InodeId],
+    names_max: usize,
+) -> Result<Vec<Option<Vec<u8>>>, Fault> {
+    let mut entries = entries_of(view, inodes.iter().copied().collect(), names_max)?;
     let mut ancestors = BTreeSet::new();
     let mut fit = 0;
     for inode in inodes {
@@ -94,7 +103,7 @@ pub fn paths(view: &dyn View, inodes: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>
             break;
         }
     }
-    entries.extend(entries_of(view, ancestors)?);
+    entries.extend(entries_of(view, ancestors, names_max)?);
     let (mut paths, mut bytes) = (Vec::new(), 0);
     for inode in &inodes[..fit] {
         let path = path_of(*inode, &entries);
@@ -108,14 +117,19 @@ pub fn paths(view: &dyn View, inodes: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>
 }
 
 /// The parent and the name of each inode that has one.
-fn entries_of(view: &dyn View, mut wanted: BTreeSet<InodeId>) -> Result<BTreeMap<InodeId, (InodeId, Name)>, Fault> {
+fn entries_of(
+    view: &dyn View,
+    mut wanted: BTreeSet<InodeId>,
+    mut names_left: usize,
+) -> Result<BTreeMap<InodeId, (InodeId, Name)>, Fault> {
     let mut found = BTreeMap::new();
     if !wanted.is_empty() {
         rows::all_entries(view, &mut |parent, row| {
             if wanted.remove(&row.inode) {
                 found.insert(row.inode, (parent, row.name));
             }
-            !wanted.is_empty()
+            names_left = names_left.saturating_sub(1);
+            !wanted.is_empty() && names_left > 0
         })?;
     }
     Ok(found)

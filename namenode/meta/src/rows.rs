@@ -89,6 +89,7 @@ pub use cluster::{
 pub use compactions::{CompactionRow, compaction, compactions};
 pub use delegations::{DelegationRow, SessionDelegationRow, delegation, delegations, session_delegations};
 pub use duties::{DutyRow, duties, duty};
+pub(crate) use files::list_valid_names;
 pub use files::{
     Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,
     extents_past, extents_touching, has_entries, inode, inodes, list_dir, list_names,
@@ -98,8 +99,8 @@ pub use journals::{JournalRow, journal, journals};
 pub use keys::{ChunkKeysRow, KeyRow, RenewalRow, ScopedRow, key_info, key_infos, renewal};
 pub use leases::{HeldLease, LeaseHolderRow, LeaseRow};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};
-pub(crate) use parents::parent_index;
 pub use parents::{IndexedRow, LastPlaceRow, ParentRow, parents};
+pub(crate) use parents::{ParentIndexEntry, scan_parent_index};
 pub use removals::{RemovalRow, RemovalsRow, removals};
 pub(crate) use sessions::stored_refusals;
 pub use sessions::{
@@ -175,6 +176,32 @@ pub(crate) fn scan_all<R: Row>(view: &dyn View, visit: &mut dyn FnMut(&[u8], R))
         visit(key, row);
         true
     })
+}
+
+/// As [`scan_all`], until `visit` fails.
+pub(crate) fn try_scan_all<R: Row>(view: &dyn View, visit: &mut TryVisit<'_, R>) -> Result<(), Fault> {
+    try_scan_prefix(view, &[], visit)
+}
+
+/// Visits the rows whose keys begin with `prefix`, until `visit` fails. `visit` may read other rows.
+pub(crate) fn try_scan_prefix<R: Row>(
+    view: &dyn View,
+    prefix: &[u8],
+    visit: &mut TryVisit<'_, R>,
+) -> Result<(), Fault> {
+    let mut outcome = Ok(());
+    scan_prefix::<R>(view, prefix, &mut |key, row| {
+        outcome = visit(key, row);
+        outcome.is_ok()
+    })?;
+    outcome
+}
+
+pub(crate) type TryVisit<'a, R> = dyn FnMut(&[u8], R) -> Result<(), Fault> + 'a;
+
+/// The number at byte `at` of the key of a row.
+pub(crate) fn key_number<R: Row>(key: &[u8], at: usize) -> Result<u64, Fault> {
+    number_at(R::TABLE, key, at)
 }
 
 /// The lowest key behind every key that begins with `prefix`.

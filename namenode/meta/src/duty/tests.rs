@@ -133,3 +133,17 @@ fn what_a_node_has_is_told_as_quickly_with_many_chunks_as_with_few() {
     };
     assert_eq!(visited(100), visited(1));
 }
+
+#[test]
+fn the_search_for_the_paths_of_lost_files_is_bounded() {
+    let mut rig = Rig::new();
+    let names: Vec<_> =
+        (0..2 * NAMES_MAX).map(|number| crate::testing::mkdir(InodeId::ROOT, &number.to_string())).collect();
+    let bodies = names.into_iter().map(|op| rig.client(op, Vec::new())).collect();
+    rig.apply_batch(bodies);
+    let file = rig.write_new(InodeId::ROOT, "last", 100);
+    let view = Watched::new(&rig.state);
+    let plan = plan(&view, NODES[0], DutyChange::Remove, &nodes(&rig, &NODES[..3]), &|_, _| false, NOW);
+    assert_eq!(plan.unwrap().unwrap().lost_files, [format!("inode {file}")]);
+    assert!(view.rows.get() <= NAMES_MAX + 10, "{} rows", view.rows.get());
+}

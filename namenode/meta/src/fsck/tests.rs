@@ -11,7 +11,7 @@ use crate::rows::{
     AttentionRow, ChunkFileRow, ChunkRow, Content, DentryRow, DutyRow, InodeRow, Key, LostEndRow, NodeChunkRow, Row,
     XattrRow,
 };
-use crate::testing::{NODES, Rig, name, xattr_name};
+use crate::testing::{NODES, Rig, Watched, name, xattr_name};
 use crate::view::Change;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -238,4 +238,88 @@ fn a_directory_below_itself_is_found() {
     change(&mut rig, DentryRow::key(b, &name("a")), Some(&entry));
     let report = everything(&rig, &|_| true);
     assert!(report.problems.iter().any(|problem| problem.text.contains("cannot be reached")));
+}
+
+#[test]
+fn a_directory_that_needs_several_windows_counts_everything_once() {
+    let mut rig = Rig::new();
+    let dir = rig.mkdir(ROOT, "dir").inode;
+    let below = rig.mkdir(dir, "below").inode;
+    for number in 0..7 {
+        let mut totals = rig.totals();
+        totals.next_inode.0 += 100;
+        totals.next_chunk.0 += 40;
+        change(&mut rig, rows::Totals::key(), Some(&totals));
+        let inode = rig.write_new(dir, &format!("file{number}"), 10);
+        rig.op(Op::Link { inode, parent: below, name: name(&format!("link{number}")) }).unwrap();
+        rig.write_new(ROOT, &format!("outside{number}"), 10);
+    }
+    let report = check(&rig.state, dir, Known { live: &|_| false, bad: &|_, _| false }).unwrap();
+    let Counts { files, directories, mapped_bytes, chunks, .. } = report.counts;
+    assert_eq!((files, directories, mapped_bytes, chunks), (7, 2, 70, 7));
+    assert_eq!((report.chunks.missing, report.problems_total), (7, 7));
+    assert!(report.problems.iter().all(|problem| problem.path.as_ref().unwrap().starts_with("/dir/")));
+}
+
+#[test]
+fn the_rows_read_grow_linearly_with_the_tree() {
+    let mut rig = Rig::new();
+    let mut read_after = |names: std::ops::Range<u32>| {
+        for number in names {
+            let dir = rig.mkdir(ROOT, &number.to_string()).inode;
+            rig.write_new(dir, "file", 10);
+        }
+        let view = Watched::new(&rig.state);
+        check(&view, ROOT, Known::ALL_WELL).unwrap();
+        view.rows.get()
+    };
+    let [first, second, third] = [0..8, 8..16, 16..24].map(&mut read_after);
+    assert_eq!(third - second, second - first);
+    assert!(second - first <= 8 * 50, "{} rows for 8 directories with a file each", second - first);
+}
+
+#[test]
+fn findings_are_bounded_and_missing_replicas_do_not_displace_damage() {
+    let mut found = Findings::default();
+    for chunk in 0..3 * PROBLEMS_MAX as u64 {
+        found.chunk(ProblemKind::UnderReplicated, ChunkId(chunk), None, String::new());
+    }
+    found.broken("damage".into());
+    assert_eq!((found.total, found.under_replicated.len()), (3 * PROBLEMS_MAX as u64 + 1, PROBLEMS_MAX));
+    let problems = found.into_problems();
+    assert_eq!((problems.len(), problems[0].kind), (PROBLEMS_MAX, ProblemKind::Inconsistent));
+}
+
+#[test]
+fn damage_in_the_tables_of_snapshots_leases_and_delegations_is_found() {
+    assert!(finds(|rig, _, chunk| change(rig, rows::KeptRow::key(chunk), Some(&rows::KeptRow { bytes: 1 }))));
+    assert!(finds(|rig, _, chunk| change(
+        rig,
+        rows::RetainedRow::key(chunk),
+        Some(&rows::RetainedRow { last_pin: 1 })
+    )));
+    assert!(finds(|rig, _, chunk| {
+        let row = ChunkRow { target: 2, ..rows::chunk(&rig.state, chunk).unwrap().unwrap() };
+        change(rig, ChunkRow::key(chunk), Some(&row));
+        change(rig, AttentionRow::key(chunk), Some(&AttentionRow));
+    }));
+    assert!(finds(|rig, file, _| {
+        let row = rows::DelegationRow(rig.session);
+        change(rig, rows::DelegationRow::key(file), Some(&row));
+    }));
+    assert!(finds(|rig, file, _| {
+        change(rig, rows::SessionDelegationRow::key(rig.session, file), Some(&rows::SessionDelegationRow));
+    }));
+    assert!(finds(|rig, _, _| {
+        let row = rows::LeaseHolderRow { renewed: rig.now(), leases: 1 };
+        change(rig, rows::LeaseHolderRow::key("writer"), Some(&row));
+    }));
+    assert!(finds(|rig, file, _| {
+        let dir = rig.lookup(ROOT, "dir").unwrap().inode;
+        let entry = rows::dentry(&rig.state, dir, &name("file")).unwrap().unwrap();
+        let kind = dfs_proto::FileKind::Symlink;
+        change(rig, DentryRow::key(dir, &name("file")), Some(&DentryRow { kind, ..entry }));
+        let listed = rows::DirIndexRow { name: name("file"), inode: file, kind };
+        change(rig, rows::DirIndexRow::key(dir, entry.cookie), Some(&listed));
+    }));
 }

@@ -1,26 +1,42 @@
 //! Extended attributes: of inodes that exist, of kinds that these tell of, within their limits, ACLs valid.
 
-use std::collections::BTreeMap;
-
 use dfs_proto::{InodeId, XattrKinds};
 
-use super::Findings;
-use super::tree::Tree;
+use super::{Findings, each_inode};
 use crate::acl;
-use crate::rows::{self, RECLAIM_QUEUE, XattrRow};
+use crate::rows::{self, InodeRow, RECLAIM_QUEUE, XattrRow};
 use crate::view::{Fault, View};
 use crate::xattrs::{Namespace, Size};
 
-pub(super) fn check(view: &dyn View, tree: &Tree, found: &mut Findings) -> Result<(), Fault> {
-    let mut seen: BTreeMap<InodeId, (XattrKinds, Size)> = BTreeMap::new();
-    rows::scan_all::<XattrRow>(view, &mut |key, attribute| {
+pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
+    let mut previous = None;
+    rows::try_scan_all::<XattrRow>(view, &mut |key, _| {
         let Some((inode, name)) = rows::xattr_key(key) else {
-            return found.broken(format!("extended attribute key {key:02x?} is malformed"));
+            found.broken(format!("extended attribute key {key:02x?} is malformed"));
+            return Ok(());
         };
-        let Some(row) = tree.inodes.get(&inode) else {
-            return found
-                .broken_inode(inode, format!("attribute `{name}` belongs to inode {inode}, which does not exist"));
-        };
+        if previous.replace(inode) == Some(inode) {
+            return Ok(());
+        }
+        match rows::inode(view, inode)? {
+            None => {
+                found.broken_inode(inode, format!("attribute `{name}` belongs to inode {inode}, which does not exist"));
+            }
+            Some(row) if row.xattrs == XattrKinds::NONE => check_inode(view, inode, &row, found)?,
+            Some(_) => {}
+        }
+        Ok(())
+    })?;
+    each_inode(view, &mut |inode, row| match row.xattrs == XattrKinds::NONE {
+        true => Ok(()),
+        false => check_inode(view, inode, &row, found),
+    })
+}
+
+fn check_inode(view: &dyn View, inode: InodeId, row: &InodeRow, found: &mut Findings) -> Result<(), Fault> {
+    let (mut kinds, mut size) = (XattrKinds::NONE, Size::default());
+    rows::try_scan_prefix::<XattrRow>(view, &inode.0.to_be_bytes(), &mut |key, attribute| {
+        let Some((_, name)) = rows::xattr_key(key) else { return Ok(()) };
         match Namespace::of(&name) {
             Ok(Namespace::Acl(which)) => {
                 if let Some(problem) = acl::problem(row, which, &attribute.value) {
@@ -30,26 +46,20 @@ pub(super) fn check(view: &dyn View, tree: &Tree, found: &mut Findings) -> Resul
             Ok(_) => {}
             Err(_) => found.broken_inode(inode, format!("attribute `{name}` has an unsupported namespace")),
         }
-        let (kinds, size) = seen.entry(inode).or_default();
-        *kinds = kinds.with(name.kind());
+        kinds = kinds.with(name.kind());
         size.add(&name, &attribute.value);
+        Ok(())
     })?;
-    for (inode, row) in &tree.inodes {
-        let (kinds, size) = seen.remove(inode).unwrap_or_default();
-        // One that is being taken apart may have lost some of them.
-        let agree = match row.orphan {
-            Some(RECLAIM_QUEUE) => row.xattrs.contains(kinds),
-            _ => row.xattrs == kinds,
-        };
-        if !agree {
-            found.broken_inode(
-                *inode,
-                format!("inode {inode} records attribute kinds {:?} but has {kinds:?}", row.xattrs),
-            );
-        }
-        if !size.fits() {
-            found.broken_inode(*inode, format!("inode {inode} exceeds the limit on extended attributes"));
-        }
+    // An inode that is being reclaimed may have lost some of its attributes.
+    let agree = match row.orphan {
+        Some(RECLAIM_QUEUE) => row.xattrs.contains(kinds),
+        _ => row.xattrs == kinds,
+    };
+    if !agree {
+        found.broken_inode(inode, format!("inode {inode} records attribute kinds {:?} but has {kinds:?}", row.xattrs));
+    }
+    if !size.fits() {
+        found.broken_inode(inode, format!("inode {inode} exceeds the limit on extended attributes"));
     }
     Ok(())
 }

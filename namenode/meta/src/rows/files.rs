@@ -352,6 +352,21 @@ pub fn list_names(
     found.into_iter().collect()
 }
 
+/// At most `limit` entries of a directory after the name `after`, for `fsck`: a malformed key is skipped, not a fault.
+pub(crate) fn list_valid_names(
+    view: &dyn View,
+    parent: InodeId,
+    after: &[u8],
+    limit: usize,
+) -> Result<Vec<(Name, DentryRow)>, Fault> {
+    let (parent, mut found) = (parent.0.to_be_bytes(), Vec::new());
+    scan::<DentryRow>(view, &[&parent[..], after, &[0]].concat(), &prefix_end(&parent), &mut |key, row| {
+        found.extend(Name::new(&key[parent.len()..]).ok().map(|name| (name, row)));
+        found.len() < limit
+    })?;
+    Ok(found)
+}
+
 /// Visits the entries of all directories, each with its directory, until `visit` returns false.
 pub fn all_entries(view: &dyn View, visit: &mut dyn FnMut(InodeId, DirIndexRow) -> bool) -> Result<(), Fault> {
     let mut fault = None;

@@ -3,7 +3,7 @@
 use dfs_proto::{InodeId, Name};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, number_at, scan_prefix};
+use super::{Key, Row, number_at, scan_prefix, try_scan_prefix};
 use crate::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Parents`. The inode follows it.
@@ -76,33 +76,26 @@ pub fn parents(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<Inod
     found.into_iter().collect()
 }
 
-/// The keys of the whole index, for `fsck`.
-#[derive(Default)]
-pub(crate) struct ParentIndex {
-    pub directories: Vec<(InodeId, IndexedRow)>,
-    /// Inode, directory and name.
-    pub names: Vec<(InodeId, InodeId, Vec<u8>)>,
-    pub last_places: Vec<InodeId>,
+/// One row of the index, for `fsck`.
+pub(crate) enum ParentIndexEntry {
+    Directory(InodeId, IndexedRow),
+    Name { inode: InodeId, parent: InodeId, name: Vec<u8> },
+    LastPlace(InodeId),
 }
 
-pub(crate) fn parent_index(view: &dyn View) -> Result<ParentIndex, Fault> {
+pub(crate) fn scan_parent_index(
+    view: &dyn View,
+    visit: &mut dyn FnMut(ParentIndexEntry) -> Result<(), Fault>,
+) -> Result<(), Fault> {
     let inode_at = |key: &[u8], at| number_at(Table::Parents, key, at).map(InodeId);
-    let (mut directories, mut names, mut last_places) = (Vec::new(), Vec::new(), Vec::new());
-    scan_prefix::<IndexedRow>(view, &[INDEXED], &mut |key, row| {
-        directories.push(inode_at(key, 1).map(|directory| (directory, row)));
-        true
+    try_scan_prefix::<IndexedRow>(view, &[INDEXED], &mut |key, row| {
+        visit(ParentIndexEntry::Directory(inode_at(key, 1)?, row))
     })?;
-    scan_prefix::<ParentRow>(view, &[PARENT], &mut |key, _| {
-        names.push(inode_at(key, 9).and_then(|parent| Ok((inode_at(key, 1)?, parent, key[17..].to_vec()))));
-        true
+    try_scan_prefix::<ParentRow>(view, &[PARENT], &mut |key, _| {
+        let (inode, parent) = (inode_at(key, 1)?, inode_at(key, 9)?);
+        visit(ParentIndexEntry::Name { inode, parent, name: key[17..].to_vec() })
     })?;
-    scan_prefix::<LastPlaceRow>(view, &[LAST_PLACE], &mut |key, _| {
-        last_places.push(inode_at(key, 1));
-        true
-    })?;
-    Ok(ParentIndex {
-        directories: directories.into_iter().collect::<Result<_, _>>()?,
-        names: names.into_iter().collect::<Result<_, _>>()?,
-        last_places: last_places.into_iter().collect::<Result<_, _>>()?,
+    try_scan_prefix::<LastPlaceRow>(view, &[LAST_PLACE], &mut |key, _| {
+        visit(ParentIndexEntry::LastPlace(inode_at(key, 1)?))
     })
 }

@@ -1,0 +1,95 @@
+//! Finds the files whose data cannot be read or lacks replicas.
+
+use dfs_proto::msg::admin::ProblemKind;
+use dfs_proto::{ChunkId, InodeId, NodeId};
+
+use super::nodes::list;
+use super::{Findings, each_chunk};
+use crate::repair::Known;
+use crate::rows::{self, ChunkFileRow, ChunkRow, RetainedRow};
+use crate::view::{Fault, View};
+
+pub(super) fn check(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result<(), Fault> {
+    each_chunk(view, &mut |chunk, row| check_chunk(view, chunk, &row, known, found))?;
+    rows::lost_ends(view)?.into_keys().try_for_each(|chunk| check_lost_end(view, chunk, found))
+}
+
+fn check_chunk(
+    view: &dyn View,
+    chunk: ChunkId,
+    row: &ChunkRow,
+    known: Known<'_>,
+    found: &mut Findings,
+) -> Result<(), Fault> {
+    let copies = known.good(chunk, row);
+    if copies == 0 {
+        return report_missing(view, chunk, row, known, found);
+    }
+    if row.is_sealed() && copies < usize::from(row.target) {
+        let (mut first, mut files) = (None, 0_u64);
+        rows::chunk_files(view, chunk, &mut |inode, _| {
+            first = first.or(Some(inode));
+            files += 1;
+            true
+        })?;
+        let text = format!("chunk {chunk} has {copies} of {} replicas; files affected: {files}", row.target);
+        found.chunk(ProblemKind::UnderReplicated, chunk, first, text);
+    }
+    Ok(())
+}
+
+fn report_missing(
+    view: &dyn View,
+    chunk: ChunkId,
+    row: &ChunkRow,
+    known: Known<'_>,
+    found: &mut Findings,
+) -> Result<(), Fault> {
+    if rows::get(view, &RetainedRow::key(chunk))?.is_some() {
+        let text = format!("chunk {chunk}, which only backups need, has no healthy replica");
+        found.chunk(ProblemKind::Missing, chunk, None, text);
+    }
+    if let Some(bytes) = rows::kept_of(view, chunk)?.map(|kept| kept.bytes) {
+        let text = format!("{bytes} bytes used only by snapshots are in chunk {chunk}, which has no healthy replica");
+        found.chunk(ProblemKind::Missing, chunk, None, text);
+    }
+    let damaged: Vec<NodeId> = row.replicas.iter().copied().filter(|node| (known.live)(*node)).collect();
+    let why = match damaged.is_empty() {
+        true => format!("none of its nodes ({}) is reachable", list(&row.replicas)),
+        // A frame that is good in any of them is still served; the rest is an error, never zeros.
+        false => format!("its replicas on nodes {} are damaged and no other replica is reachable", list(&damaged)),
+    };
+    rows::chunk_files(view, chunk, &mut |inode, bytes| {
+        let text = format!("{bytes} bytes of inode {inode} are in chunk {chunk}, and {why}");
+        found.chunk(ProblemKind::Missing, chunk, Some(inode), text);
+        true
+    })
+}
+
+/// Reports the files that have bytes beyond the end of a truncated chunk.
+fn check_lost_end(view: &dyn View, chunk: ChunkId, found: &mut Findings) -> Result<(), Fault> {
+    let Some(ChunkRow { len, .. }) = rows::chunk(view, chunk)? else { return Ok(()) };
+    if rows::kept_of(view, chunk)?.is_some() {
+        let text = format!("the end of chunk {chunk} is lost; snapshots may have lost data");
+        found.chunk(ProblemKind::Lost, chunk, None, text);
+    }
+    rows::try_scan_prefix::<ChunkFileRow>(view, &chunk.0.to_be_bytes(), &mut |key, _| {
+        let inode = InodeId(rows::key_number::<ChunkFileRow>(key, 8)?);
+        let Some(file) = rows::inode(view, inode)? else { return Ok(()) };
+        let mut bytes = 0;
+        rows::extents_past(view, file.span(inode), 0, &mut |extent| {
+            if extent.chunk == chunk {
+                bytes += u64::from(extent.len.saturating_sub(len.saturating_sub(extent.chunk_offset)));
+            }
+            true
+        })?;
+        if bytes > 0 {
+            let text = format!(
+                "{bytes} bytes of inode {inode} are lost because no replica of chunk {chunk} has them; reading them \
+                 fails until they are overwritten or the file is deleted"
+            );
+            found.chunk(ProblemKind::Lost, chunk, Some(inode), text);
+        }
+        Ok(())
+    })
+}
