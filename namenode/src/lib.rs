@@ -21,6 +21,7 @@ mod recover;
 mod run;
 mod server;
 mod store;
+mod survey;
 mod workers;
 
 pub use config::{Config, Peer, Timers};

@@ -1,10 +1,13 @@
 //! The parts of one namenode, shared by its server and its workers.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use dfs_meta::repair::Survey;
+use dfs_meta::rows::NodeDigestRow;
 use dfs_meta::{Body, Fault, Outcome, Reply, View, rows};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError, release};
@@ -26,13 +29,15 @@ use crate::leader::{
 use crate::raft::{Consensus, Kept};
 use crate::server::upgrade::DatanodeReleases;
 use crate::store::reserve::Reserve;
-use crate::store::state::StateStore;
+use crate::store::state::{Roster, StateStore};
 
 /// A loop that ticks several times a second and did not tick for so long means that the process or the
 /// machine stood still.
 const PAUSE: Duration = Duration::from_secs(2);
 /// A leader that hears nothing of a majority for so long does not call itself one: longer than an election takes.
 const CONFIRM: Duration = Duration::from_secs(1);
+/// Each comparison of a shard report takes a blocking thread, and applying the log needs those too.
+const RECONCILING_MAX: usize = 4;
 
 pub struct Namenode {
     pub config: Config,
@@ -49,6 +54,8 @@ pub struct Namenode {
     pub orders: Orders,
     pub reports: Reports,
     pub board: Board,
+    /// Locked for a whole step, so only on blocking threads: see `crate::survey`.
+    pub survey: Mutex<Survey>,
     pub gatherings: Gatherings,
     pub journals: Journals,
     pub lock_waits: LockWaits,
@@ -62,6 +69,8 @@ pub struct Namenode {
     pub credentials: Credentials,
     /// Limits the scans for `dfs risk` and `dfs what-if` that run at the same time.
     pub diagnosing: Arc<Semaphore>,
+    /// Limits the shard reports that are compared with the rows at the same time.
+    pub reconciling: Semaphore,
     /// Held by who looks at every row: that takes memory for all of them, and a thread.
     pub checking: Arc<Semaphore>,
     /// Something may need a copy or a drop: look now rather than at the next tick.
@@ -115,6 +124,8 @@ impl Namenode {
             orders: Orders::default(),
             reports: Reports::default(),
             board: Board::default(),
+            survey: Mutex::default(),
+            reconciling: Semaphore::new(RECONCILING_MAX),
             gatherings: Gatherings::default(),
             journals: Journals::default(),
             lock_waits: LockWaits::default(),
@@ -179,7 +190,13 @@ impl Namenode {
             .unwrap_or_else(|error| Err(WireError::new(ErrorKind::Internal, error.to_string())))
     }
 
-    fn faulted(&self, fault: &Fault) -> WireError {
+    /// The registered datanodes and their duties, from a cache.
+    pub fn roster(&self) -> Result<Arc<Roster>, WireError> {
+        self.state.roster().map_err(|fault| self.faulted(&fault))
+    }
+
+    /// Stops the process because the store cannot be read.
+    pub fn faulted(&self, fault: &Fault) -> WireError {
         self.fail.fail(fault.to_string());
         WireError::new(ErrorKind::Internal, fault.to_string())
     }
@@ -258,19 +275,22 @@ impl Namenode {
     }
 }
 
-/// Which datanodes have what the rows count there. Each node's rows are read once.
+/// Which datanodes have what the rows count there. Each digest row is read once.
 pub struct Agreement<'a> {
     nodes: &'a Nodes,
     view: &'a dyn View,
-    counted: BTreeMap<NodeId, Vec<u64>>,
+    counted: BTreeMap<(NodeId, usize), u64>,
 }
 
 impl Agreement<'_> {
     /// Whether a node has said last that it has all of a shard on its disks, sealed.
     pub fn holds(&mut self, node: NodeId, shard: usize) -> Result<bool, Fault> {
-        if !self.counted.contains_key(&node) {
-            self.counted.insert(node, rows::node_digests(self.view, node)?);
-        }
-        Ok(self.nodes.digest(node, shard).as_ref() == self.counted.get(&node).and_then(|counted| counted.get(shard)))
+        let counted = match self.counted.entry((node, shard)) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(unknown) => {
+                *unknown.insert(rows::get(self.view, &NodeDigestRow::key(node, shard))?.map_or(0, |row| row.digest))
+            }
+        };
+        Ok(self.nodes.digest(node, shard) == Some(counted))
     }
 }

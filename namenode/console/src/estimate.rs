@@ -1,8 +1,8 @@
 //! Brings the last count of the chunks up to date without reading a chunk.
 //!
-//! The repair worker counts a few times a second in a small cluster, but only every few minutes with a million chunks.
-//! In between, the chunks of a datanode that went down count as under-replicated, and each completed copy repairs its
-//! share of them. Only a count ever shows that nothing is left.
+//! When datanodes go down, the leader needs some seconds to recount their chunks in a large cluster. Meanwhile the
+//! chunks that it has not reached count as under-replicated, and each completed copy repairs its share of them. Only a
+//! count ever shows that nothing is left.
 
 use std::collections::BTreeMap;
 

@@ -4,12 +4,12 @@
 //! last finished copy. So a verdict that costs something is passed only where time cannot turn it
 //! round: a sealed replica never grows, a deleted chunk never comes back.
 
-use dfs_proto::chunk::digest_shard;
+use dfs_proto::chunk::{digest_shard, replica_digest};
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
 use crate::ops::recover::EPOCHS_PASSED_OVER;
-use crate::rows::{self, ChunkRow};
+use crate::rows::{self, ChunkRow, NodeDigestRow};
 use crate::view::{Fault, View};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,6 +86,32 @@ fn judge_uncounted(row: &ChunkRow, report: &ReplicaReport, good: &dyn Fn(NodeId)
     }
     // Its own epoch: a whole copy that repair makes here later has a higher one and is not meant.
     Verdict::Delete { epoch: report.epoch }
+}
+
+/// The replicas of a whole report (sorted by chunk) that may differ from the rows.
+///
+/// Usually a report differs in a few replicas that are open, missing or not counted. If the digests of all others add up
+/// to what the rows count, those agree, and their rows need not be read.
+pub fn suspects(
+    view: &dyn View,
+    node: NodeId,
+    shard: usize,
+    report: &[ReplicaReport],
+) -> Result<Vec<ReplicaReport>, Fault> {
+    let counted = rows::node_chunks_of_shard(view, node, shard)?;
+    let (common, others): (Vec<ReplicaReport>, _) =
+        report.iter().copied().partition(|replica| replica.sealed && counted.binary_search(&replica.chunk).is_ok());
+    let mut difference = rows::get(view, &NodeDigestRow::key(node, shard))?.map_or(0, |row| row.digest);
+    for chunk in counted {
+        difference ^= match common.binary_search_by_key(&chunk, |replica| replica.chunk) {
+            Ok(at) => replica_digest(chunk, common[at].epoch, common[at].len),
+            Err(_) => {
+                let row = rows::chunk(view, chunk)?.filter(ChunkRow::is_sealed);
+                row.map_or(0, |row| replica_digest(chunk, row.epoch, row.len))
+            }
+        };
+    }
+    Ok(if difference == 0 { others } else { report.to_vec() })
 }
 
 /// Sealed chunks of a shard that are counted on `node` and not in its whole report (`reported` sorted).
@@ -186,6 +212,21 @@ mod tests {
         assert_eq!(judge(None, NEXT, NodeId(1), &deleted, &|_| true), Verdict::Delete { epoch: Epoch(4) });
         let unknown = ReplicaReport { chunk: NEXT, ..deleted };
         assert_eq!(judge(None, NEXT, NodeId(1), &unknown, &|_| true), Verdict::Ignore);
+    }
+
+    #[test]
+    fn only_the_replicas_that_differ_are_judged_unless_the_digest_hides_which() {
+        let mut rig = Rig::new();
+        let file = rig.write_new(InodeId::ROOT, "a", 10);
+        let chunk = rig.extents(file)[0].chunk;
+        let epoch = rows::chunk(&rig.state, chunk).unwrap().unwrap().epoch;
+        let right = ReplicaReport { chunk, epoch, len: 10, sealed: true };
+        let stray = ReplicaReport { chunk: ChunkId(chunk.0 + 256), ..right };
+        let of = |report: &[ReplicaReport]| suspects(&rig.state, NODES[0], digest_shard(chunk), report).unwrap();
+        assert_eq!((of(&[right]), of(&[right, stray]), of(&[stray])), (vec![], vec![stray], vec![stray]));
+        for wrong in [ReplicaReport { len: 9, ..right }, ReplicaReport { sealed: false, ..right }] {
+            assert_eq!(of(&[wrong, stray]), [wrong, stray]);
+        }
     }
 
     #[test]

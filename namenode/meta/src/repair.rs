@@ -23,20 +23,23 @@
 //!
 //! What is planned names everything, with the epoch: carried out late or twice, it does no harm.
 
+mod backlog;
 pub mod balance;
+mod census;
 mod check;
-mod crowded;
 mod forecast;
 mod plan;
 mod survey;
+mod targets;
 mod view;
 
+pub use census::{NodeChunks, Summary};
 pub use check::check;
 pub use forecast::forecast;
 pub use plan::plan;
-pub use survey::{Shortlist, survey};
+pub use survey::{Changes, Examiner, Survey, Trouble, Window, held_by_several};
 pub(crate) use view::count;
-pub use view::{Breakdown, Census, ChunkView, Flight, Known, NodeChunks, NodeView, candidates, census, census_by_node};
+pub use view::{ChunkView, Flight, Known, NodeView};
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -81,6 +84,16 @@ impl Default for Policy {
             leaving_grace_ms: 300_000,
             min_copies: 2,
         }
+    }
+}
+
+impl Policy {
+    fn copies_in(&self, urgent: bool) -> u32 {
+        if urgent { self.urgent_copies_in_per_node } else { self.copies_in_per_node }
+    }
+
+    fn copies_out(&self, urgent: bool) -> u32 {
+        if urgent { self.urgent_copies_out_per_node } else { self.copies_out_per_node }
     }
 }
 
@@ -203,14 +216,14 @@ impl fmt::Display for Reason {
 }
 
 impl Plan {
-    /// Why chunks wait: a sentence and how many chunks, most first.
-    pub fn wait_summary(&self) -> Vec<(String, u64)> {
-        let mut counted: BTreeMap<String, u64> = BTreeMap::new();
+    /// Why chunks wait: a sentence and how many chunks, most first. `others` wait outside the plan.
+    pub fn wait_summary(&self, others: &[(Reason, u64)]) -> Vec<(String, u64)> {
+        let mut counted: BTreeMap<Reason, u64> = others.iter().copied().collect();
         for wait in &self.waits {
-            *counted.entry(wait.reason.to_string()).or_default() += 1;
+            *counted.entry(wait.reason).or_default() += 1;
         }
-        let mut summary: Vec<_> = counted.into_iter().collect();
-        // Stable: equal numbers stay in the order of their texts.
+        let mut summary: Vec<_> = counted.into_iter().map(|(reason, chunks)| (reason.to_string(), chunks)).collect();
+        // Stable: equal numbers stay in the order of their reasons.
         summary.sort_by_key(|(_, chunks)| std::cmp::Reverse(*chunks));
         summary
     }

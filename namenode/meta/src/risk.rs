@@ -16,15 +16,26 @@ const INODES_PAGE: usize = if cfg!(test) { 2 } else { INODES_MAX };
 /// Directories whose names one call of [`paths`] holds.
 const ANCESTORS_MAX: usize = 65_536;
 
-/// One page of `DiagnoseRequest::Exposed`, and where the next one begins.
+/// One page of `DiagnoseRequest::Exposed`, and where the next one begins. If `candidates` is given, no other chunk can be
+/// exposed, and no other is read.
 pub fn exposed(
     view: &dyn View,
     known: Known<'_>,
     places: &BTreeMap<NodeId, Place>,
     failed: &BTreeSet<NodeId>,
+    candidates: Option<&BTreeSet<ChunkId>>,
     from: ChunkId,
 ) -> Result<(Vec<ExposedChunk>, Option<ChunkId>), Fault> {
-    let (page, next) = rows::chunks_from(view, from, CHUNKS_PAGE)?;
+    let (page, next) = match candidates {
+        Some(candidates) => {
+            let mut page = Vec::new();
+            for chunk in candidates.range(from..).take(CHUNKS_PAGE) {
+                page.extend(rows::chunk(view, *chunk)?.map(|row| (*chunk, row)));
+            }
+            (page, candidates.range(from..).nth(CHUNKS_PAGE).copied())
+        }
+        None => rows::chunks_from(view, from, CHUNKS_PAGE)?,
+    };
     let mut chunks = Vec::new();
     for (chunk, row) in page {
         if row.live_bytes == 0 || row.state == ChunkState::Gathering {
@@ -158,7 +169,7 @@ mod tests {
         let (places, failed) = (NODES.into_iter().zip(places).collect(), failed.iter().copied().collect());
         let (mut all, mut next) = (Vec::new(), Some(ChunkId(0)));
         while let Some(from) = next {
-            let (page, after) = exposed(&rig.state, known, &places, &failed, from).unwrap();
+            let (page, after) = exposed(&rig.state, known, &places, &failed, None, from).unwrap();
             all.extend(page);
             next = after;
         }

@@ -80,7 +80,7 @@ pub use backups::{BackupsRow, Pin, RetainedRow, SafeModeRow, backups, retained_f
 pub use chunks::{
     AttentionRow, ChunkFileRow, ChunkRow, ChunkState, DatanodeRow, LostEndRow, NodeChunkRow, NodeDigestRow, attention,
     attention_from, chunk, chunk_files, chunk_files_from, chunks, chunks_from, datanode, datanodes, lost_end,
-    lost_ends, node_chunks, node_chunks_of_shard, node_digests,
+    lost_ends, node_chunks, node_chunks_of_shard, node_digests, written_digest,
 };
 pub use cluster::{
     BalanceRow, CapabilityKeys, Config, FencingRow, NamenodeIdRow, NamenodeIds, RevokedRow, RulesRow, Totals, TrashRow,

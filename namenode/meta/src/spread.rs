@@ -20,6 +20,12 @@ pub struct Crowd {
     on_machine: usize,
 }
 
+impl Crowd {
+    pub fn shares_machine(self) -> bool {
+        self.on_machine > 0
+    }
+}
+
 impl Place {
     /// How crowded this place is beside the `others`.
     pub fn crowd<'a>(&self, others: impl IntoIterator<Item = &'a Place>) -> Crowd {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dfs_meta::repair::balance::{Cursor, Found};
-use dfs_meta::repair::{Census, ChunkView, Flight};
+use dfs_meta::repair::{ChunkView, Flight, Summary, Trouble};
 use dfs_proto::msg::admin::{Balance, BalanceStatus, ChunkHealth, CopyStatus, Drain, RepairStatus};
 use dfs_proto::{ChunkId, Epoch, NodeId};
 use parking_lot::Mutex;
@@ -45,6 +45,8 @@ pub struct Board(Mutex<Inner>);
 #[derive(Default)]
 struct Inner {
     flights: BTreeMap<(ChunkId, NodeId), CopyInFlight>,
+    /// The keys of `flights` by target. It may also list copies that have ended since the target's last heartbeat.
+    arriving: BTreeMap<NodeId, BTreeSet<ChunkId>>,
     bad: BTreeMap<(ChunkId, NodeId), Bad>,
     /// Replicas of chunks with a bad one that were read well since that came out.
     proven: BTreeSet<(ChunkId, NodeId)>,
@@ -59,8 +61,8 @@ struct Inner {
     /// When a copy last failed to get to a node, and not for want of a good source.
     failed: BTreeMap<(ChunkId, NodeId), Instant>,
     deletions: BTreeMap<(ChunkId, NodeId), Instant>,
-    census: Census,
-    census_at: Option<Instant>,
+    /// The health counts, and the last moment at which they were complete.
+    counts: Option<(Summary, Instant)>,
     waits: Vec<(String, u64)>,
     queued: u64,
     copied_chunks: u64,
@@ -120,6 +122,16 @@ impl Inner {
         wanted.map(status).collect()
     }
 
+    fn health(&self, now: Instant) -> ChunkHealth {
+        match &self.counts {
+            Some((counts, at)) => {
+                ChunkHealth { age_ms: now.saturating_duration_since(*at).as_millis() as u64, ..counts.health }
+            }
+            // Nothing was counted yet: that must not look fresh.
+            None => ChunkHealth { age_ms: u64::MAX, ..ChunkHealth::default() },
+        }
+    }
+
     fn has_bad(&self, chunk: ChunkId) -> bool {
         self.bad.range((chunk, NodeId(0))..=(chunk, NodeId(u64::MAX))).next().is_some()
     }
@@ -132,7 +144,9 @@ impl Board {
     }
 
     pub fn copy_ordered(&self, chunk: ChunkId, target: NodeId, copy: CopyInFlight) {
-        self.0.lock().flights.insert((chunk, target), copy);
+        let mut inner = self.0.lock();
+        inner.flights.insert((chunk, target), copy);
+        inner.arriving.entry(target).or_default().insert(chunk);
     }
 
     /// A copy has ended, well or not.
@@ -223,15 +237,20 @@ impl Board {
 
     /// Takes over what a node says it is copying, and gives up copies that never reached it.
     pub fn copying(&self, target: NodeId, chunks: &[ChunkId], now: Instant) {
-        let mut inner = self.0.lock();
-        for chunk in chunks {
-            let copy = CopyInFlight { source: None, len: 0, since: now, moves: false };
-            inner.flights.entry((*chunk, target)).or_insert(copy);
-        }
-        inner.flights.retain(|(chunk, node), copy| {
-            let age = now.saturating_duration_since(copy.since);
-            *node != target || chunks.contains(chunk) || age < COPY_UNCONFIRMED
+        let Inner { flights, arriving, .. } = &mut *self.0.lock();
+        let arriving = arriving.entry(target).or_default();
+        arriving.retain(|chunk| {
+            let Some(copy) = flights.get(&(*chunk, target)) else { return false };
+            let is_lost = !chunks.contains(chunk) && now.saturating_duration_since(copy.since) >= COPY_UNCONFIRMED;
+            if is_lost {
+                flights.remove(&(*chunk, target));
+            }
+            !is_lost
         });
+        for chunk in chunks {
+            flights.entry((*chunk, target)).or_insert(CopyInFlight { source: None, len: 0, since: now, moves: false });
+            arriving.insert(*chunk);
+        }
     }
 
     pub fn copy_under_way(&self, chunk: ChunkId, target: NodeId) -> bool {
@@ -325,10 +344,11 @@ impl Board {
         self.0.lock().bad.contains_key(&(chunk, node))
     }
 
-    /// Chunks with a bad replica, or one that is to be elsewhere.
-    pub fn troubled_chunks(&self) -> BTreeSet<ChunkId> {
+    /// The replicas that are bad or are to be elsewhere.
+    pub fn troubles(&self) -> BTreeSet<Trouble> {
         let inner = self.0.lock();
-        inner.bad.keys().chain(inner.unwanted.keys()).map(|(chunk, _)| *chunk).collect()
+        let bad = inner.bad.keys().map(|(chunk, node)| Trouble::Bad(*chunk, *node));
+        bad.chain(inner.unwanted.keys().map(|(chunk, node)| Trouble::Unwanted(*chunk, *node))).collect()
     }
 
     pub fn deletion_ordered(&self, chunk: ChunkId, node: NodeId, now: Instant) {
@@ -395,35 +415,24 @@ impl Board {
         view.busy = inner.deletions.range(of_chunk).map(|((_, node), _)| *node).collect();
     }
 
-    /// Keeps what a pass found that began at `since`. `census` is `None` if this pass did not count.
-    pub fn pass_done(&self, census: Option<Census>, waits: Vec<(String, u64)>, queued: u64, since: Instant) {
-        let mut inner = self.0.lock();
-        if let Some(census) = census {
-            inner.census = census;
-            inner.census_at = Some(since);
+    /// Keeps what a pass found. `counts` is `None` while the survey has none.
+    pub fn pass_done(&self, counts: Option<(Summary, Instant)>, waits: Vec<(String, u64)>, queued: u64) {
+        let inner = &mut *self.0.lock();
+        if counts.is_some() {
+            inner.counts = counts;
+            inner.recent.copied_when_counted = (inner.copied_chunks, inner.copied_bytes);
         }
         inner.waits = waits;
         inner.queued = queued;
     }
 
     pub fn health(&self, now: Instant) -> ChunkHealth {
-        let inner = self.0.lock();
-        // Nothing was counted yet: that must not look fresh.
-        let age = inner.census_at.map_or(u64::MAX, |at| now.saturating_duration_since(at).as_millis() as u64);
-        ChunkHealth { age_ms: age, ..inner.census.health }
+        self.0.lock().health(now)
     }
 
-    /// Chunks that were found to be in fewer racks or on fewer machines than they could be, and behind which one to look
-    /// for more of them.
-    pub fn crowded(&self) -> (Vec<ChunkId>, Option<ChunkId>) {
-        let inner = self.0.lock();
-        (inner.census.crowded.clone(), inner.census.crowded_after)
-    }
-
-    /// What a node had when all chunks were last counted; `None` before the first time.
+    /// What a node has according to the last counts; `None` before the first ones.
     pub fn held(&self, node: NodeId) -> Option<Drain> {
-        let inner = self.0.lock();
-        inner.census_at.map(|_| inner.census.held.get(&node).copied().unwrap_or_default())
+        self.0.lock().counts.as_ref().map(|(counts, _)| counts.held.get(&node).copied().unwrap_or_default())
     }
 
     pub fn status(&self, now: Instant) -> RepairStatus {
@@ -551,7 +560,7 @@ mod tests {
         board.copy_hopeless(ChunkId(1), start);
         board.annotate(&mut view);
         assert_eq!((view.leaving.clone(), view.hopeless), (vec![NodeId(2)], true));
-        assert!(board.troubled_chunks().contains(&ChunkId(1)));
+        assert!(board.troubles().contains(&Trouble::Unwanted(ChunkId(1), NodeId(2))));
         board.sweep(&|_| false, start + UNWANTED_REPEATED);
         board.annotate(&mut view);
         assert_eq!((view.leaving.clone(), view.hopeless), (vec![], true));

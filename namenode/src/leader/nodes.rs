@@ -2,6 +2,7 @@
 //! knows at once who is alive.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::spread::Place;
@@ -62,6 +63,10 @@ impl Seen {
 /// say it.
 const REFUSED_FOR: Duration = Duration::from_secs(3);
 
+/// How long the nodes' free space is reused for `statfs`. Collecting it then takes a fixed small share of one core.
+const STATFS_CACHED_PER_NODE: Duration = Duration::from_micros(100);
+const STATFS_CACHED_MAX: Duration = Duration::from_secs(1);
+
 /// After how much silence a node is thought of as what.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
@@ -74,6 +79,7 @@ pub struct Patience {
 pub struct Nodes {
     patience: Patience,
     table: Mutex<Table>,
+    for_statfs: Mutex<Option<(Arc<[placement::NodeView]>, Instant)>>,
 }
 
 struct Table {
@@ -95,7 +101,8 @@ impl Table {
 impl Nodes {
     pub fn new(patience: Patience, now: Instant) -> Nodes {
         let (seen, refused, laggards) = Default::default();
-        Nodes { patience, table: Mutex::new(Table { seen, listening_since: now, refused, laggards }) }
+        let table = Mutex::new(Table { seen, listening_since: now, refused, laggards });
+        Nodes { patience, table, for_statfs: Mutex::default() }
     }
 
     /// Takes in a heartbeat. `clock` is our time, for the skew. Returns whether the node has started
@@ -244,6 +251,16 @@ impl Nodes {
             }
         };
         nodes.iter().map(view).collect()
+    }
+
+    /// The nodes for `statfs`. In a large cluster the result may be slightly out of date, as heartbeats are anyway.
+    pub fn for_statfs(&self, nodes: &[NodeId], now: Instant) -> Arc<[placement::NodeView]> {
+        let mut cached = self.for_statfs.lock();
+        let lifetime = (STATFS_CACHED_PER_NODE * nodes.len() as u32).min(STATFS_CACHED_MAX);
+        match &*cached {
+            Some((views, at)) if views.len() == nodes.len() && now < *at + lifetime => views.clone(),
+            _ => cached.insert((self.for_placement(nodes, &BTreeMap::new(), now).into(), now)).0.clone(),
+        }
     }
 
     /// The nodes as the repair planner sees them.

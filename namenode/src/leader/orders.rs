@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use dfs_proto::limits::ORDERS_MAX;
 use dfs_proto::msg::node::Order;
 use dfs_proto::{ChunkId, Epoch, NodeId};
 use parking_lot::Mutex;
@@ -111,6 +112,11 @@ impl Orders {
             taken.push(order);
         }
         taken
+    }
+
+    /// Whether more orders wait for the node than one reply holds.
+    pub fn is_backed_up(&self, node: NodeId) -> bool {
+        self.queues.lock().get(&node).is_some_and(|queue| queue.waiting.len() > ORDERS_MAX)
     }
 
     /// Whether a node is yet to be told to delete its replica.

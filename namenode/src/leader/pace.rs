@@ -15,6 +15,8 @@ use tokio::time::Instant;
 const SYNCS_MIN: u32 = 8;
 /// Other nodes that must have synced as often: two, so that a single fast one does not make all others slow.
 const OTHERS_MIN: usize = 2;
+/// The median is taken of a sample of so many, so that a heartbeat costs the same in a large cluster.
+const OTHERS_MAX: usize = 64;
 /// A sync within this is quick enough, however quick the others are, in milliseconds.
 const QUICK_MS: u32 = 100;
 /// How many times longer than the median of the others.
@@ -48,13 +50,16 @@ impl Laggards {
 
 fn lags(pace: Pace, others: impl Iterator<Item = Pace>) -> bool {
     let enough = |pace: &Pace| pace.syncs >= SYNCS_MIN;
-    let mut others: Vec<u32> = others.filter(enough).map(|pace| pace.sync_ms).collect();
-    if !enough(&pace) || others.len() < OTHERS_MIN {
+    if !enough(&pace) || pace.sync_ms < QUICK_MS {
+        return false;
+    }
+    let mut others: Vec<u32> = others.filter(enough).map(|pace| pace.sync_ms).take(OTHERS_MAX).collect();
+    if others.len() < OTHERS_MIN {
         return false;
     }
     others.sort_unstable();
     let median = others[others.len() / 2];
-    pace.sync_ms >= QUICK_MS.max(median.saturating_mul(FACTOR))
+    pace.sync_ms >= median.saturating_mul(FACTOR)
 }
 
 #[cfg(test)]
@@ -75,6 +80,15 @@ mod tests {
         let idle = Pace { syncs: 1, sync_ms: 1 };
         assert!(!lags(pace(300), [pace(3), idle].into_iter()), "what hardly syncs is no measure");
         assert!(!lags(Pace { syncs: 2, sync_ms: 300 }, [pace(3), pace(3)].into_iter()), "two syncs are no pattern");
+    }
+
+    #[test]
+    fn a_heartbeat_looks_at_a_bounded_number_of_other_nodes() {
+        for (sync_ms, expected) in [(5, 0), (300, OTHERS_MAX)] {
+            let mut visited = 0;
+            lags(pace(sync_ms), std::iter::repeat_n(pace(3), 1000).inspect(|_| visited += 1));
+            assert_eq!(visited, expected);
+        }
     }
 
     #[test]

@@ -15,6 +15,9 @@ use tokio::time::Instant;
 /// For how long a digest must differ. A seal or a copy that has just been committed shows in the node's digest one
 /// heartbeat later.
 const PATIENCE: Duration = Duration::from_millis(500);
+/// A digest whose difference keeps changing is asked for after so long. Usually the node is only a heartbeat behind a
+/// stream of seals or deletions.
+const BUSY_PATIENCE: Duration = Duration::from_secs(10);
 /// Between two looks at a node's open replicas: each costs a row, and there may be thousands.
 const OPEN_EVERY: Duration = Duration::from_secs(2);
 /// After so long it is not only what has just changed that differs.
@@ -42,6 +45,9 @@ struct Differing {
     since: Instant,
     /// When it was asked for last, or began to differ.
     asked: Instant,
+    /// The XOR of the two digests in the last heartbeat, and since when it has had this value.
+    difference: u64,
+    steady_since: Instant,
 }
 
 struct Partial {
@@ -64,16 +70,25 @@ impl Default for Node {
 impl Reports {
     /// Compares a heartbeat's digests with the rows' and returns the shards to ask for: those that have waited longest.
     /// Of a node that has lost a disk nearly all go on differing until its chunks are copied.
-    pub fn compare(&self, node: NodeId, said: &[u64], counted: &[u64], now: Instant) -> Vec<u16> {
+    /// `backed_up`: orders wait for the node that will change its digests.
+    pub fn compare(&self, node: NodeId, said: &[u64], counted: &[u64], backed_up: bool, now: Instant) -> Vec<u16> {
         let mut nodes = self.0.lock();
         let Node { differing, reported, .. } = nodes.entry(node).or_default();
         for (shard, differs) in differing.iter_mut().enumerate() {
-            match said.get(shard) == counted.get(shard) {
-                true => (*differs, reported[shard]) = (None, true),
-                false => _ = differs.get_or_insert(Differing { since: now, asked: now }),
+            let difference = said[shard] ^ counted[shard];
+            if difference == 0 {
+                (*differs, reported[shard]) = (None, true);
+                continue;
+            }
+            let differs = differs.get_or_insert(Differing { since: now, asked: now, difference, steady_since: now });
+            if backed_up || differs.difference != difference {
+                (differs.difference, differs.steady_since) = (difference, now);
             }
         }
-        let is_due = |differs: &Differing| now.saturating_duration_since(differs.asked) >= PATIENCE;
+        let is_due = |differs: &Differing| {
+            let is_steady = now.saturating_duration_since(differs.steady_since) >= PATIENCE;
+            now.saturating_duration_since(differs.asked) >= if is_steady { PATIENCE } else { BUSY_PATIENCE }
+        };
         let due = differing.iter_mut().enumerate().filter_map(|(shard, differs)| Some((shard, differs.as_mut()?)));
         let mut due: Vec<_> = due.filter(|(_, differs)| is_due(differs)).collect();
         due.sort_by_key(|(_, differs)| differs.asked);
@@ -167,7 +182,7 @@ mod tests {
         let (said, mut counted) = (vec![0; DIGEST_SHARDS], vec![0; DIGEST_SHARDS]);
         counted[7] = 1;
         let start = Instant::now();
-        let compare = |counted: &[u64], after: Duration| reports.compare(NodeId(1), &said, counted, start + after);
+        let compare = |counted: &[u64], after: Duration| reports.compare(NodeId(1), &said, counted, false, start + after);
         let just_before = PATIENCE - Duration::from_millis(1);
         assert!(compare(&counted, Duration::ZERO).is_empty());
         assert!(compare(&counted, just_before).is_empty());
@@ -185,11 +200,27 @@ mod tests {
         let (reports, start) = (Reports::default(), Instant::now());
         let (said, counted) = (vec![0; DIGEST_SHARDS], vec![1; DIGEST_SHARDS]);
         let beats = (0..=DIGEST_SHARDS / SHARDS_PER_REPLY).map(|beat| start + 2 * PATIENCE * beat as u32);
-        let mut asked: Vec<u16> = beats.flat_map(|now| reports.compare(NodeId(1), &said, &counted, now)).collect();
+        let mut asked: Vec<u16> = beats.flat_map(|now| reports.compare(NodeId(1), &said, &counted, false, now)).collect();
         asked.sort_unstable();
         assert!(asked.into_iter().eq(0..DIGEST_SHARDS as u16));
         assert!(reports.goes_on_differing(NodeId(1), 255, start + LASTING));
         assert!(!reports.goes_on_differing(NodeId(1), 255, start));
+    }
+
+    #[test]
+    fn a_node_that_is_only_behind_its_orders_is_rarely_asked() {
+        let asked_in_a_minute = |counted: fn(u64) -> u64, backed_up| {
+            let (reports, start, said) = (Reports::default(), Instant::now(), vec![0; DIGEST_SHARDS]);
+            let beat = |second: u64| {
+                let mut digests = said.clone();
+                digests[7] = counted(second);
+                reports.compare(NodeId(1), &said, &digests, backed_up, start + Duration::from_secs(second)).len()
+            };
+            (0..=60).map(beat).sum::<usize>()
+        };
+        assert_eq!(asked_in_a_minute(|_| 1, false), 60);
+        assert_eq!(asked_in_a_minute(|second| second + 1, false), 6);
+        assert_eq!(asked_in_a_minute(|_| 1, true), 6);
     }
 
     #[test]

@@ -556,7 +556,7 @@ async fn read(
                 }
             }
             if let (Query::StatFs, Ok(_)) = (&query, &answer) {
-                let nodes = me.nodes.for_placement(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
+                let nodes = me.nodes.for_statfs(&me.state.roster()?.ids, Instant::now());
                 return Ok((Ok(Answer::StatFs(query::stat_fs(view, &nodes)?)), Vec::new(), None));
             }
             let private = query::private_in_answer(view, session, &query, &answer)?;

@@ -109,10 +109,10 @@ async fn heartbeat_came(
         outcome_came(namenode, node, outcome).await;
     }
     let (keys, counted) = namenode.read(|view| {
-        Ok((ChunkKeys::read(view)?.accepted(namenode.consensus.now()), rows::node_digests(view, node)?))
+        Ok((ChunkKeys::read(view)?.accepted(namenode.consensus.now()), namenode.state.node_digests(node)?))
     })?;
     let want_shards = match heartbeat.scanned {
-        true => namenode.reports.compare(node, &heartbeat.digests, &counted, now),
+        true => namenode.reports.compare(node, &heartbeat.digests, &counted, namenode.orders.is_backed_up(node), now),
         // Nothing may be concluded from what a node that is still scanning does not list.
         false => Vec::new(),
     };
@@ -385,12 +385,12 @@ async fn report_came(
     if namenode.in_safe_mode() {
         return super::safe_mode::reconcile(namenode, node, shard, report).await;
     }
-    let judge = namenode.clone();
+    let (judge, permit) = (namenode.clone(), namenode.reconciling.acquire().await);
     let (verdicts, missing) = namenode
         .read_long(move |view| {
             let next_chunk = rows::totals(view)?.next_chunk;
             let mut verdicts = Vec::new();
-            for replica in &report {
+            for replica in &reconcile::suspects(view, node, usize::from(shard), &report)? {
                 if is_changing(&judge, node, replica.chunk) {
                     continue;
                 }
@@ -403,7 +403,8 @@ async fn report_came(
             Ok((verdicts, reconcile::missing(view, node, usize::from(shard), &reported)?))
         })
         .await?;
-    debug!(%node, shard, replicas = verdicts.len(), missing = missing.len(), "block report processed");
+    drop(permit);
+    debug!(%node, shard, judged = verdicts.len(), missing = missing.len(), "block report processed");
     let mut whole = Vec::new();
     for (replica, verdict, sealed_as) in verdicts {
         let ReplicaReport { chunk, epoch: own_epoch, len, .. } = replica;

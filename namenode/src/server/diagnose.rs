@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dfs_meta::repair::{self, ChunkView, Known, NodeView, Policy};
+use dfs_meta::repair::{self, ChunkView, Known, NodeView, Trouble};
 use dfs_meta::{Fault, View, risk, rows};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, FAILED_MAX, Forecast, INODES_MAX};
-use dfs_proto::{ErrorKind, NodeId, WireError};
+use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
 use dfs_rpc::probe;
 use tokio::time::Instant;
 
 use super::admin::datanodes_are_known;
 use crate::namenode::Namenode;
+use crate::survey;
 use crate::workers::REPAIR_PASS_EVERY;
 
 pub async fn answer(
@@ -25,6 +26,7 @@ pub async fn answer(
         DiagnoseRequest::Exposed { failed, from } => {
             let failed = registered(namenode, failed)?;
             scan(namenode, move |namenode, view| {
+                let candidates = exposable(namenode, view, &failed)?;
                 let nodes = nodes(namenode, view)?;
                 let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
                 let places = nodes.into_iter().map(|node| (node.node, node.place)).collect();
@@ -32,7 +34,7 @@ pub async fn answer(
                     live: &|node| live.contains(&node),
                     bad: &|chunk, node| namenode.board.is_bad(chunk, node),
                 };
-                let (chunks, next) = risk::exposed(view, known, &places, &failed, from)?;
+                let (chunks, next) = risk::exposed(view, known, &places, &failed, candidates.as_ref(), from)?;
                 Ok(DiagnoseReply::Exposed { chunks, next })
             })
             .await
@@ -96,6 +98,12 @@ fn nodes(namenode: &Namenode, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
     Ok(namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::duties(view)?, Instant::now()))
 }
 
+/// The chunks that may be exposed, or lost with `failed`; `None` if the caller has to look at all chunks.
+fn exposable(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> Result<Option<BTreeSet<ChunkId>>, Fault> {
+    let Ok(Some(Some(exposed))) = survey::step(namenode, |survey, _, _| Ok(survey.exposed())) else { return Ok(None) };
+    Ok(repair::held_by_several(view, failed)?.map(|several| exposed.into_iter().chain(several).collect()))
+}
+
 fn is_live(node: &NodeView) -> bool {
     node.liveness == Liveness::Live
 }
@@ -106,12 +114,13 @@ fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> 
         (node.liveness, node.excused) = (Liveness::Dead, false);
     }
     let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
-    let policy = Policy { min_copies: rows::config(view)?.map_or(1, |config| config.min_copies), ..Policy::default() };
+    let policy = survey::policy(view)?;
+    let troubled = namenode.board.troubles().iter().map(Trouble::chunk).collect();
     let annotate = |chunk: &mut ChunkView| {
         namenode.board.annotate(chunk);
         chunk.mark_leaving(&duties, &|node| live.contains(&node));
     };
-    let (forecast, passes) = repair::forecast(view, nodes, &policy, &annotate)?;
+    let (forecast, passes) = repair::forecast(view, nodes, &policy, &troubled, &annotate)?;
     let timers = &namenode.config.timers;
     Ok(Forecast {
         planning_ms: passes * REPAIR_PASS_EVERY.as_millis() as u64,

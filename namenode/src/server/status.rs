@@ -113,7 +113,7 @@ fn datanodes(
     let mut found = Vec::new();
     for (node, row) in rows::datanodes(view)?.into_iter().filter(|(node, _)| from.includes(*node)).take(limit) {
         let seen = namenode.nodes.seen(node);
-        let counted = rows::node_digests(view, node)?;
+        let counted = namenode.state.node_digests(node)?;
         let duty = duties.get(&node).copied().unwrap_or_default();
         // A node may have a million replicas, and somebody waits for this answer.
         let last = namenode.board.held(node);

@@ -7,6 +7,7 @@
 //! Until the newest rules are in force, the database has only the column families and the version of the previous
 //! release, so that release can open it and its checkpoints.
 
+mod feed;
 mod statistics;
 
 use std::cell::RefCell;
@@ -29,6 +30,8 @@ use rocksdb::{
 use super::files::{Folder, clone_database, remove_dir, sync_dir, write_durably};
 use super::hash::StateHash;
 use super::{StoreError, db, io, options};
+use feed::Feed;
+pub use feed::Roster;
 
 /// Rows of `Table::Meta`, which is the store's own.
 const VERSION_KEY: &[u8] = b"version";
@@ -75,6 +78,7 @@ struct Generation {
     is_finalized: AtomicBool,
     /// Of all rows, and at the last entries where the log asked for it.
     hashes: Mutex<Hashes>,
+    feed: Feed,
     /// Declared after `db`: a doomed folder goes when the database in it is closed.
     folder: Folder,
 }
@@ -120,7 +124,7 @@ impl Generation {
 
     fn new(db: Db, table_options: Options, path: &Path) -> Generation {
         let (hashes, folder) = (Mutex::default(), Folder::new(path.to_owned()));
-        Generation { db, table_options, is_finalized: AtomicBool::new(false), hashes, folder }
+        Generation { db, table_options, is_finalized: AtomicBool::new(false), hashes, feed: Feed::default(), folder }
     }
 
     /// `None` for a table that the rules in force do not have yet. Such a table is empty.
@@ -402,18 +406,23 @@ impl Latest {
             let surplus = hashes.checks.len().saturating_sub(CHECKS_MAX);
             hashes.checks.drain(..surplus);
         }
+        let mut feed = generation.feed.changes.lock();
         for change in changes {
             if change.value.is_none() && generation.find(change.table).is_none() {
                 continue;
             }
             let table = &generation.table(change.table)?;
             let (key, after) = (&change.key[..], change.value.as_deref());
+            let mut note = |before: Option<&[u8]>| {
+                hashes.now.change(change.table, key, before, after);
+                feed.iter_mut().for_each(|feed| feed.note(change.table, key, before));
+            };
             match read[change.table as usize].get(key) {
-                Some(before) => hashes.now.change(change.table, key, before.as_deref(), after),
+                Some(before) => note(before.as_deref()),
                 None => {
                     let before =
                         generation.db.get_pinned_cf(table, key).map_err(db("cannot read the metadata store"))?;
-                    hashes.now.change(change.table, key, before.as_deref(), after);
+                    note(before.as_deref());
                 }
             }
             match &change.value {
@@ -429,6 +438,8 @@ impl Latest {
         }
         generation.db.write(batch).map_err(db("cannot write the metadata store"))?;
         *generation.hashes.lock() = hashes;
+        feed.take_if(|feed| feed.is_full());
+        generation.feed.written(changes);
         Ok(())
     }
 }

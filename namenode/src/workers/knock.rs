@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::rows;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{NodeId, WireError};
 use dfs_rpc::{Network, probe};
@@ -42,8 +41,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 /// Asks once for every node that is missed, and has those repaired for that have come to count as dead.
 async fn round(namenode: &Namenode, dead: &mut BTreeSet<NodeId>) -> Result<(), WireError> {
     namenode.notice_pause();
-    let nodes: Vec<(NodeId, SocketAddr)> =
-        namenode.read(|view| Ok(rows::datanodes(view)?.into_iter().map(|(node, row)| (node, row.addr)).collect()))?;
+    let nodes: Vec<(NodeId, SocketAddr)> = namenode.roster()?.addrs.iter().map(|(node, addr)| (*node, *addr)).collect();
     let now = Instant::now();
     let missed: Vec<_> = nodes.iter().copied().filter(|(node, _)| namenode.nodes.is_missed(*node, now)).collect();
     let ask = |(node, addr)| async move {

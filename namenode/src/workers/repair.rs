@@ -1,44 +1,43 @@
-//! Brings every sealed chunk back to the replicas it should have, and moves some from full nodes to empty ones: looks,
-//! has `dfs_meta::repair` plan, and turns the plan into orders and commands.
+//! Brings every sealed chunk back to the replicas it should have, and moves some from full nodes to empty ones. Each pass
+//! advances the survey, has `dfs_meta::repair` plan, and turns the plan into orders and commands. On a follower a pass
+//! only advances the survey.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::repair::balance::{self, Found, Share};
-use dfs_meta::repair::{self, Census, ChunkView, CopyPlan, CutPlan, DropPlan, Known, Plan, Policy, Shortlist};
-use dfs_meta::{Body, Fault, View, duty, rows};
+use dfs_meta::chunk_keys::ChunkKeys;
+use dfs_meta::repair::balance::{self, Share};
+use dfs_meta::repair::{self, ChunkView, CopyPlan, CutPlan, DropPlan, Examiner, Plan, Survey, Window};
+use dfs_meta::{Body, Fault, rows};
 use dfs_proto::chunk::digest_shard;
-use dfs_proto::msg::admin::{Balance, Liveness};
+use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Order;
-use dfs_proto::{Access, Capability, CapabilityKey, NodeId, Timestamp, WireError};
+use dfs_proto::{Access, Capability, CapabilityKey, ErrorKind, NodeId, Timestamp, WireError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::leader::CopyInFlight;
 use crate::namenode::Namenode;
+use crate::store::state::Roster;
+use crate::survey::{self, Scene};
 
 /// Time between two passes without a hint.
 const TICK: Duration = Duration::from_secs(1);
+/// The same while copies or drops are under way: a user may be waiting for the last one.
+const BUSY_TICK: Duration = Duration::from_millis(200);
 /// Hints that come in a crowd share a pass.
 pub const PASS_EVERY: Duration = Duration::from_millis(100);
-/// The size of the shortlist's queues; see [`repair::survey`].
-const SHORTLIST_LIMIT: usize = 16_384;
-/// A survey is followed by a pause of this many times its duration, in which passes work from its shortlist.
-const SURVEY_PAUSE_FACTOR: u32 = 4;
+/// The pause between two passes while the survey is behind.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
 /// How long a copy's capability is good for; longer than a copy may take.
 const CAPABILITY_SECS: i64 = 600;
-/// Counting all chunks takes at most one part in so many of this worker's time.
-const CENSUS_SHARE: u32 = 20;
-/// Between two counts while copies are on their way: somebody may wait for the last one.
-const CENSUS_EVERY: Duration = Duration::from_millis(200);
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    let mut next_census = Instant::now();
     let mut next_pass = Instant::now();
-    let mut survey = None;
+    let mut progress = Progress::default();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -46,163 +45,102 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             () = tokio::time::sleep_until(next_pass) => {}
         }
         namenode.notice_pause();
-        next_pass = Instant::now() + TICK;
-        if namenode.leading().is_ok() {
-            match pass(&namenode, &mut next_census, &mut survey).await {
-                Ok(()) => next_pass = next_pass.min(next_census),
-                Err(error) => super::log_retry("re-replication round failed", &error),
+        let started = Instant::now();
+        if let Err(error) = pass(&namenode, &mut progress).await {
+            super::log_retry("re-replication round failed", &error);
+        }
+        let (pause, tick) = match progress {
+            Progress { is_behind: true, .. } => (CATCH_UP_PAUSE, Duration::ZERO),
+            Progress { is_busy: true, .. } => (PASS_EVERY, BUSY_TICK),
+            _ => (PASS_EVERY, TICK),
+        };
+        next_pass = started + tick;
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// What one pass tells the next.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// When the health counts were last complete.
+    counted: Option<Instant>,
+    planned: Option<Instant>,
+    is_behind: bool,
+    is_busy: bool,
+}
+
+async fn pass(namenode: &Arc<Namenode>, progress: &mut Progress) -> Result<(), WireError> {
+    let (me, mut next, started) = (namenode.clone(), *progress, Instant::now());
+    (progress.is_behind, progress.is_busy) = (false, false);
+    let stepped = tokio::task::spawn_blocking(move || {
+        me.board.sweep(&|node| me.nodes.liveness(node, started) == Liveness::Dead, started);
+        survey::step(&me, |survey, examiner, scene| {
+            (next.is_behind, next.is_busy) = (survey.is_behind(), false);
+            if survey.is_current() {
+                next.counted = Some(started);
             }
-        }
-        tokio::time::sleep(PASS_EVERY).await;
-    }
-}
-
-/// The last survey of the backlog.
-struct Survey {
-    shortlist: Shortlist,
-    expires: Instant,
-}
-
-/// What one pass sees.
-struct Sight {
-    survey: Survey,
-    chunks: Vec<ChunkView>,
-    /// Of full nodes, or with copies that could be further apart; and none of `chunks`.
-    movable: Vec<ChunkView>,
-    found: Vec<Found>,
-    nodes: Vec<repair::NodeView>,
-    addrs: BTreeMap<NodeId, ReplicaAt>,
-    key: CapabilityKey,
-    policy: Policy,
-    balance: Balance,
-    /// With how long it took.
-    census: Option<(Census, Duration)>,
-}
-
-async fn pass(
-    namenode: &Arc<Namenode>,
-    next_census: &mut Instant,
-    last_survey: &mut Option<Survey>,
-) -> Result<(), WireError> {
-    let started = Instant::now();
-    let gone = |node| namenode.nodes.liveness(node, started) == Liveness::Dead;
-    namenode.board.sweep(&gone, started);
-    let (me, count) = (namenode.clone(), started >= *next_census);
-    let survey = last_survey.take().filter(|survey| started < survey.expires);
-    let sight = namenode.read_long(move |view| look(&me, view, count, survey)).await?;
-    let Some(Sight { survey, chunks, movable, found, nodes, addrs, key, policy, balance, census }) = sight else {
-        *next_census = started + TICK;
-        return Ok(());
-    };
-    for chunk in &chunks {
-        prove(namenode, chunk, &nodes);
-    }
-    let copying = chunks.iter().any(|chunk| !chunk.in_flight.is_empty());
-    let plan = repair::plan(&chunks, &movable, &nodes, &policy);
-    if let Some((_, took)) = &census {
-        let every = if plan.copies.is_empty() && !copying { TICK } else { CENSUS_EVERY };
-        *next_census = Instant::now() + (*took * CENSUS_SHARE).max(every);
-    }
-    let moves = plan.copies.iter().filter(|copy| copy.why.moves()).count();
-    let above = Share::from_points(balance.points);
-    namenode.board.searched(balance::full_nodes(&nodes, above).len(), &found, moves > 0, Instant::now());
-    namenode.board.balance(balance, balance::bytes_to_move(&nodes, above));
-    let queued = (plan.copies.len() - moves + plan.cuts.len() + plan.waits.len()) as u64 + survey.shortlist.omitted;
-    *last_survey = Some(survey);
-    namenode.board.pass_done(census.map(|(census, _)| census), plan.wait_summary(), queued, started);
-    if namenode.in_safe_mode() {
-        return Ok(());
-    }
-    carry_out(namenode, plan, &addrs, &key).await
-}
-
-/// Collects what the planner needs; `None` before genesis, and while datanodes may be there that were not
-/// heard yet.
-fn look(namenode: &Namenode, view: &dyn View, count: bool, survey: Option<Survey>) -> Result<Option<Sight>, Fault> {
-    let key = dfs_meta::chunk_keys::ChunkKeys::read(view)?.signing(namenode.consensus.now()).cloned();
-    let (Some(config), Some(key)) = (rows::config(view)?, key) else {
-        return Ok(None);
-    };
-    let datanodes = rows::datanodes(view)?;
-    let ids: Vec<NodeId> = datanodes.iter().map(|(node, _)| *node).collect();
-    if !namenode.nodes.have_had_their_say(&ids, Instant::now()) {
-        return Ok(None);
-    }
-    let duties = rows::duties(view)?;
-    let nodes = namenode.nodes.for_repair(&ids, &duties, Instant::now());
-    let leaves = |node: &NodeId| duties.get(node).is_some_and(duty::leaves);
-    let unwell = nodes.iter().filter(|view| view.liveness != Liveness::Live || leaves(&view.node));
-    let unwell: BTreeSet<NodeId> = unwell.map(|view| view.node).collect();
-    let balance = rows::balance(view)?;
-    let uneven_above = balance.on.then(|| Share::from_points(balance.points));
-    let policy = Policy { min_copies: config.min_copies, uneven_above, ..Policy::default() };
-    let live_nodes = nodes.iter().filter(|view| view.liveness == Liveness::Live);
-    let live_nodes: BTreeSet<NodeId> = live_nodes.map(|view| view.node).collect();
-    let live = |node| live_nodes.contains(&node);
-    let mut agreement = namenode.agreement(view);
-    let mut annotate = |chunk: &mut ChunkView| -> Result<(), Fault> {
-        namenode.board.annotate(chunk);
-        chunk.mark_leaving(&duties, &live);
-        // A lost replica counts until its shard has been compared, so it must not justify dropping another.
-        if chunk.replicas.len() > usize::from(chunk.target) {
-            let mut doubtful = Vec::new();
-            for node in &chunk.replicas {
-                if !agreement.holds(*node, digest_shard(chunk.chunk))? {
-                    doubtful.push(*node);
-                }
+            let is_early = next.is_behind && next.planned.is_some_and(|at| started < at + PASS_EVERY);
+            if is_early || me.leading().is_err() {
+                return Ok((next, Plan::default()));
             }
-            namenode.board.doubt(chunk, &|node| doubtful.contains(&node));
-        }
-        Ok(())
-    };
-    let survey = match survey {
-        Some(survey) => survey,
-        None => {
-            let begun = Instant::now();
-            let shortlist = repair::survey(view, &unwell, &nodes, &policy, SHORTLIST_LIMIT, &mut annotate)?;
-            Survey { shortlist, expires: Instant::now() + begun.elapsed() * SURVEY_PAUSE_FACTOR }
-        }
-    };
-    let mut wanted = namenode.board.troubled_chunks();
-    wanted.extend(namenode.board.chunks_in_flight());
-    wanted.extend(&survey.shortlist.chunks);
-    let mut chunks = Vec::new();
-    for chunk in wanted {
-        chunks.extend(ChunkView::load(view, chunk)?);
-    }
-    let found = match uneven_above {
-        Some(above) => balance::candidates(view, &nodes, above, &|node| namenode.board.search_from(node))?,
+            let plan = plan_and_order(&me, survey, examiner, scene, &mut next)?;
+            Ok((Progress { planned: Some(Instant::now()), ..next }, plan))
+        })
+    });
+    let stepped = stepped.await.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?;
+    let Some((next, plan)) = stepped? else { return Ok(()) };
+    *progress = next;
+    propose(namenode, plan).await
+}
+
+/// Plans, publishes the state of repair, and gives the orders. Returns the plan, whose commands remain to be proposed.
+fn plan_and_order(
+    namenode: &Namenode,
+    survey: &mut Survey,
+    examiner: &mut Examiner<'_>,
+    scene: &Scene<'_>,
+    progress: &mut Progress,
+) -> Result<Plan, Fault> {
+    let (Scene { view, roster, nodes, policy }, board) = (*scene, &namenode.board);
+    let Window { chunks, others, awaited } = survey.window(examiner, board.chunks_in_flight())?;
+    let found = match policy.uneven_above {
+        Some(above) => balance::candidates(view, nodes, above, &|node| board.search_from(node))?,
         None => Vec::new(),
     };
-    let seen: BTreeSet<_> = chunks.iter().map(|chunk| chunk.chunk).collect();
+    let mut candidates: BTreeSet<_> = found.iter().flat_map(|found| &found.chunks).copied().collect();
+    candidates.extend(survey.crowded(examiner)?);
     let mut movable = Vec::new();
-    let (crowded, crowded_after) = namenode.board.crowded();
-    for chunk in found.iter().flat_map(|found| &found.chunks).chain(&crowded).collect::<BTreeSet<_>>() {
-        if !seen.contains(chunk) {
-            movable.extend(ChunkView::load(view, *chunk)?);
+    for id in candidates {
+        if chunks.binary_search_by_key(&id, |chunk| chunk.chunk).is_err() {
+            movable.extend(examiner.load(id)?);
         }
     }
-    chunks.iter_mut().chain(&mut movable).try_for_each(annotate)?;
-    let census = match count {
-        true => {
-            let begun = Instant::now();
-            let bad = |chunk, node| namenode.board.is_bad(chunk, node);
-            let known = Known { live: &live, bad: &bad };
-            let (census, breakdown) = repair::census_by_node(view, known, &nodes, crowded_after)?;
-            let down = ids.iter().copied().filter(|node| !live(*node)).collect();
-            namenode.board.counted(census.health, breakdown, down, begun);
-            Some((census, begun.elapsed()))
-        }
-        false => None,
-    };
-    let addrs = datanodes.into_iter().map(|(node, row)| (node, ReplicaAt { node, addr: row.addr })).collect();
-    Ok(Some(Sight { survey, chunks, movable, found, nodes, addrs, key, policy, balance, census }))
+    chunks.iter().for_each(|chunk| prove(namenode, chunk));
+    let plan = repair::plan(&chunks, &movable, nodes, policy);
+
+    let copying = !plan.copies.is_empty() || chunks.iter().any(|chunk| !chunk.in_flight.is_empty());
+    progress.is_busy = copying || !plan.drops.is_empty();
+    let moves = plan.copies.iter().filter(|copy| copy.why.moves()).count();
+    let wanted = rows::balance(view)?;
+    let above = Share::from_points(wanted.points);
+    board.searched(balance::full_nodes(nodes, above).len(), &found, moves > 0, Instant::now());
+    board.balance(wanted, balance::bytes_to_move(nodes, above));
+    let queued = (plan.copies.len() - moves + plan.cuts.len() + plan.waits.len()) as u64 + others;
+    let counts = survey.summary(examiner)?.map(|counts| (counts, *progress.counted.get_or_insert_with(Instant::now)));
+    board.pass_done(counts, plan.wait_summary(&awaited), queued);
+
+    let (clock, keys) = (namenode.consensus.now(), ChunkKeys::read(view)?);
+    let Some(key) = keys.signing(clock).filter(|_| !namenode.in_safe_mode()) else { return Ok(Plan::default()) };
+    for copy in &plan.copies {
+        order_copy(namenode, copy, roster, key, clock);
+    }
+    Ok(plan)
 }
 
 /// Has the other replicas of a damaged chunk read: only those that are well then make up for the damaged one. And those
 /// on nodes that go on differing from the rows.
-fn prove(namenode: &Namenode, chunk: &ChunkView, nodes: &[repair::NodeView]) {
-    let live = |node: &NodeId| nodes.iter().any(|view| view.node == *node && view.liveness == Liveness::Live);
+fn prove(namenode: &Namenode, chunk: &ChunkView) {
+    let live = |node: &NodeId| namenode.liveness(*node) == Liveness::Live;
     let (shard, now) = (digest_shard(chunk.chunk), Instant::now());
     let is_asked = |node: &&NodeId| !chunk.bad.is_empty() || namenode.reports.goes_on_differing(**node, shard, now);
     for node in chunk.unproven.iter().filter(|node| live(node)).filter(is_asked) {
@@ -212,16 +150,7 @@ fn prove(namenode: &Namenode, chunk: &ChunkView, nodes: &[repair::NodeView]) {
     }
 }
 
-async fn carry_out(
-    namenode: &Arc<Namenode>,
-    plan: Plan,
-    addrs: &BTreeMap<NodeId, ReplicaAt>,
-    key: &CapabilityKey,
-) -> Result<(), WireError> {
-    let clock = namenode.consensus.now();
-    for copy in plan.copies {
-        order_copy(namenode, &copy, addrs, key, clock);
-    }
+async fn propose(namenode: &Arc<Namenode>, plan: Plan) -> Result<(), WireError> {
     // Together, so that they share log entries. The deletion is ordered when its drop is applied, by the
     // event: never before it is committed.
     let drops = plan.drops.into_iter().map(|DropPlan { chunk, epoch, node }| async move {
@@ -243,7 +172,7 @@ async fn carry_out(
 fn order_copy(
     namenode: &Namenode,
     copy: &CopyPlan,
-    addrs: &BTreeMap<NodeId, ReplicaAt>,
+    roster: &Roster,
     key: &CapabilityKey,
     clock: Timestamp,
 ) {
@@ -253,7 +182,7 @@ fn order_copy(
         chunk,
         epoch,
         len,
-        sources: copy.sources.iter().filter_map(|node| addrs.get(node).copied()).collect(),
+        sources: copy.sources.iter().filter_map(|node| Some(ReplicaAt { node: *node, addr: *roster.addrs.get(node)? })).collect(),
         capability: Capability::sign(key, chunk, Access::Read, target, expires),
     };
     if namenode.orders.push(target, order) {

@@ -1,7 +1,6 @@
 use dfs_proto::InodeId;
 
 use super::*;
-use crate::repair::{self, Known};
 use crate::spread::Place;
 use crate::testing::{NODES, Rig, Watched};
 
@@ -106,8 +105,6 @@ fn writers_on_a_leaving_node_are_found_through_their_sessions() {
     take(&mut rig, &leave);
     let found = open_on(&rig.state, &leaving(&rows::duties(&rig.state).unwrap()), 9).unwrap();
     assert_eq!(found.iter().map(|(node, chunk, _)| (*node, *chunk)).collect::<Vec<_>>(), [(NODES[0], chunk)]);
-    let census = repair::census(&rig.state, Known::ALL_WELL, &nodes(&rig, &[]), None).unwrap();
-    assert_eq!(census.held[&NODES[0]], Drain { chunks: 1, bytes: 0, open: 1 });
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! So the sum over nodes of the squares of how full they are falls with every move, and moving ends.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::admin::Liveness;
@@ -14,6 +14,7 @@ use dfs_proto::{ChunkId, NodeId};
 use super::plan::{Planner, used};
 use super::{ChunkView, NodeView, Risk};
 use crate::rows;
+use crate::spread::Crowd;
 use crate::view::{Fault, View};
 
 /// Full nodes of which chunks are looked at in one pass, fullest first.
@@ -132,8 +133,8 @@ fn takes_part(node: &NodeView) -> bool {
     node.liveness == Liveness::Live && node.writable && node.scanned && node.total_bytes > 0
 }
 
-/// What nodes will have when all that is under way and planned is done.
-struct Levels(BTreeMap<NodeId, Level>);
+/// What nodes will have when all that is under way and planned is done, and the nodes in that order, emptiest first.
+struct Levels(BTreeMap<NodeId, Level>, BTreeSet<(Share, NodeId)>);
 
 #[derive(Clone, Copy)]
 struct Level {
@@ -151,14 +152,18 @@ impl Levels {
     }
 
     fn add(&mut self, node: NodeId, bytes: u32) {
-        if let Some(level) = self.0.get_mut(&node) {
-            level.used += u64::from(bytes);
-        }
+        self.shift(node, bytes.into());
     }
 
     fn take(&mut self, node: NodeId, bytes: u32) {
+        self.shift(node, -i64::from(bytes));
+    }
+
+    fn shift(&mut self, node: NodeId, bytes: i64) {
         if let Some(level) = self.0.get_mut(&node) {
-            level.used = level.used.saturating_sub(u64::from(bytes));
+            self.1.remove(&(Share::of(level.used, level.total), node));
+            level.used = level.used.saturating_add_signed(bytes);
+            self.1.insert((Share::of(level.used, level.total), node));
         }
     }
 
@@ -175,6 +180,9 @@ impl Levels {
 impl Planner<'_> {
     /// Plans moves of `movable`, fullest nodes first. `chunks` are those that were planned for before.
     pub(super) fn moves(&mut self, chunks: &[ChunkView], movable: &[ChunkView]) {
+        if movable.is_empty() {
+            return;
+        }
         let mut levels = self.levels(chunks);
         let fullest = |levels: &Levels, chunk: &ChunkView| {
             let from = levels.fullest(&chunk.replicas)?;
@@ -184,6 +192,9 @@ impl Planner<'_> {
         order.sort_by_cached_key(|chunk| fullest(&levels, chunk));
         order.dedup_by_key(|chunk| chunk.chunk);
         for chunk in order {
+            if chunk.replicas.iter().all(|node| used(&self.copies_out, *node) >= self.policy.moves_per_node) {
+                continue;
+            }
             let spread = self.to_spread(chunk, &levels).map(|(from, to)| (from, to, Risk::Crowded));
             let even = || self.to_even_out(chunk, &levels).map(|(from, to)| (from, to, Risk::Uneven));
             if let Some((from, to, why)) = spread.or_else(even) {
@@ -198,6 +209,9 @@ impl Planner<'_> {
         let others: Vec<NodeId> = chunk.replicas.iter().copied().filter(|node| *node != from).collect();
         let crowd = |node: &NodeView| self.crowd(node.node, &others);
         let now = self.crowd(from, &others);
+        if now == Crowd::default() {
+            return None;
+        }
         let to = self.takers(chunk).filter(|node| crowd(node) < now);
         Some((from, to.min_by_key(|node| (crowd(node), levels.share(node.node), node.node))?.node))
     }
@@ -206,23 +220,26 @@ impl Planner<'_> {
     /// whose replica would be superfluous then. So its copies do not come nearer to each other.
     fn to_even_out(&self, chunk: &ChunkView, levels: &Levels) -> Option<(NodeId, NodeId)> {
         let above = self.policy.uneven_above?;
-        let moves = self.takers(chunk).filter_map(|node| {
+        let fullest = levels.share(levels.fullest(&chunk.replicas)?)?;
+        let emptier = levels.1.iter().take_while(|(share, _)| fullest.above(*share) > above);
+        emptier.map(|(_, node)| self.nodes[node]).filter(|node| self.may_take(chunk, node)).find_map(|node| {
             let all: Vec<NodeId> = chunk.replicas.iter().copied().chain([node.node]).collect();
             let from = self.superfluous(&all, |node| levels.share(node))?;
             (from != node.node && levels.may_move(chunk.len, from, node.node, above)).then_some((from, node.node))
-        });
-        moves.min_by_key(|(_, to)| (levels.share(*to), *to))
+        })
     }
 
     /// Nodes without the chunk that could take one more.
     fn takers(&self, chunk: &ChunkView) -> impl Iterator<Item = &NodeView> {
-        self.nodes.values().copied().filter(|node| {
-            takes_part(node)
-                && !chunk.knows(node.node)
-                && !chunk.failed.contains(&node.node)
-                && self.has_room(node, chunk.len)
-                && used(&self.copies_in, node.node) < self.policy.moves_per_node
-        })
+        self.nodes.values().copied().filter(|node| self.may_take(chunk, node))
+    }
+
+    fn may_take(&self, chunk: &ChunkView, node: &NodeView) -> bool {
+        takes_part(node)
+            && !chunk.knows(node.node)
+            && !chunk.failed.contains(&node.node)
+            && self.has_room(node, chunk.len)
+            && used(&self.copies_in, node.node) < self.policy.moves_per_node
     }
 
     fn order_move(&mut self, chunk: &ChunkView, from: NodeId, to: NodeId, why: Risk, levels: &mut Levels) {
@@ -250,7 +267,8 @@ impl Planner<'_> {
         let level =
             |node: &NodeView| Level { used: node.total_bytes.saturating_sub(node.free_bytes), total: node.total_bytes };
         let part = self.nodes.values().filter(|node| takes_part(node));
-        let mut levels = Levels(part.map(|node| (node.node, level(node))).collect());
+        let by_share = part.clone().map(|node| (Share::used(node), node.node)).collect();
+        let mut levels = Levels(part.map(|node| (node.node, level(node))).collect(), by_share);
         for copy in &self.plan.copies {
             levels.add(copy.target, copy.len);
         }

@@ -1,64 +1,96 @@
 //! Predicts a repair: runs the planner pass after pass on a window of chunks, and treats each planned copy as done.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::diagnose::Forecast;
 use dfs_proto::{ChunkId, NodeId};
 
 use super::{ChunkView, NodeView, Policy, Reason, plan};
-use crate::rows::{self, ChunkState};
+use crate::rows::{self, ChunkRow, ChunkState};
 use crate::view::{Fault, View};
 
-/// Chunk rows that are read at a time.
+/// Rows of the attention table that are read at a time.
 const PAGE: usize = if cfg!(test) { 3 } else { 4096 };
 /// Chunks in the window for each datanode: enough to use up every budget in each pass.
 const WINDOW_PER_NODE: usize = 8;
 
-/// `nodes` already show the failed datanodes as dead. `annotate` adds what the leader knows beyond the rows. Returns the
-/// forecast without its times, and the number of passes that ordered a copy.
+/// `nodes` already show the failed datanodes as dead. `annotate` adds what the leader knows beyond the rows, and
+/// `troubled` are the chunks with a replica that it has marked. Returns the forecast without its times, and the number
+/// of passes that ordered a copy.
 pub fn forecast(
     view: &dyn View,
     nodes: Vec<NodeView>,
     policy: &Policy,
+    troubled: &BTreeSet<ChunkId>,
     annotate: &dyn Fn(&mut ChunkView),
 ) -> Result<(Forecast, u64), Fault> {
     let policy = Policy { uneven_above: None, ..*policy };
-    let live: Vec<NodeId> = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
+    let live: BTreeSet<NodeId> = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
+    let unwell = nodes.iter().filter(|node| node.liveness != Liveness::Live || !node.writable);
+    let unwell: BTreeSet<NodeId> = unwell.map(|node| node.node).collect();
     let window_len = WINDOW_PER_NODE * nodes.len().max(1);
     let mut run =
         Run { nodes, policy, window: Vec::new(), traffic: BTreeMap::new(), passes: 0, result: Forecast::default() };
-    let mut next = Some(ChunkId(0));
-    while let Some(from) = next {
-        let page;
-        (page, next) = rows::chunks_from(view, from, PAGE)?;
+    affected(view, &unwell, troubled, &mut |id, row| {
         // An open chunk that loses a replica is sealed, and then repaired like any other.
-        for (id, row) in page.into_iter().filter(|(_, row)| row.live_bytes > 0 && row.state != ChunkState::Gathering) {
-            let mut chunk = ChunkView::of(id, row);
-            annotate(&mut chunk);
-            let chunk = settled(chunk);
-            let readable = || chunk.replicas.iter().filter(|node| live.contains(node));
-            let (copies, target) = (readable().count(), usize::from(chunk.target));
-            if copies == 0 || readable().filter(|node| !chunk.leaving.contains(node)).count() >= target {
-                continue;
-            }
-            if copies < target {
-                run.result.degraded.add_chunk(chunk.len.into());
-                if copies == 1 {
-                    run.result.one_replica.add_chunk(chunk.len.into());
-                }
-            }
-            run.window.push(chunk);
-            while run.window.len() >= window_len {
-                run.pass();
+        if row.live_bytes == 0 || row.state == ChunkState::Gathering {
+            return;
+        }
+        let mut chunk = ChunkView::of(id, row);
+        annotate(&mut chunk);
+        let chunk = settled(chunk);
+        let readable = || chunk.replicas.iter().filter(|node| live.contains(node));
+        let (copies, target) = (readable().count(), usize::from(chunk.target));
+        if copies == 0 || readable().filter(|node| !chunk.leaving.contains(node)).count() >= target {
+            return;
+        }
+        if copies < target {
+            run.result.degraded.add_chunk(chunk.len.into());
+            if copies == 1 {
+                run.result.one_replica.add_chunk(chunk.len.into());
             }
         }
-    }
+        run.window.push(chunk);
+        while run.window.len() >= window_len {
+            run.pass();
+        }
+    })?;
     while !run.window.is_empty() {
         run.pass();
     }
     let busiest = run.traffic.values().map(|traffic| traffic.sent.max(traffic.received)).max();
     Ok((Forecast { busiest_bytes: busiest.unwrap_or(0), ..run.result }, run.passes))
+}
+
+/// Visits each chunk once that has a replica on an `unwell` node, has the wrong number of replicas, or is `troubled`.
+fn affected(
+    view: &dyn View,
+    unwell: &BTreeSet<NodeId>,
+    troubled: &BTreeSet<ChunkId>,
+    visit: &mut dyn FnMut(ChunkId, ChunkRow),
+) -> Result<(), Fault> {
+    let mut visit_if = |chunks: Vec<ChunkId>, is_new: &dyn Fn(&ChunkRow) -> bool| {
+        for chunk in chunks {
+            rows::chunk(view, chunk)?.into_iter().filter(is_new).for_each(|row| visit(chunk, row));
+        }
+        Ok::<_, Fault>(())
+    };
+    let first_unwell = |row: &ChunkRow| row.replicas.iter().copied().find(|node| unwell.contains(node));
+    for shard in 0..DIGEST_SHARDS {
+        for node in unwell {
+            visit_if(rows::node_chunks_of_shard(view, *node, shard)?, &|row| first_unwell(row) == Some(*node))?;
+        }
+    }
+    let mut from = Some(ChunkId(0));
+    while let Some(first) = from {
+        let mut page = rows::attention_from(view, first, PAGE + 1)?;
+        from = page.get(PAGE).copied();
+        page.truncate(PAGE);
+        visit_if(page, &|row| first_unwell(row).is_none())?;
+    }
+    visit_if(troubled.iter().copied().collect(), &|row| first_unwell(row).is_none() && !row.needs_attention())
 }
 
 /// The chunk once its damaged replicas are dropped. A copy in flight counts as one still to be made.
@@ -77,7 +109,6 @@ struct Traffic {
 struct Run {
     nodes: Vec<NodeView>,
     policy: Policy,
-    /// By id.
     window: Vec<ChunkView>,
     traffic: BTreeMap<NodeId, Traffic>,
     passes: u64,
@@ -87,6 +118,7 @@ struct Run {
 impl Run {
     /// Every pass either adds a replica or removes a chunk from the window.
     fn pass(&mut self) {
+        self.window.sort_by_key(|chunk| chunk.chunk);
         let plan = plan(&self.window, &[], &self.nodes, &self.policy);
         self.passes += u64::from(!plan.copies.is_empty());
         for copy in &plan.copies {
@@ -142,7 +174,8 @@ mod tests {
             scanned: true,
             place: Place::default(),
         };
-        forecast(&rig.state, NODES.into_iter().enumerate().map(node).collect(), &Policy::default(), &|_| {}).unwrap()
+        let nodes = NODES.into_iter().enumerate().map(node).collect();
+        forecast(&rig.state, nodes, &Policy::default(), &BTreeSet::new(), &|_| {}).unwrap()
     }
 
     fn amount(chunks: u64) -> Amount {

@@ -7,11 +7,12 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ChunkId, NodeId};
 
 use super::balance::Share;
+use super::targets::{Fit, Targets};
 use crate::spread::Crowd;
 
 use super::{ChunkView, CopyPlan, CutPlan, DropPlan, NodeView, Plan, Policy, Reason, Risk, Wait};
 
-/// Plans one pass over `chunks` (see [`super::survey`]), in which every chunk that has a copy under way must be,
+/// Plans one pass over `chunks` (see [`super::Survey::window`]), in which every chunk that has a copy under way must be,
 /// and moves out of `movable` ([`super::balance::candidates`]), which are others. Ties are broken by ids, so the same
 /// arguments give the same plan.
 pub fn plan(chunks: &[ChunkView], movable: &[ChunkView], nodes: &[NodeView], policy: &Policy) -> Plan {
@@ -48,6 +49,12 @@ pub(super) struct Urgency {
     failed_lately: bool,
 }
 
+impl Urgency {
+    pub(super) fn is_urgent(self) -> bool {
+        self.risk == Risk::OneCopyLeft
+    }
+}
+
 impl Job<'_> {
     fn urgency(&self) -> Urgency {
         Urgency { risk: self.risk, have: self.have, failed_lately: !self.chunk.failed.is_empty() }
@@ -65,6 +72,8 @@ pub(super) enum Need {
     /// A replica must be verified before another is dropped.
     Verify,
     Wait,
+    /// Nothing can change for the chunk until one of its holders changes state.
+    Await(Reason),
     Nothing,
 }
 
@@ -88,9 +97,9 @@ impl<'a> Triage<'a> {
         planner.plan = Plan::default();
         planner.waiting.clear();
         let jobs = planner.jobs(chunk);
-        let target = self.targets.iter().find(|node| !chunk.knows(node.node));
+        let target = || self.targets.iter().find(|node| !chunk.knows(node.node) && planner.accepts(chunk, node));
         if let Some(job) = jobs.first()
-            && target.is_some_and(|node| planner.has_room(node, chunk.len))
+            && target().is_some_and(|node| planner.has_room(node, chunk.len))
             && let Ok(sources) = planner.sources(chunk, true)
         {
             return Need::Copy { urgency: job.urgency(), sources };
@@ -102,6 +111,12 @@ impl<'a> Triage<'a> {
             Need::Trim
         } else if !chunk.unproven.is_empty() {
             Need::Verify
+        } else if let [Wait { reason, .. }] = waits[..]
+            && matches!(reason, Reason::Silent(_) | Reason::LeftInOrder(_) | Reason::InMaintenance(_))
+            && jobs.is_empty()
+            && chunk.is_undisturbed()
+        {
+            Need::Await(reason)
         } else if !jobs.is_empty() || !waits.is_empty() {
             Need::Wait
         } else {
@@ -118,6 +133,13 @@ pub(super) struct Planner<'a> {
     pub(super) copies_out: BTreeMap<NodeId, u32>,
     /// Bytes of planned copies, by receiving node.
     reserved_bytes: BTreeMap<NodeId, u64>,
+    /// The targets of planned copies, by chunk.
+    promised: BTreeMap<ChunkId, Vec<NodeId>>,
+    live_nodes: usize,
+    /// The live nodes that accept copies.
+    writable: Targets<'a>,
+    /// Those of them that are below their limit for ordinary copies, and for urgent ones.
+    idle: [Targets<'a>; 2],
     /// Chunks in `plan.waits`.
     waiting: BTreeSet<ChunkId>,
     pub(super) plan: Plan,
@@ -131,6 +153,10 @@ impl<'a> Planner<'a> {
             copies_in: BTreeMap::new(),
             copies_out: BTreeMap::new(),
             reserved_bytes: BTreeMap::new(),
+            promised: BTreeMap::new(),
+            live_nodes: nodes.iter().filter(|node| node.liveness == Liveness::Live).count(),
+            writable: Targets::default(),
+            idle: Default::default(),
             waiting: BTreeSet::new(),
             plan: Plan::default(),
         };
@@ -140,7 +166,21 @@ impl<'a> Planner<'a> {
                 *planner.copies_out.entry(source).or_default() += 1;
             }
         }
+        nodes.iter().for_each(|node| planner.list_as_target(node));
         planner
+    }
+
+    fn list_as_target(&mut self, node: &'a NodeView) {
+        if node.liveness != Liveness::Live || !node.writable {
+            return;
+        }
+        let (rack, room) = (&*node.place.rack, self.room(node));
+        self.writable.insert(rack, node.node, room);
+        for (idle, urgent) in self.idle.iter_mut().zip([false, true]) {
+            if used(&self.copies_in, node.node) < self.policy.copies_in(urgent) {
+                idle.insert(rack, node.node, room);
+            }
+        }
     }
 
     /// The copies that the chunk needs; where it needs none yet but will, notes why it waits.
@@ -224,42 +264,54 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn order_copy(&mut self, chunk: &ChunkView, target: NodeId, sources: Vec<NodeId>, why: Risk) {
-        *self.copies_in.entry(target).or_default() += 1;
-        *self.copies_out.entry(sources[0]).or_default() += 1;
-        *self.reserved_bytes.entry(target).or_default() += u64::from(chunk.len);
+        self.charge(target, sources[0], chunk.len);
         let ChunkView { chunk, epoch, len, .. } = *chunk;
+        self.promised.entry(chunk).or_default().push(target);
         self.plan.copies.push(CopyPlan { chunk, epoch, len, target, sources, why });
+    }
+
+    /// Counts a transfer against the limits of both nodes and the free space of the target.
+    pub(super) fn charge(&mut self, target: NodeId, source: NodeId, len: u32) {
+        let node = self.nodes[&target];
+        let room = self.room(node);
+        for targets in self.idle.iter_mut().chain([&mut self.writable]) {
+            targets.remove(&node.place.rack, target, room);
+        }
+        *self.copies_in.entry(target).or_default() += 1;
+        *self.copies_out.entry(source).or_default() += 1;
+        *self.reserved_bytes.entry(target).or_default() += u64::from(len);
+        self.list_as_target(node);
+    }
+
+    /// Whether a replica of the chunk may lie on the node, free space and existing replicas aside.
+    fn accepts(&self, _chunk: &ChunkView, node: &NodeView) -> bool {
+        node.writable
     }
 
     /// The live node without a replica that has the fewest others beside it, and of these the one with most room. What is
     /// urgent may go anywhere: it can be moved later.
     fn target(&self, chunk: &ChunkView, urgent: bool) -> Result<NodeId, Reason> {
-        let has_one = |node: &NodeId| chunk.knows(*node) || self.is_promised(chunk, *node);
-        let mut without: Vec<&NodeView> = self
-            .nodes
-            .values()
-            .copied()
-            .filter(|node| node.liveness == Liveness::Live && !has_one(&node.node))
-            .collect();
-        if without.is_empty() {
+        let arriving = chunk.in_flight.iter().map(|flight| &flight.target).chain(self.promised(chunk));
+        let mut taken: BTreeSet<NodeId> = chunk.replicas.iter().chain(&chunk.busy).chain(arriving).copied().collect();
+        taken.retain(|node| self.nodes.get(node).is_some_and(|view| view.liveness == Liveness::Live));
+        if taken.len() == self.live_nodes {
             return Err(Reason::NoNodeWithoutReplica);
         }
-        without.retain(|node| node.writable && self.has_room(node, chunk.len));
         let others = self.to_be_beside(chunk);
-        let place = |node: &NodeView| (chunk.failed.contains(&node.node), self.crowd(node.node, &others));
-        without.sort_by_cached_key(|node| (place(node), Reverse(self.room(node)), node.node));
-        let best_place = without.first().map(|node| place(node));
-        without.retain(|node| urgent || Some(place(node)) == best_place);
-        let best = without.first().ok_or(Reason::NoRoom)?.node;
-        let limit = if urgent { self.policy.urgent_copies_in_per_node } else { self.policy.copies_in_per_node };
-        let idle = without.iter().find(|node| used(&self.copies_in, node.node) < limit);
-        idle.map(|node| node.node).ok_or(Reason::BudgetUsedUp(best))
+        let fit = |id: NodeId| {
+            let node = self.nodes[&id];
+            let is_possible = !taken.contains(&id) && self.has_room(node, chunk.len) && self.accepts(chunk, node);
+            is_possible.then(|| Fit { failed: chunk.failed.contains(&id), crowd: self.crowd(id, &others) })
+        };
+        let (best_fit, best) = self.writable.best(chunk.len.into(), &fit).ok_or(Reason::NoRoom)?;
+        let idle = self.idle[usize::from(urgent)].best(chunk.len.into(), &fit);
+        idle.filter(|(fit, _)| urgent || *fit == best_fit).map(|(_, node)| node).ok_or(Reason::BudgetUsedUp(best))
     }
 
     /// Where replicas are that stay, and where more will be.
     fn to_be_beside(&self, chunk: &ChunkView) -> Vec<NodeId> {
         let stays = |node: &NodeId| !chunk.leaving.contains(node) && !self.is_given_up(*node);
-        let promised = self.plan.copies.iter().filter(|copy| copy.chunk == chunk.chunk).map(|copy| copy.target);
+        let promised = self.promised(chunk).iter().copied();
         let arriving = chunk.in_flight.iter().map(|flight| flight.target);
         chunk.unharmed().filter(stays).chain(arriving).chain(promised).collect()
     }
@@ -277,8 +329,8 @@ impl<'a> Planner<'a> {
         replicas.iter().copied().max_by_key(|node| (self.crowd(*node, replicas), used(*node), *node))
     }
 
-    fn is_promised(&self, chunk: &ChunkView, node: NodeId) -> bool {
-        self.plan.copies.iter().any(|copy| copy.chunk == chunk.chunk && copy.target == node)
+    fn promised(&self, chunk: &ChunkView) -> &[NodeId] {
+        self.promised.get(&chunk.chunk).map_or(&[], Vec::as_slice)
     }
 
     /// The live holders of damaged replicas, by id.
@@ -298,8 +350,7 @@ impl<'a> Planner<'a> {
         }
         sources.sort_by_key(|node| (used(&self.copies_out, *node), *node));
         let first = *sources.first().ok_or(Reason::NoLiveSource)?;
-        let limit = if urgent { self.policy.urgent_copies_out_per_node } else { self.policy.copies_out_per_node };
-        match used(&self.copies_out, first) < limit {
+        match used(&self.copies_out, first) < self.policy.copies_out(urgent) {
             true => Ok(sources),
             false => Err(Reason::BudgetUsedUp(first)),
         }
@@ -374,15 +425,8 @@ impl<'a> Planner<'a> {
         confirmed
     }
 
-    /// Why a node that does not answer may still be counted on.
     fn reason_to_wait_for(&self, node: &NodeView) -> Option<Reason> {
-        match node.liveness {
-            Liveness::Live => None,
-            _ if node.excused => Some(Reason::InMaintenance(node.node)),
-            Liveness::Leaving if node.since_ms < self.policy.leaving_grace_ms => Some(Reason::LeftInOrder(node.node)),
-            Liveness::Suspect => Some(Reason::Silent(node.node)),
-            Liveness::Leaving | Liveness::Dead => None,
-        }
+        reason_to_wait_for(node, self.policy)
     }
 
     /// Unharmed replicas on nodes that are known and `are` so, by id.
@@ -407,6 +451,17 @@ impl<'a> Planner<'a> {
 
     fn room(&self, node: &NodeView) -> u64 {
         node.free_bytes.saturating_sub(self.reserved_bytes.get(&node.node).copied().unwrap_or(0))
+    }
+}
+
+/// Why a node that does not answer may still be counted on.
+pub(super) fn reason_to_wait_for(node: &NodeView, policy: &Policy) -> Option<Reason> {
+    match node.liveness {
+        Liveness::Live => None,
+        _ if node.excused => Some(Reason::InMaintenance(node.node)),
+        Liveness::Leaving if node.since_ms < policy.leaving_grace_ms => Some(Reason::LeftInOrder(node.node)),
+        Liveness::Suspect => Some(Reason::Silent(node.node)),
+        Liveness::Leaving | Liveness::Dead => None,
     }
 }
 

@@ -1,11 +1,10 @@
-//! What the planner sees, and how all chunks stand.
+//! What the planner sees of chunks and datanodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use dfs_proto::msg::admin::{ChunkHealth, Drain, Duty, Liveness};
+use dfs_proto::msg::admin::{ChunkHealth, Duty, Liveness};
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
-use super::crowded;
 use crate::duty;
 use crate::rows::{self, ChunkRow};
 use crate::spread::Place;
@@ -122,30 +121,15 @@ impl ChunkView {
             || self.in_flight.iter().any(|flight| flight.target == node)
     }
 
+    /// Whether the row lists as many replicas as wanted, none of them is bad, and no copy is under way.
+    pub(super) fn is_undisturbed(&self) -> bool {
+        self.replicas.len() == usize::from(self.target) && self.bad.is_empty() && self.in_flight.is_empty()
+    }
+
     /// Replicas that are not known to be bad.
     pub(super) fn unharmed(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.replicas.iter().copied().filter(|node| !self.bad.contains(node))
     }
-}
-
-/// The sealed chunks that a plan may be about, at most `limit`: those with `Attention`, and those with a replica on one
-/// of the nodes that are not live or are to leave (`unwell`). `bad`, `leaving`, `unproven`, `in_flight` and `busy` are
-/// left empty for the leader to fill in; chunks known as bad are to be added with `ChunkView::load`.
-///
-/// Beyond `limit` only the lowest ids are returned, whatever they need. [`super::survey`] chooses by urgency instead.
-pub fn candidates(view: &dyn View, unwell: &[NodeId], limit: usize) -> Result<Vec<ChunkView>, Fault> {
-    let mut ids: BTreeSet<ChunkId> = rows::attention(view, limit)?.into_iter().collect();
-    for node in unwell {
-        ids.extend(rows::node_chunks(view, *node, limit)?);
-    }
-    let mut found = Vec::new();
-    for chunk in ids {
-        if found.len() == limit {
-            break;
-        }
-        found.extend(ChunkView::load(view, chunk)?);
-    }
-    Ok(found)
 }
 
 /// What is known of nodes and replicas beside the rows.
@@ -168,105 +152,19 @@ impl Known<'_> {
     }
 }
 
-/// What a walk through all chunks has found.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Census {
-    /// How they stand; `age_ms` is 0. Every chunk is exactly one of open, healthy, under-replicated or missing;
-    /// `over_replicated` and `crowded` count some of them again.
-    pub health: ChunkHealth,
-    /// What each node has of them.
-    pub held: BTreeMap<NodeId, Drain>,
-    /// Some of those whose copies have more in common than they need to.
-    pub crowded: Vec<ChunkId>,
-    /// Behind which chunk the next census looks for such ones.
-    pub crowded_after: Option<ChunkId>,
-}
-
-/// The health of the chunks by datanode, and what repair has to copy.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Breakdown {
-    pub by_node: BTreeMap<NodeId, NodeChunks>,
-    pub needed_copies: u64,
-    pub needed_bytes: u64,
-}
-
-/// The chunks that have a replica on one datanode, by the health of the whole chunk. Each counts once.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct NodeChunks {
-    pub healthy: u64,
-    pub open: u64,
-    pub under_replicated: u64,
-    pub one_copy: u64,
-    pub missing: u64,
-}
-
-impl Breakdown {
-    /// `good` is the number of good replicas, or `None` for an open chunk.
-    fn add(&mut self, row: &ChunkRow, good: Option<usize>) {
-        let lacking = good.filter(|good| *good > 0).map_or(0, |good| usize::from(row.target).saturating_sub(good));
-        self.needed_copies += lacking as u64;
-        self.needed_bytes += lacking as u64 * u64::from(row.len);
-        for node in &row.replicas {
-            let chunks = self.by_node.entry(*node).or_default();
-            *match (good, lacking) {
-                (None, _) => &mut chunks.open,
-                (Some(0), _) => &mut chunks.missing,
-                (_, 0) => &mut chunks.healthy,
-                (Some(1), _) => &mut chunks.one_copy,
-                _ => &mut chunks.under_replicated,
-            } += 1;
-        }
-    }
-}
-
-pub fn census(
-    view: &dyn View,
-    known: Known<'_>,
-    nodes: &[NodeView],
-    crowded_after: Option<ChunkId>,
-) -> Result<Census, Fault> {
-    Ok(census_by_node(view, known, nodes, crowded_after)?.0)
-}
-
-/// As [`census`], with a breakdown from the same pass over the chunks.
-pub fn census_by_node(
-    view: &dyn View,
-    known: Known<'_>,
-    nodes: &[NodeView],
-    crowded_after: Option<ChunkId>,
-) -> Result<(Census, Breakdown), Fault> {
-    let mut breakdown = Breakdown::default();
-    let live_nodes = nodes.iter().filter(|node| (known.live)(node.node)).count();
-    let mut health = ChunkHealth { lost_ends: rows::lost_ends(view)?.len() as u64, ..ChunkHealth::default() };
-    let mut held: BTreeMap<NodeId, Drain> = BTreeMap::new();
-    let mut search = crowded::Search::new(nodes, crowded_after);
-    rows::chunks(view, &mut |chunk, row| {
-        breakdown.add(&row, count(&mut health, chunk, &row, known, live_nodes));
-        search.look_at(chunk, &row);
-        for node in &row.replicas {
-            let held = held.entry(*node).or_default();
-            held.chunks += 1;
-            held.bytes += u64::from(row.len);
-            held.open += u64::from(!row.is_sealed());
-        }
-    })?;
-    health.crowded = search.total;
-    Ok((Census { health, held, crowded_after: search.end(), crowded: search.chunks }, breakdown))
-}
-
-/// Counts one chunk. Returns the number of its good replicas if it is sealed.
+/// Counts one chunk from scratch, for `fsck`.
 pub(crate) fn count(
     health: &mut ChunkHealth,
     chunk: ChunkId,
     row: &ChunkRow,
     known: Known<'_>,
     live_nodes: usize,
-) -> Option<usize> {
+) {
     let target = usize::from(row.target);
     health.total += 1;
     if !row.is_sealed() {
         health.open += 1;
-        return None;
+        return;
     }
     health.over_replicated += u64::from(row.replicas.len() > target);
     health.dead_bytes += u64::from(row.len).saturating_sub(row.live_bytes);
@@ -280,5 +178,4 @@ pub(crate) fn count(
         }
         _ => health.healthy += 1,
     }
-    Some(good)
 }

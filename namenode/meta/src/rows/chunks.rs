@@ -9,7 +9,7 @@ use dfs_proto::{ChunkId, Epoch, InodeId, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
 use super::{Key, Row, get, number_at, numbers, pair, scan_prefix};
-use crate::view::{Fault, Table, View};
+use crate::view::{Change, Fault, Table, View};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ChunkRow {
@@ -251,6 +251,13 @@ pub fn node_digests(view: &dyn View, node: NodeId) -> Result<Vec<u64>, Fault> {
         true
     })?;
     Ok(digests)
+}
+
+/// The node, the shard and the new digest, if the change is to a digest row.
+pub fn written_digest(change: &Change) -> Option<(NodeId, usize, u64)> {
+    let node = number_at(change.table, (change.table == Table::NodeDigests).then_some(&change.key)?, 0).ok()?;
+    let row = change.value.as_ref().map(|value| super::decode::<NodeDigestRow>(&change.key, value)).transpose().ok()?;
+    Some((NodeId(node), shard_of_key(&change.key), row.map_or(0, |row| row.digest)))
 }
 
 pub fn datanode(view: &dyn View, node: NodeId) -> Result<Option<DatanodeRow>, Fault> {

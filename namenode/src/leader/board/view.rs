@@ -1,11 +1,10 @@
 //! What the board keeps for the console's repair map.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use dfs_console::{Count, Tally, Transfer};
-use dfs_meta::repair::Breakdown;
-use dfs_proto::msg::admin::ChunkHealth;
+use dfs_meta::repair::NodeChunks;
 use dfs_proto::{ChunkId, NodeId};
 use tokio::time::Instant;
 
@@ -20,8 +19,8 @@ const DAMAGE_MAX: usize = 8;
 pub struct Recent {
     ended: VecDeque<(Transfer, Instant)>,
     damage: VecDeque<(ChunkId, NodeId)>,
-    /// The last count, its time, and the chunks and bytes that repair had copied by then.
-    count: Option<(Count, Instant, (u64, u64))>,
+    /// The chunks and bytes that repair had copied at the time of the last counts.
+    pub copied_when_counted: (u64, u64),
 }
 
 fn push_bounded<T>(queue: &mut VecDeque<T>, item: T, limit: usize) {
@@ -48,25 +47,21 @@ impl Recent {
 }
 
 impl Board {
-    /// Keeps a count that began at `since`, for which the datanodes `down` were not live.
-    pub fn counted(&self, health: ChunkHealth, breakdown: Breakdown, down: BTreeSet<NodeId>, since: Instant) {
-        let by_node = breakdown.by_node.into_iter().map(|(node, chunks)| {
-            let dfs_meta::repair::NodeChunks { healthy, open, under_replicated, one_copy, missing } = chunks;
-            (node, Tally { healthy, open, under_replicated, one_copy, missing })
-        });
-        let needed = (breakdown.needed_copies, breakdown.needed_bytes);
-        let count = Count { health, by_node: by_node.collect(), down, needed, copied_since: (0, 0) };
-        let mut inner = self.0.lock();
-        let copied = (inner.copied_chunks, inner.copied_bytes);
-        inner.recent.count = Some((count, since, copied));
-    }
-
     pub fn last_count(&self, now: Instant) -> Option<Count> {
         let inner = self.0.lock();
-        let (mut count, since, (chunks, bytes)) = inner.recent.count.clone()?;
-        count.health.age_ms = now.saturating_duration_since(since).as_millis() as u64;
-        count.copied_since = (inner.copied_chunks - chunks, inner.copied_bytes - bytes);
-        Some(count)
+        let (counts, _) = inner.counts.as_ref()?;
+        let by_node = counts.by_node.iter().map(|(node, chunks)| {
+            let NodeChunks { healthy, open, under_replicated, one_copy, missing } = *chunks;
+            (*node, Tally { healthy, open, under_replicated, one_copy, missing })
+        });
+        let (chunks, bytes) = inner.recent.copied_when_counted;
+        Some(Count {
+            health: inner.health(now),
+            by_node: by_node.collect(),
+            down: counts.down.clone(),
+            needed: (counts.needed_copies, counts.needed_bytes),
+            copied_since: (inner.copied_chunks - chunks, inner.copied_bytes - bytes),
+        })
     }
 
     /// The copies in flight, and those that have just been completed.

@@ -1,0 +1,84 @@
+//! Feeds `dfs_meta::repair::Survey` with the store's changes and with what this namenode knows about the datanodes.
+//! Followers keep a survey too, so a new leader has its counts and its backlog at once.
+
+use std::collections::BTreeSet;
+
+use dfs_meta::repair::balance::Share;
+use dfs_meta::repair::{ChunkView, Examiner, NodeView, Policy, Survey};
+use dfs_meta::{Fault, View, rows};
+use dfs_proto::chunk::digest_shard;
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::{NodeId, WireError};
+use tokio::time::Instant;
+
+use crate::namenode::{Agreement, Namenode};
+use crate::store::state::Roster;
+
+/// What one step of the survey saw.
+#[derive(Clone, Copy)]
+pub struct Scene<'a> {
+    pub view: &'a dyn View,
+    pub roster: &'a Roster,
+    pub nodes: &'a [NodeView],
+    pub policy: &'a Policy,
+}
+
+/// Takes one step of the survey and calls `then`. Returns `None` before genesis, and while datanodes may be running that
+/// have not sent a heartbeat yet. Blocks, so it must not run on a runtime thread.
+pub fn step<T>(
+    namenode: &Namenode,
+    then: impl FnOnce(&mut Survey, &mut Examiner<'_>, &Scene<'_>) -> Result<T, Fault>,
+) -> Result<Option<T>, WireError> {
+    let mut survey = namenode.survey.lock();
+    let roster = namenode.roster()?;
+    if namenode.read(rows::config)?.is_none() || !namenode.nodes.have_had_their_say(&roster.ids, Instant::now()) {
+        return Ok(None);
+    }
+    let stepped = namenode.state.read_with_changes(|view, changes| {
+        let nodes = namenode.nodes.for_repair(&roster.ids, &roster.duties, Instant::now());
+        let policy = policy(view)?;
+        let live = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
+        let mut annotator = Annotator { namenode, roster: &roster, live, agreement: namenode.agreement(view) };
+        let mut annotate = |chunk: &mut ChunkView| annotator.annotate(chunk);
+        let mut examiner = Examiner::new(view, &nodes, &policy, &mut annotate);
+        survey.step(&mut examiner, changes, &roster.duties, namenode.board.troubles())?;
+        then(&mut survey, &mut examiner, &Scene { view, roster: &roster, nodes: &nodes, policy: &policy })
+    });
+    stepped.map(Some).map_err(|fault| namenode.faulted(&fault))
+}
+
+/// The limits of repair.
+pub fn policy(view: &dyn View) -> Result<Policy, Fault> {
+    let balance = rows::balance(view)?;
+    Ok(Policy {
+        min_copies: rows::config(view)?.map_or(1, |config| config.min_copies),
+        uneven_above: balance.on.then(|| Share::from_points(balance.points)),
+        ..Policy::default()
+    })
+}
+
+/// Adds to a chunk what its row does not say.
+struct Annotator<'a> {
+    namenode: &'a Namenode,
+    roster: &'a Roster,
+    live: BTreeSet<NodeId>,
+    agreement: Agreement<'a>,
+}
+
+impl Annotator<'_> {
+    fn annotate(&mut self, chunk: &mut ChunkView) -> Result<(), Fault> {
+        self.namenode.board.annotate(chunk);
+        chunk.mark_leaving(&self.roster.duties, &|node| self.live.contains(&node));
+        // A lost replica counts until its shard has been compared, so it must not justify dropping another.
+        if chunk.replicas.len() > usize::from(chunk.target) {
+            let mut doubtful = Vec::new();
+            for node in &chunk.replicas {
+                if !self.agreement.holds(*node, digest_shard(chunk.chunk))? {
+                    doubtful.push(*node);
+                }
+            }
+            self.namenode.board.doubt(chunk, &|node| doubtful.contains(&node));
+        }
+        Ok(())
+    }
+}
