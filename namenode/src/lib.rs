@@ -22,9 +22,12 @@ mod run;
 mod server;
 mod store;
 mod survey;
+mod synthetic;
 mod workers;
 
 pub use config::{Config, Peer, Timers};
 pub use console::uses_https;
 pub use recover::{Left, look, recover};
 pub use run::{run, run_monitored};
+#[doc(hidden)]
+pub use synthetic::synthesize;

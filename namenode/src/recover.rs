@@ -44,7 +44,7 @@ pub fn recover(config: &Config) -> anyhow::Result<()> {
 }
 
 /// The folder, locked: a running namenode has it.
-fn own_folder(config: &Config) -> anyhow::Result<Home> {
+pub fn own_folder(config: &Config) -> anyhow::Result<Home> {
     Home::open(&config.data_dir, own_identity(config)?).context("cannot use the data directory")
 }
 

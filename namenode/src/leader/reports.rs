@@ -182,7 +182,8 @@ mod tests {
         let (said, mut counted) = (vec![0; DIGEST_SHARDS], vec![0; DIGEST_SHARDS]);
         counted[7] = 1;
         let start = Instant::now();
-        let compare = |counted: &[u64], after: Duration| reports.compare(NodeId(1), &said, counted, false, start + after);
+        let compare =
+            |counted: &[u64], after: Duration| reports.compare(NodeId(1), &said, counted, false, start + after);
         let just_before = PATIENCE - Duration::from_millis(1);
         assert!(compare(&counted, Duration::ZERO).is_empty());
         assert!(compare(&counted, just_before).is_empty());
@@ -200,7 +201,8 @@ mod tests {
         let (reports, start) = (Reports::default(), Instant::now());
         let (said, counted) = (vec![0; DIGEST_SHARDS], vec![1; DIGEST_SHARDS]);
         let beats = (0..=DIGEST_SHARDS / SHARDS_PER_REPLY).map(|beat| start + 2 * PATIENCE * beat as u32);
-        let mut asked: Vec<u16> = beats.flat_map(|now| reports.compare(NodeId(1), &said, &counted, false, now)).collect();
+        let mut asked: Vec<u16> =
+            beats.flat_map(|now| reports.compare(NodeId(1), &said, &counted, false, now)).collect();
         asked.sort_unstable();
         assert!(asked.into_iter().eq(0..DIGEST_SHARDS as u16));
         assert!(reports.goes_on_differing(NodeId(1), 255, start + LASTING));

@@ -99,7 +99,11 @@ fn nodes(namenode: &Namenode, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
 }
 
 /// The chunks that may be exposed, or lost with `failed`; `None` if the caller has to look at all chunks.
-fn exposable(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> Result<Option<BTreeSet<ChunkId>>, Fault> {
+fn exposable(
+    namenode: &Namenode,
+    view: &dyn View,
+    failed: &BTreeSet<NodeId>,
+) -> Result<Option<BTreeSet<ChunkId>>, Fault> {
     let Ok(Some(Some(exposed))) = survey::step(namenode, |survey, _, _| Ok(survey.exposed())) else { return Ok(None) };
     Ok(repair::held_by_several(view, failed)?.map(|several| exposed.into_iter().chain(several).collect()))
 }

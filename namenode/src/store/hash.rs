@@ -39,6 +39,11 @@ impl StateHash {
         }
     }
 
+    /// Adds the rows of `other`, none of which this hash covers.
+    pub fn include(&mut self, other: StateHash) {
+        self.0.iter_mut().zip(other.0).for_each(|(lane, part)| *lane = lane.wrapping_add(part));
+    }
+
     pub fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
         bytes.chunks_exact_mut(8).zip(self.0).for_each(|(bytes, lane)| bytes.copy_from_slice(&lane.to_be_bytes()));

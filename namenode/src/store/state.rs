@@ -7,6 +7,7 @@
 //! Until the newest rules are in force, the database has only the column families and the version of the previous
 //! release, so that release can open it and its checkpoints.
 
+mod bulk;
 mod feed;
 mod statistics;
 

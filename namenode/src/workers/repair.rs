@@ -169,20 +169,18 @@ async fn propose(namenode: &Arc<Namenode>, plan: Plan) -> Result<(), WireError> 
     futures::future::try_join_all(cuts).await.map(|_| ())
 }
 
-fn order_copy(
-    namenode: &Namenode,
-    copy: &CopyPlan,
-    roster: &Roster,
-    key: &CapabilityKey,
-    clock: Timestamp,
-) {
+fn order_copy(namenode: &Namenode, copy: &CopyPlan, roster: &Roster, key: &CapabilityKey, clock: Timestamp) {
     let CopyPlan { chunk, epoch, len, target, .. } = *copy;
     let expires = Timestamp { secs: clock.secs + CAPABILITY_SECS, ..clock };
     let order = Order::Copy {
         chunk,
         epoch,
         len,
-        sources: copy.sources.iter().filter_map(|node| Some(ReplicaAt { node: *node, addr: *roster.addrs.get(node)? })).collect(),
+        sources: copy
+            .sources
+            .iter()
+            .filter_map(|node| Some(ReplicaAt { node: *node, addr: *roster.addrs.get(node)? }))
+            .collect(),
         capability: Capability::sign(key, chunk, Access::Read, target, expires),
     };
     if namenode.orders.push(target, order) {

@@ -67,7 +67,9 @@ impl Backlog {
     /// Puts a chunk into the queues for its need, instead of those that it is in.
     pub fn file(&mut self, chunk: ChunkId, need: Need) {
         let (urgency, awaits, mut queues): (_, _, SmallVec<[Queue; 2]>) = match need {
-            Need::Copy { urgency, sources } => (Some(urgency), None, sources.into_iter().map(Queue::CopyFrom).collect()),
+            Need::Copy { urgency, sources } => {
+                (Some(urgency), None, sources.into_iter().map(Queue::CopyFrom).collect())
+            }
             Need::Trim => (None, None, smallvec![Queue::Trim]),
             Need::Verify => (None, None, smallvec![Queue::Verify]),
             Need::Wait => (None, None, smallvec![Queue::Wait]),

@@ -196,7 +196,8 @@ impl Census {
     fn count(&mut self, chunk: ChunkId, row: &ChunkRow, shift: impl Fn(&mut u64, u64)) -> bool {
         let (sites, note) = (self.sites(chunk, row), self.notes.get(&chunk));
         let is_good = |(node, site): &(&NodeId, &Site)| site.live && note.is_none_or(|note| !note.bad.contains(node));
-        let good: SmallVec<[Site; 8]> = row.replicas.iter().zip(&sites).filter(is_good).map(|(_, site)| *site).collect();
+        let good: SmallVec<[Site; 8]> =
+            row.replicas.iter().zip(&sites).filter(is_good).map(|(_, site)| *site).collect();
         let spare = note.and_then(|note| note.spare);
         let (target, len, health) = (usize::from(row.target), u64::from(row.len), &mut self.health);
         let is_missing = good.is_empty() && spare.is_none();

@@ -27,7 +27,8 @@ pub fn forecast(
     annotate: &dyn Fn(&mut ChunkView),
 ) -> Result<(Forecast, u64), Fault> {
     let policy = Policy { uneven_above: None, ..*policy };
-    let live: BTreeSet<NodeId> = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
+    let live: BTreeSet<NodeId> =
+        nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
     let unwell = nodes.iter().filter(|node| node.liveness != Liveness::Live || !node.writable);
     let unwell: BTreeSet<NodeId> = unwell.map(|node| node.node).collect();
     let window_len = WINDOW_PER_NODE * nodes.len().max(1);

@@ -372,7 +372,12 @@ impl Survey {
         Ok(())
     }
 
-    fn examine(&mut self, at: &mut Examiner<'_>, id: ChunkId, row: Option<ChunkRow>) -> Result<Option<ChunkView>, Fault> {
+    fn examine(
+        &mut self,
+        at: &mut Examiner<'_>,
+        id: ChunkId,
+        row: Option<ChunkRow>,
+    ) -> Result<Option<ChunkView>, Fault> {
         let Some(row) = row.filter(ChunkRow::is_sealed) else {
             self.census.note(id, None, Note::default());
             self.backlog.remove(id);

@@ -153,13 +153,7 @@ impl Known<'_> {
 }
 
 /// Counts one chunk from scratch, for `fsck`.
-pub(crate) fn count(
-    health: &mut ChunkHealth,
-    chunk: ChunkId,
-    row: &ChunkRow,
-    known: Known<'_>,
-    live_nodes: usize,
-) {
+pub(crate) fn count(health: &mut ChunkHealth, chunk: ChunkId, row: &ChunkRow, known: Known<'_>, live_nodes: usize) {
     let target = usize::from(row.target);
     health.total += 1;
     if !row.is_sealed() {
