@@ -58,8 +58,8 @@ pub struct Config {
     /// Left free on each volume, but never more than 5 % of it. Compactions may use it.
     #[serde(default = "default::reserve_bytes")]
     pub reserve_bytes: u64,
-    /// Chunks copied to this node at once, by order of the namenode. 1 to 16.
-    #[serde(default = "default::copy_parallel")]
+    /// Chunks copied to this node at once, by order of the namenode. 1 to 16, or 0 for one per volume (2 to 16).
+    #[serde(default)]
     pub copy_parallel: usize,
     /// Every sealed replica is read and verified at least so often.
     #[serde(default = "default::scrub_period_s")]
@@ -99,10 +99,6 @@ mod default {
         256 << 20
     }
 
-    pub fn copy_parallel() -> usize {
-        2
-    }
-
     pub fn scrub_period_s() -> u64 {
         14 * 24 * 3600
     }
@@ -134,7 +130,7 @@ impl Config {
             sync_interval_ms: default::sync_interval_ms(),
             trash_delay_s: default::trash_delay_s(),
             reserve_bytes: default::reserve_bytes(),
-            copy_parallel: default::copy_parallel(),
+            copy_parallel: 0,
             scrub_period_s: default::scrub_period_s(),
             must_exist: false,
             network: Network::Udp,
@@ -167,7 +163,7 @@ impl Config {
     pub fn check(&self) -> anyhow::Result<()> {
         ensure!((100..=10_000).contains(&self.heartbeat_interval_ms), "heartbeat_interval_ms must be 100 to 10000");
         ensure!((100..=60_000).contains(&self.sync_interval_ms), "sync_interval_ms must be 100 to 60000");
-        ensure!((1..=16).contains(&self.copy_parallel), "copy_parallel must be 1 to 16");
+        ensure!(self.copy_parallel <= 16, "copy_parallel must be 1 to 16, or 0 to follow the number of volumes");
         ensure!(self.scrub_period_s >= 60, "scrub_period_s must be at least 60");
         ensure!(!self.namenodes.is_empty(), "`namenodes` must list at least one namenode");
         let is_name =

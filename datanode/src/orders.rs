@@ -150,7 +150,11 @@ fn key(order: &Order) -> (Kind, ChunkId) {
 pub fn start(node: &Arc<Node>, queues: Queues, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
     let Queues { quick, resting, copies, verifications } = queues;
     tasks.spawn(keep_resting(node.clone(), resting, stop.clone()));
-    let parallel = [(quick, QUICK_PARALLEL), (copies, node.config.copy_parallel), (verifications, 1)];
+    let copy_parallel = match node.config.copy_parallel {
+        0 => node.store.volume_status().len().clamp(2, 16),
+        configured => configured,
+    };
+    let parallel = [(quick, QUICK_PARALLEL), (copies, copy_parallel), (verifications, 1)];
     for (queue, workers) in parallel {
         let queue = Arc::new(tokio::sync::Mutex::new(queue));
         for _ in 0..workers {

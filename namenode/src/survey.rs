@@ -2,9 +2,9 @@
 //! Followers keep a survey too, so a new leader has its counts and its backlog at once.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
-use dfs_meta::repair::balance::Share;
-use dfs_meta::repair::{ChunkView, Examiner, NodeView, Policy, Survey};
+use dfs_meta::repair::{ChunkView, Examiner, Hardware, NodeView, Policy, Survey};
 use dfs_meta::{Fault, View, rows};
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::msg::admin::Liveness;
@@ -36,7 +36,7 @@ pub fn step<T>(
     }
     let stepped = namenode.state.read_with_changes(|view, changes| {
         let nodes = namenode.nodes.for_repair(&roster.ids, &roster.duties, Instant::now());
-        let policy = policy(view)?;
+        let policy = policy(namenode, view)?;
         let live = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
         let mut annotator = Annotator { namenode, roster: &roster, live, agreement: namenode.agreement(view) };
         let mut annotate = |chunk: &mut ChunkView| annotator.annotate(chunk);
@@ -48,13 +48,9 @@ pub fn step<T>(
 }
 
 /// The limits of repair.
-pub fn policy(view: &dyn View) -> Result<Policy, Fault> {
-    let balance = rows::balance(view)?;
-    Ok(Policy {
-        min_copies: rows::config(view)?.map_or(1, |config| config.min_copies),
-        uneven_above: balance.on.then(|| Share::from_points(balance.points)),
-        ..Policy::default()
-    })
+pub fn policy(namenode: &Namenode, view: &dyn View) -> Result<Policy, Fault> {
+    static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+    Policy::read(view, Hardware { volumes: namenode.nodes.median_volumes(), leader_cores: *CORES })
 }
 
 /// Adds to a chunk what its row does not say.

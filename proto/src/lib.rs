@@ -21,6 +21,7 @@ pub mod msg;
 pub mod name;
 pub mod note;
 pub mod release;
+pub mod repair_limit;
 pub mod settings;
 pub mod trash;
 pub mod version;

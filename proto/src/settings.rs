@@ -2,22 +2,33 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::repair_limit::RepairLimit;
+
 /// A cluster setting. Its value is a number; a switch is 0 or 1.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[non_exhaustive]
 pub enum Setting {
     /// Whether the leader delegates existing directories to mounts.
     DirectoryDelegations,
+    /// A limit of repair or balancing.
+    Repair(RepairLimit),
 }
 
 impl Setting {
     /// Every setting, in the order in which `dfs config get` lists them.
-    pub const ALL: &[Setting] = &[Setting::DirectoryDelegations];
+    pub const ALL: &[Setting] = &[
+        Setting::DirectoryDelegations,
+        Setting::Repair(RepairLimit::Copies),
+        Setting::Repair(RepairLimit::Drops),
+        Setting::Repair(RepairLimit::GraceSeconds),
+        Setting::Repair(RepairLimit::Moves),
+    ];
 
     /// The key on the command line and in the state. It never changes.
     pub fn key(self) -> &'static str {
         match self {
             Setting::DirectoryDelegations => "directory-delegations",
+            Setting::Repair(limit) => limit.key(),
         }
     }
 
@@ -25,6 +36,7 @@ impl Setting {
     pub fn unset_value(self) -> u64 {
         match self {
             Setting::DirectoryDelegations => 0,
+            Setting::Repair(_) => 0,
         }
     }
 
@@ -32,6 +44,7 @@ impl Setting {
     pub fn initial_value(self) -> u64 {
         match self {
             Setting::DirectoryDelegations => 1,
+            Setting::Repair(_) => 0,
         }
     }
 
@@ -39,6 +52,7 @@ impl Setting {
     pub fn allows(self, value: u64) -> bool {
         match self {
             Setting::DirectoryDelegations => value <= 1,
+            Setting::Repair(limit) => value <= limit.max(),
         }
     }
 
@@ -48,6 +62,7 @@ impl Setting {
             (Setting::DirectoryDelegations, "on" | "true") => Ok(1),
             (Setting::DirectoryDelegations, "off" | "false") => Ok(0),
             (Setting::DirectoryDelegations, _) => Err(format!("{} must be `on` or `off`", self.key())),
+            (Setting::Repair(limit), text) => limit.parse(text),
         }
     }
 
@@ -55,6 +70,7 @@ impl Setting {
     pub fn format(self, value: u64) -> String {
         match self {
             Setting::DirectoryDelegations => if value == 0 { "off" } else { "on" }.to_owned(),
+            Setting::Repair(_) => RepairLimit::format(value),
         }
     }
 }

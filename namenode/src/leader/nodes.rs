@@ -162,6 +162,13 @@ impl Nodes {
         self.table.lock().seen.get(&node).cloned()
     }
 
+    /// The median number of working volumes of the datanodes; the lower one of two.
+    pub fn median_volumes(&self) -> usize {
+        let mut counts: Vec<usize> = self.table.lock().seen.values().map(|seen| seen.healthy().count()).collect();
+        counts.sort_unstable();
+        counts.get(counts.len().saturating_sub(1) / 2).copied().unwrap_or(0)
+    }
+
     /// Whether a datanode has said that it is still reading its disks.
     pub fn any_is_scanning(&self) -> bool {
         let table = self.table.lock();

@@ -24,9 +24,13 @@ use crate::server::ANSWER_DEADLINE;
 
 /// Inodes that one session may watch. One that asks for more loses its stream and begins anew with nothing.
 const WATCHED_MAX: usize = 1 << 18;
-/// Inodes watched by all sessions: about 100 bytes each. For whoever asks for more, those who have not asked for a while
-/// begin anew; if there are none he does.
-const WATCHED_BY_ALL_MAX: usize = 1 << 21;
+/// The inodes that all sessions watch may take this share of the machine's memory, at about 100 bytes each. When a
+/// session asks for more, idle sessions lose their caches; if there are none, that session does.
+const MEMORY_PER_WATCHED: u64 = 16 * 100;
+/// The limit on a small machine.
+const WATCHED_BY_ALL_MIN: usize = 1 << 21;
+/// Waiting requests are divided by the session that they wait for, so that an answer wakes only a few.
+const WAITING_GROUPS: usize = 1024;
 /// Revocations on their way to one session. One that does not keep up loses its stream, and with it all
 /// that it remembers.
 const QUEUE: usize = 256;
@@ -35,15 +39,18 @@ const SWEEP_AT: usize = 1024;
 
 pub struct Watches {
     table: Mutex<Table>,
-    /// Some session has answered, or is gone.
-    progress: Notify,
+    /// A session of this group has answered, or is gone.
+    progress: Vec<Notify>,
     /// Inodes that all sessions may watch.
     watched_max: usize,
 }
 
 impl Default for Watches {
     fn default() -> Self {
-        Watches { table: Mutex::default(), progress: Notify::new(), watched_max: WATCHED_BY_ALL_MAX }
+        let machine = rustix::system::sysinfo();
+        let watched_max = (machine.totalram * u64::from(machine.mem_unit) / MEMORY_PER_WATCHED) as usize;
+        let progress = (0..WAITING_GROUPS).map(|_| Notify::new()).collect();
+        Watches { table: Mutex::default(), progress, watched_max: watched_max.max(WATCHED_BY_ALL_MIN) }
     }
 }
 
@@ -126,13 +133,13 @@ impl Table {
         self.by_inode.get(&inode).map_or(&[], Vec::as_slice)
     }
 
-    /// Until when at most this request has to wait for others, if it has to.
-    fn awaited(&self, request: RequestId, now: Moment) -> Option<Moment> {
+    /// A debt of another session that this request has to wait for.
+    fn awaited(&self, request: RequestId, now: Moment) -> Option<Debt> {
         let consequence = self.by_request.get(&request)?;
         let debts = consequence.others.iter().filter_map(|inode| self.by_inode.get(inode)).flatten();
         // What has become owed since then is for later requests to wait for.
         let counts = |debt: &&Debt| debt.session != request.session && debt.since <= consequence.at;
-        debts.filter(counts).filter(|debt| debt.is_owed(&self.lives, now)).map(|debt| debt.until).max()
+        debts.filter(counts).find(|debt| debt.is_owed(&self.lives, now)).copied()
     }
 
     /// Whoever watches an inode, but for the author of its change, watches it no more and owes an answer. Returns who.
@@ -227,7 +234,7 @@ impl Watches {
         let writing = std::mem::take(&mut table.writing);
         *table = Table { last_life: table.last_life, writing, writes: table.writes + 1, ..Table::default() };
         drop(table);
-        self.progress.notify_waiters();
+        self.progress.iter().for_each(Notify::notify_waiters);
     }
 
     /// Breaks every stream: this process stops. What the sessions remember counts on.
@@ -261,7 +268,11 @@ impl Watches {
         if let Some(current) = self.table.lock().lives.get_mut(&session).filter(|current| current.number == life) {
             current.done = current.done.max(number.min(current.sent));
         }
-        self.progress.notify_waiters();
+        self.progress_of(session).notify_waiters();
+    }
+
+    fn progress_of(&self, session: SessionId) -> &Notify {
+        &self.progress[session.0 as usize % WAITING_GROUPS]
     }
 
     /// As long as this stays the same no writing of rows begins, and none ends.
@@ -386,11 +397,7 @@ impl Watches {
 
     /// Returns when nobody believes older answers about these inodes any more.
     pub async fn settled(&self, inodes: &[InodeId]) {
-        self.wait(|table, now| {
-            let owed = inodes.iter().filter_map(|inode| table.owed(*inode, now).iter().map(|debt| debt.until).max());
-            owed.max()
-        })
-        .await;
+        self.wait(|table, now| inodes.iter().find_map(|inode| table.owed(*inode, now).first().copied())).await;
     }
 
     /// Returns when nobody believes any more what was true before this request, with the inodes that its own session has
@@ -400,15 +407,16 @@ impl Watches {
         self.table.lock().by_request.remove(&request).map(|consequence| consequence.own).unwrap_or_default()
     }
 
-    /// Waits while somebody owes an answer that counts. `owed` says until when at most, if anybody does.
-    async fn wait(&self, mut owed: impl FnMut(&mut Table, Moment) -> Option<Moment>) {
+    /// Waits for one debt after another, for as long as `owed` returns one.
+    async fn wait(&self, mut owed: impl FnMut(&mut Table, Moment) -> Option<Debt>) {
         loop {
-            let progress = self.progress.notified();
-            tokio::pin!(progress);
-            // From here on nothing is missed.
-            progress.as_mut().enable();
             let now = Moment::now();
-            let Some(until) = owed(&mut self.table.lock(), now) else { return };
+            let (progress, until) = {
+                let mut table = self.table.lock();
+                let Some(debt) = owed(&mut table, now) else { return };
+                // Made under the lock, so it sees every later `notify_waiters`.
+                (self.progress_of(debt.session).notified(), debt.until)
+            };
             tokio::select! {
                 () = progress => {}
                 () = tokio::time::sleep(until.since(now)) => {}

@@ -118,7 +118,7 @@ fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> 
         (node.liveness, node.excused) = (Liveness::Dead, false);
     }
     let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
-    let policy = survey::policy(view)?;
+    let policy = survey::policy(namenode, view)?;
     let troubled = namenode.board.troubles().iter().map(Trouble::chunk).collect();
     let annotate = |chunk: &mut ChunkView| {
         namenode.board.annotate(chunk);

@@ -13,8 +13,11 @@ use crate::namenode::Namenode;
 pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
-    let values = namenode
-        .read(|view| Setting::ALL.iter().map(|setting| Ok((*setting, rows::setting(view, *setting)?))).collect());
+    let values = namenode.read(|view| {
+        // Until the upgrade is finalized, the client may know only this setting.
+        let settings = if rows::rules(view)? >= 5 { Setting::ALL } else { &[Setting::DirectoryDelegations] };
+        settings.iter().map(|setting| Ok((*setting, rows::setting(view, *setting)?))).collect()
+    });
     values.map(AdminReply::Settings)
 }
 
@@ -30,7 +33,7 @@ pub async fn set(namenode: &Arc<Namenode>, setting: Setting, value: u64) -> Resu
 
 /// Stores the settings of a new cluster. Call it before genesis: a repeated `Initialize` then completes both.
 pub async fn initialize(namenode: &Namenode) -> Result<(), WireError> {
-    for setting in Setting::ALL {
+    for setting in Setting::ALL.iter().filter(|setting| setting.initial_value() != setting.unset_value()) {
         namenode.propose(Body::SetSetting { setting: *setting, value: setting.initial_value() }).await?;
     }
     Ok(())

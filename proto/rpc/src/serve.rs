@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::PeerIdentity;
+use dfs_proto::{PeerIdentity, Role};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -12,8 +12,8 @@ use tracing::{Instrument, debug, info, info_span};
 use crate::endpoint::{Connection, Endpoint};
 use crate::stream::{RecvStream, SendStream};
 
-/// Connections that are served at once. More than a thousand clients at a few connections each fit;
-/// beyond it newcomers are refused and try again.
+/// Connections that are served at once, of clients and again of the cluster's nodes: a datanode that was refused because
+/// of clients would count as dead. Beyond the limit, newcomers are refused and try again.
 const CONNECTIONS_MAX: usize = 8192;
 
 /// Handshakes under way at once. They have places of their own: strangers can begin them as fast as they can send.
@@ -37,7 +37,7 @@ pub trait Handler: Send + Sync + 'static {
 /// Accepts connections until `shutdown`. What is being handled then gets `drain` to finish; the
 /// endpoint is left open for its owner to close.
 pub async fn serve<H: Handler>(endpoint: Endpoint, handler: Arc<H>, shutdown: CancellationToken, drain: Duration) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let places = Arc::new([(); 2].map(|()| Semaphore::new(CONNECTIONS_MAX)));
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
     let mut connections = JoinSet::new();
     loop {
@@ -63,7 +63,8 @@ pub async fn serve<H: Handler>(endpoint: Endpoint, handler: Arc<H>, shutdown: Ca
         connections.spawn(async move {
             let established = endpoint.establish(incoming).await;
             drop(handshake);
-            let place = places.try_acquire_owned();
+            let is_node = |connection: &Connection| matches!(connection.peer().role, Role::Namenode | Role::Datanode);
+            let place = places[usize::from(established.as_ref().is_ok_and(is_node))].try_acquire();
             match established {
                 Ok(connection) if place.is_err() => connection.close(),
                 Ok(connection) if !handler.admits(&connection.peer()) => {

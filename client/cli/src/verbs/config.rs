@@ -21,7 +21,15 @@ Settings:
                           and one that appends to a file alone buffer its data.
                           If that mount dies, it can lose the last two seconds
                           of changes that were not synced. On for new clusters,
-                          off for upgraded ones."
+                          off for upgraded ones.
+  repair-copies           auto or 1 to 16. Repair copies that a datanode
+                          receives, and serves, at a time.
+  repair-drops            auto or 1 to 4096. Replicas that the leader drops in
+                          one pass.
+  repair-grace-seconds    auto (300) or 1 to 86400. Time from a datanode's
+                          clean shutdown until its replicas are copied.
+  balance-moves           auto or 1 to 16. Balancing copies of a datanode at a
+                          time."
 )]
 pub struct Args {
     #[command(subcommand)]
