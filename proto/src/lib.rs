@@ -20,6 +20,7 @@ pub mod limits;
 pub mod msg;
 pub mod name;
 pub mod note;
+pub mod placement;
 pub mod release;
 pub mod repair_limit;
 pub mod settings;

@@ -1,11 +1,18 @@
 //! Chooses nodes for a new chunk.
 
-use dfs_proto::NodeId;
+mod compare;
+
+use std::collections::BTreeMap;
+
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::{Balance, Liveness};
+use dfs_proto::placement::Rule;
+use dfs_proto::{ChunkId, NodeId};
 
 use crate::repair::balance::Share;
 use crate::spread::{Crowd, Place};
+
+pub use compare::{Comparison, Trial, compare};
 
 /// What placement knows of a datanode.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,6 +64,63 @@ impl Wanted<'_> {
 /// Where that leaves a choice it is drawn at random by weight rather than always the best: all writers that ask within
 /// one heartbeat see the same numbers, and the best node would get all their chunks.
 pub fn choose(nodes: &[NodeView], wanted: &Wanted<'_>, seed: u64) -> Vec<NodeId> {
+    let mut random = SplitMix(seed);
+    choose_with(nodes, wanted, &mut |candidates| draw(candidates, &mut random))
+}
+
+/// The datanodes that rendezvous hashing selects for a chunk. Each further replica goes to the datanode with the
+/// highest score among the least crowded ones.
+pub fn hashed(nodes: &[NodeView], wanted: &Wanted<'_>, chunk: ChunkId) -> Vec<NodeId> {
+    let key = SplitMix(chunk.0).next();
+    // The logarithm makes a datanode's share proportional to its capacity (Schindelhauer and Schomaker).
+    let score = |node: &NodeView| {
+        let hash = SplitMix(key ^ SplitMix(!node.node.0).next()).next();
+        let uniform = ((hash >> 12) as f64 + 0.5) / (1u64 << 52) as f64;
+        node.total_bytes as f64 / -uniform.ln()
+    };
+    choose_with(nodes, &Wanted { near: &[], ..*wanted }, &mut |candidates| {
+        let scores = candidates.iter().map(|node| score(node)).enumerate();
+        scores.max_by(|a, b| a.1.total_cmp(&b.1)).map_or(0, |(at, _)| at)
+    })
+}
+
+/// Chooses by any rule, and keeps what round-robin has to remember.
+#[derive(Default)]
+pub struct Chooser {
+    /// The turn in which each datanode last received a replica.
+    last_turns: BTreeMap<NodeId, u64>,
+    turn: u64,
+}
+
+impl Chooser {
+    /// As [`choose`]. Only `Rule::Weighted` prefers the writer's machine, and only `Rule::Rendezvous` uses `chunk`.
+    pub fn choose(
+        &mut self,
+        rule: Rule,
+        nodes: &[NodeView],
+        wanted: &Wanted<'_>,
+        chunk: ChunkId,
+        seed: u64,
+    ) -> Vec<NodeId> {
+        let (anywhere, mut random) = (Wanted { near: &[], ..*wanted }, SplitMix(seed));
+        match rule {
+            Rule::Weighted => choose(nodes, wanted, seed),
+            Rule::Rendezvous => hashed(nodes, wanted, chunk),
+            Rule::Random => {
+                choose_with(nodes, &anywhere, &mut |candidates| (random.next() % candidates.len() as u64) as usize)
+            }
+            Rule::RoundRobin => choose_with(nodes, &anywhere, &mut |candidates| {
+                let at = (0..candidates.len()).min_by_key(|at| self.last_turns.get(&candidates[*at].node)).unwrap_or(0);
+                self.turn += 1;
+                self.last_turns.insert(candidates[at].node, self.turn);
+                at
+            }),
+        }
+    }
+}
+
+/// What all rules share. `pick` returns the position of one of the candidates, which are sorted by ID and not empty.
+fn choose_with(nodes: &[NodeView], wanted: &Wanted<'_>, pick: &mut dyn FnMut(&[&NodeView]) -> usize) -> Vec<NodeId> {
     let mut eligible: Vec<&NodeView> = nodes.iter().filter(|node| is_eligible(node, wanted.bytes)).collect();
     eligible.sort_by_key(|node| node.node);
     eligible.dedup_by_key(|node| node.node);
@@ -65,11 +129,11 @@ pub fn choose(nodes: &[NodeView], wanted: &Wanted<'_>, seed: u64) -> Vec<NodeId>
     let (mut avoided, mut preferred): (Vec<_>, Vec<_>) =
         eligible.into_iter().partition(|node| place(node.node).is_some());
 
-    let mut random = SplitMix(seed);
     let mut chosen: Vec<&NodeView> = Vec::new();
     while chosen.len() < wanted.copies && !preferred.is_empty() {
         let candidates = if chosen.is_empty() && !at_home.is_empty() { &at_home } else { &preferred };
-        let next = draw(&least_crowded(candidates, &chosen), &mut random);
+        let candidates = least_crowded(candidates, &chosen);
+        let next = candidates[pick(&candidates)];
         preferred.retain(|node| node.node != next.node);
         chosen.push(next);
     }
@@ -84,8 +148,9 @@ fn crowd(node: &NodeView, beside: &[&NodeView]) -> Crowd {
 
 /// Those of `nodes` that have the fewest of `beside` in their rack and on their machine.
 fn least_crowded<'a>(nodes: &[&'a NodeView], beside: &[&NodeView]) -> Vec<&'a NodeView> {
-    let least = nodes.iter().map(|node| crowd(node, beside)).min();
-    nodes.iter().copied().filter(|node| Some(crowd(node, beside)) == least).collect()
+    let crowds: Vec<Crowd> = nodes.iter().map(|node| crowd(node, beside)).collect();
+    let least = crowds.iter().min();
+    nodes.iter().zip(&crowds).filter(|(_, crowd)| Some(*crowd) == least).map(|(node, _)| *node).collect()
 }
 
 /// Recounts a choice without choosing: says what is wrong with it.
@@ -149,18 +214,18 @@ fn is_eligible(node: &NodeView, bytes: u64) -> bool {
 
 /// Draws one of `nodes`, of which there are some, each with a chance that grows with its free space and falls with its
 /// load.
-fn draw<'a>(nodes: &[&'a NodeView], random: &mut SplitMix) -> &'a NodeView {
+fn draw(nodes: &[&NodeView], random: &mut SplitMix) -> usize {
     let total: u128 = nodes.iter().map(|node| weight(node)).sum();
     // A weight is below 2^49, so the product fits; with 64 random bits the bias is too small to matter.
     let mut ticket = (u128::from(random.next()) * total) >> 64;
-    let winner = nodes.iter().find(|node| match ticket.checked_sub(weight(node)) {
+    let winner = nodes.iter().position(|node| match ticket.checked_sub(weight(node)) {
         Some(rest) => {
             ticket = rest;
             false
         }
         None => true,
     });
-    winner.unwrap_or(&nodes[nodes.len() - 1])
+    winner.unwrap_or(nodes.len() - 1)
 }
 
 /// Room for chunks, divided by one more than the load, in 1/1024 chunks. At least 1.
@@ -283,6 +348,15 @@ mod tests {
     }
 
     #[test]
+    fn rendezvous_shares_follow_capacity_and_ignore_free_space() {
+        let nodes = |free| [node(1, free * GIB, 0), NodeView { total_bytes: 300 * GIB, ..node(2, GIB, 0) }];
+        let on_first =
+            |free| (0..2000).filter(|id| hashed(&nodes(free), &Wanted::chunk(1), ChunkId(*id)) == [NodeId(1)]).count();
+        assert!((440..560).contains(&on_first(1)), "{}", on_first(1));
+        assert_eq!(on_first(1), on_first(90));
+    }
+
+    #[test]
     fn the_check_finds_each_kind_of_wrong_choice() {
         let mut nodes = [node(1, GIB, 0), node(2, GIB, 0), node(3, GIB, 0)];
         let apart = |racks: [u8; 3]| {
@@ -335,6 +409,10 @@ mod tests {
             let wanted = Wanted { avoid: &avoid, near: &near, ..Wanted::chunk(count) };
             let chosen = choose(&nodes, &wanted, seed);
             prop_assert_eq!(check(&nodes, &wanted, &chosen), Ok(()));
+            for rule in [Rule::Random, Rule::RoundRobin, Rule::Rendezvous] {
+                let chosen = Chooser::default().choose(rule, &nodes, &wanted, ChunkId(seed), seed);
+                prop_assert_eq!(check(&nodes, &Wanted { near: &[], ..wanted }, &chosen), Ok(()));
+            }
             nodes.reverse();
             prop_assert_eq!(choose(&nodes, &wanted, seed), chosen);
         }
