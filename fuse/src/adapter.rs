@@ -37,8 +37,8 @@ use crate::fs::file::Place;
 use crate::fs::file_ranges::Start;
 use crate::fs::handles::HandleId;
 use answer::{
-    attr, created, data, directory, directory_plus, empty, entry, linked, opened, place, sized, statistics, tested,
-    written,
+    attr, created, data, directory, directory_plus, empty, entry, linked, opened, place, queried_attr, sized,
+    statistics, tested, written,
 };
 use call::{Call, TRAFFIC, call};
 use convert::{errno, handle_in, handle_out, lock_request, set_time};
@@ -172,7 +172,7 @@ impl Filesystem for Adapter {
     fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let (who, inode) = (self.requester(request), self.inode(ino));
         let call = call!("getattr", request, inode);
-        self.start(call, |fs| async move { fs.getattr(who, inode).await }, attr(self.fs.clone(), reply));
+        self.start(call, |fs| async move { fs.getattr(who, inode).await }, queried_attr(self.fs.clone(), reply));
     }
 
     fn setattr(

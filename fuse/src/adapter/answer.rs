@@ -66,6 +66,17 @@ pub fn attr(fs: Arc<Fs>, reply: ReplyAttr) -> impl FnOnce(Result<Attr, Errno>) {
     }
 }
 
+/// As `attr`, for `getattr`. The kernel ignores this reply if a write has overtaken it.
+pub fn queried_attr(fs: Arc<Fs>, reply: ReplyAttr) -> impl FnOnce(Result<Attr, Errno>) {
+    move |result| match result {
+        Ok(attr) => {
+            fs.known.told(&attr, 0);
+            reply.attr(&fs.queried_attr_ttl(&attr), &file_attr(&attr));
+        }
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
 pub fn data<T: AsRef<[u8]>>(reply: ReplyData) -> impl FnOnce(Result<T, Errno>) {
     |result| match result {
         Ok(bytes) => reply.data(bytes.as_ref()),

@@ -15,6 +15,8 @@ use super::names::parse;
 /// longer than the kernel may believe.
 const TTL: Duration = Duration::from_millis(100);
 
+const SET_ID_BITS: u16 = 0o6000;
+
 impl Fs {
     /// Attributes that it is about to be told. Not of a file that is being written here, whose size and times change
     /// without anybody's asking.
@@ -23,6 +25,13 @@ impl Fs {
             true => Duration::ZERO,
             false => self.dfs.lend(attr, TTL),
         }
+    }
+
+    /// As `attr_ttl`, for the reply to `getattr`. It also covers files that are open for writing, because databases ask for
+    /// their size at every query, and the kernel drops the size and the times at each write. It does not drop the mode,
+    /// which a write changes if it has set-ID bits.
+    pub fn queried_attr_ttl(&self, attr: &Attr) -> Duration {
+        if attr.mode & SET_ID_BITS == 0 { self.dfs.lend(attr, TTL) } else { self.attr_ttl(attr) }
     }
 
     /// That a name, which was looked up, leads to this inode.
