@@ -31,7 +31,9 @@ pub(crate) struct Rings(Arc<Semaphore>);
 
 impl Default for Rings {
     fn default() -> Self {
-        Rings(Arc::new(Semaphore::new(RINGS)))
+        // `cargo xtask bench transport` measures the gain of the ring with this switch.
+        let is_off = std::env::var_os("DFS_SHARED_MEMORY").is_some_and(|value| value == "off");
+        Rings(Arc::new(Semaphore::new(if is_off { 0 } else { RINGS })))
     }
 }
 

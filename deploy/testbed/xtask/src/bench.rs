@@ -15,6 +15,7 @@ mod s3;
 mod seaweedfs;
 mod servers;
 mod table;
+mod transport;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -52,6 +53,8 @@ enum With {
     Copy(copy::Options),
     /// Compare the S3 gateway with that of SeaweedFS, through s5cmd
     S3(s3::Options),
+    /// Measure the gain of the shared-memory ring, and of TCP over QUIC without segmentation offload
+    Transport(transport::Options),
 }
 
 /// With what and where a benchmark runs.
@@ -100,6 +103,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(With::Leader(options)) => leader::run(options),
         Some(With::Group(options)) => group::run(options),
         Some(With::Copy(options)) => copy::run(options),
+        Some(With::Transport(options)) => transport::run(options),
         Some(With::S3(options)) => s3::run(options),
         None => run_own(&options.own),
     }
