@@ -343,6 +343,7 @@ fn inode_of_op(op: &Op) -> Option<InodeId> {
         | Op::MakeMasked { parent, .. }
         | Op::MakeNameless { directory: parent, .. }
         | Op::MakeLeased { parent, .. }
+        | Op::MakeDelegated { parent, .. }
         | Op::Publish { parent, .. }
         | Op::UnlinkIf { parent, .. }
         | Op::RemoveTree { parent, .. }

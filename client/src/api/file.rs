@@ -25,7 +25,7 @@ use crate::mode::{Fallocate, OpenMode};
 /// |---|---|---|
 /// | [`flush`](File::flush) | durable and committed | on every call, until `sync` has reported it |
 /// | [`close`](File::close) | as for `flush`; then drops the handle | as `flush` does |
-/// | [`settle`](File::settle) | as for `flush`, but does not wait in a delegated directory or for buffered appends | as `flush` does |
+/// | [`settle`](File::settle) | as for `flush`, but does not wait under a delegation | as `flush` does |
 /// | [`store`](File::store) | as for `settle` | no; a later call does |
 /// | [`sync`](File::sync) | durable together with the file's name, and committed or journaled | once |
 ///
@@ -146,6 +146,7 @@ impl File {
 
     /// What `close(2)` does on a mount. In a delegated directory, and on an append handle of a file with buffered
     /// appends, it returns at once, and the client commits the data before, or together with, any later namespace change.
+    /// For a small new file in a directory that other clients keep changing, it waits only until the data is durable.
     /// Elsewhere, after a truncation, and while uploads are falling behind, it is a [`File::flush`].
     ///
     /// # Errors
@@ -168,7 +169,7 @@ impl File {
         let cut = file.inner.lock().cut;
         let closes =
             || private && client.close_privately(file) || self.handle.mode.append && client.close_delegated(file);
-        if !cut && !client.writes.are_behind() && closes() {
+        if !cut && !client.writes.are_behind() && (closes() || Box::pin(client.close_created(file)).await?) {
             return Ok(());
         }
         self.flush_bytes().await

@@ -105,6 +105,11 @@ impl Dfs {
             replication: options.replication,
             private: false,
         };
+        if let Some(open) = options.open
+            && let Some((attr, handle)) = self.client.create_delegated(caller, &op, open).await?
+        {
+            return Ok(Made { attr, created: true, file: Some(File::new(handle)) });
+        }
         let OpReply::Made { attr, created, grant } = self.client.mutate(caller, op).await? else {
             return Err(unexpected_answer("Make"));
         };

@@ -209,6 +209,7 @@ fn named_in(op: &Op) -> Concerned {
         | Op::UnlinkIf { parent, name, .. }
         | Op::RemoveTree { parent, name, .. }
         | Op::MakeLeased { parent, name, .. }
+        | Op::MakeDelegated { parent, name, .. }
         | Op::Rmdir { parent, name } => (Vec::new(), vec![(*parent, name.clone())]),
         Op::Link { inode, parent, name } | Op::Publish { inode, parent, name, .. } => {
             (vec![*inode], vec![(*parent, name.clone())])
@@ -452,6 +453,9 @@ async fn hear(
 ) -> std::result::Result<(), RpcError> {
     while let Some(Revocation { number, inodes, recalled, store }) = recv.recv_optional().await? {
         watch.memory.lock().forget(&inodes);
+        if let Some(client) = client.upgrade() {
+            client.private.others_changed(&inodes);
+        }
         watch.lent.take_back_for_others(&inodes).await;
         if let Some(client) = client.upgrade().filter(|_| !recalled.is_empty()) {
             client.share_recalled(session, recalled);

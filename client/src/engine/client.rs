@@ -126,6 +126,7 @@ impl Client {
     /// out it is done in a new one.
     pub async fn mutate(self: &Arc<Self>, caller: &Caller, mut op: Op) -> Result<OpReply> {
         self.commit_closed_before(&op).await;
+        self.commit_created_before(&op).await;
         let mut asking = match self.change_privately(caller, &mut op).await? {
             Change::Done(reply) => return Ok(reply),
             Change::Ask(asking) => asking,

@@ -218,6 +218,11 @@ impl Lent {
         wait_until(last).await;
     }
 
+    /// Whether the kernel may still cache names from a listing of this directory.
+    pub fn has_listed_names(&self, directory: InodeId) -> bool {
+        self.listed.lock().lent_until(std::iter::once(directory), Moment::now()).is_some()
+    }
+
     fn private_names_until(&self, directories: &[InodeId]) -> Option<Moment> {
         let names = self.names.lock();
         directories.iter().filter_map(|directory| names.get(directory).copied()).max()

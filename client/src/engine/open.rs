@@ -222,7 +222,7 @@ impl Client {
             self.files.forget(file.inode);
         } else {
             file.inner.lock().writes.handle_stream_closed();
-            if !self.private.holds(file.inode) {
+            if !self.private.holds(file.inode) && !self.writes.created.has(file.inode) {
                 self.start_writeback(file);
             }
             file.stream.close_when_uploaded(file).await;

@@ -270,6 +270,7 @@ impl Client {
     pub async fn change_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op) -> Result<Change> {
         let mut deadline = self.deadline();
         self.require_lease(deadline).await?;
+        self.prefer_delegation_to_waiting(op);
         loop {
             if self.need(op).is_some() {
                 Box::pin(self.acquire_for(op, deadline)).await?;

@@ -3,10 +3,11 @@
 //! `file` implements the operations of an open file. `upload` sends buffered data, `slot` and `stock` supply chunks for
 //! it, `listeners` receives the outcome, and `commit` adds it to files. `joint` commits closed files together with
 //! their names, `journal` lets `fsync` return before a commit, `delegation` does the same for appends and extensions,
-//! and `reshape` changes ranges without moving data.
+//! `created` commits a new file's data with the next create, and `reshape` changes ranges without moving data.
 
 mod batch;
 mod commit;
+mod created;
 mod delegation;
 mod failing;
 pub(crate) mod file;
@@ -31,6 +32,7 @@ use crate::chunk::frames::Rings;
 use crate::chunk::writer::ChunkWriter;
 use crate::config::Options;
 use crate::engine::write::commit::Committer;
+use crate::engine::write::created::Created;
 use crate::engine::write::delegation::ClosedFiles;
 use crate::engine::write::failing::Failing;
 use crate::engine::write::journal::Journals;
@@ -60,6 +62,7 @@ pub(crate) struct Writes {
     rings: Rings,
     pub journals: Journals,
     closed: ClosedFiles,
+    pub created: Created,
 }
 
 impl Writes {
@@ -80,6 +83,7 @@ impl Writes {
             rings: Rings::default(),
             journals: Journals::default(),
             closed: ClosedFiles::default(),
+            created: Created::default(),
         }
     }
 

@@ -77,7 +77,7 @@ pub(crate) struct Upload {
 }
 
 /// Everything written up to some moment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Mark(u64);
 
 #[derive(Default, Debug)]

@@ -63,7 +63,7 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     match &command.body {
         Body::Client { id, acked_below, caller, op, placement } => {
             let client = Client { session: id.session, caller, now, knowledge: None, chosen: None };
-            let commits = matches!(op, Op::Commit { .. } | Op::CommitHashed { .. });
+            let commits = matches!(op, Op::Commit { .. } | Op::CommitHashed { .. } | Op::MakeDelegated { .. });
             let outcome = once(tx, *id, *acked_below, commits, |tx| operate(tx, &client, op, placement))?;
             Ok(outcome.map(Reply::Op))
         }
@@ -202,6 +202,9 @@ pub(crate) fn perform(
         Op::Sequence { steps } => sequence::apply(tx, client, steps),
         Op::Share { inodes } => share::apply(tx, client, inodes),
         Op::Delegate(request) => crate::ops::delegate::apply(tx, client, request),
+        Op::MakeDelegated { parent, name, new, read, earlier } => {
+            crate::ops::make_delegated::apply(tx, client, (*parent, name), *new, *read, earlier)
+        }
         Op::Return { inodes } => crate::ops::delegate::give_back(tx, client, inodes),
         Op::Passed { directory, entries, changes } => passed::apply(tx, client, *directory, *entries, *changes),
         Op::BeginJournal { inode, grant: _, chunk } => journal::begin(tx, client, *inode, *chunk),

@@ -119,6 +119,10 @@ fn add(acts: &mut Vec<Act>, op: &Op, uid: u32, created: Option<InodeId>) {
         Op::Publish { inode, parent, name, .. } => {
             acts.push(Act { inode: Some(*inode), ..Act::on_name(Action::Create, uid, *parent, name) });
         }
+        Op::MakeDelegated { parent, name, earlier, .. } => {
+            acts.extend(earlier.files.iter().map(|file| Act::on_inode(Action::Write, None, file.inode)));
+            acts.push(Act::on_name(Action::Create, uid, *parent, name));
+        }
         Op::MakeLeased { parent, name, .. } => acts.push(Act::on_name(Action::Create, uid, *parent, name)),
         Op::Unlink { parent, name, .. } | Op::UnlinkIf { parent, name, .. } => {
             acts.push(Act::on_name(Action::Unlink, uid, *parent, name));

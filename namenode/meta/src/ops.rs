@@ -18,6 +18,7 @@ pub(crate) mod lease;
 pub(crate) mod link;
 pub(crate) mod lock;
 pub(crate) mod make;
+pub(crate) mod make_delegated;
 pub(crate) mod namenode;
 pub(crate) mod note_reads;
 pub(crate) mod open;

@@ -69,6 +69,9 @@ impl<'a> Touched<'a> {
                 names: sources.iter().map(|(parent, name)| (*parent, name)).collect(),
                 ..Touched::inode(*inode)
             },
+            Op::MakeDelegated { parent, name, earlier, .. } => {
+                Touched { bytes: earlier.files.iter().map(|file| file.inode).collect(), ..Touched::name(*parent, name) }
+            }
             Op::RenewLeases { .. } => Touched::default(),
             Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => Touched::locks(*inode),
             Op::CloneRange { source, inode, .. } => Touched { inodes: vec![*source, *inode], ..Touched::default() },

@@ -147,6 +147,7 @@ pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Resu
         Op::Commit { files, .. } | Op::CommitHashed { files, .. } => {
             files.iter().map(|file| (&file.grant, file.inode, true)).collect()
         }
+        Op::MakeDelegated { earlier, .. } => earlier.files.iter().map(|file| (&file.grant, file.inode, true)).collect(),
         Op::Fallocate { inode, grant, .. } | Op::BeginJournal { inode, grant, .. } => vec![(grant, *inode, true)],
         Op::CloneRange { source, source_grant, inode, grant, .. } => {
             vec![(source_grant, *source, false), (grant, *inode, true)]

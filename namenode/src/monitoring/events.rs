@@ -70,7 +70,7 @@ fn of_query(query: &Query) -> &'static Operation {
 
 fn of_mutation(op: &Op) -> &'static Operation {
     match op {
-        Op::Make { .. } | Op::MakeMasked { .. } => op!("create"),
+        Op::Make { .. } | Op::MakeMasked { .. } | Op::MakeDelegated { .. } => op!("create"),
         Op::MakeNameless { .. } | Op::MakeLeased { .. } => op!("create"),
         Op::Publish { .. } => op!("publish"),
         Op::Concat { .. } => op!("concat"),

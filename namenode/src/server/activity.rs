@@ -69,7 +69,9 @@ impl Pending {
                 }
                 None => self.parent = Some(*parent),
             },
-            Op::MakeNameless { directory, .. } => self.parent = Some(*directory),
+            Op::MakeNameless { directory, .. } | Op::MakeDelegated { parent: directory, .. } => {
+                self.parent = Some(*directory)
+            }
             Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. } if from_parent != to_parent => {
                 self.moved.push((*to_parent, to_name.clone()));
                 if *mode == RenameMode::Exchange {
@@ -79,11 +81,14 @@ impl Pending {
             _ => {}
         }
         self.work.loads.push((inode_of_op(op), load));
-        if let Op::Commit { files, .. } | Op::CommitHashed { files, .. } = op {
-            for file in files {
-                let written_bytes = file.extents.iter().map(|extent| u64::from(extent.len)).sum();
-                self.work.loads.push((Some(file.inode), Load { written_bytes, ..Load::default() }));
-            }
+        let files = match op {
+            Op::Commit { files, .. } | Op::CommitHashed { files, .. } => &files[..],
+            Op::MakeDelegated { earlier, .. } => &earlier.files[..],
+            _ => &[],
+        };
+        for file in files {
+            let written_bytes = file.extents.iter().map(|extent| u64::from(extent.len)).sum();
+            self.work.loads.push((Some(file.inode), Load { written_bytes, ..Load::default() }));
         }
     }
 
@@ -109,10 +114,13 @@ impl Pending {
                 }
             }
             Ok(
-                MetaReply::Mutated(OpReply::Made { attr, .. })
-                | MetaReply::MutatedWatched { reply: OpReply::Made { attr, .. }, .. }
-                | MetaReply::MutatedTold { reply: OpReply::Made { attr, .. }, .. },
-            ) => Some(attr),
+                MetaReply::Mutated(reply)
+                | MetaReply::MutatedWatched { reply, .. }
+                | MetaReply::MutatedTold { reply, .. },
+            ) => match reply {
+                OpReply::Made { attr, .. } | OpReply::MadeDelegated { attr, .. } => Some(attr),
+                _ => None,
+            },
             Ok(_) => None,
             Err(error) => {
                 use ErrorKind::{Forbidden, NotLeader, SessionExpired, Unavailable};

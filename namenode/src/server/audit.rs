@@ -186,6 +186,7 @@ impl Pending {
             ([act], OpReply::Made { attr, created: true, .. } | OpReply::Leased { attr, .. }) => {
                 act.inode = Some(attr.inode)
             }
+            ([.., act], OpReply::MadeDelegated { attr, .. }) => act.inode = Some(attr.inode),
             ([act], OpReply::Made { attr, .. }) => (act.action, act.inode) = (Action::OpenForWriting, Some(attr.inode)),
             _ => {}
         }

@@ -93,7 +93,9 @@ pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation
         return commit(namenode, holder, mutation, session, bytes).await;
     }
     let touched = Touched::by_op(&mutation.op);
-    if touched == Touched::default() {
+    // The client commits nothing else during a `MakeDelegated`, so that must not wait for a recall. After any refusal the
+    // client sends an ordinary create.
+    if touched == Touched::default() || matches!(mutation.op, Op::MakeDelegated { .. }) {
         return mutate_once(namenode, holder, mutation).await;
     }
     let mut recall = Recall::new(namenode);
@@ -190,7 +192,8 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         _ => None,
     };
     let closes = matches!(op, Op::CloseSession);
-    let shares = matches!(op, Op::Share { .. } | Op::Return { .. } | Op::Unlock { owner: LockOwner::DELEGATION, .. });
+    let shares = matches!(op, Op::Share { .. } | Op::Return { .. } | Op::Unlock { owner: LockOwner::DELEGATION, .. })
+        || matches!(op, Op::MakeDelegated { .. });
     let locks = match &op {
         Op::Lock { inode, claim } | Op::LockFenced { inode, claim } => Some((*inode, *claim)),
         _ => None,
@@ -215,7 +218,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Reply::Op(reply) => reply,
         _ => return Err(odd_reply()),
     };
-    if let OpReply::Made { attr, grant: Some(_), .. } = &reply {
+    if let OpReply::Made { attr, grant: Some(_), .. } | OpReply::MadeDelegated { attr, .. } = &reply {
         opens::opened(namenode, id.session, attr.inode).await.inspect_err(refused)?;
     }
     drop(making);
@@ -255,6 +258,7 @@ fn names_in(op: &Op) -> Vec<(InodeId, Name)> {
     match op {
         Op::Make { parent, name, .. }
         | Op::MakeMasked { parent, name, .. }
+        | Op::MakeDelegated { parent, name, .. }
         | Op::Link { parent, name, .. }
         | Op::Unlink { parent, name, .. }
         | Op::Rmdir { parent, name } => vec![(*parent, name.clone())],
@@ -343,9 +347,9 @@ fn told(
 /// The name that an operation opens what it finds or makes under.
 fn opened_name(op: &Op) -> Option<(InodeId, Name)> {
     match op {
-        Op::Make { parent, name, open: Some(_), .. } | Op::MakeMasked { parent, name, open: Some(_), .. } => {
-            Some((*parent, name.clone()))
-        }
+        Op::Make { parent, name, open: Some(_), .. }
+        | Op::MakeMasked { parent, name, open: Some(_), .. }
+        | Op::MakeDelegated { parent, name, .. } => Some((*parent, name.clone())),
         _ => None,
     }
 }
@@ -380,6 +384,7 @@ fn grows(op: &Op) -> bool {
             | Op::MakeMasked { .. }
             | Op::MakeNameless { .. }
             | Op::MakeLeased { .. }
+            | Op::MakeDelegated { .. }
             | Op::Link { .. }
             | Op::SetXattr { .. }
             | Op::AllocateChunks { .. }
@@ -676,7 +681,7 @@ pub fn op_name(op: &Op) -> &'static str {
         Op::NoteReads { .. } => "update access times",
         Op::Lock { .. } | Op::LockFenced { .. } => "lock",
         Op::Unlock { .. } => "unlock",
-        Op::MakeMasked { .. } => "make",
+        Op::MakeMasked { .. } | Op::MakeDelegated { .. } => "make",
         Op::SetXattr { .. } => "set extended attribute",
         Op::RemoveXattr { .. } => "remove extended attribute",
         Op::Open { .. } => "open",

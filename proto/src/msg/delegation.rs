@@ -3,9 +3,21 @@
 use serde::{Deserialize, Serialize};
 
 use crate::attr::{Attr, Timestamp};
+use crate::content_hash::FileHashes;
 use crate::ids::InodeId;
-use crate::msg::meta::DirEntry;
+use crate::msg::meta::{ChunkCommit, DirEntry, FileCommit};
 use crate::name::Name;
+
+/// What `Op::MakeDelegated` does for the files that the session has closed before it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct EarlierFiles {
+    /// These three are as in `Op::CommitHashed`.
+    pub chunks: Vec<ChunkCommit>,
+    pub files: Vec<FileCommit>,
+    pub hashes: Vec<Option<FileHashes>>,
+    /// As in `Op::Return`.
+    pub returned: Vec<InodeId>,
+}
 
 /// Asks for a directory, or for more entries of a directory that the session holds.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -11,7 +11,7 @@ use crate::chunk::Extent;
 use crate::content_hash::FileHashes;
 use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, InodeId, NodeId, RequestId, SessionId};
-use crate::msg::delegation::{Delegation, DelegationRequest};
+use crate::msg::delegation::{Delegation, DelegationRequest, EarlierFiles};
 use crate::msg::gateway::{
     Condition, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
@@ -356,6 +356,10 @@ pub enum Op {
     /// Returns the delegations of these files, at most `limits::DELEGATED_MAX`. Unlike `Share`, it leaves their journals
     /// alone. Reply: `Done`.
     Return { inodes: Vec<InodeId> },
+    /// Commits and returns the session's earlier files, then creates a file exclusively, opens it for writing and delegates
+    /// it to the session. All of it or nothing. Refused with `NotSupported` while the setting `directory-delegations` is
+    /// off, and with `Private` instead of waiting for a recall. Reply: `MadeDelegated`.
+    MakeDelegated { parent: InodeId, name: Name, new: NewFile, read: bool, earlier: Box<EarlierFiles> },
 }
 
 /// A change that a session has made in a directory of its own, and has answered to its programs already.
@@ -559,6 +563,12 @@ pub enum OpReply {
         epoch: u64,
     },
     Delegated(Box<Delegation>),
+    /// The new file, and the earlier files as in `Committed`.
+    MadeDelegated {
+        attr: Attr,
+        grant: Grant,
+        files: Vec<Attr>,
+    },
 }
 
 /// A linearizable read.

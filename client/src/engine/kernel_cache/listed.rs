@@ -73,7 +73,7 @@ impl Listed {
         self.looked_at.is_some_and(|at| now.since(at) < PAUSE)
     }
 
-    fn lent_until(&self, directories: impl Iterator<Item = InodeId>, now: Moment) -> Option<Moment> {
+    pub fn lent_until(&self, directories: impl Iterator<Item = InodeId>, now: Moment) -> Option<Moment> {
         directories.filter_map(|directory| self.lent.get(&directory).copied()).filter(|until| *until > now).max()
     }
 }

@@ -9,8 +9,8 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 use dfs_rpc::Moment;
 use tracing::debug;
 
-use super::Private;
 use super::state::Need;
+use super::{Busy, Private};
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -35,6 +35,13 @@ impl Private {
         }
     }
 
+    /// The leader has invalidated these inodes, because other clients have changed them.
+    pub fn others_changed(&self, inodes: &[InodeId]) {
+        if self.wanted && !inodes.is_empty() {
+            self.state.write().demand.others_changed(inodes, Moment::now());
+        }
+    }
+
     /// The entry that probably refers to the inode of an attribute change.
     pub(super) fn place_of(&self, op: &Op) -> Option<(InodeId, Name)> {
         let Op::SetAttr { inode, .. } = op else { return None };
@@ -53,6 +60,43 @@ impl Client {
         }
         let place = self.private.place_of(op);
         self.private.state.read().need(op, place, Moment::now())
+    }
+
+    /// A removal at the leader would wait until the kernel's names from a listing have expired, which takes longer than
+    /// getting the directory.
+    pub(super) fn prefer_delegation_to_waiting(&self, op: &Op) {
+        if let Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } = op
+            && self.private.wanted
+            && self.watch.lent.has_listed_names(*parent)
+        {
+            self.private.state.write().demand.want(*parent, Moment::now());
+        }
+    }
+
+    /// Whether this create goes to the leader because other clients use its directory.
+    pub(crate) fn is_contended(&self, op: &Op, directory: InodeId) -> bool {
+        let is_contended = self.private.state.read().is_contended(directory, Moment::now());
+        is_contended && self.need(op).is_none()
+    }
+
+    /// Waits until all queued changes are sent, so that the leader can decide a create in a contended directory. `None` if
+    /// the directory is no longer contended.
+    pub(crate) async fn leave_to_leader(
+        self: &Arc<Self>,
+        op: &Op,
+        directory: InodeId,
+        deadline: Deadline,
+    ) -> Result<Option<Busy>> {
+        let (inodes, last) = {
+            let (mut state, now) = (self.private.state.write(), Moment::now());
+            if !state.is_contended(directory, now) {
+                return Ok(None);
+            }
+            (state.leader_decides(op, None, now), state.last())
+        };
+        let busy = Busy { private: self.private.clone(), inodes };
+        self.sent(last, deadline).await?;
+        Ok(Some(busy))
     }
 
     /// Gets what the copy lacks for this change, as far as the leader grants it. The leader decides the change otherwise.

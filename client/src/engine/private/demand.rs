@@ -10,6 +10,9 @@ use dfs_rpc::Moment;
 /// The client asks after so many changes that the leader had to commit one by one. A delegation costs about four commits.
 const STREAK: u32 = 8;
 
+/// A directory is contended after other clients have interrupted so many streaks in it.
+const INTERRUPTIONS: u32 = 2;
+
 /// A longer pause between two changes ends a streak.
 const GAP: Duration = Duration::from_secs(1);
 
@@ -37,11 +40,13 @@ const DIRECTORIES_MAX: usize = 4096;
 #[derive(Default)]
 pub(super) struct Demand {
     changes: HashMap<InodeId, Streak>,
+    /// Changes by other clients between this client's own.
+    interruptions: HashMap<InodeId, Streak>,
     backoffs: HashMap<InodeId, Backoff>,
     /// Removals in existing directories since the last new name, and whether one of them removed a directory.
     removals: Option<Streak>,
     removes_directories: bool,
-    /// Recalls of any granted directory suspend the requests for subtrees.
+    /// Recalls of granted directories during the removal of a tree suspend the requests for subtrees.
     subtrees: Option<Backoff>,
     paused_until: Option<Moment>,
     debt: u32,
@@ -89,6 +94,36 @@ impl Demand {
         self.changed(op, true, now);
     }
 
+    /// Asks for the directory at its next change, without waiting for a streak.
+    pub fn want(&mut self, directory: InodeId, now: Moment) {
+        if self.changes.len() >= DIRECTORIES_MAX {
+            self.changes.clear();
+        }
+        self.changes.insert(directory, Streak { count: STREAK, last: now });
+    }
+
+    /// Other clients have changed these inodes. That ends the streak in a directory, whose delegation would be recalled at
+    /// once.
+    pub fn others_changed(&mut self, inodes: &[InodeId], now: Moment) {
+        if self.interruptions.len() >= DIRECTORIES_MAX {
+            self.interruptions.clear();
+        }
+        for inode in inodes {
+            if let Some(own) = self.changes.get_mut(inode).filter(|own| now.since(own.last) <= GAP) {
+                own.count = 0;
+                let streak = Streak::extended(self.interruptions.get(inode).copied(), now);
+                self.interruptions.insert(*inode, streak);
+            }
+        }
+    }
+
+    /// Whether the client keeps changing the directory, and cannot have it because of other clients.
+    pub fn is_contended(&self, directory: InodeId, now: Moment) -> bool {
+        let backs_off = || self.backoffs.get(&directory).is_some_and(|backoff| now < backoff.until);
+        Streak::len(self.interruptions.get(&directory).copied(), now) >= INTERRUPTIONS
+            || Streak::len(self.changes.get(&directory).copied(), now) >= STREAK && backs_off()
+    }
+
     /// Counts a change, wherever it is decided.
     pub fn changed(&mut self, op: &Op, in_existing_directory: bool, now: Moment) {
         self.debt = self.debt.saturating_sub(1);
@@ -133,7 +168,7 @@ impl Demand {
     pub fn recalled(&mut self, directory: InodeId, was_granted: bool, now: Moment) {
         self.changes.remove(&directory);
         self.back_off(directory, Backoff::after_recall(self.backoffs.get(&directory).copied(), now), now);
-        if was_granted {
+        if was_granted && self.removals.is_some() && self.removes_directories {
             self.subtrees = Some(Backoff::after_recall(self.subtrees, now));
         }
     }
@@ -190,6 +225,29 @@ mod tests {
         assert!(demand.is_high(&chmod(), DIR, at(800)));
         assert!(!demand.is_high(&chmod(), InodeId(9), at(800)));
         assert!(!demand.is_high(&chmod(), DIR, at(2000)));
+    }
+
+    #[test]
+    fn changes_of_other_clients_end_a_streak_and_make_the_directory_contended() {
+        let mut demand = Demand::default();
+        demand.others_changed(&[DIR; 3], at(0));
+        assert!(!demand.is_contended(DIR, at(0)), "this client has not changed it");
+        for _ in 0..2 * STREAK {
+            demand.leader_decides(&chmod(), &[DIR], at(0));
+            demand.others_changed(&[DIR], at(0));
+        }
+        assert!(demand.is_contended(DIR, at(0)) && !demand.is_high(&chmod(), DIR, at(0)));
+        assert!(!demand.is_contended(DIR, at(2000)));
+    }
+
+    #[test]
+    fn only_a_recall_during_the_removal_of_a_tree_suspends_the_requests_for_subtrees() {
+        let (rmdir, mut demand) = (Op::Rmdir { parent: DIR, name: Name::new("name").unwrap() }, Demand::default());
+        (0..3).for_each(|_| demand.recalled(InodeId(9), true, at(0)));
+        (0..STREAK).for_each(|_| demand.changed(&rmdir, true, at(0)));
+        assert!(demand.wants_subtrees(&rmdir, at(0)));
+        (0..2).for_each(|_| demand.recalled(DIR, true, at(0)));
+        assert!(!demand.wants_subtrees(&rmdir, at(0)));
     }
 
     #[test]

@@ -164,6 +164,7 @@ impl Client {
         self.return_soon(&inodes);
         let files = inodes.iter().copied().filter(|inode| self.writes.journals.has(*inode)).collect();
         self.share_files(files);
+        self.recall_created(&mut inodes);
         let delegated = self.private.state.write().recalled_by_leader(&inodes, Moment::now());
         inodes
             .retain(|inode| delegated.contains(inode) || !self.locks.has(*inode) && !self.writes.journals.has(*inode));
@@ -340,7 +341,10 @@ async fn keep_sending(client: Weak<Client>) {
                 private.progress.notify_waiters();
                 look_at = Instant::now() + LOOK;
                 seen.rotate_left(1);
-                Some(std::mem::replace(&mut seen[LOOKS - 1], last))
+                let due = std::mem::replace(&mut seen[LOOKS - 1], last);
+                // Younger changes go along if they fit in the same batch, so a slow writer needs a third of the commits.
+                let state = private.state.read();
+                Some(if due > state.sent() && state.fits_one_batch() { last } else { due })
             }
             // Changes cost the least when many go together.
             Wanted::All => Some(last),

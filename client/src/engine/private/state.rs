@@ -275,6 +275,10 @@ impl State {
         self.queue.len().max(self.queue.numbers() as usize) >= QUEUE_LONG
     }
 
+    pub fn fits_one_batch(&self) -> bool {
+        self.queue.len() <= SEQUENCE_MAX
+    }
+
     /// Up to where everything must be sent before the namenode can be asked about this.
     pub fn last_of(&self, touched: &Touched<'_>) -> u64 {
         let inodes = touched.inodes.iter().chain(touched.names.iter().map(|(parent, _)| parent));

@@ -1,10 +1,11 @@
-//! A commit that is the last step of a batch of namespace changes, and is applied atomically with them.
+//! A commit that is applied atomically with namespace changes: as the last step of a batch, or before a create.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dfs_proto::msg::delegation::EarlierFiles;
 use dfs_proto::msg::meta::Op;
-use dfs_proto::{Attr, ChunkId, Grant, SessionId, Timestamp};
+use dfs_proto::{Attr, ChunkId, Grant, InodeId, SessionId, Timestamp};
 use futures::future::join_all;
 use tokio::sync::OwnedMutexGuard;
 
@@ -85,6 +86,13 @@ impl JointCommit {
         let op = self.batch.op().await;
         self.lens = chunk_lens(&op);
         op
+    }
+
+    /// As `op`, for `Op::MakeDelegated`.
+    pub async fn earlier(&mut self, returned: Vec<InodeId>) -> EarlierFiles {
+        let content = self.batch.content().await;
+        self.lens = content.chunks.iter().map(|commit| (commit.chunk, commit.len)).collect();
+        EarlierFiles { returned, ..content }
     }
 
     /// For each file, the mtime that the commit sets.

@@ -282,6 +282,7 @@ impl Client {
             }
         }
         self.look_after_journals();
+        self.return_old_created();
         self.writes.closed.forget_committed();
         self.give_unused_chunks_back();
     }

@@ -30,6 +30,10 @@ fn grant(tx: &mut Tx<'_>, session: SessionId, inode: InodeId) -> Result<(), Faul
     }
     // Writing the row invalidates the caches of other sessions. A snapshot would show no difference.
     tx.put_unnoted(InodeRow::key(inode), &row)?;
+    record(tx, session, inode)
+}
+
+pub(crate) fn record(tx: &mut Tx<'_>, session: SessionId, inode: InodeId) -> Result<(), Fault> {
     tx.put(DelegationRow::key(inode), &DelegationRow(session))?;
     tx.put(SessionDelegationRow::key(session, inode), &SessionDelegationRow)
 }

@@ -32,6 +32,7 @@ impl Needs {
             | Op::Rmdir { parent, .. }
             | Op::MakeNameless { directory: parent, .. }
             | Op::MakeLeased { parent, .. }
+            | Op::MakeDelegated { parent, .. }
             | Op::UnlinkIf { parent, .. }
             | Op::RemoveTree { parent, .. } => Needs::writes([*parent]),
             Op::Concat { inode, sources } => {

@@ -117,6 +117,11 @@ impl State {
         self.tree.as_ref().is_some_and(|tree| tree.is_directory(inode))
     }
 
+    /// Whether the directory is not delegated to this client because other clients use it.
+    pub fn is_contended(&self, directory: InodeId, now: Moment) -> bool {
+        self.demand.is_contended(directory, now) && !self.holds_directory(directory)
+    }
+
     /// Whether no request concerns the inode, and it is not waiting to be returned.
     fn is_free(&self, inode: InodeId) -> bool {
         !self.busy.contains_key(&inode) && !self.unshared.contains_key(&inode)
