@@ -1,8 +1,8 @@
 //! Delegations of directories that another client has made: how many commits they need, and what other mounts see.
 
 use std::fs::{self, File, Permissions};
-use std::io::Read;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
@@ -52,17 +52,16 @@ fn chmod(path: &Path, mode: u32) {
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-/// The sender commits twice a second however few changes there are, so a slow host gets that allowance.
+/// Fails if a system call forces a commit. The exact count, one per 50 operations, is asserted in virtual time by
+/// `simulation/commits.rs`: here a slow host adds the commits that bound the loss in a crash.
 fn expect_batched(bed: &Bed, what: &str, operations: usize, work: impl FnOnce()) {
-    let began = Instant::now();
     let commits = commits(bed, work);
-    let periodic = 2 * began.elapsed().as_secs().saturating_sub(2);
-    println!("{what}: {commits} commits for {operations} operations in {:?}", began.elapsed());
-    assert!(commits <= operations as u64 / 50 + periodic, "{what}: {commits} commits for {operations} operations");
+    println!("{what}: {commits} commits for {operations} operations");
+    assert!(commits <= operations as u64 / 10, "{what}: {commits} commits for {operations} operations");
 }
 
 #[test]
-fn changes_in_an_existing_directory_need_one_commit_per_fifty_operations() {
+fn changes_in_an_existing_directory_are_committed_in_batches() {
     let bed = Bed::start_with_default_mounts(1, 3, 2, &[]);
     type Change = fn(&Path, &str);
     let changes: [(&str, Change, usize); 6] = [
@@ -94,7 +93,7 @@ fn changes_in_an_existing_directory_need_one_commit_per_fifty_operations() {
 }
 
 #[test]
-fn removing_a_tree_of_another_mount_needs_one_commit_per_fifty_entries() {
+fn removing_a_tree_of_another_mount_is_committed_in_batches() {
     let bed = Bed::start_with_default_mounts(1, 3, 2, &[]);
     for (what, fanout, files, trash) in [("large", 2, 400, "0"), ("small", 20, 4, "0"), ("trash", 20, 4, "1h")] {
         bed.cluster.run(["trash", "keep", trash, "--min-age", "0"]).unwrap();
@@ -112,6 +111,26 @@ fn removing_a_tree_of_another_mount_needs_one_commit_per_fifty_entries() {
     bed.cluster.run(["trash", "restore", "/trash"]).unwrap();
     assert_eq!(fs::read(bed.cluster.mount(1).join("trash/19/19/3")).unwrap(), b"3");
     expect_fsck_clean(&bed.cluster).unwrap();
+}
+
+/// PostgreSQL asks for the size of a file that it has open for writing about ten times per transaction.
+fn expect_sizes_from_the_kernel(bed: &Bed) {
+    // The mount process reads each FUSE request with one system call.
+    let requests = || {
+        let io = fs::read_to_string(format!("/proc/{}/io", bed.cluster.pid("m1").unwrap().as_raw_nonzero())).unwrap();
+        io.lines().find_map(|line| line.strip_prefix("syscr: ")).unwrap().parse::<usize>().unwrap()
+    };
+    let path = bed.mount().join("database/table");
+    fs::create_dir(bed.mount().join("database")).unwrap();
+    let mut table = File::create(&path).unwrap();
+    let before = requests();
+    (0..FILES).for_each(|_| assert_eq!(table.seek(SeekFrom::End(0)).unwrap(), 0));
+    let needed = requests() - before;
+    assert!(needed < FILES / 2, "{needed} requests for {FILES} calls");
+    table.write_all_at(b"row", 0).unwrap();
+    assert_eq!(table.seek(SeekFrom::End(0)).unwrap(), 3);
+    File::options().write(true).open(bed.cluster.mount(1).join("database/table")).unwrap().set_len(9).unwrap();
+    assert_eq!(table.seek(SeekFrom::End(0)).unwrap(), 9);
 }
 
 #[test]
@@ -140,6 +159,16 @@ fn other_mounts_see_every_change_in_a_delegated_directory_and_keep_their_open_fi
     let mut text = String::new();
     open.read_to_string(&mut text).unwrap();
     assert_eq!(text, "70");
+
+    // Both mounts create files in one directory. The exact count is asserted in `simulation/commits.rs`.
+    let both = <[PathBuf; 2]>::from(existing(&bed, "both", |_| {}));
+    let (files, path) = (10 * STREAK, |mount: usize, number: usize| both[mount % 2].join(number.to_string()));
+    let needed = commits(&bed, || (0..files).for_each(|n| fs::write(path(n, n), n.to_string()).unwrap()));
+    println!("two mounts: {needed} commits for {files} files");
+    assert!(needed < 2 * files as u64, "{needed} commits for {files} files");
+    (0..files).rev().for_each(|n| assert_eq!(fs::read_to_string(path(n + 1, n)).unwrap(), n.to_string()));
+
+    expect_sizes_from_the_kernel(&bed);
 
     // Turning the setting off recalls the delegations, and every change is a commit again.
     let (here, _) = existing(&bed, "other", |_| {});

@@ -3,16 +3,19 @@
 //!
 //! * `bed`: the machines, their nodes and their clients.
 //! * `faults`: what is done to them.
-//! * `work`, `locking`, `delegating`: what the clients do, and what they were promised.
+//! * `work`, `locking`, `delegating`, `appending`: what the clients do, and what they were promised.
 //! * `checks`: what must hold in the end.
+//! * `commits`: how many Raft commits everyday work needs.
 //! * `returning`, `moved`, `sessions`: courses of events that no seed need come upon.
 //!
 //! The seed decides what is cut, stopped and delayed for how long, and what each client does after how long a pause. It
 //! does not decide how threads interleave, nor what the nodes draw by themselves (election timeouts, placement, keys):
 //! the same seed gives the same faults at the same virtual moments, to a cluster that may be at another step.
 
+mod appending;
 mod bed;
 mod checks;
+mod commits;
 mod delegating;
 mod faults;
 mod locking;
@@ -28,6 +31,7 @@ use anyhow::{Context, Result};
 use dfs_cluster::{Invariant, Verdict};
 use dfs_rpc::VirtualTime;
 
+use appending::Appending;
 use bed::Bed;
 use delegating::Counting;
 use work::Work;
@@ -71,6 +75,16 @@ fn a_leader_of_before_ends_no_session_and_tells_no_client_that_its_session_has_e
 #[test]
 fn an_idle_session_outlives_an_outage_of_most_namenodes_that_is_longer_than_its_lease() {
     in_virtual_time(sessions::without_a_majority()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fifty_operations() {
+    in_virtual_time(commits::of_one_mount()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn two_mounts_in_one_directory_need_one_commit_per_small_file() {
+    in_virtual_time(commits::of_two_mounts_in_one_directory()).unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 /// `DFS_SIM_SEED`, and as many from there on as `DFS_SIM_SEEDS` says.
@@ -132,6 +146,7 @@ async fn run(seed: u64) -> Result<Outcome> {
     let mut bed = Bed::start(seed).await?;
     let work = Work::start(&bed, seed).await?;
     let counting = Counting::start(&bed, seed).await?;
+    let appending = Appending::start(&bed, seed).await?;
     faults::inflict(&mut bed, seed).await;
 
     // Everything is whole again: it has to work as if nothing had been.
@@ -139,16 +154,18 @@ async fn run(seed: u64) -> Result<Outcome> {
     tokio::time::sleep(GRACE).await;
     work.expect_no_error();
     counting.expect_no_error();
+    appending.expect_no_error();
     tokio::time::sleep(CALM).await;
     let report = work.finish().await?;
     report.check(&mut verdict);
     let delegated = counting.finish(&bed, &mut verdict).await?;
+    let buffered = appending.finish(&bed, &mut verdict).await?;
     let healthy = checks::at_rest(&bed, &report, &mut verdict).await;
     bed.check_nodes(&mut verdict);
     let compaction = bed.observer.status_any().await.map(|status| status.compaction).unwrap_or_default();
     let figures = format!(
-        "{} faults, {} leaders, {} register operations, {delegated} delegated renames, {} files synced, \
-         {} chunks compacted by the last leader, {} calls \
+        "{} faults, {} leaders, {} register operations, {delegated} delegated renames, {buffered} buffered appends, \
+         {} files synced, {} chunks compacted by the last leader, {} calls \
          failed, healthy after {:.0} s, {:.0} s of virtual time",
         bed.faults,
         bed.terms.len(),
