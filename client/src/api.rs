@@ -17,5 +17,6 @@ pub(crate) mod namespace;
 pub(crate) mod paths;
 mod publish;
 pub(crate) mod stream;
+mod stripes;
 pub(crate) mod trees;
 mod upgrade;

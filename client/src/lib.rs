@@ -103,6 +103,7 @@ pub mod admin {
     pub use dfs_proto::msg::group::*;
     pub use dfs_proto::msg::keys::{Expiring, KeyInfo, Renewal, Scope, Users};
     pub use dfs_proto::msg::meta::ReplicaAt;
+    pub use dfs_proto::msg::stripes::{Share, StripeCounts, StripeInfo, StripeState, StripeStatus};
     pub use dfs_proto::msg::upgrade::{Process, ProcessKind, Program, ProgramCount, UpgradeStatus};
     pub use dfs_proto::release::Release;
     pub use dfs_proto::settings::Setting;

@@ -126,7 +126,7 @@ async fn write(node: &Arc<Node>, mut making: Making, parts: Vec<Part>) -> Result
 }
 
 /// First eight bytes, little-endian.
-fn short_hash(hasher: &blake3::Hasher) -> u64 {
+pub fn short_hash(hasher: &blake3::Hasher) -> u64 {
     u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 

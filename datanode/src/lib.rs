@@ -5,6 +5,7 @@
 //! * `serve`: the data plane, reads and append streams.
 //! * `heartbeat`: tells every namenode how the node stands, and hears the leader.
 //! * `orders`, `replicate`, `gather`: what the leader orders, carried out; `source` is how they read of other nodes.
+//! * `stripe`: parity, verification and rebuilding of erasure-coded stripes.
 //! * `scrub`, `upkeep`, `drain`: background work by deadline, by interval, by wish.
 //!
 //! The formats on disk are drawn in `FORMAT.md`.
@@ -25,6 +26,7 @@ mod scrub;
 mod serve;
 mod source;
 mod store;
+mod stripe;
 mod upkeep;
 
 pub use config::{Config, NamenodeAddr};

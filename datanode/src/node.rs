@@ -34,6 +34,10 @@ pub const APPEND_STREAMS_MAX: usize = 256;
 /// Bytes that their windows may borrow, all together.
 const APPEND_SPARE_BYTES: usize = 64 << 20;
 
+/// Degraded reads at once. Each holds 1 MiB for each member of its stripe. They wait for reads from other datanodes, so
+/// they cannot share the memory of those.
+const DECODINGS_MAX: usize = 12;
+
 pub struct Node {
     pub config: Config,
     pub me: PeerIdentity,
@@ -49,6 +53,7 @@ pub struct Node {
     pub revocations: Revocations,
     pub meter: Meter,
     pub read_memory: Semaphore,
+    pub decodings: Semaphore,
     pub append_streams: Semaphore,
     pub append_spare: Arc<Semaphore>,
     /// For clients on this machine.
@@ -87,6 +92,7 @@ impl Node {
             outcomes: Outcomes::default(),
             meter: Meter::default(),
             read_memory: Semaphore::new(READ_MEMORY_BYTES),
+            decodings: Semaphore::new(DECODINGS_MAX),
             append_streams: Semaphore::new(APPEND_STREAMS_MAX),
             append_spare: Arc::new(Semaphore::new(APPEND_SPARE_BYTES)),
             door: Door::new(),
@@ -144,6 +150,10 @@ impl Node {
             };
             WireError::new(kind, format!("capability for chunk {chunk}: {refusal}"))
         })
+    }
+
+    pub fn capability_key(&self, number: u32) -> Option<CapabilityKey> {
+        self.leader.read().keys.iter().find(|key| key.number == number).cloned()
     }
 
     pub fn id(&self) -> NodeId {

@@ -19,6 +19,7 @@ use crate::node::Node;
 use crate::replicate;
 use crate::scrub;
 use crate::store::{Deleted, LeftNotes, StoreError, Verdict};
+use crate::stripe;
 
 /// Orders of one kind that wait: two heartbeat replies full of them (`limits::ORDERS_MAX`).
 const QUEUE_ORDERS: usize = 1024;
@@ -60,6 +61,7 @@ enum Kind {
     Scrub,
     Gather,
     EndJournal,
+    CheckStripe,
 }
 
 impl Orders {
@@ -89,7 +91,7 @@ impl Orders {
         drop(accepted);
         let queue = match key.0 {
             Kind::Seal | Kind::Delete | Kind::EndAppends | Kind::Scrub | Kind::EndJournal => &self.quick,
-            Kind::Copy | Kind::Gather => &self.copies,
+            Kind::Copy | Kind::Gather | Kind::CheckStripe => &self.copies,
             Kind::Verify => &self.verifications,
         };
         self.put(queue, order);
@@ -139,6 +141,9 @@ fn key(order: &Order) -> (Kind, ChunkId) {
         Order::Copy { chunk, .. } => (Kind::Copy, *chunk),
         Order::Verify { chunk, .. } => (Kind::Verify, *chunk),
         Order::EndAppends { chunk, .. } => (Kind::EndAppends, *chunk),
+        Order::Encode { chunk, .. } => (Kind::Gather, *chunk),
+        Order::CheckStripe { id, .. } => (Kind::CheckStripe, *id),
+        Order::Rebuild { chunk, .. } => (Kind::Copy, *chunk),
         // Of the whole node.
         Order::Scrub { .. } => (Kind::Scrub, ChunkId(0)),
         Order::Gather { chunk, .. } => (Kind::Gather, *chunk),
@@ -220,6 +225,11 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
         }
         Order::Gather { chunk, epoch, pieces, sources } => {
             Some(gather::gather(node, gather::GatherOrder { chunk, epoch, pieces, sources }).await)
+        }
+        Order::Encode { chunk, epoch, stripe } => Some(Box::pin(stripe::encode(node, chunk, epoch, stripe)).await),
+        Order::CheckStripe { id, stripe } => Some(Box::pin(stripe::check(node, id, stripe)).await),
+        Order::Rebuild { chunk, epoch, stripe, hash } => {
+            Some(Box::pin(stripe::rebuild(node, chunk, epoch, stripe, hash)).await)
         }
         Order::EndAppends { chunk, epoch } => {
             node.store.end_appends(chunk, epoch);

@@ -32,7 +32,7 @@ pub struct CopyOrder {
 /// Carries out a copy order: a verified, synced replica here, or the reason why not.
 pub async fn copy(node: &Arc<Node>, order: CopyOrder) -> Outcome {
     let &CopyOrder { chunk, epoch, len, .. } = &order;
-    if already_here(node, &order).await {
+    if already_here(node, chunk, epoch, len).await {
         return Outcome::Copied { chunk, epoch, len };
     }
     let mut bad_sources = Vec::new();
@@ -55,12 +55,12 @@ pub async fn copy(node: &Arc<Node>, order: CopyOrder) -> Outcome {
 }
 
 /// Whether the very replica is here and whole.
-async fn already_here(node: &Arc<Node>, order: &CopyOrder) -> bool {
-    if !node.store.has_sealed(order.chunk, order.epoch, order.len) {
+pub async fn already_here(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> bool {
+    if !node.store.has_sealed(chunk, epoch, len) {
         return false;
     }
-    let verdict = scrub::verify(node, order.chunk, VERIFY_BYTES_PER_S).await;
-    matches!(verdict, Ok(Verdict::Whole { epoch, len }) if (epoch, len) == (order.epoch, order.len))
+    let verdict = scrub::verify(node, chunk, VERIFY_BYTES_PER_S).await;
+    matches!(verdict, Ok(Verdict::Whole { epoch: here, len: found }) if (here, found) == (epoch, len))
 }
 
 async fn fetch(node: &Arc<Node>, order: &CopyOrder, bad_sources: &mut Vec<NodeId>) -> Result<(), String> {

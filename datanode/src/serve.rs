@@ -2,6 +2,7 @@
 
 mod append;
 mod backlog;
+mod decode;
 pub mod door;
 mod downstream;
 mod intake;
@@ -62,6 +63,11 @@ impl Handler for DataService {
                 let span = info_span!("read", chunk = chunks.first().map(|first| first.chunk.0), request_id);
                 let requests = chunks.into_iter().map(read::Request::from).collect();
                 trace::scope(id, read::serve(node, peer, requests, send)).instrument(span).await;
+            }
+            DataRequest::ReadDecoded { chunk, offset, len, capability, stripe } => {
+                let span = info_span!("decode", %chunk, offset, len, request_id);
+                let request = decode::Request { chunk, offset, len, capability, stripe };
+                trace::scope(id, Box::pin(decode::serve(node, peer, request, send))).instrument(span).await;
             }
             DataRequest::Append { chunk, epoch, capability, chain, prompt } => {
                 let span = info_span!("append", %chunk, %epoch, behind = chain.len(), request_id);

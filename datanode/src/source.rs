@@ -45,6 +45,15 @@ pub enum SourceError {
 
 /// Asks a source for the frames that overlap a range; `receive_frames` then takes them in.
 pub async fn request(node: &Arc<Node>, wanted: &Wanted<'_>, source: &ReplicaAt) -> Result<RecvStream, SourceError> {
+    request_with_reply(node, wanted, source).await.map(|(recv, _)| recv)
+}
+
+/// As `request`, with what the source says of its replica.
+pub async fn request_with_reply(
+    node: &Arc<Node>,
+    wanted: &Wanted<'_>,
+    source: &ReplicaAt,
+) -> Result<(RecvStream, ReadReply), SourceError> {
     let target = data_target(source);
     let asked = async {
         let (mut send, mut recv) = node.pool.get(&target).await?.open_bulk().await?;
@@ -62,7 +71,7 @@ pub async fn request(node: &Arc<Node>, wanted: &Wanted<'_>, source: &ReplicaAt) 
     };
     let asked: Result<_, RpcError> = within(asked).await;
     match asked.map_err(SourceError::Away)? {
-        (recv, Ok(_)) => Ok(recv),
+        (recv, Ok(reply)) => Ok((recv, reply)),
         (_, Err(error)) if error.kind == ErrorKind::BadReplica => Err(SourceError::Bad(error.message)),
         (_, Err(error)) => Err(SourceError::Away(RpcError::Refused(error))),
     }

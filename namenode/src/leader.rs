@@ -2,6 +2,7 @@
 //! on their way. All of it is soft: a new leader builds it again from the rows and from heartbeats.
 
 mod board;
+mod encodings;
 mod exports;
 mod gatherings;
 mod journals;
@@ -18,6 +19,7 @@ mod snapshots;
 mod watches;
 
 pub use board::{Board, CopyInFlight};
+pub use encodings::{Encodings, Progress, Task};
 pub use exports::{Exports, Frozen, page as export_page};
 pub use gatherings::{Gatherings, Next};
 pub use journals::{JournalAnswer, Journals, Told};

@@ -50,6 +50,7 @@ impl Probe for Monitor {
         if let Some(status) = leading {
             cluster::sample(&status, sample);
             backups(namenode, sample);
+            crate::server::stripes::status(namenode).iter().for_each(|status| cluster::stripes(status, sample));
         }
         let _ = stored.await;
     }

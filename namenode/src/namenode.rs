@@ -23,8 +23,8 @@ use crate::credentials::Credentials;
 use crate::fail_stop::FailStop;
 use crate::group::Changes;
 use crate::leader::{
-    Board, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Recalls, Reign, Reports, Sessions,
-    Snapshots, Watches,
+    Board, Encodings, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Recalls, Reign, Reports,
+    Sessions, Snapshots, Watches,
 };
 use crate::raft::{Consensus, Kept};
 use crate::server::upgrade::DatanodeReleases;
@@ -57,6 +57,7 @@ pub struct Namenode {
     /// Locked for a whole step, so only on blocking threads: see `crate::survey`.
     pub survey: Mutex<Survey>,
     pub gatherings: Gatherings,
+    pub encodings: Encodings,
     pub journals: Journals,
     pub lock_waits: LockWaits,
     pub recalls: Recalls,
@@ -127,6 +128,7 @@ impl Namenode {
             survey: Mutex::default(),
             reconciling: Semaphore::new(RECONCILING_MAX),
             gatherings: Gatherings::default(),
+            encodings: Encodings::default(),
             journals: Journals::default(),
             lock_waits: LockWaits::default(),
             recalls: Recalls::default(),

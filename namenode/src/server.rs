@@ -17,6 +17,7 @@ pub mod safe_mode;
 mod settings;
 mod snapshots;
 pub mod status;
+pub mod stripes;
 pub mod upgrade;
 
 use std::sync::Arc;
@@ -130,8 +131,13 @@ impl Server {
     /// Refuses a certificate that was revoked. Its sessions have been ended, so only what needs none is looked at: the others
     /// are the many.
     fn check_key(&self, peer: PeerIdentity, request: &MetaRequest) -> Result<(), WireError> {
-        let needs_none =
-            matches!(request, MetaRequest::OpenSession { .. } | MetaRequest::ReportBad { .. } | MetaRequest::Admin(_));
+        let needs_none = matches!(
+            request,
+            MetaRequest::OpenSession { .. }
+                | MetaRequest::ReportBad { .. }
+                | MetaRequest::LocateStripe { .. }
+                | MetaRequest::Admin(_)
+        );
         let is_user = matches!(peer.role, Role::Client | Role::Admin);
         if needs_none && is_user && self.namenode.read(rows::revoked)?.binary_search(&peer.id).is_ok() {
             return Err(WireError::new(ErrorKind::Forbidden, "this client certificate was revoked"));
@@ -187,6 +193,7 @@ impl Server {
             MetaRequest::ReportBad { chunk, epoch, node, reason } => {
                 client::report_bad(namenode, chunk, epoch, node, &reason).await
             }
+            MetaRequest::LocateStripe { capability } => stripes::locate(namenode, peer, capability).await,
             MetaRequest::AwaitLock { session, inode, claim, detect_deadlock, wait_ms } => {
                 locks::wait(namenode, peer.id, session, inode, claim, detect_deadlock, wait_ms).await
             }
@@ -253,6 +260,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         | MetaRequest::Announce { .. }
         | MetaRequest::Stored { .. }
         | MetaRequest::ReportReads { .. }
+        | MetaRequest::LocateStripe { .. }
         | MetaRequest::ReportBad { .. } => matches!(role, Role::Client | Role::Admin),
         MetaRequest::Node(_) => role == Role::Datanode,
         MetaRequest::Admin(AdminRequest::Keys(request)) => keys::permitted(role, request),
@@ -271,6 +279,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
             | AdminRequest::Diagnose(_)
             | AdminRequest::FileInfo { .. }
             | AdminRequest::FileInfoPage { .. }
+            | AdminRequest::Stripes(_)
             | AdminRequest::Snapshots
             | AdminRequest::Settings
             | AdminRequest::Clients,
@@ -326,6 +335,7 @@ fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
         MetaRequest::Watch { session } => ("watch", Some(session), None),
         MetaRequest::Stored { session, .. } => ("flush done", Some(session), None),
         MetaRequest::ReportReads { session, .. } => ("report reads", Some(session), None),
+        MetaRequest::LocateStripe { .. } => ("locate stripe", None, None),
         MetaRequest::ReportBad { .. } => ("report bad replica", None, None),
         MetaRequest::AwaitLock { session, inode, .. } => ("await lock", Some(session), Some(inode.0)),
         MetaRequest::Closed { session, .. } | MetaRequest::Announce { session, .. } => {

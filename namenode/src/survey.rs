@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use dfs_meta::repair::{ChunkView, Examiner, Hardware, NodeView, Policy, Survey};
+use dfs_meta::repair::{ChunkView, Examiner, Hardware, Known, NodeView, Policy, Survey};
+use dfs_meta::stripes::Siblings;
 use dfs_meta::{Fault, View, rows};
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::msg::admin::Liveness;
@@ -38,7 +39,7 @@ pub fn step<T>(
         let nodes = namenode.nodes.for_repair(&roster.ids, &roster.duties, Instant::now());
         let policy = policy(namenode, view)?;
         let live = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
-        let mut annotator = Annotator { namenode, roster: &roster, live, agreement: namenode.agreement(view) };
+        let mut annotator = Annotator { namenode, view, roster: &roster, live, agreement: namenode.agreement(view) };
         let mut annotate = |chunk: &mut ChunkView| annotator.annotate(chunk);
         let mut examiner = Examiner::new(view, &nodes, &policy, &mut annotate);
         survey.step(&mut examiner, changes, &roster.duties, namenode.board.troubles())?;
@@ -56,6 +57,7 @@ pub fn policy(namenode: &Namenode, view: &dyn View) -> Result<Policy, Fault> {
 /// Adds to a chunk what its row does not say.
 struct Annotator<'a> {
     namenode: &'a Namenode,
+    view: &'a dyn View,
     roster: &'a Roster,
     live: BTreeSet<NodeId>,
     agreement: Agreement<'a>,
@@ -65,6 +67,9 @@ impl Annotator<'_> {
     fn annotate(&mut self, chunk: &mut ChunkView) -> Result<(), Fault> {
         self.namenode.board.annotate(chunk);
         chunk.mark_leaving(&self.roster.duties, &|node| self.live.contains(&node));
+        let board = &self.namenode.board;
+        let known = Known { live: &|node| self.live.contains(&node), bad: &|chunk, node| board.is_bad(chunk, node) };
+        chunk.stripe = Siblings::load(self.view, chunk.chunk, known, &|member| board.arriving(member))?;
         // A lost replica counts until its shard has been compared, so it must not justify dropping another.
         if chunk.replicas.len() > usize::from(chunk.target) {
             let mut doubtful = Vec::new();

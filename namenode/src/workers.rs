@@ -17,6 +17,7 @@ mod repair;
 mod room;
 mod sessions;
 mod snapshots;
+mod stripes;
 mod trash;
 
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use tracing::{info, warn};
 use crate::namenode::Namenode;
 
 pub use repair::PASS_EVERY as REPAIR_PASS_EVERY;
+pub use stripes::ticket as stripe_ticket;
 
 /// Logs a failed background step that will be retried. Retryable errors are normal in an election or a shutdown.
 pub(crate) fn log_retry(what: &str, error: &WireError) {
@@ -50,6 +52,7 @@ pub fn start(namenode: &Arc<Namenode>, events: mpsc::Receiver<Event>, shutdown: 
     workers.spawn(knock::run(namenode.clone(), shutdown.clone()));
     workers.spawn(repair::run(namenode.clone(), shutdown.clone()));
     workers.spawn(compaction::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(stripes::run(namenode.clone(), shutdown.clone()));
     workers.spawn(duty::run(namenode.clone(), shutdown.clone()));
     workers.spawn(reclaim::run(namenode.clone(), shutdown.clone()));
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));

@@ -1,10 +1,14 @@
 //! Erasure coding schemes.
 
+mod code;
+
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+pub use code::{BLOCK, Code, CodeError, Combination};
 
 /// A Reed-Solomon code across `data` chunks with `parity` parity chunks, written `6+3`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]

@@ -15,4 +15,5 @@ pub mod keys;
 pub mod meta;
 pub mod node;
 pub mod pages;
+pub mod stripes;
 pub mod upgrade;

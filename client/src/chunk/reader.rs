@@ -3,6 +3,7 @@
 //! The reader prefers a local replica, hedges a slow read with a second replica, and reports bad replicas to the
 //! leader. Retrying with new replica locations is left to the caller.
 
+mod degraded;
 mod ranges;
 
 use std::sync::Arc;
@@ -80,10 +81,18 @@ pub(crate) struct Round {
     bad: Vec<(NodeId, String)>,
 }
 
+impl Round {
+    fn outdated(reason: &str) -> Round {
+        let (front, bad) = (Bytes::new(), Vec::new());
+        Round { all_bad: false, outdated: true, cut_short: false, last: reason.into(), front, bad }
+    }
+}
+
 pub(crate) struct Reader {
     datanodes: Arc<Datanodes>,
     group: Arc<Group>,
     pub local: Local,
+    pub stripes: degraded::Stripes,
     /// Only one read at a time is hedged while its bytes are still arriving. If all reads are that slow, the bottleneck
     /// is this machine's link, and hedging them all would triple its load.
     racing: Semaphore,
@@ -91,7 +100,7 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub fn new(datanodes: Arc<Datanodes>, group: Arc<Group>) -> Reader {
-        Reader { datanodes, group, local: Local::default(), racing: Semaphore::new(1) }
+        Reader { datanodes, group, local: Local::default(), stripes: Default::default(), racing: Semaphore::new(1) }
     }
 
     /// Reads the extent from the first replica that delivers all of it, asking each at most once.
@@ -101,6 +110,18 @@ impl Reader {
         extent: &Extent,
         deadline: Deadline,
         turn: Option<Turn>,
+    ) -> Result<Bytes, Round> {
+        self.fetch_watched(location, extent, deadline, turn, &AtomicBool::new(false)).await
+    }
+
+    /// As `fetch_from_any`. `flows` is set whenever a frame has come over the network.
+    async fn fetch_watched(
+        &self,
+        location: &ChunkLocation,
+        extent: &Extent,
+        deadline: Deadline,
+        turn: Option<Turn>,
+        flows: &AtomicBool,
     ) -> Result<Bytes, Round> {
         let chunk = location.chunk;
         if let Some(bytes) = self.local.read_cached(location, extent) {
@@ -115,20 +136,16 @@ impl Reader {
             bad: Vec::new(),
         };
         let Some(capability) = &location.capability else {
-            round.all_bad = false;
-            round.outdated = true;
-            round.last = "the client has no read capability for the chunk".into();
-            return Err(round);
+            return Err(Round::outdated("the client has no read capability for the chunk"));
         };
         let mut candidates = self.datanodes.read_order(chunk, extent.chunk_offset, &location.replicas).into_iter();
-        let (flows, mut racing) = (AtomicBool::new(false), None);
+        let mut racing = None;
         let mut asked = FuturesUnordered::new();
         // A replica that has not delivered everything by then gets company; the first to finish wins.
         let (patience, started) = (self.datanodes.health.patience(), Instant::now());
-        let ask = |replica| self.ask_replica(replica, location, extent, capability.clone(), None, &flows);
+        let ask = |replica| self.ask_replica(replica, location, extent, capability.clone(), None, flows);
         let first = candidates.next();
-        asked
-            .extend(first.map(|replica| self.ask_replica(replica, location, extent, capability.clone(), turn, &flows)));
+        asked.extend(first.map(|replica| self.ask_replica(replica, location, extent, capability.clone(), turn, flows)));
         loop {
             let wait = if candidates.len() > 0 { deadline.cap(patience) } else { deadline.cap(Duration::MAX / 4) };
             tokio::select! {

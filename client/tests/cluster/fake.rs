@@ -550,6 +550,7 @@ impl Namenode {
                 MetaReply::Done
             }
             MetaRequest::ReportReads { .. } => MetaReply::Done,
+            MetaRequest::LocateStripe { .. } => MetaReply::Stripe(None),
             MetaRequest::Stored { .. } => {
                 self.wants_stored.store(false, Ordering::SeqCst);
                 MetaReply::Done
@@ -837,6 +838,7 @@ impl Handler for Datanode {
                 let refusal = WireError::new(ErrorKind::NotSupported, "no other way");
                 send.send(&Err::<LocalDoor, _>(refusal)).await
             }
+            DataRequest::ReadDecoded { .. } => panic!("these tests have no stripes"),
             DataRequest::Manage(_) => panic!("no client of these tests manages a datanode"),
         };
         send.finish();

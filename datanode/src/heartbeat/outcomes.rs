@@ -39,6 +39,8 @@ impl Outcomes {
         if let Outcome::CopyFailed { reason, .. }
         | Outcome::GatherFailed { reason, .. }
         | Outcome::Bad { reason, .. }
+        | Outcome::Encoded { fault: Some(reason), .. }
+        | Outcome::StripeChecked { fault: Some(reason), .. }
         | Outcome::JournalEnded { fault: Some(reason), .. } = &mut outcome
         {
             let end = (0..=REASON_MAX.min(reason.len())).rev().find(|end| reason.is_char_boundary(*end));

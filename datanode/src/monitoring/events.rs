@@ -18,6 +18,8 @@ pub static READ: Operation = Operation::new(&OPERATIONS, "read");
 pub static LOCAL_OPEN: Operation = Operation::new(&OPERATIONS, "local_open");
 /// One batch of an append stream, with its sync if the client asked for one.
 pub static WRITE: Operation = Operation::new(&OPERATIONS, "write");
+/// A range that is decoded from a stripe for a client.
+pub static DECODE: Operation = Operation::new(&OPERATIONS, "decode");
 pub static COPY: Operation = Operation::new(&OPERATIONS, "copy");
 
 pub struct Totals {

@@ -61,6 +61,10 @@ impl Reader {
         &self.replica
     }
 
+    pub fn is_sealed(&self) -> bool {
+        self.replica.state == State::Sealed
+    }
+
     /// Continues with another range of the chunk.
     pub fn seek(&mut self, offset: u32, len: u32) -> Result<(), StoreError> {
         let found = self.file.find_frame(offset, self.replica.frames, self.replica.len);

@@ -22,7 +22,7 @@ let most = 0;
 let layout = { size: null, spans: new Map() };
 
 /** The state of the whole map as `[key, level, headline]`. */
-function condition({ chunks, repair, datanodes }) {
+function condition({ chunks, repair, datanodes, stripes }) {
   if (!chunks) return ["unknown", "idle", "Chunk health is unknown"];
   if (chunks.missing) return ["degraded", "error", `${plural(chunks.missing, "chunk has", "chunks have")} no live replica`];
   if (chunks.under_replicated) {
@@ -32,6 +32,7 @@ function condition({ chunks, repair, datanodes }) {
   }
   const silent = datanodes.filter((node) => node.state === "suspect" && node.duty === "serving");
   if (silent.length) return ["degraded", "warn", `${plural(silent.length, "datanode is", "datanodes are")} silent`];
+  if (stripes?.counts.coded) return ["healthy", "ok", "Every chunk is fully replicated or erasure-coded"];
   return ["healthy", "ok", chunks.total ? "Every chunk is fully replicated" : "No chunks yet"];
 }
 
@@ -43,11 +44,13 @@ function summary(data) {
     : down.length ? down.map((node, index) => [index > 0 && ", ", name(node.name), ` silent for ${duration(node.silent_ms)}`])
     : `${plural(datanodes.length, "datanode")} live`;
   const job = repair?.job;
+  const coded = data.stripes?.counts.coded > 0 && ` · ${plural(data.stripes.counts.coded, "stripe")}`;
+  const degraded = data.stripes?.degraded_chunks > 0 && `, ${plural(data.stripes.degraded_chunks, "chunk")} to rebuild`;
   return h("section", { class: `card hero ${level}`, "data-condition": key },
     h("div", { class: "headline" },
       h("span", { class: "mark" }, icon(level)),
       h("div", null, h("h2", null, headline),
-        detail(outage, job && ` · ${percent(job.done, job.total)} repaired`, data.estimated && " · estimated until the next count"))),
+        detail(outage, coded, coded && degraded, job && ` · ${percent(job.done, job.total)} repaired`, data.estimated && " · estimated until the next count"))),
     chunks && h("dl", { class: "stats" },
       stat("Healthy", count(chunks.healthy), `of ${plural(chunks.total - chunks.open, "chunk")}`),
       stat("To copy", bytes(job?.left ?? 0), `${count(repair.copying)} in flight`),

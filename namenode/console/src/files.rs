@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
+use dfs_proto::msg::stripes::StripeInfo;
 use dfs_proto::{Attr, ChunkId, FileKind, Name, NodeId};
 use serde_json::{Value, json};
 
@@ -59,9 +60,13 @@ fn entry(name: String, path: &str, attr: &Attr) -> Value {
     })
 }
 
-fn health(chunk: &ChunkInfo) -> &'static str {
+fn health(chunk: &ChunkInfo, stripes: &[StripeInfo]) -> &'static str {
     let is_good = |(node, state): &&(NodeId, Liveness)| *state == Liveness::Live && !chunk.damaged.contains(node);
+    let decodes = |stripe: &StripeInfo| {
+        stripe.margin.is_some() && stripe.members.iter().any(|member| member.chunk == chunk.chunk)
+    };
     match chunk.replicas.iter().filter(is_good).count() {
+        0 if stripes.iter().any(decodes) => "under_replicated",
         0 => "missing",
         _ if chunk.lost > 0 => "lost_end",
         _ if !chunk.sealed => "open",
@@ -71,7 +76,7 @@ fn health(chunk: &ChunkInfo) -> &'static str {
 }
 
 /// One row per chunk, in the order of their first bytes in the file.
-fn chunks(seen: &Observation, info: &FileInfo) -> Vec<Value> {
+fn chunks(seen: &Observation, info: &FileInfo, stripes: &[StripeInfo]) -> Vec<Value> {
     let mut uses = BTreeMap::<ChunkId, (u64, u64, u64)>::new();
     for extent in &info.extents {
         let (_, bytes, extents) = uses.entry(extent.chunk).or_insert((extent.file_offset, 0, 0));
@@ -87,7 +92,7 @@ fn chunks(seen: &Observation, info: &FileInfo) -> Vec<Value> {
         };
         json!({
             "chunk": chunk.chunk.to_string(), "file_offset": offset, "file_bytes": bytes, "extents": extents,
-            "len_bytes": chunk.len, "health": health(chunk),
+            "len_bytes": chunk.len, "health": health(chunk, stripes),
             "replicas": chunk.replicas.iter().map(replica).collect::<Vec<_>>(),
         })
     };
@@ -116,7 +121,7 @@ pub fn page(seen: &Observation, names: &[Name], after: u64, found: Result<Found,
             let entries = entries.iter().map(|(name, attr)| entry(name.to_string(), &join(&path, name), attr));
             page["entries"] = entries.collect();
         }
-        Content::Chunks(info) => page["chunks"] = chunks(seen, &info).into(),
+        Content::Chunks(info, stripes) => page["chunks"] = chunks(seen, &info, &stripes).into(),
         Content::Target(target) => page["target"] = String::from_utf8_lossy(&target).into(),
         Content::None => {}
     }

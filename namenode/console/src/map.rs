@@ -71,6 +71,7 @@ pub fn map(seen: &Observation, record: &Record) -> Value {
         "chunks": estimate.as_ref().map(|estimate| estimate.health),
         "estimated": estimate.as_ref().is_some_and(|now| now.adjusted && now.health.age_ms >= ESTIMATE_LABEL_MS),
         "datanodes": seen.datanodes.iter().map(datanode).collect::<Vec<_>>(),
+        "stripes": seen.lead.as_ref().map(|lead| &lead.stripes),
         "routes": routes,
         "repair": repair,
         "events": record.log.oldest_first().rev().take(EVENTS_SHOWN).collect::<Vec<_>>(),

@@ -13,6 +13,7 @@ use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
+use dfs_proto::msg::stripes::{StripeInfo, StripeStatus};
 use dfs_proto::{Attr, ChunkId, Name, NodeId, WireError};
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -97,6 +98,7 @@ pub struct Lead {
     pub repair: RepairStatus,
     pub balance: BalanceStatus,
     pub compaction: CompactionStatus,
+    pub stripes: StripeStatus,
     pub transfers: Vec<Transfer>,
     /// The last few replicas that were found damaged, oldest first.
     pub damage: Vec<(ChunkId, NodeId)>,
@@ -166,7 +168,8 @@ pub struct Found {
 
 pub enum Content {
     Entries(Vec<(Name, Attr)>),
-    Chunks(FileInfo),
+    /// With the erasure-coded stripes of the chunks.
+    Chunks(FileInfo, Vec<StripeInfo>),
     Target(Vec<u8>),
     None,
 }

@@ -251,6 +251,8 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         Body::BeginCompaction { sources, pieces, nodes } => compact::begin(tx, sources, pieces, nodes),
         Body::Relocate { chunk, extents } => compact::relocate(tx, *chunk, extents),
         Body::EndCompaction { chunk } => compact::end(tx, *chunk),
+        Body::SetCoding { chunks, scheme } => crate::stripes::set_coding(tx, chunks, *scheme),
+        Body::Stripe(command) => crate::stripes::apply(tx, command),
         Body::RollForward { inode, chunk, version, extents, mtime } => {
             let (inode, chunk, version, mtime) = (*inode, *chunk, *version, *mtime);
             journal::RollForward { inode, chunk, version, extents, mtime }.apply(tx, now)

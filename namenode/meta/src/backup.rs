@@ -77,8 +77,8 @@ pub(crate) fn apply(tx: &mut Tx<'_>, now: Timestamp, command: &BackupCommand) ->
             let in_safe_mode = rows::safe_mode(tx.view())?.is_some();
             let is_later = |row: &ChunkRow| in_safe_mode && row.is_sealed() && row.epoch < *epoch && *len < row.len;
             let row = rows::chunk(tx.view(), *chunk)?.filter(is_later);
-            let row = row.ok_or_else(|| refuse(ErrorKind::Stale, format!("chunk {chunk} cannot be shortened now")))?;
-            chunks::cut(tx, *chunk, &row, *epoch, *len)?;
+            row.ok_or_else(|| refuse(ErrorKind::Stale, format!("chunk {chunk} cannot be shortened now")))?;
+            chunks::cut(tx, *chunk, *epoch, *len)?;
         }
         BackupCommand::LeaveSafeMode => tx.delete(SafeModeRow::key()),
     }

@@ -9,6 +9,7 @@ use crate::rows::{
     AttentionRow, ChunkRow, ChunkState, CompactionRow, LostEndRow, NodeChunkRow, NodeDigestRow, SessionChunkRow,
     lost_end,
 };
+use crate::stripes;
 use crate::tx::Tx;
 use crate::view::Fault;
 
@@ -38,8 +39,11 @@ pub(crate) fn seal(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, kept: Vec<Nod
 }
 
 /// Forgets a sealed chunk. Its replicas are deleted by orders; ids are never used again, so a replica
-/// that turns up later is known to be superfluous.
+/// that turns up later is known to be superfluous. A member of a stripe stays until the stripe ends.
 pub(crate) fn delete(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
+    if stripes::keep_unused(tx, chunk, row)? {
+        return Ok(());
+    }
     for node in &row.replicas {
         tx.delete(NodeChunkRow::key(*node, chunk));
         flip_digest(tx, *node, chunk, row)?;
@@ -77,7 +81,9 @@ pub(crate) fn forget_gathering(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) 
 
 /// A sealed chunk ends at `len`, in front of where it did: no disk has the rest. Its replicas go on counting, under a
 /// new epoch; those that are shorter still are bad ones, as after any seal.
-pub(crate) fn cut(tx: &mut Tx<'_>, chunk: ChunkId, before: &ChunkRow, epoch: Epoch, len: u32) -> Result<(), Fault> {
+pub(crate) fn cut(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<(), Fault> {
+    stripes::forget(tx, chunk)?;
+    let Some(before) = &tx.get(&ChunkRow::key(chunk))? else { return Ok(()) };
     let known = lost_end(tx.view(), chunk)?;
     let lost = before.len.checked_sub(len).and_then(|more| more.checked_add(known));
     let lost =

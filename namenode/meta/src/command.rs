@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::{Balance, Duty, Trash};
 use dfs_proto::msg::keys::{KeyInfo, Renewal};
 use dfs_proto::msg::meta::{Op, OpReply, SessionGrant};
@@ -14,6 +15,7 @@ use dfs_proto::{
 use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupCommand;
+use crate::stripes::StripeCommand;
 use crate::view::Change;
 
 /// One entry of the log. The leader has put everything into it that applying must not look up
@@ -141,6 +143,11 @@ pub enum Body {
     IndexDirectory { directory: InodeId, names: Vec<Name> },
     /// Changes the pins of backups, or safe mode.
     Backup(BackupCommand),
+    /// These sealed chunks are due to be erasure-coded with this scheme, or to be replicated again. At most
+    /// `stripes::SET_CODING_MAX`. Skips those that are gone, open, unused or have lost their end.
+    SetCoding { chunks: Vec<ChunkId>, scheme: Option<Scheme> },
+    /// A step in the life of a stripe.
+    Stripe(StripeCommand),
 }
 
 /// An entry of a detached tree, as the leader saw it.
@@ -195,6 +202,8 @@ impl Body {
             | Body::Backup(_)
             | Body::CheckState
             | Body::CutChunk { .. }
+            | Body::SetCoding { .. }
+            | Body::Stripe(_)
             | Body::BeginCompaction { .. }
             | Body::Relocate { .. }
             | Body::EndCompaction { .. }

@@ -97,6 +97,11 @@ pub fn candidates(view: &dyn View, known: Known<'_>, live_nodes: usize, limit: u
         }
     })?;
     keep_deadest(&mut found, limit);
+    for candidate in &mut found {
+        if let Some(row) = rows::chunk(view, candidate.chunk)?.filter(|row| row.target == 1) {
+            (candidate.target, candidate.replicas) = crate::stripes::as_replicated(view, candidate.chunk, &row)?;
+        }
+    }
     Ok(found)
 }
 

@@ -8,8 +8,9 @@ use dfs_proto::{ChunkId, ErrorKind, NodeId, Timestamp, WireError};
 
 use crate::command::Body;
 use crate::fsck;
-use crate::repair::NodeView;
+use crate::repair::{Known, NodeView};
 use crate::rows::{self, ChunkRow, NodeChunkRow};
+use crate::stripes::Siblings;
 use crate::view::{Fault, View};
 
 /// How long a maintenance may take: whoever needs longer decommissions the node.
@@ -232,8 +233,13 @@ fn weigh(
         let others = row.replicas.iter().filter(|other| live.contains(other) && !bad(chunk, **other)).count();
         let possible =
             others + receivers.len() - row.replicas.iter().filter(|holder| receivers.contains(holder)).count();
-        weighed.stuck += u64::from(possible < usize::from(row.target));
+        let known = Known { live: &|other| live.contains(&other), bad };
+        let stripe = Siblings::load(view, chunk, known, &|_| Vec::new())?;
+        let has_machine = stripe.as_ref().is_none_or(|stripe| stripe.leaves_machine(node, nodes));
+        weighed.stuck += u64::from(possible < usize::from(row.target) || !has_machine);
+        let margin = stripe.and_then(|stripe| stripe.margin);
         match others {
+            0 if margin.is_some() => weighed.one_copy += u64::from(margin == Some(0)),
             0 if row.len > 0 => {
                 weighed.lost += 1;
                 // A chunk that only backups need belongs to no file.
@@ -244,6 +250,7 @@ fn weigh(
             1 => weighed.one_copy += u64::from(row.target > 1),
             _ => {}
         }
+        Ok(())
     })?;
     for chunk in lost {
         if weighed.lost_in.len() >= FILES_MAX {
@@ -263,14 +270,17 @@ fn receivers(node: NodeId, nodes: &[NodeView]) -> impl Iterator<Item = &NodeView
 }
 
 /// Visits the chunks of a node, one at a time.
-fn each_replica(view: &dyn View, node: NodeId, visit: &mut dyn FnMut(ChunkId, ChunkRow)) -> Result<(), Fault> {
+fn each_replica(
+    view: &dyn View,
+    node: NodeId,
+    visit: &mut dyn FnMut(ChunkId, ChunkRow) -> Result<(), Fault>,
+) -> Result<(), Fault> {
     rows::try_scan_prefix::<NodeChunkRow>(view, &node.0.to_be_bytes(), &mut |key, _| {
         let chunk = ChunkId(rows::key_number::<NodeChunkRow>(key, 10)?);
         let row = rows::chunk(view, chunk)?.ok_or_else(|| {
             Fault(format!("node {node} is listed as a replica of chunk {chunk}, which does not exist"))
         })?;
-        visit(chunk, row);
-        Ok(())
+        visit(chunk, row)
     })
 }
 

@@ -12,6 +12,7 @@ mod nodes;
 mod parents;
 mod sessions;
 mod storage;
+mod stripes;
 mod subtree;
 mod tally;
 mod tree;
@@ -40,6 +41,7 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
         rows::inodes(view, &mut |_, row| count_inode(&mut report.counts, &row))?;
         each_chunk(view, &mut |chunk, row| count_chunk(view, &mut report, chunk, &row, known, live_nodes))?;
         report.counts.sessions = rows::sessions(view)?.len() as u64;
+        report.chunks.dead_bytes = report.chunks.dead_bytes.saturating_sub(rows::stripe_counts(view)?.parity_bytes);
         check_counters(view, &report.counts, &mut found)?;
     } else if rows::inode(view, root)?.is_none() {
         found.inode(ProblemKind::Missing, root, format!("inode {root} does not exist"));
@@ -77,6 +79,7 @@ fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result
     storage::check(view, found)?;
     nodes::check(view, found)?;
     availability::check(view, known, found)?;
+    stripes::check(view, found)?;
     sessions::check(view, found)?;
     leases::check(view, found)?;
     locks::check(view, found)?;
@@ -131,7 +134,8 @@ fn count_chunk(
     known: Known<'_>,
     live_nodes: usize,
 ) -> Result<(), Fault> {
-    repair::count(&mut report.chunks, chunk, row, known, live_nodes);
+    let margin = if known.good(chunk, row) == 0 { crate::stripes::margin(view, chunk, known)? } else { None };
+    repair::count(&mut report.chunks, chunk, row, known, live_nodes, margin);
     report.chunks.lost_ends += u64::from(rows::lost_end(view, chunk)? > 0);
     report.counts.chunks += 1;
     Ok(())

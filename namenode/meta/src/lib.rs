@@ -29,6 +29,7 @@ pub mod rows;
 pub mod rules;
 pub mod scope;
 pub mod spread;
+pub mod stripes;
 pub mod top_level;
 pub mod trash;
 pub mod view;

@@ -30,6 +30,7 @@ mod check;
 mod forecast;
 mod limits;
 mod plan;
+mod rebuild;
 mod survey;
 mod targets;
 mod view;
@@ -119,6 +120,8 @@ pub struct CopyPlan {
     /// To try in this order. The first one's budget is charged.
     pub sources: Vec<NodeId>,
     pub why: Risk,
+    /// The target decodes the chunk from its stripe, and `sources` have other members.
+    pub rebuild: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -182,6 +185,7 @@ pub enum Reason {
     NoNodeWithoutReplica,
     /// The nodes without a replica are full or take no writes.
     NoRoom,
+    NoMachineOutsideStripe,
     BudgetUsedUp(NodeId),
     LeftInOrder(NodeId),
     InMaintenance(NodeId),
@@ -203,6 +207,9 @@ impl fmt::Display for Reason {
             Reason::NoLiveSource => write!(f, "no live replica to copy from"),
             Reason::NoNodeWithoutReplica => write!(f, "every available node already has a replica"),
             Reason::NoRoom => write!(f, "no node has enough free space"),
+            Reason::NoMachineOutsideStripe => {
+                write!(f, "every machine with free space already has a chunk of the stripe")
+            }
             Reason::BudgetUsedUp(node) => write!(f, "node {node} is at its limit of concurrent copies"),
             Reason::LeftInOrder(node) => write!(f, "node {node} shut down cleanly and may return"),
             Reason::InMaintenance(node) => write!(f, "node {node} is in maintenance"),

@@ -13,6 +13,8 @@ use crate::view::{Fault, View};
 
 const CHUNKS_PAGE: usize = if cfg!(test) { 2 } else { CHUNKS_MAX };
 const INODES_PAGE: usize = if cfg!(test) { 2 } else { INODES_MAX };
+/// Entries and holders of erasure-coded chunks in one page, which keeps it within a control frame.
+const LISTED_MAX: usize = CHUNKS_MAX;
 /// Directories whose names one call of [`paths`] holds.
 const ANCESTORS_MAX: usize = 65_536;
 
@@ -36,9 +38,18 @@ pub fn exposed(
         }
         None => rows::chunks_from(view, from, CHUNKS_PAGE)?,
     };
-    let mut chunks = Vec::new();
+    let (mut chunks, mut listed) = (Vec::new(), 0);
     for (chunk, row) in page {
+        if listed >= LISTED_MAX {
+            return Ok((chunks, Some(chunk)));
+        }
         if row.live_bytes == 0 || row.state == ChunkState::Gathering {
+            continue;
+        }
+        if let Some(sets) = crate::stripes::exposure(view, chunk, known, places, failed)? {
+            let bytes = row.live_bytes.min(row.len.into());
+            listed += sets.iter().map(|holders| 1 + holders.len()).sum::<usize>();
+            chunks.extend(sets.into_iter().map(|holders| ExposedChunk { chunk, bytes, holders }));
             continue;
         }
         let mut holders = row.replicas;

@@ -30,6 +30,9 @@
 //! | `SessionInodes` | session, first inode | [`SessionInodesRow`]: numbers that the session may give to what it makes |
 //! | `LostEnds` | chunk | [`LostEndRow`]: committed bytes behind the chunk's end, which was cut off |
 //! | `Compactions` | chunk | [`CompactionRow`]: what the chunk is, or was lately, gathered from |
+//! | `Codings` | chunk | [`CodingRow`]: the erasure coding scheme that it wants, and its stripe |
+//! | `Stripes` | kind (u8), for a due chunk its scheme and inverted length, ID | [`StripeRow`], [`DueRow`], [`ListedStripeRow`] |
+//! | `Counters` | `stripes` | [`StripeCountsRow`] |
 //! | `Journals` | inode | [`JournalRow`]: of a file that one session alone sees and changes |
 //! | `Snapshots` | snapshot | [`SnapshotRow`]: its name |
 //! | `Past` | table (u8), a key of that, snapshot | [`PastRow`]: what that row was when the snapshot was taken |
@@ -66,6 +69,7 @@ mod removals;
 mod sessions;
 mod settings;
 mod snapshots;
+mod stripes;
 mod xattrs;
 
 use std::marker::PhantomData;
@@ -111,6 +115,11 @@ pub use settings::{SettingRow, delegations_enabled, setting};
 pub use snapshots::{
     KeptRow, PastRow, SnapshotRow, SnapshotsRow, kept, kept_of, snapshot, snapshot_of, snapshots, snapshots_row,
 };
+pub use stripes::{
+    CodingRow, DueRow, ListedStripeRow, StripeCountsRow, StripeList, StripeMember, StripeRow, coding, due_chunks,
+    due_schemes, listed_stripes, stripe, stripe_counts, stripes_from,
+};
+pub(crate) use stripes::{codings_from, count_due};
 pub(crate) use xattrs::xattr_key;
 pub use xattrs::{XattrRow, xattr, xattrs};
 

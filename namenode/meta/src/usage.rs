@@ -9,7 +9,7 @@ use dfs_proto::{ChunkId, Extent, InodeId};
 use crate::rows::{self, ChunkFileRow, ChunkRow, ExtentRow, FileSpan, KeptRow};
 use crate::tx::Tx;
 use crate::view::{Fault, View};
-use crate::{backup, chunks, extents};
+use crate::{backup, chunks, extents, stripes};
 
 /// Extents in one piece. Few in tests, so that small files already take several commands.
 pub(crate) const PIECE_EXTENTS_MAX: usize = if cfg!(test) { 5 } else { RANGE_EXTENTS_MAX };
@@ -173,7 +173,7 @@ impl Usage {
                 tx.totals.counts.mapped_bytes =
                     shifted(tx.totals.counts.mapped_bytes, delta.bytes, "mapped bytes of the cluster")?;
                 if delta.bytes > 0 {
-                    row.target = row.target.max(delta.replication);
+                    row.target = stripes::raise_replication(tx, chunk, &row, delta.replication)?;
                 }
                 count_file(tx, chunk, inode, delta.bytes)?;
             }

@@ -53,10 +53,12 @@ pub enum Table {
     Keys,
     Parents,
     Retained,
+    Stripes,
+    Codings,
 }
 
 impl Table {
-    pub const ALL: [Table; 36] = [
+    pub const ALL: [Table; 38] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -93,6 +95,8 @@ impl Table {
         Table::Keys,
         Table::Parents,
         Table::Retained,
+        Table::Stripes,
+        Table::Codings,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -148,6 +152,8 @@ impl Table {
             Table::Keys => "keys",
             Table::Parents => "parents",
             Table::Retained => "retained",
+            Table::Stripes => "stripes",
+            Table::Codings => "codings",
         }
     }
 }

@@ -45,8 +45,14 @@ fn find(namenode: &Namenode, view: &dyn View, path: Vec<Name>, after: u64) -> Re
             query::inspect(view, &listing)?.and_then(content)
         }
         FileKind::Symlink => query::inspect(view, &Query::ReadLink { inode })?.and_then(content),
-        FileKind::File => query::file_info_page(view, inode, after, &|node| namenode.liveness(node))?
-            .map(|(info, next)| (Content::Chunks(mark_damaged(namenode, info)), next)),
+        FileKind::File => match query::file_info_page(view, inode, after, &|node| namenode.liveness(node))? {
+            Ok((info, next)) => {
+                let chunks: Vec<_> = info.chunks.iter().map(|chunk| chunk.chunk).collect();
+                let stripes = crate::server::stripes::describe(namenode, view, &chunks, None)?;
+                Ok((Content::Chunks(mark_damaged(namenode, info), stripes), next))
+            }
+            Err(error) => Err(error),
+        },
         _ => Ok((Content::None, None)),
     };
     Ok(page.map(|(content, next)| Found { attr, content, next }))

@@ -43,6 +43,7 @@ fn lead(namenode: &Namenode) -> Lead {
         repair: board.status(now),
         balance: board.balance_status(now),
         compaction: namenode.gatherings.status(),
+        stripes: crate::server::stripes::status(namenode).unwrap_or_default(),
         transfers: board.transfers(now),
         damage: board.recent_damage(),
     }

@@ -253,6 +253,17 @@ impl Board {
         }
     }
 
+    /// The targets of a chunk's copies in flight.
+    pub fn arriving(&self, chunk: ChunkId) -> Vec<NodeId> {
+        let of_chunk = (chunk, NodeId(0))..=(chunk, NodeId(u64::MAX));
+        self.0.lock().flights.range(of_chunk).map(|((_, target), _)| *target).collect()
+    }
+
+    /// The lost members of stripes that can be decoded, according to the last counts.
+    pub fn rebuildable(&self) -> u64 {
+        self.0.lock().counts.as_ref().map_or(0, |(counts, _)| counts.rebuildable)
+    }
+
     pub fn copy_under_way(&self, chunk: ChunkId, target: NodeId) -> bool {
         self.0.lock().flights.contains_key(&(chunk, target))
     }
@@ -511,6 +522,7 @@ mod tests {
             in_flight: Vec::new(),
             failed: Vec::new(),
             busy: Vec::new(),
+            stripe: None,
         }
     }
 

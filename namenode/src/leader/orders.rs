@@ -46,6 +46,7 @@ enum Kind {
     Scrub,
     Gather,
     EndJournal,
+    CheckStripe,
 }
 
 impl Orders {
@@ -137,7 +138,7 @@ impl Kind {
     /// Whether somebody waits for what is ordered, or a disk has nothing to do until then.
     fn is_pressing(self) -> bool {
         match self {
-            Kind::Copy | Kind::Verify | Kind::EndAppends | Kind::Gather | Kind::EndJournal => true,
+            Kind::Copy | Kind::Verify | Kind::EndAppends | Kind::Gather | Kind::EndJournal | Kind::CheckStripe => true,
             Kind::Seal | Kind::Delete | Kind::Scrub => false,
         }
     }
@@ -152,6 +153,9 @@ fn key(order: &Order) -> (Kind, ChunkId, Epoch) {
         Order::EndAppends { chunk, epoch } => (Kind::EndAppends, *chunk, *epoch),
         Order::Gather { chunk, epoch, .. } => (Kind::Gather, *chunk, *epoch),
         Order::EndJournal { chunk, epoch, .. } => (Kind::EndJournal, *chunk, *epoch),
+        Order::Encode { chunk, epoch, .. } => (Kind::Gather, *chunk, *epoch),
+        Order::CheckStripe { id, .. } => (Kind::CheckStripe, *id, Epoch::FIRST),
+        Order::Rebuild { chunk, epoch, .. } => (Kind::Copy, *chunk, *epoch),
         // Of the whole node, and the latest wish counts.
         Order::Scrub { wish } => (Kind::Scrub, ChunkId(0), Epoch(*wish)),
     }

@@ -2,6 +2,7 @@
 
 use dfs_metrics::Sample;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, Status};
+use dfs_proto::msg::stripes::StripeStatus;
 
 pub fn sample(status: &Status, sample: &Sample) {
     let Status { counts, chunks, repair, balance, compaction, .. } = status;
@@ -38,6 +39,19 @@ pub fn sample(status: &Status, sample: &Sample) {
         sample.counter(name, help, &[], value);
     }
     status.datanodes.iter().for_each(|node| datanode(node, sample));
+}
+
+pub fn stripes(status: &StripeStatus, sample: &Sample) {
+    let counts = status.counts;
+    for (name, help, value) in [
+        ("dfs_cluster_stripes", "Erasure-coded stripes with complete parity.", counts.coded + counts.dissolving),
+        ("dfs_cluster_stripe_data_bytes", "Bytes in the data chunks of those stripes.", counts.data_bytes),
+        ("dfs_cluster_stripe_parity_bytes", "Bytes in their parity chunks.", counts.parity_bytes),
+        ("dfs_cluster_degraded_chunks", "Lost members of stripes that can be decoded.", status.degraded_chunks),
+        ("dfs_cluster_encoding_due_bytes", "Bytes in chunks that wait for a stripe.", counts.due_bytes),
+    ] {
+        sample.level(name, help, value);
+    }
 }
 
 fn datanode(node: &DatanodeStatus, sample: &Sample) {

@@ -96,6 +96,9 @@ pub async fn answer(
             let (info, next) = page.await??;
             Ok(AdminReply::FileInfoPage { info: mark_damaged(namenode, info), next })
         }
+        AdminRequest::Stripes(request) => {
+            super::stripes::answer(namenode, connection.peer(), request).await.map(AdminReply::Stripes)
+        }
         AdminRequest::ChangeDuty { node, change, dry_run } => duties::change(namenode, node, change, dry_run).await,
         AdminRequest::Scrub { nodes } => duties::scrub(namenode, nodes).await,
         AdminRequest::SetBalance(wanted) => duties::set_balance(namenode, wanted).await,

@@ -15,7 +15,7 @@ use futures::StreamExt;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use crate::leader::JournalAnswer;
+use crate::leader::{JournalAnswer, Task};
 use crate::namenode::{Agreement, Namenode};
 use crate::raft::machine_time;
 
@@ -309,6 +309,11 @@ async fn outcome_came(namenode: &Arc<Namenode>, node: NodeId, outcome: Outcome) 
         Outcome::Unwanted { chunk, .. } => namenode.board.unwanted(chunk, node, Instant::now()),
         Outcome::Gathered { chunk, hash, .. } => gathered(namenode, node, chunk, Ok(hash)),
         Outcome::GatherFailed { chunk, reason, .. } => gathered(namenode, node, chunk, Err(reason)),
+        Outcome::Encoded { chunk, fault } => namenode.encodings.answered(Task::Encode(chunk), node, Vec::new(), fault),
+        Outcome::StripeChecked { stripe, hashes, fault } => {
+            namenode.encodings.answered(Task::Check(stripe), node, hashes, fault);
+        }
+        Outcome::Suspected { chunk, epoch, node: holder } => ask_to_verify(namenode, vec![(holder, chunk, epoch)]),
         Outcome::JournalEnded { chunk, notes, fault, .. } => {
             if let Some(fault) = &fault {
                 warn!(%chunk, %node, fault, "journal replica is incomplete");

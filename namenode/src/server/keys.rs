@@ -9,6 +9,7 @@ use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyReply, KeyRequest, expires_soon};
 use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError};
 use tokio::time::Instant;
@@ -43,6 +44,8 @@ fn rule(request: &MetaRequest) -> Rule {
         | MetaRequest::Stored { .. }
         | MetaRequest::ReportReads { .. }
         | MetaRequest::ReportBad { .. } => Rule::Allowed,
+        // It needs a capability for the chunk, and the answer gives no access.
+        MetaRequest::LocateStripe { .. } => Rule::Allowed,
         MetaRequest::AwaitLock { wait_ms: 0, .. } => Rule::Allowed,
         MetaRequest::AwaitLock { inode, .. } => Rule::Reaches(*inode),
         MetaRequest::Node(_) => Rule::Refused,
@@ -59,6 +62,9 @@ fn rule(request: &MetaRequest) -> Rule {
                 Rule::Allowed
             }
             AdminRequest::FileInfo { inode } | AdminRequest::FileInfoPage { inode, .. } => Rule::Reaches(*inode),
+            AdminRequest::Stripes(StripeRequest::Status) => Rule::Allowed,
+            AdminRequest::Stripes(StripeRequest::OfChunks { inode, .. }) => Rule::Reaches(*inode),
+            AdminRequest::Stripes(StripeRequest::StoredBytes { .. }) => Rule::Refused,
             AdminRequest::Initialize { .. }
             | AdminRequest::Fsck { .. }
             | AdminRequest::PurgeLog

@@ -132,7 +132,10 @@ fn plan_and_order(
     let (clock, keys) = (namenode.consensus.now(), ChunkKeys::read(view)?);
     let Some(key) = keys.signing(clock).filter(|_| !namenode.in_safe_mode()) else { return Ok(Plan::default()) };
     for copy in &plan.copies {
-        order_copy(namenode, copy, roster, key, clock);
+        match copy.rebuild {
+            true => super::stripes::order_rebuild(namenode, view, copy)?,
+            false => order_copy(namenode, copy, roster, key, clock),
+        }
     }
     Ok(plan)
 }

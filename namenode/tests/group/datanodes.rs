@@ -151,6 +151,7 @@ impl<'g> Datanode<'g> {
                     self.outcomes.push(Outcome::JournalEnded { chunk: *chunk, epoch: *epoch, notes, fault: None });
                 }
                 Order::EndAppends { .. } | Order::Scrub { .. } => {}
+                Order::Encode { .. } | Order::CheckStripe { .. } | Order::Rebuild { .. } => {}
             }
         }
         self.orders.extend(reply.orders);

@@ -14,6 +14,7 @@ use crate::msg::group::{GroupReply, GroupRequest};
 use crate::msg::keys::{KeyReply, KeyRequest};
 use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use crate::msg::pages::StatusCursor;
+use crate::msg::stripes::{StripeReply, StripeRequest};
 use crate::msg::upgrade::{UpgradeRequest, UpgradeStatus};
 use crate::name::Name;
 use crate::settings::Setting;
@@ -78,6 +79,8 @@ pub enum AdminRequest {
     Backup(BackupRequest),
     /// The only request that is new in this release and is served before the upgrade is finalized.
     Upgrade(UpgradeRequest),
+    /// Answer: `Stripes`.
+    Stripes(StripeRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -115,6 +118,7 @@ pub enum AdminReply {
     Keys(KeyReply),
     Backup(BackupReply),
     Upgrade(UpgradeStatus),
+    Stripes(StripeReply),
 }
 
 /// The snapshots that there are.

@@ -12,6 +12,7 @@ use crate::ids::{ChunkId, Epoch, NodeId};
 use crate::limits::{CHUNK_MAX, FRAME_MAX};
 use crate::msg::diagnose::Probe;
 use crate::msg::meta::ReplicaAt;
+use crate::msg::stripes::StripeTicket;
 
 /// First message on a stream of the data plane.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
@@ -51,6 +52,9 @@ pub enum DataRequest {
     /// then for each range and each frame that overlaps it the frame's header and a `frame_slice::FrameSlice`. The
     /// stream ends at the first chunk or range that the datanode cannot serve in full.
     ReadRanges(Vec<ChunkRanges>),
+    /// As `Read`, but the datanode decodes the range from the other members of the chunk's stripe. The frames cover
+    /// exactly the range.
+    ReadDecoded { chunk: ChunkId, offset: u32, len: u32, capability: Capability, stripe: StripeTicket },
 }
 
 /// The ranges to read from one chunk.

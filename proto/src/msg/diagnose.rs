@@ -52,7 +52,8 @@ pub struct ExposedChunk {
     pub chunk: ChunkId,
     /// Bytes that files or snapshots use.
     pub bytes: u64,
-    /// The live datanodes with an undamaged replica. Empty if the chunk is unavailable already.
+    /// The live datanodes with an undamaged replica. Empty if the chunk is unavailable already. An erasure-coded chunk
+    /// has an entry for each set of datanodes whose failure its stripe would not survive.
     pub holders: Vec<NodeId>,
 }
 

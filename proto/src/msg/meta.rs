@@ -15,6 +15,7 @@ use crate::msg::delegation::{Delegation, DelegationRequest, EarlierFiles};
 use crate::msg::gateway::{
     Condition, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
+use crate::msg::stripes::StripeTicket;
 use crate::msg::{activity, admin, node};
 use crate::name::Name;
 use crate::xattr::{XattrMode, XattrName, XattrValue};
@@ -112,6 +113,10 @@ pub enum MetaRequest {
         session: SessionId,
         report: activity::ReadReport,
     },
+    /// Asks for the stripe of a chunk that the client may read but cannot. Answered with `Stripe`.
+    LocateStripe {
+        capability: Capability,
+    },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -148,6 +153,8 @@ pub enum MetaReply {
         told: Vec<Told>,
         valid_ms: u32,
     },
+    /// `None` if the chunk is in no stripe with complete parity.
+    Stripe(Option<StripeTicket>),
 }
 
 /// A name after a mutation.

@@ -12,6 +12,7 @@ use crate::capability::{Capability, CapabilityKey};
 use crate::ids::{ChunkId, Epoch, NodeId};
 use crate::msg::activity::DatanodeReport;
 use crate::msg::meta::ReplicaAt;
+use crate::msg::stripes::StripeTicket;
 use crate::note::Noted;
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -167,6 +168,12 @@ pub enum Order {
     /// The writer of this journal is gone: take no more appends, and tell the notes that name this version of their file
     /// or a higher one.
     EndJournal { chunk: ChunkId, epoch: Epoch, version: u64 },
+    /// Compute this parity chunk from the stripe's data chunks and sync it. Outcome: `Encoded`.
+    Encode { chunk: ChunkId, epoch: Epoch, stripe: StripeTicket },
+    /// Read all members from sealed replicas and verify the parity by decoding. Outcome: `StripeChecked`.
+    CheckStripe { id: ChunkId, stripe: StripeTicket },
+    /// As `Copy`, but decode the chunk from the other members. Its bytes must have this `hash`.
+    Rebuild { chunk: ChunkId, epoch: Epoch, stripe: StripeTicket, hash: u64 },
 }
 
 /// A range of a chunk that goes into another one.
@@ -254,6 +261,23 @@ pub enum Outcome {
         notes: Vec<Noted>,
         /// Why this node may have had more of them.
         fault: Option<String>,
+    },
+    /// The parity chunk is complete and synced here, unless there is a `fault`.
+    Encoded {
+        chunk: ChunkId,
+        fault: Option<String>,
+    },
+    /// The parity decodes to the data, unless there is a `fault`. `hashes` has one for each member, as in `Gathered`.
+    StripeChecked {
+        stripe: ChunkId,
+        hashes: Vec<u64>,
+        fault: Option<String>,
+    },
+    /// The replica on `node` was damaged or missing when this datanode read it for a stripe.
+    Suspected {
+        chunk: ChunkId,
+        epoch: Epoch,
+        node: NodeId,
     },
 }
 

@@ -1,3 +1,4 @@
+use dfs_proto::msg::stripes::STORED_FILES_MAX;
 use dfs_proto::{Attr, FileKind, InodeId};
 use serde_json::json;
 use std::collections::HashSet;
@@ -10,7 +11,7 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::units;
 
-/// Show the space that directories use, before and after replication
+/// Show the space that directories use, before and after replication or erasure coding
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs du -sh /docs\n  dfs du -h /")]
 pub struct Args {
@@ -52,6 +53,7 @@ async fn sum_operand(context: &Context, args: &Args, remote: &Remote, path: &Dfs
     let mut total = Sum::default();
     let mut part: Option<(DfsPath, Sum)> = None;
     let mut seen = HashSet::new();
+    let mut coded = Coded::new(remote).await;
     let mut walk = remote.walk(path, false).await?;
     loop {
         let visit = match walk.next().await {
@@ -62,6 +64,9 @@ async fn sum_operand(context: &Context, args: &Args, remote: &Remote, path: &Dfs
                 continue;
             }
         };
+        if coded.files.len() == STORED_FILES_MAX || (visit.depth == 1 && !args.summarize) {
+            coded.correct(remote, &mut total, &mut part).await?;
+        }
         if visit.depth == 1 && !args.summarize {
             if let Some((path, sum)) = part.take() {
                 print(context, args, &path, sum)?;
@@ -72,14 +77,48 @@ async fn sum_operand(context: &Context, args: &Args, remote: &Remote, path: &Dfs
             continue;
         }
         total.add(&visit.attr);
+        coded.note(&visit.attr);
         if let Some((_, sum)) = &mut part {
             sum.add(&visit.attr);
         }
     }
+    coded.correct(remote, &mut total, &mut part).await?;
     if let Some((path, sum)) = part {
         print(context, args, &path, sum)?;
     }
     print(context, args, path, total)
+}
+
+/// The files that were summed as replicated and may be erasure-coded, with their replication.
+struct Coded {
+    is_possible: bool,
+    files: Vec<(InodeId, u8)>,
+}
+
+impl Coded {
+    async fn new(remote: &Remote) -> Coded {
+        let has_stripes = remote.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0);
+        // A restricted key may not ask about any file.
+        let is_possible = has_stripes && remote.dfs.coded_shares(&[InodeId::ROOT]).await.is_ok();
+        Coded { is_possible, files: Vec::new() }
+    }
+
+    fn note(&mut self, attr: &Attr) {
+        if self.is_possible && attr.kind == FileKind::File && attr.mapped_bytes > 0 {
+            self.files.push((attr.inode, attr.replication));
+        }
+    }
+
+    async fn correct(&mut self, remote: &Remote, total: &mut Sum, part: &mut Option<(DfsPath, Sum)>) -> Result {
+        let (inodes, replications): (Vec<InodeId>, Vec<u8>) = self.files.drain(..).unzip();
+        for (share, replication) in remote.dfs.coded_shares(&inodes).await?.into_iter().zip(replications) {
+            for sum in part.iter_mut().map(|(_, sum)| sum).chain([&mut *total]) {
+                let replicated = share.coded_bytes * u64::from(replication);
+                sum.stored_bytes = (sum.stored_bytes + share.stored_bytes).saturating_sub(replicated);
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A file with several names counts once.

@@ -66,9 +66,14 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
                 true => Some(Verified::ask(&remote.dfs, &status, &info).await),
                 false => None,
             };
+            let stripes = match args.locations {
+                true => Some(super::info::Stripes::ask(&remote.dfs, visit.attr.inode, &info).await?),
+                false => None,
+            };
             if context.out.json {
                 let mut object =
                     verified.map_or_else(|| json!({}), |verified| super::info::object(&info, &verified, names));
+                stripes.iter().for_each(|stripes| stripes.add_to(&mut object, names));
                 put_bytes(&mut object, "path", &visit.path.to_bytes());
                 object["size_bytes"] = visit.attr.size_bytes.into();
                 return context.out.object(object);
@@ -77,6 +82,7 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
             context.out.say(format!("{} {size} bytes, {chunks}", visit.path))?;
             let shown = if args.locations { &info.chunks[..] } else { &[] };
             shown.iter().try_for_each(|chunk| context.out.line(super::info::chunk_line(context, chunk, names)))?;
+            stripes.iter().try_for_each(|stripes| stripes.print(context, names))?;
             let oldest = verified.and_then(|verified| verified.line(names));
             oldest.map_or(Ok(()), |line| context.out.line(line))
         };

@@ -1,3 +1,5 @@
+mod stripes;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ChunkId, ErrorKind, FileKind, NodeId, Timestamp};
 use serde_json::{Value, json};
 
+pub use self::stripes::Stripes;
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::operands;
@@ -52,8 +55,10 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
     let info = remote.dfs.file_info(attr.inode).await?;
     let status = super::status::ask(&remote.dfs).await?;
     let verified = Verified::ask(&remote.dfs, &status, &info).await;
+    let stripes = Stripes::ask(&remote.dfs, attr.inode, &info).await?;
     if context.out.json {
         let mut object = object(&info, &verified, names);
+        stripes.add_to(&mut object, names);
         put_bytes(&mut object, "path", &path.to_bytes());
         object["inode"] = attr.inode.0.into();
         object["size_bytes"] = attr.size_bytes.into();
@@ -80,6 +85,7 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
         ))?;
     }
     info.chunks.iter().try_for_each(|chunk| out.line(chunk_line(context, chunk, names)))?;
+    stripes.print(context, names)?;
     verified.line(names).map_or(Ok(()), |line| out.line(line))
 }
 

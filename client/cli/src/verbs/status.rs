@@ -1,5 +1,6 @@
 mod health;
 mod report;
+mod stripes;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,6 +10,7 @@ use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::keys::Expiring;
+use dfs_proto::msg::stripes::StripeStatus;
 use dfs_proto::msg::upgrade::UpgradeStatus;
 use serde_json::{Value, json};
 
@@ -53,13 +55,20 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     dfs.expiring_certificates(),
                     dfs.upgrade_status()
                 );
+                let stripes = stripes::ask(&dfs, &status).await;
                 let group = group.ok().and_then(std::result::Result::ok);
                 let names = names.clone().with_members(group.as_ref());
                 if !args.watch {
                     warn_of_ignored_replication(context, &config, &status);
                 }
                 let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
-                print(context, &args, &names, &status, &Details { group, disks, trash, safe_mode, expiring, upgrade })
+                print(
+                    context,
+                    &args,
+                    &names,
+                    &status,
+                    &Details { stripes, group, disks, trash, safe_mode, expiring, upgrade },
+                )
             }
             Err(failure) => Err(unreachable(&config, failure)),
         };
@@ -112,6 +121,7 @@ async fn ask_safe_mode(dfs: &Dfs, status: &Status) -> Option<SafeMode> {
 
 /// The replies that complete a `Status`.
 struct Details {
+    stripes: Option<StripeStatus>,
     group: Option<GroupStatus>,
     disks: Vec<NamenodeDisk>,
     trash: DatanodeTrash,
@@ -122,17 +132,20 @@ struct Details {
 }
 
 fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, details: &Details) -> Result {
-    let Details { group, disks, trash, safe_mode, expiring, upgrade } = details;
+    let Details { stripes, group, disks, trash, safe_mode, expiring, upgrade } = details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
     let now_s = dfs_rpc::since_1970().as_secs() as i64;
-    let health =
-        judge(status, group, disks, names).with_expiring(expiring, now_s, names).with_safe_mode(safe_mode, names);
+    let health = judge(status, group, disks, names)
+        .with_stripes(stripes.as_ref())
+        .with_expiring(expiring, now_s, names)
+        .with_safe_mode(safe_mode, names);
     if context.out.json {
         let mut object = object(status, &health, names);
         object["group"] = group.map_or(Value::Null, group_object);
         object["namenode_disks"] = json!(disks);
         object["safe_mode"] = super::safe_mode::object(safe_mode);
         object["upgrade"] = json!(upgrade.as_ref().map(|upgrade| super::upgrade::object(upgrade.as_ref(), names)));
+        object["erasure_coding"] = stripes.as_ref().map_or(Value::Null, stripes::object);
         trash.add_to_status(&mut object);
         context.out.object(object)?;
     } else {
@@ -140,8 +153,9 @@ fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, det
             // Home, and clear what is below: the block stays in place.
             context.out.bytes(b"\x1b[H\x1b[J")?;
         }
-        let versions = upgrade.as_ref().map(|upgrade| super::upgrade::rows(upgrade.as_ref())).unwrap_or_default();
-        for line in report::lines(&context.out, status, &health, names, trash, versions) {
+        let mut last_rows = upgrade.as_ref().map(|upgrade| super::upgrade::rows(upgrade.as_ref())).unwrap_or_default();
+        last_rows.splice(..0, stripes.as_ref().and_then(stripes::sentence).map(|text| ("stripes", text)));
+        for line in report::lines(&context.out, status, &health, names, trash, last_rows) {
             context.out.line(line)?;
         }
     }

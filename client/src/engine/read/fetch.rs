@@ -45,6 +45,7 @@ impl Client {
         let mut known = self.reads.location_of(extent).map(|location| (location, false));
         if let Some((location, _)) = &known
             && !location.is_partial()
+            && !self.reads.reader.stripes.is_degraded(chunk)
             && let Some(bytes) = self.read_with_neighbours(file, location, extent, deadline).await
         {
             self.count_read(file.inode, bytes.len());
@@ -70,7 +71,7 @@ impl Client {
             let Some(there) = left.clip(left.file_offset, left.file_offset + u64::from(end)) else {
                 break Some(lost(&left));
             };
-            let round = match self.reads.reader.fetch_from_any(&location, &there, deadline, turn.take()).await {
+            let round = match self.reads.reader.fetch_or_decode(&location, &there, deadline, turn.take(), fresh).await {
                 Ok(bytes) => {
                     parts.push(bytes);
                     match left.clip(there.file_end(), u64::MAX) {

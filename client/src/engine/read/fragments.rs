@@ -55,6 +55,7 @@ impl Client {
         for extent in extents.iter().filter(|extent| is_short(extent)) {
             by_chunk.entry(extent.chunk).or_default().push((extent.chunk_offset, extent.len));
         }
+        by_chunk.retain(|chunk, _| !self.reads.reader.stripes.is_degraded(*chunk));
         let whole = by_chunk.into_iter().filter(|(chunk, _)| self.reads.end_of(*chunk).is_none());
         whole.filter_map(|(chunk, ranges)| Some(ChunkRead::new(self.reads.location(chunk)?, ranges))).collect()
     }

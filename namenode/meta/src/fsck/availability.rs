@@ -22,7 +22,8 @@ fn check_chunk(
     found: &mut Findings,
 ) -> Result<(), Fault> {
     let copies = known.good(chunk, row);
-    if copies == 0 {
+    let margin = if copies == 0 { crate::stripes::margin(view, chunk, known)? } else { None };
+    if copies == 0 && margin.is_none() {
         return report_missing(view, chunk, row, known, found);
     }
     if row.is_sealed() && copies < usize::from(row.target) {
@@ -32,7 +33,12 @@ fn check_chunk(
             files += 1;
             true
         })?;
-        let text = format!("chunk {chunk} has {copies} of {} replicas; files affected: {files}", row.target);
+        let text = match margin {
+            Some(margin) => format!(
+                "chunk {chunk} is lost but can be decoded; its stripe can lose {margin} more; files affected: {files}"
+            ),
+            None => format!("chunk {chunk} has {copies} of {} replicas; files affected: {files}", row.target),
+        };
         found.chunk(ProblemKind::UnderReplicated, chunk, first, text);
     }
     Ok(())

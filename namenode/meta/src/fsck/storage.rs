@@ -15,6 +15,7 @@ use crate::rows::{
     self, ChunkFileRow, ChunkRow, ChunkState, CompactionRow, Content, ExtentRow, KeptRow, LostEndRow, PastRow,
     RetainedRow,
 };
+use crate::stripes;
 use crate::view::{Fault, Table, View};
 
 /// Byte counts that are compared with sums over extents.
@@ -129,7 +130,10 @@ fn count_extents(view: &dyn View, tally: &mut Tally<Sum>, found: &mut Findings) 
         }
         if last_chunk.is_none_or(|(last, _)| last != chunk) {
             let lost = lost_ends.get(&chunk).copied().unwrap_or(0);
-            let facts = rows::chunk(view, chunk)?.map(|row| (row.len.saturating_add(lost), row.target));
+            let facts = match rows::chunk(view, chunk)? {
+                Some(row) => Some((row.len.saturating_add(lost), stripes::replication(view, chunk, &row)?)),
+                None => None,
+            };
             last_chunk = Some((chunk, facts));
         }
         let mut file = match current.take().filter(|file| file.inode == inode) {
@@ -167,7 +171,11 @@ fn check_chunk(
     next_chunk: ChunkId,
     found: &mut Findings,
 ) -> Result<(), Fault> {
-    if row.is_sealed() && row.live_bytes == 0 && rows::get(view, &RetainedRow::key(chunk))?.is_none() {
+    if row.is_sealed()
+        && row.live_bytes == 0
+        && rows::get(view, &RetainedRow::key(chunk))?.is_none()
+        && !stripes::is_member(view, chunk)?
+    {
         found.broken_chunk(chunk, format!("chunk {chunk} is sealed, but no file uses it"));
     }
     if row.len > CHUNK_MAX {
@@ -183,7 +191,7 @@ fn check_chunk(
         found.broken_chunk(chunk, format!("chunk {chunk} has an ID that was never allocated"));
     }
     if row.state == ChunkState::Gathering {
-        let has_record = rows::compaction(view, chunk)?.is_some();
+        let has_record = rows::compaction(view, chunk)?.is_some() || stripes::is_member(view, chunk)?;
         if row.live_bytes > 0 || !has_record {
             let text = format!("unfinished compaction target {chunk} has {} live bytes;", row.live_bytes);
             found.broken_chunk(chunk, format!("{text} its compaction record exists: {has_record}"));

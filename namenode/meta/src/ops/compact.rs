@@ -32,10 +32,13 @@ pub(crate) fn begin(
     }
     let rows: Vec<&ChunkRow> = found.iter().collect();
     let len = compaction::check(pieces, &rows).map_err(|wrong| refuse(ErrorKind::Malformed, wrong))?;
-    let target = rows.iter().map(|row| row.target).max().unwrap_or(1);
+    // The new chunk must survive as many losses as its sources.
+    let (mut target, mut needed) = (1, 1);
+    for ((source, _), row) in sources.iter().zip(&rows) {
+        let (wanted, replicas) = crate::stripes::as_replicated(tx.view(), *source, row)?;
+        (target, needed) = (wanted.max(target), usize::from(replicas).max(needed));
+    }
     check_nodes(tx, nodes, target)?;
-    // What the sources have the new chunk has to have as well, so that nothing is on fewer disks than before.
-    let needed = rows.iter().map(|row| row.replicas.len().min(usize::from(row.target))).max().unwrap_or(1);
     if nodes.len() < needed {
         let message = format!("{} nodes were chosen, but the data needs {needed} replicas", nodes.len());
         return Err(refuse(ErrorKind::Unavailable, message));

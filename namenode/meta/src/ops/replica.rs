@@ -73,7 +73,10 @@ pub(crate) fn cut(
         let message = format!("the replicas of chunk {chunk} have changed since they were checked");
         return Err(refuse(ErrorKind::StaleEpoch, message));
     }
-    chunks::cut(tx, chunk, &row, epoch.next(), len)?;
+    if rows::coding(tx.view(), chunk)?.is_some_and(|coding| coding.coded) {
+        return Err(refuse(ErrorKind::NotPermitted, format!("chunk {chunk} is erasure-coded and cannot be shortened")));
+    }
+    chunks::cut(tx, chunk, epoch.next(), len)?;
     Ok(Reply::Done)
 }
 

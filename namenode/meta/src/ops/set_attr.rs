@@ -227,8 +227,8 @@ fn change_replication(
 /// Sets a chunk's target to the highest replication among its files, of which one is `wanted`.
 pub(crate) fn retarget(tx: &mut Tx<'_>, chunk: ChunkId, wanted: u8) -> Result<(), Failure> {
     let Some(mut row) = rows::chunk(tx.view(), chunk)? else { return Ok(()) };
-    let mut target = wanted;
-    if wanted < row.target {
+    let (mut target, current) = (wanted, crate::stripes::replication(tx.view(), chunk, &row)?);
+    if wanted < current {
         // Files of which only snapshots have bytes here may have wanted as many as there are.
         // The same holds for a chunk that is retained for backups.
         if rows::kept_of(tx.view(), chunk)?.is_some() || (row.is_sealed() && row.live_bytes == 0) {
@@ -241,12 +241,12 @@ pub(crate) fn retarget(tx: &mut Tx<'_>, chunk: ChunkId, wanted: u8) -> Result<()
                 Ok(file) => target = target.max(file.attr(inode).replication),
                 Err(damage) => fault = Some(damage),
             }
-            fault.is_none() && target < row.target
+            fault.is_none() && target < current
         })?;
         fault.map_or(Ok(()), Err)?;
     }
-    if target != row.target {
-        row.target = target;
+    if target != current {
+        row.target = crate::stripes::set_replication(tx, chunk, target)?;
         tx.put(ChunkRow::key(chunk), &row)?;
         chunks::note_attention(tx, chunk, &row)?;
     }

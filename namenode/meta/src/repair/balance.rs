@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
 
 use super::plan::{Planner, used};
@@ -205,7 +206,7 @@ impl Planner<'_> {
 
     /// From where to where the chunk could move so that fewer of its copies have a rack or machine in common.
     fn to_spread(&self, chunk: &ChunkView, levels: &Levels) -> Option<(NodeId, NodeId)> {
-        let from = self.superfluous(&chunk.replicas, |node| levels.share(node))?;
+        let from = self.superfluous(chunk, &chunk.replicas, |node| levels.share(node))?;
         let others: Vec<NodeId> = chunk.replicas.iter().copied().filter(|node| *node != from).collect();
         let crowd = |node: &NodeView| self.crowd(node.node, &others);
         let now = self.crowd(from, &others);
@@ -224,7 +225,7 @@ impl Planner<'_> {
         let emptier = levels.1.iter().take_while(|(share, _)| fullest.above(*share) > above);
         emptier.map(|(_, node)| self.nodes[node]).filter(|node| self.may_take(chunk, node)).find_map(|node| {
             let all: Vec<NodeId> = chunk.replicas.iter().copied().chain([node.node]).collect();
-            let from = self.superfluous(&all, |node| levels.share(node))?;
+            let from = self.superfluous(chunk, &all, |node| levels.share(node))?;
             (from != node.node && levels.may_move(chunk.len, from, node.node, above)).then_some((from, node.node))
         })
     }
@@ -238,6 +239,7 @@ impl Planner<'_> {
         takes_part(node)
             && !chunk.knows(node.node)
             && !chunk.failed.contains(&node.node)
+            && !self.is_beside_sibling(chunk, node.node)
             && self.has_room(node, chunk.len)
             && used(&self.copies_in, node.node) < self.policy.moves_per_node
     }
@@ -258,7 +260,8 @@ impl Planner<'_> {
             && chunk.leaving.is_empty()
             && chunk.unproven.is_empty()
             && chunk.in_flight.is_empty()
-            && chunk.busy.is_empty();
+            && chunk.busy.is_empty()
+            && !chunk.is_in_stripe(StripeState::Encoding);
         let confirmed = |node: &NodeId| self.nodes.get(node).is_some_and(|view| takes_part(view));
         untouched && chunk.replicas.len() == usize::from(chunk.target) && chunk.replicas.iter().all(confirmed)
     }
@@ -280,7 +283,7 @@ impl Planner<'_> {
             let mut there: Vec<NodeId> = chunk.unharmed().chain(arriving).collect();
             there.retain(|node| levels.0.contains_key(node));
             while there.len() > usize::from(chunk.target) {
-                let Some(goes) = self.superfluous(&there, |node| levels.share(node)) else { break };
+                let Some(goes) = self.superfluous(chunk, &there, |node| levels.share(node)) else { break };
                 levels.take(goes, chunk.len);
                 there.retain(|node| *node != goes);
             }

@@ -33,6 +33,8 @@ pub struct Summary {
     /// What repair has to copy.
     pub needed_copies: u64,
     pub needed_bytes: u64,
+    /// Members of stripes that have no good replica and can be decoded.
+    pub rebuildable: u64,
 }
 
 /// The chunks that have a replica on one datanode, by the health of the whole chunk. Each counts once.
@@ -55,7 +57,7 @@ pub(super) struct Note {
 
 impl Note {
     pub fn of(chunk: &ChunkView) -> Note {
-        Note { bad: chunk.bad.clone(), spare: None }
+        Note { bad: chunk.bad.clone(), spare: chunk.rebuildable().map(|(_, margin)| margin) }
     }
 }
 
@@ -119,6 +121,7 @@ pub(super) struct Census {
     spreads: BTreeMap<(usize, Spread), u64>,
     needed_copies: u64,
     needed_bytes: u64,
+    rebuildable: u64,
     /// The chunks that one failure could make unreadable, and as many of their ids as fit.
     exposed_count: u64,
     exposed: BTreeSet<ChunkId>,
@@ -223,6 +226,7 @@ impl Census {
             shift(&mut health.under_replicated, 1);
             shift(&mut health.one_copy, u64::from(is_last));
             shift(self.short.entry(row.target).or_default(), 1);
+            shift(&mut self.rebuildable, u64::from(good.is_empty()));
             shift(&mut self.needed_copies, lacking);
             shift(&mut self.needed_bytes, lacking * len);
             if is_last { |chunks| &mut chunks.one_copy } else { |chunks| &mut chunks.under_replicated }
@@ -276,6 +280,7 @@ impl Census {
             down: BTreeSet::new(),
             needed_copies: self.needed_copies,
             needed_bytes: self.needed_bytes,
+            rebuildable: self.rebuildable,
         }
     }
 }

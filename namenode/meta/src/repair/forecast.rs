@@ -7,8 +7,9 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::diagnose::Forecast;
 use dfs_proto::{ChunkId, NodeId};
 
-use super::{ChunkView, NodeView, Policy, Reason, plan};
+use super::{ChunkView, Known, NodeView, Policy, Reason, plan};
 use crate::rows::{self, ChunkRow, ChunkState};
+use crate::stripes::Siblings;
 use crate::view::{Fault, View};
 
 /// Rows of the attention table that are read at a time.
@@ -34,22 +35,26 @@ pub fn forecast(
     let window_len = WINDOW_PER_NODE * nodes.len().max(1);
     let mut run =
         Run { nodes, policy, window: Vec::new(), traffic: BTreeMap::new(), passes: 0, result: Forecast::default() };
+    let known = Known { live: &|node| live.contains(&node), bad: &|_, _| false };
     affected(view, &unwell, troubled, &mut |id, row| {
         // An open chunk that loses a replica is sealed, and then repaired like any other.
-        if row.live_bytes == 0 || row.state == ChunkState::Gathering {
-            return;
+        let stripe = Siblings::load(view, id, known, &|_| Vec::new())?;
+        if (row.live_bytes == 0 && stripe.is_none()) || row.state == ChunkState::Gathering {
+            return Ok(());
         }
-        let mut chunk = ChunkView::of(id, row);
+        let mut chunk = ChunkView { stripe, ..ChunkView::of(id, row) };
         annotate(&mut chunk);
         let chunk = settled(chunk);
         let readable = || chunk.replicas.iter().filter(|node| live.contains(node));
         let (copies, target) = (readable().count(), usize::from(chunk.target));
-        if copies == 0 || readable().filter(|node| !chunk.leaving.contains(node)).count() >= target {
-            return;
+        let margin = chunk.rebuildable().map(|(_, margin)| margin);
+        let is_lost = copies == 0 && margin.is_none();
+        if is_lost || readable().filter(|node| !chunk.leaving.contains(node)).count() >= target {
+            return Ok(());
         }
         if copies < target {
             run.result.degraded.add_chunk(chunk.len.into());
-            if copies == 1 {
+            if copies == 1 || margin == Some(0) {
                 run.result.one_replica.add_chunk(chunk.len.into());
             }
         }
@@ -57,6 +62,7 @@ pub fn forecast(
         while run.window.len() >= window_len {
             run.pass();
         }
+        Ok(())
     })?;
     while !run.window.is_empty() {
         run.pass();
@@ -70,11 +76,11 @@ fn affected(
     view: &dyn View,
     unwell: &BTreeSet<NodeId>,
     troubled: &BTreeSet<ChunkId>,
-    visit: &mut dyn FnMut(ChunkId, ChunkRow),
+    visit: &mut dyn FnMut(ChunkId, ChunkRow) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
     let mut visit_if = |chunks: Vec<ChunkId>, is_new: &dyn Fn(&ChunkRow) -> bool| {
         for chunk in chunks {
-            rows::chunk(view, chunk)?.into_iter().filter(is_new).for_each(|row| visit(chunk, row));
+            rows::chunk(view, chunk)?.into_iter().filter(is_new).try_for_each(|row| visit(chunk, row))?;
         }
         Ok::<_, Fault>(())
     };
@@ -139,7 +145,9 @@ impl Run {
         self.window.retain(|chunk| {
             match waits.get(&chunk.chunk) {
                 Some(Reason::BudgetUsedUp(_)) => return !plan.copies.is_empty(),
-                Some(Reason::NoNodeWithoutReplica) => result.lacking_nodes.add_chunk(chunk.len.into()),
+                Some(Reason::NoNodeWithoutReplica | Reason::NoMachineOutsideStripe) => {
+                    result.lacking_nodes.add_chunk(chunk.len.into())
+                }
                 Some(Reason::NoRoom) => result.lacking_space.add_chunk(chunk.len.into()),
                 _ => {}
             }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
 
 use super::balance::Share;
@@ -99,7 +100,7 @@ impl<'a> Triage<'a> {
         let jobs = planner.jobs(chunk);
         let target = || self.targets.iter().find(|node| !chunk.knows(node.node) && planner.accepts(chunk, node));
         if let Some(job) = jobs.first()
-            && target().is_some_and(|node| planner.has_room(node, chunk.len))
+            && (planner.in_place(chunk).is_some() || target().is_some_and(|node| planner.has_room(node, chunk.len)))
             && let Ok(sources) = planner.sources(chunk, true)
         {
             return Need::Copy { urgency: job.urgency(), sources };
@@ -135,6 +136,8 @@ pub(super) struct Planner<'a> {
     reserved_bytes: BTreeMap<NodeId, u64>,
     /// The targets of planned copies, by chunk.
     promised: BTreeMap<ChunkId, Vec<NodeId>>,
+    /// The same by stripe.
+    pub(super) promised_in_stripe: BTreeMap<ChunkId, Vec<NodeId>>,
     live_nodes: usize,
     /// The live nodes that accept copies.
     writable: Targets<'a>,
@@ -154,6 +157,7 @@ impl<'a> Planner<'a> {
             copies_out: BTreeMap::new(),
             reserved_bytes: BTreeMap::new(),
             promised: BTreeMap::new(),
+            promised_in_stripe: BTreeMap::new(),
             live_nodes: nodes.iter().filter(|node| node.liveness == Liveness::Live).count(),
             writable: Targets::default(),
             idle: Default::default(),
@@ -185,6 +189,10 @@ impl<'a> Planner<'a> {
 
     /// The copies that the chunk needs; where it needs none yet but will, notes why it waits.
     fn jobs<'c>(&mut self, chunk: &'c ChunkView) -> Vec<Job<'c>> {
+        if let Some((_, margin)) = chunk.rebuildable() {
+            let risk = self.rebuild_risk(chunk, margin).map_err(|reason| self.wait(chunk, reason));
+            return risk.into_iter().map(|(risk, have)| Job { chunk, risk, have }).collect();
+        }
         let target = usize::from(chunk.target);
         let live = self.with(chunk, |node| node.liveness == Liveness::Live);
         if live.is_empty() {
@@ -229,6 +237,10 @@ impl<'a> Planner<'a> {
 
     /// Plans to end a chunk at its longest replica, all that can be asked being short; or says why that has to wait.
     fn cut(&mut self, chunk: &ChunkView) -> Result<(), Reason> {
+        // The end of a member can be decoded when enough of the others return.
+        if chunk.stripe.is_some() && !chunk.is_in_stripe(StripeState::Encoding) {
+            return Err(Reason::NoLiveSource);
+        }
         let mut len = None;
         for node in &chunk.replicas {
             let view = self.nodes.get(node);
@@ -257,7 +269,14 @@ impl<'a> Planner<'a> {
     /// Plans one copy, or says why it cannot be.
     fn copy(&mut self, job: &Job<'_>) -> Result<(), Reason> {
         let urgent = job.risk == Risk::OneCopyLeft;
-        let target = self.target(job.chunk, urgent)?;
+        let target = match self.in_place(job.chunk) {
+            Some(node) if used(&self.copies_in, node) >= self.policy.copies_in(urgent) => {
+                Err(Reason::BudgetUsedUp(node))
+            }
+            Some(node) if job.chunk.failed.contains(&node) => self.target(job.chunk, urgent).or(Ok(node)),
+            Some(node) => Ok(node),
+            None => self.target(job.chunk, urgent),
+        }?;
         let sources = self.sources(job.chunk, urgent)?;
         self.order_copy(job.chunk, target, sources, job.risk);
         Ok(())
@@ -265,9 +284,13 @@ impl<'a> Planner<'a> {
 
     pub(super) fn order_copy(&mut self, chunk: &ChunkView, target: NodeId, sources: Vec<NodeId>, why: Risk) {
         self.charge(target, sources[0], chunk.len);
+        if let Some(siblings) = &chunk.stripe {
+            self.promised_in_stripe.entry(siblings.stripe).or_default().push(target);
+        }
+        let rebuild = chunk.rebuildable().is_some();
         let ChunkView { chunk, epoch, len, .. } = *chunk;
         self.promised.entry(chunk).or_default().push(target);
-        self.plan.copies.push(CopyPlan { chunk, epoch, len, target, sources, why });
+        self.plan.copies.push(CopyPlan { chunk, epoch, len, target, sources, why, rebuild });
     }
 
     /// Counts a transfer against the limits of both nodes and the free space of the target.
@@ -284,8 +307,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Whether a replica of the chunk may lie on the node, free space and existing replicas aside.
-    fn accepts(&self, _chunk: &ChunkView, node: &NodeView) -> bool {
-        node.writable
+    fn accepts(&self, chunk: &ChunkView, node: &NodeView) -> bool {
+        node.writable && !self.is_beside_sibling(chunk, node.node)
     }
 
     /// The live node without a replica that has the fewest others beside it, and of these the one with most room. What is
@@ -303,7 +326,8 @@ impl<'a> Planner<'a> {
             let is_possible = !taken.contains(&id) && self.has_room(node, chunk.len) && self.accepts(chunk, node);
             is_possible.then(|| Fit { failed: chunk.failed.contains(&id), crowd: self.crowd(id, &others) })
         };
-        let (best_fit, best) = self.writable.best(chunk.len.into(), &fit).ok_or(Reason::NoRoom)?;
+        let lack = if chunk.is_in_stripe(StripeState::Coded) { Reason::NoMachineOutsideStripe } else { Reason::NoRoom };
+        let (best_fit, best) = self.writable.best(chunk.len.into(), &fit).ok_or(lack)?;
         let idle = self.idle[usize::from(urgent)].best(chunk.len.into(), &fit);
         idle.filter(|(fit, _)| urgent || *fit == best_fit).map(|(_, node)| node).ok_or(Reason::BudgetUsedUp(best))
     }
@@ -313,7 +337,7 @@ impl<'a> Planner<'a> {
         let stays = |node: &NodeId| !chunk.leaving.contains(node) && !self.is_given_up(*node);
         let promised = self.promised(chunk).iter().copied();
         let arriving = chunk.in_flight.iter().map(|flight| flight.target);
-        chunk.unharmed().filter(stays).chain(arriving).chain(promised).collect()
+        chunk.unharmed().filter(stays).chain(arriving).chain(promised).chain(self.siblings(chunk)).collect()
     }
 
     /// How many of the `others` share the node's rack and machine. It may be one of them.
@@ -325,8 +349,15 @@ impl<'a> Planner<'a> {
 
     /// Of replicas of which there is one too many, the one to go: the one with most of the others beside it, and of these
     /// the one on the fullest node.
-    pub(super) fn superfluous(&self, replicas: &[NodeId], used: impl Fn(NodeId) -> Option<Share>) -> Option<NodeId> {
-        replicas.iter().copied().max_by_key(|node| (self.crowd(*node, replicas), used(*node), *node))
+    pub(super) fn superfluous(
+        &self,
+        chunk: &ChunkView,
+        replicas: &[NodeId],
+        used: impl Fn(NodeId) -> Option<Share>,
+    ) -> Option<NodeId> {
+        let others = [replicas, &self.siblings(chunk)[..]].concat();
+        let closeness = |node: NodeId| (self.is_beside_sibling(chunk, node), self.crowd(node, &others));
+        replicas.iter().copied().max_by_key(|node| (closeness(*node), used(*node), *node))
     }
 
     fn promised(&self, chunk: &ChunkView) -> &[NodeId] {
@@ -344,7 +375,10 @@ impl<'a> Planner<'a> {
 
     /// The live holders of good replicas, the least busy one first; without any, those of damaged ones.
     fn sources(&self, chunk: &ChunkView, urgent: bool) -> Result<Vec<NodeId>, Reason> {
-        let mut sources = self.with(chunk, |node| node.liveness == Liveness::Live);
+        let mut sources = match chunk.rebuildable() {
+            Some((siblings, _)) => siblings.sources.clone(),
+            None => self.with(chunk, |node| node.liveness == Liveness::Live),
+        };
         if sources.is_empty() {
             sources = self.damaged(chunk);
         }
@@ -373,8 +407,8 @@ impl<'a> Planner<'a> {
     fn drop_superfluous(&mut self, chunk: &ChunkView) {
         let target = usize::from(chunk.target);
         let surplus = chunk.unharmed().count().saturating_sub(target);
-        // A replica may be the source of a copy under way.
-        if surplus == 0 || !chunk.in_flight.is_empty() {
+        // A replica may be the source of a copy under way, or the one that its new stripe will keep.
+        if surplus == 0 || !chunk.in_flight.is_empty() || chunk.is_in_stripe(StripeState::Encoding) {
             return;
         }
         let mut confirmed = self.confirmed(chunk);
@@ -392,7 +426,9 @@ impl<'a> Planner<'a> {
             chunk.unharmed().filter(|node| chunk.leaving.contains(node) && !victims.contains(node)).collect();
         victims.extend(moved);
         while confirmed.len() > target {
-            let Some(node) = self.superfluous(&confirmed, |node| Some(Share::used(self.nodes[&node]))) else { break };
+            let Some(node) = self.superfluous(chunk, &confirmed, |node| Some(Share::used(self.nodes[&node]))) else {
+                break;
+            };
             confirmed.retain(|other| *other != node);
             victims.push(node);
         }
@@ -425,7 +461,7 @@ impl<'a> Planner<'a> {
         confirmed
     }
 
-    fn reason_to_wait_for(&self, node: &NodeView) -> Option<Reason> {
+    pub(super) fn reason_to_wait_for(&self, node: &NodeView) -> Option<Reason> {
         reason_to_wait_for(node, self.policy)
     }
 

@@ -35,8 +35,8 @@ const POLLED: usize = 1024;
 const CROWDED_MAX: usize = 256;
 
 /// The other chunks whose health depends on this one.
-fn related(_view: &dyn View, _chunk: &ChunkView) -> Result<Vec<ChunkId>, Fault> {
-    Ok(Vec::new())
+fn related(chunk: &ChunkView) -> impl Iterator<Item = ChunkId> {
+    chunk.stripe.iter().flat_map(|siblings| &siblings.lost).copied().filter(|other| *other != chunk.chunk)
 }
 
 /// The chunks that writes have touched since the survey's last step.
@@ -366,7 +366,7 @@ impl Survey {
 
     fn examine_with_related(&mut self, at: &mut Examiner<'_>, id: ChunkId, row: Option<ChunkRow>) -> Result<(), Fault> {
         let Some(chunk) = self.examine(at, id, row)? else { return Ok(()) };
-        for other in related(at.view, &chunk)? {
+        for other in related(&chunk) {
             self.examine(at, other, rows::chunk(at.view, other)?)?;
         }
         Ok(())
@@ -414,6 +414,9 @@ impl Survey {
             return Ok(None);
         }
         let mut summary = self.census.summary(at.nodes);
+        // Parity has no live bytes either.
+        let parity_bytes = rows::stripe_counts(at.view)?.parity_bytes;
+        summary.health.dead_bytes = summary.health.dead_bytes.saturating_sub(parity_bytes);
         summary.health.lost_ends = rows::lost_ends(at.view)?.len() as u64;
         let is_down = |node: &NodeId| self.datanodes.get(node).is_some_and(|node| !node.site.live && node.stale == 0);
         summary.down = at.nodes.iter().map(|view| view.node).filter(is_down).collect();

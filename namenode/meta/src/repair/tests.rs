@@ -48,6 +48,7 @@ fn chunk(id: u64, replicas: &[u64]) -> ChunkView {
         in_flight: Vec::new(),
         failed: Vec::new(),
         busy: Vec::new(),
+        stripe: None,
     }
 }
 
@@ -448,6 +449,7 @@ fn the_check_finds_each_kind_of_harmful_plan() {
         target: NodeId(target),
         sources: sources.iter().copied().map(NodeId).collect(),
         why: Risk::BelowTarget,
+        rebuild: false,
     };
     let drop = |node| DropPlan { chunk: ChunkId(1), epoch: Epoch(2), node: NodeId(node) };
     let verdict = |copies: Vec<CopyPlan>, drops: Vec<DropPlan>| {

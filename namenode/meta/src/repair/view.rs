@@ -8,6 +8,7 @@ use dfs_proto::{ChunkId, Epoch, NodeId};
 use crate::duty;
 use crate::rows::{self, ChunkRow};
 use crate::spread::Place;
+use crate::stripes::Siblings;
 use crate::view::{Fault, View};
 
 /// A sealed chunk: its row, and what the leader knows besides.
@@ -40,6 +41,8 @@ pub struct ChunkView {
     pub failed: Vec<NodeId>,
     /// Nodes with another order for this chunk on its way (a deletion): no target meanwhile.
     pub busy: Vec<NodeId>,
+    /// The rest of its erasure-coded stripe.
+    pub stripe: Option<Siblings>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,6 +95,7 @@ impl ChunkView {
             in_flight: Vec::new(),
             failed: Vec::new(),
             busy: Vec::new(),
+            stripe: None,
         }
     }
 
@@ -152,8 +156,15 @@ impl Known<'_> {
     }
 }
 
-/// Counts one chunk from scratch, for `fsck`.
-pub(crate) fn count(health: &mut ChunkHealth, chunk: ChunkId, row: &ChunkRow, known: Known<'_>, live_nodes: usize) {
+/// Counts one chunk from scratch, for `fsck`. `margin` is that of its stripe, if it has no good replica.
+pub(crate) fn count(
+    health: &mut ChunkHealth,
+    chunk: ChunkId,
+    row: &ChunkRow,
+    known: Known<'_>,
+    live_nodes: usize,
+    margin: Option<u8>,
+) {
     let target = usize::from(row.target);
     health.total += 1;
     if !row.is_sealed() {
@@ -164,10 +175,10 @@ pub(crate) fn count(health: &mut ChunkHealth, chunk: ChunkId, row: &ChunkRow, kn
     health.dead_bytes += u64::from(row.len).saturating_sub(row.live_bytes);
     let good = known.good(chunk, row);
     match good {
-        0 => health.missing += 1,
+        0 if margin.is_none() => health.missing += 1,
         copies if copies < target => {
             health.under_replicated += 1;
-            health.one_copy += u64::from(copies == 1);
+            health.one_copy += u64::from(copies == 1 || margin == Some(0));
             health.lacking_nodes += u64::from(live_nodes < target);
         }
         _ => health.healthy += 1,

@@ -37,6 +37,10 @@ pub struct Loss {
 
 impl Loss {
     pub fn add(&mut self, chunk: ChunkId, bytes: u64) {
+        // An erasure-coded chunk comes once for each set of datanodes that it depends on.
+        if self.chunks.last().is_some_and(|(last, _)| *last == chunk) {
+            return;
+        }
         self.amount.add_chunk(bytes);
         self.chunks.push((chunk, bytes));
     }

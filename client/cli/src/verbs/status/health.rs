@@ -6,6 +6,7 @@ use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Nameno
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::{GroupStatus, MemberRole};
 use dfs_proto::msg::keys::Expiring;
+use dfs_proto::msg::stripes::StripeStatus;
 use dfs_proto::{NodeId, Role};
 
 use crate::node_names::NodeNames;
@@ -144,6 +145,13 @@ impl Health {
             None => (text, "dfs safe-mode leave"),
         };
         self.reasons.insert(0, Reason { word: Word::Err, text, command: command.to_owned(), if_lost: None });
+        self
+    }
+
+    pub fn with_stripes(mut self, stripes: Option<&StripeStatus>) -> Health {
+        if let Some(reason) = stripes.and_then(|stripes| stripes.blocked.clone()) {
+            self.warn(format!("data stays replicated: {reason}"), "dfs datanode list");
+        }
         self
     }
 

@@ -58,6 +58,7 @@ impl Disks {
             in_flight: Vec::new(),
             failed: Vec::new(),
             busy: Vec::new(),
+            stripe: None,
         });
     }
 

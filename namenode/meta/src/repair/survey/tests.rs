@@ -315,7 +315,7 @@ proptest! {
         let known = Known { live: &is_live, bad: &|chunk, node| cluster.bad.contains(&(chunk, node)) };
         let live = cluster.nodes.iter().filter(|view| is_live(view.node)).count();
         let mut health = ChunkHealth { crowded: kept.0.health.crowded, ..ChunkHealth::default() };
-        rows::chunks(&cluster.state, &mut |chunk, row| count(&mut health, chunk, &row, known, live)).unwrap();
+        rows::chunks(&cluster.state, &mut |chunk, row| count(&mut health, chunk, &row, known, live, None)).unwrap();
         prop_assert_eq!(kept.0.health, health);
 
         cluster.survey = Survey::default();

@@ -1,0 +1,68 @@
+//! Questions about erasure coding. A cluster whose upgrade is not finalized answers as one without stripes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::stripes::{
+    STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus,
+};
+use dfs_proto::{ChunkId, ErrorKind, InodeId};
+
+use crate::api::dfs::Dfs;
+use crate::error::{Result, unexpected_answer};
+
+/// Each request reads a bounded number of rows.
+const DEADLINE: Duration = Duration::from_secs(30);
+
+impl Dfs {
+    /// Returns how much data is erasure-coded, and how much waits to be.
+    pub async fn stripe_status(&self) -> Result<StripeStatus> {
+        match self.ask_stripes(StripeRequest::Status).await? {
+            Some(StripeReply::Status(status)) => Ok(status),
+            Some(_) => Err(unexpected_answer("Stripes")),
+            None => Ok(StripeStatus::default()),
+        }
+    }
+
+    /// Returns the stripes that contain any of these chunks of a file, each once.
+    pub async fn stripes_of(&self, inode: InodeId, chunks: &[ChunkId]) -> Result<Vec<StripeInfo>> {
+        let mut found = BTreeMap::new();
+        for chunks in chunks.chunks(STRIPE_CHUNKS_MAX) {
+            match self.ask_stripes(StripeRequest::OfChunks { inode, chunks: chunks.to_vec() }).await? {
+                Some(StripeReply::Stripes(stripes)) => {
+                    found.extend(stripes.into_iter().map(|info| (info.stripe, info)))
+                }
+                Some(_) => return Err(unexpected_answer("Stripes")),
+                None => break,
+            }
+        }
+        Ok(found.into_values().collect())
+    }
+
+    /// Returns the erasure-coded part of each file, and the disk space that it takes.
+    ///
+    /// # Errors
+    /// `Forbidden` or `AccessDenied` for a restricted key.
+    pub async fn coded_shares(&self, inodes: &[InodeId]) -> Result<Vec<Share>> {
+        let mut shares = Vec::with_capacity(inodes.len());
+        while shares.len() < inodes.len() {
+            let page = inodes[shares.len()..].iter().copied().take(STORED_FILES_MAX).collect();
+            match self.ask_stripes(StripeRequest::StoredBytes { inodes: page }).await? {
+                Some(StripeReply::StoredBytes(more)) if !more.is_empty() => shares.extend(more),
+                Some(_) => return Err(unexpected_answer("Stripes")),
+                None => shares.resize(inodes.len(), Share::default()),
+            }
+        }
+        Ok(shares)
+    }
+
+    async fn ask_stripes(&self, request: StripeRequest) -> Result<Option<StripeReply>> {
+        match self.admin(AdminRequest::Stripes(request), DEADLINE).await {
+            Ok(AdminReply::Stripes(reply)) => Ok(Some(reply)),
+            Ok(_) => Err(unexpected_answer("Stripes")),
+            Err(error) if error.kind == ErrorKind::NotSupported => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}

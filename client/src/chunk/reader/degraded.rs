@@ -1,0 +1,215 @@
+//! Reads an erasure-coded chunk whose replica is lost, damaged or silent. A datanode decodes the range from the other
+//! members of the stripe, so the client needs no access to those.
+
+use std::collections::HashMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_proto::msg::data::DataRequest;
+use dfs_proto::msg::meta::{ChunkLocation, MetaReply, MetaRequest, ReplicaAt};
+use dfs_proto::msg::stripes::StripeTicket;
+use dfs_proto::{Capability, ChunkId, ErrorKind, Extent};
+use dfs_rpc::RpcError;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{Miss, Reader, Round, receive, receive_reply};
+use crate::chunk::read_order::Turn;
+use crate::cluster::leader::ATTEMPT;
+use crate::deadline::Deadline;
+
+/// A chunk's only replica may send nothing for this long before the client also tries decoding.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// How long the leader's answer about a chunk is used. Then the client tries the chunk's replica again.
+const REMEMBERED: Duration = Duration::from_secs(5);
+
+/// Chunks whose answer is cached. With more, all are forgotten.
+const REMEMBERED_MAX: usize = 4096;
+
+/// Datanodes that are asked in turn to decode one range.
+const DECODERS_MAX: usize = 3;
+
+/// For the first bytes. Longer than a decoding datanode waits for one member.
+const DECODING: Duration = Duration::from_secs(15);
+
+/// The chunks that recently could not be read from a replica, each with its stripe if it has one.
+#[derive(Default)]
+pub(crate) struct Stripes(Mutex<HashMap<ChunkId, (Instant, Answer)>>);
+
+type Answer = Option<Arc<StripeTicket>>;
+
+impl Stripes {
+    /// Whether reads of the chunk are being decoded.
+    pub fn is_degraded(&self, chunk: ChunkId) -> bool {
+        self.get(chunk).is_some_and(|stripe| stripe.is_some())
+    }
+
+    fn get(&self, chunk: ChunkId) -> Option<Answer> {
+        self.0.lock().get(&chunk).filter(|(since, _)| since.elapsed() < REMEMBERED).map(|(_, stripe)| stripe.clone())
+    }
+
+    fn put(&self, chunk: ChunkId, stripe: Answer) {
+        let mut known = self.0.lock();
+        if known.len() >= REMEMBERED_MAX {
+            known.clear();
+        }
+        known.insert(chunk, (Instant::now(), stripe));
+    }
+}
+
+/// Why a range was not decoded.
+enum Undecoded {
+    NoStripe,
+    /// The chunk has a replica that the client did not know.
+    Moved,
+    Failed(Miss),
+}
+
+impl Reader {
+    /// As `fetch_from_any`, with decoding as the last resort. `is_fresh`: the leader has just sent the location.
+    pub async fn fetch_or_decode(
+        &self,
+        location: &ChunkLocation,
+        extent: &Extent,
+        deadline: Deadline,
+        mut turn: Option<Turn>,
+        is_fresh: bool,
+    ) -> Result<Bytes, Round> {
+        let decode = || Box::pin(self.decode(location, extent, deadline, is_fresh));
+        if self.stripes.is_degraded(location.chunk) {
+            drop(turn.take());
+            if let Ok(bytes) = decode().await {
+                return Ok(bytes);
+            }
+        }
+        let flows = AtomicBool::new(false);
+        let hedge = async {
+            let [only] = location.replicas[..] else { return pending().await };
+            if !self.datanodes.health.is_suspect(only.node) {
+                tokio::time::sleep(SILENCE).await;
+                while flows.swap(false, Ordering::Relaxed) {
+                    tokio::time::sleep(SILENCE).await;
+                }
+            }
+            match decode().await {
+                Ok(bytes) => Ok(bytes),
+                Err(Undecoded::Moved) => Err(Round::outdated("the chunk has moved")),
+                Err(_) => pending().await,
+            }
+        };
+        let mut round = tokio::select! {
+            biased;
+            direct = self.fetch_watched(location, extent, deadline, turn, &flows) => match direct {
+                Ok(bytes) => return Ok(bytes),
+                Err(round) => round,
+            },
+            decoded = hedge => return decoded,
+        };
+        // An old location is the more likely cause, and the caller comes back with a new one.
+        if !is_fresh || round.cut_short {
+            return Err(round);
+        }
+        match decode().await {
+            Ok(bytes) => {
+                self.report(location, &round);
+                return Ok(bytes);
+            }
+            Err(Undecoded::NoStripe | Undecoded::Moved) => {}
+            Err(Undecoded::Failed(miss)) => {
+                round.all_bad &= matches!(miss, Miss::Bad(_));
+                let (Miss::Bad(reason) | Miss::Missing(reason) | Miss::Outdated(reason) | Miss::Away(reason)) = miss;
+                round.last = format!("{}; {reason}", round.last);
+            }
+        }
+        Err(round)
+    }
+
+    async fn decode(
+        &self,
+        location: &ChunkLocation,
+        extent: &Extent,
+        deadline: Deadline,
+        is_fresh: bool,
+    ) -> Result<Bytes, Undecoded> {
+        let (chunk, capability) = (location.chunk, location.capability.as_ref().ok_or(Undecoded::NoStripe)?);
+        let stripe = self.locate_stripe(capability, deadline).await.map_err(Undecoded::Failed)?;
+        let stripe = stripe.ok_or(Undecoded::NoStripe)?;
+        let (own, others): (Vec<_>, Vec<_>) = stripe.layout.members.iter().partition(|member| member.chunk == chunk);
+        let good: Vec<ReplicaAt> = own.iter().flat_map(|member| member.replicas.iter().copied()).collect();
+        let decoded = match good.iter().any(|replica| !location.replicas.contains(replica)) && !is_fresh {
+            true => Err(Undecoded::Moved),
+            false => {
+                let decoders: Vec<ReplicaAt> =
+                    others.iter().flat_map(|member| member.replicas.iter().copied()).collect();
+                let asked = self.ask_decoders(&decoders, &stripe, extent, capability);
+                let late = |_| Err(Miss::Away("no datanode decoded the range before the deadline".into()));
+                deadline.bound("decoding", asked).await.unwrap_or_else(late).map_err(Undecoded::Failed)
+            }
+        };
+        match &decoded {
+            // The leader has no use for these replicas either, so other chunks need not wait for their datanodes.
+            Ok(_) if good.is_empty() => location.replicas.iter().for_each(|at| self.datanodes.health.suspect(at.node)),
+            Ok(_) => {}
+            Err(_) => _ = self.stripes.0.lock().remove(&chunk),
+        }
+        decoded
+    }
+
+    async fn locate_stripe(&self, capability: &Capability, deadline: Deadline) -> Result<Answer, Miss> {
+        if let Some(known) = self.stripes.get(capability.chunk) {
+            return Ok(known);
+        }
+        let request = MetaRequest::LocateStripe { capability: capability.clone() };
+        let stripe = match self.group.call(&request, ATTEMPT, Deadline::after(deadline.cap(ATTEMPT))).await {
+            Ok(MetaReply::Stripe(stripe)) => stripe.map(Arc::new),
+            Ok(_) => None,
+            // The cluster's upgrade is not finalized, so it has no stripes.
+            Err(failed) if failed.error.kind == ErrorKind::NotSupported => None,
+            Err(failed) => return Err(Miss::Away(format!("cannot ask the leader for a stripe: {}", failed.error))),
+        };
+        self.stripes.put(capability.chunk, stripe.clone());
+        Ok(stripe)
+    }
+
+    async fn ask_decoders(
+        &self,
+        decoders: &[ReplicaAt],
+        stripe: &StripeTicket,
+        extent: &Extent,
+        capability: &Capability,
+    ) -> Result<Bytes, Miss> {
+        let &Extent { chunk, chunk_offset: offset, len, .. } = extent;
+        let (capability, stripe) = (capability.clone(), stripe.clone());
+        let request = DataRequest::ReadDecoded { chunk, offset, len, capability, stripe };
+        let mut miss = Miss::Away("no other chunk of its stripe is readable".into());
+        for decoder in self.datanodes.read_order(chunk, offset, decoders).into_iter().take(DECODERS_MAX) {
+            let _reading = self.datanodes.health.reading(decoder.node);
+            let started = async {
+                let mut recv = super::within_progress(self.send(&decoder, &request, len)).await?;
+                let late = |_| Err(RpcError::Timeout(DECODING.as_millis()));
+                tokio::time::timeout(DECODING, receive_reply(&mut recv)).await.unwrap_or_else(late)?;
+                Ok::<_, RpcError>(recv)
+            };
+            miss = match started.await {
+                Ok(recv) => match receive(recv, chunk, offset, len, &AtomicBool::new(false)).await {
+                    Ok(bytes) => return Ok(bytes),
+                    Err(_) => Miss::Away(format!("{} stopped decoding", self.datanodes.name(decoder.node))),
+                },
+                // Any other datanode would read the same damaged members.
+                Err(RpcError::Refused(error)) if error.kind == ErrorKind::Corrupt => {
+                    return Err(Miss::Bad(error.message));
+                }
+                Err(RpcError::Refused(error)) => Miss::Away(error.message),
+                Err(error) => {
+                    self.datanodes.health.suspect(decoder.node);
+                    Miss::Away(error.to_string())
+                }
+            };
+        }
+        Err(miss)
+    }
+}

@@ -1,0 +1,172 @@
+//! The planner's rules for members of erasure-coded stripes.
+//!
+//! A member without a live replica is rebuilt from the others. The number of further losses that its stripe survives
+//! ranks it among the replicated chunks: none is as urgent as one copy left. No copy of a member goes to a machine that
+//! has another member.
+
+use dfs_proto::NodeId;
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::stripes::StripeState;
+
+use super::plan::Planner;
+use super::{ChunkView, NodeView, Reason, Risk};
+use crate::stripes::Siblings;
+use crate::stripes::form::share_machine;
+
+impl ChunkView {
+    pub(super) fn is_in_stripe(&self, state: StripeState) -> bool {
+        self.stripe.as_ref().is_some_and(|siblings| siblings.state == state)
+    }
+
+    /// The chunk's stripe and its margin, if the chunk has no good replica and can be decoded.
+    pub(super) fn rebuildable(&self) -> Option<(&Siblings, u8)> {
+        let siblings = self.stripe.as_ref().filter(|siblings| siblings.lost.contains(&self.chunk))?;
+        Some((siblings, siblings.margin?))
+    }
+}
+
+impl Planner<'_> {
+    /// The risk of a rebuildable chunk and the number of copies that its margin equals, or why it is not rebuilt now.
+    pub(super) fn rebuild_risk(&self, chunk: &ChunkView, margin: u8) -> Result<(Risk, usize), Reason> {
+        if !chunk.in_flight.is_empty() {
+            return Err(Reason::CopyUnderWay);
+        }
+        if margin == 0 {
+            return Ok((Risk::OneCopyLeft, 1));
+        }
+        let awaited = chunk.unharmed().filter(|node| !chunk.leaving.contains(node));
+        match awaited.filter_map(|node| self.reason_to_wait_for(self.nodes.get(&node)?)).min() {
+            Some(reason) => Err(reason),
+            None => Ok((Risk::BelowTarget, usize::from(margin) + 1)),
+        }
+    }
+
+    /// The datanode whose damaged replica the rebuilt one can replace. A stripe may span every machine, so there need not
+    /// be another.
+    pub(super) fn in_place(&self, chunk: &ChunkView) -> Option<NodeId> {
+        chunk.rebuildable()?;
+        let holders = chunk.bad.iter().filter(|node| !chunk.busy.contains(node));
+        let fits =
+            |node: &&&NodeView| node.liveness == Liveness::Live && node.writable && self.has_room(node, chunk.len);
+        holders.filter_map(|node| self.nodes.get(node)).find(fits).map(|node| node.node)
+    }
+
+    /// The datanodes that have other members of a coded stripe or are about to get one.
+    pub(super) fn siblings(&self, chunk: &ChunkView) -> Vec<NodeId> {
+        let Some(siblings) = chunk.stripe.as_ref().filter(|siblings| siblings.state == StripeState::Coded) else {
+            return Vec::new();
+        };
+        siblings
+            .nodes
+            .iter()
+            .chain(self.promised_in_stripe.get(&siblings.stripe).into_iter().flatten())
+            .copied()
+            .collect()
+    }
+
+    /// Whether the datanode's machine has another member of the chunk's stripe.
+    pub(super) fn is_beside_sibling(&self, chunk: &ChunkView, node: NodeId) -> bool {
+        let site = |node: NodeId| self.nodes.get(&node).map(|view| (node, &view.place));
+        let shares = |other: NodeId| site(node).zip(site(other)).is_some_and(|(a, b)| share_machine(a, b));
+        self.siblings(chunk).into_iter().any(shares)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::{ChunkId, Epoch};
+
+    use super::*;
+    use crate::repair::{Plan, Policy, plan};
+    use crate::rows::{ChunkRow, ChunkState};
+    use crate::spread::tests::place;
+
+    /// Datanodes 1, 2, ... on these machines of one rack.
+    fn nodes(machines: &[u8], dead: &[u64]) -> Vec<NodeView> {
+        let node = |(id, machine): (u64, &u8)| NodeView {
+            node: NodeId(id),
+            liveness: if dead.contains(&id) { Liveness::Dead } else { Liveness::Live },
+            since_ms: 0,
+            free_bytes: 1 << 30,
+            total_bytes: 1 << 31,
+            roomiest_bytes: 1 << 30,
+            writable: true,
+            excused: false,
+            scanned: true,
+            place: place(1, *machine),
+        };
+        (1..).zip(machines).map(node).collect()
+    }
+
+    fn chunk(id: u64, target: u8, replicas: &[u64]) -> ChunkView {
+        let replicas = replicas.iter().copied().map(NodeId).collect();
+        let row = ChunkRow { state: ChunkState::Sealed, epoch: Epoch(2), len: 100, live_bytes: 100, target, replicas };
+        ChunkView::of(ChunkId(id), row)
+    }
+
+    /// Member `id` of a 2+2 stripe whose chunks 1 to 4 are on the datanodes 1 to 4.
+    fn member(id: u64, lost: &[u64]) -> ChunkView {
+        let others = || (1..=4).filter(|other| *other != id);
+        let siblings = Siblings {
+            stripe: ChunkId(3),
+            state: StripeState::Coded,
+            nodes: others().map(NodeId).collect(),
+            sources: others().filter(|other| !lost.contains(other)).map(NodeId).collect(),
+            lost: lost.iter().copied().map(ChunkId).collect(),
+            margin: 2_u8.checked_sub(lost.len() as u8),
+        };
+        ChunkView { stripe: Some(siblings), ..chunk(id, 1, &[id]) }
+    }
+
+    fn planned(chunks: &[ChunkView], nodes: &[NodeView]) -> Plan {
+        plan(chunks, &[], nodes, &Policy::default())
+    }
+
+    fn copies(plan: &Plan) -> Vec<(u64, u64, bool)> {
+        plan.copies.iter().map(|copy| (copy.chunk.0, copy.target.0, copy.rebuild)).collect()
+    }
+
+    #[test]
+    fn lost_members_are_rebuilt_on_machines_without_a_member() {
+        let lost = [member(1, &[1, 2]), member(2, &[1, 2])];
+        // Datanode 5 shares the machine of 3, and 7 that of 6.
+        let plan = planned(&lost, &nodes(&[1, 2, 3, 4, 3, 6, 6, 8], &[1, 2]));
+        assert_eq!(copies(&plan), [(1, 6, true), (2, 8, true)]);
+        let plan = planned(&lost, &nodes(&[1, 2, 3, 4, 3], &[1, 2]));
+        assert_eq!((copies(&plan), plan.waits[0].reason), (vec![], Reason::NoMachineOutsideStripe));
+    }
+
+    #[test]
+    fn rebuilds_and_copies_are_ordered_by_the_losses_that_they_survive() {
+        let chunks = [member(1, &[1]), chunk(8, 4, &[1, 3, 4, 5]), chunk(9, 2, &[1, 2])];
+        let plan = planned(&chunks, &nodes(&[1, 2, 3, 4, 5, 6, 7], &[1]));
+        assert_eq!(plan.copies.iter().map(|copy| copy.chunk.0).collect::<Vec<_>>(), [9, 1, 8]);
+    }
+
+    #[test]
+    fn a_silent_datanode_is_awaited_only_while_the_stripe_has_a_margin() {
+        let mut nodes = nodes(&[1, 2, 3, 4, 5], &[]);
+        nodes[0].liveness = Liveness::Suspect;
+        assert_eq!(planned(&[member(1, &[1])], &nodes).waits[0].reason, Reason::Silent(NodeId(1)));
+        nodes[1].liveness = Liveness::Dead;
+        assert_eq!(copies(&planned(&[member(1, &[1, 2])], &nodes)), [(1, 5, true)]);
+    }
+
+    #[test]
+    fn a_damaged_member_is_rebuilt_in_place_and_never_shortened() {
+        let nodes = nodes(&[1, 2, 3, 4], &[]);
+        let short = |lost| ChunkView { bad: vec![NodeId(1)], short: [(NodeId(1), 50)].into(), ..member(1, lost) };
+        assert_eq!(copies(&planned(&[short(&[1])], &nodes)), [(1, 1, true)]);
+        let plan = planned(&[short(&[1, 2, 3])], &nodes);
+        assert!(plan.copies.is_empty() && plan.cuts.is_empty() && plan.drops.is_empty());
+    }
+
+    #[test]
+    fn the_replica_beside_another_member_is_dropped_but_none_while_encoding() {
+        let nodes = nodes(&[1, 2, 3, 4, 5], &[]);
+        let mut moved = ChunkView { replicas: vec![NodeId(2), NodeId(5)], ..member(1, &[]) };
+        assert_eq!(planned(std::slice::from_ref(&moved), &nodes).drops[0].node, NodeId(2));
+        moved.stripe.as_mut().unwrap().state = StripeState::Encoding;
+        assert_eq!(planned(&[moved], &nodes).drops, []);
+    }
+}

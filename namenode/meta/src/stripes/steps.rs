@@ -1,0 +1,373 @@
+//! Every change of a stripe's rows.
+
+use std::collections::BTreeSet;
+
+use dfs_proto::erasure::{BLOCK, Scheme};
+use dfs_proto::msg::stripes::{StripeCounts, StripeState};
+use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
+
+use super::{SET_CODING_MAX, StripeCommand, form, replicas_to_leave};
+use crate::command::Reply;
+use crate::rows::{
+    self, ChunkRow, ChunkState, CodingRow, CompactionRow, DueRow, ListedStripeRow, NodeChunkRow, RetainedRow,
+    StripeCountsRow, StripeList, StripeMember, StripeRow,
+};
+use crate::tx::{Failure, Tx, refuse};
+use crate::view::{Fault, View};
+use crate::{backup, chunks, rules};
+
+/// A stripe is dissolved once this part of its data is in deleted chunks. Less is not worth copying the rest.
+const DEAD_SHARE: u64 = 4;
+
+/// The replicas of a parity or deleted chunk that outlives its stripe for a backup.
+const RETAINED_TARGET: u8 = 2;
+
+/// `Body::SetCoding`.
+pub(crate) fn set_coding(tx: &mut Tx<'_>, list: &[ChunkId], scheme: Option<Scheme>) -> Result<Reply, Failure> {
+    require_rules(tx)?;
+    if list.len() > SET_CODING_MAX || scheme.is_some_and(|scheme| !scheme.is_valid()) {
+        return Err(refuse(ErrorKind::Malformed, "too many chunks, or an invalid erasure coding scheme"));
+    }
+    let mut changed = BTreeSet::new();
+    for chunk in list.iter().copied() {
+        let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| row.is_sealed() && row.live_bytes > 0) else {
+            continue;
+        };
+        if rows::lost_end(tx.view(), chunk)? > 0 {
+            continue;
+        }
+        let plain = CodingRow { wanted: None, stripe: None, coded: false, replication: row.target, floor: 0 };
+        let before = rows::coding(tx.view(), chunk)?.unwrap_or(plain);
+        if before.wanted != scheme {
+            let floor = if before.floor > 0 { floor_for(scheme) } else { 0 };
+            put_coding(tx, chunk, CodingRow { wanted: scheme, floor, ..before })?;
+            changed.extend(before.stripe);
+        }
+    }
+    changed.into_iter().try_for_each(|stripe| review(tx, stripe))?;
+    Ok(Reply::Done)
+}
+
+/// `Body::Stripe`.
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &StripeCommand) -> Result<Reply, Failure> {
+    require_rules(tx)?;
+    match command {
+        StripeCommand::Begin { scheme, data, homes } => begin(tx, *scheme, data, homes)?,
+        StripeCommand::Finish { stripe, hashes } => finish(tx, *stripe, hashes)?,
+        StripeCommand::Abort { stripe } => {
+            if let Some(row) = rows::stripe(tx.view(), *stripe)?.filter(|row| row.state == StripeState::Encoding) {
+                remove(tx, *stripe, &row)?;
+            }
+        }
+        StripeCommand::Dissolve { stripe } => dissolve(tx, *stripe)?,
+        StripeCommand::End { stripe } => end(tx, *stripe)?,
+    }
+    Ok(Reply::Done)
+}
+
+fn require_rules(tx: &Tx<'_>) -> Result<(), Failure> {
+    match rules::hold(tx.view(), 5)? {
+        true => Ok(()),
+        false => Err(refuse(ErrorKind::NotSupported, "erasure coding needs a finalized upgrade")),
+    }
+}
+
+fn begin(tx: &mut Tx<'_>, scheme: Scheme, data: &[ChunkId], homes: &[NodeId]) -> Result<(), Failure> {
+    let is_valid = scheme.is_valid()
+        && (1..=usize::from(scheme.data)).contains(&data.len())
+        && homes.len() == data.len() + usize::from(scheme.parity)
+        && BTreeSet::from_iter(data).len() == data.len()
+        && BTreeSet::from_iter(homes).len() == homes.len();
+    if !is_valid {
+        return Err(refuse(ErrorKind::Malformed, format!("these chunks and datanodes do not form a {scheme} stripe")));
+    }
+    let duties = rows::duties(tx.view())?;
+    for node in homes {
+        if duties.contains_key(node) || rows::datanode(tx.view(), *node)?.is_none() {
+            return Err(refuse(ErrorKind::Unavailable, format!("node {node} is not in service")));
+        }
+    }
+    let id = tx.totals.next_chunk;
+    let mut members = Vec::with_capacity(homes.len());
+    for (chunk, home) in data.iter().copied().zip(homes.iter().copied()) {
+        let coding = rows::coding(tx.view(), chunk)?.filter(|coding| coding.due() == Some(scheme));
+        let coding =
+            coding.ok_or_else(|| refuse(ErrorKind::Stale, format!("chunk {chunk} is not due for {scheme}")))?;
+        members.push(StripeMember { chunk, len: existing(tx.view(), chunk)?.len, home, hash: 0 });
+        put_coding(tx, chunk, CodingRow { stripe: Some(id), ..coding })?;
+    }
+    let len = members.iter().map(|member| member.len).max().unwrap_or(0).next_multiple_of(BLOCK);
+    for home in homes[data.len()..].iter().copied() {
+        let chunk = tx.totals.next_chunk;
+        tx.totals.next_chunk = ChunkId(chunk.0 + 1);
+        tx.totals.counts.chunks += 1;
+        let (state, epoch) = (ChunkState::Gathering, Epoch::FIRST);
+        tx.put(ChunkRow::key(chunk), &ChunkRow { state, epoch, len, live_bytes: 0, target: 1, replicas: vec![home] })?;
+        tx.put(NodeChunkRow::key(home, chunk), &NodeChunkRow)?;
+        put_coding(tx, chunk, CodingRow { wanted: None, stripe: Some(id), coded: true, replication: 1, floor: 0 })?;
+        members.push(StripeMember { chunk, len, home, hash: 0 });
+    }
+    let (state, list) = (StripeState::Encoding, Some(StripeList::Active));
+    Ok(put_stripe(tx, id, Some(&StripeRow { scheme, state, members, dead_bytes: 0, list }))?)
+}
+
+fn finish(tx: &mut Tx<'_>, id: ChunkId, hashes: &[u64]) -> Result<(), Failure> {
+    let mut stripe = in_state(tx, id, StripeState::Encoding)?;
+    if hashes.len() != stripe.members.len() {
+        return Err(refuse(ErrorKind::Malformed, format!("stripe {id} does not have {} members", hashes.len())));
+    }
+    for (member, hash) in stripe.members.iter_mut().zip(hashes) {
+        member.hash = *hash;
+        let StripeMember { chunk, home, .. } = *member;
+        let row = existing(tx.view(), chunk)?;
+        if !row.replicas.contains(&home) {
+            return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} has no replica on node {home}")));
+        }
+        if row.state == ChunkState::Gathering {
+            chunks::gathered(tx, chunk, row)?;
+            continue;
+        }
+        let coding = member_coding(tx.view(), chunk)?;
+        put_coding(tx, chunk, CodingRow { coded: true, floor: 0, ..coding })?;
+        for node in row.replicas.into_iter().filter(|node| *node != home) {
+            let row = existing(tx.view(), chunk)?;
+            chunks::drop_replica(tx, chunk, row, node)?;
+        }
+    }
+    Ok(put_reviewed(tx, id, StripeRow { state: StripeState::Coded, ..stripe })?)
+}
+
+fn dissolve(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
+    let stripe = in_state(tx, id, StripeState::Coded)?;
+    for chunk in stripe.data().iter().map(|member| member.chunk) {
+        if is_needed(tx.view(), chunk)? {
+            let coding = member_coding(tx.view(), chunk)?;
+            put_coding(tx, chunk, CodingRow { coded: false, floor: floor_for(coding.wanted), ..coding })?;
+        }
+    }
+    Ok(put_reviewed(tx, id, StripeRow { state: StripeState::Dissolving, ..stripe })?)
+}
+
+fn end(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
+    let stripe = in_state(tx, id, StripeState::Dissolving)?;
+    for chunk in stripe.data().iter().map(|member| member.chunk) {
+        let row = existing(tx.view(), chunk)?;
+        if is_needed(tx.view(), chunk)? && row.replicas.len() < replicas_to_leave(&stripe, &row) {
+            return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} is not replicated yet")));
+        }
+    }
+    Ok(remove(tx, id, &stripe)?)
+}
+
+/// Deletes a stripe with the chunks that only it needs. The others get their replication back, and are due again if
+/// they want a scheme.
+fn remove(tx: &mut Tx<'_>, id: ChunkId, stripe: &StripeRow) -> Result<(), Fault> {
+    let mut unneeded = Vec::new();
+    for chunk in stripe.members.iter().map(|member| member.chunk) {
+        let coding = member_coding(tx.view(), chunk)?;
+        let needed = is_needed(tx.view(), chunk)?;
+        let wanted = coding.wanted.filter(|_| needed);
+        let floor = if coding.coded { floor_for(wanted) } else { coding.floor };
+        put_coding(tx, chunk, CodingRow { wanted, stripe: None, coded: !needed, floor, ..coding })?;
+        unneeded.extend((!needed).then_some(chunk));
+    }
+    // A backup may have this stripe, with a single replica of each chunk that is still needed.
+    let may_be_restored = stripe.state != StripeState::Encoding && unneeded.len() < stripe.members.len();
+    for chunk in unneeded {
+        let row = existing(tx.view(), chunk)?;
+        if row.state == ChunkState::Gathering {
+            chunks::forget_gathering(tx, chunk, &row)?;
+        } else if may_be_restored && backup::retain(tx, chunk, &row)? {
+            put_target(tx, chunk, row, RETAINED_TARGET)?;
+        } else {
+            chunks::delete(tx, chunk, &row)?;
+        }
+    }
+    put_stripe(tx, id, None)
+}
+
+/// Called for a sealed chunk that nothing needs any more. Returns whether this module has taken care of it: a member
+/// stays as long as its stripe.
+pub(crate) fn keep_unused(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<bool, Fault> {
+    let Some(coding) = rows::coding(tx.view(), chunk)? else { return Ok(false) };
+    let Some(stripe) = coding.stripe else {
+        put_coding_row(tx, chunk, row.len, CodingRow { wanted: None, ..coding })?;
+        return Ok(false);
+    };
+    // Without this row, no compaction can point an extent to the chunk again.
+    tx.delete(CompactionRow::key(chunk));
+    tx.put(ChunkRow::key(chunk), row)?;
+    review(tx, stripe)?;
+    Ok(true)
+}
+
+/// Takes a chunk out of erasure coding before its length changes. Its stripe ends at once.
+pub(crate) fn forget(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
+    if let Some((id, stripe)) = super::of_chunk(tx.view(), chunk)? {
+        remove(tx, id, &stripe)?;
+    }
+    match rows::coding(tx.view(), chunk)? {
+        Some(coding) => put_coding(tx, chunk, CodingRow { wanted: None, floor: 0, ..coding }),
+        None => Ok(()),
+    }
+}
+
+/// Records the replication that a chunk's files want. Returns the target for the caller to write to the chunk's row.
+pub(crate) fn set_replication(tx: &mut Tx<'_>, chunk: ChunkId, replication: u8) -> Result<u8, Fault> {
+    let Some(before) = rows::coding(tx.view(), chunk)? else { return Ok(replication) };
+    let after = CodingRow { replication, ..before };
+    tx.put(CodingRow::key(chunk), &after)?;
+    Ok(after.target())
+}
+
+/// As [`set_replication`], for a file that begins to use the chunk.
+pub(crate) fn raise_replication(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow, replication: u8) -> Result<u8, Fault> {
+    let coding = if row.is_sealed() { rows::coding(tx.view(), chunk)? } else { None };
+    match coding {
+        None => Ok(row.target.max(replication)),
+        Some(coding) if coding.replication >= replication => Ok(row.target),
+        Some(_) => set_replication(tx, chunk, replication),
+    }
+}
+
+/// Whether a file, a snapshot or a backup has bytes in the chunk.
+pub fn is_needed(view: &dyn View, chunk: ChunkId) -> Result<bool, Fault> {
+    let is_live = rows::chunk(view, chunk)?.is_some_and(|row| row.live_bytes > 0);
+    Ok(is_live || rows::get(view, &RetainedRow::key(chunk))?.is_some())
+}
+
+fn review(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Fault> {
+    let stripe = rows::stripe(tx.view(), id)?.ok_or_else(|| Fault(format!("stripe {id} does not exist")))?;
+    put_reviewed(tx, id, stripe)
+}
+
+/// Writes a stripe with what follows from its members, or removes it if it has no purpose left.
+fn put_reviewed(tx: &mut Tx<'_>, id: ChunkId, stripe: StripeRow) -> Result<(), Fault> {
+    let (dead_bytes, list) = list_of(tx.view(), &stripe)?;
+    match list {
+        Ok(list) => put_stripe(tx, id, Some(&StripeRow { dead_bytes, list, ..stripe })),
+        Err(Obsolete) => remove(tx, id, &stripe),
+    }
+}
+
+/// A stripe that is to be removed at once.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct Obsolete;
+
+type Listing = Result<Option<StripeList>, Obsolete>;
+
+/// The dead bytes of a stripe, and the list in which it belongs.
+pub(crate) fn list_of(view: &dyn View, stripe: &StripeRow) -> Result<(u64, Listing), Fault> {
+    let (mut dead_bytes, mut is_unwanted) = (0, false);
+    for member in stripe.data() {
+        match is_needed(view, member.chunk)? {
+            true => is_unwanted |= super::wanted(view, member.chunk)? != Some(stripe.scheme),
+            false => dead_bytes += u64::from(member.len),
+        }
+    }
+    let lens: Vec<u32> = stripe.data().iter().map(|member| member.len).collect();
+    let list = match stripe.state {
+        _ if dead_bytes == stripe.data_bytes() => Err(Obsolete),
+        StripeState::Encoding if is_unwanted || dead_bytes > 0 => Err(Obsolete),
+        StripeState::Encoding | StripeState::Dissolving => Ok(Some(StripeList::Active)),
+        StripeState::Coded if is_unwanted || dead_bytes * DEAD_SHARE >= stripe.data_bytes() => {
+            Ok(Some(StripeList::Outdated))
+        }
+        StripeState::Coded => Ok((!form::is_tight(stripe.scheme, &lens)).then_some(StripeList::Loose)),
+    };
+    Ok((dead_bytes, list))
+}
+
+/// Writes or deletes a stripe's row, and keeps its list and the counters in step.
+fn put_stripe(tx: &mut Tx<'_>, id: ChunkId, after: Option<&StripeRow>) -> Result<(), Fault> {
+    let before = rows::stripe(tx.view(), id)?;
+    if let Some(list) = before.as_ref().and_then(|row| row.list) {
+        tx.delete(ListedStripeRow::key(list, id));
+    }
+    if let Some(list) = after.and_then(|row| row.list) {
+        tx.put(ListedStripeRow::key(list, id), &ListedStripeRow)?;
+    }
+    match after {
+        Some(row) => tx.put(StripeRow::key(id), row)?,
+        None => tx.delete(StripeRow::key(id)),
+    }
+    shift_counts(tx, before.as_ref().map(counts_of).unwrap_or_default(), after.map(counts_of).unwrap_or_default())
+}
+
+/// What one stripe adds to the counters.
+pub(crate) fn counts_of(stripe: &StripeRow) -> StripeCounts {
+    if stripe.state == StripeState::Encoding {
+        return StripeCounts { encoding: 1, ..StripeCounts::default() };
+    }
+    StripeCounts {
+        coded: (stripe.state == StripeState::Coded).into(),
+        dissolving: (stripe.state == StripeState::Dissolving).into(),
+        data_bytes: stripe.data_bytes(),
+        parity_bytes: stripe.parity_bytes(),
+        dead_bytes: stripe.dead_bytes,
+        outdated: (stripe.list == Some(StripeList::Outdated)).into(),
+        ..StripeCounts::default()
+    }
+}
+
+fn shift_counts(tx: &mut Tx<'_>, before: StripeCounts, after: StripeCounts) -> Result<(), Fault> {
+    if before == after {
+        return Ok(());
+    }
+    let counts = rows::stripe_counts(tx.view())?.shifted(before, after);
+    let counts = counts.ok_or_else(|| Fault("a stripe counter would become negative".into()))?;
+    tx.put(StripeCountsRow::key(), &StripeCountsRow(counts))
+}
+
+/// Writes a chunk's coding row, and the target that follows from it.
+fn put_coding(tx: &mut Tx<'_>, chunk: ChunkId, coding: CodingRow) -> Result<(), Fault> {
+    let row = existing(tx.view(), chunk)?;
+    put_coding_row(tx, chunk, row.len, coding)?;
+    put_target(tx, chunk, row, coding.target())
+}
+
+/// Writes the row, or deletes it if the chunk has no part in erasure coding, and keeps the due chunks in step.
+fn put_coding_row(tx: &mut Tx<'_>, chunk: ChunkId, len: u32, after: CodingRow) -> Result<(), Fault> {
+    let before = rows::coding(tx.view(), chunk)?.and_then(|coding| coding.due());
+    if let Some(scheme) = before {
+        tx.delete(DueRow { scheme, len }.key(chunk));
+    }
+    if let Some(due) = after.due().map(|scheme| DueRow { scheme, len }) {
+        tx.put(due.key(chunk), &due)?;
+    }
+    match after.wanted.is_some() || after.stripe.is_some() {
+        true => tx.put(CodingRow::key(chunk), &after)?,
+        false => tx.delete(CodingRow::key(chunk)),
+    }
+    let counts = |due: Option<Scheme>| {
+        let due_chunks = u64::from(due.is_some());
+        StripeCounts { due_chunks, due_bytes: due_chunks * u64::from(len), ..StripeCounts::default() }
+    };
+    shift_counts(tx, counts(before), counts(after.due()))
+}
+
+fn put_target(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, target: u8) -> Result<(), Fault> {
+    if row.target == target {
+        return Ok(());
+    }
+    let row = ChunkRow { target, ..row };
+    tx.put(ChunkRow::key(chunk), &row)?;
+    chunks::note_attention(tx, chunk, &row)
+}
+
+fn floor_for(wanted: Option<Scheme>) -> u8 {
+    wanted.map_or(0, |scheme| scheme.parity + 1)
+}
+
+fn in_state(tx: &Tx<'_>, id: ChunkId, state: StripeState) -> Result<StripeRow, Failure> {
+    let stripe = rows::stripe(tx.view(), id)?.filter(|stripe| stripe.state == state);
+    stripe.ok_or_else(|| refuse(ErrorKind::Stale, format!("stripe {id} is not {}", state.name())))
+}
+
+fn existing(view: &dyn View, chunk: ChunkId) -> Result<ChunkRow, Fault> {
+    rows::chunk(view, chunk)?.ok_or_else(|| Fault(format!("erasure-coded chunk {chunk} does not exist")))
+}
+
+fn member_coding(view: &dyn View, chunk: ChunkId) -> Result<CodingRow, Fault> {
+    rows::coding(view, chunk)?.ok_or_else(|| Fault(format!("chunk {chunk} is in a stripe but has no coding row")))
+}

@@ -1,0 +1,243 @@
+//! Encodes due chunks, dissolves outdated stripes, and moves members apart. Every step is in the rows, so the next
+//! leader continues it. Lost members are the repair worker's task; it calls [`order_rebuild`].
+
+mod advance;
+mod begin;
+mod spread;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_meta::chunk_keys::ChunkKeys;
+use dfs_meta::placement::NodeView;
+use dfs_meta::repair::{CopyPlan, Known};
+use dfs_meta::stripes::{self, StripeCommand};
+use dfs_meta::{Body, Fault, View, rows};
+use dfs_proto::chunk::digest_shard;
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::meta::ReplicaAt;
+use dfs_proto::msg::node::Order;
+use dfs_proto::msg::stripes::{StripeCounts, StripeState, StripeTicket};
+use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, Timestamp, WireError};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
+
+use crate::leader::CopyInFlight;
+use crate::namenode::{Agreement, Namenode};
+
+/// The time between two passes without a hint.
+const TICK: Duration = Duration::from_secs(1);
+/// Hints that arrive together share a pass.
+const PASS_EVERY: Duration = Duration::from_millis(50);
+/// One stripe is encoding, and one is dissolving, for this many live datanodes. It is background work.
+const NODES_PER_STRIPE: usize = 3;
+const STRIPES_AT_ONCE_MAX: usize = 128;
+/// Longer than a copy may take.
+const CAPABILITY_SECS: i64 = 600;
+
+pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
+    let mut memory = Memory::default();
+    loop {
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = namenode.encodings.wanted.notified() => {}
+            () = tokio::time::sleep(TICK) => {}
+        }
+        let Ok(term) = namenode.leading() else { continue };
+        if memory.term != term {
+            memory = Memory { term, ..Memory::default() };
+            namenode.encodings.keep_only(&[]);
+        }
+        if !namenode.in_safe_mode()
+            && let Err(error) = step(&namenode, &mut memory).await
+        {
+            super::log_retry("erasure coding step failed", &error);
+        }
+        tokio::time::sleep(PASS_EVERY).await;
+    }
+}
+
+/// What the worker keeps between two passes.
+#[derive(Default)]
+struct Memory {
+    term: u64,
+    /// When this leader first saw each encoding stripe, outdated stripe and leftover chunk.
+    encoding: FirstSeen,
+    outdated: FirstSeen,
+    leftover: FirstSeen,
+    /// The data chunks of stripes that were given up, and when.
+    given_up: BTreeMap<ChunkId, Instant>,
+    /// Where the next page of the active stripes begins.
+    active_from: ChunkId,
+    round: spread::Round,
+}
+
+#[derive(Default)]
+struct FirstSeen(BTreeMap<ChunkId, Instant>);
+
+impl FirstSeen {
+    /// Forgets all IDs but these.
+    fn update(&mut self, ids: impl IntoIterator<Item = ChunkId>, now: Instant) {
+        self.0 = ids.into_iter().map(|id| (id, self.0.get(&id).copied().unwrap_or(now))).collect();
+    }
+
+    fn age(&self, id: ChunkId, now: Instant) -> Duration {
+        self.0.get(&id).map_or(Duration::ZERO, |since| now.saturating_duration_since(*since))
+    }
+}
+
+async fn step(namenode: &Arc<Namenode>, memory: &mut Memory) -> Result<(), WireError> {
+    // Also true until an upgrade is finalized.
+    if namenode.read(rows::stripe_counts)? == StripeCounts::default() {
+        *namenode.encodings.blocked.lock() = None;
+        return Ok(());
+    }
+    let (me, mut taken) = (namenode.clone(), std::mem::take(memory));
+    let commands;
+    (commands, *memory) = namenode.read_long(move |view| Ok((pass(&me, view, &mut taken)?, taken))).await?;
+    // Together, so that they share log entries.
+    let proposals = commands.into_iter().map(|command| async move {
+        match namenode.propose(Body::Stripe(command.clone())).await {
+            Ok(_) => {
+                log(&command);
+                namenode.encodings.wanted.notify_one();
+            }
+            Err(error) if error.kind == ErrorKind::Stale => debug!(%error, "a stripe changed before its next step"),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    });
+    futures::future::join_all(proposals).await.into_iter().collect()
+}
+
+fn log(command: &StripeCommand) {
+    match command {
+        StripeCommand::Begin { scheme, data, homes } => info!(%scheme, ?data, ?homes, "stripe encoding started"),
+        StripeCommand::Finish { stripe, .. } => info!(%stripe, "stripe encoded and verified"),
+        StripeCommand::Abort { .. } => {}
+        StripeCommand::Dissolve { stripe } => info!(%stripe, "replicating the chunks of a stripe"),
+        StripeCommand::End { stripe } => info!(%stripe, "stripe dissolved"),
+    }
+}
+
+/// One look at the rows. It sends the orders itself and collects the commands.
+struct Pass<'a> {
+    namenode: &'a Namenode,
+    view: &'a dyn View,
+    known: Known<'a>,
+    agreement: Agreement<'a>,
+    memory: &'a mut Memory,
+    nodes: Vec<NodeView>,
+    key: CapabilityKey,
+    now: Instant,
+    /// How many stripes may be encoding, and how many dissolving.
+    limit: usize,
+    encoding: usize,
+    dissolving: usize,
+    commands: Vec<StripeCommand>,
+}
+
+fn pass(namenode: &Namenode, view: &dyn View, memory: &mut Memory) -> Result<Vec<StripeCommand>, Fault> {
+    let (ids, now) = (namenode.datanodes(view)?, Instant::now());
+    let key = signing_key(namenode, view)?.filter(|_| namenode.nodes.have_had_their_say(&ids, now));
+    let Some(key) = key else { return Ok(Vec::new()) };
+    let nodes = namenode.nodes.for_placement(&ids, &rows::duties(view)?, now);
+    let live = |node| namenode.liveness(node) == Liveness::Live;
+    let bad = |chunk, node| namenode.board.is_bad(chunk, node);
+    let mut pass = Pass {
+        namenode,
+        view,
+        known: Known { live: &live, bad: &bad },
+        agreement: namenode.agreement(view),
+        memory,
+        limit: (ids.iter().filter(|node| live(**node)).count() / NODES_PER_STRIPE).clamp(1, STRIPES_AT_ONCE_MAX),
+        nodes,
+        key,
+        now,
+        encoding: rows::stripe_counts(view)?.encoding as usize,
+        dissolving: 0,
+        commands: Vec::new(),
+    };
+    pass.advance()?;
+    pass.dissolve_outdated()?;
+    pass.begin()?;
+    pass.spread()?;
+    Ok(pass.commands)
+}
+
+impl Pass<'_> {
+    fn is_good(&self, chunk: ChunkId, node: NodeId) -> bool {
+        (self.known.live)(node) && !(self.known.bad)(chunk, node)
+    }
+
+    /// The good replicas that their datanodes have reported as sealed on their disks.
+    fn confirmed(&mut self, chunk: ChunkId, replicas: &[NodeId]) -> Result<Vec<NodeId>, Fault> {
+        let mut confirmed = Vec::new();
+        for node in replicas.iter().copied() {
+            if self.is_good(chunk, node) && self.agreement.holds(node, digest_shard(chunk))? {
+                confirmed.push(node);
+            }
+        }
+        Ok(confirmed)
+    }
+
+    /// Orders a copy of a member, unless the target is receiving or deleting it.
+    fn copy(&self, chunk: ChunkId, target: NodeId) -> Result<(), Fault> {
+        let Namenode { board, orders, .. } = self.namenode;
+        let is_busy = board.copy_under_way(chunk, target) || board.is_being_deleted(chunk, target);
+        let Some(row) = rows::chunk(self.view, chunk)?.filter(|_| !is_busy) else { return Ok(()) };
+        let mut sources = Vec::new();
+        for node in row.replicas.iter().copied().filter(|node| self.is_good(chunk, *node)) {
+            sources.extend(rows::datanode(self.view, node)?.map(|known| ReplicaAt { node, addr: known.addr }));
+        }
+        let Some(source) = sources.first().map(|source| source.node) else { return Ok(()) };
+        let clock = self.namenode.consensus.now();
+        let expires = Timestamp { secs: clock.secs + CAPABILITY_SECS, ..clock };
+        let capability = Capability::sign(&self.key, chunk, Access::Read, target, expires);
+        if orders.push(target, Order::Copy { chunk, epoch: row.epoch, len: row.len, sources, capability }) {
+            info!(%chunk, node = %target, reason = "keeping a stripe apart", "replica copy scheduled");
+            let flight = CopyInFlight { source: Some(source), len: row.len, since: self.now, moves: true };
+            board.copy_ordered(chunk, target, flight);
+        }
+        Ok(())
+    }
+}
+
+fn signing_key(namenode: &Namenode, view: &dyn View) -> Result<Option<CapabilityKey>, Fault> {
+    Ok(ChunkKeys::read(view)?.signing(namenode.consensus.now()).cloned())
+}
+
+/// The signed layout from which a datanode can decode a chunk, and the chunk's recorded hash. `None` if the chunk is in
+/// no stripe with complete parity.
+pub fn ticket(namenode: &Namenode, view: &dyn View, chunk: ChunkId) -> Result<Option<(StripeTicket, u64)>, Fault> {
+    let Some((_, stripe)) = stripes::of_chunk(view, chunk)? else { return Ok(None) };
+    let hash = stripe.members.iter().find(|member| member.chunk == chunk).map(|member| member.hash);
+    let hash = hash.filter(|_| stripe.state != StripeState::Encoding);
+    let (Some(hash), Some(key)) = (hash, signing_key(namenode, view)?) else { return Ok(None) };
+    let is_good = |member, node| namenode.liveness(node) == Liveness::Live && !namenode.board.is_bad(member, node);
+    let mut layout = stripes::layout(view, &stripe, &is_good)?;
+    let sources = layout.members.iter().filter(|member| member.chunk != chunk && !member.replicas.is_empty());
+    if sources.count() < stripe.data().len() {
+        // A damaged replica has good frames too, and a silent datanode may still answer.
+        let may_help = |member, node| match member == chunk {
+            true => is_good(member, node),
+            false => namenode.liveness(node) != Liveness::Dead,
+        };
+        layout = stripes::layout(view, &stripe, &may_help)?;
+    }
+    Ok(Some((StripeTicket::sign(&key, layout), hash)))
+}
+
+/// Sends the order for a copy that the planner wants decoded from the chunk's stripe.
+pub fn order_rebuild(namenode: &Namenode, view: &dyn View, copy: &CopyPlan) -> Result<(), Fault> {
+    let CopyPlan { chunk, epoch, len, target, .. } = *copy;
+    let Some((stripe, hash)) = ticket(namenode, view, chunk)? else { return Ok(()) };
+    if namenode.orders.push(target, Order::Rebuild { chunk, epoch, stripe, hash }) {
+        info!(%chunk, node = %target, "rebuild from the stripe scheduled");
+        let flight = CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves: false };
+        namenode.board.copy_ordered(chunk, target, flight);
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! Takes encoding and dissolving stripes to their next step.
+
+use std::time::Duration;
+
+use dfs_meta::rows::{self, StripeList, StripeMember, StripeRow};
+use dfs_meta::stripes::{self, StripeCommand};
+use dfs_meta::{Fault, duty};
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::node::Order;
+use dfs_proto::msg::stripes::{StripeState, StripeTicket};
+use dfs_proto::{ChunkId, Epoch};
+use tracing::info;
+
+use super::Pass;
+use crate::leader::{Progress, Task};
+
+/// Active stripes in one pass. There are more only if many cannot be dissolved because too many members are lost.
+const ACTIVE_MAX: usize = 1024;
+/// Outdated stripes that wait for their turn in memory.
+const OUTDATED_MAX: usize = 1024;
+/// Enough to read the widest stripe twice at 4 MB/s.
+const ENCODING_DEADLINE: Duration = Duration::from_secs(600);
+
+impl Pass<'_> {
+    pub(super) fn advance(&mut self) -> Result<(), Fault> {
+        let first = self.memory.active_from;
+        let active = rows::listed_stripes(self.view, StripeList::Active, first, ACTIVE_MAX)?;
+        self.memory.active_from = active.get(ACTIVE_MAX - 1).map_or(ChunkId(0), |last| ChunkId(last.0 + 1));
+        if first == ChunkId(0) && active.len() < ACTIVE_MAX {
+            self.namenode.encodings.keep_only(&active);
+            self.memory.encoding.update(active.iter().copied(), self.now);
+        } else {
+            // This page does not show how many are dissolving.
+            self.dissolving = self.limit;
+        }
+        for id in active {
+            match rows::stripe(self.view, id)? {
+                Some(stripe) if stripe.state == StripeState::Encoding => {
+                    if let Some(reason) = self.encode(id, &stripe)? {
+                        info!(stripe = %id, reason, "encoding of a stripe was abandoned; will retry");
+                        self.memory.given_up.extend(stripe.data().iter().map(|member| (member.chunk, self.now)));
+                        self.commands.push(StripeCommand::Abort { stripe: id });
+                    }
+                }
+                Some(stripe) => self.end_if_replicated(id, &stripe)?,
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the reason if the stripe is to be given up.
+    fn encode(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<Option<String>, Fault> {
+        if self.memory.encoding.age(id, self.now) >= ENCODING_DEADLINE {
+            return Ok(Some(format!("not finished after {} s", ENCODING_DEADLINE.as_secs())));
+        }
+        let mut is_ready = true;
+        for &StripeMember { chunk, home, .. } in &stripe.members {
+            let is_gone = self.namenode.liveness(home) == Liveness::Dead || duty::leaves(&rows::duty(self.view, home)?);
+            if is_gone || (self.known.bad)(chunk, home) {
+                return Ok(Some(format!("node {home} can no longer keep chunk {chunk}")));
+            }
+            let is_home = rows::chunk(self.view, chunk)?.is_some_and(|row| row.replicas.contains(&home));
+            if !is_home {
+                self.copy(chunk, home)?;
+            }
+            is_ready &= is_home && self.is_good(chunk, home);
+        }
+        let Self { namenode, view, key, now, .. } = &*self;
+        let is_data = |chunk| stripe.data().iter().any(|member| member.chunk == chunk);
+        for &StripeMember { chunk, home, .. } in stripe.parity() {
+            match namenode.encodings.poll(id, Task::Encode(chunk), home, *now) {
+                Progress::Done(_) => continue,
+                Progress::Failed(reason) => return Ok(Some(format!("node {home}: {reason}"))),
+                Progress::Running => {}
+                Progress::Due => {
+                    let layout = stripes::layout(*view, stripe, &|of, node| is_data(of) && self.is_good(of, node))?;
+                    let stripe = StripeTicket::sign(key, layout);
+                    namenode.orders.push(home, Order::Encode { chunk, epoch: Epoch::FIRST, stripe });
+                }
+            }
+            is_ready = false;
+        }
+        let Some(checker) = stripe.parity().last().map(|member| member.home).filter(|_| is_ready) else {
+            return Ok(None);
+        };
+        match namenode.encodings.poll(id, Task::Check(id), checker, *now) {
+            Progress::Due => {
+                // Only the replicas that will stay may vouch for the stripe.
+                let is_home = |of, node| stripe.members.iter().any(|member| (member.chunk, member.home) == (of, node));
+                let stripe = StripeTicket::sign(key, stripes::layout(*view, stripe, &is_home)?);
+                namenode.orders.push(checker, Order::CheckStripe { id, stripe });
+            }
+            Progress::Running => {}
+            Progress::Failed(reason) => return Ok(Some(format!("node {checker}: {reason}"))),
+            Progress::Done(hashes) => self.commands.push(StripeCommand::Finish { stripe: id, hashes }),
+        }
+        Ok(None)
+    }
+
+    fn end_if_replicated(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<(), Fault> {
+        let (mut is_done, mut has_lost) = (true, false);
+        for chunk in stripe.data().iter().map(|member| member.chunk) {
+            let Some(row) = rows::chunk(self.view, chunk)? else { continue };
+            if stripes::is_needed(self.view, chunk)? {
+                is_done &= self.confirmed(chunk, &row.replicas)?.len() >= stripes::replicas_to_leave(stripe, &row);
+                has_lost |= !row.replicas.iter().any(|node| self.is_good(chunk, *node));
+            }
+        }
+        if is_done {
+            self.commands.push(StripeCommand::End { stripe: id });
+        }
+        // A stripe that waits for datanodes to return must not hold up the others.
+        let is_stuck = has_lost && stripes::margin_of(self.view, stripe, self.known)?.is_none();
+        self.dissolving += usize::from(!is_stuck);
+        Ok(())
+    }
+
+    pub(super) fn dissolve_outdated(&mut self) -> Result<(), Fault> {
+        let outdated = rows::listed_stripes(self.view, StripeList::Outdated, ChunkId(0), OUTDATED_MAX)?;
+        self.memory.outdated.update(outdated.iter().copied(), self.now);
+        // The rest of the stripe is often deleted soon after, and then nothing has to be copied.
+        let wait = Duration::from_millis(self.namenode.config.timers.compaction_after_ms);
+        for stripe in outdated {
+            if self.dissolving < self.limit && self.memory.outdated.age(stripe, self.now) >= wait {
+                self.dissolve(stripe);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn dissolve(&mut self, stripe: ChunkId) {
+        self.dissolving += 1;
+        self.commands.push(StripeCommand::Dissolve { stripe });
+    }
+}

@@ -1,0 +1,110 @@
+//! Forms new stripes from the chunks that are due.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dfs_meta::Fault;
+use dfs_meta::rows::{self, StripeList};
+use dfs_meta::stripes::form::{self, Piece};
+use dfs_meta::stripes::{self, StripeCommand};
+use dfs_proto::erasure::{BLOCK, Scheme};
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::{ChunkId, NodeId};
+
+use super::Pass;
+
+/// The due chunks of a scheme, and the loose stripes, that one pass looks at.
+const DUE_MAX: usize = 1024;
+const LOOSE_MAX: usize = 256;
+/// The chunks of a stripe that was given up wait this long, in which repair can replace a damaged replica.
+const GIVEN_UP: Duration = Duration::from_secs(5);
+/// Leftover chunks wait this many times longer while dissolving stripes are about to make more chunks due.
+const PATIENCE_WHILE_DISSOLVING: u32 = 10;
+
+/// The length and the confirmed replicas of each chunk that can be encoded now.
+type Ready = BTreeMap<ChunkId, (u32, Vec<NodeId>)>;
+
+impl Pass<'_> {
+    pub(super) fn begin(&mut self) -> Result<(), Fault> {
+        let now = self.now;
+        self.memory.given_up.retain(|_, at| now < *at + GIVEN_UP);
+        if self.encoding >= self.limit {
+            return Ok(());
+        }
+        let (mut blocked, mut leftover) = (None, Vec::new());
+        for scheme in rows::due_schemes(self.view)? {
+            let usable = self.nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable);
+            let reason = match stripes::too_small(scheme, usable.map(|node| &node.place)) {
+                Some(reason) => Some(format!("{reason} in service")),
+                None => self.begin_scheme(scheme, &mut leftover)?,
+            };
+            blocked = blocked.or(reason);
+        }
+        self.memory.leftover.update(leftover, now);
+        *self.namenode.encodings.blocked.lock() = blocked;
+        Ok(())
+    }
+
+    /// Returns the reason if a stripe could not be placed.
+    fn begin_scheme(&mut self, scheme: Scheme, leftover: &mut Vec<ChunkId>) -> Result<Option<String>, Fault> {
+        let ready = self.ready(scheme)?;
+        let mut pieces: Vec<Piece> =
+            ready.iter().map(|(chunk, (len, _))| Piece { chunk: *chunk, len: *len, loose_in: None }).collect();
+        pieces.extend(self.loose_members(scheme)?);
+        let form::Groups { tight: mut groups, mut loose, regroup } = form::groups(scheme, pieces);
+        leftover.extend(loose.iter().flatten());
+
+        let factor = if self.dissolving > 0 { PATIENCE_WHILE_DISSOLVING } else { 1 };
+        let wait = Duration::from_millis(self.namenode.config.timers.stripe_wait_ms) * factor;
+        loose.retain(|group| group.iter().any(|chunk| self.memory.leftover.age(*chunk, self.now) >= wait));
+        if groups.is_empty() && !loose.is_empty() {
+            match regroup.is_empty() || self.dissolving > 0 {
+                true => groups = loose,
+                false => regroup.into_iter().for_each(|stripe| self.dissolve(stripe)),
+            }
+        }
+        for data in groups.into_iter().take(self.limit.saturating_sub(self.encoding)) {
+            let holders: Vec<Vec<NodeId>> = data.iter().map(|chunk| ready[chunk].1.clone()).collect();
+            let len = data.iter().map(|chunk| ready[chunk].0).max().unwrap_or(0).next_multiple_of(BLOCK);
+            let Some(homes) = form::homes(&holders, scheme.parity.into(), len, &self.nodes, rand::random()) else {
+                return Ok(Some(format!("too few machines have free space for a {scheme} stripe")));
+            };
+            homes.iter().for_each(|node| self.namenode.nodes.placed(*node));
+            self.encoding += 1;
+            self.commands.push(StripeCommand::Begin { scheme, data, homes });
+        }
+        Ok(None)
+    }
+
+    fn ready(&mut self, scheme: Scheme) -> Result<Ready, Fault> {
+        let mut compacted = BTreeSet::new();
+        for (chunk, row) in rows::compactions(self.view)? {
+            compacted.extend(row.sources.iter().map(|(source, _)| *source).chain([chunk]));
+        }
+        let mut ready = Ready::new();
+        for (chunk, due) in rows::due_chunks(self.view, scheme, DUE_MAX)? {
+            if compacted.contains(&chunk) || self.memory.given_up.contains_key(&chunk) {
+                continue;
+            }
+            let replicas = rows::chunk(self.view, chunk)?.map(|row| row.replicas).unwrap_or_default();
+            let confirmed = self.confirmed(chunk, &replicas)?;
+            if !confirmed.is_empty() {
+                ready.insert(chunk, (due.len, confirmed));
+            }
+        }
+        Ok(ready)
+    }
+
+    fn loose_members(&self, scheme: Scheme) -> Result<Vec<Piece>, Fault> {
+        let mut pieces = Vec::new();
+        for id in rows::listed_stripes(self.view, StripeList::Loose, ChunkId(0), LOOSE_MAX)? {
+            let Some(stripe) = rows::stripe(self.view, id)?.filter(|stripe| stripe.scheme == scheme) else { continue };
+            for member in stripe.data() {
+                if stripes::is_needed(self.view, member.chunk)? {
+                    pieces.push(Piece { chunk: member.chunk, len: member.len, loose_in: Some(id) });
+                }
+            }
+        }
+        Ok(pieces)
+    }
+}

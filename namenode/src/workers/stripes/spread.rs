@@ -1,0 +1,92 @@
+//! Walks the stripes a page at a time, and moves members that share a machine or rack without need. A move is a copy;
+//! the repair planner then drops the replica that lies closer to the other members.
+
+use std::time::Duration;
+
+use dfs_meta::Fault;
+use dfs_meta::rows::{self, StripeRow};
+use dfs_meta::spread::Place;
+use dfs_meta::stripes::{self, form};
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::stripes::StripeState;
+use dfs_proto::{ChunkId, NodeId};
+use tokio::time::Instant;
+
+use super::{Pass, TICK};
+
+/// Stripes in one page. A page is read at most once a `TICK`.
+const PAGE: usize = 256;
+/// The pause after a round that moved nothing, unless the datanodes change.
+const PAUSE: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Round {
+    from: ChunkId,
+    next_page: Option<Instant>,
+    /// A member was moved or was in transit, so the next round follows at once.
+    is_unsettled: bool,
+    /// The datanodes that accepted copies at the last look.
+    targets: Vec<(NodeId, Place)>,
+}
+
+impl Pass<'_> {
+    pub(super) fn spread(&mut self) -> Result<(), Fault> {
+        let targets = self.nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable);
+        let targets: Vec<(NodeId, Place)> = targets.map(|node| (node.node, node.place.clone())).collect();
+        let round = &mut self.memory.round;
+        if round.targets != targets {
+            *round = Round { from: round.from, next_page: None, is_unsettled: true, targets };
+        }
+        if round.next_page.is_some_and(|next| self.now < next) {
+            return Ok(());
+        }
+        let page = rows::stripes_from(self.view, round.from, PAGE)?;
+        let mut next = page.get(PAGE - 1).map(|(last, _)| ChunkId(last.0 + 1));
+        // Repair comes first.
+        let mut copies = self.namenode.board.chunks_in_flight();
+        for (id, stripe) in page.iter().filter(|(_, stripe)| stripe.state == StripeState::Coded) {
+            if copies.len() >= self.limit {
+                next = Some(*id);
+                break;
+            }
+            if stripe.members.iter().any(|member| copies.contains(&member.chunk)) {
+                self.memory.round.is_unsettled = true;
+            } else if let Some(moved) = self.review(*id, stripe)? {
+                self.memory.round.is_unsettled = true;
+                copies.insert(moved);
+            }
+        }
+        let round = &mut self.memory.round;
+        let rests = next.is_none() && !std::mem::take(&mut round.is_unsettled);
+        round.next_page = Some(self.now + if rests { PAUSE } else { TICK });
+        round.from = next.unwrap_or_default();
+        Ok(())
+    }
+
+    /// Returns the member for which it has ordered a copy.
+    fn review(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<Option<ChunkId>, Fault> {
+        let (mut at, mut lost, mut is_data_lost) = (Vec::new(), 0, false);
+        for (member, holders) in stripe.members.iter().zip(stripes::readable(self.view, stripe, self.known)?) {
+            match holders[..] {
+                [] => {
+                    lost += 1;
+                    is_data_lost |= stripes::is_needed(self.view, member.chunk)?;
+                }
+                [node] => at.push(node),
+                _ => self.memory.round.is_unsettled = true,
+            }
+        }
+        // Nothing can rebuild the lost members, and no file needs them: a new stripe protects the rest.
+        if lost > stripe.parity().len() && !is_data_lost && self.dissolving < self.limit {
+            self.dissolve(id);
+        }
+        if at.len() < stripe.members.len() {
+            return Ok(None);
+        }
+        let len = stripe.parity().first().map_or(0, |member| member.len);
+        let Some((member, target)) = form::better_home(&at, len, &self.nodes, rand::random()) else { return Ok(None) };
+        let chunk = stripe.members[member].chunk;
+        self.copy(chunk, target)?;
+        Ok(Some(chunk))
+    }
+}
