@@ -10,6 +10,7 @@ mod leases;
 mod locks;
 mod nodes;
 mod parents;
+mod past_index;
 mod sessions;
 mod storage;
 mod stripes;
@@ -77,6 +78,7 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
 fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result<(), Fault> {
     tree::check(view, found)?;
     storage::check(view, found)?;
+    past_index::check(view, found)?;
     nodes::check(view, found)?;
     availability::check(view, known, found)?;
     stripes::check(view, found)?;

@@ -1,6 +1,9 @@
 //! The state as it was when a snapshot was taken: what has changed since from `Table::Past`, all else as it is. Why that is
 //! the same is told in CONSISTENCY.md, section 7.2.
 
+pub(crate) mod index;
+mod sweep;
+
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
@@ -9,6 +12,8 @@ use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
 use crate::rows::{self, InodeRow, PastRow};
 use crate::tx::{Failure, refuse};
 use crate::view::{Fault, Table, View};
+
+pub use sweep::{Swept, needless};
 
 /// Rows that are put together at one time.
 const PAGE: usize = if cfg!(test) { 3 } else { 1024 };
@@ -250,53 +255,6 @@ impl Named {
 /// What snapshots are found under, in the root directory.
 pub(crate) fn directory_name() -> Result<Name, Fault> {
     Name::new(SnapshotId::DIRECTORY).map_err(|error| Fault(format!("invalid name for the snapshot directory: {error}")))
-}
-
-/// How far a search for what no snapshot needs any more has come.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Swept {
-    /// The last key of `Table::Past` that was looked at.
-    at: Vec<u8>,
-}
-
-/// Keys of `Table::Past` that no snapshot needs, among the next `limit`; and whether these were the last.
-///
-/// What was noted for one snapshot also says what the row was for those before it, back to the one for which something
-/// else was noted. They need it if its inode had a name then.
-pub fn needless(view: &dyn View, limit: usize, swept: &mut Swept) -> Result<(Vec<Vec<u8>>, bool), Fault> {
-    let mut next: Vec<Vec<u8>> = Vec::new();
-    view.scan(Table::Past, &swept.at, &[u8::MAX], &mut |key, _| {
-        if key != swept.at {
-            next.push(key.to_vec());
-        }
-        next.len() < limit
-    })?;
-    let is_last = next.len() < limit;
-
-    let there: Vec<SnapshotId> = rows::snapshots(view)?.into_iter().map(|(snapshot, _)| snapshot).collect();
-    let (mut needless, mut owner) = (Vec::new(), None);
-    for key in next {
-        let before = std::mem::replace(&mut swept.at, key);
-        let (own, to) = PastRow::parts(&swept.at)?;
-        let same_row = before.len() == swept.at.len() && before[..before.len() - 8] == swept.at[..before.len() - 8];
-        let after = if same_row { PastRow::parts(&before)?.1 } else { SnapshotId(0) };
-        let first = there.partition_point(|snapshot| *snapshot <= after);
-        let mut between = there[first..].iter().take_while(|snapshot| **snapshot <= to).peekable();
-        let is_needed = between.peek().is_some() && {
-            let inode = rows::owner(Table::Past, own)?;
-            let named = match owner.take() {
-                Some((of, named)) if of == inode => named,
-                _ => Named::of(view, inode)?,
-            };
-            let (_, named) = owner.insert((inode, named));
-            // Of an inode itself also that it was not there.
-            swept.at.first().copied() == Table::Inodes.past_code() || between.any(|snapshot| named.at(*snapshot))
-        };
-        if !is_needed {
-            needless.push(swept.at.clone());
-        }
-    }
-    Ok((needless, is_last))
 }
 
 #[cfg(test)]

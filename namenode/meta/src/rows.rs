@@ -36,6 +36,7 @@
 //! | `Journals` | inode | [`JournalRow`]: of a file that one session alone sees and changes |
 //! | `Snapshots` | snapshot | [`SnapshotRow`]: its name |
 //! | `Past` | table (u8), a key of that, snapshot | [`PastRow`]: what that row was when the snapshot was taken |
+//! | `PastIndex` | kind (u8); removal, or snapshot and a key of `Past` | [`IndexedFromRow`], [`RemovedSnapshotRow`], [`PastIndexRow`] |
 //! | `Kept` | chunk | [`KeptRow`]: how much of it only snapshots have |
 //! | `Retained` | chunk | [`RetainedRow`]: only backups need the chunk |
 //! | `Hashes` | inode | [`HashesRow`]: recorded parts of the file's BLAKE3 tree |
@@ -65,6 +66,7 @@ mod keys;
 mod leases;
 mod locks;
 mod parents;
+mod past_index;
 mod removals;
 mod sessions;
 mod settings;
@@ -105,6 +107,7 @@ pub use leases::{HeldLease, LeaseHolderRow, LeaseRow};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};
 pub use parents::{IndexedRow, LastPlaceRow, ParentRow, parents};
 pub(crate) use parents::{ParentIndexEntry, scan_parent_index};
+pub use past_index::{IndexedFromRow, PastIndexRow, RemovedSnapshotRow, removed_snapshots};
 pub use removals::{RemovalRow, RemovalsRow, removals};
 pub(crate) use sessions::stored_refusals;
 pub use sessions::{

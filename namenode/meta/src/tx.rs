@@ -115,6 +115,7 @@ impl<'v> Tx<'v> {
         if let Some(row) = self.snapshots.filter(|row| row.newest == row.last && R::TABLE.past_code().is_some()) {
             let past = PastRow::key(R::TABLE, key.bytes(), row.last);
             if self.get(&past)? == Some(PastRow(None)) {
+                past::index::remove(self, past.bytes())?;
                 self.delete(past);
             }
         }
@@ -137,6 +138,7 @@ impl<'v> Tx<'v> {
         let row = self.rows.get(R::TABLE, key.bytes())?;
         let was = row.is_some();
         self.put_unnoted(PastRow::key(R::TABLE, key.bytes(), newest), &PastRow(row))?;
+        past::index::add(self, R::TABLE, key.bytes(), (newest, last))?;
         Ok(was)
     }
 

@@ -55,10 +55,11 @@ pub enum Table {
     Retained,
     Stripes,
     Codings,
+    PastIndex,
 }
 
 impl Table {
-    pub const ALL: [Table; 38] = [
+    pub const ALL: [Table; 39] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -97,6 +98,7 @@ impl Table {
         Table::Retained,
         Table::Stripes,
         Table::Codings,
+        Table::PastIndex,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -154,6 +156,7 @@ impl Table {
             Table::Retained => "retained",
             Table::Stripes => "stripes",
             Table::Codings => "codings",
+            Table::PastIndex => "past_index",
         }
     }
 }

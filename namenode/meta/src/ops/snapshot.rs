@@ -42,6 +42,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Resul
     let snapshot = SnapshotId(before.last.0 + 1);
     tree::insert(tx, before.directory, name, InodeId::ROOT.in_snapshot(snapshot), FileKind::Directory, *taken)?;
     tx.put(SnapshotRow::key(snapshot), wanted)?;
+    past::index::snapshot_taken(tx, snapshot)?;
     note(tx, SnapshotsRow { last: snapshot, newest: snapshot, count: before.count + 1, ..before })?;
     Ok(Reply::Done)
 }
@@ -73,6 +74,7 @@ pub(crate) fn remove(tx: &mut Tx<'_>, now: Timestamp, name: &Name) -> Result<Rep
     })?;
     tree::remove(tx, before.directory, name, &entry, now)?;
     tx.delete(SnapshotRow::key(snapshot));
+    past::index::snapshot_removed(tx, snapshot, before.removed + 1)?;
     let newest = rows::snapshots(tx.view())?.last().map_or(SnapshotId(0), |(snapshot, _)| *snapshot);
     note(tx, SnapshotsRow { count: before.count - 1, newest, removed: before.removed + 1, ..before })?;
     Ok(Reply::Done)
@@ -99,6 +101,7 @@ pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> R
             usage.forget(&was);
             chunks.insert(was.chunk);
         }
+        past::index::remove(tx, key.bytes())?;
         tx.delete(key);
     }
     usage.settle(tx)?;
@@ -110,6 +113,7 @@ pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> R
     }
     if let (Some(swept), Some(row)) = (swept, &mut tx.snapshots) {
         row.swept = row.swept.max(swept);
+        past::index::swept(tx, swept)?;
     }
     Ok(Reply::Done)
 }

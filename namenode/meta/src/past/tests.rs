@@ -8,7 +8,7 @@ use super::*;
 use crate::command::Body;
 use crate::compaction::{Candidate, GatherPlan, left, plan};
 use crate::rows::InodeRow;
-use crate::testing::{NODES, Rig, name};
+use crate::testing::{NODES, Rig, Watched, name};
 use crate::view::MemoryView;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -53,14 +53,25 @@ fn take(rig: &mut Rig, text: &str) -> SnapshotId {
     rows::snapshots_row(&rig.state).unwrap().unwrap().last
 }
 
-/// Forgets what no snapshot needs, a few rows at a time.
-fn sweep(rig: &mut Rig) {
-    let (mut swept, mut is_last) = (Swept::default(), false);
+/// Forgets what no snapshot needs, a few rows at a time. Returns the number of rows that the search read.
+fn sweep(rig: &mut Rig) -> usize {
+    let removed = rows::snapshots_row(&rig.state).unwrap().map(|row| row.removed);
+    let (mut swept, mut is_last, mut rows_read) = (Swept::default(), false, 0);
     while !is_last {
         let keys;
-        (keys, is_last) = needless(&rig.state, 4, &mut swept).unwrap();
-        rig.apply(Body::ForgetPast { keys, swept: None }).unwrap();
+        let view = Watched::new(&rig.state);
+        (keys, is_last) = needless(&view, 4, &mut swept).unwrap();
+        rows_read += view.rows.get();
+        rig.apply(Body::ForgetPast { keys, swept: removed.filter(|_| is_last) }).unwrap();
     }
+    let (missed, _) = needless(&rig.state, usize::MAX, &mut Swept::everything()).unwrap();
+    assert!(missed.is_empty(), "a scan of all past rows finds more: {missed:02x?}");
+    assert_eq!(rows::removed_snapshots(&rig.state).unwrap(), []);
+    rows_read
+}
+
+fn remove(rig: &mut Rig, text: &str) {
+    rig.apply(Body::RemoveSnapshot { name: name(text) }).unwrap();
 }
 
 /// Gathers what lives of all chunks of which snapshots keep nothing, and lets files name it there.
@@ -265,11 +276,15 @@ proptest! {
 
     /// CONSISTENCY.md: "A snapshot shows the tree as it was after the command that took it, whatever has happened since."
     #[test]
-    fn a_snapshot_shows_the_tree_as_it_was(steps in prop::collection::vec(step(), 1..60)) {
-        let mut rig = Rig::new();
+    fn a_snapshot_shows_the_tree_as_it_was(steps in prop::collection::vec(step(), 1..60), upgrade_at in 0..30usize) {
+        let mut rig = Rig::under_rules(4);
         let directory = rig.mkdir(ROOT, "d").inode;
         let (mut taken, mut gathered) = (Vec::new(), Gathered::new());
-        for step in &steps {
+        for (number, step) in steps.iter().enumerate() {
+            if number == upgrade_at.saturating_sub(15) {
+                prop_assert_eq!(rows_in(&rig.state, Table::PastIndex), 0);
+                rig.apply(Body::SetRules(5)).unwrap();
+            }
             run(&mut rig, directory, step, &mut taken, &mut gathered);
             for (snapshot, then) in &taken {
                 let seen = tree_in(&Past::open(&rig.state, *snapshot).map_err(|_| "gone").unwrap(), &gathered);
@@ -330,4 +345,53 @@ fn names_that_come_and_go_leave_no_note() {
     };
     // That the directory has changed is one.
     assert_eq!((left(), left()), (1, 1));
+}
+
+#[test]
+fn removing_a_snapshot_does_not_read_the_past_rows_of_others() {
+    let rows_read = |rules, other_rows| {
+        let mut rig = Rig::under_rules(rules);
+        let small = rig.write_new(ROOT, "small", 10);
+        let large = rig.write_scattered(ROOT, "large", other_rows);
+        let empty = |rig: &mut Rig, file| {
+            while rig.attr(file).size_bytes > 0 {
+                rig.set_attr(file, SetAttr { size_bytes: Some(0), ..SetAttr::default() }).unwrap();
+            }
+        };
+        take(&mut rig, "first");
+        empty(&mut rig, small);
+        take(&mut rig, "second");
+        empty(&mut rig, large);
+        remove(&mut rig, "first");
+        let rows_read = sweep(&mut rig);
+        assert_eq!(rows_in(&rig.state, Table::Kept), 1);
+        rows_read
+    };
+    assert_eq!(rows_read(5, 5), rows_read(5, 50));
+    assert!(rows_read(4, 50) >= rows_read(4, 5) + 45, "without the index, all rows are read");
+}
+
+#[test]
+fn data_of_a_file_that_stayed_open_goes_with_the_last_snapshot_that_names_it() {
+    let mut rig = Rig::new();
+    let file = rig.write_new(ROOT, "f", 100);
+    take(&mut rig, "named");
+    rig.unlink(ROOT, "f", Some(file)).unwrap();
+    take(&mut rig, "nameless");
+    rig.release(file);
+    assert_eq!(rig.totals().counts.chunks, 1);
+    remove(&mut rig, "named");
+    sweep(&mut rig);
+    assert_eq!(rig.totals().counts.chunks, 0);
+}
+
+#[test]
+fn fsck_finds_a_missing_index_entry() {
+    let mut rig = Rig::new();
+    take(&mut rig, "s");
+    rig.mkdir(ROOT, "d");
+    let (table, key, _) = rig.state.rows().filter(|(table, ..)| *table == Table::PastIndex).last().unwrap();
+    let gone = crate::view::Change { table, key: key.to_vec(), value: None };
+    rig.state.write(vec![gone]);
+    assert_eq!(crate::fsck::check(&rig.state, ROOT, crate::repair::Known::ALL_WELL).unwrap().problems_total, 1);
 }
