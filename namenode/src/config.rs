@@ -87,6 +87,8 @@ pub struct Timers {
     /// A chunk has been mostly dead for so long before what lives in it is copied elsewhere: of one that is being
     /// overwritten even less will live soon.
     pub compaction_after_ms: u64,
+    /// How long a small chunk exists before it may be merged with others. Much small data is deleted sooner.
+    pub merge_after_ms: u64,
     /// How long chunks that are due for erasure coding wait for others of similar length to fill their stripe.
     pub stripe_wait_ms: u64,
 }
@@ -102,6 +104,7 @@ impl Default for Timers {
             datanode_vanished_ms: 2_000,
             datanode_dead_ms: 10_000,
             compaction_after_ms: 10_000,
+            merge_after_ms: 60_000,
             stripe_wait_ms: 60_000,
         }
     }

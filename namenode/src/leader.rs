@@ -2,6 +2,7 @@
 //! on their way. All of it is soft: a new leader builds it again from the rows and from heartbeats.
 
 mod board;
+mod compaction_hints;
 mod encodings;
 mod exports;
 mod gatherings;
@@ -19,6 +20,7 @@ mod snapshots;
 mod watches;
 
 pub use board::{Board, CopyInFlight};
+pub use compaction_hints::CompactionHints;
 pub use encodings::{Encodings, Progress, Task};
 pub use exports::{Exports, Frozen, page as export_page};
 pub use gatherings::{Gatherings, Next};

@@ -23,7 +23,7 @@ use crate::credentials::Credentials;
 use crate::fail_stop::FailStop;
 use crate::group::Changes;
 use crate::leader::{
-    Board, Encodings, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Recalls, Reign, Reports,
+    Board, CompactionHints, Encodings, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Recalls, Reign, Reports,
     Sessions, Snapshots, Watches,
 };
 use crate::raft::{Consensus, Kept};
@@ -57,6 +57,7 @@ pub struct Namenode {
     /// Locked for a whole step, so only on blocking threads: see `crate::survey`.
     pub survey: Mutex<Survey>,
     pub gatherings: Gatherings,
+    pub compaction_hints: CompactionHints,
     pub encodings: Encodings,
     pub journals: Journals,
     pub lock_waits: LockWaits,
@@ -128,6 +129,7 @@ impl Namenode {
             survey: Mutex::default(),
             reconciling: Semaphore::new(RECONCILING_MAX),
             gatherings: Gatherings::default(),
+            compaction_hints: CompactionHints::default(),
             encodings: Encodings::default(),
             journals: Journals::default(),
             lock_waits: LockWaits::default(),

@@ -180,6 +180,12 @@ pub const DELEGATED_MAX: usize = 2048;
 /// Pieces that one chunk is gathered from. As many half-dead frames as the worst chunk has.
 pub const GATHER_PIECES_MAX: usize = 8192;
 
+/// The `len` of a `Locate` by which a client reports that it is reading a fragmented range sequentially.
+pub const LOCATE_SEQUENTIAL: u64 = u64::MAX;
+
+/// The leader defragments the aligned region of this size around the offset of such a report.
+pub const DEFRAGMENT_REGION_BYTES: u64 = CHUNK_MAX as u64;
+
 /// Chunks that one chunk is gathered from.
 pub const GATHER_SOURCES_MAX: usize = 64;
 

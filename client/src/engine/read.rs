@@ -2,6 +2,7 @@
 //! sequential readers. Lost data is an error and never reads as zeros.
 
 pub(crate) mod atime;
+mod defragment;
 mod fetch;
 mod fragments;
 mod locate;
@@ -58,6 +59,7 @@ pub(crate) struct Reads {
     ends: Mutex<HashMap<ChunkId, u32>>,
     pub reader: Reader,
     neighbours: Mutex<Neighbours>,
+    fragmented: Mutex<defragment::Fragmented>,
     /// Bytes that may be read ahead.
     ahead: Arc<Semaphore>,
     /// Files whose atime the namenode is to be told. Taken while a file's `inner` is held, never the other way round.
@@ -74,6 +76,7 @@ impl Reads {
             ends: Mutex::default(),
             reader,
             neighbours: Mutex::default(),
+            fragmented: Mutex::default(),
             ahead: Arc::new(Semaphore::new(options.readahead_max_bytes.min(Semaphore::MAX_PERMITS))),
             noted: Mutex::default(),
             telling: AtomicBool::new(false),
@@ -291,7 +294,10 @@ impl Client {
                     self.fetch(file, one, deadline, turn.take()).await
                 }
                 _ => {
-                    drop(turn.take());
+                    // Only prefetched blocks have a turn.
+                    if turn.take().is_some() {
+                        self.note_prefetched(file, start, extents.len());
+                    }
                     let mut buffer = BytesMut::zeroed((end - start) as usize);
                     let left = Box::pin(self.read_fragments(file, extents, start, &mut buffer, deadline)).await;
                     let mut pieces = stream::iter(left)

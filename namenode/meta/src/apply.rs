@@ -54,7 +54,8 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
         outcomes.push(apply_one(&mut tx, command)?);
         changed.push(tx.keep());
     }
-    let (changes, events) = tx.finish()?;
+    let (changes, mut events) = tx.finish()?;
+    events.extend(crate::compaction::events(&changes)?);
     Ok(Applied { outcomes, changes, events, changed })
 }
 

@@ -259,4 +259,6 @@ pub enum Event {
     LocksReleased(InodeId),
     /// A session has ended and left a journal.
     JournalLeft,
+    /// The row of a mostly dead or small chunk was written.
+    Compactable(ChunkId),
 }

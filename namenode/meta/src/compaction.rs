@@ -1,21 +1,35 @@
-//! Compaction: which chunks are mostly dead, what of them is gathered into a new one, and where it lies there.
+//! Compaction copies live data into a new chunk: to free dead bytes, to merge small chunks, or to defragment a file. This
+//! module plans what is copied and where it lies in the new chunk.
 //!
-//! The argument is in CONSISTENCY.md, section 9.2. What is planned here names everything; whether it still holds is
-//! found out by `apply`.
+//! See CONSISTENCY.md, section 9.2. `apply` checks whether a plan still holds.
+
+mod backlog;
+pub mod defragment;
+mod merge;
+mod source;
+#[cfg(test)]
+mod testing;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use dfs_proto::limits::{CHUNK_MAX, GATHER_PIECES_MAX, GATHER_SOURCES_MAX, RESERVE_SHARE};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Epoch, Extent, InodeId};
 
+use crate::command::Event;
 use crate::extents;
 use crate::placement;
 use crate::repair::Known;
 use crate::rows::{self, ChunkRow, CompactionRow};
-use crate::view::{Fault, View};
+use crate::view::{Change, Fault, Table, View};
+
+pub use backlog::Backlog;
+pub use source::{Form, Purpose, SMALL_BYTES, Source, source};
+#[cfg(test)]
+pub(crate) use testing::candidates;
 
 /// A compaction frees at least so many bytes for each replica: less is not worth a chunk and two log entries.
 const GAIN_BYTES_MIN: u64 = 1 << 20;
@@ -29,7 +43,7 @@ const EXTENTS_MAX: usize = if cfg!(test) { 40 } else { 128 << 10 };
 /// Pieces that a plan makes. Few in tests, so that they are too few.
 const PIECES_MAX: usize = if cfg!(test) { 12 } else { GATHER_PIECES_MAX };
 
-/// A sealed chunk of which less than half lives.
+/// A source whose replicas are healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Candidate {
     pub chunk: ChunkId,
@@ -61,48 +75,56 @@ pub struct GatherPlan {
     pub needed: u8,
 }
 
-/// Chunks that a compaction may take from: mostly dead, whole, with no replica that is bad or silent, and in no
-/// compaction yet. Those with the most dead bytes if there are more than `limit`.
-pub fn candidates(view: &dyn View, known: Known<'_>, live_nodes: usize, limit: usize) -> Result<Vec<Candidate>, Fault> {
-    let under_way = rows::compactions(view)?;
-    let busy: BTreeSet<ChunkId> = under_way
-        .iter()
-        .flat_map(|(chunk, row)| row.sources.iter().map(|(source, _)| *source).chain([*chunk]))
-        .collect();
-    let lost_ends = rows::lost_ends(view)?;
-    // What snapshots have of a chunk is not gathered: it goes when they do.
-    let kept: BTreeSet<ChunkId> = rows::kept(view)?.into_iter().map(|(chunk, _)| chunk).collect();
-    let mut found = Vec::new();
-    rows::chunks(view, &mut |chunk, row| {
-        // A chunk without live bytes is retained for backups.
-        let mostly_dead = row.is_sealed() && row.live_bytes > 0 && row.live_bytes * 2 < u64::from(row.len);
-        let excepted = busy.contains(&chunk) || kept.contains(&chunk) || lost_ends.contains_key(&chunk);
-        if !mostly_dead || excepted {
-            return;
+impl GatherPlan {
+    /// `None` if there are no pieces.
+    fn of(chosen: &[Candidate], pieces: Pieces) -> Option<GatherPlan> {
+        (!pieces.list.is_empty()).then(|| GatherPlan {
+            sources: chosen.iter().map(|candidate| (candidate.chunk, candidate.epoch)).collect(),
+            pieces: pieces.list,
+            target: chosen.iter().map(|candidate| candidate.target).max().unwrap_or(1),
+            needed: chosen.iter().map(|candidate| candidate.replicas.min(candidate.target)).max().unwrap_or(1),
+        })
+    }
+}
+
+/// What the leader knows beyond the rows when it plans.
+#[derive(Clone, Copy)]
+pub struct Conditions<'a> {
+    pub known: Known<'a>,
+    pub live_nodes: usize,
+    /// The sources and targets of the compactions in progress.
+    pub busy: &'a BTreeSet<ChunkId>,
+    /// How long a new chunk with so many replicas may be.
+    pub room: &'a dyn Fn(u8) -> u32,
+    /// Whether a candidate that has waited for so long may be used now.
+    pub is_ripe: &'a dyn Fn(&Candidate, Purpose, Duration) -> bool,
+}
+
+impl Conditions<'_> {
+    fn admit(&self, source: &Source, purpose: Purpose, waited: Duration) -> Option<Candidate> {
+        if self.busy.contains(&source.chunk) || !source.suits(purpose) {
+            return None;
         }
-        let good = known.good(chunk, &row);
-        if good > 0 && row.replicas.len() == good {
-            found.push(Candidate {
-                chunk,
-                epoch: row.epoch,
-                len: row.len,
-                live_bytes: row.live_bytes as u32,
-                target: row.target,
-                replicas: good as u8,
-                short: good < usize::from(row.target).min(live_nodes),
-            });
-        }
-        if found.len() > limit * 2 {
-            keep_deadest(&mut found, limit);
-        }
-    })?;
-    keep_deadest(&mut found, limit);
-    for candidate in &mut found {
-        if let Some(row) = rows::chunk(view, candidate.chunk)?.filter(|row| row.target == 1) {
-            (candidate.target, candidate.replicas) = crate::stripes::as_replicated(view, candidate.chunk, &row)?;
+        source.candidate(self.known, self.live_nodes).filter(|candidate| (self.is_ripe)(candidate, purpose, waited))
+    }
+}
+
+/// The sources and targets of these compactions.
+pub fn busy(compactions: &BTreeMap<ChunkId, CompactionRow>) -> BTreeSet<ChunkId> {
+    compactions.iter().flat_map(|(chunk, row)| row.sources.iter().map(|(source, _)| *source).chain([*chunk])).collect()
+}
+
+/// An event for each written chunk row that is mostly dead or small.
+pub(crate) fn events(changes: &[Change]) -> Result<Vec<Event>, Fault> {
+    let mut events = Vec::new();
+    for Change { key, value, .. } in changes.iter().filter(|change| change.table == Table::Chunks) {
+        let Some(value) = value else { continue };
+        let row = rows::decode::<ChunkRow>(key, value)?;
+        if Purpose::Reclaim.selects(&row) || Purpose::Merge.selects(&row) {
+            events.push(Event::Compactable(ChunkId(rows::key_number::<ChunkRow>(key, 0)?)));
         }
     }
-    Ok(found)
+    Ok(events)
 }
 
 /// Leaves the `limit` candidates with the most dead bytes, in any order.
@@ -195,15 +217,7 @@ pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<GatherPlan>,
             break;
         }
     }
-    if pieces.list.is_empty() {
-        return Ok(None);
-    }
-    Ok(Some(GatherPlan {
-        sources: chosen.iter().map(|candidate| (candidate.chunk, candidate.epoch)).collect(),
-        pieces: pieces.list,
-        target: chosen.iter().map(|candidate| candidate.target).max().unwrap_or(1),
-        needed: chosen.iter().map(|candidate| candidate.replicas.min(candidate.target)).max().unwrap_or(1),
-    }))
+    Ok(GatherPlan::of(&chosen, pieces))
 }
 
 /// Extents that a compaction is to relocate, told as `Body::Relocate` wants them; at most `limit`.
@@ -222,31 +236,49 @@ fn users_of(
     limit: usize,
     wanted: &dyn Fn(&Extent) -> bool,
 ) -> Result<(Vec<(InodeId, Extent)>, bool), Fault> {
-    let mut inodes = BTreeSet::new();
+    let mut found = Vec::new();
+    let all = visit_users(view, chunks, &mut |inode, extent| {
+        let (is_wanted, fits) = (wanted(&extent), found.len() < limit);
+        if is_wanted && fits {
+            found.push((inode, extent));
+        }
+        fits || !is_wanted
+    })?;
+    found.sort_unstable_by_key(|(inode, extent)| (*inode, extent.file_offset));
+    Ok((found, all))
+}
+
+/// Visits the extents that name one of the chunks until `visit` returns false. Returns whether it visited all.
+///
+/// It reads each file from its end, and only until it has seen all bytes that the file has in these chunks. For a log,
+/// that is the latest extents.
+fn visit_users(
+    view: &dyn View,
+    chunks: &BTreeSet<ChunkId>,
+    visit: &mut dyn FnMut(InodeId, Extent) -> bool,
+) -> Result<bool, Fault> {
+    let mut files: BTreeMap<InodeId, u64> = BTreeMap::new();
     for chunk in chunks {
-        rows::chunk_files(view, *chunk, &mut |inode, _| {
-            inodes.insert(inode);
+        rows::chunk_files(view, *chunk, &mut |inode, bytes| {
+            *files.entry(inode).or_default() += bytes;
             true
         })?;
     }
-    let mut found = Vec::new();
-    for inode in inodes {
+    for (inode, mut bytes_left) in files {
         let Some(row) = rows::inode(view, inode)? else { continue };
-        let mut all = true;
-        rows::extents_past(view, row.span(inode), 0, &mut |extent| {
-            if chunks.contains(&extent.chunk) && wanted(&extent) {
-                all = found.len() < limit;
-                if all {
-                    found.push((inode, extent));
-                }
+        let mut goes_on = true;
+        rows::extents_back(view, row.span(inode), 0, &mut |extent| {
+            if chunks.contains(&extent.chunk) {
+                bytes_left = bytes_left.saturating_sub(extent.len.into());
+                goes_on = visit(inode, extent);
             }
-            all
+            goes_on && bytes_left > 0
         })?;
-        if !all {
-            return Ok((found, false));
+        if !goes_on {
+            return Ok(false);
         }
     }
-    Ok((found, true))
+    Ok(true)
 }
 
 /// Pieces as they are collected: no byte of a source twice, although files may share it.

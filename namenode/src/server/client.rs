@@ -9,6 +9,7 @@ use dfs_meta::private::{self, Touched};
 use dfs_meta::query::{self, Asker};
 use dfs_meta::rows::{self, DatanodeRow};
 use dfs_meta::{Body, Reply, scope};
+use dfs_proto::limits::LOCATE_SEQUENTIAL;
 use dfs_proto::limits::{ALLOCATE_MAX, GROUPS_MAX, OPEN_AHEAD_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{Answer, LockOwner, MetaReply, Op, OpReply, Query, RenameMode, RevocationDone, Told};
@@ -445,6 +446,9 @@ pub async fn query(
 ) -> Result<MetaReply, WireError> {
     let query = admit_query(namenode, holder, session, &caller, query).await?;
     let answer = read(namenode, holder, session, &caller, &query).await?;
+    if let (Query::Locate { inode, offset, len: LOCATE_SEQUENTIAL, .. }, Ok(_)) = (&query, &answer) {
+        namenode.compaction_hints.read_sequentially(*inode, *offset);
+    }
     settled(namenode, &query, &answer).await;
     answer.map(MetaReply::Answer)
 }

@@ -1,118 +1,106 @@
-//! Has what lives in mostly dead chunks gathered into new ones: finds the chunks, gives the orders, relocates extents.
-//! `dfs_meta::compaction` plans; what is under way is in the rows, so the next leader goes on.
+//! Runs compactions: starts those that `search` chooses, orders the datanodes to write the new chunks, and relocates the
+//! extents. The compactions in progress are in the rows, so the next leader continues them.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod regions;
+mod search;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::compaction::{self, Candidate, GatherPlan};
-use dfs_meta::repair::Known;
+use dfs_meta::compaction::{self, GatherPlan};
 use dfs_meta::rows::{ChunkRow, ChunkState, CompactionRow};
-use dfs_meta::{Body, duty, placement, rows};
-use dfs_proto::limits::{CHUNK_MAX, RANGE_EXTENTS_MAX};
+use dfs_meta::{Body, duty, rows};
+use dfs_proto::limits::RANGE_EXTENTS_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::{GatherSource, Order};
 use dfs_proto::{Access, Capability, ChunkId, ErrorKind, NodeId, Timestamp, WireError};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::leader::Next;
 use crate::namenode::Namenode;
+use search::{Search, Start};
 
 /// Time between two steps without a hint.
 const TICK: Duration = Duration::from_secs(2);
-/// Looking through all chunks takes at most one part in so many of this worker's time.
-const LOOK_SHARE: u32 = 20;
-/// Chunks of which one look takes note; the next one sees the rest.
-const CANDIDATES_MAX: usize = 4096;
-/// Sources of a compaction that was given up are left alone for so long.
-const GIVEN_UP: Duration = Duration::from_secs(60);
-/// And for so long where writers get no chunk any more. There the reason is mostly that a node's last room went to
-/// somebody else since it was heard of, and nothing else makes any.
-const GIVEN_UP_WHEN_FULL: Duration = Duration::from_secs(4);
-/// Compactions at a time, at most one for each three nodes: they are for the background. The orders of all of them to
-/// one node fit into half of an answer to a heartbeat.
-const UNDER_WAY_MAX: usize = 5;
-const NODES_EACH: usize = 3;
+/// After looking for work, the worker waits this many times as long before it looks again.
+const REST_FACTOR: u32 = 9;
 /// Extents that are looked for at a time.
 const LEFT_MAX: usize = 64 << 10;
 /// How long an order's capabilities are good for; longer than gathering may take.
 const CAPABILITY_SECS: i64 = 600;
 
+/// The worker's state during one term.
+struct Term {
+    number: u64,
+    /// Shared with the thread that reads the rows.
+    search: Arc<Mutex<Search>>,
+    next_look: Instant,
+}
+
+impl Term {
+    fn new(number: u64) -> Term {
+        let now = Instant::now();
+        Term { number, search: Arc::new(Mutex::new(Search::new(now))), next_look: now }
+    }
+}
+
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    let mut search = Search::default();
+    let (mut current, mut pause): (Option<Term>, _) = (None, TICK);
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = namenode.compaction_wanted.notified() => {}
-            () = tokio::time::sleep(TICK) => {}
+            () = tokio::time::sleep(pause) => {}
         }
-        if namenode.leading().is_ok()
-            && !namenode.in_safe_mode()
-            && let Err(error) = step(&namenode, &mut search).await
-        {
-            super::log_retry("compaction failed", &error);
-        }
-    }
-}
-
-/// What this worker remembers of chunks that are mostly dead.
-#[derive(Default)]
-struct Search {
-    next: Option<Instant>,
-    /// Since when each is known.
-    since: BTreeMap<ChunkId, Instant>,
-    /// When each was last the source of a compaction that was given up, for `GIVEN_UP`.
-    given_up: BTreeMap<ChunkId, Instant>,
-    /// Compactions that were given up one after the other.
-    failures: u32,
-}
-
-impl Search {
-    /// What a compaction may take of so much room: less after each failure, as the room may be less than was heard.
-    fn share(&self, room: u32) -> u32 {
-        room.checked_shr(2 * self.failures).unwrap_or(0)
-    }
-
-    /// Whether it is time to gather from a chunk. `full`: writers get no chunk any more.
-    fn is_ripe(&self, candidate: &Candidate, settled_after: Duration, full: bool, now: Instant) -> bool {
-        let passed = |times: &BTreeMap<ChunkId, Instant>, wait| {
-            times.get(&candidate.chunk).is_none_or(|time| now >= *time + wait)
+        pause = TICK;
+        let Some(number) = namenode.leading().ok().filter(|_| !namenode.in_safe_mode()) else {
+            current = None;
+            continue;
         };
-        match full {
-            true => passed(&self.given_up, GIVEN_UP_WHEN_FULL),
-            false => !candidate.short && passed(&self.given_up, GIVEN_UP) && passed(&self.since, settled_after),
+        let mut term = current.take().filter(|term| term.number == number).unwrap_or_else(|| Term::new(number));
+        match step(&namenode, &mut term).await {
+            Ok(true) => pause = term.next_look.saturating_duration_since(Instant::now()).min(TICK),
+            Ok(false) => {}
+            Err(error) => super::log_retry("compaction failed", &error),
         }
+        current = Some(term);
     }
 }
 
-async fn step(namenode: &Arc<Namenode>, search: &mut Search) -> Result<(), WireError> {
+/// Returns whether the worker should look for work as soon as it has rested.
+async fn step(namenode: &Arc<Namenode>, term: &mut Term) -> Result<bool, WireError> {
     let under_way = namenode
         .read_long(|view| {
             let rows = rows::compactions(view)?.into_iter();
             rows.map(|(chunk, row)| Ok((chunk, row, rows::chunk(view, chunk)?))).collect::<Result<Vec<_>, _>>()
         })
         .await?;
-    let count = under_way.len();
     for (chunk, compaction, row) in under_way {
         let Some(row) = row else { continue };
-        advance(namenode, search, chunk, &compaction, &row).await?;
+        advance(namenode, &term.search, chunk, &compaction, &row).await?;
     }
     let now = Instant::now();
-    if search.next.is_some_and(|next| now < next) {
-        return Ok(());
+    if now < term.next_look {
+        return Ok(true);
     }
-    let began = begin(namenode, search, count).await;
-    search.next = Some(Instant::now() + (now.elapsed() * LOOK_SHARE).max(TICK));
-    began
+    let (me, search) = (namenode.clone(), term.search.clone());
+    let starts = namenode.read_long(move |view| search.lock().look(&me, view)).await?;
+    term.next_look = Instant::now() + now.elapsed() * REST_FACTOR;
+    for start in starts {
+        begin(namenode, start).await?;
+    }
+    Ok(term.search.lock().is_catching_up())
 }
 
 /// The next step of a compaction that is in the rows.
 async fn advance(
     namenode: &Arc<Namenode>,
-    search: &mut Search,
+    search: &Mutex<Search>,
     chunk: ChunkId,
     compaction: &CompactionRow,
     row: &ChunkRow,
@@ -128,14 +116,12 @@ async fn advance(
         Next::Order(nodes) if nodes.is_empty() => Ok(()),
         Next::Order(nodes) => order(namenode, chunk, compaction, row, &nodes),
         Next::Complete => {
-            search.failures = 0;
+            search.lock().succeeded();
             relocate(namenode, chunk, compaction, row).await
         }
         Next::GiveUp(reason) => {
             info!(%chunk, reason, "compaction of a chunk was abandoned");
-            let now = Instant::now();
-            search.given_up.extend(compaction.sources.iter().map(|(source, _)| (*source, now)));
-            search.failures += 1;
+            search.lock().failed(compaction, Instant::now());
             end(namenode, chunk, None).await
         }
     }
@@ -246,64 +232,16 @@ async fn end(namenode: &Arc<Namenode>, chunk: ChunkId, freed_bytes: Option<u64>)
     Ok(())
 }
 
-/// Looks for mostly dead chunks and begins to gather what lives in some of them.
-async fn begin(namenode: &Arc<Namenode>, search: &mut Search, under_way: usize) -> Result<(), WireError> {
-    let me = namenode.clone();
-    let (live_nodes, candidates) = namenode
-        .read_long(move |view| {
-            let datanodes = me.datanodes(view)?;
-            let live = |node| me.liveness(node) == Liveness::Live;
-            let bad = |chunk, node| me.board.is_bad(chunk, node);
-            let live_nodes = datanodes.iter().filter(|node| live(**node)).count();
-            let known = Known { live: &live, bad: &bad };
-            Ok((live_nodes, compaction::candidates(view, known, live_nodes, CANDIDATES_MAX)?))
-        })
-        .await?;
-    let now = Instant::now();
-    let found: BTreeSet<ChunkId> = candidates.iter().map(|candidate| candidate.chunk).collect();
-    search.since.retain(|chunk, _| found.contains(chunk));
-    search.given_up.retain(|_, time| now < *time + GIVEN_UP);
-    for chunk in found {
-        search.since.entry(chunk).or_insert(now);
-    }
-    if under_way >= (live_nodes / NODES_EACH).clamp(1, UNDER_WAY_MAX) {
-        return Ok(());
-    }
-    let (datanodes, duties) = namenode.read(|view| Ok((namenode.datanodes(view)?, rows::duties(view)?)))?;
-    let mut nodes = namenode.nodes.for_placement(&datanodes, &duties, now);
-    let settled_after = Duration::from_millis(namenode.config.timers.compaction_after_ms);
-    let backups = namenode.read(rows::backups)?;
-    let ripe = |candidate: &Candidate| {
-        let full = compaction::room(&nodes, candidate.target) < CHUNK_MAX;
-        // A pinned source stays, so compacting it would only use up the last free space.
-        !(full && backups.covers(candidate.chunk)) && search.is_ripe(candidate, settled_after, full, now)
-    };
-    let ripe: Vec<Candidate> = candidates.into_iter().filter(ripe).collect();
-    if ripe.is_empty() {
-        return Ok(());
-    }
-    let mut chosen = compaction::choose(ripe.clone(), &|copies| search.share(compaction::room(&nodes, copies)));
-    if chosen.is_empty() {
-        nodes = compaction::with_reserves(&nodes);
-        chosen = compaction::choose(ripe, &|copies| search.share(compaction::room(&nodes, copies)));
-    }
-    if chosen.is_empty() {
-        // Nothing is small enough for a share that became so small.
-        search.failures = 0;
-        return Ok(());
-    }
-    let plan = namenode.read_long(move |view| compaction::plan(view, &chosen)).await?;
-    let Some(GatherPlan { sources, pieces, target, needed }) = plan else { return Ok(()) };
-    let bytes = pieces.iter().map(|piece| u64::from(piece.len)).sum();
-    let avoid = namenode.nodes.slow(&datanodes, now);
-    let wanted = placement::Wanted { bytes, avoid: &avoid, ..placement::Wanted::chunk(usize::from(target)) };
-    let nodes = placement::choose(&nodes, &wanted, rand::random());
-    if nodes.len() < usize::from(needed) {
-        return Ok(());
-    }
+async fn begin(namenode: &Arc<Namenode>, Start { purpose, plan, nodes }: Start) -> Result<(), WireError> {
+    let GatherPlan { sources, pieces, .. } = plan;
     nodes.iter().for_each(|node| namenode.nodes.placed(*node));
-    info!(sources = sources.len(), pieces = pieces.len(), ?nodes, "compaction started");
-    namenode.propose(Body::BeginCompaction { sources, pieces, nodes }).await?;
+    info!(?purpose, sources = sources.len(), pieces = pieces.len(), ?nodes, "compaction started");
+    match namenode.propose(Body::BeginCompaction { sources, pieces, nodes }).await {
+        Ok(_) => {}
+        // A source has changed since it was chosen.
+        Err(error) if error.kind == ErrorKind::Stale => return Ok(()),
+        Err(error) => return Err(error),
+    }
     namenode.compaction_wanted.notify_one();
     Ok(())
 }
@@ -317,35 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_disks_leave_no_time_to_settle_little_after_a_failure_and_none_for_repair() {
-        let (start, settled_after) = (Instant::now(), Duration::from_secs(10));
-        let candidate = |chunk, short| Candidate {
-            chunk: ChunkId(chunk),
-            epoch: Epoch(2),
-            len: CHUNK_MAX,
-            live_bytes: 1,
-            target: 3,
-            replicas: 2,
-            short,
-        };
-        let (fresh, failed, short) = (&candidate(1, false), &candidate(2, false), &candidate(3, true));
-        let mut search = Search::default();
-        search.since.extend([fresh, failed, short].map(|candidate| (candidate.chunk, start)));
-        search.given_up.insert(failed.chunk, start);
-        let ripe = |candidate, full, after| search.is_ripe(candidate, settled_after, full, start + after);
-        assert!(ripe(fresh, true, Duration::ZERO) && !ripe(fresh, false, Duration::ZERO));
-        assert!(ripe(fresh, false, settled_after));
-        assert!(!ripe(failed, true, Duration::ZERO) && ripe(failed, true, GIVEN_UP_WHEN_FULL));
-        assert!(!ripe(failed, false, settled_after) && ripe(failed, false, GIVEN_UP));
-        assert!(ripe(short, true, Duration::ZERO) && !ripe(short, false, GIVEN_UP));
-        search.failures = 2;
-        assert_eq!(search.share(64 << 20), 4 << 20);
-        search.failures = 99;
-        assert_eq!(search.share(64 << 20), 0);
-    }
-
-    #[test]
-    fn the_largest_orders_of_all_compactions_fit_into_one_answer_to_a_heartbeat() {
+    fn the_largest_orders_for_one_datanode_fit_into_one_answer_to_a_heartbeat() {
         let key = CapabilityKey { number: u32::MAX, secret: [7; 32] };
         let at = |node| ReplicaAt { node: NodeId(node), addr: "[2001:db8::1]:65535".parse().unwrap() };
         let far = Timestamp { secs: i64::MAX, nanos: u32::MAX };
@@ -365,6 +275,6 @@ mod tests {
         };
         let bytes = codec::encode(&order).unwrap().len();
         // The other half is for orders of other kinds.
-        assert!(bytes * UNDER_WAY_MAX <= CONTROL_FRAME_MAX / 2, "{bytes} bytes each");
+        assert!(bytes * search::PER_NODE_MAX <= CONTROL_FRAME_MAX / 2, "{bytes} bytes each");
     }
 }

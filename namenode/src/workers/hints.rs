@@ -20,6 +20,10 @@ pub async fn run(namenode: Arc<Namenode>, mut events: mpsc::Receiver<Event>, shu
                 None => return,
             },
         };
+        // The state machine drops events while the queue is full.
+        if events.len() + 1 >= events.max_capacity() {
+            namenode.compaction_hints.changes_lost();
+        }
         // Followers apply the same commands; the orders are the leader's.
         // In safe mode the datanodes change nothing, and their reports make up for it afterwards.
         if namenode.leading().is_ok() && (!namenode.in_safe_mode() || matches!(event, Event::LocksReleased(_))) {
@@ -36,7 +40,9 @@ fn act(namenode: &Namenode, event: Event) {
                 namenode.orders.push(node, Order::Seal { chunk, epoch, len });
             }
         }
+        Event::Compactable(chunk) => namenode.compaction_hints.chunk_changed(chunk),
         Event::ChunkDeleted { chunk, epoch, replicas } => {
+            namenode.compaction_hints.chunk_changed(chunk);
             for node in replicas {
                 namenode.board.dropped(chunk, node);
                 namenode.orders.push(node, Order::Delete { chunk, epoch });

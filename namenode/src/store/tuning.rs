@@ -1,0 +1,138 @@
+//! The memory and threads of the state database. Their defaults follow the machine.
+
+use std::fs;
+use std::path::Path;
+
+use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache};
+
+/// The default cache is this fraction of the namenode's memory. The page cache, which holds the compressed table files,
+/// gets the rest.
+const CACHE_SHARE: u64 = 8;
+/// The least cache that holds the indexes and filters of a small state.
+pub const CACHE_BYTES_MIN: u64 = 16 << 20;
+/// Beyond this, only a state of some hundred million files gains from more.
+const DEFAULT_CACHE_BYTES_MAX: u64 = 32 << 30;
+/// One thread flushes while another compacts.
+pub const THREADS_MIN: u32 = 2;
+pub const THREADS_MAX: u32 = 64;
+const DEFAULT_THREADS_MAX: u32 = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Tuning {
+    pub cache_bytes: u64,
+    pub threads: u32,
+}
+
+/// For commands that open a store briefly.
+impl Default for Tuning {
+    fn default() -> Tuning {
+        Tuning { cache_bytes: 128 << 20, threads: THREADS_MIN }
+    }
+}
+
+impl Tuning {
+    /// The defaults for one of `namenodes` that share this machine.
+    pub fn of_machine(namenodes: usize) -> Tuning {
+        let system = rustix::system::sysinfo();
+        let installed = (system.totalram as u128 * u128::from(system.mem_unit)).try_into().unwrap_or(u64::MAX);
+        let own_groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let limit = cgroup_memory_limit(&own_groups, Path::new("/sys/fs/cgroup"));
+        // This respects CPU affinity and the cgroup's quota.
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Tuning::of(limit.unwrap_or(u64::MAX).min(installed), cores, namenodes)
+    }
+
+    fn of(memory_bytes: u64, cores: usize, namenodes: usize) -> Tuning {
+        let namenodes = namenodes.max(1);
+        Tuning {
+            cache_bytes: (memory_bytes / CACHE_SHARE / namenodes as u64).clamp(CACHE_BYTES_MIN, DEFAULT_CACHE_BYTES_MAX),
+            threads: u32::try_from(cores / 2 / namenodes).unwrap_or(u32::MAX).clamp(THREADS_MIN, DEFAULT_THREADS_MAX),
+        }
+    }
+}
+
+/// The settings that all generations of one state share.
+pub(super) struct Resources {
+    cache: Cache,
+    threads: u32,
+}
+
+impl Resources {
+    pub fn new(tuning: Tuning) -> Resources {
+        let cache = Cache::new_lru_cache(usize::try_from(tuning.cache_bytes).unwrap_or(usize::MAX));
+        Resources { cache, threads: tuning.threads }
+    }
+
+    pub fn background_jobs(&self) -> i32 {
+        self.threads.min(THREADS_MAX) as i32
+    }
+
+    /// Indexes and filters count against the cache, so memory does not grow with the state. They are partitioned, so a
+    /// miss reads one small block instead of the index of a whole table file.
+    pub fn block_options(&self) -> BlockBasedOptions {
+        let mut blocks = BlockBasedOptions::default();
+        blocks.set_block_cache(&self.cache);
+        blocks.set_bloom_filter(10.0, false);
+        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        blocks.set_partition_filters(true);
+        blocks.set_cache_index_and_filter_blocks(true);
+        blocks.set_cache_index_and_filter_blocks_with_high_priority(true);
+        blocks.set_pin_top_level_index_and_filter(true);
+        blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+        blocks
+    }
+}
+
+/// The lowest memory limit of the process's control group and its ancestors, in cgroup version 2 or 1. `own_groups` is
+/// the text of `/proc/self/cgroup`.
+fn cgroup_memory_limit(own_groups: &str, mount: &Path) -> Option<u64> {
+    let mut files = Vec::new();
+    for line in own_groups.lines() {
+        let (root, names, group): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => (mount.to_owned(), &["memory.max", "memory.high"], group),
+            [_, controllers, group] if controllers.split(',').any(|name| name == "memory") => {
+                (mount.join("memory"), &["memory.limit_in_bytes"], group)
+            }
+            _ => continue,
+        };
+        // In a container the mount may begin at the process's own group, which the last ancestor covers.
+        for ancestor in Path::new(group.trim_start_matches('/')).ancestors() {
+            files.extend(names.iter().map(|name| root.join(ancestor).join(name)));
+        }
+    }
+    files.iter().filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn defaults_follow_the_machine_and_are_divided_among_its_namenodes() {
+        assert_eq!(Tuning::of(64 * GIB, 16, 1), Tuning { cache_bytes: 8 * GIB, threads: 8 });
+        assert_eq!(Tuning::of(24 * GIB, 12, 3), Tuning { cache_bytes: GIB, threads: 2 });
+        assert_eq!(Tuning::of(GIB / 16, 1, 0), Tuning { cache_bytes: CACHE_BYTES_MIN, threads: 2 });
+        assert_eq!(Tuning::of(4096 * GIB, 256, 1), Tuning { cache_bytes: 32 * GIB, threads: 16 });
+    }
+
+    #[test]
+    fn the_lowest_limit_of_the_control_group_and_its_ancestors_counts() {
+        let mount = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = mount.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        let limit = |groups: &str| cgroup_memory_limit(groups, mount.path());
+        write("slice/dfs/memory.max", "max\n");
+        assert_eq!((limit("0::/slice/dfs\n"), limit("")), (None, None));
+        write("slice/memory.max", "5000\n");
+        assert_eq!(limit("0::/slice/dfs\n"), Some(5000));
+        write("slice/dfs/memory.high", "4000\n");
+        assert_eq!(limit("0::/slice/dfs\n"), Some(4000));
+        write("memory/memory.limit_in_bytes", "3000\n");
+        assert_eq!(limit("5:cpu:/slice\n4:memory:/docker/abc\n"), Some(3000));
+    }
+}

@@ -1,0 +1,325 @@
+//! Decides which compactions start now, and on which datanodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dfs_meta::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Purpose};
+use dfs_meta::placement::{self, NodeView};
+use dfs_meta::repair::Known;
+use dfs_meta::rows::{self, CompactionRow};
+use dfs_meta::{Fault, View};
+use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::{ChunkId, NodeId};
+use tokio::time::Instant;
+
+use super::regions::Regions;
+use crate::config::Timers;
+use crate::namenode::Namenode;
+
+/// The sources of an abandoned compaction are left alone for this long.
+const GIVEN_UP: Duration = Duration::from_secs(60);
+/// The same when writers get no chunk any more. The usual cause is then that a datanode's last free space was taken since
+/// its heartbeat, and only compaction frees more.
+const GIVEN_UP_WHEN_FULL: Duration = Duration::from_secs(4);
+
+/// One compaction runs for each three live datanodes, so a datanode writes one chunk at a time on average.
+const NODES_EACH: usize = 3;
+/// The plans of all compactions in progress are read whenever one begins, and each has up to 100 KB.
+const UNDER_WAY_MAX: usize = 64;
+/// Chunks that one datanode is given to write at a time. Repair uses the same queue there.
+pub(super) const PER_NODE_MAX: usize = 2;
+
+/// Pages of the chunk table that one look reads while a backlog catches up.
+const PAGES_MAX: usize = 8;
+
+/// A compaction to propose.
+pub struct Start {
+    pub purpose: Purpose,
+    pub plan: GatherPlan,
+    pub nodes: Vec<NodeId>,
+}
+
+/// What the worker remembers during one term.
+pub struct Search {
+    began: Instant,
+    mostly_dead: Backlog,
+    small: Backlog,
+    regions: Regions,
+    /// The purposes take turns, so that none starves.
+    turns: [Purpose; 3],
+    /// When each chunk was last the source of an abandoned compaction.
+    given_up: BTreeMap<ChunkId, Instant>,
+    /// Compactions abandoned since the last success.
+    failures: u32,
+}
+
+impl Search {
+    pub fn new(now: Instant) -> Search {
+        Search {
+            began: now,
+            mostly_dead: Backlog::new(Purpose::Reclaim),
+            small: Backlog::new(Purpose::Merge),
+            regions: Regions::default(),
+            turns: [Purpose::Reclaim, Purpose::Merge, Purpose::Defragment],
+            given_up: BTreeMap::new(),
+            failures: 0,
+        }
+    }
+
+    pub fn succeeded(&mut self) {
+        self.failures = 0;
+    }
+
+    pub fn failed(&mut self, compaction: &CompactionRow, now: Instant) {
+        self.given_up.extend(compaction.sources.iter().map(|(source, _)| (*source, now)));
+        self.failures += 1;
+    }
+
+    pub fn is_catching_up(&self) -> bool {
+        self.mostly_dead.wants_scan() || self.small.wants_scan()
+    }
+
+    /// Takes in what has changed, and plans as many compactions as may start.
+    pub fn look(&mut self, namenode: &Namenode, view: &dyn View) -> Result<Vec<Start>, Fault> {
+        let now = Instant::now();
+        self.given_up.retain(|_, time| now < *time + GIVEN_UP);
+        self.catch_up(namenode, view, now - self.began)?;
+
+        let (datanodes, under_way) = (namenode.datanodes(view)?, rows::compactions(view)?);
+        let live: BTreeSet<NodeId> =
+            datanodes.iter().copied().filter(|node| namenode.liveness(*node) == Liveness::Live).collect();
+        let nodes = namenode.nodes.for_placement(&datanodes, &rows::duties(view)?, now);
+        let mut cluster = Cluster { nodes, live, busy: compaction::busy(&under_way), writing: BTreeMap::new() };
+        for chunk in under_way.keys() {
+            if let Some(row) = rows::chunk(view, *chunk)?.filter(|row| !row.is_sealed()) {
+                cluster.charge(&row.replicas, row.len.into());
+            }
+        }
+        let (mut starts, mut misses) = (Vec::new(), 0);
+        while under_way.len() + starts.len() < slots(cluster.live.len()) && misses < self.turns.len() {
+            let purpose = self.turns[0];
+            self.turns.rotate_left(1);
+            let Some((plan, nodes)) = self.plan(namenode, view, &cluster, purpose, now)? else {
+                misses += 1;
+                continue;
+            };
+            let bytes = plan.pieces.iter().map(|piece| u64::from(piece.len)).sum();
+            let avoid = namenode.nodes.slow(&datanodes, now);
+            let wanted = placement::Wanted { bytes, avoid: &avoid, ..placement::Wanted::chunk(usize::from(plan.target)) };
+            let nodes = placement::choose(&nodes, &wanted, rand::random());
+            if nodes.len() < usize::from(plan.needed) {
+                misses += 1;
+                continue;
+            }
+            cluster.charge(&nodes, bytes);
+            cluster.busy.extend(plan.sources.iter().map(|(source, _)| *source));
+            starts.push(Start { purpose, plan, nodes });
+            misses = 0;
+        }
+        if starts.is_empty() && misses == self.turns.len() {
+            // Nothing may be small enough for the share that the failures have left.
+            self.failures = 0;
+        }
+        Ok(starts)
+    }
+
+    fn catch_up(&mut self, namenode: &Namenode, view: &dyn View, elapsed: Duration) -> Result<(), Fault> {
+        let hinted = namenode.compaction_hints.take();
+        for chunk in hinted.chunks {
+            let source = compaction::source(view, chunk)?;
+            self.mostly_dead.update(chunk, source.clone(), elapsed);
+            self.small.update(chunk, source, elapsed);
+        }
+        for backlog in [&mut self.mostly_dead, &mut self.small] {
+            if hinted.incomplete {
+                backlog.rescan();
+            }
+            (0..PAGES_MAX).try_for_each(|_| backlog.scan(view, elapsed))?;
+        }
+        self.regions.add(hinted.reads, elapsed);
+        Ok(())
+    }
+
+    /// The next plan for a purpose, with the datanodes that may write its chunk.
+    fn plan(
+        &mut self,
+        namenode: &Namenode,
+        view: &dyn View,
+        cluster: &Cluster,
+        purpose: Purpose,
+        now: Instant,
+    ) -> Result<Option<(GatherPlan, Vec<NodeView>)>, Fault> {
+        let (timers, backups, elapsed) = (&namenode.config.timers, rows::backups(view)?, now - self.began);
+        let mut nodes = cluster.available();
+        let ordinary = Rooms::of(&nodes);
+        let is_ripe = |candidate: &Candidate, purpose: Purpose, waited: Duration| {
+            let standing = Standing {
+                waited,
+                since_failure: self.given_up.get(&candidate.chunk).map(|time| now.saturating_duration_since(*time)),
+                short: candidate.short,
+                pinned: backups.covers(candidate.chunk),
+                full: ordinary.get(candidate.target) < CHUNK_MAX,
+            };
+            standing.is_ripe(purpose, timers)
+        };
+        let live = |node: NodeId| cluster.live.contains(&node);
+        let bad = |chunk: ChunkId, node: NodeId| namenode.board.is_bad(chunk, node);
+        let room = |copies: u8| share(ordinary.get(copies), self.failures);
+        let conditions = Conditions {
+            known: Known { live: &live, bad: &bad },
+            live_nodes: cluster.live.len(),
+            busy: &cluster.busy,
+            room: &room,
+            is_ripe: &is_ripe,
+        };
+        let mut plan = match (purpose, elapsed.checked_sub(Duration::from_millis(timers.compaction_after_ms))) {
+            (Purpose::Reclaim, _) => self.mostly_dead.plan(view, &conditions, elapsed)?,
+            (Purpose::Merge, _) => self.small.plan(view, &conditions, elapsed)?,
+            (Purpose::Defragment, Some(before)) => self.regions.plan(view, &conditions, before)?,
+            (Purpose::Defragment, None) => None,
+        };
+        if plan.is_none() && purpose == Purpose::Reclaim && ordinary.get(REPLICATION_MAX) < CHUNK_MAX {
+            nodes = compaction::with_reserves(&nodes);
+            let with_reserves = Rooms::of(&nodes);
+            let room = |copies: u8| share(with_reserves.get(copies), self.failures);
+            plan = self.mostly_dead.plan(view, &Conditions { room: &room, ..conditions }, elapsed)?;
+        }
+        Ok(plan.map(|plan| (plan, nodes)))
+    }
+}
+
+/// How many compactions may be in progress.
+fn slots(live_nodes: usize) -> usize {
+    (live_nodes / NODES_EACH).clamp(1, UNDER_WAY_MAX)
+}
+
+/// How much of the free space a compaction may use: less after each failure, because the heartbeats may overstate it.
+fn share(room: u32, failures: u32) -> u32 {
+    room.checked_shr(failures.saturating_mul(2)).unwrap_or(0)
+}
+
+/// The datanodes, and what the compactions in progress take of them.
+struct Cluster {
+    nodes: Vec<NodeView>,
+    live: BTreeSet<NodeId>,
+    busy: BTreeSet<ChunkId>,
+    /// The number of chunks and bytes that each datanode is to write.
+    writing: BTreeMap<NodeId, (usize, u64)>,
+}
+
+impl Cluster {
+    fn charge(&mut self, nodes: &[NodeId], bytes: u64) {
+        for node in nodes {
+            let writing = self.writing.entry(*node).or_default();
+            *writing = (writing.0 + 1, writing.1 + bytes);
+        }
+    }
+
+    /// The datanodes that can take another chunk, with the free space that will remain.
+    fn available(&self) -> Vec<NodeView> {
+        let available = |node: &NodeView| {
+            let (chunks, bytes) = self.writing.get(&node.node).copied().unwrap_or_default();
+            (chunks < PER_NODE_MAX).then(|| NodeView {
+                free_bytes: node.free_bytes.saturating_sub(bytes),
+                roomiest_bytes: node.roomiest_bytes.saturating_sub(bytes),
+                ..node.clone()
+            })
+        };
+        self.nodes.iter().filter_map(available).collect()
+    }
+}
+
+/// [`compaction::room`] for each number of replicas.
+struct Rooms(Vec<u32>);
+
+impl Rooms {
+    fn of(nodes: &[NodeView]) -> Rooms {
+        Rooms((0..=REPLICATION_MAX).map(|copies| compaction::room(nodes, copies)).collect())
+    }
+
+    fn get(&self, copies: u8) -> u32 {
+        self.0.get(usize::from(copies)).copied().unwrap_or(0)
+    }
+}
+
+/// What decides whether a healthy chunk is used as a source now.
+#[derive(Clone, Copy, Default)]
+struct Standing {
+    waited: Duration,
+    since_failure: Option<Duration>,
+    /// It waits for repair.
+    short: bool,
+    /// A backup keeps it, so a copy frees no space yet.
+    pinned: bool,
+    /// Writers get no chunk any more.
+    full: bool,
+}
+
+impl Standing {
+    fn is_ripe(self, purpose: Purpose, timers: &Timers) -> bool {
+        let rested = |wait: Duration| self.since_failure.is_none_or(|since| since >= wait);
+        if self.full {
+            return purpose == Purpose::Reclaim && !self.pinned && rested(GIVEN_UP_WHEN_FULL);
+        }
+        let is_due = match purpose {
+            Purpose::Reclaim => self.waited >= Duration::from_millis(timers.compaction_after_ms),
+            Purpose::Merge => self.waited >= Duration::from_millis(timers.merge_after_ms),
+            Purpose::Defragment => !self.pinned,
+        };
+        is_due && !self.short && rested(GIVEN_UP)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_meta::spread::Place;
+
+    use super::*;
+
+    /// Whether the chunk may be reclaimed, merged and defragmented.
+    fn ripe(standing: Standing) -> [bool; 3] {
+        [Purpose::Reclaim, Purpose::Merge, Purpose::Defragment].map(|purpose| standing.is_ripe(purpose, &Timers::default()))
+    }
+
+    #[test]
+    fn a_source_waits_for_its_timer_for_repair_and_after_a_failure() {
+        let after = |secs| Standing { waited: Duration::from_secs(secs), ..Standing::default() };
+        assert_eq!([0, 10, 60].map(after).map(ripe), [[false, false, true], [true, false, true], [true; 3]]);
+        assert_eq!(ripe(Standing { short: true, ..after(60) }), [false; 3]);
+        assert_eq!(ripe(Standing { since_failure: Some(GIVEN_UP_WHEN_FULL), ..after(60) }), [false; 3]);
+        assert_eq!(ripe(Standing { since_failure: Some(GIVEN_UP), ..after(60) }), [true; 3]);
+        assert_eq!(ripe(Standing { pinned: true, ..after(60) }), [true, true, false]);
+    }
+
+    #[test]
+    fn on_full_disks_only_dead_bytes_are_reclaimed_and_without_waiting() {
+        let full = Standing { full: true, short: true, ..Standing::default() };
+        assert_eq!(ripe(full), [true, false, false]);
+        assert_eq!(ripe(Standing { pinned: true, ..full }), [false; 3]);
+        assert_eq!(ripe(Standing { since_failure: Some(Duration::ZERO), ..full }), [false; 3]);
+        assert_eq!(ripe(Standing { since_failure: Some(GIVEN_UP_WHEN_FULL), ..full }), [true, false, false]);
+        assert_eq!([0, 2, 99].map(|failures| share(64 << 20, failures)), [64 << 20, 4 << 20, 0]);
+    }
+
+    #[test]
+    fn concurrency_follows_the_cluster_and_is_limited_for_each_datanode() {
+        assert_eq!([0, 3, 30, 100, 1000].map(slots), [1, 1, 10, 33, UNDER_WAY_MAX]);
+        let node = |number| NodeView {
+            node: NodeId(number),
+            liveness: Liveness::Live,
+            free_bytes: 1000,
+            total_bytes: 2000,
+            roomiest_bytes: 1000,
+            writable: true,
+            load: 0,
+            place: Place::default(),
+        };
+        let nodes = [1, 2, 3].map(node).to_vec();
+        let mut cluster = Cluster { nodes, live: BTreeSet::new(), busy: BTreeSet::new(), writing: BTreeMap::new() };
+        cluster.charge(&[NodeId(1), NodeId(2)], 100);
+        cluster.charge(&[NodeId(1)], 100);
+        let available: Vec<_> = cluster.available().iter().map(|node| (node.node.0, node.free_bytes)).collect();
+        assert_eq!(available, [(2, 900), (3, 1000)]);
+    }
+}
