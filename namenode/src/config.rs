@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::leader::Patience;
 use crate::raft::Member;
+use crate::store::tuning::{CACHE_BYTES_MIN, THREADS_MAX, THREADS_MIN, Tuning};
 
 /// Everything a namenode is told from outside. An unknown key in the file is an error, because a
 /// misspelt setting that is silently ignored is worse than a refused start.
@@ -38,6 +39,8 @@ pub struct Config {
     pub tls: TlsFiles,
     #[serde(default)]
     pub timers: Timers,
+    #[serde(default)]
+    pub store: StoreSettings,
     /// Log entries applied since the last snapshot before the next one is taken.
     #[serde(default = "default_snapshot_log_entries")]
     pub snapshot_log_entries: u64,
@@ -47,6 +50,16 @@ pub struct Config {
     /// What its connections go over; a file does not say, and it is UDP.
     #[serde(skip)]
     pub network: Network,
+}
+
+/// The resources of the metadata store. A setting that is absent follows the machine.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct StoreSettings {
+    /// RocksDB's block cache, including indexes and filters.
+    pub cache_bytes: Option<u64>,
+    /// RocksDB's threads for flushes and compactions.
+    pub threads: Option<u32>,
 }
 
 /// Another namenode.
@@ -174,12 +187,34 @@ impl Config {
         if self.snapshot_log_entries == 0 {
             bail!("snapshot_log_entries must be greater than 0");
         }
+        if self.store.cache_bytes.is_some_and(|bytes| bytes < CACHE_BYTES_MIN) {
+            bail!("store.cache_bytes must be at least {CACHE_BYTES_MIN} ({} MiB)", CACHE_BYTES_MIN >> 20);
+        }
+        if self.store.threads.is_some_and(|threads| !(THREADS_MIN..=THREADS_MAX).contains(&threads)) {
+            bail!("store.threads must be between {THREADS_MIN} and {THREADS_MAX}");
+        }
         let mut ids: Vec<u64> = self.peers.iter().map(|peer| peer.id).collect();
         ids.sort_unstable();
         if ids.windows(2).any(|pair| pair[0] == pair[1]) {
             bail!("two peers have the same id");
         }
         Ok(())
+    }
+
+    /// The store's settings, with the machine's defaults for those that are absent.
+    pub(crate) fn tuning(&self) -> Tuning {
+        let defaults = Tuning::of_machine(self.namenodes_here());
+        Tuning {
+            cache_bytes: self.store.cache_bytes.unwrap_or(defaults.cache_bytes),
+            threads: self.store.threads.unwrap_or(defaults.threads),
+        }
+    }
+
+    /// How many namenodes share this machine, judging by their addresses.
+    fn namenodes_here(&self) -> usize {
+        let own = self.member().addr.ip();
+        let is_here = |peer: &&Peer| peer.id != self.node && (peer.addr.ip() == own || peer.addr.ip().is_loopback());
+        1 + self.peers.iter().filter(is_here).count()
     }
 
     /// This node as a member of the group.
@@ -238,9 +273,20 @@ mod tests {
             "timers = { datanode_dead_ms = 1 }",
             "timers = { datanode_vanished_ms = 499 }",
             "snapshot_log_entries = 0",
+            "store = { cache_bytes = 1000 }",
+            "store = { threads = 0 }",
+            "store = { cache = 100000000 }",
         ] {
             assert!(load(&format!("{GOOD}\n{bad}")).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn store_settings_replace_the_defaults_which_local_peers_share() {
+        assert_eq!(load(GOOD).unwrap().namenodes_here(), 2);
+        assert_eq!(load(&GOOD.replace("127.0.0.1:7002", "192.0.2.2:7002")).unwrap().namenodes_here(), 1);
+        let config = load(&format!("{GOOD}\nstore = {{ cache_bytes = 50000000, threads = 5 }}")).unwrap();
+        assert_eq!(config.tuning(), Tuning { cache_bytes: 50_000_000, threads: 5 });
     }
 
     #[test]

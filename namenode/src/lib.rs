@@ -25,7 +25,7 @@ mod survey;
 mod synthetic;
 mod workers;
 
-pub use config::{Config, Peer, Timers};
+pub use config::{Config, Peer, StoreSettings, Timers};
 pub use console::uses_https;
 pub use recover::{Left, look, recover};
 pub use run::{run, run_monitored};

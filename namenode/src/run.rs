@@ -150,12 +150,14 @@ async fn build(
 ) -> anyhow::Result<(Arc<Namenode>, RaftServer, mpsc::Receiver<Event>)> {
     let state_dir = config.data_dir.join("state");
     let reserve = Reserve::of(&config.data_dir);
+    let tuning = config.tuning();
+    info!(cache_bytes = tuning.cache_bytes, threads = tuning.threads, "opening the metadata store");
     let open = move || {
         // Opening a store writes, and the disk may have filled while this namenode did not run.
         if let Err(error) = reserve.look() {
             warn!(%error, "cannot reserve emergency disk space");
         }
-        StateStore::open(&state_dir)
+        StateStore::open_tuned(&state_dir, tuning)
     };
     let state = tokio::task::spawn_blocking(open).await??;
     let state = Arc::new(state);

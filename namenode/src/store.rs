@@ -20,6 +20,7 @@ pub mod log;
 pub mod log_writer;
 pub mod reserve;
 pub mod state;
+pub mod tuning;
 mod wal;
 
 /// RocksDB or the file system failed.

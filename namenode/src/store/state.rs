@@ -24,12 +24,13 @@ use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
-    DBWithThreadMode, Direction, IteratorMode, MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch,
+    BoundColumnFamily, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, DBWithThreadMode, Direction,
+    IteratorMode, MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch,
 };
 
 use super::files::{Folder, clone_database, remove_dir, sync_dir, write_durably};
 use super::hash::StateHash;
+use super::tuning::{Resources, Tuning};
 use super::{StoreError, db, io, options};
 use feed::Feed;
 pub use feed::Roster;
@@ -48,8 +49,6 @@ const CHECKS_MAX: usize = 16;
 
 const LIVE: &str = "LIVE";
 
-/// Memory for rows read lately, shared by all tables.
-const BLOCK_CACHE_BYTES: usize = 128 << 20;
 /// Memory for rows not yet in table files, over all tables.
 const WRITE_BUFFERS_BYTES: usize = 128 << 20;
 /// Room that a checkpoint needs beside what is in memory: the end of the log, which is copied, and small files.
@@ -91,18 +90,19 @@ struct Hashes {
 }
 
 impl Generation {
-    fn open(path: &Path) -> Result<Generation, StoreError> {
+    fn open(path: &Path, resources: &Resources) -> Result<Generation, StoreError> {
         let mut options = options();
         // Writes are not synced, and of the last ones a power cut leaves any part. The state is then as it was before
         // the first that is not whole, and the Raft log goes on from there.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+        options.set_max_background_jobs(resources.background_jobs());
         options.set_db_write_buffer_size(WRITE_BUFFERS_BYTES);
         options.set_max_total_wal_size(WAL_BYTES_MAX);
         // A new database has no list. If the list is unreadable, opening fails and reports why.
         let mut names: BTreeSet<String> = Db::list_cf(&options, path).unwrap_or_default().into_iter().collect();
         names.extend(rules::tables(rules::PREVIOUS).iter().map(|table| table.name().to_owned()));
         names.insert(rocksdb::DEFAULT_COLUMN_FAMILY_NAME.to_owned());
-        let table_options = table_options()?;
+        let table_options = table_options(resources)?;
         let descriptors = names.into_iter().map(|name| ColumnFamilyDescriptor::new(name, table_options.clone()));
         let db_handle =
             Db::open_cf_descriptors(&options, path, descriptors).map_err(db("cannot open the metadata store"))?;
@@ -197,15 +197,12 @@ impl Generation {
     }
 }
 
-fn table_options() -> Result<Options, StoreError> {
-    let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
-    blocks.set_bloom_filter(10.0, false);
+fn table_options(resources: &Resources) -> Result<Options, StoreError> {
     // By its name, since it has no function yet.
     let trigger = format!("memtable_op_scan_flush_trigger={DELETED_IN_THE_WAY}");
     let mut table = options().get_options_from_string(trigger).map_err(db("cannot configure the metadata store"))?;
     table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_IN_WINDOW, DELETED_RATIO);
-    table.set_block_based_table_factory(&blocks);
+    table.set_block_based_table_factory(&resources.block_options());
     table.set_compression_type(DBCompressionType::Lz4);
     table.set_write_buffer_size(32 << 20);
     // Most rows that are looked for before they are written are new. Ten bits for each row of a full buffer.
@@ -218,12 +215,18 @@ fn table_options() -> Result<Options, StoreError> {
 pub struct StateStore {
     dir: PathBuf,
     live: RwLock<Arc<Generation>>,
+    resources: Resources,
 }
 
 impl StateStore {
+    /// As [`StateStore::open_tuned`], with a small cache.
+    pub fn open(dir: &Path) -> Result<StateStore, StoreError> {
+        StateStore::open_tuned(dir, Tuning::default())
+    }
+
     /// Opens the generation that `LIVE` names, makes the first one if there is none, and removes what a
     /// crash left of others.
-    pub fn open(dir: &Path) -> Result<StateStore, StoreError> {
+    pub fn open_tuned(dir: &Path, tuning: Tuning) -> Result<StateStore, StoreError> {
         fs::create_dir_all(dir).map_err(io(dir))?;
         if let Ok(reason) = fs::read_to_string(dir.join(DIVERGED)) {
             return Err(StoreError::Damaged(reason));
@@ -241,8 +244,9 @@ impl StateStore {
         for other in numbers(dir)?.into_iter().filter(|other| *other != number) {
             remove_dir(&path_of(dir, other))?;
         }
-        let generation = Generation::open(&path_of(dir, number))?;
-        Ok(StateStore { dir: dir.to_owned(), live: RwLock::new(Arc::new(generation)) })
+        let resources = Resources::new(tuning);
+        let generation = Generation::open(&path_of(dir, number), &resources)?;
+        Ok(StateStore { dir: dir.to_owned(), live: RwLock::new(Arc::new(generation)), resources })
     }
 
     fn current(&self) -> Arc<Generation> {
@@ -326,7 +330,7 @@ impl StateStore {
         let number = 1 + numbers(&self.dir)?.into_iter().max().unwrap_or(0);
         let path = path_of(&self.dir, number);
         clone_database(checkpoint, &path)?;
-        let generation = Generation::open(&path)?;
+        let generation = Generation::open(&path, &self.resources)?;
         sync_dir(&self.dir)?;
         write_durably(&self.dir.join(LIVE), number.to_string().as_bytes())?;
         // Opening and closing a large database takes long, and readers on the runtime's threads wait for this lock.
@@ -641,6 +645,23 @@ mod tests {
         let live = store.current();
         live.db.put_cf(&live.table(Table::Inodes).unwrap(), b"a", b"9").unwrap();
         assert!(store.read(recount_hash).unwrap().is_some());
+    }
+
+    #[test]
+    fn the_cache_has_the_configured_size_and_holds_the_indexes_and_filters() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = StateStore::open_tuned(dir.path(), Tuning { cache_bytes: 20 << 20, threads: 3 }).unwrap();
+        let rows: Vec<Change> = (0..20_000_u64).map(|number| put(&number.to_be_bytes(), b"row")).collect();
+        store.latest().write(&rows, b"mark", None).unwrap();
+        let live = store.current();
+        let table = live.table(Table::Inodes).unwrap();
+        live.db.flush_cf(&table).unwrap();
+        assert_eq!(store.latest().get(Table::Inodes, &7_u64.to_be_bytes()).unwrap().unwrap(), b"row");
+        let property = |name: &str| live.db.property_int_value_cf(&table, name).unwrap().unwrap();
+        assert_eq!(property("rocksdb.block-cache-capacity"), 20 << 20);
+        // The filter alone has 25,000 bytes.
+        assert!(property("rocksdb.estimate-table-readers-mem") < 10_000);
+        assert!(property("rocksdb.block-cache-usage") > 25_000);
     }
 
     #[test]

@@ -45,7 +45,8 @@ impl Tuning {
     fn of(memory_bytes: u64, cores: usize, namenodes: usize) -> Tuning {
         let namenodes = namenodes.max(1);
         Tuning {
-            cache_bytes: (memory_bytes / CACHE_SHARE / namenodes as u64).clamp(CACHE_BYTES_MIN, DEFAULT_CACHE_BYTES_MAX),
+            cache_bytes: (memory_bytes / CACHE_SHARE / namenodes as u64)
+                .clamp(CACHE_BYTES_MIN, DEFAULT_CACHE_BYTES_MAX),
             threads: u32::try_from(cores / 2 / namenodes).unwrap_or(u32::MAX).clamp(THREADS_MIN, DEFAULT_THREADS_MAX),
         }
     }

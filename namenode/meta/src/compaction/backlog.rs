@@ -77,7 +77,12 @@ impl Backlog {
     }
 
     /// Plans the next compaction, if one is worthwhile. It reads only the rows of the chunks that it chooses.
-    pub fn plan(&mut self, view: &dyn View, conditions: &Conditions<'_>, now: Duration) -> Result<Option<GatherPlan>, Fault> {
+    pub fn plan(
+        &mut self,
+        view: &dyn View,
+        conditions: &Conditions<'_>,
+        now: Duration,
+    ) -> Result<Option<GatherPlan>, Fault> {
         for _ in 0..ATTEMPTS_MAX {
             let chosen = self.choose(conditions, now);
             if chosen.is_empty() {

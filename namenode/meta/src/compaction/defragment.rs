@@ -59,7 +59,8 @@ pub fn step(view: &dyn View, inode: InodeId, range: Range<u64>, conditions: &Con
     let is_admitted = |extent: &Extent| extent.len < LONG_BYTES && sources.contains_key(&extent.chunk);
     let chunks: BTreeSet<ChunkId> = fragmented(extents, is_admitted).iter().map(|extent| extent.chunk).collect();
     let Some(shared) = Shared::find(view, &chunks)? else { return Ok(Step::Advance { plan: None, next }) };
-    let moved = fragmented(extents, |extent| is_admitted(extent) && chunks.contains(&extent.chunk) && !shared.touches(extent));
+    let moved =
+        fragmented(extents, |extent| is_admitted(extent) && chunks.contains(&extent.chunk) && !shared.touches(extent));
 
     let (mut chosen, mut pieces): (Vec<Candidate>, _) = (Vec::new(), Pieces::default());
     for extent in &moved {

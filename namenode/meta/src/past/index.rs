@@ -44,7 +44,12 @@ pub(crate) fn swept(tx: &mut Tx<'_>, removals: u64) -> Result<(), Fault> {
 }
 
 /// A past row for this key has been saved for the snapshot `newest`.
-pub(crate) fn add(tx: &mut Tx<'_>, table: Table, key: &[u8], (newest, last): (SnapshotId, SnapshotId)) -> Result<(), Fault> {
+pub(crate) fn add(
+    tx: &mut Tx<'_>,
+    table: Table,
+    key: &[u8],
+    (newest, last): (SnapshotId, SnapshotId),
+) -> Result<(), Fault> {
     if !covers(tx.view(), newest)? {
         return Ok(());
     }
@@ -85,7 +90,8 @@ pub(super) fn affected(
         return Ok(None);
     }
     removed.sort_unstable();
-    let next_live = |snapshot| live.iter().copied().find(|other| *other > snapshot).unwrap_or(SnapshotId(row.last.0 + 1));
+    let next_live =
+        |snapshot| live.iter().copied().find(|other| *other > snapshot).unwrap_or(SnapshotId(row.last.0 + 1));
     let mut ranges: Vec<_> = removed.into_iter().map(|snapshot| (snapshot, next_live(snapshot))).collect();
     ranges.dedup_by_key(|(_, end)| *end);
     ranges.insert(0, (NAMELESS, SnapshotId(NAMELESS.0 + 1)));

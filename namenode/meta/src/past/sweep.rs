@@ -77,7 +77,12 @@ pub fn needless(view: &dyn View, limit: usize, swept: &mut Swept) -> Result<(Vec
 }
 
 /// `owner` caches what was read about the inode of the previous key.
-fn is_needed(view: &dyn View, key: &[u8], live: &[SnapshotId], owner: &mut Option<(InodeId, Named)>) -> Result<bool, Fault> {
+fn is_needed(
+    view: &dyn View,
+    key: &[u8],
+    live: &[SnapshotId],
+    owner: &mut Option<(InodeId, Named)>,
+) -> Result<bool, Fault> {
     let (own, saved_for) = PastRow::parts(key)?;
     let earlier = &live[..live.partition_point(|snapshot| *snapshot <= saved_for)];
     if earlier.is_empty() {

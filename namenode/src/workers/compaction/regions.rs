@@ -40,12 +40,19 @@ impl Regions {
     }
 
     /// Plans the next compaction for a region that was reported at `before` or earlier.
-    pub fn plan(&mut self, view: &dyn View, conditions: &Conditions<'_>, before: Duration) -> Result<Option<GatherPlan>, Fault> {
+    pub fn plan(
+        &mut self,
+        view: &dyn View,
+        conditions: &Conditions<'_>,
+        before: Duration,
+    ) -> Result<Option<GatherPlan>, Fault> {
         let (mut position, mut blocked) = (0, Vec::new());
         for _ in 0..STEPS_MAX {
             // The regions of one file mostly use the same chunks.
             position += self.waiting.range(position..).take_while(|(inode, ..)| blocked.contains(inode)).count();
-            let Some((inode, range, _)) = self.waiting.get_mut(position).filter(|(.., at)| *at <= before) else { break };
+            let Some((inode, range, _)) = self.waiting.get_mut(position).filter(|(.., at)| *at <= before) else {
+                break;
+            };
             match defragment::step(view, *inode, range.clone(), conditions)? {
                 Step::Wait => blocked.push(*inode),
                 Step::Advance { plan, next } => {

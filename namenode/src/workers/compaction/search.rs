@@ -106,7 +106,8 @@ impl Search {
             };
             let bytes = plan.pieces.iter().map(|piece| u64::from(piece.len)).sum();
             let avoid = namenode.nodes.slow(&datanodes, now);
-            let wanted = placement::Wanted { bytes, avoid: &avoid, ..placement::Wanted::chunk(usize::from(plan.target)) };
+            let wanted =
+                placement::Wanted { bytes, avoid: &avoid, ..placement::Wanted::chunk(usize::from(plan.target)) };
             let nodes = placement::choose(&nodes, &wanted, rand::random());
             if nodes.len() < usize::from(plan.needed) {
                 misses += 1;
@@ -279,7 +280,8 @@ mod tests {
 
     /// Whether the chunk may be reclaimed, merged and defragmented.
     fn ripe(standing: Standing) -> [bool; 3] {
-        [Purpose::Reclaim, Purpose::Merge, Purpose::Defragment].map(|purpose| standing.is_ripe(purpose, &Timers::default()))
+        [Purpose::Reclaim, Purpose::Merge, Purpose::Defragment]
+            .map(|purpose| standing.is_ripe(purpose, &Timers::default()))
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! * `work`, `locking`, `delegating`, `appending`: what the clients do, and what they were promised.
 //! * `checks`: what must hold in the end.
 //! * `commits`: how many Raft commits everyday work needs.
-//! * `returning`, `moved`, `sessions`: courses of events that no seed need come upon.
+//! * `returning`, `moved`, `rewritten`, `sessions`: courses of events that no seed need come upon.
 //!
 //! The seed decides what is cut, stopped and delayed for how long, and what each client does after how long a pause. It
 //! does not decide how threads interleave, nor what the nodes draw by themselves (election timeouts, placement, keys):
@@ -21,6 +21,7 @@ mod faults;
 mod locking;
 mod moved;
 mod returning;
+mod rewritten;
 mod sessions;
 mod work;
 
@@ -60,6 +61,16 @@ fn promises_are_kept_whatever_is_cut_off_and_stopped() {
 #[test]
 fn a_leader_that_comes_back_by_a_snapshot_serves_when_it_leads_again() {
     in_virtual_time(returning::by_a_snapshot()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn the_small_chunks_of_a_log_are_merged() {
+    in_virtual_time(rewritten::by_merging()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn a_fragmented_file_is_defragmented_once_it_is_read_sequentially() {
+    in_virtual_time(rewritten::by_defragmenting()).unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 #[test]

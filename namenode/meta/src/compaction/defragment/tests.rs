@@ -101,7 +101,8 @@ fn a_range_waits_while_another_compaction_uses_its_chunks() {
 fn a_plan_fits_the_free_space_and_the_rest_follows() {
     let mut rig = Rig::new();
     let (file, busy) = (overwritten(&mut rig, "f", 5), BTreeSet::new());
-    let with_room = |room: u32| step(&rig.state, file, ALL, &Conditions { room: &|_| room, ..all_well(&busy) }).unwrap();
+    let with_room =
+        |room: u32| step(&rig.state, file, ALL, &Conditions { room: &|_| room, ..all_well(&busy) }).unwrap();
     let Step::Advance { plan: Some(plan), next } = with_room(45) else { panic!("no plan") };
     assert_eq!((plan.pieces.len(), next), (4, 40));
     assert_eq!(with_room(0), Step::Advance { plan: None, next: 10 });
@@ -109,7 +110,8 @@ fn a_plan_fits_the_free_space_and_the_rest_follows() {
 
 #[test]
 fn long_extents_and_sparse_files_in_chunk_order_are_not_fragmented() {
-    let extent = |file_offset: u64, chunk, chunk_offset, len| Extent { file_offset, chunk: ChunkId(chunk), chunk_offset, len };
+    let extent =
+        |file_offset: u64, chunk, chunk_offset, len| Extent { file_offset, chunk: ChunkId(chunk), chunk_offset, len };
     let long: Vec<_> = (0..20).map(|i| extent(i << 18, i, 0, 1 << 18)).collect();
     let sparse: Vec<_> = (0..20).map(|i| extent(i << 18, 1, i as u32 * 10, 10)).collect();
     let short: Vec<_> = (0..20).map(|i| extent(i << 17, i, 0, 1 << 17)).collect();
