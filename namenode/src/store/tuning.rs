@@ -8,9 +8,9 @@ use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache};
 /// The default cache is this fraction of the namenode's memory. The page cache, which holds the compressed table files,
 /// gets the rest.
 const CACHE_SHARE: u64 = 8;
-/// The least cache that holds the indexes and filters of a small state.
+/// A smaller value is most likely a mistake in the unit.
 pub const CACHE_BYTES_MIN: u64 = 16 << 20;
-/// Beyond this, only a state of some hundred million files gains from more.
+/// About the size of the state of 200 million files.
 const DEFAULT_CACHE_BYTES_MAX: u64 = 32 << 30;
 /// One thread flushes while another compacts.
 pub const THREADS_MIN: u32 = 2;
@@ -89,10 +89,10 @@ impl Resources {
 fn cgroup_memory_limit(own_groups: &str, mount: &Path) -> Option<u64> {
     let mut files = Vec::new();
     for line in own_groups.lines() {
-        let (root, names, group): (_, &[&str], _) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => (mount.to_owned(), &["memory.max", "memory.high"], group),
+        let (root, names, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => (mount.to_owned(), vec!["memory.max", "memory.high"], group),
             [_, controllers, group] if controllers.split(',').any(|name| name == "memory") => {
-                (mount.join("memory"), &["memory.limit_in_bytes"], group)
+                (mount.join("memory"), vec!["memory.limit_in_bytes"], group)
             }
             _ => continue,
         };

@@ -1,5 +1,6 @@
 //! Decides which compactions start now, and on which datanodes.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -118,10 +119,6 @@ impl Search {
             starts.push(Start { purpose, plan, nodes });
             misses = 0;
         }
-        if starts.is_empty() && misses == self.turns.len() {
-            // Nothing may be small enough for the share that the failures have left.
-            self.failures = 0;
-        }
         Ok(starts)
     }
 
@@ -153,7 +150,9 @@ impl Search {
     ) -> Result<Option<(GatherPlan, Vec<NodeView>)>, Fault> {
         let (timers, backups, elapsed) = (&namenode.config.timers, rows::backups(view)?, now - self.began);
         let mut nodes = cluster.available();
-        let ordinary = Rooms::of(&nodes);
+        let (ordinary, any_ripe) = (Rooms::of(&nodes), Cell::new(false));
+        // The other purposes run only while there is ample free space.
+        let failures = if purpose == Purpose::Reclaim { self.failures } else { 0 };
         let is_ripe = |candidate: &Candidate, purpose: Purpose, waited: Duration| {
             let standing = Standing {
                 waited,
@@ -162,11 +161,13 @@ impl Search {
                 pinned: backups.covers(candidate.chunk),
                 full: ordinary.get(candidate.target) < CHUNK_MAX,
             };
-            standing.is_ripe(purpose, timers)
+            let is_ripe = standing.is_ripe(purpose, timers);
+            any_ripe.set(any_ripe.get() || is_ripe);
+            is_ripe
         };
         let live = |node: NodeId| cluster.live.contains(&node);
         let bad = |chunk: ChunkId, node: NodeId| namenode.board.is_bad(chunk, node);
-        let room = |copies: u8| share(ordinary.get(copies), self.failures);
+        let room = |copies: u8| share(ordinary.get(copies), failures);
         let conditions = Conditions {
             known: Known { live: &live, bad: &bad },
             live_nodes: cluster.live.len(),
@@ -183,8 +184,12 @@ impl Search {
         if plan.is_none() && purpose == Purpose::Reclaim && ordinary.get(REPLICATION_MAX) < CHUNK_MAX {
             nodes = compaction::with_reserves(&nodes);
             let with_reserves = Rooms::of(&nodes);
-            let room = |copies: u8| share(with_reserves.get(copies), self.failures);
+            let room = |copies: u8| share(with_reserves.get(copies), failures);
             plan = self.mostly_dead.plan(view, &Conditions { room: &room, ..conditions }, elapsed)?;
+        }
+        if plan.is_none() && failures > 0 && any_ripe.get() {
+            // No candidate fits the share that the failures have left.
+            self.failures = 0;
         }
         Ok(plan.map(|plan| (plan, nodes)))
     }
