@@ -103,12 +103,18 @@ fn check_disks_at_rest(cluster: &Cluster, deadline: Duration, verdict: &mut Verd
 /// Every replica that the namenodes count lies on its disk, whole, with the same epoch and length; how many chunks
 /// that were.
 pub fn check_disks(cluster: &Cluster, verdict: &mut Verdict) -> Result<usize> {
-    let counted = counted_replicas(&fsck(cluster)?)?;
+    let mut counted = counted_replicas(&fsck(cluster)?)?;
     let mut on_disk: BTreeMap<(u64, String), DiskReplica> = BTreeMap::new();
     for node in cluster.datanodes() {
         for replica in replicas_of(cluster, &node)? {
             on_disk.insert((replica.chunk, node.clone()), replica);
         }
+    }
+    if counted.values().any(|chunk| chunk.nodes.iter().any(|node| !on_disk.contains_key(&(chunk.number, node.clone()))))
+    {
+        // The leader may have merged or compacted the chunk while the disks were read.
+        let still_counted = counted_replicas(&fsck(cluster)?)?;
+        counted.retain(|number, _| still_counted.contains_key(number));
     }
     let nodes = cluster.datanodes().len() as u64;
     for chunk in counted.values() {

@@ -22,7 +22,7 @@ const STRIKE_DEADLINE: Duration = Duration::from_millis(1500);
 const BUSY_DISKS: &str = "trash_delay_s = 1\nscrub_period_s = 60\n";
 
 /// None leads for long.
-const BUSY_LEADERS: &str = "[timers]\ncompaction_after_ms = 500\n";
+const BUSY_LEADERS: &str = "[timers]\ncompaction_after_ms = 500\nmerge_after_ms = 500\n";
 
 /// Files whose chunks are compacted.
 const FRONTS: &str = "fronts";
