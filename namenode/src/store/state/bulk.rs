@@ -1,7 +1,7 @@
 //! Adds many sorted rows at once, by writing RocksDB's table files directly.
 
 use dfs_meta::Table;
-use rocksdb::{BlockBasedOptions, DBCompressionType, IngestExternalFileOptions, SstFileWriter};
+use rocksdb::{DBCompressionType, IngestExternalFileOptions, SstFileWriter};
 
 use super::StateStore;
 use crate::store::hash::StateHash;
@@ -15,9 +15,8 @@ impl StateStore {
     /// but nothing else may write. The next ordinary write stores the new state hash.
     pub fn load(&self, table: Table, rows: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Result<(), StoreError> {
         let generation = self.current();
-        let (mut blocks, mut file_options) = (BlockBasedOptions::default(), options());
-        blocks.set_bloom_filter(10.0, false);
-        file_options.set_block_based_table_factory(&blocks);
+        let mut file_options = options();
+        file_options.set_block_based_table_factory(&self.resources.block_options());
         file_options.set_compression_type(DBCompressionType::Lz4);
         let mut ingestion = IngestExternalFileOptions::default();
         ingestion.set_move_files(true);

@@ -87,10 +87,10 @@ impl Search {
         self.given_up.retain(|_, time| now < *time + GIVEN_UP);
         self.catch_up(namenode, view, now - self.began)?;
 
-        let (datanodes, under_way) = (namenode.datanodes(view)?, rows::compactions(view)?);
+        let (roster, under_way) = (namenode.state.roster()?, rows::compactions(view)?);
         let live: BTreeSet<NodeId> =
-            datanodes.iter().copied().filter(|node| namenode.liveness(*node) == Liveness::Live).collect();
-        let nodes = namenode.nodes.for_placement(&datanodes, &rows::duties(view)?, now);
+            roster.ids.iter().copied().filter(|node| namenode.liveness(*node) == Liveness::Live).collect();
+        let nodes = namenode.nodes.for_placement(&roster.ids, &roster.duties, now);
         let mut cluster = Cluster { nodes, live, busy: compaction::busy(&under_way), writing: BTreeMap::new() };
         for chunk in under_way.keys() {
             if let Some(row) = rows::chunk(view, *chunk)?.filter(|row| !row.is_sealed()) {
@@ -106,7 +106,7 @@ impl Search {
                 continue;
             };
             let bytes = plan.pieces.iter().map(|piece| u64::from(piece.len)).sum();
-            let avoid = namenode.nodes.slow(&datanodes, now);
+            let avoid = namenode.nodes.slow(&roster.ids, now);
             let wanted =
                 placement::Wanted { bytes, avoid: &avoid, ..placement::Wanted::chunk(usize::from(plan.target)) };
             let nodes = placement::choose(&nodes, &wanted, rand::random());
