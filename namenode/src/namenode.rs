@@ -23,8 +23,8 @@ use crate::credentials::Credentials;
 use crate::fail_stop::FailStop;
 use crate::group::Changes;
 use crate::leader::{
-    Board, CompactionHints, Encodings, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Recalls, Reign, Reports,
-    Sessions, Snapshots, Watches,
+    Board, CompactionHints, Encodings, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Recalls, Reign,
+    Reports, Sessions, Snapshots, Watches,
 };
 use crate::raft::{Consensus, Kept};
 use crate::server::upgrade::DatanodeReleases;

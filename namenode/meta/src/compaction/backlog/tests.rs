@@ -173,3 +173,13 @@ fn chunks_with_too_many_extents_to_combine_are_left_alone() {
     }
     assert_eq!(next(&mut scanned(&rig.state, Purpose::Merge), &rig.state), None);
 }
+
+#[test]
+fn chunks_with_different_erasure_schemes_are_not_merged() {
+    let mut rig = Rig::new();
+    let files: Vec<_> = (0..merge::SOURCES_MIN).map(|number| rig.write_new(ROOT, &number.to_string(), 10)).collect();
+    let mut backlog = scanned(&rig.state, Purpose::Merge);
+    let scheme = Some(dfs_proto::erasure::Scheme { data: 2, parity: 1 });
+    rig.apply(Body::SetCoding { chunks: vec![rig.extents(files[0])[0].chunk], scheme }).unwrap();
+    assert_eq!(next(&mut backlog, &rig.state), None);
+}
