@@ -15,6 +15,7 @@ mod locations;
 pub(crate) mod locks;
 pub(crate) mod namespace;
 pub(crate) mod paths;
+pub(crate) mod policy;
 mod publish;
 pub(crate) mod stream;
 mod stripes;

@@ -15,5 +15,6 @@ pub(crate) mod kernel_cache;
 pub(crate) mod locks;
 pub(crate) mod open;
 pub(crate) mod private;
+pub(crate) mod quota;
 pub(crate) mod read;
 pub(crate) mod write;

@@ -1,5 +1,6 @@
 //! The state that the client keeps for one inode. This layer sends no requests.
 
+pub(crate) mod allowance;
 pub(crate) mod content_hash;
 pub(crate) mod delegation;
 pub(crate) mod dirty;

@@ -43,6 +43,7 @@
 //! | `Forbidden` | The certificate is revoked, belongs to another cluster, or lacks the required role. |
 //! | `AccessDenied` | The caller lacks permission, or the inode is outside the key's scope. |
 //! | `Stale` | The inode no longer exists. |
+//! | `QuotaExceeded` | The call would exceed a directory's quota. Earlier writes are not affected. |
 //! | `ReadOnly` | The call would change a snapshot, or the key is read-only. |
 //!
 //! This crate re-exports every type that its signatures use, so an application needs only `dfs-client` and `tokio`.
@@ -71,6 +72,7 @@ pub use api::leases::{Leased, LeasedFile};
 pub use api::locks::Chance;
 pub use api::namespace::{Made, MakeOptions};
 pub use api::paths::{Walk, WalkEntry};
+pub use api::policy::Space;
 pub use api::stream::FileStream;
 pub use api::trees::RemoveOptions;
 pub use config::{ClusterConfig, MountDir, NodeAddr, Options};
@@ -103,6 +105,7 @@ pub mod admin {
     pub use dfs_proto::msg::group::*;
     pub use dfs_proto::msg::keys::{Expiring, KeyInfo, Renewal, Scope, Users};
     pub use dfs_proto::msg::meta::ReplicaAt;
+    pub use dfs_proto::msg::policy::{Coding, Governance, Governed, Policy, Quota, Storage, Usage};
     pub use dfs_proto::msg::stripes::{Share, StripeCounts, StripeInfo, StripeState, StripeStatus};
     pub use dfs_proto::msg::upgrade::{Process, ProcessKind, Program, ProgramCount, UpgradeStatus};
     pub use dfs_proto::release::Release;

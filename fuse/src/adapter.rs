@@ -504,8 +504,8 @@ impl Filesystem for Adapter {
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let call = call!("statfs", request, ino);
-        self.start(call, |fs| async move { fs.statfs().await }, statistics(reply));
+        let (call, inode) = (call!("statfs", request, ino), self.inode(ino));
+        self.start(call, |fs| async move { fs.statfs(inode).await }, statistics(reply));
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {

@@ -13,6 +13,7 @@ pub mod group;
 pub mod keys;
 mod locks;
 pub mod opens;
+mod policy;
 pub mod safe_mode;
 mod settings;
 mod snapshots;
@@ -168,7 +169,7 @@ impl Server {
         match request {
             MetaRequest::OpenSession { description } => {
                 let reply = client::open_session(namenode, peer.id, description).await?;
-                if let MetaReply::Session(grant) = &reply {
+                if let MetaReply::Session(grant) | MetaReply::GovernedSession(grant) = &reply {
                     namenode.sessions.heard_from(grant.session, connection.peer_ip(), connection.release());
                 }
                 Ok(reply)
@@ -284,6 +285,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
             | AdminRequest::Settings
             | AdminRequest::Clients,
         ) => matches!(role, Role::Client | Role::Admin),
+        MetaRequest::Admin(AdminRequest::Policy(request)) => policy::permitted(role, request),
         MetaRequest::Admin(AdminRequest::Backup(request)) => {
             role == Role::Admin || (role == Role::Client && matches!(request, BackupRequest::SafeMode))
         }

@@ -10,6 +10,7 @@ mod hints;
 mod journals;
 mod keys;
 mod knock;
+mod lifecycle;
 mod reclaim;
 mod reign;
 mod removal;
@@ -56,6 +57,7 @@ pub fn start(namenode: &Arc<Namenode>, events: mpsc::Receiver<Event>, shutdown: 
     workers.spawn(duty::run(namenode.clone(), shutdown.clone()));
     workers.spawn(reclaim::run(namenode.clone(), shutdown.clone()));
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(lifecycle::run(namenode.clone(), shutdown.clone()));
     workers.spawn(trash::run(namenode.clone(), shutdown.clone()));
     workers.spawn(snapshots::run(namenode.clone(), shutdown.clone()));
     workers.spawn(backups::run(namenode.clone(), shutdown.clone()));

@@ -75,6 +75,11 @@ pub enum ErrorKind {
 
     /// The inode is in a snapshot, or the key is read-only (EROFS).
     ReadOnly,
+
+    /// The change would exceed a directory's quota (EDQUOT).
+    QuotaExceeded,
+    /// A file would get hard links under different quotas (EXDEV).
+    CrossQuota,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, thiserror::Error)]

@@ -15,5 +15,6 @@ pub mod keys;
 pub mod meta;
 pub mod node;
 pub mod pages;
+pub mod policy;
 pub mod stripes;
 pub mod upgrade;

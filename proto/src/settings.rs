@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::limits::REPLICATION_MAX;
 use crate::repair_limit::RepairLimit;
 
 /// A cluster setting. Its value is a number; a switch is 0 or 1.
@@ -12,12 +13,18 @@ pub enum Setting {
     DirectoryDelegations,
     /// A limit of repair or balancing.
     Repair(RepairLimit),
+    /// The replication of new files without a policy.
+    Replication,
+    /// The replicas that a write needs, in sessions that are opened afterwards.
+    MinCopies,
 }
 
 impl Setting {
     /// Every setting, in the order in which `dfs config get` lists them.
     pub const ALL: &[Setting] = &[
         Setting::DirectoryDelegations,
+        Setting::Replication,
+        Setting::MinCopies,
         Setting::Repair(RepairLimit::Copies),
         Setting::Repair(RepairLimit::Drops),
         Setting::Repair(RepairLimit::GraceSeconds),
@@ -29,6 +36,8 @@ impl Setting {
         match self {
             Setting::DirectoryDelegations => "directory-delegations",
             Setting::Repair(limit) => limit.key(),
+            Setting::Replication => "replication",
+            Setting::MinCopies => "min-copies",
         }
     }
 
@@ -37,6 +46,8 @@ impl Setting {
         match self {
             Setting::DirectoryDelegations => 0,
             Setting::Repair(_) => 0,
+            Setting::Replication => 3,
+            Setting::MinCopies => 2,
         }
     }
 
@@ -45,7 +56,13 @@ impl Setting {
         match self {
             Setting::DirectoryDelegations => 1,
             Setting::Repair(_) => 0,
+            Setting::Replication | Setting::MinCopies => self.unset_value(),
         }
+    }
+
+    /// Whether the command that forms the cluster gives the setting its first value.
+    pub fn is_set_at_genesis(self) -> bool {
+        matches!(self, Setting::Replication | Setting::MinCopies)
     }
 
     /// Whether the setting can have this value.
@@ -53,6 +70,7 @@ impl Setting {
         match self {
             Setting::DirectoryDelegations => value <= 1,
             Setting::Repair(limit) => value <= limit.max(),
+            Setting::Replication | Setting::MinCopies => (1..=u64::from(REPLICATION_MAX)).contains(&value),
         }
     }
 
@@ -63,6 +81,10 @@ impl Setting {
             (Setting::DirectoryDelegations, "off" | "false") => Ok(0),
             (Setting::DirectoryDelegations, _) => Err(format!("{} must be `on` or `off`", self.key())),
             (Setting::Repair(limit), text) => limit.parse(text),
+            (Setting::Replication | Setting::MinCopies, text) => {
+                let value = text.parse().ok().filter(|value| self.allows(*value));
+                value.ok_or_else(|| format!("{} must be a number from 1 to {REPLICATION_MAX}", self.key()))
+            }
         }
     }
 
@@ -71,6 +93,7 @@ impl Setting {
         match self {
             Setting::DirectoryDelegations => if value == 0 { "off" } else { "on" }.to_owned(),
             Setting::Repair(_) => RepairLimit::format(value),
+            Setting::Replication | Setting::MinCopies => value.to_string(),
         }
     }
 }

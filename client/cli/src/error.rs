@@ -76,6 +76,8 @@ impl Exit {
             | ErrorKind::Stale
             | ErrorKind::NotSupported
             | ErrorKind::NoSpace
+            | ErrorKind::QuotaExceeded
+            | ErrorKind::CrossQuota
             | ErrorKind::Malformed
             | ErrorKind::Internal
             | ErrorKind::NoAttribute
@@ -105,6 +107,8 @@ fn kind_name(kind: ErrorKind) -> &'static str {
         ErrorKind::Stale => "stale",
         ErrorKind::NotSupported => "not_supported",
         ErrorKind::NoSpace => "no_space",
+        ErrorKind::QuotaExceeded => "quota_exceeded",
+        ErrorKind::CrossQuota => "cross_quota",
         ErrorKind::NotLeader => "not_leader",
         ErrorKind::Unavailable => "unavailable",
         ErrorKind::TooFewNodes => "too_few_datanodes",
@@ -307,6 +311,8 @@ fn hint_for(kind: ErrorKind, message: &str) -> Option<String> {
         ErrorKind::Forbidden if message.contains("expired at") => "ask an administrator to run `dfs cluster renew`",
         ErrorKind::Forbidden => "this needs an administrator's key: pass its cluster file with `--cluster FILE`",
         ErrorKind::NoSpace => "`dfs status` shows which disks are full, and `dfs df -h` the free space",
+        ErrorKind::QuotaExceeded => "`dfs quota get DIR` shows the limits and the usage",
+        ErrorKind::CrossQuota => "copy the file instead",
         _ => return None,
     };
     Some(hint.to_owned())

@@ -8,6 +8,7 @@ mod context;
 mod datanode_trash;
 mod error;
 mod global;
+mod governed;
 mod leader_notice;
 mod local;
 mod logging;

@@ -34,8 +34,10 @@ mod mkdir;
 pub mod mount;
 mod mv;
 pub mod namenode;
+mod policy;
 mod prepare_service;
 mod put;
+mod quota;
 mod risk;
 mod rm;
 mod rmdir;
@@ -98,6 +100,8 @@ pub enum Verb {
     Volume(volume::Args),
     Balance(balance::Args),
     Config(config::Args),
+    Quota(quota::Args),
+    Policy(policy::Args),
     Trash(trash::Args),
     Snapshot(snapshot::Args),
     Backup(backup::Args),
@@ -216,6 +220,8 @@ impl Verb {
             Verb::Volume(args) => volume::run(context, args).await,
             Verb::Balance(args) => balance::run(context, args).await,
             Verb::Config(args) => config::run(context, args).await,
+            Verb::Quota(args) => quota::run(context, args).await,
+            Verb::Policy(args) => policy::run(context, args).await,
             Verb::Trash(args) => trash::run(context, args).await,
             Verb::Snapshot(args) => snapshot::run(context, args).await,
             Verb::Backup(args) => backup::run(context, args).await,

@@ -95,9 +95,9 @@ impl File {
     /// handle it ignores `offset` and calls [`File::append`].
     ///
     /// # Errors
-    /// `InvalidArgument` if the handle is not open for writing, and `FileTooLarge` beyond the maximum file size. If
-    /// earlier writes to the file were lost, each handle returns that error until two writes in a row have failed with
-    /// it.
+    /// `InvalidArgument` if the handle is not open for writing, `FileTooLarge` beyond the maximum file size, and
+    /// `QuotaExceeded` if the bytes do not fit in a quota. If earlier writes to the file were lost, each handle returns
+    /// that error until two writes in a row have failed with it.
     pub async fn write(&self, offset: u64, bytes: Bytes) -> Result<()> {
         if self.handle.mode.append {
             return Box::pin(self.append(bytes)).await.map(|_| ());
@@ -105,7 +105,7 @@ impl File {
         self.require(self.handle.mode.write, "writing")?;
         self.handle.tell(Failures::tell_write)?;
         let span = debug_span!("write", inode = %self.inode(), offset, len = bytes.len());
-        self.handle.client.write(&self.handle.file, offset, bytes).instrument(span).await
+        self.handle.client.write_within_quota(&self.handle.file, offset, bytes).instrument(span).await
     }
 
     /// Appends atomically across clients, and returns the offset at which the bytes were placed. They are durable and
@@ -117,6 +117,7 @@ impl File {
         self.require(self.handle.mode.write, "writing")?;
         self.handle.tell(Failures::tell_write)?;
         let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
+        let _admitted = self.handle.client.admit_bytes(&self.handle.file, None, bytes.len()).await?;
         self.handle.client.append(&self.handle.file, bytes).instrument(span).await
     }
 
@@ -130,6 +131,7 @@ impl File {
         self.require(self.handle.mode.write, "writing")?;
         self.handle.tell(Failures::tell_write)?;
         let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
+        let _admitted = self.handle.client.admit_bytes(&self.handle.file, None, bytes.len()).await?;
         self.handle.client.append_buffered(&self.handle.file, bytes).instrument(span).await
     }
 

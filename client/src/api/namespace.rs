@@ -108,6 +108,7 @@ impl Dfs {
         if let Some(open) = options.open
             && let Some((attr, handle)) = self.client.create_delegated(caller, &op, open).await?
         {
+            self.client.quotas.count_creation();
             return Ok(Made { attr, created: true, file: Some(File::new(handle)) });
         }
         let OpReply::Made { attr, created, grant } = self.client.mutate(caller, op).await? else {
@@ -126,6 +127,9 @@ impl Dfs {
             },
             (None, _) => None,
         };
+        if let Some(file) = file.as_ref().filter(|_| created) {
+            self.client.inherit_allowance(parent, &file.handle.file);
+        }
         Ok(Made { attr: self.client.merged(attr), created, file })
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, SessionGrant};
@@ -23,12 +24,35 @@ pub(crate) struct Session {
     /// When the last request was sent that certainly renewed the lease: it lasts for so long from there, by
     /// the leader's clock as well, which goes on while this machine is suspended.
     renewed: Mutex<Moment>,
+    /// The cluster has had a quota or a policy.
+    governed: AtomicBool,
+    default_replication: AtomicU8,
 }
 
 impl Session {
     /// `asked`: when the session was asked for.
     pub fn new(grant: SessionGrant, asked: Moment) -> Session {
-        Session { grant, numbers: Mutex::new(Numbers::default()), renewed: Mutex::new(asked) }
+        Session {
+            grant,
+            numbers: Mutex::new(Numbers::default()),
+            renewed: Mutex::new(asked),
+            governed: AtomicBool::new(false),
+            default_replication: AtomicU8::new(grant.default_replication),
+        }
+    }
+
+    /// Whether the client must ask for allowances before it buffers changes.
+    pub fn is_governed(&self) -> bool {
+        self.governed.load(Ordering::Relaxed)
+    }
+
+    pub fn set_governed(&self) {
+        self.governed.store(true, Ordering::Relaxed);
+    }
+
+    /// The cluster's default as of the last renewal.
+    pub fn default_replication(&self) -> u8 {
+        self.default_replication.load(Ordering::Relaxed)
     }
 
     /// One that was opened by a process that is gone, to be closed. Its numbers are beyond all that were used.
@@ -153,9 +177,12 @@ impl Sessions {
         let request = MetaRequest::OpenSession { description: self.description.clone() };
         let asked = Moment::now();
         match self.group.call(&request, ATTEMPT, deadline).await? {
-            MetaReply::Session(grant) => {
+            reply @ (MetaReply::Session(grant) | MetaReply::GovernedSession(grant)) => {
                 info!(session = %grant.session, lease_ms = grant.lease_ms, "session opened");
                 let session = Arc::new(Session::new(grant, asked));
+                if matches!(reply, MetaReply::GovernedSession(_)) {
+                    session.set_governed();
+                }
                 *self.current.lock() = Some(session.clone());
                 Ok((session, true))
             }
@@ -192,7 +219,12 @@ impl Sessions {
             }
             Ok(reply) => {
                 *session.renewed.lock() = sent;
-                Ok(if matches!(reply, MetaReply::Announce) { Renewed::Announce } else { Renewed::Done })
+                if let MetaReply::Renewed { governed, default_replication, .. } = reply {
+                    session.governed.fetch_or(governed, Ordering::Relaxed);
+                    session.default_replication.store(default_replication, Ordering::Relaxed);
+                }
+                let announce = matches!(reply, MetaReply::Announce | MetaReply::Renewed { announce: true, .. });
+                Ok(if announce { Renewed::Announce } else { Renewed::Done })
             }
         }
     }

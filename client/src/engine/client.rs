@@ -23,6 +23,7 @@ use crate::engine::locks::Books;
 use crate::engine::open::prefetch::OpenedAhead;
 use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
+use crate::engine::quota::Quotas;
 use crate::engine::read::Reads;
 use crate::engine::write::Writes;
 use crate::error::{Error, Result, unexpected_answer};
@@ -47,6 +48,7 @@ pub(crate) struct Client {
     pub epochs: Epochs,
     pub writes: Writes,
     pub reads: Reads,
+    pub quotas: Quotas,
     pub watch: Arc<Watch>,
     pub private: Arc<Private>,
     /// Cancelled by `shutdown`.
@@ -82,6 +84,7 @@ impl Client {
             locks: Books::default(),
             epochs: Epochs::default(),
             writes: Writes::new(&options),
+            quotas: Quotas::default(),
             reads: Reads::new(&options, Reader::new(datanodes.clone(), group.clone())),
             watch: Arc::new(Watch::new()),
             // Without the stream on which they are told nobody could ask for a directory.

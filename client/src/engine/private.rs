@@ -28,6 +28,7 @@ use tracing::debug;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::quota::Admission;
 use crate::error::{Error, Result};
 use crate::inode::state::FileState;
 use crate::inode::table::Files;
@@ -130,6 +131,16 @@ impl Private {
         }
         let mut state = self.state.write();
         (!state.holds(inode)).then(|| Busy { private: self.clone(), inodes: state.occupy_all(vec![inode]) })
+    }
+
+    /// The top of the delegated tree that contains this directory, if the directory is delegated.
+    pub fn top_of(&self, directory: InodeId) -> Option<InodeId> {
+        self.state.read().top_of(directory)
+    }
+
+    /// The number of new inodes that the leader does not know yet.
+    pub fn unsent_inodes(&self) -> u64 {
+        self.state.read().unsent_inodes()
     }
 
     /// Whether a `Share` of the inode may be on its way because of a recall.
@@ -275,11 +286,15 @@ impl Client {
             if self.need(op).is_some() {
                 Box::pin(self.acquire_for(op, deadline)).await?;
             }
+            let admission = match self.is_governed() {
+                true => Box::pin(self.admit_change(op)).await?,
+                false => Admission::default(),
+            };
             let progress = self.private.progress.notified();
             tokio::pin!(progress);
             // From here on nothing is missed.
             progress.as_mut().enable();
-            let decided = self.decide_privately(caller, op);
+            let decided = self.decide_privately(caller, op, admission);
             match decided {
                 Decided::Done(reply) => return Ok(Change::Done(reply)),
                 Decided::Refused(error) => return Err(error.into()),
@@ -312,10 +327,18 @@ impl Client {
         }
     }
 
-    fn decide_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op) -> Decided {
+    fn decide_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op, admission: Admission) -> Decided {
         let place = self.private.place_of(op);
+        let default = || self.sessions.current().map(|session| session.default_replication());
+        let replication = matches!(op, Op::MakeMasked { .. }).then(|| admission.replication.or_else(default)).flatten();
         let mut state = self.private.state.write();
-        let mut decided = state.decide(&self.key.caller(caller), op, &self.files, Moment::now());
+        if let Some(replication) = replication {
+            state.inherit_replication(replication);
+        }
+        let mut decided = match admission.needs_leader {
+            true => state.leave_to_leader(op, &self.files),
+            false => state.decide(&self.key.caller(caller), op, &self.files, Moment::now()),
+        };
         if let Decided::Ask { busy, .. } = &mut decided
             && self.private.wanted
         {
@@ -370,6 +393,12 @@ impl Client {
         let touched = Touched { inodes: vec![inode], ..Touched::default() };
         let after = self.private.state.read().last_of(&touched);
         self.sent(after, self.deadline()).await
+    }
+
+    /// Waits until the leader has all queued changes. Unlike `told_of_all`, it leaves earlier losses for a sync to report.
+    pub async fn send_queued(self: &Arc<Self>) -> Result<()> {
+        let last = self.private.state.read().last_step();
+        self.sent(last, self.deadline()).await
     }
 
     /// Waits until the namenode knows everything that was done so far. Also reports that something was lost: to

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use crate::chunk::writer::ChunkWriter;
 use crate::error::Error;
 use crate::heat::Heat;
+use crate::inode::allowance::ByteAllowance;
 use crate::inode::content_hash::Hashing;
 use crate::inode::delegation::Delegation;
 use crate::inode::dirty::{Mark, WriteState};
@@ -50,6 +51,8 @@ pub(crate) struct Inner {
     pub writes: WriteState,
     pub hashing: Hashing,
     pub delegation: Delegation,
+    /// What quotas allow the client to buffer. `None` until the leader has been asked.
+    pub allowance: Option<ByteAllowance>,
     /// Why the buffered bytes cannot be uploaded. They are dropped once the journaled ones are committed.
     pub upload_error: Option<Error>,
     /// Bytes that were lost.
@@ -277,6 +280,7 @@ impl FileState {
                 writes: WriteState::default(),
                 hashing: Hashing::default(),
                 delegation: Delegation::default(),
+                allowance: None,
                 upload_error: None,
                 failures: Failures::default(),
                 handles: 0,

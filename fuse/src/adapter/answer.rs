@@ -4,7 +4,8 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::msg::meta::{LockClaim, StatFs};
+use dfs_client::Space;
+use dfs_proto::msg::meta::LockClaim;
 use dfs_proto::{Attr, InodeId};
 use fuser::{
     FopenFlags, INodeNo, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
@@ -146,7 +147,7 @@ pub fn tested(reply: ReplyLock) -> impl FnOnce(Result<Option<LockClaim>, Errno>)
     }
 }
 
-pub fn statistics(reply: ReplyStatfs) -> impl FnOnce(Result<StatFs, Errno>) {
+pub fn statistics(reply: ReplyStatfs) -> impl FnOnce(Result<Space, Errno>) {
     |result| match result {
         Ok(stat) => convert::statfs(reply, &stat),
         Err(error) => reply.error(errno(error)),

@@ -4,8 +4,9 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use dfs_client::Space;
 use dfs_proto::limits::{FRAME_MAX, NAME_MAX};
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockRange, StatFs};
+use dfs_proto::msg::meta::{LockClaim, LockMode, LockRange};
 use dfs_proto::{Attr, FileKind, InodeId, SetTime, Timestamp};
 use fuser::{FileAttr, FileHandle, FileType, Generation, INodeNo, LockOwner, ReplyLock, ReplyStatfs, TimeOrNow};
 
@@ -139,12 +140,13 @@ pub fn listed_attr(entry: &Listed) -> FileAttr {
     }
 }
 
-pub fn statfs(reply: ReplyStatfs, stat: &StatFs) {
+pub fn statfs(reply: ReplyStatfs, stat: &Space) {
     let block = u64::from(STATFS_BLOCK_BYTES);
     let free = stat.free_bytes / block;
     let total = stat.total_bytes / block;
-    let files = stat.files.saturating_add(FREE_FILES);
-    reply.statfs(total, free, free, files, FREE_FILES, STATFS_BLOCK_BYTES, NAME_MAX as u32, STATFS_BLOCK_BYTES);
+    let free_files = stat.free_files.unwrap_or(FREE_FILES);
+    let files = stat.files.saturating_add(free_files);
+    reply.statfs(total, free, free, files, free_files, STATFS_BLOCK_BYTES, NAME_MAX as u32, STATFS_BLOCK_BYTES);
 }
 
 /// A time that `SystemTime` cannot hold becomes 1970.

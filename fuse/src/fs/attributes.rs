@@ -1,7 +1,7 @@
 //! Attributes of inodes and of the whole file system.
 
+use dfs_client::Space;
 use dfs_client::{Error, File};
-use dfs_proto::msg::meta::StatFs;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr};
 
 use super::Fs;
@@ -125,8 +125,8 @@ impl Fs {
         }
     }
 
-    pub async fn statfs(&self) -> Result<StatFs, Errno> {
-        Ok(self.dfs.statfs().await?)
+    pub async fn statfs(&self, inode: InodeId) -> Result<Space, Errno> {
+        Ok(self.dfs.space(inode).await?)
     }
 }
 

@@ -89,6 +89,8 @@ mod tests {
             ErrorKind::Stale,
             ErrorKind::NotSupported,
             ErrorKind::NoSpace,
+            ErrorKind::QuotaExceeded,
+            ErrorKind::CrossQuota,
             ErrorKind::WouldBlock,
             ErrorKind::Deadlock,
             ErrorKind::NoLocks,

@@ -6,6 +6,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, RequestId, SessionId, Timest
 use crate::backup;
 use crate::command::{Applied, Body, Command, Outcome, Reply};
 use crate::dedup::{self, Request};
+use crate::domain::{self, Check};
 use crate::ops::make::Make;
 use crate::ops::rename::Rename;
 use crate::ops::{
@@ -61,6 +62,7 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
 
 fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     let now = command.now;
+    tx.now = now;
     match &command.body {
         Body::Client { id, acked_below, caller, op, placement } => {
             let client = Client { session: id.session, caller, now, knowledge: None, chosen: None };
@@ -74,7 +76,10 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
             let outcome = once(tx, *id, *acked_below, false, |tx| operate(tx, &client, op, &[]))?;
             Ok(outcome.map(Reply::Op))
         }
-        body => tx.attempt(|tx| administer(tx, now, body)),
+        body => tx.attempt(|tx| {
+            let reply = administer(tx, now, body)?;
+            domain::settle(tx, Check::Never).map(|()| reply)
+        }),
     }
 }
 
@@ -112,10 +117,13 @@ fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeI
     }
     let caller = Guard::caller(guard, client.caller);
     let client = &Client { caller: &caller, ..*client };
-    match private::in_the_way(tx.view(), client.session, &touched)?.first() {
-        Some((inode, session)) => Err(private::refusal(*inode, *session)),
-        None => perform(tx, client, op, placement),
+    if let Some((inode, session)) = private::in_the_way(tx.view(), client.session, &touched)?.first() {
+        return Err(private::refusal(*inode, *session));
     }
+    domain::require_one_quota(tx, op)?;
+    let reply = perform(tx, client, op, placement)?;
+    domain::settle(tx, Check::of(op, false, client.session, guard.is_some()))?;
+    Ok(reply)
 }
 
 pub(crate) fn perform(
@@ -233,6 +241,7 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         Body::PublishCertificate(renewal) => keys::publish(tx, renewal),
         Body::RotateChunkKey { key } => chunk_keys::rotate(tx, now, key),
         Body::IndexDirectory { directory, names } => parents::index_directory(tx, *directory, names),
+        Body::Domain(command) => domain::apply(tx, command),
         Body::Recover { survivor, others } => recover::apply(tx, *survivor, others),
         Body::SetRules(rules) => rules::set(tx, *rules),
         Body::SetTrash(wanted) => trash::set(tx, now, *wanted),

@@ -15,6 +15,7 @@ use dfs_proto::{
 use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupCommand;
+use crate::domain::DomainCommand;
 use crate::stripes::StripeCommand;
 use crate::view::Change;
 
@@ -148,6 +149,8 @@ pub enum Body {
     SetCoding { chunks: Vec<ChunkId>, scheme: Option<Scheme> },
     /// A step in the life of a stripe.
     Stripe(StripeCommand),
+    /// Changes a quota or a policy, or continues applying one.
+    Domain(DomainCommand),
 }
 
 /// An entry of a detached tree, as the leader saw it.
@@ -191,6 +194,7 @@ impl Body {
             | Body::PublishCertificate(_)
             | Body::RotateChunkKey { .. }
             | Body::IndexDirectory { .. }
+            | Body::Domain(_)
             | Body::SetRules(_)
             | Body::SetTrash(_)
             | Body::SetSetting { .. }

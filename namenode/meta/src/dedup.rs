@@ -83,6 +83,8 @@ fn describe(kind: ErrorKind) -> String {
         ErrorKind::Stale => "the file no longer exists",
         ErrorKind::NotSupported => "operation not supported",
         ErrorKind::NoSpace => "no space left",
+        ErrorKind::QuotaExceeded => "disk quota exceeded",
+        ErrorKind::CrossQuota => "a file cannot have hard links under different quotas",
         ErrorKind::StaleEpoch => "the chunk is no longer open for this session",
         ErrorKind::Malformed => "malformed request",
         ErrorKind::WouldBlock => "another owner holds a conflicting lock",

@@ -78,6 +78,10 @@ fn available_directory(view: &dyn View, directory: InodeId) -> Result<Option<Ino
     if directory == InodeId::ROOT || row.xattrs != XattrKinds::NONE {
         return Ok(None);
     }
+    // A client assumes that a tree of delegated directories has one quota and one policy.
+    if rows::governed(view)?.is_some() && rows::domain(view, directory)?.is_some_and(|row| row.is_active()) {
+        return Ok(None);
+    }
     if let Some(owner) = private
         && rows::session(view, owner)?.is_some()
     {

@@ -5,6 +5,7 @@
 
 mod availability;
 mod delegations;
+mod domains;
 mod hashes;
 mod leases;
 mod locks;
@@ -88,6 +89,7 @@ fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result
     xattrs::check(view, found)?;
     hashes::check(view, found)?;
     delegations::check(view, found)?;
+    domains::check(view, found)?;
     parents::check(view, found)?;
     Ok(())
 }

@@ -11,11 +11,13 @@ pub mod chunk_keys;
 pub mod command;
 pub mod compaction;
 pub mod delegation;
+pub mod domain;
 pub mod duty;
 pub mod extents;
 pub mod fsck;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod lifecycle;
 pub mod locks;
 pub mod past;
 pub mod placement;

@@ -83,6 +83,14 @@ impl LocalTree {
         Ok(tree)
     }
 
+    /// Sets the replication of the files that are created next. The leader decides by its own rows when it gets the steps.
+    pub fn inherit_replication(&mut self, default_replication: u8) -> Result<(), Fault> {
+        match rows::config(&self.view)?.filter(|config| config.default_replication != default_replication) {
+            Some(config) => self.put(Config::key(), &Config { default_replication, ..config }),
+            None => Ok(()),
+        }
+    }
+
     pub fn session(&self) -> SessionId {
         self.session
     }
@@ -169,7 +177,8 @@ impl LocalTree {
         Ok(false)
     }
 
-    fn top_of(&self, mut directory: InodeId) -> Result<InodeId, Fault> {
+    /// The highest directory that is connected to this one through directories that are here.
+    pub fn top_of(&self, mut directory: InodeId) -> Result<InodeId, Fault> {
         while let Some(Content::Directory { parent, .. }) = rows::inode(&self.view, directory)?.map(|row| row.content)
             && self.is_directory(parent)
         {
@@ -316,11 +325,11 @@ impl LocalTree {
     /// The namenode has changed a file's bytes, and this is what it is now. What only this copy knows of it is kept.
     pub fn observe(&mut self, attr: &Attr) -> Result<(), Fault> {
         let Some(mut row) = rows::inode(&self.view, attr.inode)? else { return Ok(()) };
-        let Content::File { size_bytes, mapped_bytes, .. } = &mut row.content else { return Ok(()) };
+        let Content::File { size_bytes, mapped_bytes, replication } = &mut row.content else { return Ok(()) };
         if attr.kind != FileKind::File || attr.version < row.version {
             return Ok(());
         }
-        (*size_bytes, *mapped_bytes) = (attr.size_bytes, attr.mapped_bytes);
+        (*size_bytes, *mapped_bytes, *replication) = (attr.size_bytes, attr.mapped_bytes, attr.replication);
         (row.mode, row.version, row.mtime, row.ctime) =
             (attr.mode, attr.version, attr.mtime, row.ctime.max(attr.ctime));
         let mut tx = Tx::open(&self.view)?;

@@ -15,6 +15,7 @@ use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
 use dfs_proto::msg::meta::{Answer, DirEntry, DirPage, LockClaim, Op, OpenedFile, Query, StatFs};
 use dfs_proto::{Caller, ErrorKind, Grant, InodeId, Name, NodeId, Refusal, SessionId, Timestamp, WireError};
 
+use crate::domain;
 use crate::hashes;
 use crate::locks;
 use crate::ops::{lease, lock};
@@ -108,6 +109,8 @@ fn dispatch(
             lease: lease::current(view, *inode, asker.now)?,
         }),
         Query::Removing { top } => removal::progress(view, *top).map(Answer::Removing),
+        Query::Allowance { inode } => domain::allowance(view, *inode).map(Answer::Allowance),
+        Query::Governance { inode } => domain::governance(view, *inode).map(Answer::Governance),
         query if snapshot.is_some() => snapshots::answer(view, asker, nodes, query),
         Query::Lookup { parent, name } => match look_up(view, asker, *parent, name) {
             Err(Failure::Refused(error)) if error.kind == ErrorKind::NotFound => {

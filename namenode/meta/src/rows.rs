@@ -47,6 +47,10 @@
 //! | `SessionDelegations` | session, inode | [`SessionDelegationRow`]: the reverse index of `Delegations` |
 //! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`RenewalRow`]: a renewed certificate |
 //! | `Counters` | `scoped`, `chunk keys` | [`ScopedRow`], [`ChunkKeysRow`] |
+//! | `Counters` | `governed`, `defaults` | [`GovernedRow`], [`DefaultsRow`] |
+//! | `Domains` | kind (u8), inode | [`DomainRow`]: a directory's quota, policy and usage; [`WalkRow`] |
+//! | `Members` | inode | [`MemberRow`]: its domain and policy |
+//! | `Lifecycle` | kind (u8), for a review its time, chunk | [`LifecycleRow`], [`DueRow`] |
 //! | `Parents` | kind (u8), inode, and for a name its directory and bytes | [`IndexedRow`], [`ParentRow`], [`LastPlaceRow`] |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found
@@ -58,6 +62,7 @@ mod chunks;
 mod cluster;
 mod compactions;
 mod delegations;
+mod domains;
 mod duties;
 mod files;
 mod hashes;
@@ -94,6 +99,11 @@ pub use cluster::{
 };
 pub use compactions::{CompactionRow, compaction, compactions};
 pub use delegations::{DelegationRow, SessionDelegationRow, delegation, delegations, session_delegations};
+pub use domains::{
+    Charge, DomainRow, DueRow, GovernedRow, LifecycleRow, MemberRow, Overdraft, WalkRow, domain, domains_from,
+    governed, member, reviews_from, walks_from,
+};
+pub(crate) use domains::{all_lifecycles, all_members};
 pub use duties::{DutyRow, duties, duty};
 pub(crate) use files::list_valid_names;
 pub use files::{
@@ -114,7 +124,7 @@ pub use sessions::{
     HolderRow, OrphanRow, RECLAIM_QUEUE, ReplyRow, SessionChunkRow, SessionInodesRow, SessionRow, UNDECIDED, has_reply,
     holders, orphans, replies_below, session, session_chunks, session_inodes, sessions,
 };
-pub use settings::{SettingRow, delegations_enabled, setting};
+pub use settings::{DefaultsRow, SettingRow, delegations_enabled, min_copies_of, setting};
 pub use snapshots::{
     KeptRow, PastRow, SnapshotRow, SnapshotsRow, kept, kept_of, snapshot, snapshot_of, snapshots, snapshots_row,
 };

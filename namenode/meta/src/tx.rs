@@ -1,8 +1,9 @@
 //! One batch being applied: typed rows over an overlay, the totals, the events, and a way back.
 
-use dfs_proto::{ErrorKind, InodeId, SessionId, SnapshotId, WireError};
+use dfs_proto::{ErrorKind, InodeId, SessionId, SnapshotId, Timestamp, WireError};
 
 use crate::command::Event;
+use crate::domain::Pending;
 use crate::past::{self, Named};
 use crate::rows::{self, Config, InodeRow, Key, PastRow, Row, ScopedRow, SnapshotsRow, Totals, TrashRow};
 use crate::view::{Change, Fault, Mark, Overlay, Table, View};
@@ -43,6 +44,12 @@ pub(crate) struct Tx<'v> {
     pub snapshots: Option<SnapshotsRow>,
     /// Whether the cluster has ever had a restricted key.
     pub scoped: bool,
+    /// Whether the cluster has ever had a quota or a policy.
+    pub governed: bool,
+    /// What `domain::settle` has yet to handle. Empty unless `governed`.
+    pub pending: Vec<Pending>,
+    /// The leader's time of the current command.
+    pub now: Timestamp,
     /// These two as the rows have them.
     stored: (Totals, Option<SnapshotsRow>),
     /// Whether snapshots may lead to this inode, which was asked last by the same command.
@@ -75,6 +82,9 @@ impl<'v> Tx<'v> {
             totals,
             snapshots,
             scoped: rows::get(view, &ScopedRow::key())?.is_some(),
+            governed: rows::governed(view)?.is_some(),
+            pending: Vec::new(),
+            now: Timestamp::default(),
             stored: (totals, snapshots),
             was_named: None,
             events: Vec::new(),
@@ -98,6 +108,7 @@ impl<'v> Tx<'v> {
     /// `put` of what says the same as before, in other words: snapshots see the new ones.
     pub fn put_unnoted<R: Row>(&mut self, key: Key<R>, row: &R) -> Result<(), Fault> {
         let value = rows::encode(row)?;
+        self.note_pending(&key, false);
         self.rows.put(R::TABLE, key.into_bytes(), value);
         Ok(())
     }
@@ -105,6 +116,7 @@ impl<'v> Tx<'v> {
     /// Deletes a row of a table of which there are no snapshots.
     pub fn delete<R: Row>(&mut self, key: Key<R>) {
         const { assert!(R::TABLE.past_code().is_none(), "`remove` notes for snapshots what it was") };
+        self.note_pending(&key, true);
         self.rows.delete(R::TABLE, key.into_bytes());
     }
 
@@ -119,8 +131,15 @@ impl<'v> Tx<'v> {
                 self.delete(past);
             }
         }
+        self.note_pending(&key, true);
         self.rows.delete(R::TABLE, key.into_bytes());
         Ok(())
+    }
+
+    fn note_pending<R: Row>(&mut self, key: &Key<R>, is_removed: bool) {
+        if self.governed {
+            self.pending.extend(Pending::of_row(R::TABLE, key.bytes(), is_removed));
+        }
     }
 
     /// To be called before a row changes: if it does for the first time since the last snapshot, notes what it was. Answers
@@ -196,6 +215,7 @@ impl<'v> Tx<'v> {
         changed.sort_unstable();
         changed.dedup();
         self.was_named = None;
+        self.pending.clear();
         self.rows.forget_undo();
         changed
     }

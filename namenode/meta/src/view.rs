@@ -56,10 +56,13 @@ pub enum Table {
     Stripes,
     Codings,
     PastIndex,
+    Domains,
+    Members,
+    Lifecycle,
 }
 
 impl Table {
-    pub const ALL: [Table; 39] = [
+    pub const ALL: [Table; 42] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -99,6 +102,9 @@ impl Table {
         Table::Stripes,
         Table::Codings,
         Table::PastIndex,
+        Table::Domains,
+        Table::Members,
+        Table::Lifecycle,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -157,6 +163,9 @@ impl Table {
             Table::Stripes => "stripes",
             Table::Codings => "codings",
             Table::PastIndex => "past_index",
+            Table::Domains => "domains",
+            Table::Members => "members",
+            Table::Lifecycle => "lifecycle",
         }
     }
 }

@@ -60,7 +60,7 @@ fn of_query(query: &Query) -> &'static Operation {
         Query::Lease { .. } => op!("lease"),
         Query::Open { .. } | Query::OpenAhead { .. } => op!("open"),
         Query::Locate { .. } | Query::LocateChunks { .. } | Query::Locations { .. } => op!("locate"),
-        Query::StatFs => op!("statfs"),
+        Query::StatFs | Query::Allowance { .. } | Query::Governance { .. } => op!("statfs"),
         Query::Access { .. } => op!("access"),
         Query::TestLock { .. } => op!("lock"),
         Query::Hashes { .. } => op!("hash"),

@@ -108,6 +108,7 @@ pub async fn answer(
             info!(target: "audit", keep_s = wanted.keep_s, min_age_s = wanted.min_age_s, "trash settings changed");
             Ok(AdminReply::Done)
         }
+        AdminRequest::Policy(request) => super::policy::answer(namenode, request).await,
         AdminRequest::Settings => super::settings::list(namenode).await,
         AdminRequest::SetSetting { setting, value } => super::settings::set(namenode, setting, value).await,
         AdminRequest::PurgeLog => {

@@ -104,7 +104,7 @@ impl Pending {
                 self.complete(reply);
                 None
             }
-            Ok(MetaReply::Session(grant)) => {
+            Ok(MetaReply::Session(grant) | MetaReply::GovernedSession(grant)) => {
                 self.session = Some(grant.session);
                 None
             }

@@ -44,7 +44,10 @@ pub async fn open_session(
         Reply::Session(grant) => {
             namenode.sessions.opened(grant.session, holder, Instant::now());
             info!(target: "audit", session = %grant.session, client = %holder, description, "session opened");
-            Ok(MetaReply::Session(grant))
+            Ok(match namenode.read(rows::governed)? {
+                Some(_) => MetaReply::GovernedSession(grant),
+                None => MetaReply::Session(grant),
+            })
         }
         _ => Err(odd_reply()),
     }
@@ -66,9 +69,15 @@ pub async fn heard(namenode: &Namenode, holder: NodeId, session: SessionId) -> R
 pub async fn renew(namenode: &Namenode, holder: NodeId, session: SessionId) -> Result<MetaReply, WireError> {
     heard(namenode, holder, session).await?;
     namenode.read_barrier().await?;
-    Ok(match namenode.opens.must_announce(session) {
-        true => MetaReply::Announce,
-        false => MetaReply::Done,
+    let announce = namenode.opens.must_announce(session);
+    namenode.read(|view| {
+        let governed = rows::governed(view)?.is_some();
+        let has_changed = governed || rows::get(view, &rows::DefaultsRow::key())?.is_some();
+        Ok(match rows::config(view)?.filter(|_| has_changed) {
+            Some(config) => MetaReply::Renewed { announce, governed, default_replication: config.default_replication },
+            None if announce => MetaReply::Announce,
+            None => MetaReply::Done,
+        })
     })
 }
 

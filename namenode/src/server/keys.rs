@@ -74,6 +74,7 @@ fn rule(request: &MetaRequest) -> Rule {
             | AdminRequest::SetBalance(_)
             | AdminRequest::SetTrash(_)
             | AdminRequest::SetSetting { .. }
+            | AdminRequest::Policy(_)
             | AdminRequest::TakeSnapshot { .. }
             | AdminRequest::RemoveSnapshot { .. }
             | AdminRequest::Snapshots

@@ -55,12 +55,12 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 
 fn left(view: &dyn View) -> Result<Vec<Left>, Fault> {
     let mut found = Vec::new();
-    let min_copies = rows::config(view)?.map_or(1, |config| usize::from(config.min_copies));
     for (inode, JournalRow { session, chunk }) in rows::journals(view)? {
         if rows::session(view, session)?.is_some() {
             continue;
         }
         let open = rows::chunk(view, chunk)?.filter(|row| row.state == ChunkState::Open { session });
+        let min_copies = usize::from(rows::min_copies_of(view, session)?);
         let required = min_copies.min(open.as_ref().map_or(0, |row| row.replicas.len()));
         let version = rows::inode(view, inode)?.map_or(0, |row| row.version);
         found.push(Left { inode, chunk, version, open, required });

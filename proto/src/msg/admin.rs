@@ -14,6 +14,7 @@ use crate::msg::group::{GroupReply, GroupRequest};
 use crate::msg::keys::{KeyReply, KeyRequest};
 use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use crate::msg::pages::StatusCursor;
+use crate::msg::policy::{GovernedPage, PolicyRequest};
 use crate::msg::stripes::{StripeReply, StripeRequest};
 use crate::msg::upgrade::{UpgradeRequest, UpgradeStatus};
 use crate::name::Name;
@@ -81,6 +82,8 @@ pub enum AdminRequest {
     Upgrade(UpgradeRequest),
     /// Answer: `Stripes`.
     Stripes(StripeRequest),
+    /// Changes or lists quotas and policies.
+    Policy(PolicyRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -119,6 +122,7 @@ pub enum AdminReply {
     Backup(BackupReply),
     Upgrade(UpgradeStatus),
     Stripes(StripeReply),
+    Governed(GovernedPage),
 }
 
 /// The snapshots that there are.

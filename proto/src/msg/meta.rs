@@ -15,6 +15,7 @@ use crate::msg::delegation::{Delegation, DelegationRequest, EarlierFiles};
 use crate::msg::gateway::{
     Condition, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
+use crate::msg::policy::{Allowance, Governance};
 use crate::msg::stripes::StripeTicket;
 use crate::msg::{activity, admin, node};
 use crate::name::Name;
@@ -155,6 +156,14 @@ pub enum MetaReply {
     },
     /// `None` if the chunk is in no stripe with complete parity.
     Stripe(Option<StripeTicket>),
+    /// As `Session`, in a cluster that has had a quota or a policy. The client asks for allowances before it buffers changes.
+    GovernedSession(SessionGrant),
+    /// As `Done` or `Announce` for a renewal, in a cluster whose terms may have changed since the session was opened.
+    Renewed {
+        announce: bool,
+        governed: bool,
+        default_replication: u8,
+    },
 }
 
 /// A name after a mutation.
@@ -624,6 +633,10 @@ pub enum Query {
     Lease { inode: InodeId },
     /// The datanodes that store a range of a file that the caller may read. Answer: `Locations`.
     Locations { inode: InodeId, offset: u64, len: u64 },
+    /// How much the client may buffer for this file or directory. Recalls no delegation. Answer: `Allowance`.
+    Allowance { inode: InodeId },
+    /// The quotas and the policy that apply to an inode. Recalls no delegation. Answer: `Governance`.
+    Governance { inode: InodeId },
 }
 
 impl Query {
@@ -649,6 +662,8 @@ impl Query {
             | Query::Locations { inode, .. }
             | Query::ListXattrs { inode } => Some(*inode),
             Query::StatFs | Query::Removing { .. } => None,
+            // Their answers do not depend on a delegation of the inode.
+            Query::Allowance { .. } | Query::Governance { .. } => None,
         }
     }
 }
@@ -690,6 +705,8 @@ pub enum Answer {
         /// The offset at which to continue, if the answer is incomplete.
         next: Option<u64>,
     },
+    Allowance(Allowance),
+    Governance(Governance),
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -3,22 +3,28 @@ use serde_json::json;
 use crate::context::Context;
 use crate::datanode_trash::DatanodeTrash;
 use crate::error::Result;
+use crate::operands;
+use crate::path::DfsPath;
 use crate::table::Table;
 use crate::units;
 
 /// Show capacity and free space, adjusted for replication
 #[derive(clap::Args, Debug)]
-#[command(before_help = "Examples:\n  dfs df -h")]
+#[command(before_help = "Examples:\n  dfs df -h\n  dfs df -h /teams/vision      within the quota of this directory")]
 pub struct Args {
     /// Print sizes in KiB, MiB or GiB
     #[arg(short = 'h', long)]
     human_readable: bool,
+    /// Show the space that quotas leave for this path
+    #[arg(default_value = "/")]
+    path: DfsPath,
 }
 
-pub async fn run(context: &Context, args: Args) -> Result {
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, std::slice::from_mut(&mut args.path)).await?;
     context
         .with_remote(async |remote| {
-            let room = remote.dfs.statfs().await?;
+            let room = remote.dfs.space(remote.stat(&args.path).await?.inode).await?;
             let trash = DatanodeTrash::ask(&remote.dfs).await;
             let cluster = context.config()?.cluster.to_string();
             let used = room.total_bytes.saturating_sub(room.free_bytes);

@@ -1,3 +1,4 @@
+use dfs_proto::msg::policy::{Coding, Policy};
 use dfs_proto::msg::stripes::STORED_FILES_MAX;
 use dfs_proto::{Attr, FileKind, InodeId};
 use serde_json::json;
@@ -49,6 +50,11 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 }
 
 async fn sum_operand(context: &Context, args: &Args, remote: &Remote, path: &DfsPath, tally: &mut Tally) -> Result {
+    if args.summarize
+        && let Some(sum) = recorded(remote, path).await?
+    {
+        return print(context, args, path, sum);
+    }
     // Without -s there is a line for each directory directly below the operand (and each file there).
     let mut total = Sum::default();
     let mut part: Option<(DfsPath, Sum)> = None;
@@ -119,6 +125,38 @@ impl Coded {
         }
         Ok(())
     }
+}
+
+/// The total that the namenodes keep for a directory with a quota or a policy. That of the root lacks the trash.
+async fn recorded(remote: &Remote, path: &DfsPath) -> Result<Option<Sum>> {
+    let Attr { inode, kind, .. } = remote.lstat(path).await?;
+    if kind != FileKind::Directory || inode == InodeId::ROOT {
+        return Ok(None);
+    }
+    let governance = remote.dfs.governance(inode).await?;
+    let Some(usage) = governance.own(inode).filter(|own| !own.counting).map(|own| own.usage) else { return Ok(None) };
+    // The total counts replicas, so only a walk shows what erasure coding saves.
+    if is_coded(&governance.policy) || has_coded_subtree(remote, inode).await {
+        return Ok(None);
+    }
+    let is_readable = remote.dfs.access(&remote.caller, inode, 5).await.is_ok();
+    let files = usage.files.saturating_sub(usage.directories);
+    Ok(is_readable.then_some(Sum { size_bytes: usage.size_bytes, stored_bytes: usage.stored_bytes, files }))
+}
+
+fn is_coded(policy: &Policy) -> bool {
+    matches!(policy.coding, Some(Coding::Erasure { .. }))
+}
+
+/// False for a restricted key, which can learn nothing about stripes.
+async fn has_coded_subtree(remote: &Remote, directory: InodeId) -> bool {
+    if !Coded::new(remote).await.is_possible {
+        return false;
+    }
+    let all = remote.dfs.governed_directories().await.unwrap_or_default();
+    let Some((top, _)) = all.iter().find(|(_, governed)| governed.directory == directory) else { return true };
+    let prefix = [&top[..], &b"/"[..]].concat();
+    all.iter().any(|(path, governed)| is_coded(&governed.policy) && path.starts_with(&prefix))
 }
 
 /// A file with several names counts once.

@@ -106,7 +106,7 @@ pub fn warn_of_ignored_replication(context: &Context, config: &ClusterConfig, st
     if status.leader == Some(status.from) && status.cluster.is_some() && written != actual {
         context.out.warning(format!(
             "`replication = {written}` in the cluster file has no effect, because the cluster has been formed; its \
-             default is {actual}"
+             default is {actual}, and `dfs config set replication N` changes it"
         ));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use dfs_client::proto::msg::policy::FILE_QUOTA_EXCEEDED;
 use dfs_client::{Error, ErrorKind};
 
 pub type Result<T> = std::result::Result<T, Exception>;
@@ -20,6 +21,8 @@ pub enum Class {
     AlreadyBeingCreated,
     LeaseExpired,
     ReadOnlySnapshot,
+    SpaceQuota,
+    NameQuota,
     Unsupported,
     NoSuchMethod,
     NoSuchProtocol,
@@ -43,6 +46,8 @@ impl Class {
             Class::AlreadyBeingCreated => "org.apache.hadoop.hdfs.protocol.AlreadyBeingCreatedException",
             Class::LeaseExpired => "org.apache.hadoop.hdfs.server.namenode.LeaseExpiredException",
             Class::ReadOnlySnapshot => "org.apache.hadoop.hdfs.protocol.SnapshotAccessControlException",
+            Class::SpaceQuota => "org.apache.hadoop.hdfs.protocol.DSQuotaExceededException",
+            Class::NameQuota => "org.apache.hadoop.hdfs.protocol.NSQuotaExceededException",
             Class::Unsupported => "java.lang.UnsupportedOperationException",
             Class::NoSuchMethod => "org.apache.hadoop.ipc.RpcNoSuchMethodException",
             Class::NoSuchProtocol => "org.apache.hadoop.ipc.RpcNoSuchProtocolException",
@@ -86,6 +91,8 @@ impl From<Error> for Exception {
             ErrorKind::NameTooLong => Class::InvalidPath,
             ErrorKind::WouldBlock => Class::AlreadyBeingCreated,
             ErrorKind::ReadOnly => Class::ReadOnlySnapshot,
+            ErrorKind::QuotaExceeded if error.message.contains(FILE_QUOTA_EXCEEDED) => Class::NameQuota,
+            ErrorKind::QuotaExceeded => Class::SpaceQuota,
             ErrorKind::NotSupported => Class::Unsupported,
             // Also timeouts: the change may have happened, so the client must not simply repeat it.
             _ => Class::Io,

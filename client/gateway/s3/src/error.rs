@@ -66,6 +66,7 @@ impl From<dfs_client::Error> for Error {
             ErrorKind::Stale => Error::contended(),
             ErrorKind::TooManyOpen => refuse!(SlowDown, "{error}"),
             ErrorKind::NoSpace => Error::custom(StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage", error.message),
+            ErrorKind::QuotaExceeded => Error::custom(StatusCode::FORBIDDEN, "QuotaExceeded", error.message),
             ErrorKind::NotLeader
             | ErrorKind::Unavailable
             | ErrorKind::Timeout

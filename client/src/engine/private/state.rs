@@ -3,6 +3,7 @@
 
 mod closes;
 mod grants;
+mod quotas;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;

@@ -156,7 +156,7 @@ impl Client {
                 break;
             }
             let read = bytes.len() as u64;
-            self.write(to, offset + done, bytes).await?;
+            self.write_within_quota(to, offset + done, bytes).await?;
             done += read;
         }
         Ok(done)

@@ -90,7 +90,11 @@ impl File {
     fn open(view: &dyn View, inode: InodeId, found: &mut Findings) -> Result<File, Fault> {
         let mut file = File { inode, limits: None, end: 0 };
         match rows::inode(view, inode)?.map(|row| row.content) {
-            Some(Content::File { size_bytes, replication, .. }) => file.limits = Some((size_bytes, replication)),
+            Some(Content::File { size_bytes, replication, .. }) => {
+                // A new policy reaches the chunks of a large file in several commands.
+                let is_pending = rows::member(view, inode)?.walk.is_some();
+                file.limits = Some((size_bytes, if is_pending { 0 } else { replication }));
+            }
             Some(_) => found.broken_inode(inode, format!("inode {inode} has extents but is not a regular file")),
             None => found.broken_inode(inode, format!("inode {inode} has extents but does not exist")),
         }

@@ -8,6 +8,7 @@ use dfs_proto::{ErrorKind, FileKind, Grant, InodeId, Name, XattrKinds};
 
 use crate::acl::{self, Which};
 use crate::apply::Client;
+use crate::domain::{self, Pending};
 use crate::ops::{reserve, trash};
 use crate::permission::{self, EXECUTE, READ, WRITE};
 use crate::rows::{self, Content, DentryRow, FIRST_COOKIE, InodeRow};
@@ -141,6 +142,9 @@ impl NewInode<'_> {
             _ => counts.symlinks_and_specials += 1,
         }
         self.settle_rights(tx, directory, inode, &mut row)?;
+        if tx.governed {
+            tx.pending.push(Pending::Created { inode, parent: self.parent });
+        }
         Ok((inode, row))
     }
 
@@ -174,7 +178,8 @@ impl NewInode<'_> {
     fn content(&self, tx: &Tx<'_>, client: &Client<'_>) -> Result<Content, Failure> {
         Ok(match self.node {
             NewNode::File => {
-                let replication = self.replication.unwrap_or(tx.config()?.default_replication);
+                let inherited = if tx.governed { domain::policy_of(tx.view(), self.parent)?.replication } else { None };
+                let replication = self.replication.or(inherited).unwrap_or(tx.config()?.default_replication);
                 if replication == 0 || replication > REPLICATION_MAX {
                     let message = format!("replication must be between 1 and {REPLICATION_MAX}, not {replication}");
                     return Err(refuse(ErrorKind::InvalidArgument, message));

@@ -8,6 +8,7 @@ use dfs_proto::limits::{GROUPS_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{Op, OpReply, Step};
 
 use crate::apply::{Client, perform};
+use crate::domain::{self, Check};
 use crate::private::{self, Touched};
 use crate::scope::Guard;
 use crate::tx::{Failure, Tx, refuse};
@@ -39,7 +40,9 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
         let caller = Guard::caller(guard, &step.caller);
         let by = Client { session: client.session, caller: &caller, now: step.at, knowledge: None, chosen: step.inode };
         let admitted = guard.map_or(Ok(()), |guard| guard.admit_step(tx, &step.op, &grants));
-        match admitted.and_then(|()| perform(tx, &by, &step.op, &[])) {
+        let check = Check::of(&step.op, true, client.session, guard.is_some());
+        let performed = admitted.and_then(|()| perform(tx, &by, &step.op, &[]));
+        match performed.and_then(|reply| domain::settle(tx, check).map(|()| reply)) {
             Ok(OpReply::Made { grant: Some(grant), .. } | OpReply::Opened { grant }) => grants.push(grant),
             Ok(OpReply::Committed { files }) => return Ok(OpReply::SequenceCommitted { grants, files }),
             // It changes nothing, and whoever needs the proof asks for it again.

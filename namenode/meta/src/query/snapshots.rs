@@ -89,6 +89,8 @@ pub(super) fn answer(
         | Query::ListNames { .. }
         | Query::Summarize { .. }
         | Query::Lease { .. }
+        | Query::Allowance { .. }
+        | Query::Governance { .. }
         | Query::Locations { .. } => {
             Err(Fault("a query that handles snapshots itself was dispatched twice".into()).into())
         }

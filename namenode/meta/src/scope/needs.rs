@@ -88,6 +88,7 @@ impl Needs {
             | Query::ListNames { inode, .. }
             | Query::Lease { inode }
             | Query::Locations { inode, .. }
+            | Query::Governance { inode }
             | Query::Hashes { inode } => Needs::reads([*inode]),
             Query::Open { inode, write, .. } => Needs { writes: *write, inodes: vec![*inode] },
             Query::Access { inode, mask } => Needs { writes: mask & WRITE != 0, inodes: vec![*inode] },
@@ -97,7 +98,7 @@ impl Needs {
                 Needs { writes: false, inodes: rest.iter().map(|part| part.directory).chain([*inode]).collect() }
             }
             // These reveal only counts.
-            Query::StatFs | Query::Removing { .. } => Needs::reads([]),
+            Query::StatFs | Query::Removing { .. } | Query::Allowance { .. } => Needs::reads([]),
         }
     }
 }

@@ -27,6 +27,7 @@ mod monitoring;
 mod mounting;
 mod operator;
 mod procedures;
+mod quotas;
 mod racks;
 mod samples;
 mod snapshots;

@@ -83,6 +83,11 @@ fn a_laptop_reads_one_directory_until_its_key_is_revoked() {
 }
 
 #[test]
+fn a_team_is_held_to_its_quota() {
+    run("limit_team.sh");
+}
+
+#[test]
 fn the_compose_file_forms_a_cluster_that_survives_new_addresses() {
     run("compose.sh");
 }

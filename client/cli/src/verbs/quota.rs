@@ -1,0 +1,191 @@
+use std::time::Duration;
+
+use dfs_proto::msg::policy::{ALLOWANCE_MS, Governed, Quota};
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::output::put_bytes;
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::table::Table;
+use crate::{governed, operands, units};
+
+/// Limit the data and the number of files in a directory tree
+#[derive(clap::Args, Debug)]
+#[command(
+    before_help = "\
+Examples:
+  dfs quota set /teams/vision --bytes 1T --files 1M
+  dfs quota get /teams/vision
+  dfs quota list
+  dfs quota clear /teams/vision",
+    after_help = "\
+Bytes are counted before replication and without holes. Files include
+directories and symlinks. The trash and snapshots do not count. Quotas can be
+nested, and a write must fit in all of them."
+)]
+pub struct Args {
+    #[command(subcommand)]
+    task: Option<Task>,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum Task {
+    /// Set or change the limits of a directory
+    #[command(group = clap::ArgGroup::new("limit").required(true).multiple(true))]
+    Set {
+        /// The directory
+        dir: DfsPath,
+        /// The most data, such as 500G or 1T, or `none`
+        #[arg(long, group = "limit", value_name = "SIZE", value_parser = parse_bytes)]
+        bytes: Option<Limit>,
+        /// The most files, such as 50k or 1M (a million), or `none`
+        #[arg(long, group = "limit", value_name = "COUNT", value_parser = parse_files)]
+        files: Option<Limit>,
+        /// Return before an existing tree is counted
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Show the quotas that apply to a path, nearest first
+    Get {
+        /// A directory or file
+        path: DfsPath,
+    },
+    /// Show all quotas
+    List,
+    /// Remove the quota of a directory
+    Clear {
+        /// The directory
+        dir: DfsPath,
+    },
+}
+
+/// `None` is no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Limit(Option<u64>);
+
+fn is_unlimited(text: &str) -> bool {
+    ["none", "unlimited", "off"].contains(&text.trim().to_ascii_lowercase().as_str())
+}
+
+fn parse_bytes(text: &str) -> std::result::Result<Limit, String> {
+    if is_unlimited(text) { Ok(Limit(None)) } else { units::parse_size(text).map(|bytes| Limit(Some(bytes))) }
+}
+
+/// The units of a count are powers of 1000.
+fn parse_files(text: &str) -> std::result::Result<Limit, String> {
+    if is_unlimited(text) {
+        return Ok(Limit(None));
+    }
+    let lower = text.trim().to_ascii_lowercase();
+    let unit =
+        [('k', 3), ('m', 6), ('g', 9)].into_iter().find_map(|(unit, zeros)| Some((lower.strip_suffix(unit)?, zeros)));
+    let (number, zeros): (&str, usize) = unit.unwrap_or((&lower, 0));
+    let (whole, fraction) = number.trim().split_once('.').unwrap_or((number.trim(), ""));
+    let count =
+        format!("{whole}{fraction:0<zeros$}").parse().ok().filter(|_| !whole.is_empty() && fraction.len() <= zeros);
+    count
+        .map(|count| Limit(Some(count)))
+        .ok_or_else(|| "write a whole number such as 5000, 50k or 1.5M, or `none`".to_owned())
+}
+
+pub async fn run(context: &Context, args: Args) -> Result {
+    let mut task = args.task.unwrap_or(Task::List);
+    if let Task::Set { dir: path, .. } | Task::Get { path } | Task::Clear { dir: path } = &mut task {
+        operands::locate(context, std::slice::from_mut(path)).await?;
+    }
+    context
+        .with_remote(async |remote| match &task {
+            Task::Set { dir, bytes, files, no_wait } => set(context, remote, dir, (*bytes, *files), *no_wait).await,
+            Task::Clear { dir } => set(context, remote, dir, (Some(Limit(None)), Some(Limit(None))), false).await,
+            Task::Get { path } => {
+                let governance = remote.dfs.governance(remote.stat(path).await?.inode).await?;
+                let paths = governed::paths(remote, path, &governance).await?;
+                print(context, paths.into_iter().zip(governance.directories).collect(), &format!("{path} has no quota"))
+            }
+            Task::List => print(context, remote.dfs.governed_directories().await?, "no directory has a quota"),
+        })
+        .await
+}
+
+/// A limit that is not given stays as it is.
+async fn set(
+    context: &Context,
+    remote: &Remote,
+    path: &DfsPath,
+    (bytes, files): (Option<Limit>, Option<Limit>),
+    no_wait: bool,
+) -> Result {
+    let (inode, own) = governed::directory(remote, path).await?;
+    let old = own.map(|own| own.quota).unwrap_or_default();
+    let quota =
+        Quota { bytes: bytes.map_or(old.bytes, |limit| limit.0), files: files.map_or(old.files, |limit| limit.0) };
+    remote.dfs.set_quota(inode, quota).await.map_err(|error| Failure::from(error).at(path))?;
+    if quota.is_set() && !no_wait {
+        // Until then, clients may use allowances from before the change.
+        tokio::time::sleep(Duration::from_millis(ALLOWANCE_MS)).await;
+    }
+    let governance = governed::await_tree(context, remote, inode, no_wait).await?;
+    let own = governance.own(inode);
+    if own.is_some_and(|own| own.free_bytes() == Some(0) || own.free_files() == Some(0)) {
+        context.out.warning(format!("{path} has reached its quota, so it cannot grow until files are removed"));
+    }
+    print(
+        context,
+        own.map(|own| (path.to_bytes(), own.clone())).into_iter().collect(),
+        &format!("{path} has no quota of its own"),
+    )
+}
+
+fn print(context: &Context, mut quotas: Vec<(Vec<u8>, Governed)>, if_none: &str) -> Result {
+    quotas.retain(|(_, governed)| governed.quota.is_set());
+    if context.out.json {
+        let quotas: Vec<Value> = quotas.iter().map(|(path, governed)| object(path, governed)).collect();
+        return context.out.object(json!({"quotas": quotas}));
+    }
+    if quotas.is_empty() {
+        return context.out.say(if_none);
+    }
+    let mut table = Table::new(["USED", "LIMIT", "FILES", "LIMIT", "DIRECTORY"]).right(0..4);
+    let limit = |limit: Option<u64>, format: fn(u64) -> String| limit.map_or("none".to_owned(), format);
+    for (path, Governed { quota, usage, counting, .. }) in &quotas {
+        table.row([
+            units::human(usage.bytes),
+            limit(quota.bytes, units::human),
+            units::count(usage.files),
+            limit(quota.files, units::count),
+            governed::cell(context, path) + if *counting { " (still counting)" } else { "" },
+        ]);
+    }
+    context.out.table(&table)
+}
+
+fn object(path: &[u8], governed: &Governed) -> Value {
+    let mut object = json!({
+        "inode": governed.directory.0,
+        "used_bytes": governed.usage.bytes,
+        "limit_bytes": governed.quota.bytes,
+        "used_files": governed.usage.files,
+        "limit_files": governed.quota.files,
+        "counting": governed.counting,
+    });
+    put_bytes(&mut object, "path", path);
+    object
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_are_decimal_and_sizes_binary() {
+        for (text, count) in [("7", 7), ("50k", 50_000), ("1M", 1_000_000), ("1.5 m", 1_500_000)] {
+            assert_eq!(parse_files(text), Ok(Limit(Some(count))));
+        }
+        for text in ["", "k", "1.5", "-1", "1x", "1.2345k", "99999999999999999999"] {
+            assert!(parse_files(text).is_err(), "{text}");
+        }
+        assert_eq!([parse_bytes("1M"), parse_bytes("None")], [Ok(Limit(Some(1 << 20))), Ok(Limit(None))]);
+    }
+}

@@ -1,0 +1,142 @@
+//! Quotas and storage policies of directories.
+
+use std::time::Duration;
+
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::meta::{Answer, Query, StatFs};
+use dfs_proto::msg::policy::{Governance, Governed, Policy, PolicyRequest, Quota};
+use dfs_proto::{ErrorKind, InodeId};
+
+use crate::api::dfs::Dfs;
+use crate::error::{Result, unexpected_answer};
+
+/// For one attempt. The leader may wait for other clients.
+const ATTEMPT: Duration = Duration::from_secs(60);
+
+/// The result of [`Dfs::space`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Space {
+    /// The limit of the quota with the least free space, or else the cluster's capacity.
+    pub total_bytes: u64,
+    /// What both the quotas and the cluster leave free.
+    pub free_bytes: u64,
+    /// The inodes in use.
+    pub files: u64,
+    /// The inodes that the quotas leave, if one limits them.
+    pub free_files: Option<u64>,
+}
+
+impl Space {
+    fn within(cluster: StatFs, directories: &[Governed]) -> Space {
+        let StatFs { total_bytes, free_bytes, files } = cluster;
+        let mut space = Space { total_bytes, free_bytes, files, free_files: None };
+        if let Some(nearest) = directories.iter().find(|governed| governed.quota.is_set()) {
+            space.files = nearest.usage.files;
+        }
+        let bytes = directories.iter().filter_map(|governed| governed.free_bytes().zip(governed.quota.bytes));
+        if let Some((free, limit)) = bytes.min() {
+            (space.total_bytes, space.free_bytes) = (limit, free.min(free_bytes));
+        }
+        let files = directories.iter().filter_map(|governed| Some((governed.free_files()?, governed.usage.files)));
+        if let Some((free, used)) = files.min() {
+            (space.files, space.free_files) = (used, Some(free));
+        }
+        space
+    }
+}
+
+impl Dfs {
+    /// Replaces the quota of a directory; the default value removes it. The leader counts a large tree in the background,
+    /// until [`Governed::counting`] is false. Needs an administrator's certificate.
+    ///
+    /// # Errors
+    /// `NotADirectory`, and `NotSupported` until an upgrade is finalized.
+    pub async fn set_quota(&self, directory: InodeId, quota: Quota) -> Result<()> {
+        self.govern(PolicyRequest::SetQuota { directory, quota }).await
+    }
+
+    /// Replaces a directory's own policy; the default value removes it. Needs an administrator's certificate.
+    ///
+    /// # Errors
+    /// Those of [`Dfs::set_quota`], and `InvalidArgument` if the cluster's datanodes cannot fulfil the policy.
+    pub async fn set_policy(&self, directory: InodeId, policy: Policy) -> Result<()> {
+        self.govern(PolicyRequest::SetPolicy { directory, policy }).await
+    }
+
+    async fn govern(&self, request: PolicyRequest) -> Result<()> {
+        let session = self.client.session(self.client.deadline()).await?;
+        self.client.send_queued().await?;
+        self.admin(AdminRequest::Policy(request), ATTEMPT).await?;
+        session.set_governed();
+        Ok(())
+    }
+
+    /// Returns the quotas and the policy that apply to an inode. The usage lacks what clients have only buffered.
+    pub async fn governance(&self, inode: InodeId) -> Result<Governance> {
+        if !self.client.session(self.client.deadline()).await?.is_governed() {
+            return Ok(Governance::default());
+        }
+        match self.client.query_when_sent(Query::Governance { inode }).await? {
+            Answer::Governance(governance) => Ok(governance),
+            _ => Err(unexpected_answer("Governance")),
+        }
+    }
+
+    /// Lists every directory that has a quota or a policy, with its path. A restricted key cannot do this.
+    pub async fn governed_directories(&self) -> Result<Vec<(Vec<u8>, Governed)>> {
+        let (mut found, mut next) = (Vec::new(), Some(InodeId(0)));
+        while let Some(from) = next {
+            match self.admin(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await {
+                Ok(AdminReply::Governed(page)) if page.next.is_none_or(|next| next > from) => {
+                    found.extend(page.directories);
+                    next = page.next;
+                }
+                Ok(_) => return Err(unexpected_answer("the list of quotas and policies")),
+                // The upgrade is not finalized, so there are none.
+                Err(error) if error.kind == ErrorKind::NotSupported => break,
+                Err(error) => return Err(error),
+            }
+        }
+        found.sort_by(|a, b| a.0.cmp(&b.0));
+        Ok(found)
+    }
+
+    /// Like [`Dfs::statfs`], within the quotas that apply to an inode. [`InodeId::ROOT`] stands for [`Dfs::root`].
+    pub async fn space(&self, inode: InodeId) -> Result<Space> {
+        let cluster = self.statfs().await?;
+        let inode = if inode == InodeId::ROOT { self.root().await? } else { inode };
+        match self.governance(inode).await {
+            Ok(governance) => Ok(Space::within(cluster, &governance.directories)),
+            Err(error) if error.kind.retryable() => Err(error),
+            // The inode was removed, or moved out of the key's reach.
+            Err(_) => Ok(Space::within(cluster, &[])),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::msg::policy::Usage;
+
+    use super::*;
+
+    #[test]
+    fn the_quota_with_the_least_free_space_decides() {
+        let governed = |limit, files, bytes| Governed {
+            directory: InodeId(2),
+            quota: Quota { bytes: Some(limit), files },
+            policy: Policy::default(),
+            usage: Usage { bytes, files: 4, ..Usage::default() },
+            counting: false,
+        };
+        let cluster = StatFs { total_bytes: 1000, free_bytes: 500, files: 99 };
+        let space = Space::within(cluster, &[governed(50, Some(10), 10), governed(200, None, 195)]);
+        assert_eq!(space, Space { total_bytes: 200, free_bytes: 5, files: 4, free_files: Some(6) });
+        assert_eq!(Space::within(cluster, &[governed(900, None, 0)]).free_bytes, 500);
+        assert_eq!(
+            Space::within(cluster, &[]),
+            Space { total_bytes: 1000, free_bytes: 500, files: 99, free_files: None }
+        );
+    }
+}

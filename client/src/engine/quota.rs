@@ -1,0 +1,272 @@
+//! Checks quotas before the client acknowledges a buffered change, because the leader must accept the change afterwards.
+//! The client asks the leader for an allowance, subtracts what it has already buffered, and uses the rest for up to a
+//! second. See `namenode/CONSISTENCY.md`, "Quotas and policies".
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_proto::msg::meta::{Answer, Op, Query};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_MS, Allowance};
+use dfs_proto::{Caller, ErrorKind, InodeId};
+use futures::stream::{self, StreamExt};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::deadline::timed_out;
+use crate::engine::client::Client;
+use crate::error::{Error, Result, unexpected_answer};
+use crate::inode::allowance::{Account, Admitted, ByteAllowance, growth};
+use crate::inode::state::FileState;
+
+/// Expired entries are dropped when a table has this many.
+const ENTRIES_MAX: usize = 1024;
+
+/// Files that are flushed at the same time.
+const FLUSHES: usize = 64;
+
+#[derive(Default)]
+pub(crate) struct Quotas {
+    /// By the outermost directory with a limit on bytes.
+    accounts: Mutex<HashMap<InodeId, Arc<Account>>>,
+    /// The account of the latest allowance. The next one probably has the same.
+    latest: Mutex<Option<Arc<Account>>>,
+    /// By the top of a delegated tree.
+    trees: Mutex<HashMap<InodeId, Terms>>,
+    /// The inodes that this client has tried to create.
+    created: AtomicU64,
+}
+
+/// An allowance, less what the client had buffered when it asked.
+#[derive(Clone)]
+struct Terms {
+    allowance: Allowance,
+    bytes: ByteAllowance,
+    /// The value up to which `Quotas::created` may rise.
+    created_max: u64,
+}
+
+/// How a change in a delegated directory is decided.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Admission {
+    pub needs_leader: bool,
+    /// The replication that a policy gives to a new file.
+    pub replication: Option<u8>,
+}
+
+impl Quotas {
+    /// Returns the number of earlier creations.
+    pub fn count_creation(&self) -> u64 {
+        self.created.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn account(&self, directory: InodeId) -> Arc<Account> {
+        let mut accounts = self.accounts.lock();
+        if accounts.len() >= ENTRIES_MAX {
+            accounts.retain(|_, account| Arc::strong_count(account) > 1);
+        }
+        accounts.entry(directory).or_default().clone()
+    }
+
+    fn of_tree(&self, top: InodeId) -> Option<Terms> {
+        self.trees.lock().get(&top).filter(|terms| Instant::now() < terms.bytes.expires).cloned()
+    }
+}
+
+impl Client {
+    pub fn is_governed(&self) -> bool {
+        self.sessions.current().is_some_and(|session| session.is_governed())
+    }
+
+    /// `write`, if the bytes fit in the file's quotas. A write that exceeds one allowance can be done in part.
+    pub async fn write_within_quota(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        mut offset: u64,
+        mut bytes: Bytes,
+    ) -> Result<()> {
+        loop {
+            let part = bytes.split_to(bytes.len().min(ALLOWANCE_BYTES_MAX as usize));
+            let len = part.len();
+            let _admitted = self.admit_bytes(file, Some(offset), len).await?;
+            self.write(file, offset, part).await?;
+            if bytes.is_empty() {
+                return Ok(());
+            }
+            offset += len as u64;
+        }
+    }
+
+    /// Refuses a write that does not fit in the file's quotas. `offset` is `None` for an append. The caller keeps the result
+    /// until the bytes are buffered or committed.
+    pub async fn admit_bytes(self: &Arc<Self>, file: &FileState, offset: Option<u64>, len: usize) -> Result<Admitted> {
+        if self.sessions.current().is_some_and(|session| !session.is_governed()) {
+            return Ok(Admitted::default());
+        }
+        let admitted = {
+            let inner = file.inner.lock();
+            let allowance = inner.allowance.as_ref().filter(|allowance| Instant::now() < allowance.expires);
+            allowance.and_then(|allowance| allowance.admit(growth(&inner.attr, offset, len as u64)))
+        };
+        match admitted {
+            Some(admitted) => Ok(admitted),
+            None => Box::pin(self.ask_and_admit(file, offset, len as u64)).await,
+        }
+    }
+
+    async fn ask_and_admit(self: &Arc<Self>, file: &FileState, offset: Option<u64>, len: u64) -> Result<Admitted> {
+        let deadline = self.deadline();
+        if !self.session(deadline).await?.is_governed() {
+            return Ok(Admitted::default());
+        }
+        let mut stored = None;
+        loop {
+            let Terms { allowance, bytes, .. } = self.ask_terms(file.inode, stored.as_ref()).await?;
+            let needed = {
+                let mut inner = file.inner.lock();
+                inner.allowance = Some(bytes.clone());
+                growth(&inner.attr, offset, len).min(ALLOWANCE_BYTES_MAX)
+            };
+            if let Some(admitted) = bytes.admit(needed) {
+                return Ok(admitted);
+            }
+            let (Some((account, _)), Some((_, free))) = (bytes.limit, allowance.bytes) else {
+                return Ok(Admitted::default());
+            };
+            if stored.is_some() && free < needed {
+                let message = format!("disk quota exceeded: the write needs {needed} bytes, and {free} are left");
+                return Err(Error::new(ErrorKind::QuotaExceeded, message));
+            }
+            if deadline.passed() {
+                return Err(timed_out("checking the quota"));
+            }
+            // Buffered data may only replace other data, and queued removals may free space.
+            let counts = account.counts();
+            let flushes = self.dirty_files_of(&account).into_iter();
+            let flushes = flushes.map(|file| async move { self.flush(&file, deadline).await });
+            let flushed: Vec<_> = stream::iter(flushes).buffer_unordered(FLUSHES).collect().await;
+            // Data that was lost uses no space, and its own file reports the loss.
+            if let Some(error) = flushed.into_iter().filter_map(Result::err).find(|error| error.kind.retryable()) {
+                return Err(error);
+            }
+            self.send_queued().await?;
+            stored = Some((account, counts.admitted - counts.in_flight));
+        }
+    }
+
+    fn dirty_files_of(&self, account: &Arc<Account>) -> Vec<Arc<FileState>> {
+        let mut files = self.writes.dirty_files();
+        files.retain(|file| file.inner.lock().allowance.as_ref().is_some_and(|allowance| allowance.is_of(account)));
+        files
+    }
+
+    /// How many of an account's admitted bytes the leader has certainly counted. It is negative if the buffers have more
+    /// than was admitted, because they also hold overwrites.
+    fn committed_bytes(&self, account: &Arc<Account>) -> i128 {
+        // In this order, bytes that reach a buffer meanwhile are counted twice and not missed.
+        let counts = account.counts();
+        let buffered: u64 = self.dirty_files_of(account).iter().map(|file| file.inner.lock().writes.bytes()).sum();
+        i128::from(counts.admitted) - i128::from(counts.in_flight + buffered)
+    }
+
+    /// `stored` says how many of an account's admitted bytes the caller has had committed.
+    async fn ask_terms(self: &Arc<Self>, inode: InodeId, stored: Option<&(Arc<Account>, u64)>) -> Result<Terms> {
+        let mut expected = self.quotas.latest.lock().clone();
+        loop {
+            let expires = Instant::now() + Duration::from_millis(ALLOWANCE_MS);
+            let committed = expected.as_ref().map_or(0, |account| self.committed_bytes(account));
+            let sent = self.quotas.created.load(Ordering::Relaxed).saturating_sub(self.private.unsent_inodes());
+            let allowance = match self.query_when_sent(Query::Allowance { inode }).await {
+                Ok(Answer::Allowance(allowance)) => allowance,
+                Ok(_) => return Err(unexpected_answer("Allowance")),
+                // The change itself reports that.
+                Err(error) if error.kind == ErrorKind::Stale => Allowance::default(),
+                Err(error) => return Err(error),
+            };
+            let mut limit = None;
+            if let Some((directory, free)) = allowance.bytes {
+                let account = self.quotas.account(directory);
+                // What was buffered must be known from before the question.
+                if !expected.as_ref().is_some_and(|expected| Arc::ptr_eq(expected, &account)) {
+                    *self.quotas.latest.lock() = Some(account.clone());
+                    expected = Some(account);
+                    continue;
+                }
+                let stored = stored.filter(|(of, _)| Arc::ptr_eq(of, &account));
+                let committed = stored.map_or(committed, |(_, bytes)| committed.max(i128::from(*bytes)));
+                limit = Some((account, u64::try_from(committed + i128::from(free)).unwrap_or(0)));
+            }
+            let created_max = allowance.files.map_or(u64::MAX, |free| sent + free);
+            return Ok(Terms { allowance, bytes: ByteAllowance { expires, limit }, created_max });
+        }
+    }
+
+    /// Asks about an inode whose creation may still be queued.
+    pub async fn query_when_sent(self: &Arc<Self>, query: Query) -> Result<Answer> {
+        match self.query(&Caller::ROOT, query.clone()).await {
+            Err(error) if matches!(error.kind, ErrorKind::Stale | ErrorKind::AccessDenied) => {
+                self.send_queued().await?;
+                self.query(&Caller::ROOT, query).await
+            }
+            answer => answer,
+        }
+    }
+
+    async fn terms_of_tree(self: &Arc<Self>, top: InodeId) -> Result<Terms> {
+        if let Some(terms) = self.quotas.of_tree(top) {
+            return Ok(terms);
+        }
+        let terms = self.ask_terms(top, None).await?;
+        let mut trees = self.quotas.trees.lock();
+        if trees.len() >= ENTRIES_MAX {
+            trees.clear();
+        }
+        trees.insert(top, terms.clone());
+        Ok(terms)
+    }
+
+    /// Leaves a change to the leader if it may exceed a quota, or takes an inode to another quota or policy.
+    pub async fn admit_change(self: &Arc<Self>, op: &Op) -> Result<Admission> {
+        match op {
+            Op::MakeMasked { parent, .. } => self.admit_creation(*parent).await,
+            Op::Rename { from_parent, to_parent, .. } => {
+                let tops = self.private.top_of(*from_parent).zip(self.private.top_of(*to_parent));
+                let Some((from, to)) = tops.filter(|(from, to)| from != to) else { return Ok(Admission::default()) };
+                let (from, to) = (self.terms_of_tree(from).await?, self.terms_of_tree(to).await?);
+                Ok(Admission { needs_leader: from.allowance.directory != to.allowance.directory, replication: None })
+            }
+            Op::Link { inode, parent, .. } if self.private.holds(*inode) => {
+                let Some(top) = self.private.top_of(*parent) else { return Ok(Admission::default()) };
+                let (from, to) = (self.ask_terms(*inode, None).await?, self.terms_of_tree(top).await?);
+                Ok(Admission { needs_leader: from.allowance.directory != to.allowance.directory, replication: None })
+            }
+            _ => Ok(Admission::default()),
+        }
+    }
+
+    async fn admit_creation(self: &Arc<Self>, parent: InodeId) -> Result<Admission> {
+        let Some(top) = self.private.top_of(parent) else {
+            self.quotas.count_creation();
+            return Ok(Admission::default());
+        };
+        let mut terms = self.terms_of_tree(top).await?;
+        if self.quotas.created.load(Ordering::Relaxed) >= terms.created_max {
+            self.send_queued().await?;
+            self.quotas.trees.lock().remove(&top);
+            terms = self.terms_of_tree(top).await?;
+        }
+        let needs_leader = self.quotas.count_creation() >= terms.created_max;
+        Ok(Admission { needs_leader, replication: terms.allowance.replication })
+    }
+
+    /// A new file in a delegated directory starts with that directory's allowance, which saves a request.
+    pub fn inherit_allowance(&self, parent: InodeId, file: &FileState) {
+        if self.is_governed()
+            && let Some(terms) = self.private.top_of(parent).and_then(|top| self.quotas.of_tree(top))
+        {
+            file.inner.lock().allowance = Some(terms.bytes);
+        }
+    }
+}

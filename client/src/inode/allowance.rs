@@ -1,0 +1,102 @@
+//! How much a client may buffer under a quota. Does no I/O.
+
+use std::sync::Arc;
+
+use dfs_proto::Attr;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// The writes of this client under one outermost quota.
+#[derive(Default)]
+pub(crate) struct Account(Mutex<Counts>);
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Counts {
+    /// All bytes that have ever been admitted.
+    pub admitted: u64,
+    /// Those that are not yet in a file's buffer.
+    pub in_flight: u64,
+}
+
+impl Account {
+    pub fn counts(&self) -> Counts {
+        *self.0.lock()
+    }
+}
+
+/// Counts admitted bytes as in flight while it lives.
+#[derive(Default)]
+pub(crate) struct Admitted(Option<(Arc<Account>, u64)>);
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        if let Some((account, bytes)) = &self.0 {
+            account.0.lock().in_flight -= *bytes;
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct ByteAllowance {
+    pub expires: Instant,
+    /// The account, and the value up to which its `admitted` may rise. `None` if no quota limits the bytes.
+    pub limit: Option<(Arc<Account>, u64)>,
+}
+
+impl ByteAllowance {
+    /// Takes bytes from the allowance, if it has enough left.
+    pub fn admit(&self, bytes: u64) -> Option<Admitted> {
+        let Some((account, limit)) = &self.limit else { return Some(Admitted::default()) };
+        let mut counts = account.0.lock();
+        if bytes > 0 && counts.admitted + bytes > *limit {
+            return None;
+        }
+        counts.admitted += bytes;
+        counts.in_flight += bytes;
+        Some(Admitted(Some((account.clone(), bytes))))
+    }
+
+    pub fn is_of(&self, account: &Arc<Account>) -> bool {
+        self.limit.as_ref().is_some_and(|(own, _)| Arc::ptr_eq(own, account))
+    }
+}
+
+/// The most that a write can add to a file with these committed attributes. `offset` is `None` for an append. The client
+/// does not know where a sparse file's holes are, so every write to such a file counts in full.
+pub(crate) fn growth(attr: &Attr, offset: Option<u64>, len: u64) -> u64 {
+    match offset {
+        Some(offset) if attr.mapped_bytes >= attr.size_bytes => {
+            len.min(offset.saturating_add(len).saturating_sub(attr.size_bytes))
+        }
+        _ => len,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::InodeId;
+
+    use super::*;
+    use crate::inode::test_attr;
+
+    #[test]
+    fn overwriting_is_free_unless_the_file_has_holes() {
+        let full = Attr { size_bytes: 100, mapped_bytes: 100, ..test_attr(InodeId(2)) };
+        let cases = [Some(0), Some(95), Some(500), None];
+        assert_eq!(cases.map(|offset| growth(&full, offset, 10)), [0, 5, 10, 10]);
+        assert_eq!(growth(&Attr { mapped_bytes: 99, ..full }, Some(0), 10), 10);
+    }
+
+    #[test]
+    fn allowances_of_one_account_cannot_spend_the_same_bytes_twice() {
+        let account = Arc::new(Account::default());
+        let first = ByteAllowance { expires: Instant::now(), limit: Some((account.clone(), 10)) };
+        let second = first.clone();
+        let admitted = first.admit(7).unwrap();
+        assert!(second.admit(4).is_none());
+        assert_eq!(account.counts().in_flight, 7);
+        drop(admitted);
+        assert!(second.admit(3).is_some() && second.admit(0).is_some() && first.admit(1).is_none());
+        assert_eq!(account.counts().in_flight, 0);
+    }
+}

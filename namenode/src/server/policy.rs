@@ -1,0 +1,107 @@
+//! Sets and lists quotas and policies.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_meta::domain::{self, DomainCommand};
+use dfs_meta::private::{self, Touched};
+use dfs_meta::{Body, View, rows, stripes};
+use dfs_proto::msg::admin::{AdminReply, Duty};
+use dfs_proto::msg::policy::{Coding, Policy, PolicyRequest};
+use dfs_proto::{ErrorKind, InodeId, Role, WireError};
+use tokio::time::Instant;
+
+use crate::leader::Recall;
+use crate::namenode::Namenode;
+
+/// Allows for a renewal that is late.
+const RENEWAL_MARGIN_MS: i64 = 1000;
+
+/// Half the deadline of a request.
+const ENABLE_WAIT_MAX_MS: i64 = 30_000;
+
+pub fn permitted(role: Role, request: &PolicyRequest) -> bool {
+    role == Role::Admin || role == Role::Client && matches!(request, PolicyRequest::List { .. })
+}
+
+pub async fn answer(namenode: &Arc<Namenode>, request: PolicyRequest) -> Result<AdminReply, WireError> {
+    namenode.leading()?;
+    namenode.read_barrier().await?;
+    match request {
+        PolicyRequest::List { from } => {
+            namenode.read_long(move |view| domain::list(view, from)).await.map(AdminReply::Governed)
+        }
+        PolicyRequest::SetQuota { directory, quota } => {
+            change(namenode, directory, quota.is_set(), DomainCommand::SetQuota { directory, quota }).await
+        }
+        PolicyRequest::SetPolicy { directory, policy } => {
+            policy.validate().map_err(|reason| WireError::new(ErrorKind::InvalidArgument, reason))?;
+            require_feasible(namenode, &policy).await?;
+            change(namenode, directory, policy.is_set(), DomainCommand::SetPolicy { directory, policy }).await
+        }
+    }
+}
+
+async fn change(
+    namenode: &Arc<Namenode>,
+    directory: InodeId,
+    is_set: bool,
+    command: DomainCommand,
+) -> Result<AdminReply, WireError> {
+    super::safe_mode::require_off(namenode)?;
+    namenode.read(|view| domain::check_governable(view, directory))??;
+    if is_set {
+        enable(namenode).await?;
+    }
+    let (mut recall, touched) = (Recall::new(namenode), Touched { inodes: vec![directory], ..Touched::default() });
+    loop {
+        if recall.shared(|view| private::in_the_way(view, rows::RECLAIM_QUEUE, &touched)).await? {
+            match namenode.propose(Body::Domain(command.clone())).await {
+                // The directory was delegated again in between.
+                Err(error) if error.kind == ErrorKind::Private => {}
+                outcome => return outcome.map(|_| AdminReply::Done),
+            }
+        }
+    }
+}
+
+/// Before the cluster's first quota or policy, waits until the other clients have renewed their leases and so know that
+/// they must ask for allowances.
+async fn enable(namenode: &Arc<Namenode>) -> Result<(), WireError> {
+    if namenode.read(rows::governed)?.is_none() {
+        namenode.propose(Body::Domain(DomainCommand::Enable)).await?;
+    }
+    let now_ms = namenode.consensus.now().as_millis();
+    let wait_ms = namenode.read_long(move |view: &dyn View| {
+        let (Some(row), Some(config)) = (rows::governed(view)?, rows::config(view)?) else { return Ok(0) };
+        let renewal_ms = ((config.lease_ms / 3) as i64 + RENEWAL_MARGIN_MS).min(ENABLE_WAIT_MAX_MS);
+        let left_ms = (row.since.as_millis() + renewal_ms - now_ms).clamp(0, renewal_ms);
+        // One of the sessions is the caller's.
+        let has_others =
+            left_ms > 0 && rows::sessions(view)?.iter().filter(|(session, _)| *session < row.first_session).count() > 1;
+        Ok(if has_others { left_ms.unsigned_abs() } else { 0 })
+    });
+    tokio::time::sleep(Duration::from_millis(wait_ms.await?)).await;
+    Ok(())
+}
+
+/// Refuses a policy that the datanodes in service cannot fulfil.
+async fn require_feasible(namenode: &Namenode, policy: &Policy) -> Result<(), WireError> {
+    if !policy.is_set() {
+        return Ok(());
+    }
+    super::admin::datanodes_are_known(namenode).await?;
+    let (mut datanodes, duties) = namenode.read(|view| Ok((namenode.datanodes(view)?, rows::duties(view)?)))?;
+    datanodes.retain(|node| duties.get(node).is_none_or(|duty| matches!(duty, Duty::Maintenance { .. })));
+    let nodes = namenode.nodes.for_placement(&datanodes, &duties, Instant::now());
+    let refuse = |reason: String| Err(WireError::new(ErrorKind::InvalidArgument, reason));
+    if let Some(copies) = policy.replication.filter(|copies| usize::from(*copies) > nodes.len()) {
+        return refuse(format!("replication {copies} needs {copies} datanodes, but {} are in service", nodes.len()));
+    }
+    if let Some(Coding::Erasure { scheme, .. }) = policy.coding
+        && let Some(reason) = stripes::too_small(scheme, nodes.iter().map(|node| &node.place))
+    {
+        return refuse(reason);
+    }
+    Ok(())
+}

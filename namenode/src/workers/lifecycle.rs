@@ -1,0 +1,94 @@
+//! Spreads quotas and policies over existing trees, and applies policies to the chunks that are due for a review.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_meta::domain::{DomainCommand, WALK_MAX};
+use dfs_meta::lifecycle::{self, Batch};
+use dfs_meta::{Body, rows};
+use dfs_proto::{InodeId, WireError};
+use tokio_util::sync::CancellationToken;
+
+use crate::namenode::Namenode;
+
+const TICK: Duration = Duration::from_millis(250);
+
+/// A search for due reviews starts this long before the previous one ended, so that it need not skip every deleted row.
+const OVERLAP_S: u64 = 5;
+
+/// Every so often a search starts at the beginning, in case a delayed command has scheduled an earlier review.
+const RESTART_S: u64 = 60;
+
+/// Where the searches in the two queues continue.
+#[derive(Default)]
+struct Cursors {
+    walk: InodeId,
+    review_s: u64,
+    restarted_s: u64,
+}
+
+pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
+    let mut cursors = Cursors::default();
+    while shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_some() {
+        while is_active(&namenode) && !shutdown.is_cancelled() {
+            match step(&namenode, &mut cursors).await {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => {
+                    super::log_retry("cannot apply quotas and policies", &error);
+                    break;
+                }
+            }
+        }
+    }
+}
+
+fn is_active(namenode: &Namenode) -> bool {
+    namenode.leading().is_ok() && !namenode.in_safe_mode() && matches!(namenode.read(rows::governed), Ok(Some(_)))
+}
+
+/// Returns whether more work is waiting.
+async fn step(namenode: &Arc<Namenode>, cursors: &mut Cursors) -> Result<bool, WireError> {
+    let walked = walk(namenode, cursors).await?;
+    let now_s = lifecycle::seconds(namenode.consensus.now());
+    if now_s.abs_diff(cursors.restarted_s) >= RESTART_S {
+        (cursors.review_s, cursors.restarted_s) = (0, now_s);
+    }
+    let from_s = cursors.review_s;
+    let batch = namenode.read_long(move |view| lifecycle::review(view, from_s, now_s)).await?;
+    let more_from_s = batch.more_from_s;
+    propose(namenode, batch).await?;
+    cursors.review_s = more_from_s.unwrap_or(now_s.saturating_sub(OVERLAP_S));
+    Ok(walked || more_from_s.is_some())
+}
+
+/// Continues the next walks. They take turns, because one may be waiting for another.
+async fn walk(namenode: &Arc<Namenode>, cursors: &mut Cursors) -> Result<bool, WireError> {
+    let from = std::mem::take(&mut cursors.walk);
+    if namenode.read(rows::governed)?.is_none_or(|row| row.walks == 0) {
+        return Ok(false);
+    }
+    let inodes = namenode
+        .read_long(move |view| {
+            let mut inodes = Vec::new();
+            rows::walks_from(view, from, &mut |inode| {
+                inodes.push(inode);
+                Ok(inodes.len() < WALK_MAX / 4)
+            })?;
+            Ok(inodes)
+        })
+        .await?;
+    let Some(first) = inodes.first() else { return Ok(from != InodeId::default()) };
+    cursors.walk = InodeId(first.0 + 1);
+    namenode.propose(Body::Domain(DomainCommand::Walk { inodes })).await.map(|_| true)
+}
+
+async fn propose(namenode: &Namenode, batch: Batch) -> Result<(), WireError> {
+    for (scheme, chunks) in batch.schemes {
+        namenode.propose(Body::SetCoding { chunks, scheme }).await?;
+    }
+    if !batch.reviewed.is_empty() {
+        namenode.propose(Body::Domain(DomainCommand::Reviewed(batch.reviewed))).await?;
+    }
+    Ok(())
+}
