@@ -1,5 +1,6 @@
 //! `datanode.toml`: plain data with units and bounds.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -7,10 +8,12 @@ use std::str::FromStr;
 
 use anyhow::{Context, ensure};
 use dfs_metrics::Settings;
+use dfs_proto::class::Class;
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
 use dfs_rpc::address::require_resolved;
 use dfs_rpc::{Network, TlsFiles};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Everything a datanode is told. Relative paths are taken from the folder of the file.
@@ -82,6 +85,39 @@ pub struct NamenodeAddr {
     pub addr: SocketAddr,
 }
 
+/// The key `classes` of `datanode.toml`: the storage class of each volume that it lists.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct VolumeClasses(pub(crate) BTreeMap<PathBuf, Class>);
+
+impl VolumeClasses {
+    /// Reads the key from the configuration file at `path`.
+    pub fn load(path: &Path) -> anyhow::Result<VolumeClasses> {
+        let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let path = std::path::absolute(path)?;
+        VolumeClasses::parse(&text, path.parent().unwrap_or(Path::new("/")))
+            .with_context(|| format!("invalid configuration in {}", path.display()))
+    }
+
+    fn parse(text: &str, base: &Path) -> anyhow::Result<VolumeClasses> {
+        #[derive(Deserialize)]
+        struct Keys {
+            #[serde(default)]
+            classes: BTreeMap<String, Vec<PathBuf>>,
+        }
+        let (IgnoredAny, Keys { classes }) =
+            dfs_rpc::config_file::parse_split(text, |key| key == "classes").map_err(anyhow::Error::msg)?;
+        let mut by_volume = BTreeMap::new();
+        for (name, dirs) in classes {
+            let class: Class = name.parse().map_err(|error| anyhow::anyhow!("`classes` has {name:?}, but {error}"))?;
+            for dir in dirs {
+                let before = by_volume.insert(base.join(&dir), class.clone());
+                ensure!(before.is_none(), "`classes` lists {} twice", dir.display());
+            }
+        }
+        Ok(VolumeClasses(by_volume))
+    }
+}
+
 mod default {
     pub fn heartbeat_interval_ms() -> u64 {
         1000
@@ -149,7 +185,8 @@ impl Config {
         let path = std::path::absolute(path)?;
         let (base, place) =
             (path.parent().unwrap_or(Path::new("/")), || format!("invalid configuration in {}", path.display()));
-        let (mut config, settings): (Config, _) = Settings::split(&text, base).with_context(place)?;
+        let (mut config, settings): (Config, _) =
+            Settings::split_except(&text, base, &["classes"]).with_context(place)?;
         config.resolve(base);
         config.check().with_context(place)?;
         ensure!(
@@ -233,6 +270,22 @@ mod tests {
         assert_eq!(config.volume_dirs(), [dir.path().join("data/volume1")]);
         assert_eq!(config.heartbeat_interval_ms, 1000);
         assert_eq!(config.cluster.0[15], 15);
+    }
+
+    #[test]
+    fn classes_are_read_beside_the_other_keys_and_checked() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("datanode.toml");
+        let load = |classes: &str| {
+            std::fs::write(&path, format!("{SAMPLE}\n{classes}")).unwrap();
+            Config::load(&path).unwrap();
+            VolumeClasses::load(&path).map_err(|error| format!("{error:#}"))
+        };
+        assert_eq!(load(""), Ok(VolumeClasses::default()));
+        let classes = load("[classes]\nSSD = ['fast']\nhdd = ['/mnt/a', '/mnt/b']").unwrap().0;
+        assert_eq!((classes.len(), classes[&dir.path().join("fast")].as_str()), (3, "ssd"));
+        assert!(load("classes = { ssd = ['a'], hdd = ['a'] }").unwrap_err().contains("twice"));
+        assert!(load("classes = { 'a b' = ['a'] }").unwrap_err().contains("letters"));
     }
 
     #[test]

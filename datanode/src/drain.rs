@@ -26,7 +26,7 @@ const REPEAT: Duration = Duration::from_secs(60);
 const UNWANTED_MAX: usize = 1024;
 
 /// How fast replicas are moved: as fast as two disks go beside their service.
-const BYTES_PER_S: u64 = 128 << 20;
+pub const BYTES_PER_S: u64 = 128 << 20;
 
 /// Empties what is to be emptied until `stop`.
 pub async fn run(node: Arc<Node>, stop: CancellationToken) {
@@ -82,7 +82,7 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
                         node.outcomes.push(Outcome::Bad { chunk, epoch: replica.epoch, reason });
                     }
                 }
-                Ok(Moved::NotNow) => {}
+                Ok(Moved::NotNow | Moved::Needless) => {}
                 Err(error) => info!(%chunk, %error, "cannot move a replica yet; will retry"),
             }
         }

@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, info, warn};
 
 use crate::activity::Reporter;
+use crate::classes::Announcer;
 use crate::clock;
 use crate::config::NamenodeAddr;
 use crate::node::Node;
@@ -72,6 +73,7 @@ struct Link {
     outage: Outage,
     clocks: Samples,
     activity: Reporter,
+    classes: Announcer,
     /// The shard reports under way, at most one batch of them: a heartbeat does not wait for them.
     reporting: Option<AbortOnDropHandle<()>>,
     /// Heartbeats that a leader has answered here.
@@ -99,6 +101,7 @@ impl Link {
             outage: Outage::default(),
             clocks,
             activity: Reporter::default(),
+            classes: Announcer::default(),
             reporting: None,
             obeyed: 0,
             leads: false,
@@ -173,6 +176,7 @@ impl Link {
             debug!(namenode = self.name, term = reply.term, "ignoring a reply from a leader of an earlier term");
             return;
         }
+        self.classes.after_heartbeat(node, &connection, reply.term);
         if self.obeyed.is_multiple_of(group::BEATS) {
             let (node, connection) = (node.clone(), connection.clone());
             tokio::spawn(async move { group::ask(&node, &connection).await });

@@ -11,6 +11,7 @@
 //! The formats on disk are drawn in `FORMAT.md`.
 
 mod activity;
+mod classes;
 mod clock;
 mod config;
 mod credentials;
@@ -29,7 +30,7 @@ mod store;
 mod stripe;
 mod upkeep;
 
-pub use config::{Config, NamenodeAddr};
+pub use config::{Config, NamenodeAddr, VolumeClasses};
 pub use run::{prepare, run, run_monitored};
 #[cfg(any(test, fuzzing))]
 pub use store::fuzz;

@@ -41,6 +41,7 @@ pub struct Orders {
     resting: mpsc::Sender<Order>,
     copies: mpsc::Sender<Order>,
     verifications: mpsc::Sender<Order>,
+    moves: mpsc::Sender<Order>,
 }
 
 /// Where the workers take orders from.
@@ -49,6 +50,7 @@ pub struct Queues {
     resting: mpsc::Receiver<Order>,
     copies: mpsc::Receiver<Order>,
     verifications: mpsc::Receiver<Order>,
+    moves: mpsc::Receiver<Order>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -62,6 +64,7 @@ enum Kind {
     Gather,
     EndJournal,
     CheckStripe,
+    Move,
 }
 
 impl Orders {
@@ -70,13 +73,15 @@ impl Orders {
         let (resting, resting_queue) = mpsc::channel(QUEUE_ORDERS);
         let (copies, copies_queue) = mpsc::channel(QUEUE_ORDERS);
         let (verifications, verifications_queue) = mpsc::channel(QUEUE_ORDERS);
+        let (moves, moves_queue) = mpsc::channel(QUEUE_ORDERS);
         let queues = Queues {
             quick: quick_queue,
             resting: resting_queue,
             copies: copies_queue,
             verifications: verifications_queue,
+            moves: moves_queue,
         };
-        (Orders { accepted: Mutex::default(), quick, resting, copies, verifications }, queues)
+        (Orders { accepted: Mutex::default(), quick, resting, copies, verifications, moves }, queues)
     }
 
     /// Queues an order, unless the same one waits or runs. A replica is not made while the deletion of one before it may
@@ -93,6 +98,7 @@ impl Orders {
             Kind::Seal | Kind::Delete | Kind::EndAppends | Kind::Scrub | Kind::EndJournal => &self.quick,
             Kind::Copy | Kind::Gather | Kind::CheckStripe => &self.copies,
             Kind::Verify => &self.verifications,
+            Kind::Move => &self.moves,
         };
         self.put(queue, order);
     }
@@ -138,7 +144,8 @@ fn key(order: &Order) -> (Kind, ChunkId) {
     match order {
         Order::Seal { chunk, .. } => (Kind::Seal, *chunk),
         Order::Delete { chunk, .. } => (Kind::Delete, *chunk),
-        Order::Copy { chunk, .. } => (Kind::Copy, *chunk),
+        Order::Copy { chunk, .. } | Order::CopyToClass { chunk, .. } => (Kind::Copy, *chunk),
+        Order::MoveToClass { chunk, .. } => (Kind::Move, *chunk),
         Order::Verify { chunk, .. } => (Kind::Verify, *chunk),
         Order::EndAppends { chunk, .. } => (Kind::EndAppends, *chunk),
         Order::Encode { chunk, .. } => (Kind::Gather, *chunk),
@@ -153,13 +160,13 @@ fn key(order: &Order) -> (Kind, ChunkId) {
 
 /// Starts the workers. They begin when the volumes have been read, and end with `stop`.
 pub fn start(node: &Arc<Node>, queues: Queues, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
-    let Queues { quick, resting, copies, verifications } = queues;
+    let Queues { quick, resting, copies, verifications, moves } = queues;
     tasks.spawn(keep_resting(node.clone(), resting, stop.clone()));
     let copy_parallel = match node.config.copy_parallel {
         0 => node.store.volume_status().len().clamp(2, 16),
         configured => configured,
     };
-    let parallel = [(quick, QUICK_PARALLEL), (copies, copy_parallel), (verifications, 1)];
+    let parallel = [(quick, QUICK_PARALLEL), (copies, copy_parallel), (verifications, 1), (moves, 1)];
     for (queue, workers) in parallel {
         let queue = Arc::new(tokio::sync::Mutex::new(queue));
         for _ in 0..workers {
@@ -221,8 +228,13 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
         Order::Verify { chunk, epoch, len } => verify(node, chunk, epoch, len).await,
         Order::Copy { chunk, epoch, len, sources, capability } => {
             let copy = replicate::CopyOrder { chunk, epoch, len, sources, capability };
-            Some(replicate::copy(node, copy).await)
+            Some(replicate::copy(node, copy, None).await)
         }
+        Order::CopyToClass { chunk, epoch, len, sources, capability, class } => {
+            let copy = replicate::CopyOrder { chunk, epoch, len, sources, capability };
+            Some(replicate::copy(node, copy, Some(class)).await)
+        }
+        Order::MoveToClass { chunk, class, .. } => crate::classes::move_replica(node, chunk, class).await,
         Order::Gather { chunk, epoch, pieces, sources } => {
             Some(gather::gather(node, gather::GatherOrder { chunk, epoch, pieces, sources }).await)
         }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use dfs_proto::class::Class;
 use dfs_proto::msg::activity::Load;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Outcome;
@@ -30,14 +31,14 @@ pub struct CopyOrder {
 }
 
 /// Carries out a copy order: a verified, synced replica here, or the reason why not.
-pub async fn copy(node: &Arc<Node>, order: CopyOrder) -> Outcome {
+pub async fn copy(node: &Arc<Node>, order: CopyOrder, class: Option<Class>) -> Outcome {
     let &CopyOrder { chunk, epoch, len, .. } = &order;
     if already_here(node, chunk, epoch, len).await {
         return Outcome::Copied { chunk, epoch, len };
     }
     let mut bad_sources = Vec::new();
     let began = tokio::time::Instant::now();
-    let fetched = fetch(node, &order, &mut bad_sources).await;
+    let fetched = fetch(node, &order, class, &mut bad_sources).await;
     events::finished(&events::COPY, chunk, began.elapsed(), fetched.is_err());
     match fetched {
         Ok(()) => {
@@ -63,10 +64,18 @@ pub async fn already_here(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u
     matches!(verdict, Ok(Verdict::Whole { epoch: here, len: found }) if (here, found) == (epoch, len))
 }
 
-async fn fetch(node: &Arc<Node>, order: &CopyOrder, bad_sources: &mut Vec<NodeId>) -> Result<(), String> {
+async fn fetch(
+    node: &Arc<Node>,
+    order: &CopyOrder,
+    class: Option<Class>,
+    bad_sources: &mut Vec<NodeId>,
+) -> Result<(), String> {
     let &CopyOrder { chunk, epoch, len, .. } = order;
-    let begin = node.store.blocking(move |store| store.begin_copy(chunk, epoch, len)).await;
-    let mut incoming = begin.and_then(|incoming| incoming).map_err(|error| error.to_string())?;
+    let begin = node.store.blocking(move |store| match &class {
+        Some(class) => store.begin_copy_to(class, chunk, epoch, len),
+        None => store.begin_copy(chunk, epoch, len),
+    });
+    let mut incoming = begin.await.and_then(|incoming| incoming).map_err(|error| error.to_string())?;
     let mut reasons = Vec::new();
     let sources: Vec<_> = order.sources.iter().filter(|source| source.node != node.id()).collect();
     // Round after round, as long as a round brings something: a source that is damaged in one place may

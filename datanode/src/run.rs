@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use crate::config::Config;
+use crate::config::{Config, VolumeClasses};
 use crate::monitoring::Monitor;
 use crate::node::Node;
 use crate::orders::{self, Orders};
@@ -39,24 +39,27 @@ pub fn prepare(config: &Config) -> anyhow::Result<()> {
 /// Fails if the configuration, the certificate or the folders do not fit together, if the port is taken,
 /// or if a part of the node ends that should not.
 pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_monitored(config, Settings::off(), oneshot::channel().0, shutdown)
+    run_monitored(config, Settings::off(), VolumeClasses::default(), oneshot::channel().0, shutdown)
 }
 
-/// As [`run`], which opens no HTTP port, with the metrics and the HTTP server that `settings` ask for.
+/// As [`run`], which opens no HTTP port, with the metrics and the HTTP server that `settings` ask for, and with
+/// the storage classes of the configuration file.
 /// It sends on `started` once it listens, before it has scanned its volumes.
 pub fn run_monitored(
     config: Config,
     settings: Settings,
+    classes: VolumeClasses,
     started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(config, settings, started, shutdown))
+    Box::pin(live(config, settings, classes, started, shutdown))
 }
 
 async fn live(
     config: Config,
     settings: Settings,
+    classes: VolumeClasses,
     started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -73,6 +76,7 @@ async fn live(
     let opening = config.clone();
     let store =
         tokio::task::spawn_blocking(move || Store::open(&opening)).await?.context("cannot open the chunk store")?;
+    store.configure_classes(classes)?;
     let endpoint = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Data])
         .with_context(|| format!("cannot listen on {}", config.listen))?;
     let listener = Listener::of_node(&settings, config.listen)?;
@@ -108,6 +112,7 @@ async fn live(
             Ok(()) => {
                 info!("volume scan finished");
                 scan.scanned.send_replace(true);
+                upkeep::check_indexed(&scan.store).await;
             }
             Err(error) => error!(%error, "volume scan failed"),
         }

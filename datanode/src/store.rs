@@ -5,11 +5,12 @@
 //! own: appending, sealing, reading, copying in, scanning at the start.
 //!
 //! Locks are taken in this order: a chunk's gate, an open chunk's sync lock, its tail, the register,
-//! the list of volumes, a shard of the table.
+//! the list of volumes, a volume's index, a shard of the table.
 
 mod ahead;
 mod append;
 mod bulk;
+mod choice;
 mod chunk_file;
 mod chunks;
 mod copy;
@@ -17,7 +18,9 @@ mod error;
 mod format;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod index;
 mod journal;
+mod labels;
 mod late;
 mod local;
 mod pace;
@@ -48,9 +51,11 @@ use tracing::{error, warn};
 
 use crate::config::Config;
 use crate::monitoring::events::TOTALS;
+use choice::Rotation;
 use chunk_file::ChunkFile;
 use chunks::Chunks;
 use copy::Copying;
+use labels::Labels;
 use pace::PaceMeter;
 use register::{Found, Known, Register};
 use volume::{Volume, sync_dir};
@@ -81,6 +86,8 @@ pub struct Store {
     /// A chunk's gate is held by whoever creates, seals, condemns, replaces or deletes its file.
     gates: Vec<Mutex<()>>,
     register: Mutex<Register>,
+    labels: RwLock<Labels>,
+    rotation: Mutex<Rotation>,
     scanned: AtomicBool,
     /// Replicas found damaged since the start.
     damaged: AtomicU64,
@@ -142,6 +149,8 @@ impl Store {
             copying: Copying::default(),
             gates: (0..GATES).map(|_| Mutex::default()).collect(),
             register: Mutex::new(register),
+            labels: RwLock::new(Labels::load(&config.data_dir)?),
+            rotation: Mutex::default(),
             scanned: AtomicBool::new(false),
             damaged: AtomicU64::new(0),
             pace: PaceMeter::default(),
@@ -246,7 +255,7 @@ impl Store {
                 continue;
             }
             let done = volume.refresh_room().and_then(|()| volume.empty_trash(trash_before_s));
-            if let Err(error) = done {
+            if let Err(error) = done.and_then(|_| self.compact_index(&volume)) {
                 warn!(volume = %volume.path().display(), %error, "volume maintenance failed");
             }
         }
@@ -276,14 +285,6 @@ impl Store {
 
     fn volume_of(&self, replica: &Replica) -> Arc<Volume> {
         self.volumes.read()[replica.volume].clone()
-    }
-
-    /// The volume with the most room, of those that take something new.
-    fn roomiest_volume(&self) -> Result<Arc<Volume>, StoreError> {
-        // Ties go to the first, so that the choice can be foretold.
-        let takes = |volume: &Arc<Volume>| volume.is_in_use() && !volume.is_draining() && volume.check().is_ok();
-        let usable = self.volumes().into_iter().rev().filter(takes);
-        usable.max_by_key(|volume| volume.free_bytes()).ok_or(StoreError::NoSpace)
     }
 
     /// Syncs a file, or latches its volume.
@@ -407,6 +408,8 @@ mod faults {
         planned: Mutex<Vec<(Access, usize, i32)>>,
         /// While this is held no volume answers.
         pub hanging: Mutex<()>,
+        /// The chunk files that were opened to find out what they hold.
+        pub examined: std::sync::atomic::AtomicUsize,
     }
 
     impl Faults {

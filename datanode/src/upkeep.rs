@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::limits::DIGEST_SHARDS;
 use futures::future::join_all;
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -15,6 +16,23 @@ use crate::store::Store;
 
 /// As long as the kernel lets a process hang before it says so. A disk that is only busy answers sooner.
 const HANGS: Duration = Duration::from_secs(120);
+
+/// Replicas that `check_indexed` checks between two pauses, and a pause as a multiple of their time.
+const CHECK_BATCH: usize = 64;
+const CHECK_PAUSE_FACTOR: u32 = 4;
+
+/// Compares the replicas that the start took from an index with their files. Damage shows in the next heartbeat.
+pub async fn check_indexed(store: &Arc<Store>) {
+    for shard in 0..DIGEST_SHARDS {
+        for batch in store.unchecked(shard).chunks(CHECK_BATCH) {
+            let (batch, begun) = (batch.to_vec(), Instant::now());
+            // A replica that cannot be checked now is checked at its first use, or by the scrubber.
+            let _ =
+                store.blocking(move |store| batch.into_iter().try_for_each(|chunk| store.check(chunk).map(drop))).await;
+            tokio::time::sleep(begun.elapsed() * CHECK_PAUSE_FACTOR).await;
+        }
+    }
+}
 
 /// Keeps written bytes from staying unsynced for longer than the interval and one sync, but for late replicas.
 pub async fn sync_lazily(node: Arc<Node>, stop: CancellationToken) {

@@ -18,3 +18,4 @@ pub mod pages;
 pub mod policy;
 pub mod stripes;
 pub mod upgrade;
+pub mod placement;

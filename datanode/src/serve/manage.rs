@@ -35,6 +35,7 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
         Manage::AddVolume { path }
         | Manage::DrainVolume { path }
         | Manage::ReplaceVolume { path }
+        | Manage::LabelVolume { path, .. }
         | Manage::SameFileSystem { path } => (peer.role == Role::Admin, path.as_str()),
         Manage::EmptyTrash | Manage::Probe { disks: true } => (peer.role == Role::Admin, ""),
         Manage::Replicas { .. } | Manage::Probe { disks: false } => {
@@ -76,6 +77,15 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
             info!(target: "audit", %peer, path, "adding a volume");
             added(node, PathBuf::from(path), false).await
         }
+        Manage::LabelVolume { path, class } => {
+            if class.as_ref().is_some_and(|class| !class.is_valid()) {
+                return Err(WireError::new(ErrorKind::InvalidArgument, "the storage class is invalid"));
+            }
+            info!(target: "audit", %peer, path, class = class.as_ref().map(|class| class.as_str()), "setting the class of a volume");
+            let labelled = node.store.blocking(move |store| store.label_volume(&PathBuf::from(path), class)).await;
+            labelled.map_err(|error| error.to_wire())?.map_err(|error| refusal(&error))?;
+            Ok(ManageReply::Done)
+        }
         Manage::ReplaceVolume { path } => {
             info!(target: "audit", %peer, path, "replacing a volume");
             added(node, PathBuf::from(path), true).await
@@ -107,7 +117,7 @@ async fn added(node: &Arc<Node>, dir: PathBuf, replaces: bool) -> Result<ManageR
 
 fn refusal(error: &VolumeError) -> WireError {
     let kind = match error {
-        VolumeError::Relative(_) => ErrorKind::InvalidArgument,
+        VolumeError::Relative(_) | VolumeError::ClassConfigured(..) => ErrorKind::InvalidArgument,
         VolumeError::Unknown(_) | VolumeError::Missing(_) => ErrorKind::NotFound,
         VolumeError::InUse(_) => ErrorKind::Exists,
         VolumeError::Working(_) | VolumeError::SameDisk(_) | VolumeError::OtherDisk(_) => ErrorKind::NotEmpty,

@@ -14,6 +14,7 @@ use tracing::warn;
 
 use super::Store;
 use super::ahead::Ahead;
+use super::choice::Target;
 use super::chunk_file::ChunkFile;
 use super::chunks::Replica;
 use super::error::StoreError;
@@ -78,7 +79,7 @@ impl Store {
         if self.chunks.get(chunk).is_some() {
             return Err(StoreError::AlreadyHere(chunk));
         }
-        let volume = &self.roomiest_volume()?;
+        let volume = &self.choose_volume(u64::from(CHUNK_MAX), Target::ANY)?;
         volume.take_room(NEW_CHUNK_ROOM, Purpose::Data)?;
         let path = volume.chunk_path(chunk);
         let header = Header::open(self.cluster, chunk, epoch);
@@ -117,6 +118,8 @@ impl Store {
                 verified_s: clock::now_s(),
                 lost: false,
                 short: false,
+                inode: 0,
+                unchecked: false,
             },
         );
         Ok(open)

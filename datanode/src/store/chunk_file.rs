@@ -3,7 +3,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -206,6 +206,11 @@ impl ChunkFile {
     /// Removes every byte from chunk offset `len` on.
     pub fn cut(&self, len: u32) -> io::Result<()> {
         self.file.set_len(data_offset(len))
+    }
+
+    /// The file's inode number, or 0 if it cannot be read.
+    pub fn inode(&self) -> u64 {
+        self.file.metadata().map_or(0, |file| file.ino())
     }
 
     /// Bytes of the chunk that the file is long enough to hold.

@@ -12,6 +12,7 @@ use dfs_proto::{ChunkId, Epoch};
 use parking_lot::Mutex;
 
 use super::format::State;
+use super::index::Record;
 
 /// What is known of one replica without touching its file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +34,10 @@ pub struct Replica {
     /// Open, and found at its seal to end in front of the committed length, with nothing behind its end that could be
     /// read. Not kept on disk: what an open replica is worth is found out anew after each start.
     pub short: bool,
+    /// The inode number of its file if the volume's index has a record of it, and otherwise 0.
+    pub inode: u64,
+    /// Taken from the index at the start, and not yet compared with its file.
+    pub unchecked: bool,
 }
 
 pub struct Chunks {
@@ -48,6 +53,8 @@ struct Shard {
     digest: u64,
     /// How many replicas each volume has here.
     counts: BTreeMap<usize, u64>,
+    /// The last result of `Shard::scrubbed`, until a sealed replica changes.
+    scrubbed: Option<ScrubStatus>,
 }
 
 /// One shard as it was at one moment.
@@ -61,6 +68,12 @@ impl Replica {
     /// stays. One without any epoch is no replica.
     pub fn was_found_short(&self) -> bool {
         self.state == State::Damaged && self.whole == self.len && self.epoch >= Epoch::FIRST
+    }
+
+    /// Its record in the volume's index.
+    pub fn record(&self) -> Option<Record> {
+        let Replica { inode, epoch, verified_s, frames, len, .. } = *self;
+        (self.state == State::Sealed && inode != 0).then_some(Record { inode, epoch: epoch.0, verified_s, frames, len })
     }
 
     fn share(&self, chunk: ChunkId) -> u64 {
@@ -81,6 +94,9 @@ impl Shard {
         };
         let share = |replica: Option<Replica>| replica.map_or(0, |replica| replica.share(chunk));
         self.digest ^= share(old) ^ share(new);
+        if [old, new].iter().flatten().any(|replica| replica.state == State::Sealed) {
+            self.scrubbed = None;
+        }
         if let Some(count) = old.and_then(|old| self.counts.get_mut(&old.volume)) {
             *count -= 1;
         }
@@ -93,6 +109,23 @@ impl Shard {
             self.unsealed.remove(&chunk);
         }
         old
+    }
+
+    fn scrubbed(&mut self, asked_s: u64) -> ScrubStatus {
+        if let Some(status) = self.scrubbed.filter(|status| status.asked_s == asked_s) {
+            return status;
+        }
+        let mut status = ScrubStatus { asked_s, oldest_s: u64::MAX, ..ScrubStatus::default() };
+        for replica in self.replicas.values().filter(|r| r.state == State::Sealed && !r.lost) {
+            status.chunks += 1;
+            status.bytes += u64::from(replica.len);
+            status.oldest_s = status.oldest_s.min(replica.verified_s);
+            if replica.verified_s < asked_s {
+                status.left_chunks += 1;
+                status.left_bytes += u64::from(replica.len);
+            }
+        }
+        *self.scrubbed.insert(status)
     }
 }
 
@@ -154,6 +187,7 @@ impl Chunks {
         for shard in &self.shards {
             let mut shard = shard.lock();
             shard.replicas.values_mut().filter(|r| r.volume == volume).for_each(|r| r.verified_s = 0);
+            shard.scrubbed = None;
         }
     }
 
@@ -165,6 +199,12 @@ impl Chunks {
             found.extend(shard.replicas.iter().filter(|(_, r)| r.volume == volume).map(|(c, r)| (*c, *r)));
         }
         found
+    }
+
+    /// The unchecked replicas of one shard.
+    pub fn unchecked(&self, shard: usize) -> Vec<ChunkId> {
+        let shard = self.shards[shard].lock();
+        shard.replicas.iter().filter(|(_, replica)| replica.unchecked).map(|(chunk, _)| *chunk).collect()
     }
 
     /// How many replicas each of `volumes` volumes has.
@@ -219,16 +259,12 @@ impl Chunks {
     pub fn scrubbed(&self, period_s: u64, asked_s: u64) -> ScrubStatus {
         let mut status = ScrubStatus { period_s, asked_s, oldest_s: u64::MAX, ..ScrubStatus::default() };
         for shard in &self.shards {
-            let shard = shard.lock();
-            for replica in shard.replicas.values().filter(|r| r.state == State::Sealed && !r.lost) {
-                status.chunks += 1;
-                status.bytes += u64::from(replica.len);
-                status.oldest_s = status.oldest_s.min(replica.verified_s);
-                if replica.verified_s < asked_s {
-                    status.left_chunks += 1;
-                    status.left_bytes += u64::from(replica.len);
-                }
-            }
+            let part = shard.lock().scrubbed(asked_s);
+            status.chunks += part.chunks;
+            status.bytes += part.bytes;
+            status.left_chunks += part.left_chunks;
+            status.left_bytes += part.left_bytes;
+            status.oldest_s = status.oldest_s.min(part.oldest_s);
         }
         if status.chunks == 0 {
             status.oldest_s = 0;
@@ -259,6 +295,8 @@ mod tests {
             verified_s: 0,
             lost: false,
             short: false,
+            inode: 0,
+            unchecked: false,
         }
     }
 
@@ -340,6 +378,8 @@ mod tests {
         let status = chunks.scrubbed(60, 100);
         assert_eq!((status.chunks, status.bytes, status.oldest_s), (3, 30, 50));
         assert_eq!((status.left_chunks, status.left_bytes), (2, 20));
+        chunks.update(ChunkId(1), |replica| replica.verified_s = 101);
+        assert_eq!((chunks.scrubbed(60, 100).left_chunks, chunks.scrubbed(60, 102).left_chunks), (1, 3));
         assert_eq!(Chunks::default().scrubbed(60, 100).oldest_s, 0);
     }
 

@@ -7,10 +7,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dfs_proto::class::Class;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use parking_lot::Mutex;
 
+use super::choice::Target;
 use super::chunk_file::ChunkFile;
 use super::error::StoreError;
 use super::format::{Header, State};
@@ -49,17 +51,29 @@ impl Store {
     /// # Errors
     /// `Copying` while another one of the chunk is on its way in.
     pub fn begin_copy(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
-        self.begin(chunk, epoch, len, Purpose::Data)
+        self.begin(chunk, epoch, len, Purpose::Data, Target::ANY)
+    }
+
+    /// As `begin_copy`, on a volume of this class if one has space.
+    pub fn begin_copy_to(&self, class: &Class, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
+        self.begin(chunk, epoch, len, Purpose::Data, Target { class: Some(class), ..Target::ANY })
     }
 
     /// As `begin_copy`, for a chunk that is gathered from others.
     pub fn begin_gathering(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
-        self.begin(chunk, epoch, len, Purpose::Compaction)
+        self.begin(chunk, epoch, len, Purpose::Compaction, Target::ANY)
     }
 
-    fn begin(&self, chunk: ChunkId, epoch: Epoch, len: u32, purpose: Purpose) -> Result<Incoming, StoreError> {
+    pub(super) fn begin(
+        &self,
+        chunk: ChunkId,
+        epoch: Epoch,
+        len: u32,
+        purpose: Purpose,
+        target: Target<'_>,
+    ) -> Result<Incoming, StoreError> {
         let claim = self.copying.claim(chunk).ok_or(StoreError::Copying(chunk))?;
-        let volume = &self.roomiest_volume()?;
+        let volume = &self.choose_volume(u64::from(len), target)?;
         volume.take_room(u64::from(len), purpose)?;
         let path = volume.incoming_path(chunk);
         let file = self.write(volume, || {
@@ -100,7 +114,7 @@ impl Store {
         }
         self.finish(&incoming)?;
         let _gate = self.gate(chunk);
-        if let Some(old) = self.chunks.get(chunk) {
+        if let Some(old) = self.check_locked(chunk)? {
             if old.epoch > epoch {
                 return Err(StoreError::StaleEpoch { chunk, here: old.epoch, asked: epoch });
             }
@@ -145,20 +159,21 @@ impl Store {
         let Incoming { chunk, epoch, len, volume, .. } = incoming;
         self.write(volume, || fs::rename(&incoming.path, volume.chunk_path(*chunk)))?;
         self.sync_folder(volume, *chunk)?;
-        self.chunks.put(
-            *chunk,
-            Replica {
-                volume: volume.number,
-                epoch: *epoch,
-                state: State::Sealed,
-                frames: incoming.frames,
-                len: *len,
-                whole: *len,
-                verified_s: clock::now_s(),
-                lost: false,
-                short: false,
-            },
-        );
+        let replica = Replica {
+            volume: volume.number,
+            epoch: *epoch,
+            state: State::Sealed,
+            frames: incoming.frames,
+            len: *len,
+            whole: *len,
+            verified_s: clock::now_s(),
+            lost: false,
+            short: false,
+            inode: incoming.file.inode(),
+            unchecked: false,
+        };
+        self.chunks.put(*chunk, replica);
+        self.index(*chunk, &replica);
         Ok(())
     }
 }

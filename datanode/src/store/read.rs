@@ -31,7 +31,7 @@ impl Store {
     /// seals the chunk and its own seal order, or for good if it is short or damaged; the bytes it has are the same, so
     /// it serves what it has of the range, and `Short` if that is nothing.
     pub fn reader(&self, chunk: ChunkId, epoch: Epoch, offset: u32, len: u32) -> Result<Reader, StoreError> {
-        let replica = self.chunks.get(chunk).ok_or_else(|| match self.is_scanned() {
+        let replica = self.check(chunk)?.ok_or_else(|| match self.is_scanned() {
             true => StoreError::NotHere(chunk),
             false => StoreError::NotScanned,
         })?;
@@ -42,16 +42,24 @@ impl Store {
         if replica.state == State::Open && replica.len < end && offset >= replica.len {
             return Err(StoreError::Short { chunk, here: replica.len, asked: end });
         }
-        let path = self.volume_of(&replica).chunk_path(chunk);
-        let file = ChunkFile::open_read_only(&path, chunk).map_err(|source| match source.kind() {
-            io::ErrorKind::NotFound => StoreError::Damaged { chunk, reason: "its file is missing".into() },
-            _ => StoreError::Io { what: "opening", source },
-        })?;
+        let file = self.open_to_read(chunk, &replica)?;
         // Who wants more than a batch goes through the file, and the kernel reads ahead for him.
         let file = if replica.state == State::Sealed && len <= BATCH_BYTES { file.streamed() } else { file };
         let next =
             file.find_frame(offset, replica.frames, replica.len).map_err(|fault| StoreError::damaged(chunk, &fault))?;
         Ok(Reader { chunk, file, replica, next, reached: 0, end })
+    }
+
+    /// Opens the file of a replica, and follows it if it has just moved to another volume.
+    pub(super) fn open_to_read(&self, chunk: ChunkId, replica: &Replica) -> Result<ChunkFile, StoreError> {
+        let open = |replica: &Replica| ChunkFile::open_read_only(&self.volume_of(replica).chunk_path(chunk), chunk);
+        let has_moved = |now: &Replica| now.volume != replica.volume && now.epoch == replica.epoch;
+        let opened = open(replica)
+            .or_else(|error| self.chunks.get(chunk).filter(has_moved).map_or(Err(error), |now| open(&now)));
+        opened.map_err(|source| match source.kind() {
+            io::ErrorKind::NotFound => StoreError::Damaged { chunk, reason: "its file is missing".into() },
+            _ => StoreError::Io { what: "opening", source },
+        })
     }
 }
 

@@ -1,18 +1,29 @@
-//! The start: reading what each volume holds into the table.
+//! The start: fills the replica table from each volume's index, and from the chunk files that the index lacks.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::{ChunkId, Epoch};
 use tracing::{error, info, warn};
 
 use super::chunk_file::ChunkFile;
+use super::error::{StoreError, is_shortage};
 use super::format::{Header, State};
+use super::index::Record;
 use super::recover::Walk;
 use super::volume::Volume;
 use super::{Replica, Store};
+use crate::clock;
+
+/// Indexed replicas of each volume that are checked before the datanode serves: about a second on a spinning disk.
+pub const CHECKED_AT_START: usize = 64;
+
+/// While the process is out of file descriptors, the scan tries a file this often, with this pause.
+const SHORTAGE_ATTEMPTS: u32 = 100;
+const SHORTAGE_PAUSE: Duration = Duration::from_millis(100);
 
 impl Store {
     /// Reads all volumes, each on a thread of its own. Replicas can be read as soon as they are found.
@@ -27,48 +38,153 @@ impl Store {
 
     /// Reads one volume into the table.
     pub(super) fn scan_volume(&self, volume: &Arc<Volume>) {
-        let chunks = match volume.chunk_files() {
-            Ok(chunks) => chunks,
+        let files = match volume.chunk_files() {
+            Ok(files) => files,
             Err(error) => {
                 // A list that breaks off must not pass for a short one.
                 self.fail_volume(volume, format!("cannot list its chunk files: {error}"));
                 return;
             }
         };
-        info!(volume = %volume.path().display(), chunks = chunks.len(), "scanning volume");
-        for chunk in chunks {
-            let found = self.examine(volume, chunk);
-            let _gate = self.gate(chunk);
-            match self.chunks.get(chunk) {
-                // The same chunk on two volumes: a crash between making the newer one and moving the older
-                // one to the trash. The one that says more counts.
-                Some(other) if self.rank(&other) >= self.rank(&found) => {
-                    warn!(%chunk, volume = %volume.path().display(), "ignoring a duplicate chunk file");
-                }
-                _ => drop(self.chunks.put(chunk, found).map(|other| {
-                    warn!(%chunk, volume = other.volume, "ignoring a duplicate chunk file");
-                })),
+        let records = volume.index.load();
+        let record_of = |chunk: &ChunkId, inode: &u64| records.get(chunk).filter(|record| record.inode == *inode);
+        let indexed = files.iter().filter(|(chunk, inode)| record_of(chunk, inode).is_some()).count();
+        info!(volume = %volume.path().display(), chunks = files.len(), indexed, "scanning volume");
+        let mut checks = 0..CHECKED_AT_START;
+        for (chunk, inode) in &files {
+            let record = record_of(chunk, inode);
+            let _gate = self.gate(*chunk);
+            let other = self.check_locked(*chunk).unwrap_or_else(|_| self.chunks.get(*chunk));
+            // A volume that is added at run time may receive this very file while it is scanned.
+            if other.is_some_and(|other| other.volume == volume.number) {
+                continue;
+            }
+            let found = match record {
+                Some(record) if other.is_none() && checks.next().is_none() => indexed_replica(volume, record),
+                _ => self.examine_patiently(volume, *chunk, *inode),
+            };
+            if self.enter(*chunk, found, other) {
+                self.correct_index(volume, *chunk, record.copied(), &found);
             }
         }
+        volume.index.scanned(files.len() as u64);
         // If it has failed on the way, what was found after that does not count either.
         if volume.check().is_err() {
             self.chunks.lose_volume(volume.number);
         }
     }
 
-    /// Finds out what one file is.
-    fn examine(&self, volume: &Volume, chunk: ChunkId) -> Replica {
-        let blank = Replica {
-            volume: volume.number,
-            epoch: Epoch(0),
-            state: State::Damaged,
-            frames: 0,
-            len: 0,
-            whole: 0,
-            verified_s: 0,
-            lost: false,
-            short: false,
+    /// Puts a replica into the table, unless `other`, on another volume, is better. The caller holds the gate.
+    fn enter(&self, chunk: ChunkId, found: Replica, other: Option<Replica>) -> bool {
+        let Some(other) = other else {
+            self.chunks.put(chunk, found);
+            return true;
         };
+        let is_better = self.rank(&found) > self.rank(&other);
+        let (kept, left) = if is_better { (found, other) } else { (other, found) };
+        self.chunks.put(chunk, kept);
+        let content = |replica: &Replica| (replica.state, replica.epoch, replica.len, replica.lost);
+        if kept.state == State::Sealed && content(&kept) == content(&left) {
+            info!(%chunk, volume = left.volume, "moving a duplicate chunk file to the trash");
+            self.leave_behind(chunk, &left, clock::now_s());
+        } else {
+            warn!(%chunk, volume = left.volume, "ignoring a duplicate chunk file");
+        }
+        is_better
+    }
+
+    /// The replicas of one digest shard that are known only from an index.
+    pub fn unchecked(&self, shard: usize) -> Vec<ChunkId> {
+        self.chunks.unchecked(shard)
+    }
+
+    /// Looks up a replica. If it is known only from the index, compares it with its file first.
+    pub fn check(&self, chunk: ChunkId) -> Result<Option<Replica>, StoreError> {
+        match self.chunks.get(chunk) {
+            Some(replica) if replica.unchecked => {
+                let _gate = self.gate(chunk);
+                self.check_locked(chunk)
+            }
+            other => Ok(other),
+        }
+    }
+
+    /// As `check`, for a caller that holds the gate.
+    pub(super) fn check_locked(&self, chunk: ChunkId) -> Result<Option<Replica>, StoreError> {
+        let indexed = match self.chunks.get(chunk) {
+            Some(replica) if replica.unchecked => replica,
+            other => return Ok(other),
+        };
+        let volume = self.volume_of(&indexed);
+        let found =
+            self.examine(&volume, chunk, indexed.inode).map_err(|source| StoreError::Io { what: "opening", source })?;
+        let checked = self.chunks.update(chunk, |replica| {
+            *replica = Replica { verified_s: found.verified_s.min(replica.verified_s), lost: replica.lost, ..found };
+        });
+        self.correct_index(&volume, chunk, indexed.record(), &found);
+        Ok(checked)
+    }
+
+    /// Makes the index agree with what was found in a file.
+    fn correct_index(&self, volume: &Volume, chunk: ChunkId, recorded: Option<Record>, found: &Replica) {
+        let header = |record: Record| (record.epoch, record.frames, record.len);
+        if recorded.map(header) == found.record().map(header) {
+            return;
+        }
+        match found.record() {
+            Some(_) => self.index(chunk, found),
+            None => {
+                if let Err(error) = self.write(volume, || volume.index.withdraw(chunk)) {
+                    warn!(%chunk, %error, "cannot update the replica index");
+                }
+            }
+        }
+    }
+
+    /// Adds a sealed replica to its volume's index. The caller holds the gate and has updated the table.
+    pub(super) fn index(&self, chunk: ChunkId, replica: &Replica) {
+        let volume = self.volume_of(replica);
+        if let Some(record) = replica.record().filter(|_| volume.check().is_ok()) {
+            // Without the record, the next start opens the file.
+            let _ = volume.index.append(chunk, record);
+        }
+    }
+
+    /// Durably removes a replica from the index, before its header changes. The caller holds the gate.
+    pub(super) fn unindex(&self, chunk: ChunkId) -> Result<(), StoreError> {
+        let Some(indexed) = self.chunks.get(chunk).filter(|replica| replica.inode != 0) else { return Ok(()) };
+        // The table first, so that a concurrent rewrite of the index does not restore the record.
+        self.chunks.update(chunk, |replica| replica.inode = 0);
+        let volume = self.volume_of(&indexed);
+        self.write(&volume, || volume.index.withdraw(chunk)).inspect_err(|_| {
+            self.chunks.update(chunk, |replica| replica.inode = indexed.inode);
+        })
+    }
+
+    /// Rewrites a volume's index if most of its records are superseded.
+    pub(super) fn compact_index(&self, volume: &Volume) -> io::Result<()> {
+        volume.index.compact(|| {
+            let replicas = self.chunks.on_volume(volume.number).into_iter();
+            replicas.filter_map(|(chunk, replica)| Some((chunk, replica.record()?))).collect()
+        })
+    }
+
+    fn examine_patiently(&self, volume: &Volume, chunk: ChunkId, inode: u64) -> Replica {
+        for _ in 0..SHORTAGE_ATTEMPTS {
+            match self.examine(volume, chunk, inode) {
+                Ok(replica) => return replica,
+                Err(_) => std::thread::sleep(SHORTAGE_PAUSE),
+            }
+        }
+        error!(%chunk, "cannot open the chunk file: too many open files");
+        unreadable_replica(volume)
+    }
+
+    /// Finds out what one file is. Fails only if the process is out of file descriptors.
+    fn examine(&self, volume: &Volume, chunk: ChunkId, inode: u64) -> io::Result<Replica> {
+        #[cfg(test)]
+        self.faults.examined.fetch_add(1, Ordering::Relaxed);
+        let blank = unreadable_replica(volume);
         let path = volume.chunk_path(chunk);
         let opened = ChunkFile::open(&path, chunk).and_then(|file| Ok((file.read_header()?, file)));
         let (header, file) = match opened {
@@ -78,28 +194,29 @@ impl Store {
                     %chunk, found = %header.chunk, cluster = %header.cluster,
                     "the chunk file belongs to another chunk or cluster"
                 );
-                return blank;
+                return Ok(blank);
             }
             Ok((Err(fault), _)) => {
                 warn!(%chunk, path = %path.display(), %fault, "invalid chunk file");
-                return blank;
+                return Ok(blank);
             }
+            Err(error) if is_shortage(&error) => return Err(error),
             Err(error) => {
                 error!(%chunk, path = %path.display(), %error, "cannot read the chunk file");
-                return blank;
+                return Ok(blank);
             }
         };
         let verified_s =
             file.verified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map_or(0, |d| d.as_secs());
         let Header { epoch, state, frames, len, whole, .. } = header;
-        match state {
+        Ok(match state {
             State::Open => self.examine_open(volume, chunk, &file, Replica { epoch, verified_s, ..blank }),
             State::Sealed => {
-                let sealed = Replica { epoch, state, frames, len, whole: len, verified_s, ..blank };
+                let sealed = Replica { epoch, state, frames, len, whole: len, verified_s, inode, ..blank };
                 self.examine_sealed(chunk, &file, sealed)
             }
             State::Damaged => Replica { epoch, state, frames, len, whole, verified_s, ..blank },
-        }
+        })
     }
 
     /// An open chunk is worth its whole frames. Nothing is cut: that waits for the seal order.
@@ -132,15 +249,37 @@ impl Store {
                     %chunk, len = replica.len, intact_bytes = walk.len,
                     "sealed replica is shorter than the length in its header"
                 );
-                Replica { state: State::Damaged, whole: walk.len, ..replica }
+                Replica { state: State::Damaged, whole: walk.len, inode: 0, ..replica }
             }
         }
     }
 
     /// Orders the files of one chunk by how much they say; of two alike, the one on a volume that is not being emptied
-    /// was moved there.
-    fn rank(&self, replica: &Replica) -> (bool, Epoch, u32, bool) {
+    /// was moved there. Otherwise the one that was verified last is the target of the move.
+    fn rank(&self, replica: &Replica) -> (bool, Epoch, u32, bool, u64) {
         let stays = !self.volume_of(replica).is_draining();
-        (replica.state != State::Damaged && !replica.lost, replica.epoch, replica.len, stays)
+        (replica.state != State::Damaged && !replica.lost, replica.epoch, replica.len, stays, replica.verified_s)
     }
+}
+
+fn unreadable_replica(volume: &Volume) -> Replica {
+    Replica {
+        volume: volume.number,
+        epoch: Epoch(0),
+        state: State::Damaged,
+        frames: 0,
+        len: 0,
+        whole: 0,
+        verified_s: 0,
+        lost: false,
+        short: false,
+        inode: 0,
+        unchecked: false,
+    }
+}
+
+fn indexed_replica(volume: &Volume, record: &Record) -> Replica {
+    let Record { inode, epoch, verified_s, frames, len } = *record;
+    let (epoch, state) = (Epoch(epoch), State::Sealed);
+    Replica { epoch, state, frames, len, whole: len, verified_s, inode, unchecked: true, ..unreadable_replica(volume) }
 }

@@ -44,7 +44,7 @@ impl Store {
     /// that it has less: then it stays open, and an order that says less seals it.
     pub fn seal(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Sealed, StoreError> {
         let _gate = self.gate(chunk);
-        if self.chunks.get(chunk).is_some_and(|replica| replica.epoch > epoch) {
+        if self.check_locked(chunk)?.is_some_and(|replica| replica.epoch > epoch) {
             return Ok(Sealed::Outdated);
         }
         let writer = self.stop_writer(chunk);
@@ -61,6 +61,8 @@ impl Store {
         if replica.short && replica.len < len {
             return Err(StoreError::Short { chunk, here: replica.len, asked: len });
         }
+        self.unindex(chunk)?;
+        let replica = Replica { inode: 0, ..replica };
         let file = ChunkFile::open(&volume.chunk_path(chunk), chunk).map_err(|e| self.unopened(chunk, &replica, e))?;
         let replica = match replica.len < len || replica.short || replica.state == State::Damaged {
             true => self.read_again(chunk, &file, &replica, len)?,
@@ -86,9 +88,14 @@ impl Store {
             &Header { cluster: self.cluster, chunk, epoch, state: State::Sealed, frames, len, whole: 0, generation: 0 },
         )?;
         self.write(volume, || file.cut(len))?;
-        self.chunks.update(chunk, |replica| {
-            *replica = Replica { state: State::Sealed, epoch, frames, len, whole: len, short: false, ..*replica };
+        let inode = file.inode();
+        let sealed = self.chunks.update(chunk, |replica| {
+            *replica =
+                Replica { state: State::Sealed, epoch, frames, len, whole: len, short: false, inode, ..*replica };
         });
+        if let Some(sealed) = sealed {
+            self.index(chunk, &sealed);
+        }
         self.open.lock().remove(&chunk);
         Ok(Sealed::Now)
     }
@@ -147,7 +154,7 @@ impl Store {
     /// Moves the replica to the trash.
     pub fn delete(&self, chunk: ChunkId, epoch: Epoch) -> Result<Deleted, StoreError> {
         let _gate = self.gate(chunk);
-        let Some(replica) = self.chunks.get(chunk) else { return Ok(Deleted::Gone) };
+        let Some(replica) = self.check_locked(chunk)? else { return Ok(Deleted::Gone) };
         if replica.epoch > epoch {
             return Ok(Deleted::Outdated);
         }
@@ -212,9 +219,11 @@ impl Store {
             whole,
             generation: 0,
         };
-        let marked = ChunkFile::open(&volume.chunk_path(chunk), chunk)
-            .map_err(|source| StoreError::Io { what: "opening", source })
-            .and_then(|file| self.write_next_header(volume, &file, &header));
+        let open = |()| {
+            ChunkFile::open(&volume.chunk_path(chunk), chunk)
+                .map_err(|source| StoreError::Io { what: "opening", source })
+        };
+        let marked = self.unindex(chunk).and_then(open).and_then(|file| self.write_next_header(volume, &file, &header));
         if let Err(error) = marked {
             warn!(%chunk, %error, "cannot mark the file as damaged");
         }

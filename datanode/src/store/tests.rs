@@ -1,7 +1,9 @@
 //! The store's promises, on real files: what survives a crash, what is noticed, what is refused.
 
+mod classes;
 mod crashes;
 mod journal;
+mod start;
 mod volumes;
 
 use std::fs::{self, File, OpenOptions};

@@ -44,7 +44,7 @@ pub enum Verdict {
 impl Store {
     /// Begins to read a replica again, from the disk and not from the page cache.
     pub fn begin_verification(&self, chunk: ChunkId) -> Result<Verification, StoreError> {
-        let examined = self.chunks.get(chunk).ok_or(StoreError::NotHere(chunk))?;
+        let examined = self.check(chunk)?.ok_or(StoreError::NotHere(chunk))?;
         // Even if it can be read: nothing on a failed volume counts.
         if examined.lost {
             self.volume_of(&examined).check()?;
@@ -85,11 +85,13 @@ impl Store {
             None if walk.len == examined.len => {
                 let now_s = clock::now_s();
                 let same = |replica: &Replica| (replica.epoch, replica.volume) == (epoch, examined.volume);
-                self.chunks.update(chunk, |replica| {
-                    if same(replica) {
-                        replica.verified_s = now_s;
-                    }
-                });
+                let gate = self.gate(chunk);
+                if self.chunks.get(chunk).is_some_and(|replica| same(&replica))
+                    && let Some(verified) = self.chunks.update(chunk, |replica| replica.verified_s = now_s)
+                {
+                    self.index(chunk, &verified);
+                }
+                drop(gate);
                 if examined.state == State::Sealed
                     && let Err(error) = file.set_verified(SystemTime::now())
                 {

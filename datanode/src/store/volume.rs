@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirEntryExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -18,6 +18,8 @@ use tracing::{error, warn};
 
 use super::bulk::Bulk;
 use super::error::StoreError;
+use super::index::{self, Index};
+use super::trash::Trash;
 
 /// Folders under `chunks/`, so that none grows beyond what every file system handles well.
 const FANOUT: u64 = 256;
@@ -55,20 +57,12 @@ pub struct Volume {
     total_bytes: AtomicU64,
     /// Bytes free on the file system when last asked, less what was written since.
     room_bytes: AtomicU64,
-    trash_bytes: AtomicU64,
-    /// Held while the trash is emptied, so that two threads do not count one file twice.
-    purging: Mutex<()>,
-}
-
-/// What a name in the trash says.
-struct Trashed {
-    at_s: u64,
-    path: PathBuf,
-    bytes: u64,
+    pub trash: Trash,
+    pub index: Index,
 }
 
 impl Volume {
-    /// Takes an identified folder into use: makes what is missing in it and empties `incoming/`.
+    /// Takes an identified folder into use: makes what is missing in it and removes unfinished copies.
     pub fn open(number: usize, home: Home, reserve_bytes: u64) -> io::Result<Volume> {
         let path = home.path().to_owned();
         for folder in ["chunks", "incoming", "trash"] {
@@ -83,13 +77,15 @@ impl Volume {
         sync_dir(&path.join("chunks"))?;
         sync_dir(&path)?;
         for entry in fs::read_dir(path.join("incoming"))? {
-            fs::remove_file(entry?.path())?;
+            let entry = entry?;
+            if entry.file_name() != index::NAME {
+                fs::remove_file(entry.path())?;
+            }
         }
         let identity = Some(identity_of(&path)?);
         let home = Mutex::new(Some(home));
         let volume = Volume { home, identity, ..Volume::unopened(number, path, reserve_bytes) };
-        let trash_bytes = volume.trashed()?.iter().map(|trashed| trashed.bytes).sum();
-        volume.trash_bytes.store(trash_bytes, Ordering::Relaxed);
+        volume.index.open();
         volume.refresh_room()?;
         Ok(volume)
     }
@@ -114,6 +110,8 @@ impl Volume {
     fn unopened(number: usize, path: PathBuf, reserve_bytes: u64) -> Volume {
         Volume {
             number,
+            trash: Trash::in_directory(path.join("trash")),
+            index: Index::in_directory(path.join("incoming")),
             path,
             home: Mutex::new(None),
             identity: None,
@@ -126,8 +124,6 @@ impl Volume {
             reserve_bytes,
             total_bytes: AtomicU64::new(0),
             room_bytes: AtomicU64::new(0),
-            trash_bytes: AtomicU64::new(0),
-            purging: Mutex::new(()),
         }
     }
 
@@ -155,19 +151,28 @@ impl Volume {
         self.path.join("incoming").join(format!("{:016x}.copy", chunk.0))
     }
 
-    /// Every chunk file there is, by the name it has. Names that are none are left alone.
-    pub fn chunk_files(&self) -> io::Result<Vec<ChunkId>> {
+    /// Every chunk file with its inode number, from the directory entries alone. Other files are left alone.
+    pub fn chunk_files(&self) -> io::Result<Vec<(ChunkId, u64)>> {
         let mut chunks = Vec::new();
         for number in 0..FANOUT {
             for entry in fs::read_dir(self.path.join("chunks").join(format!("{number:02x}")))? {
-                let path = entry?.path();
-                match chunk_of(&path).filter(|chunk| self.chunk_path(*chunk) == path) {
-                    Some(chunk) => chunks.push(chunk),
-                    None => warn!(path = %path.display(), "ignoring a file that is not a chunk file"),
+                let entry = entry?;
+                let name = entry.file_name();
+                let is_its_path = |chunk: &ChunkId| {
+                    chunk.0 % FANOUT == number && name.to_str() == Some(format!("{:016x}.chunk", chunk.0).as_str())
+                };
+                match chunk_of(Path::new(&name)).filter(is_its_path) {
+                    Some(chunk) => chunks.push((chunk, entry.ino())),
+                    None => warn!(path = %entry.path().display(), "ignoring a file that is not a chunk file"),
                 }
             }
         }
         Ok(chunks)
+    }
+
+    /// Whether it accepts new chunks.
+    pub fn is_writable(&self) -> bool {
+        !self.is_draining() && self.check().is_ok()
     }
 
     /// Refuses if the volume has failed or is out of use. Asked before every write and before every acknowledgement.
@@ -249,7 +254,7 @@ impl Volume {
 
     /// Bytes that new frames may take, trash included, which makes way for them.
     pub fn free_bytes(&self) -> u64 {
-        let free = self.room_bytes.load(Ordering::Relaxed) + self.trash_bytes.load(Ordering::Relaxed);
+        let free = self.room_bytes.load(Ordering::Relaxed) + self.trash.bytes();
         if self.failed.get().is_some() { 0 } else { free.saturating_sub(self.reserve()) }
     }
 
@@ -292,20 +297,14 @@ impl Volume {
     /// Moves a chunk file into the trash. Not synced: if a crash undoes it, the replica is reported
     /// again and deleted again.
     pub fn move_to_trash(&self, chunk: ChunkId, epoch: Epoch, now_s: u64) -> io::Result<()> {
-        let from = self.chunk_path(chunk);
-        let bytes = fs::metadata(&from)?.blocks() * 512;
-        fs::rename(from, self.path.join("trash").join(format!("{now_s}-{:016x}-{epoch}.chunk", chunk.0)))?;
-        self.trash_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Ok(())
+        self.trash.put(&self.chunk_path(chunk), format!("{now_s}-{:016x}-{epoch}.chunk", chunk.0), now_s)
     }
 
     /// Removes what has lain in the trash since before `before_s`. Returns the bytes freed.
     pub fn empty_trash(&self, before_s: u64) -> io::Result<u64> {
-        let _purging = self.purging.lock();
         let mut freed = 0;
-        for trashed in self.trashed()?.iter().filter(|trashed| trashed.at_s <= before_s) {
-            self.remove(trashed)?;
-            freed += trashed.bytes;
+        while let Some(bytes) = self.trash.purge_oldest(before_s)? {
+            freed += bytes;
         }
         if freed > 0 {
             // `free_bytes` counted these bytes as trash, and must now count them as free on the file system.
@@ -314,49 +313,18 @@ impl Volume {
         Ok(freed)
     }
 
-    pub fn trash_bytes(&self) -> u64 {
-        self.trash_bytes.load(Ordering::Relaxed)
-    }
-
     /// Empties the trash, oldest first, until `bytes` are free.
     fn make_room(&self, bytes: u64) -> io::Result<()> {
-        let _purging = self.purging.lock();
-        self.refresh_room()?;
-        for trashed in &self.trashed()? {
-            if self.room_bytes.load(Ordering::Relaxed) >= bytes {
-                break;
-            }
-            self.remove(trashed)?;
+        loop {
             self.refresh_room()?;
-        }
-        Ok(())
-    }
-
-    fn remove(&self, trashed: &Trashed) -> io::Result<()> {
-        let file = File::options().write(true).open(&trashed.path);
-        fs::remove_file(&trashed.path)?;
-        // Clients of this machine that have read it keep it open for a while, and with it the room. Cut off behind the
-        // removal, so that they see that it was removed and is not damaged. What fails here is had later, by their
-        // closing.
-        let _ = file.and_then(|file| file.set_len(0));
-        let less = |bytes: u64| Some(bytes.saturating_sub(trashed.bytes));
-        let _ = self.trash_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
-        Ok(())
-    }
-
-    /// What is in the trash, oldest first.
-    fn trashed(&self) -> io::Result<Vec<Trashed>> {
-        let mut trashed = Vec::new();
-        for entry in fs::read_dir(self.path.join("trash"))? {
-            let entry = entry?;
-            let name = entry.file_name();
-            let at_s = name.to_str().and_then(|name| name.split_once('-')?.0.parse().ok());
-            if let Some(at_s) = at_s {
-                trashed.push(Trashed { at_s, path: entry.path(), bytes: entry.metadata()?.blocks() * 512 });
+            if self.room_bytes.load(Ordering::Relaxed) >= bytes {
+                return Ok(());
+            }
+            if self.trash.purge_oldest(u64::MAX)?.is_none() {
+                // Another thread may have purged the last file meanwhile.
+                return self.refresh_room();
             }
         }
-        trashed.sort_by(|a, b| (a.at_s, &a.path).cmp(&(b.at_s, &b.path)));
-        Ok(trashed)
     }
 
     /// What is left free: as configured, but a small volume must stay usable.

@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dfs_proto::ChunkId;
+use dfs_proto::class::Class;
 use dfs_rpc::{Home, HomeError};
 use tracing::{info, warn};
 
+use super::choice::Target;
 use super::chunk_file::{BATCH_BYTES, ChunkFile, ReadFault};
 use super::format::State;
-use super::volume::{Volume, is_on_system_disk};
-use super::{Store, StoreError, open_volume};
+use super::volume::{Purpose, Volume, is_on_system_disk};
+use super::{Replica, Store, StoreError, open_volume};
 use crate::config::Config;
 
 /// Why a volume was not added, emptied or replaced.
@@ -37,6 +39,8 @@ pub enum VolumeError {
     SameDisk(PathBuf),
     #[error("no disk is mounted at {}, which was on a separate disk before", .0.display())]
     NotMounted(PathBuf),
+    #[error("the datanode's configuration file gives {} the class {}; change it there", .0.display(), .1)]
+    ClassConfigured(PathBuf, Class),
     #[error(transparent)]
     Home(#[from] HomeError),
     #[error("cannot open the volume: {0}")]
@@ -63,6 +67,8 @@ pub enum Moved {
     Damaged(String),
     /// It is not sealed, or was changed or deleted meanwhile.
     NotNow,
+    /// It already is on a volume of the class.
+    Needless,
 }
 
 impl Store {
@@ -183,9 +189,7 @@ impl Store {
         let mut register = self.register.lock();
         let volume = self.volume_at(dir).ok_or_else(|| VolumeError::Unknown(dir.to_owned()))?;
         volume.check().map_err(|error| VolumeError::Open(error.to_string()))?;
-        let takes = |other: &Arc<Volume>| {
-            other.number != volume.number && other.is_in_use() && !other.is_draining() && other.check().is_ok()
-        };
+        let takes = |other: &Arc<Volume>| other.number != volume.number && other.is_writable();
         if !self.volumes().iter().any(takes) {
             return Err(VolumeError::Only(dir.to_owned()));
         }
@@ -245,6 +249,7 @@ impl Store {
         }
         register.change(volume.path(), |known| (known.draining, known.retired) = (false, true))?;
         volume.retire();
+        self.labels.write().store(volume.path(), None)?;
         info!(volume = %volume.path().display(), "volume drained and retired");
         Ok(true)
     }
@@ -252,10 +257,26 @@ impl Store {
     /// Moves a sealed replica to another volume of this node. Every frame is verified on the way; the new file is
     /// durable and in the table before the old one goes to the trash, so that a crash leaves one of them or both.
     pub fn move_replica(&self, chunk: ChunkId) -> Result<Moved, StoreError> {
-        let Some(replica) = self.chunks.get(chunk).filter(|r| r.state == State::Sealed && !r.lost) else {
-            return Ok(Moved::NotNow);
-        };
-        let mut incoming = match self.begin_copy(chunk, replica.epoch, replica.len) {
+        let Some(replica) = self.movable(chunk)? else { return Ok(Moved::NotNow) };
+        let class = self.class_of(&self.volume_of(&replica));
+        self.move_to(chunk, replica, Target { class: class.as_ref(), strict: false, from: Some(replica.volume) })
+    }
+
+    /// As `move_replica`, to a volume of this class. Returns `Needless` if the replica is on one.
+    pub fn move_to_class(&self, chunk: ChunkId, class: &Class) -> Result<Moved, StoreError> {
+        let Some(replica) = self.movable(chunk)? else { return Ok(Moved::NotNow) };
+        if self.class_of(&self.volume_of(&replica)).as_ref() == Some(class) {
+            return Ok(Moved::Needless);
+        }
+        self.move_to(chunk, replica, Target { class: Some(class), strict: true, from: Some(replica.volume) })
+    }
+
+    fn movable(&self, chunk: ChunkId) -> Result<Option<Replica>, StoreError> {
+        Ok(self.check(chunk)?.filter(|replica| replica.state == State::Sealed && !replica.lost))
+    }
+
+    fn move_to(&self, chunk: ChunkId, replica: Replica, target: Target<'_>) -> Result<Moved, StoreError> {
+        let mut incoming = match self.begin(chunk, replica.epoch, replica.len, Purpose::Data, target) {
             Err(StoreError::NoSpace) => return Ok(Moved::NoRoom),
             other => other?,
         };
@@ -284,7 +305,7 @@ impl Store {
         self.publish_moved(incoming, &replica)
     }
 
-    fn damaged_on_the_way(&self, chunk: ChunkId, replica: &super::Replica, whole: u32, reason: &str) -> Moved {
+    fn damaged_on_the_way(&self, chunk: ChunkId, replica: &Replica, whole: u32, reason: &str) -> Moved {
         match self.found_damaged(chunk, replica, whole, reason) {
             true => Moved::Damaged(reason.to_owned()),
             false => Moved::NotNow,
@@ -292,15 +313,16 @@ impl Store {
     }
 
     /// The volume in use at a path.
-    fn volume_at(&self, dir: &Path) -> Option<Arc<Volume>> {
+    pub(super) fn volume_at(&self, dir: &Path) -> Option<Arc<Volume>> {
         self.volumes().into_iter().find(|volume| volume.is_in_use() && volume.path() == dir)
     }
 
     /// Gives a moved replica's old file up. The caller holds the gate; the table names the new one.
-    pub(super) fn leave_behind(&self, chunk: ChunkId, old: &super::Replica, now_s: u64) {
+    pub(super) fn leave_behind(&self, chunk: ChunkId, old: &Replica, now_s: u64) {
         let volume = self.volume_of(old);
         // A leftover is told from the moved file at the next start.
-        if let Err(error) = self.write(&volume, || volume.move_to_trash(chunk, old.epoch, now_s)) {
+        let trashed = self.write(&volume, || volume.move_to_trash(chunk, old.epoch, now_s));
+        if let Err(error) = trashed.and_then(|()| self.sync_folder(&volume, chunk)) {
             warn!(%chunk, %error, "cannot delete the old file of a moved replica");
         }
     }

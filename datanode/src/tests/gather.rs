@@ -96,7 +96,7 @@ async fn has_nothing(rig: &Rig, node: u64) {
     let refused = rig.read(node, CHUNK, SECOND, 0, 1).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::BadReplica);
     let incoming = rig.data_dir(node).join("volume1/incoming");
-    assert_eq!(std::fs::read_dir(incoming).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(incoming).unwrap().flatten().filter(|file| file.file_name() != "REPLICAS").count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

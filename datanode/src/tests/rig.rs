@@ -472,7 +472,7 @@ impl Handler for Namenode {
                 self.heard.lock().reports.insert((peer.id.0, shard), replicas);
                 NodeReply::Done
             }
-            NodeRequest::Report(_) => NodeReply::Done,
+            NodeRequest::Report(_) | NodeRequest::Classes(_) => NodeReply::Done,
             NodeRequest::AwaitOrders => {
                 self.pressed.notified().await;
                 NodeReply::Done

@@ -17,6 +17,7 @@ use crate::msg::pages::StatusCursor;
 use crate::msg::policy::{GovernedPage, PolicyRequest};
 use crate::msg::stripes::{StripeReply, StripeRequest};
 use crate::msg::upgrade::{UpgradeRequest, UpgradeStatus};
+use crate::msg::placement::{PlacementReply, PlacementRequest};
 use crate::name::Name;
 use crate::settings::Setting;
 
@@ -84,6 +85,8 @@ pub enum AdminRequest {
     Stripes(StripeRequest),
     /// Changes or lists quotas and policies.
     Policy(PolicyRequest),
+    /// Answer: `Placement`.
+    Placement(PlacementRequest),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -123,6 +126,7 @@ pub enum AdminReply {
     Upgrade(UpgradeStatus),
     Stripes(StripeReply),
     Governed(GovernedPage),
+    Placement(PlacementReply),
 }
 
 /// The snapshots that there are.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::capability::Capability;
 use crate::chunk::FrameHeader;
+use crate::class::Class;
 use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, NodeId};
 use crate::limits::{CHUNK_MAX, FRAME_MAX};
@@ -140,6 +141,8 @@ pub enum Manage {
     Probe { disks: bool },
     /// The other volumes that are on the file system of this one. Answer: `Volumes`.
     SameFileSystem { path: String },
+    /// Sets or removes the storage class of a volume. Answer: `Done`.
+    LabelVolume { path: String, class: Option<Class> },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

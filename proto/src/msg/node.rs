@@ -9,10 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::attr::Timestamp;
 use crate::capability::{Capability, CapabilityKey};
+use crate::class::Class;
 use crate::ids::{ChunkId, Epoch, NodeId};
 use crate::msg::activity::DatanodeReport;
 use crate::msg::meta::ReplicaAt;
 use crate::msg::stripes::StripeTicket;
+use crate::msg::placement::VolumeLabel;
 use crate::note::Noted;
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -34,6 +36,8 @@ pub enum NodeRequest {
     AwaitOrders,
     /// After a heartbeat if it has changed, and otherwise after every tenth. Answer: `Done`.
     Report(DatanodeReport),
+    /// All volumes that have a storage class. Sent to each new leader, and after a change. Answer: `Done`.
+    Classes(Vec<VolumeLabel>),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -174,6 +178,17 @@ pub enum Order {
     CheckStripe { id: ChunkId, stripe: StripeTicket },
     /// As `Copy`, but decode the chunk from the other members. Its bytes must have this `hash`.
     Rebuild { chunk: ChunkId, epoch: Epoch, stripe: StripeTicket, hash: u64 },
+    /// As `Copy`, to a volume of this class if one has free space, and otherwise to any.
+    CopyToClass {
+        chunk: ChunkId,
+        epoch: Epoch,
+        len: u32,
+        sources: Vec<ReplicaAt>,
+        capability: Capability,
+        class: Class,
+    },
+    /// Move the sealed replica to a volume of this class unless it is on one, and answer with `Outcome::Class`.
+    MoveToClass { chunk: ChunkId, epoch: Epoch, class: Class },
 }
 
 /// A range of a chunk that goes into another one.
@@ -278,6 +293,12 @@ pub enum Outcome {
         chunk: ChunkId,
         epoch: Epoch,
         node: NodeId,
+    },
+    /// The replica is on a volume of this class, or else no such volume has space for it.
+    Class {
+        chunk: ChunkId,
+        class: Class,
+        placed: bool,
     },
 }
 

@@ -93,9 +93,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn serve(path: PathBuf) -> Result {
     let (config, settings) =
         dfs_datanode::Config::load_monitored(&path).map_err(|error| role::bad_config(&path, &error))?;
+    let classes = dfs_datanode::VolumeClasses::load(&path).map_err(|error| role::bad_config(&path, &error))?;
     let name = config.name.clone();
     let stop = role::stop_signal()?;
-    dfs_datanode::run_monitored(config, settings, service::supervise(&stop), stop)
+    dfs_datanode::run_monitored(config, settings, classes, service::supervise(&stop), stop)
         .await
         .map_err(|error| role::failed(&format!("datanode {name} failed"), &error))
 }
