@@ -15,6 +15,7 @@ mod locations;
 pub(crate) mod locks;
 pub(crate) mod namespace;
 pub(crate) mod paths;
+mod placement;
 pub(crate) mod policy;
 mod publish;
 pub(crate) mod stream;

@@ -105,6 +105,7 @@ pub mod admin {
     pub use dfs_proto::msg::group::*;
     pub use dfs_proto::msg::keys::{Expiring, KeyInfo, Renewal, Scope, Users};
     pub use dfs_proto::msg::meta::ReplicaAt;
+    pub use dfs_proto::msg::placement::{ChunkPlacement, ClassState, ClassStatus, VolumeLabel};
     pub use dfs_proto::msg::policy::{Coding, Governance, Governed, Policy, Quota, Storage, Usage};
     pub use dfs_proto::msg::stripes::{Share, StripeCounts, StripeInfo, StripeState, StripeStatus};
     pub use dfs_proto::msg::upgrade::{Process, ProcessKind, Program, ProgramCount, UpgradeStatus};

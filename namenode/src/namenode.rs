@@ -23,8 +23,8 @@ use crate::credentials::Credentials;
 use crate::fail_stop::FailStop;
 use crate::group::Changes;
 use crate::leader::{
-    Board, CompactionHints, Encodings, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Recalls, Reign,
-    Reports, Sessions, Snapshots, Watches,
+    Board, CompactionHints, Encodings, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Placer, Recalls,
+    Reign, Reports, Sessions, Snapshots, Watches,
 };
 use crate::raft::{Consensus, Kept};
 use crate::server::upgrade::DatanodeReleases;
@@ -52,6 +52,7 @@ pub struct Namenode {
     pub nodes: Nodes,
     pub datanode_releases: DatanodeReleases,
     pub orders: Orders,
+    pub placer: Placer,
     pub reports: Reports,
     pub board: Board,
     /// Locked for a whole step, so only on blocking threads: see `crate::survey`.
@@ -124,6 +125,7 @@ impl Namenode {
             nodes,
             datanode_releases: DatanodeReleases::default(),
             orders: Orders::default(),
+            placer: Placer::default(),
             reports: Reports::default(),
             board: Board::default(),
             survey: Mutex::default(),

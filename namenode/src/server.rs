@@ -13,6 +13,7 @@ pub mod group;
 pub mod keys;
 mod locks;
 pub mod opens;
+pub mod placement;
 mod policy;
 pub mod safe_mode;
 mod settings;
@@ -282,6 +283,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
             | AdminRequest::FileInfoPage { .. }
             | AdminRequest::Stripes(_)
             | AdminRequest::Snapshots
+            | AdminRequest::Placement(_)
             | AdminRequest::Settings
             | AdminRequest::Clients,
         ) => matches!(role, Role::Client | Role::Admin),

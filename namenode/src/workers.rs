@@ -3,6 +3,7 @@
 //! steps.
 
 mod backups;
+mod classes;
 mod compaction;
 mod duty;
 mod group;
@@ -55,6 +56,7 @@ pub fn start(namenode: &Arc<Namenode>, events: mpsc::Receiver<Event>, shutdown: 
     workers.spawn(compaction::run(namenode.clone(), shutdown.clone()));
     workers.spawn(stripes::run(namenode.clone(), shutdown.clone()));
     workers.spawn(duty::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(classes::run(namenode.clone(), shutdown.clone()));
     workers.spawn(reclaim::run(namenode.clone(), shutdown.clone()));
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));
     workers.spawn(lifecycle::run(namenode.clone(), shutdown.clone()));

@@ -23,7 +23,6 @@ pub mod note;
 pub mod placement;
 pub mod release;
 pub mod repair_limit;
-pub mod placement;
 pub mod settings;
 pub mod trash;
 pub mod version;

@@ -15,7 +15,7 @@ pub mod keys;
 pub mod meta;
 pub mod node;
 pub mod pages;
+pub mod placement;
 pub mod policy;
 pub mod stripes;
 pub mod upgrade;
-pub mod placement;

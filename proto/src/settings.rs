@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::REPLICATION_MAX;
+use crate::placement::Rule;
 use crate::repair_limit::RepairLimit;
 
 /// A cluster setting. Its value is a number; a switch is 0 or 1.
@@ -17,6 +18,8 @@ pub enum Setting {
     Replication,
     /// The replicas that a write needs, in sessions that are opened afterwards.
     MinCopies,
+    /// The rule that chooses the datanodes of new chunks, as its position in `Rule::ALL`.
+    Placement,
 }
 
 impl Setting {
@@ -25,6 +28,7 @@ impl Setting {
         Setting::DirectoryDelegations,
         Setting::Replication,
         Setting::MinCopies,
+        Setting::Placement,
         Setting::Repair(RepairLimit::Copies),
         Setting::Repair(RepairLimit::Drops),
         Setting::Repair(RepairLimit::GraceSeconds),
@@ -38,6 +42,7 @@ impl Setting {
             Setting::Repair(limit) => limit.key(),
             Setting::Replication => "replication",
             Setting::MinCopies => "min-copies",
+            Setting::Placement => "placement",
         }
     }
 
@@ -48,6 +53,7 @@ impl Setting {
             Setting::Repair(_) => 0,
             Setting::Replication => 3,
             Setting::MinCopies => 2,
+            Setting::Placement => 0,
         }
     }
 
@@ -57,6 +63,7 @@ impl Setting {
             Setting::DirectoryDelegations => 1,
             Setting::Repair(_) => 0,
             Setting::Replication | Setting::MinCopies => self.unset_value(),
+            Setting::Placement => 0,
         }
     }
 
@@ -71,6 +78,7 @@ impl Setting {
             Setting::DirectoryDelegations => value <= 1,
             Setting::Repair(limit) => value <= limit.max(),
             Setting::Replication | Setting::MinCopies => (1..=u64::from(REPLICATION_MAX)).contains(&value),
+            Setting::Placement => Rule::from_value(value).is_some(),
         }
     }
 
@@ -85,6 +93,7 @@ impl Setting {
                 let value = text.parse().ok().filter(|value| self.allows(*value));
                 value.ok_or_else(|| format!("{} must be a number from 1 to {REPLICATION_MAX}", self.key()))
             }
+            (Setting::Placement, name) => name.parse().map(|rule: Rule| rule as u64),
         }
     }
 
@@ -94,6 +103,7 @@ impl Setting {
             Setting::DirectoryDelegations => if value == 0 { "off" } else { "on" }.to_owned(),
             Setting::Repair(_) => RepairLimit::format(value),
             Setting::Replication | Setting::MinCopies => value.to_string(),
+            Setting::Placement => Rule::from_value(value).unwrap_or_default().to_string(),
         }
     }
 }

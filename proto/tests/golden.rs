@@ -100,6 +100,7 @@ fn samples() -> Samples {
     add!(add_enum: node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
     add!(add_enum: admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);
     add!(add_enum: admin::Liveness, admin::ProblemKind);
+    add!(add_enum: dfs_proto::msg::placement::PlacementRequest, dfs_proto::msg::placement::PlacementReply);
     add!(add_enum: backup::BackupRequest, backup::BackupReply);
     add!(add_enum: console::ConsoleRequest, console::ConsoleReply);
     add!(add_enum: upgrade::UpgradeRequest, upgrade::ProcessKind, release::Release);

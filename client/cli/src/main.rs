@@ -18,6 +18,7 @@ mod operands;
 mod output;
 mod path;
 mod pattern;
+mod placement;
 mod remote;
 mod role;
 mod service;

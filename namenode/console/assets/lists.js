@@ -7,11 +7,11 @@ import { byteRate, bytes, count, dateTime, duration, latency, naturally, percent
 const byName = (list) => [...list].sort((a, b) => naturally(a.name, b.name));
 const needsLeader = (what) => empty(`Only the leader knows ${what}, and none answers.`);
 
-function disk({ path, total_bytes: total, free_bytes: free, failed, draining }) {
+function disk({ path, total_bytes: total, free_bytes: free, failed, draining, class: label }) {
   return h("div", { class: "disk" },
     failed ? badge("error", `failed: ${failed}`) : [meter(1 - free / total, "Disk use", "neutral"), `${bytes(free)} free of ${bytes(total)}`],
     draining && [" ", badge("busy", "draining")],
-    detail(name(path)));
+    detail(name(label ? `${path} (${label})` : path)));
 }
 
 const NAMENODE_COLUMNS = [

@@ -82,7 +82,7 @@ pub fn nodes(seen: &Observation, input: &HealthInput, record: &Record) -> Value 
             "state": state_name(node.liveness), "duty": duty_name(node.duty), "silent_ms": node.silent_ms,
             "version": report.map(|report| &report.version), "trash_bytes": report.map(|report| report.trash_bytes),
             "replicas": node.replicas(), "sync_ms": (node.pace.syncs > 0).then_some(node.pace.sync_ms),
-            "slow": node.slow, "skew_ms": node.skew_ms, "disks": node.volumes,
+            "slow": node.slow, "skew_ms": node.skew_ms, "disks": disks(node),
             "failed_disks": node.volumes.iter().filter(|volume| volume.failed.is_some()).count(),
         })
     };
@@ -90,6 +90,15 @@ pub fn nodes(seen: &Observation, input: &HealthInput, record: &Record) -> Value 
         "namenodes": seen.namenodes.iter().map(namenode).collect::<Vec<_>>(),
         "datanodes": seen.datanodes.iter().map(datanode).collect::<Vec<_>>(),
     })
+}
+
+fn disks(node: &Datanode) -> Vec<Value> {
+    let disk = |volume: &VolumeStatus| {
+        let mut disk = json!(volume);
+        disk["class"] = json!(node.labels.iter().find(|label| label.path == volume.path).map(|label| &label.class));
+        disk
+    };
+    node.volumes.iter().map(disk).collect()
 }
 
 fn by_session(seen: &Observation) -> BTreeMap<SessionId, &ClientActivity> {

@@ -13,6 +13,7 @@ use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
+use dfs_proto::msg::placement::VolumeLabel;
 use dfs_proto::msg::stripes::{StripeInfo, StripeStatus};
 use dfs_proto::{Attr, ChunkId, Name, NodeId, WireError};
 use futures::future::BoxFuture;
@@ -80,6 +81,8 @@ pub struct Datanode {
     /// Changes when the process restarts. `None` until this namenode receives a heartbeat.
     pub boot: Option<u64>,
     pub volumes: Vec<VolumeStatus>,
+    /// The storage classes of those volumes that have one.
+    pub labels: Vec<VolumeLabel>,
     pub skew_ms: i64,
     pub pace: Pace,
     pub slow: bool,

@@ -21,6 +21,7 @@ fn datanode(number: u64, replicas: u64) -> Datanode {
         duty: Duty::Serving,
         boot: Some(1),
         volumes: vec![VolumeStatus { path, total_bytes: 1000, free_bytes: 600, chunks, failed: None, draining: false }],
+        labels: Vec::new(),
         skew_ms: 0,
         pace: Default::default(),
         slow: false,

@@ -257,6 +257,8 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         Body::Backup(command) => backup::apply(tx, now, command),
         Body::CheckState => Ok(Reply::Done),
         Body::SetBalance(balance) => datanode::set_balance(tx, *balance),
+        Body::SetClass { chunks, class } => crate::classes::set(tx, chunks, class.as_ref()),
+        Body::Classes(command) => crate::classes::apply(tx, command),
         Body::CutChunk { chunk, epoch, len, replicas } => replica::cut(tx, *chunk, *epoch, *len, replicas),
         Body::BeginCompaction { sources, pieces, nodes } => compact::begin(tx, sources, pieces, nodes),
         Body::Relocate { chunk, extents } => compact::relocate(tx, *chunk, extents),

@@ -4,6 +4,7 @@ use dfs_proto::chunk::{digest_shard, replica_digest};
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
 use crate::backup;
+use crate::classes;
 use crate::command::Event;
 use crate::rows::{
     AttentionRow, ChunkRow, ChunkState, CompactionRow, LostEndRow, NodeChunkRow, NodeDigestRow, SessionChunkRow,
@@ -51,6 +52,7 @@ pub(crate) fn delete(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<
     tx.delete(AttentionRow::key(chunk));
     tx.delete(LostEndRow::key(chunk));
     tx.delete(CompactionRow::key(chunk));
+    classes::forget(tx, chunk)?;
     tx.delete(ChunkRow::key(chunk));
     tx.totals.counts.chunks = crate::usage::shifted(tx.totals.counts.chunks, -1, "chunks")?;
     tx.event(Event::ChunkDeleted { chunk, epoch: row.epoch, replicas: row.replicas.clone() });
@@ -73,6 +75,7 @@ pub(crate) fn forget_gathering(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) 
     for node in &row.replicas {
         tx.delete(NodeChunkRow::key(*node, chunk));
     }
+    classes::forget(tx, chunk)?;
     tx.delete(ChunkRow::key(chunk));
     tx.totals.counts.chunks = crate::usage::shifted(tx.totals.counts.chunks, -1, "chunks")?;
     tx.event(Event::ChunkDeleted { chunk, epoch: row.epoch, replicas: row.replicas.clone() });
@@ -103,6 +106,7 @@ pub(crate) fn cut(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32) -> Re
 /// A verified copy counts from here on.
 pub(crate) fn add_replica(tx: &mut Tx<'_>, chunk: ChunkId, mut row: ChunkRow, node: NodeId) -> Result<(), Fault> {
     row.replicas.push(node);
+    classes::make_pending(tx, chunk)?;
     tx.put(NodeChunkRow::key(node, chunk), &NodeChunkRow)?;
     flip_digest(tx, node, chunk, &row)?;
     tx.put(ChunkRow::key(chunk), &row)?;

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::{Balance, Duty, Trash};
 use dfs_proto::msg::keys::{KeyInfo, Renewal};
@@ -15,6 +16,7 @@ use dfs_proto::{
 use serde::{Deserialize, Serialize};
 
 use crate::backup::BackupCommand;
+use crate::classes::ClassCommand;
 use crate::domain::DomainCommand;
 use crate::stripes::StripeCommand;
 use crate::view::Change;
@@ -151,6 +153,10 @@ pub enum Body {
     Stripe(StripeCommand),
     /// Changes a quota or a policy, or continues applying one.
     Domain(DomainCommand),
+    /// These chunks, at most `classes::BATCH_MAX`, belong on this storage class from now on. Skips those that are gone.
+    SetClass { chunks: Vec<ChunkId>, class: Option<Class> },
+    /// Records the labels of volumes, and the progress of moves between classes.
+    Classes(ClassCommand),
 }
 
 /// An entry of a detached tree, as the leader saw it.
@@ -212,6 +218,8 @@ impl Body {
             | Body::Relocate { .. }
             | Body::EndCompaction { .. }
             | Body::SetBalance(_)
+            | Body::SetClass { .. }
+            | Body::Classes(_)
             | Body::RollForward { .. } => None,
         }
     }

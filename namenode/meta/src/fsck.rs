@@ -95,6 +95,7 @@ fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result
 }
 
 fn check_counters(view: &dyn View, recounted: &Counts, found: &mut Findings) -> Result<(), Fault> {
+    crate::classes::check(view, &mut |text| found.broken(text))?;
     let stored = rows::totals(view)?.counts;
     if stored != *recounted {
         found.broken(format!("the stored counters are {stored:?}, but a recount gives {recounted:?}"));

@@ -8,6 +8,7 @@
 pub mod audit;
 pub mod backup;
 pub mod chunk_keys;
+pub mod classes;
 pub mod command;
 pub mod compaction;
 pub mod delegation;

@@ -138,7 +138,7 @@ fn review_chunk(view: &dyn View, chunk: ChunkId, now_s: u64, batch: &mut Batch) 
 
 /// The form that was last requested for a chunk.
 fn current_form(view: &dyn View, chunk: ChunkId) -> Result<Form, Fault> {
-    Ok(Form { scheme: stripes::wanted(view, chunk)?, class: None })
+    Ok(Form { scheme: stripes::wanted(view, chunk)?, class: rows::chunk_class(view, chunk)? })
 }
 
 /// The form of a chunk of this age, and the next age at which it may change. `users` has the policy of each file, and the

@@ -29,6 +29,7 @@ mod census;
 mod check;
 mod forecast;
 mod limits;
+mod placing;
 mod plan;
 mod rebuild;
 mod survey;
@@ -39,6 +40,7 @@ pub use census::{NodeChunks, Summary};
 pub use check::check;
 pub use forecast::forecast;
 pub use limits::Hardware;
+pub use placing::{ClassJudge, Placing};
 pub use plan::plan;
 pub use survey::{Changes, Examiner, Survey, Trouble, Window, held_by_several};
 pub(crate) use view::count;
@@ -157,12 +159,14 @@ pub enum Risk {
     Uneven,
     /// None as long as nothing fails that its copies have in common.
     Crowded,
+    /// None: a replica is not on its storage class, or not on a datanode that the placement hash selects.
+    Misplaced,
 }
 
 impl Risk {
     /// Whether the copy only moves a replica.
     pub fn moves(self) -> bool {
-        matches!(self, Risk::Uneven | Risk::Crowded)
+        matches!(self, Risk::Uneven | Risk::Crowded | Risk::Misplaced)
     }
 }
 
@@ -174,6 +178,7 @@ impl fmt::Display for Risk {
             Risk::BelowTarget => "under-replicated",
             Risk::Uneven => "balancing disk usage",
             Risk::Crowded => "spreading over racks or machines",
+            Risk::Misplaced => "moving to its storage class or hashed datanode",
         })
     }
 }

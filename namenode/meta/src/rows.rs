@@ -51,6 +51,7 @@
 //! | `Domains` | kind (u8), inode | [`DomainRow`]: a directory's quota, policy and usage; [`WalkRow`] |
 //! | `Members` | inode | [`MemberRow`]: its domain and policy |
 //! | `Lifecycle` | kind (u8), for a review its time, chunk | [`LifecycleRow`], [`DueRow`] |
+//! | `Classes` | kind (u8), then a chunk, class or node | [`ClassRow`], [`PendingRow`], [`ClassCountRow`], [`LabelsRow`], [`ReviewRow`], [`RuleHistoryRow`] |
 //! | `Parents` | kind (u8), inode, and for a name its directory and bytes | [`IndexedRow`], [`ParentRow`], [`LastPlaceRow`] |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found
@@ -59,6 +60,7 @@
 
 mod backups;
 mod chunks;
+mod classes;
 mod cluster;
 mod compactions;
 mod delegations;
@@ -93,6 +95,11 @@ pub use chunks::{
     attention_from, chunk, chunk_files, chunk_files_from, chunks, chunks_from, datanode, datanodes, lost_end,
     lost_ends, node_chunks, node_chunks_of_shard, node_digests, written_digest,
 };
+pub use classes::{
+    ClassCountRow, ClassRow, LabelsRow, PendingRow, ReviewRow, RuleHistoryRow, chunk_class, class_counts, labels,
+    node_under_review, pending_chunks, placement_rule,
+};
+pub(crate) use classes::{classed_chunks, node_chunks_from, pending_rows};
 pub use cluster::{
     BalanceRow, CapabilityKeys, Config, FencingRow, NamenodeIdRow, NamenodeIds, RevokedRow, RulesRow, Totals, TrashRow,
     balance, capability_keys, config, namenode_ids, revoked, rules, totals, trash,

@@ -59,10 +59,11 @@ pub enum Table {
     Domains,
     Members,
     Lifecycle,
+    Classes,
 }
 
 impl Table {
-    pub const ALL: [Table; 42] = [
+    pub const ALL: [Table; 43] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -105,6 +106,7 @@ impl Table {
         Table::Domains,
         Table::Members,
         Table::Lifecycle,
+        Table::Classes,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -166,6 +168,7 @@ impl Table {
             Table::Domains => "domains",
             Table::Members => "members",
             Table::Lifecycle => "lifecycle",
+            Table::Classes => "classes",
         }
     }
 }

@@ -68,6 +68,7 @@ fn namenodes(namenode: &Namenode, standing: &Standing, leads: bool) -> Vec<dfs_c
 
 fn datanodes(namenode: &Namenode, view: &dyn View, leads: bool) -> Result<Vec<Datanode>, Fault> {
     let (nodes, duties, now) = (&namenode.nodes, rows::duties(view)?, Instant::now());
+    let mut labels = rows::labels(view)?;
     let mut found = Vec::new();
     for (node, row) in rows::datanodes(view)? {
         let seen = nodes.seen(node);
@@ -84,6 +85,7 @@ fn datanodes(namenode: &Namenode, view: &dyn View, leads: bool) -> Result<Vec<Da
             slow: !nodes.slow(&[node], now).is_empty(),
             scrub: seen.as_ref().map(|seen| seen.scrub).unwrap_or_default(),
             volumes: seen.map_or_else(Vec::new, |seen| seen.volumes),
+            labels: labels.remove(&node).unwrap_or_default(),
             held: namenode.board.held(node).filter(|_| leads),
             report: None,
         });

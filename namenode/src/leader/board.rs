@@ -523,6 +523,7 @@ mod tests {
             failed: Vec::new(),
             busy: Vec::new(),
             stripe: None,
+            placing: Default::default(),
         }
     }
 

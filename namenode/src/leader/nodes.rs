@@ -175,6 +175,11 @@ impl Nodes {
         table.seen.values().any(|seen| !seen.scanned && seen.heard.elapsed() < self.patience.suspect)
     }
 
+    /// The datanodes that cannot create chunks yet, because they are reading their disks.
+    pub fn scanning(&self) -> Vec<NodeId> {
+        self.table.lock().seen.iter().filter(|(_, seen)| !seen.scanned).map(|(node, _)| *node).collect()
+    }
+
     /// A datanode whose last heartbeat showed replicas.
     pub fn any_with_replicas(&self) -> Option<NodeId> {
         let has_replicas = |seen: &Seen| seen.volumes.iter().any(|volume| volume.chunks > 0);

@@ -47,6 +47,7 @@ enum Kind {
     Gather,
     EndJournal,
     CheckStripe,
+    Move,
 }
 
 impl Orders {
@@ -138,7 +139,13 @@ impl Kind {
     /// Whether somebody waits for what is ordered, or a disk has nothing to do until then.
     fn is_pressing(self) -> bool {
         match self {
-            Kind::Copy | Kind::Verify | Kind::EndAppends | Kind::Gather | Kind::EndJournal | Kind::CheckStripe => true,
+            Kind::Copy
+            | Kind::Move
+            | Kind::Verify
+            | Kind::EndAppends
+            | Kind::Gather
+            | Kind::EndJournal
+            | Kind::CheckStripe => true,
             Kind::Seal | Kind::Delete | Kind::Scrub => false,
         }
     }
@@ -148,7 +155,8 @@ fn key(order: &Order) -> (Kind, ChunkId, Epoch) {
     match order {
         Order::Seal { chunk, epoch, .. } => (Kind::Seal, *chunk, *epoch),
         Order::Delete { chunk, epoch } => (Kind::Delete, *chunk, *epoch),
-        Order::Copy { chunk, epoch, .. } => (Kind::Copy, *chunk, *epoch),
+        Order::Copy { chunk, epoch, .. } | Order::CopyToClass { chunk, epoch, .. } => (Kind::Copy, *chunk, *epoch),
+        Order::MoveToClass { chunk, epoch, .. } => (Kind::Move, *chunk, *epoch),
         Order::Verify { chunk, epoch, .. } => (Kind::Verify, *chunk, *epoch),
         Order::EndAppends { chunk, epoch } => (Kind::EndAppends, *chunk, *epoch),
         Order::Gather { chunk, epoch, .. } => (Kind::Gather, *chunk, *epoch),

@@ -100,6 +100,9 @@ pub async fn answer(
             super::stripes::answer(namenode, connection.peer(), request).await.map(AdminReply::Stripes)
         }
         AdminRequest::ChangeDuty { node, change, dry_run } => duties::change(namenode, node, change, dry_run).await,
+        AdminRequest::Placement(request) => {
+            super::placement::answer(namenode, request).await.map(AdminReply::Placement)
+        }
         AdminRequest::Scrub { nodes } => duties::scrub(namenode, nodes).await,
         AdminRequest::SetBalance(wanted) => duties::set_balance(namenode, wanted).await,
         AdminRequest::SetTrash(wanted) => {

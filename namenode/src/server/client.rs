@@ -4,12 +4,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use dfs_meta::locks::Holder;
-use dfs_meta::placement::{self, Wanted};
 use dfs_meta::private::{self, Touched};
 use dfs_meta::query::{self, Asker};
-use dfs_meta::rows::{self, DatanodeRow};
+use dfs_meta::rows;
 use dfs_meta::{Body, Reply, scope};
-use dfs_proto::limits::{ALLOCATE_MAX, GROUPS_MAX, LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX, REPLICATION_MAX};
+use dfs_proto::limits::{GROUPS_MAX, LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{Answer, LockOwner, MetaReply, Op, OpReply, Query, RenameMode, RevocationDone, Told};
 use dfs_proto::msg::node::Order;
@@ -24,6 +23,7 @@ use crate::leader::{self, Knowledge, Recall};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
 use crate::server::opens;
+use crate::server::placement::{allocation_turn, place};
 
 /// A session's description, for people.
 const DESCRIPTION_MAX: usize = 255;
@@ -189,6 +189,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         })?
         .inspect_err(refused)?;
     super::safe_mode::check(namenode, &op).inspect_err(refused)?;
+    let turn = allocation_turn(namenode, &op).await;
     let placement = match require_room(namenode, &op).and_then(|()| place(namenode, &op, from)) {
         Ok(placement) => placement,
         // Carried out under a leader that could not say so: it is answered again, whatever there is no room for by now.
@@ -223,7 +224,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             (kept, Body::Client { id, acked_below, caller: caller.clone(), op, placement })
         }
     };
-    let mut reply = match namenode.propose_keeping(command, kept).await.inspect_err(refused)? {
+    let proposed = namenode.propose_keeping(command, kept).await;
+    drop(turn);
+    let mut reply = match proposed.inspect_err(refused)? {
         Reply::Op(reply) => reply,
         _ => return Err(odd_reply()),
     };
@@ -400,48 +403,6 @@ fn grows(op: &Op) -> bool {
             | Op::Delegate(_)
             | Op::Reserve { .. }
     )
-}
-
-/// Chooses the nodes of new chunks for a writer on the machine `from`; empty for other operations.
-fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeId>>, WireError> {
-    let Op::AllocateChunks { count, replication, avoid } = op else {
-        return Ok(Vec::new());
-    };
-    if *count == 0 || *count > ALLOCATE_MAX || *replication == 0 || *replication > REPLICATION_MAX {
-        return Err(WireError::new(
-            ErrorKind::InvalidArgument,
-            "the chunk count or replication factor is out of range",
-        ));
-    }
-    let (addresses, duties, config) =
-        namenode.read(|view| Ok((rows::datanodes(view)?, rows::duties(view)?, rows::config(view)?)))?;
-    let datanodes: Vec<NodeId> = addresses.iter().map(|(node, _)| *node).collect();
-    let is_near = |(_, row): &&(NodeId, DatanodeRow)| row.addr.ip().to_canonical() == from;
-    let near: Vec<NodeId> = addresses.iter().filter(is_near).map(|(node, _)| *node).collect();
-    let min_copies = config.map_or(1, |config| usize::from(config.min_copies)).min(usize::from(*replication));
-    let mut avoid = avoid.clone();
-    avoid.extend(namenode.nodes.slow(&datanodes, Instant::now()));
-    (0..*count)
-        .map(|_| {
-            let nodes = namenode.nodes.for_placement(&datanodes, &duties, Instant::now());
-            let wanted = Wanted { avoid: &avoid, near: &near, ..Wanted::chunk(usize::from(*replication)) };
-            let chosen = placement::choose(&nodes, &wanted, rand::random());
-            if chosen.len() < min_copies {
-                return Err(too_few(&nodes, min_copies));
-            }
-            chosen.iter().for_each(|node| namenode.nodes.placed(*node));
-            Ok(chosen)
-        })
-        .collect()
-}
-
-/// Says whether room is lacking, which waiting does not cure, or nodes, which may come back.
-fn too_few(nodes: &[placement::NodeView], wanted: usize) -> WireError {
-    let live = nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable).count();
-    if live >= wanted {
-        return WireError::new(ErrorKind::NoSpace, format!("fewer than {wanted} datanodes have free space"));
-    }
-    WireError::new(ErrorKind::TooFewNodes, format!("{live} datanodes accept writes, but a write needs {wanted}"))
 }
 
 /// Answers a read from rows that hold everything committed before it came.

@@ -53,6 +53,9 @@ pub async fn answer(namenode: &Arc<Namenode>, node: NodeId, request: NodeRequest
         NodeRequest::Report(report) => {
             super::activity::datanode_reported(namenode, node, report).map(|()| NodeReply::Done)
         }
+        NodeRequest::Classes(labels) => {
+            super::placement::labels_came(namenode, node, labels).await.map(|()| NodeReply::Done)
+        }
         NodeRequest::AwaitOrders => {
             namenode.leading()?;
             let _ = tokio::time::timeout(AWAIT_ORDERS, namenode.orders.pressing(node)).await;
@@ -306,6 +309,9 @@ async fn outcome_came(namenode: &Arc<Namenode>, node: NodeId, outcome: Outcome) 
             false => namenode.board.found_good(chunk, node),
         },
         Outcome::Deleted { chunk, .. } => namenode.board.deletion_ended(chunk, node),
+        Outcome::Class { chunk, class, placed } => {
+            return namenode.placer.answered(chunk, node, &class, placed, Instant::now());
+        }
         Outcome::Unwanted { chunk, .. } => namenode.board.unwanted(chunk, node, Instant::now()),
         Outcome::Gathered { chunk, hash, .. } => gathered(namenode, node, chunk, Ok(hash)),
         Outcome::GatherFailed { chunk, reason, .. } => gathered(namenode, node, chunk, Err(reason)),

@@ -9,6 +9,7 @@ use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyReply, KeyRequest, expires_soon};
 use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::placement::PlacementRequest;
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError};
@@ -54,6 +55,7 @@ fn rule(request: &MetaRequest) -> Rule {
             | AdminRequest::StatusPage { .. }
             | AdminRequest::Disk
             | AdminRequest::Upgrade(UpgradeRequest::Status)
+            | AdminRequest::Placement(PlacementRequest::Classes | PlacementRequest::Labels { .. })
             | AdminRequest::Settings
             | AdminRequest::Activity { detail: false }
             | AdminRequest::Group(GroupRequest::Show)
@@ -68,6 +70,7 @@ fn rule(request: &MetaRequest) -> Rule {
             AdminRequest::Initialize { .. }
             | AdminRequest::Fsck { .. }
             | AdminRequest::PurgeLog
+            | AdminRequest::Placement(PlacementRequest::Chunks(_))
             | AdminRequest::ChangeDuty { .. }
             | AdminRequest::Scrub { .. }
             | AdminRequest::Group(_)

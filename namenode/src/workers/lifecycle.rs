@@ -87,6 +87,9 @@ async fn propose(namenode: &Namenode, batch: Batch) -> Result<(), WireError> {
     for (scheme, chunks) in batch.schemes {
         namenode.propose(Body::SetCoding { chunks, scheme }).await?;
     }
+    for (class, chunks) in batch.classes {
+        namenode.propose(Body::SetClass { chunks, class }).await?;
+    }
     if !batch.reviewed.is_empty() {
         namenode.propose(Body::Domain(DomainCommand::Reviewed(batch.reviewed))).await?;
     }

@@ -89,6 +89,7 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     namenode.sessions.cut_short(&revoked);
     namenode.orders.clear();
     namenode.reports.clear();
+    namenode.placer.clear();
     namenode.board.clear();
     namenode.gatherings.clear();
     namenode.journals.clear();

@@ -11,6 +11,7 @@ use dfs_meta::repair::balance::{self, Share};
 use dfs_meta::repair::{self, ChunkView, CopyPlan, CutPlan, DropPlan, Examiner, Plan, Survey, Window};
 use dfs_meta::{Body, Fault, rows};
 use dfs_proto::chunk::digest_shard;
+use dfs_proto::class::Class;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Order;
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::leader::CopyInFlight;
+use crate::leader::{CopyInFlight, Placer};
 use crate::namenode::Namenode;
 use crate::store::state::Roster;
 use crate::survey::{self, Scene};
@@ -102,13 +103,14 @@ fn plan_and_order(
     progress: &mut Progress,
 ) -> Result<Plan, Fault> {
     let (Scene { view, roster, nodes, policy }, board) = (*scene, &namenode.board);
-    let Window { chunks, others, awaited } = survey.window(examiner, board.chunks_in_flight())?;
+    let Window { mut chunks, others, awaited } = survey.window(examiner, board.chunks_in_flight())?;
     let found = match policy.uneven_above {
         Some(above) => balance::candidates(view, nodes, above, &|node| board.search_from(node))?,
         None => Vec::new(),
     };
     let mut candidates: BTreeSet<_> = found.iter().flat_map(|found| &found.chunks).copied().collect();
     candidates.extend(survey.crowded(examiner)?);
+    candidates.extend(namenode.placer.movable());
     let mut movable = Vec::new();
     for id in candidates {
         if chunks.binary_search_by_key(&id, |chunk| chunk.chunk).is_err() {
@@ -116,6 +118,7 @@ fn plan_and_order(
         }
     }
     chunks.iter().for_each(|chunk| prove(namenode, chunk));
+    namenode.placer.annotate(view, nodes, chunks.iter_mut().chain(&mut movable))?;
     let plan = repair::plan(&chunks, &movable, nodes, policy);
 
     let copying = !plan.copies.is_empty() || chunks.iter().any(|chunk| !chunk.in_flight.is_empty());
@@ -134,7 +137,7 @@ fn plan_and_order(
     for copy in &plan.copies {
         match copy.rebuild {
             true => super::stripes::order_rebuild(namenode, view, copy)?,
-            false => order_copy(namenode, copy, roster, key, clock),
+            false => order_copy(namenode, copy, rows::chunk_class(view, copy.chunk)?, roster, key, clock),
         }
     }
     Ok(plan)
@@ -172,7 +175,14 @@ async fn propose(namenode: &Arc<Namenode>, plan: Plan) -> Result<(), WireError> 
     futures::future::try_join_all(cuts).await.map(|_| ())
 }
 
-fn order_copy(namenode: &Namenode, copy: &CopyPlan, roster: &Roster, key: &CapabilityKey, clock: Timestamp) {
+fn order_copy(
+    namenode: &Namenode,
+    copy: &CopyPlan,
+    class: Option<Class>,
+    roster: &Roster,
+    key: &CapabilityKey,
+    clock: Timestamp,
+) {
     let CopyPlan { chunk, epoch, len, target, .. } = *copy;
     let expires = Timestamp { secs: clock.secs + CAPABILITY_SECS, ..clock };
     let order = Order::Copy {
@@ -186,7 +196,7 @@ fn order_copy(namenode: &Namenode, copy: &CopyPlan, roster: &Roster, key: &Capab
             .collect(),
         capability: Capability::sign(key, chunk, Access::Read, target, expires),
     };
-    if namenode.orders.push(target, order) {
+    if namenode.orders.push(target, Placer::with_class(order, class)) {
         info!(%chunk, node = %target, reason = %copy.why, "replica copy scheduled");
         let moves = copy.why.moves();
         let flight = CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves };

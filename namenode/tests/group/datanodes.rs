@@ -152,6 +152,7 @@ impl<'g> Datanode<'g> {
                 }
                 Order::EndAppends { .. } | Order::Scrub { .. } => {}
                 Order::Encode { .. } | Order::CheckStripe { .. } | Order::Rebuild { .. } => {}
+                Order::CopyToClass { .. } | Order::MoveToClass { .. } => panic!("these datanodes have no classes"),
             }
         }
         self.orders.extend(reply.orders);

@@ -14,10 +14,10 @@ use crate::msg::group::{GroupReply, GroupRequest};
 use crate::msg::keys::{KeyReply, KeyRequest};
 use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use crate::msg::pages::StatusCursor;
+use crate::msg::placement::{PlacementReply, PlacementRequest};
 use crate::msg::policy::{GovernedPage, PolicyRequest};
 use crate::msg::stripes::{StripeReply, StripeRequest};
 use crate::msg::upgrade::{UpgradeRequest, UpgradeStatus};
-use crate::msg::placement::{PlacementReply, PlacementRequest};
 use crate::name::Name;
 use crate::settings::Setting;
 

@@ -13,8 +13,8 @@ use crate::class::Class;
 use crate::ids::{ChunkId, Epoch, NodeId};
 use crate::msg::activity::DatanodeReport;
 use crate::msg::meta::ReplicaAt;
-use crate::msg::stripes::StripeTicket;
 use crate::msg::placement::VolumeLabel;
+use crate::msg::stripes::StripeTicket;
 use crate::note::Noted;
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

@@ -26,6 +26,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         .with_remote(async |remote| {
             let room = remote.dfs.space(remote.stat(&args.path).await?.inode).await?;
             let trash = DatanodeTrash::ask(&remote.dfs).await;
+            let classes = crate::placement::classes(&remote.dfs).await;
             let cluster = context.config()?.cluster.to_string();
             let used = room.total_bytes.saturating_sub(room.free_bytes);
             let percent =
@@ -38,6 +39,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                     "free_bytes": room.free_bytes,
                     "files": room.files,
                     "datanode_trash_bytes": trash.bytes(),
+                    "classes": classes,
                 }));
             }
             let size = |bytes| units::size(bytes, args.human_readable);
@@ -46,6 +48,24 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             let (total, free) = (size(room.total_bytes), size(room.free_bytes));
             table.row([name, total, size(used), free, format!("{percent}%"), room.files.to_string()]);
             context.out.table(&table)?;
+            if !classes.is_empty() {
+                let mut table =
+                    Table::new(["class", "raw size", "raw free", "volumes", "chunks", "to move"]).right(1..6);
+                for status in &classes {
+                    let [volumes, chunks, pending] =
+                        [status.volumes, status.chunks, status.pending_chunks].map(|n| n.to_string());
+                    table.row([
+                        status.class.to_string(),
+                        size(status.total_bytes),
+                        size(status.free_bytes),
+                        volumes,
+                        chunks,
+                        pending,
+                    ]);
+                }
+                context.out.line("")?;
+                context.out.table(&table)?;
+            }
             if let Some(sentence) = trash.sentence() {
                 context.out.note(sentence);
             }

@@ -17,6 +17,7 @@ use crate::error::{Failure, Result, Tally};
 use crate::operands;
 use crate::output::{Tone, put_bytes};
 use crate::path::DfsPath;
+use crate::placement::Reasons;
 use crate::remote::Remote;
 use crate::text::{self, plural};
 use crate::units;
@@ -56,9 +57,13 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
     let status = super::status::ask(&remote.dfs).await?;
     let verified = Verified::ask(&remote.dfs, &status, &info).await;
     let stripes = Stripes::ask(&remote.dfs, attr.inode, &info).await?;
+    let reasons = Reasons::ask(&remote.dfs, &info).await;
     if context.out.json {
         let mut object = object(&info, &verified, names);
         stripes.add_to(&mut object, names);
+        for (at, chunk) in info.chunks.iter().enumerate() {
+            object["chunks"][at]["placement"] = reasons.object(chunk, names);
+        }
         put_bytes(&mut object, "path", &path.to_bytes());
         object["inode"] = attr.inode.0.into();
         object["size_bytes"] = attr.size_bytes.into();
@@ -84,7 +89,12 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
             extent.chunk_end()
         ))?;
     }
-    info.chunks.iter().try_for_each(|chunk| out.line(chunk_line(context, chunk, names)))?;
+    for chunk in &info.chunks {
+        out.line(chunk_line(context, chunk, names))?;
+        if let Some(sentence) = reasons.sentence(chunk, names) {
+            out.line(text::wrap("    placement: ", &text::escape(&sentence), out.columns()))?;
+        }
+    }
     stripes.print(context, names)?;
     verified.line(names).map_or(Ok(()), |line| out.line(line))
 }

@@ -56,6 +56,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     dfs.upgrade_status()
                 );
                 let stripes = stripes::ask(&dfs, &status).await;
+                let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
+                let classes = if has_leader { crate::placement::classes(&dfs).await } else { Vec::new() };
                 let group = group.ok().and_then(std::result::Result::ok);
                 let names = names.clone().with_members(group.as_ref());
                 if !args.watch {
@@ -67,7 +69,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     &args,
                     &names,
                     &status,
-                    &Details { stripes, group, disks, trash, safe_mode, expiring, upgrade },
+                    &Details { stripes, group, disks, trash, safe_mode, expiring, upgrade, classes },
                 )
             }
             Err(failure) => Err(unreachable(&config, failure)),
@@ -127,12 +129,13 @@ struct Details {
     trash: DatanodeTrash,
     safe_mode: Option<SafeMode>,
     expiring: Vec<Expiring>,
+    classes: Vec<dfs_client::admin::ClassStatus>,
     /// The result of `Dfs::upgrade_status`, if it succeeded.
     upgrade: Option<Option<UpgradeStatus>>,
 }
 
 fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, details: &Details) -> Result {
-    let Details { stripes, group, disks, trash, safe_mode, expiring, upgrade } = details;
+    let Details { stripes, group, disks, trash, safe_mode, expiring, upgrade, classes } = details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
     let now_s = dfs_rpc::since_1970().as_secs() as i64;
     let health = judge(status, group, disks, names)
@@ -143,6 +146,7 @@ fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, det
         let mut object = object(status, &health, names);
         object["group"] = group.map_or(Value::Null, group_object);
         object["namenode_disks"] = json!(disks);
+        object["classes"] = json!(classes);
         object["safe_mode"] = super::safe_mode::object(safe_mode);
         object["upgrade"] = json!(upgrade.as_ref().map(|upgrade| super::upgrade::object(upgrade.as_ref(), names)));
         object["erasure_coding"] = stripes.as_ref().map_or(Value::Null, stripes::object);
@@ -155,6 +159,7 @@ fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, det
         }
         let mut last_rows = upgrade.as_ref().map(|upgrade| super::upgrade::rows(upgrade.as_ref())).unwrap_or_default();
         last_rows.splice(..0, stripes.as_ref().and_then(stripes::sentence).map(|text| ("stripes", text)));
+        last_rows.splice(..0, classes.iter().map(|class| ("class", crate::placement::class_summary(class))));
         for line in report::lines(&context.out, status, &health, names, trash, last_rows) {
             context.out.line(line)?;
         }

@@ -2,6 +2,7 @@ use std::path::PathBuf;
 
 use dfs_client::{Dfs, Options};
 use dfs_proto::ErrorKind;
+use dfs_proto::class::Class;
 use dfs_proto::msg::admin::{DatanodeStatus, Liveness, Status};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::meta::ReplicaAt;
@@ -10,6 +11,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::placement::Labels;
 use crate::table::Table;
 use crate::text::{escape, quote};
 use crate::units;
@@ -21,6 +23,7 @@ use crate::verbs::status::{self, NodeNames};
 Examples:
   dfs volume list
   dfs volume add dn1 /mnt/disk2       use an empty directory as a new volume
+  dfs volume add dn1 /mnt/nvme0 --class ssd
   dfs volume drain dn1 /mnt/disk1     move its chunks away and stop using it
   dfs volume replace dn1 /mnt/disk1   use a new disk in place of a failed one")]
 pub struct Args {
@@ -37,7 +40,13 @@ enum Task {
         node: Option<String>,
     },
     /// Add an existing directory as a volume, or return a failed volume to service after repair
-    Add(Where),
+    Add {
+        #[command(flatten)]
+        place: Where,
+        /// Storage class, such as ssd or hdd; also relabels a volume in use, and `none` removes its class
+        #[arg(long, value_name = "CLASS")]
+        class: Option<Class>,
+    },
     /// Move a volume's chunks to other volumes or datanodes, then stop using it; `add` cancels the drain
     Drain(Where),
     /// Replace a failed volume with a new, empty disk mounted at the same path
@@ -59,9 +68,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let status = status::ask_leader(&dfs).await?;
     let names = NodeNames::new(&config).with_datanodes(&status);
+    let mut label = None;
     let (place, make): (Where, fn(String) -> Manage) = match args.task {
-        Task::List { node } => return list(context, &status, node.as_deref(), &names),
-        Task::Add(place) => (place, |path| Manage::AddVolume { path }),
+        Task::List { node } => return list(context, &status, node.as_deref(), &names, &Labels::ask(&dfs).await),
+        Task::Add { place, class } => {
+            label = class;
+            (place, |path| Manage::AddVolume { path })
+        }
         Task::Drain(place) => (place, |path| Manage::DrainVolume { path }),
         Task::Replace(place) => (place, |path| Manage::ReplaceVolume { path }),
     };
@@ -69,16 +82,26 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let name = names.of(node.node);
     let path = path_of(&place)?;
     let request = make(path.clone());
-    let said = match &request {
+    let mut said = match &request {
         Manage::DrainVolume { .. } => {
             format!("{name} is draining {}; `dfs volume list {name}` shows the progress", escape(&path))
         }
         _ => format!("{} is now a volume of {name}", escape(&path)),
     };
-    let asked = dfs.manage(ReplicaAt { node: node.node, addr: node.addr }, request.clone()).await;
-    asked.map_err(|error| refused(error.into(), &request, &names.argument(node.node)))?;
-    if !matches!(request, Manage::DrainVolume { .. }) {
-        let at = ReplicaAt { node: node.node, addr: node.addr };
+    let at = ReplicaAt { node: node.node, addr: node.addr };
+    let asked = dfs.manage(at, request.clone()).await;
+    let relabels = label.is_some() && asked.as_ref().is_err_and(|error| error.kind == ErrorKind::Exists);
+    if !relabels {
+        asked.map_err(|error| refused(error.into(), &request, &names.argument(node.node)))?;
+    }
+    if let Some(label) = label {
+        let class = Some(label).filter(|class| class.as_str() != "none");
+        let now = class.as_ref().map_or("no class".to_owned(), |class| format!("the class {class}"));
+        let labelled = dfs.manage(at, Manage::LabelVolume { path: path.clone(), class }).await;
+        labelled.map_err(|error| Failure::from(error).cause("the volume is in use, but its class was not set"))?;
+        said = format!("{} is a volume of {name} and has {now}", escape(&path));
+    }
+    if !relabels && !matches!(request, Manage::DrainVolume { .. }) {
         // The volume is in use by now, so a failure of this request is not one of the command.
         if let Ok(ManageReply::Volumes(others)) = dfs.manage(at, Manage::SameFileSystem { path: path.clone() }).await
             && let Some(other) = others.first()
@@ -142,7 +165,7 @@ fn refused(failure: Failure, request: &Manage, name: &str) -> Failure {
     failure.hint(hint)
 }
 
-fn list(context: &Context, status: &Status, only: Option<&str>, names: &NodeNames) -> Result {
+fn list(context: &Context, status: &Status, only: Option<&str>, names: &NodeNames, labels: &Labels) -> Result {
     let only = only.map(|typed| find(status, typed, names)).transpose()?.map(|node| node.node);
     let nodes = || status.datanodes.iter().filter(|node| only.is_none_or(|only| node.node == only));
     if context.out.json {
@@ -152,24 +175,27 @@ fn list(context: &Context, status: &Status, only: Option<&str>, names: &NodeName
                 json!({
                     "node": node.node, "name": names.of(node.node), "path": volume.path,
                     "state": state(node, volume), "total_bytes": volume.total_bytes, "free_bytes": volume.free_bytes,
-                    "chunks": volume.chunks, "failed": volume.failed,
+                    "chunks": volume.chunks, "failed": volume.failed, "class": labels.of(node.node, &volume.path),
                 })
             })
             .collect();
         return context.out.object(json!({"volumes": volumes}));
     }
-    let mut table = Table::new(["NODE", "STATE", "CHUNKS", "FREE", "SIZE", "VOLUME"]).right(2..5);
+    let class_column = (!labels.is_empty()).then_some("CLASS");
+    let header = ["NODE", "STATE", "CHUNKS", "FREE", "SIZE"].into_iter().chain(class_column).chain(["VOLUME"]);
+    let mut table = Table::new(header).right(2..5);
     let mut problems = Vec::new();
     for node in nodes() {
         for volume in &node.volumes {
-            table.row([
-                &names.of(node.node),
-                state(node, volume),
-                &units::count(volume.chunks),
-                &units::human(volume.free_bytes),
-                &units::human(volume.total_bytes),
-                &volume.path,
-            ]);
+            let class = class_column.map(|_| labels.of(node.node, &volume.path).map_or("-", Class::as_str).to_owned());
+            let cells = [
+                names.of(node.node),
+                state(node, volume).to_owned(),
+                units::count(volume.chunks),
+                units::human(volume.free_bytes),
+                units::human(volume.total_bytes),
+            ];
+            table.row(cells.into_iter().chain(class).chain([volume.path.clone()]));
             problems.extend(advice(&names.argument(node.node), state(node, volume), volume));
         }
     }

@@ -68,7 +68,7 @@ pub fn source(view: &dyn View, chunk: ChunkId) -> Result<Option<Source>, Fault> 
         return Ok(None);
     }
     let (target, needed) = stripes::as_replicated(view, chunk, &row)?;
-    let form = Form { target, class: None, scheme: stripes::wanted(view, chunk)? };
+    let form = Form { target, class: rows::chunk_class(view, chunk)?, scheme: stripes::wanted(view, chunk)? };
     Ok(Some(Source { chunk, row, form, needed, in_stripe: stripes::is_member(view, chunk)? }))
 }
 

@@ -59,6 +59,9 @@ pub(crate) fn begin(
     for node in nodes {
         tx.put(NodeChunkRow::key(*node, chunk), &NodeChunkRow)?;
     }
+    if let Some((first, _)) = sources.first() {
+        crate::classes::inherit(tx, *first, chunk)?;
+    }
     let compaction = CompactionRow { sources: sources.to_vec(), pieces: pieces.to_vec() };
     tx.put(CompactionRow::key(chunk), &compaction)?;
     Ok(Reply::Done)

@@ -1,6 +1,7 @@
 //! SetSetting: changes a cluster setting.
 
 use dfs_proto::ErrorKind;
+use dfs_proto::placement::Rule;
 use dfs_proto::settings::Setting;
 
 use crate::command::Reply;
@@ -14,6 +15,9 @@ pub(crate) fn apply(tx: &mut Tx<'_>, setting: Setting, value: u64) -> Result<Rep
     }
     if setting.is_set_at_genesis() {
         return change_default(tx, setting, value as u8);
+    }
+    if let (Setting::Placement, Some(rule)) = (setting, Rule::from_value(value)) {
+        crate::classes::note_rule(tx, rule)?;
     }
     tx.put(SettingRow::key(setting), &SettingRow(value))?;
     Ok(Reply::Done)

@@ -197,8 +197,10 @@ impl Planner<'_> {
                 continue;
             }
             let spread = self.to_spread(chunk, &levels).map(|(from, to)| (from, to, Risk::Crowded));
+            let placed =
+                || self.to_its_place(chunk, |node| levels.share(node)).map(|(from, to)| (from, to, Risk::Misplaced));
             let even = || self.to_even_out(chunk, &levels).map(|(from, to)| (from, to, Risk::Uneven));
-            if let Some((from, to, why)) = spread.or_else(even) {
+            if let Some((from, to, why)) = spread.or_else(placed).or_else(even) {
                 self.order_move(chunk, from, to, why, &mut levels);
             }
         }
@@ -214,7 +216,8 @@ impl Planner<'_> {
             return None;
         }
         let to = self.takers(chunk).filter(|node| crowd(node) < now);
-        Some((from, to.min_by_key(|node| (crowd(node), levels.share(node.node), node.node))?.node))
+        let unfit = |node: &NodeView| !chunk.placing.fits(node.node, chunk.len);
+        Some((from, to.min_by_key(|node| (crowd(node), unfit(node), levels.share(node.node), node.node))?.node))
     }
 
     /// From where to where the chunk could move so that nodes are more alike: to the emptiest node that is emptier than the one
@@ -226,12 +229,13 @@ impl Planner<'_> {
         emptier.map(|(_, node)| self.nodes[node]).filter(|node| self.may_take(chunk, node)).find_map(|node| {
             let all: Vec<NodeId> = chunk.replicas.iter().copied().chain([node.node]).collect();
             let from = self.superfluous(chunk, &all, |node| levels.share(node))?;
-            (from != node.node && levels.may_move(chunk.len, from, node.node, above)).then_some((from, node.node))
+            let is_allowed = from != node.node && chunk.placing.allows_move(from, node.node, chunk.len);
+            (is_allowed && levels.may_move(chunk.len, from, node.node, above)).then_some((from, node.node))
         })
     }
 
     /// Nodes without the chunk that could take one more.
-    fn takers(&self, chunk: &ChunkView) -> impl Iterator<Item = &NodeView> {
+    pub(super) fn takers(&self, chunk: &ChunkView) -> impl Iterator<Item = &NodeView> {
         self.nodes.values().copied().filter(|node| self.may_take(chunk, node))
     }
 
@@ -255,7 +259,7 @@ impl Planner<'_> {
     }
 
     /// Whether nothing is, or should be, done to the chunk but to move it: all is there, good, and confirmed.
-    fn may_leave(&self, chunk: &ChunkView) -> bool {
+    pub(super) fn may_leave(&self, chunk: &ChunkView) -> bool {
         let untouched = chunk.bad.is_empty()
             && chunk.leaving.is_empty()
             && chunk.unproven.is_empty()

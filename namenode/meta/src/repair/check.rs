@@ -246,7 +246,7 @@ fn check_budgets(plan: &Plan, chunks: &[ChunkView], policy: &Policy) -> Result<(
             *total.entry(key).or_default() += 1;
             match copy.why {
                 Risk::OneCopyLeft => {}
-                Risk::Uneven | Risk::Crowded => drop(moving.insert(key)),
+                Risk::Uneven | Risk::Crowded | Risk::Misplaced => drop(moving.insert(key)),
                 Risk::BelowMinCopies | Risk::BelowTarget => drop(ordinary.insert(key)),
             }
         }

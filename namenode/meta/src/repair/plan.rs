@@ -149,7 +149,7 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    fn new(chunks: &[ChunkView], nodes: &'a [NodeView], policy: &'a Policy) -> Planner<'a> {
+    pub(super) fn new(chunks: &[ChunkView], nodes: &'a [NodeView], policy: &'a Policy) -> Planner<'a> {
         let mut planner = Planner {
             nodes: nodes.iter().map(|node| (node.node, node)).collect(),
             policy,
@@ -328,7 +328,15 @@ impl<'a> Planner<'a> {
         };
         let lack = if chunk.is_in_stripe(StripeState::Coded) { Reason::NoMachineOutsideStripe } else { Reason::NoRoom };
         let (best_fit, best) = self.writable.best(chunk.len.into(), &fit).ok_or(lack)?;
-        let idle = self.idle[usize::from(urgent)].best(chunk.len.into(), &fit);
+        let idle = &self.idle[usize::from(urgent)];
+        // A storage class is preferred, but neither over the racks nor at the price of a wait.
+        if matches!(chunk.placing, super::Placing::Class { .. }) {
+            let on_class = |id: NodeId| chunk.placing.fits(id, chunk.len).then(|| fit(id)).flatten();
+            if let Some((_, node)) = idle.best(chunk.len.into(), &on_class).filter(|(fit, _)| *fit == best_fit) {
+                return Ok(node);
+            }
+        }
+        let idle = idle.best(chunk.len.into(), &fit);
         idle.filter(|(fit, _)| urgent || *fit == best_fit).map(|(_, node)| node).ok_or(Reason::BudgetUsedUp(best))
     }
 
@@ -348,7 +356,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Of replicas of which there is one too many, the one to go: the one with most of the others beside it, and of these
-    /// the one on the fullest node.
+    /// a misplaced one, and then the one on the fullest node.
     pub(super) fn superfluous(
         &self,
         chunk: &ChunkView,
@@ -357,7 +365,10 @@ impl<'a> Planner<'a> {
     ) -> Option<NodeId> {
         let others = [replicas, &self.siblings(chunk)[..]].concat();
         let closeness = |node: NodeId| (self.is_beside_sibling(chunk, node), self.crowd(node, &others));
-        replicas.iter().copied().max_by_key(|node| (closeness(*node), used(*node), *node))
+        replicas
+            .iter()
+            .copied()
+            .max_by_key(|node| (closeness(*node), chunk.placing.is_misplaced(*node), used(*node), *node))
     }
 
     fn promised(&self, chunk: &ChunkView) -> &[NodeId] {

@@ -49,6 +49,7 @@ fn chunk(id: u64, replicas: &[u64]) -> ChunkView {
         failed: Vec::new(),
         busy: Vec::new(),
         stripe: None,
+        placing: Default::default(),
     }
 }
 

@@ -43,6 +43,8 @@ pub struct ChunkView {
     pub busy: Vec<NodeId>,
     /// The rest of its erasure-coded stripe.
     pub stripe: Option<Siblings>,
+    /// Where its replicas belong, apart from the rack rule.
+    pub placing: super::Placing,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,6 +98,7 @@ impl ChunkView {
             failed: Vec::new(),
             busy: Vec::new(),
             stripe: None,
+            placing: Default::default(),
         }
     }
 

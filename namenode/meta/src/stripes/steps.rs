@@ -104,6 +104,7 @@ fn begin(tx: &mut Tx<'_>, scheme: Scheme, data: &[ChunkId], homes: &[NodeId]) ->
         let (state, epoch) = (ChunkState::Gathering, Epoch::FIRST);
         tx.put(ChunkRow::key(chunk), &ChunkRow { state, epoch, len, live_bytes: 0, target: 1, replicas: vec![home] })?;
         tx.put(NodeChunkRow::key(home, chunk), &NodeChunkRow)?;
+        crate::classes::inherit(tx, members[0].chunk, chunk)?;
         put_coding(tx, chunk, CodingRow { wanted: None, stripe: Some(id), coded: true, replication: 1, floor: 0 })?;
         members.push(StripeMember { chunk, len, home, hash: 0 });
     }

@@ -3,6 +3,7 @@
 mod appends;
 mod bad_input;
 mod bed;
+mod classes;
 mod command_line;
 mod console;
 mod containers;

@@ -183,3 +183,12 @@ fn chunks_with_different_erasure_schemes_are_not_merged() {
     rig.apply(Body::SetCoding { chunks: vec![rig.extents(files[0])[0].chunk], scheme }).unwrap();
     assert_eq!(next(&mut backlog, &rig.state), None);
 }
+
+#[test]
+fn chunks_with_different_storage_classes_are_not_merged() {
+    let mut rig = Rig::new();
+    let files: Vec<_> = (0..merge::SOURCES_MIN).map(|number| rig.write_new(ROOT, &number.to_string(), 10)).collect();
+    let mut backlog = scanned(&rig.state, Purpose::Merge);
+    rig.apply(Body::SetClass { chunks: vec![rig.extents(files[0])[0].chunk], class: "ssd".parse().ok() }).unwrap();
+    assert_eq!(next(&mut backlog, &rig.state), None);
+}

@@ -59,6 +59,7 @@ impl Disks {
             failed: Vec::new(),
             busy: Vec::new(),
             stripe: None,
+            placing: Default::default(),
         });
     }
 

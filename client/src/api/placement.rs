@@ -1,0 +1,68 @@
+//! Storage classes, and the reasons for the placement of chunks.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::placement::{
+    ChunkPlacement, ClassStatus, EXPLAINED_MAX, PlacementReply, PlacementRequest, VolumeLabel,
+};
+use dfs_proto::{ChunkId, NodeId};
+
+use crate::api::dfs::Dfs;
+use crate::error::{Result, unexpected_answer};
+
+const ATTEMPT: Duration = Duration::from_secs(5);
+
+impl Dfs {
+    /// Returns the space and the chunks of every storage class.
+    ///
+    /// # Errors
+    /// `NotSupported` during an upgrade from a version without storage classes.
+    pub async fn storage_classes(&self) -> Result<Vec<ClassStatus>> {
+        match self.ask_placement(PlacementRequest::Classes).await? {
+            PlacementReply::Classes(classes) => Ok(classes),
+            _ => Err(unexpected_answer("Classes")),
+        }
+    }
+
+    /// Returns the volumes that have a storage class, by datanode.
+    ///
+    /// # Errors
+    /// As [`Dfs::storage_classes`].
+    pub async fn volume_labels(&self) -> Result<BTreeMap<NodeId, Vec<VolumeLabel>>> {
+        let (mut labels, mut cursor) = (BTreeMap::new(), Some(NodeId(0)));
+        while let Some(from) = cursor {
+            match self.ask_placement(PlacementRequest::Labels { from }).await? {
+                PlacementReply::Labels { nodes, next } if next.is_none_or(|next| next > from) => {
+                    labels.extend(nodes);
+                    cursor = next;
+                }
+                _ => return Err(unexpected_answer("Labels")),
+            }
+        }
+        Ok(labels)
+    }
+
+    /// Returns why these chunks are where they are, leaving out those that do not exist.
+    ///
+    /// # Errors
+    /// As [`Dfs::storage_classes`], and `Forbidden` for a restricted key.
+    pub async fn chunk_placement(&self, chunks: &[ChunkId]) -> Result<Vec<ChunkPlacement>> {
+        let mut found = Vec::new();
+        for page in chunks.chunks(EXPLAINED_MAX) {
+            match self.ask_placement(PlacementRequest::Chunks(page.to_vec())).await? {
+                PlacementReply::Chunks(chunks) => found.extend(chunks),
+                _ => return Err(unexpected_answer("Chunks")),
+            }
+        }
+        Ok(found)
+    }
+
+    async fn ask_placement(&self, request: PlacementRequest) -> Result<PlacementReply> {
+        match self.admin(AdminRequest::Placement(request), ATTEMPT).await? {
+            AdminReply::Placement(reply) => Ok(reply),
+            _ => Err(unexpected_answer("Placement")),
+        }
+    }
+}

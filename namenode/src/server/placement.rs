@@ -1,0 +1,222 @@
+//! Chooses the datanodes of new chunks, records the labels of volumes, and explains where chunks are.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_meta::classes::ClassCommand;
+use dfs_meta::placement::{self, Wanted};
+use dfs_meta::repair::{ChunkView, ClassJudge, Known, NodeView, Placing, Policy};
+use dfs_meta::rows::{self, LabelsRow, PendingRow, RuleHistoryRow};
+use dfs_meta::stripes::Siblings;
+use dfs_meta::{Body, Fault, View};
+use dfs_proto::class::Class;
+use dfs_proto::limits::{ALLOCATE_MAX, CONTROL_FRAME_MAX, REPLICATION_MAX};
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::placement::{
+    ChunkPlacement, ClassState, ClassStatus, EXPLAINED_MAX, PlacementReply, PlacementRequest, VolumeLabel,
+};
+use dfs_proto::placement::Rule;
+use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
+use tokio::sync::MutexGuard;
+use tokio::time::Instant;
+use tracing::info;
+
+use crate::leader::class_space;
+use crate::namenode::Namenode;
+
+/// After this wait an allocation goes ahead out of turn, and its chunks may miss their hashed datanodes.
+const TURN_DEADLINE: Duration = Duration::from_secs(1);
+
+/// The most bytes of labels for one datanode. A page of labels ends once it has as many.
+const LABEL_BYTES_MAX: usize = CONTROL_FRAME_MAX / 4;
+
+/// The most classes in a reply.
+const CLASSES_MAX: usize = 1024;
+
+/// Chunks get their IDs when an allocation is applied, and rendezvous hashing needs them before. So under that rule
+/// allocations take turns: hold the result until the command is applied.
+pub async fn allocation_turn<'a>(namenode: &'a Namenode, op: &Op) -> Option<MutexGuard<'a, ()>> {
+    if !matches!(op, Op::AllocateChunks { .. }) || namenode.read(rows::placement_rule).ok()? != Rule::Rendezvous {
+        return None;
+    }
+    tokio::time::timeout(TURN_DEADLINE, namenode.placer.allocating.lock()).await.ok()
+}
+
+/// Chooses the nodes of new chunks for a writer on the machine `from`; empty for other operations.
+pub fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeId>>, WireError> {
+    let Op::AllocateChunks { count, replication, avoid } = op else {
+        return Ok(Vec::new());
+    };
+    if *count == 0 || *count > ALLOCATE_MAX || *replication == 0 || *replication > REPLICATION_MAX {
+        return Err(WireError::new(
+            ErrorKind::InvalidArgument,
+            "the chunk count or replication factor is out of range",
+        ));
+    }
+    let roster = namenode.roster()?;
+    let (config, rule, first) =
+        namenode.read(|view| Ok((rows::config(view)?, rows::placement_rule(view)?, rows::totals(view)?.next_chunk)))?;
+    let near = roster.addrs.iter().filter(|(_, addr)| addr.ip().to_canonical() == from);
+    let near: Vec<NodeId> = near.map(|(node, _)| *node).collect();
+    let min_copies = config.map_or(1, |config| usize::from(config.min_copies)).min(usize::from(*replication));
+    let avoid = [avoid.clone(), namenode.nodes.scanning(), namenode.nodes.slow(&roster.ids, Instant::now())].concat();
+    let wanted = Wanted { avoid: &avoid, near: &near, ..Wanted::chunk(usize::from(*replication)) };
+    let mut nodes = namenode.nodes.for_placement(&roster.ids, &roster.duties, Instant::now());
+    (0..u64::from(*count))
+        .map(|number| {
+            let chunk = ChunkId(first.0 + number);
+            let chosen = namenode.placer.chooser.lock().choose(rule, &nodes, &wanted, chunk, rand::random());
+            if chosen.len() < min_copies {
+                return Err(too_few(&nodes, min_copies));
+            }
+            for view in nodes.iter_mut().filter(|view| chosen.contains(&view.node)) {
+                view.load += 1;
+                namenode.nodes.placed(view.node);
+            }
+            Ok(chosen)
+        })
+        .collect()
+}
+
+/// Says whether room is lacking, which waiting does not cure, or nodes, which may come back.
+fn too_few(nodes: &[placement::NodeView], wanted: usize) -> WireError {
+    let live = nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable).count();
+    if live >= wanted {
+        return WireError::new(ErrorKind::NoSpace, format!("fewer than {wanted} datanodes have free space"));
+    }
+    WireError::new(ErrorKind::TooFewNodes, format!("{live} datanodes accept writes, but a write needs {wanted}"))
+}
+
+/// `NodeRequest::Classes`.
+pub async fn labels_came(namenode: &Namenode, node: NodeId, labels: Vec<VolumeLabel>) -> Result<(), WireError> {
+    namenode.leading()?;
+    if label_bytes(&labels) > LABEL_BYTES_MAX {
+        return Err(WireError::new(ErrorKind::Malformed, "the datanode has too many labelled volumes"));
+    }
+    let known = namenode.read(|view| rows::get(view, &LabelsRow::key(node)))?;
+    if known.map_or_else(Vec::new, |row| row.0) != labels {
+        namenode.propose(Body::Classes(ClassCommand::Label { node, labels })).await?;
+        namenode.placer.forget_node(node);
+        info!(%node, "the storage classes of a datanode changed");
+    }
+    Ok(())
+}
+
+/// An upper bound for the encoded size, with the datanode's ID.
+fn label_bytes(labels: &[VolumeLabel]) -> usize {
+    labels.iter().map(|label| label.path.len() + Class::LEN_MAX + 40).sum()
+}
+
+pub async fn answer(namenode: &Arc<Namenode>, request: PlacementRequest) -> Result<PlacementReply, WireError> {
+    namenode.leading()?;
+    if matches!(&request, PlacementRequest::Chunks(chunks) if chunks.len() > EXPLAINED_MAX) {
+        return Err(WireError::new(
+            ErrorKind::InvalidArgument,
+            format!("a request can name at most {EXPLAINED_MAX} chunks"),
+        ));
+    }
+    namenode.read_barrier().await?;
+    let me = namenode.clone();
+    let read = move |view: &dyn View| match request {
+        PlacementRequest::Classes => classes(&me, view).map(PlacementReply::Classes),
+        PlacementRequest::Labels { from } => labels(view, from),
+        PlacementRequest::Chunks(chunks) => explain(&me, view, &chunks).map(PlacementReply::Chunks),
+    };
+    namenode.read_long(read).await
+}
+
+fn classes(namenode: &Namenode, view: &dyn View) -> Result<Vec<ClassStatus>, Fault> {
+    let empty = |class: &Class| ClassStatus {
+        class: class.clone(),
+        volumes: 0,
+        total_bytes: 0,
+        free_bytes: 0,
+        chunks: 0,
+        pending_chunks: 0,
+    };
+    let mut classes = BTreeMap::new();
+    for (class, count) in rows::class_counts(view)? {
+        let status = ClassStatus { chunks: count.chunks, pending_chunks: count.pending, ..empty(&class) };
+        classes.insert(class, status);
+    }
+    let duties = rows::duties(view)?;
+    for (node, class, volume) in class_space(view, &namenode.nodes)? {
+        if namenode.liveness(node) == Liveness::Live && !duties.contains_key(&node) {
+            let status = classes.entry(class).or_insert_with_key(empty);
+            status.volumes += 1;
+            status.total_bytes = status.total_bytes.saturating_add(volume.total_bytes);
+            status.free_bytes = status.free_bytes.saturating_add(volume.free_bytes);
+        }
+    }
+    Ok(classes.into_values().take(CLASSES_MAX).collect())
+}
+
+fn labels(view: &dyn View, from: NodeId) -> Result<PlacementReply, Fault> {
+    let (mut nodes, mut bytes) = (Vec::new(), 0);
+    for (node, labels) in rows::labels(view)?.split_off(&from) {
+        if bytes >= LABEL_BYTES_MAX {
+            return Ok(PlacementReply::Labels { nodes, next: Some(node) });
+        }
+        bytes += label_bytes(&labels);
+        nodes.push((node, labels));
+    }
+    Ok(PlacementReply::Labels { nodes, next: None })
+}
+
+fn explain(namenode: &Namenode, view: &dyn View, chunks: &[ChunkId]) -> Result<Vec<ChunkPlacement>, Fault> {
+    let (nodes, policy, history) = (node_views(namenode, view)?, Policy::default(), RuleHistoryRow::load(view)?);
+    let judge = ClassJudge::new(&nodes, &policy);
+    let racks: BTreeMap<NodeId, &str> = nodes.iter().map(|node| (node.node, &*node.place.rack)).collect();
+    let serving = nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable);
+    let cluster_racks = serving.map(|node| &node.place.rack).collect::<BTreeSet<_>>().len() as u32;
+    let sealed = load_chunks(namenode, view, &nodes, chunks.iter().copied())?;
+    let sealed: BTreeMap<ChunkId, ChunkView> = sealed.into_iter().map(|chunk| (chunk.chunk, chunk)).collect();
+    let mut found = Vec::new();
+    for chunk in chunks.iter().copied() {
+        let Some(row) = rows::chunk(view, chunk)? else { continue };
+        let class = match rows::chunk_class(view, chunk)? {
+            Some(class) if rows::get(view, &PendingRow::key(&class, chunk))?.is_none() => {
+                Some((class, ClassState::Placed))
+            }
+            Some(class) => Some((class, sealed.get(&chunk).map_or(ClassState::Waiting, |chunk| judge.state(chunk)))),
+            None => None,
+        };
+        let hashed = match sealed.get(&chunk).map(|chunk| &chunk.placing) {
+            Some(Placing::Hashed(nodes)) => nodes.clone(),
+            _ => Vec::new(),
+        };
+        let racks = row.replicas.iter().filter_map(|node| racks.get(node)).collect::<BTreeSet<_>>().len() as u32;
+        found.push(ChunkPlacement { chunk, rule: history.rule_of(chunk), racks, cluster_racks, class, hashed });
+    }
+    Ok(found)
+}
+
+/// All datanodes as the planner sees them.
+pub fn node_views(namenode: &Namenode, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
+    Ok(namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::duties(view)?, Instant::now()))
+}
+
+/// The sealed ones of these chunks, with their copies in flight and their places.
+pub fn load_chunks(
+    namenode: &Namenode,
+    view: &dyn View,
+    nodes: &[NodeView],
+    ids: impl Iterator<Item = ChunkId>,
+) -> Result<Vec<ChunkView>, Fault> {
+    let mut chunks = Vec::new();
+    for id in ids {
+        chunks.extend(ChunkView::load(view, id)?);
+    }
+    let board = &namenode.board;
+    let live = |node| namenode.liveness(node) == Liveness::Live;
+    let known = Known { live: &live, bad: &|chunk, node| board.is_bad(chunk, node) };
+    for chunk in &mut chunks {
+        board.annotate(chunk);
+        chunk.stripe = Siblings::load(view, chunk.chunk, known, &|member| board.arriving(member))?;
+    }
+    namenode.placer.annotate(view, nodes, &mut chunks)?;
+    Ok(chunks)
+}
