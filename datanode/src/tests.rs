@@ -4,6 +4,7 @@ mod gather;
 mod near;
 mod ranges;
 mod rig;
+mod stripes;
 
 use std::time::Duration;
 

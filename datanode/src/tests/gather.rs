@@ -11,14 +11,14 @@ const A: ChunkId = ChunkId(0x0a);
 const B: ChunkId = ChunkId(0x0b);
 
 /// A chunk's bytes: the same in whatever frames, and no two stretches of them alike.
-fn content(chunk: ChunkId, len: u32) -> Vec<u8> {
+pub(super) fn content(chunk: ChunkId, len: u32) -> Vec<u8> {
     let mut bytes = vec![0; len as usize];
     blake3::Hasher::new().update(&chunk.0.to_le_bytes()).finalize_xof().fill(&mut bytes);
     bytes
 }
 
 /// Makes a sealed chunk of frames of these lengths on each of the nodes.
-async fn seal(rig: &Rig, chunk: ChunkId, nodes: &[u64], lens: &[u32]) {
+pub(super) async fn seal(rig: &Rig, chunk: ChunkId, nodes: &[u64], lens: &[u32]) {
     let len = lens.iter().sum();
     let bytes = content(chunk, len);
     let mut frames = Vec::new();

@@ -351,8 +351,18 @@ impl Rig {
         len: u32,
         capability: Capability,
     ) -> Result<Vec<(FrameHeader, Bytes)>, RpcError> {
+        self.frames_of(node, chunk, DataRequest::Read { chunk, epoch, offset, len, capability }).await
+    }
+
+    /// The verified frames with which a datanode answers a read request.
+    pub async fn frames_of(
+        &self,
+        node: u64,
+        chunk: ChunkId,
+        request: DataRequest,
+    ) -> Result<Vec<(FrameHeader, Bytes)>, RpcError> {
         let (mut send, mut recv) = self.stream(node).await;
-        send.send(&DataRequest::Read { chunk, epoch, offset, len, capability }).await?;
+        send.send(&request).await?;
         within(async {
             recv.recv::<Result<ReadReply, WireError>>().await?.map_err(RpcError::Refused)?;
             let mut frames = Vec::new();

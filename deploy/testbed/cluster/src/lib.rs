@@ -4,6 +4,7 @@
 mod audit;
 mod check;
 mod dice;
+pub mod erasure;
 pub mod fault;
 pub mod fixture;
 pub mod hostile;

@@ -4,6 +4,7 @@
 
 mod applications;
 mod copy;
+mod erasure;
 mod everyday;
 mod group;
 mod heal;
@@ -47,6 +48,8 @@ enum With {
     Heal(heal::Options),
     /// Kill the leader while a mount is in use, and measure how long the mount stalls
     Leader(leader::Options),
+    /// Measure the disk space of erasure coding, and healthy and degraded reads
+    Erasure(erasure::Options),
     /// Measure the namenodes: create and stat throughput, memory per file and restart time
     Group(group::Options),
     /// Compare put, get, rm and sync with cp, rm and rsync on a mount, and measure their peak memory
@@ -101,6 +104,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(With::Peers(options)) => peers::run(options),
         Some(With::Heal(options)) => heal::run(options),
         Some(With::Leader(options)) => leader::run(options),
+        Some(With::Erasure(options)) => erasure::run(options),
         Some(With::Group(options)) => group::run(options),
         Some(With::Copy(options)) => copy::run(options),
         Some(With::Transport(options)) => transport::run(options),

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::bed::{DEADLINE, program};
 
 /// The fixture of the released version, commit a712bdc. Names sort by date.
-const RELEASED: &str = "2026-12-26-state-13";
+pub const RELEASED: &str = "2026-12-26-state-13";
 
 #[test]
 fn fixtures_since_the_release_open_hold_their_files_and_accept_changes() {

@@ -12,6 +12,7 @@ mod crashes;
 mod delegations;
 mod diagnostics;
 mod disks;
+mod erasure;
 mod faults;
 mod file_verbs;
 mod fixtures;

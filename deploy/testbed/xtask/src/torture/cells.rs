@@ -6,6 +6,7 @@ mod clocks;
 mod crashes;
 mod damage;
 mod disks;
+mod erasure;
 mod fronts;
 mod hostile;
 mod identity;
@@ -32,7 +33,7 @@ pub struct Cell {
     pub run: fn(&mut Run) -> Result<()>,
 }
 
-pub const CELLS: [Cell; 27] = [
+pub const CELLS: [Cell; 31] = [
     Cell {
         name: "M1",
         text: "random kills",
@@ -248,5 +249,37 @@ pub const CELLS: [Cell; 27] = [
         rounds_at_random: 2,
         rounds_in_tests: None,
         run: disks::slow_syncs,
+    },
+    Cell {
+        name: "E1",
+        text: "kills at each step of erasure coding",
+        rounds: 28,
+        rounds_at_random: 7,
+        rounds_in_tests: None,
+        run: erasure::kills,
+    },
+    Cell {
+        name: "E2",
+        text: "power cuts at each step of erasure coding",
+        rounds: 28,
+        rounds_at_random: 7,
+        rounds_in_tests: None,
+        run: erasure::power_cuts,
+    },
+    Cell {
+        name: "E3",
+        text: "as many datanodes are lost as a stripe has parity",
+        rounds: 6,
+        rounds_at_random: 1,
+        rounds_in_tests: None,
+        run: erasure::lost_nodes,
+    },
+    Cell {
+        name: "E4",
+        text: "a parity chunk is damaged",
+        rounds: 10,
+        rounds_at_random: 2,
+        rounds_in_tests: None,
+        run: erasure::damaged_parity,
     },
 ];
