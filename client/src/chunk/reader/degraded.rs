@@ -52,6 +52,14 @@ impl Stripes {
         self.0.lock().get(&chunk).filter(|(since, _)| since.elapsed() < REMEMBERED).map(|(_, stripe)| stripe.clone())
     }
 
+    /// Reads go to the chunk's replica again. That a chunk has no stripe stays known.
+    fn forget(&self, chunk: ChunkId) {
+        let mut known = self.0.lock();
+        if known.get(&chunk).is_some_and(|(_, stripe)| stripe.is_some()) {
+            known.remove(&chunk);
+        }
+    }
+
     fn put(&self, chunk: ChunkId, stripe: Answer) {
         let mut known = self.0.lock();
         if known.len() >= REMEMBERED_MAX {
@@ -104,7 +112,10 @@ impl Reader {
         let mut round = tokio::select! {
             biased;
             direct = self.fetch_watched(location, extent, deadline, turn, &flows) => match direct {
-                Ok(bytes) => return Ok(bytes),
+                Ok(bytes) => {
+                    self.stripes.forget(location.chunk);
+                    return Ok(bytes);
+                }
                 Err(round) => round,
             },
             decoded = hedge => return decoded,
@@ -154,7 +165,7 @@ impl Reader {
             // The leader has no use for these replicas either, so other chunks need not wait for their datanodes.
             Ok(_) if good.is_empty() => location.replicas.iter().for_each(|at| self.datanodes.health.suspect(at.node)),
             Ok(_) => {}
-            Err(_) => _ = self.stripes.0.lock().remove(&chunk),
+            Err(_) => self.stripes.forget(chunk),
         }
         decoded
     }

@@ -51,13 +51,14 @@ pub struct NodeChunks {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Note {
     pub bad: Vec<NodeId>,
-    /// For a chunk without a readable replica that can be rebuilt from others: how many more of those may be lost.
+    /// For a chunk that lacks replicas and can be decoded from its stripe: how many more members may be lost.
     pub spare: Option<u8>,
 }
 
 impl Note {
     pub fn of(chunk: &ChunkView) -> Note {
-        Note { bad: chunk.bad.clone(), spare: chunk.rebuildable().map(|(_, margin)| margin) }
+        let is_short = chunk.rebuildable().is_some() || chunk.replicas.len() < usize::from(chunk.target);
+        Note { bad: chunk.bad.clone(), spare: chunk.margin().filter(|_| is_short) }
     }
 }
 
@@ -205,7 +206,7 @@ impl Census {
         let (target, len, health) = (usize::from(row.target), u64::from(row.len), &mut self.health);
         let is_missing = good.is_empty() && spare.is_none();
         let lacking = if row.is_sealed() && !is_missing { target.saturating_sub(good.len()) as u64 } else { 0 };
-        let is_last = good.len() == 1 || (good.is_empty() && spare == Some(0));
+        let is_last = spare.map_or(good.len() == 1, |spare| spare == 0 && good.len() <= 1);
 
         shift(&mut health.total, 1);
         if row.is_sealed() {

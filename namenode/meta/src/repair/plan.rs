@@ -226,13 +226,14 @@ impl<'a> Planner<'a> {
         }
         let min_copies = usize::from(self.policy.min_copies);
         // What is only to be moved protects as well as before for as long as it has not been moved.
-        let risk = |have: usize| match have + going.len() {
+        let besides = going.len() + chunk.margin().map_or(0, usize::from);
+        let risk = |have: usize| match have + besides {
             have if have >= target => Risk::BelowTarget,
             0 | 1 => Risk::OneCopyLeft,
             have if have < min_copies => Risk::BelowMinCopies,
             _ => Risk::BelowTarget,
         };
-        (have..target).map(|have| Job { chunk, risk: risk(have), have: have + going.len() }).collect()
+        (have..target).map(|have| Job { chunk, risk: risk(have), have: have + besides }).collect()
     }
 
     /// Plans to end a chunk at its longest replica, all that can be asked being short; or says why that has to wait.

@@ -18,6 +18,11 @@ impl ChunkView {
         self.stripe.as_ref().is_some_and(|siblings| siblings.state == state)
     }
 
+    /// The losses that the chunk's stripe survives beyond those of its replicas.
+    pub(super) fn margin(&self) -> Option<u8> {
+        self.stripe.as_ref()?.margin
+    }
+
     /// The chunk's stripe and its margin, if the chunk has no good replica and can be decoded.
     pub(super) fn rebuildable(&self) -> Option<(&Siblings, u8)> {
         let siblings = self.stripe.as_ref().filter(|siblings| siblings.lost.contains(&self.chunk))?;
@@ -141,6 +146,17 @@ mod tests {
         let chunks = [member(1, &[1]), chunk(8, 4, &[1, 3, 4, 5]), chunk(9, 2, &[1, 2])];
         let plan = planned(&chunks, &nodes(&[1, 2, 3, 4, 5, 6, 7], &[1]));
         assert_eq!(plan.copies.iter().map(|copy| copy.chunk.0).collect::<Vec<_>>(), [9, 1, 8]);
+    }
+
+    #[test]
+    fn a_chunk_of_a_dissolving_stripe_is_not_urgent_while_its_parity_protects_it() {
+        let mut dissolving = ChunkView { target: 3, ..member(1, &[]) };
+        dissolving.stripe.as_mut().unwrap().state = StripeState::Dissolving;
+        let plan = planned(&[dissolving], &nodes(&[1, 2, 3, 4], &[]));
+        assert_eq!(
+            plan.copies.iter().map(|copy| (copy.why, copy.rebuild)).collect::<Vec<_>>(),
+            [(Risk::BelowTarget, false); 2]
+        );
     }
 
     #[test]

@@ -126,7 +126,7 @@ pub fn exposure(
         };
         let machine = those(&|other| place.machine.is_some() && other.machine == place.machine);
         let rack = those(&|other| !place.rack.is_empty() && other.rack == place.rack);
-        [BTreeSet::from([*node]), machine, rack].into_iter().find(|lost| is_fatal(lost))
+        [BTreeSet::from([*node]), machine, rack].into_iter().find(is_fatal)
     };
     let fatal: BTreeSet<BTreeSet<NodeId>> = all.iter().filter_map(narrowest).collect();
     Ok(Some(fatal.into_iter().map(Vec::from_iter).collect()))

@@ -18,8 +18,8 @@ const DUE_MAX: usize = 1024;
 const LOOSE_MAX: usize = 256;
 /// The chunks of a stripe that was given up wait this long, in which repair can replace a damaged replica.
 const GIVEN_UP: Duration = Duration::from_secs(5);
-/// Leftover chunks wait this many times longer while dissolving stripes are about to make more chunks due.
-const PATIENCE_WHILE_DISSOLVING: u32 = 10;
+/// Leftover chunks wait this many times longer while others may be about to join them.
+const PATIENCE_WHILE_BUSY: u32 = 10;
 
 /// The length and the confirmed replicas of each chunk that can be encoded now.
 type Ready = BTreeMap<ChunkId, (u32, Vec<NodeId>)>;
@@ -47,14 +47,15 @@ impl Pass<'_> {
 
     /// Returns the reason if a stripe could not be placed.
     fn begin_scheme(&mut self, scheme: Scheme, leftover: &mut Vec<ChunkId>) -> Result<Option<String>, Fault> {
-        let ready = self.ready(scheme)?;
+        let (ready, are_all) = self.ready(scheme)?;
         let mut pieces: Vec<Piece> =
             ready.iter().map(|(chunk, (len, _))| Piece { chunk: *chunk, len: *len, loose_in: None }).collect();
         pieces.extend(self.loose_members(scheme)?);
         let form::Groups { tight: mut groups, mut loose, regroup } = form::groups(scheme, pieces);
         leftover.extend(loose.iter().flatten());
 
-        let factor = if self.dissolving > 0 { PATIENCE_WHILE_DISSOLVING } else { 1 };
+        let is_busy = self.dissolving + self.encoding > 0 || !are_all;
+        let factor = if is_busy { PATIENCE_WHILE_BUSY } else { 1 };
         let wait = Duration::from_millis(self.namenode.config.timers.stripe_wait_ms) * factor;
         loose.retain(|group| group.iter().any(|chunk| self.memory.leftover.age(*chunk, self.now) >= wait));
         if groups.is_empty() && !loose.is_empty() {
@@ -76,13 +77,14 @@ impl Pass<'_> {
         Ok(None)
     }
 
-    fn ready(&mut self, scheme: Scheme) -> Result<Ready, Fault> {
+    /// Also returns whether these are all the due chunks that it has looked at.
+    fn ready(&mut self, scheme: Scheme) -> Result<(Ready, bool), Fault> {
         let mut compacted = BTreeSet::new();
         for (chunk, row) in rows::compactions(self.view)? {
             compacted.extend(row.sources.iter().map(|(source, _)| *source).chain([chunk]));
         }
-        let mut ready = Ready::new();
-        for (chunk, due) in rows::due_chunks(self.view, scheme, DUE_MAX)? {
+        let (mut ready, all) = (Ready::new(), rows::due_chunks(self.view, scheme, DUE_MAX)?);
+        for &(chunk, due) in &all {
             if compacted.contains(&chunk) || self.memory.given_up.contains_key(&chunk) {
                 continue;
             }
@@ -92,7 +94,8 @@ impl Pass<'_> {
                 ready.insert(chunk, (due.len, confirmed));
             }
         }
-        Ok(ready)
+        let are_all = ready.len() == all.len();
+        Ok((ready, are_all))
     }
 
     fn loose_members(&self, scheme: Scheme) -> Result<Vec<Piece>, Fault> {

@@ -32,11 +32,10 @@ pub fn sentence(status: &StripeStatus) -> Option<String> {
         let ratio = (counts.data_bytes + counts.parity_bytes) as f64 / live as f64;
         parts[0] += &format!(" with {} at {ratio:.2}x", human(live));
     }
-    for (number, what) in [
-        (status.degraded_chunks, "chunks to rebuild"),
-        (counts.encoding, "encoding"),
-        (counts.dissolving + counts.outdated, "to dissolve"),
-    ] {
+    parts.extend(
+        (status.degraded_chunks > 0).then(|| format!("{} to rebuild", plural(status.degraded_chunks, "chunk"))),
+    );
+    for (number, what) in [(counts.encoding, "encoding"), (counts.dissolving + counts.outdated, "to dissolve")] {
         parts.extend((number > 0).then(|| format!("{} {what}", count(number))));
     }
     parts.extend((counts.due_chunks > 0).then(|| format!("{} due", human(counts.due_bytes))));
