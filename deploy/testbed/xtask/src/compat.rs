@@ -1,8 +1,11 @@
-//! `cargo xtask compat`: third-party programs and their test suites, against the gateways of a local cluster.
+//! `cargo xtask compat`: third-party programs and their test suites, against the gateways and a mount of a local
+//! cluster.
 
+mod applications;
 mod bed;
 mod clients;
 mod hadoop;
+pub mod java;
 mod s3;
 
 use std::fs;
@@ -31,7 +34,7 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 9] = [
+const SUITES: [(&str, Suite, &str); 13] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "17 passed, 0 skipped, 0 excluded"),
@@ -39,6 +42,10 @@ const SUITES: [(&str, Suite, &str); 9] = [
     ("hdfs-clients", clients::run, "17 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", hadoop::s3a_contract, "177 passed, 4 skipped, 49 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
+    ("spark", applications::spark, "12 passed"),
+    ("flink", applications::flink, "8 passed"),
+    ("storm", applications::storm, "4 passed"),
+    ("servers", applications::servers, "7 passed, 0 skipped"),
     ("s3", s3::short, "49 passed, 0 skipped"),
     ("s3-long", s3::long, "12 passed, 0 skipped"),
 ];
@@ -88,8 +95,44 @@ fn run_suites(program: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
     result
 }
 
-fn sources() -> PathBuf {
+pub fn sources() -> PathBuf {
     workspace().join("deploy/testbed/compat")
+}
+
+/// The numbers that a Java suite printed.
+fn counts(log: &str) -> Result<String> {
+    Ok(log.lines().find_map(|line| line.strip_prefix("result: ")).context("the suite printed no result")?.to_owned())
+}
+
+/// The numbers in the JUnit report of a pytest run that succeeded.
+fn pytest_counts(report: &Path) -> Result<String> {
+    let report = fs::read_to_string(report)?;
+    let skipped = report.matches("<skipped ").count();
+    Ok(format!("{} passed, {skipped} skipped", report.matches("<testcase ").count() - skipped))
+}
+
+/// The program on the `PATH`, or else that of conda-forge. Debian has no s5cmd.
+pub fn s5cmd() -> Result<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    match std::env::split_paths(&path).map(|dir| dir.join("s5cmd")).find(|program| program.is_file()) {
+        Some(program) => Ok(program),
+        None => Ok(conda("s5cmd", &["s5cmd=2.3.0"])?.join("s5cmd")),
+    }
+}
+
+/// The directory with the programs of these conda-forge packages.
+fn conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
+    let prefix = target_dir()?.join("tools").join(name);
+    let (complete, list) = (prefix.join("complete"), packages.join(" "));
+    if !fs::read_to_string(&complete).is_ok_and(|installed| installed == list) {
+        eprintln!("installing {list} with micromamba");
+        _ = fs::remove_dir_all(&prefix);
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge", "-p"]).arg(&prefix);
+        must(create.args(packages)).context("cannot install from conda-forge; micromamba must be on the PATH")?;
+        fs::write(complete, list)?;
+    }
+    Ok(prefix.join("bin"))
 }
 
 /// Where to keep what was installed from a list of packages. A changed list gets another path.

@@ -34,7 +34,7 @@ enum Task {
     Test(test::Options),
     /// Run git, sqlite, rsync, fio, pjdfstest, fsx and other programs on a mount
     Programs(programs::Options),
-    /// Run Hadoop, S3 clients and their test suites against the gateways
+    /// Run Hadoop, Spark, S3 clients, databases and other programs on the gateways and a mount
     Compat(compat::Options),
     /// Inject crashes, partitions, full disks and corruption into a local cluster, and check its guarantees
     Torture(torture::Options),

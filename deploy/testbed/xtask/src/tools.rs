@@ -48,17 +48,22 @@ impl Tool {
     }
 }
 
-/// The directory with `prometheus` and `promtool`. Debian's package is unpacked, because installing it would start a
-/// server on this machine.
+/// The directory with `prometheus` and `promtool`.
 pub fn prometheus() -> Result<PathBuf> {
-    let root = target_dir()?.join("tools/prometheus");
+    unpacked("prometheus")
+}
+
+/// The directory with the programs of a Debian package. It is unpacked, because installing it would start a server on
+/// this machine.
+pub fn unpacked(package: &str) -> Result<PathBuf> {
+    let root = target_dir()?.join("tools").join(package);
     if !root.exists() {
         prerequisites::update_package_lists()?;
         let download = root.with_extension("partial");
         _ = fs::remove_dir_all(&download);
         fs::create_dir_all(&download)?;
-        let script = "apt-get download -qq prometheus && dpkg-deb --extract prometheus_*.deb files";
-        must(Command::new("sh").args(["-c", script]).current_dir(&download))?;
+        let script = "apt-get download -qq \"$1\" && dpkg-deb --extract ./*.deb files";
+        must(Command::new("sh").args(["-c", script, "sh", package]).current_dir(&download))?;
         fs::rename(download.join("files"), &root)?;
         fs::remove_dir_all(&download)?;
     }

@@ -1,4 +1,4 @@
-//! A local cluster with three HDFS gateways.
+//! A local cluster with three HDFS gateways and a mount.
 
 use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dfs_cluster::{Cluster, Layout};
+use serde_json::Value;
 
 use crate::programs::run::{Running, kill_group};
 
 const START_DEADLINE: Duration = Duration::from_secs(60);
-/// For one run of a program. The longest takes about two minutes.
+const HEALTH_DEADLINE: Duration = Duration::from_secs(180);
+/// For one run of a program. The longest takes about five minutes.
 const SUITE_DEADLINE: Duration = Duration::from_secs(1200);
 
 pub struct Bed {
@@ -23,7 +25,7 @@ pub struct Bed {
     pub program: PathBuf,
     /// For logs and local files.
     pub dir: PathBuf,
-    /// The environment variables by which the suites find the gateways.
+    /// The environment variables by which the suites find the gateways and the mount.
     variables: Vec<(String, String)>,
 }
 
@@ -39,7 +41,8 @@ impl Drop for Gateway {
 impl Bed {
     /// Gateways `A` and `B` are peers. `C` sends its clients' data to `B`, squashes every user, and admits one address.
     pub fn start(program: &Path, dir: &Path) -> Result<Bed> {
-        let cluster = Cluster::up(program, &dir.join("data"), Layout::default()).context("start the cluster")?;
+        let layout = Layout { mounts: vec![dir.join("mnt")], mount_options: Vec::new(), ..Layout::default() };
+        let cluster = Cluster::up(program, &dir.join("data"), layout).context("start the cluster")?;
         let mut bed = Bed {
             gateways: Vec::new(),
             cluster,
@@ -55,6 +58,7 @@ impl Bed {
         bed.variables.extend([
             ("DFS_PROGRAM".to_owned(), program.display().to_string()),
             ("DFS_CLUSTER".to_owned(), bed.cluster.config().display().to_string()),
+            ("DFS_MOUNT".to_owned(), bed.cluster.mount(0).display().to_string()),
             ("HADOOP_USER_NAME".to_owned(), "hdfs".to_owned()),
         ]);
         Ok(bed)
@@ -73,10 +77,17 @@ impl Bed {
         Ok(())
     }
 
-    /// Starts a gateway that serves only S3, and returns its address.
-    pub fn start_s3_gateway(&self) -> Result<(Gateway, SocketAddr)> {
+    /// Starts a gateway that serves only S3, creates a bucket, and gives the client the address and a key.
+    pub fn start_s3_gateway(&self, bucket: &str, client: &mut Command) -> Result<Gateway> {
         let addr = free_addresses()?[0][0];
-        Ok((self.spawn_gateway("S3", &mut self.cluster.dfs(["gateway", &format!("--s3={addr}")]), &[addr])?, addr))
+        let gateway = self.spawn_gateway("S3", &mut self.cluster.dfs(["gateway", &format!("--s3={addr}")]), &[addr])?;
+        self.cluster.run(["mkdir", "-p", &format!("/buckets/{bucket}")])?;
+        let key: Value = serde_json::from_str(&self.cluster.run(["s3", "key", "add", "root", "--json"])?)?;
+        for (variable, field) in [("S3_ACCESS_KEY", "access_key"), ("S3_SECRET_KEY", "secret_key")] {
+            client.env(variable, key[field].as_str().with_context(|| format!("the new key has no {field}"))?);
+        }
+        client.env("S3_ADDRESS", addr.to_string()).env("AWS_EC2_METADATA_DISABLED", "true");
+        Ok(gateway)
     }
 
     fn spawn_gateway(&self, name: &str, command: &mut Command, addrs: &[SocketAddr]) -> Result<Gateway> {
@@ -95,6 +106,39 @@ impl Bed {
         fs::create_dir(self.dir.join(name))?;
         command.envs(self.variables.iter().cloned()).current_dir(self.dir.join(name)).env("LC_ALL", "C.UTF-8");
         Running::start(name, &self.dir, command, SUITE_DEADLINE)
+    }
+
+    /// Runs a suite that asks for faults, and returns its output. The suite creates a file in its directory, and the
+    /// file is removed when the request has been carried out: `kill-nodes` kills the leader and a datanode, and
+    /// `start-nodes` starts them again and waits for the repair. All nodes run again when this returns.
+    pub fn run_with_faults(&self, name: &str, command: &mut Command) -> Result<String> {
+        let mut running = self.start_suite(name, command)?;
+        let [kill, start] = ["kill-nodes", "start-nodes"].map(|request| self.dir.join(name).join(request));
+        let end = Instant::now() + SUITE_DEADLINE;
+        let mut serve = || -> Result<()> {
+            while !running.has_ended()? && Instant::now() < end {
+                if kill.exists() {
+                    self.cluster.kill(&self.cluster.leader(START_DEADLINE)?)?;
+                    self.cluster.kill("dn1")?;
+                    fs::remove_file(&kill)?;
+                } else if start.exists() {
+                    self.cluster.start_all()?;
+                    self.wait_healthy()?;
+                    fs::remove_file(&start)?;
+                }
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            Ok(())
+        };
+        // The suite ends by itself if a request is not served.
+        let served = serve();
+        let log = running.finish();
+        self.cluster.start_all()?;
+        served.and(log)
+    }
+
+    pub fn wait_healthy(&self) -> Result<()> {
+        self.cluster.wait_healthy(HEALTH_DEADLINE).map(drop)
     }
 }
 

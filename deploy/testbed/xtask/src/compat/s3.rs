@@ -1,15 +1,12 @@
 //! Runs the pytest suite in `deploy/testbed/compat/s3`, which drives S3 gateways with boto3 and other clients.
 
-use std::fs;
+use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use super::{Bed, python, sources};
-use crate::run::{must, target_dir};
-
-/// Debian has no s5cmd.
-const S5CMD: &str = "s5cmd=2.3.0";
+use super::{Bed, pytest_counts, python, s5cmd, sources};
+use crate::run::must;
 
 /// The boto3 tests without the mark `long`.
 pub fn short(bed: &Bed) -> Result<String> {
@@ -32,19 +29,11 @@ fn run(bed: &Bed, long: bool) -> Result<String> {
         pytest.env("PATH", path_with_s5cmd()?);
     }
     must(pytest.env("DFS_TEST_PROGRAM", &bed.program))?;
-    let report = fs::read_to_string(&report)?;
-    let skipped = report.matches("<skipped ").count();
-    Ok(format!("{} passed, {skipped} skipped", report.matches("<testcase ").count() - skipped))
+    pytest_counts(&report)
 }
 
 fn path_with_s5cmd() -> Result<std::ffi::OsString> {
     let mut path: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
-    let prefix = target_dir()?.join("tools/s5cmd");
-    path.push(prefix.join("bin"));
-    if !path.iter().any(|dir| dir.join("s5cmd").exists()) {
-        let mut create = Command::new("micromamba");
-        must(create.args(["create", "--quiet", "--yes", "-c", "conda-forge", S5CMD, "-p"]).arg(&prefix))
-            .context("cannot install s5cmd; put s5cmd or micromamba on the PATH")?;
-    }
+    path.extend(s5cmd()?.parent().map(Path::to_owned));
     Ok(std::env::join_paths(path)?)
 }
