@@ -91,5 +91,17 @@
         </dependency>
       </dependencies>
     </profile>
+    <!-- TestDFSIO, for `cargo xtask bench hdfs`. -->
+    <profile>
+      <id>bench</id>
+      <dependencies>
+        <dependency>
+          <groupId>org.apache.hadoop</groupId>
+          <artifactId>hadoop-mapreduce-client-jobclient</artifactId>
+          <version>${hadoop.version}</version>
+          <classifier>tests</classifier>
+        </dependency>
+      </dependencies>
+    </profile>
   </profiles>
 </project>

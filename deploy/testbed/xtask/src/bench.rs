@@ -7,6 +7,7 @@ mod copy;
 mod erasure;
 mod everyday;
 mod group;
+mod hdfs;
 mod heal;
 mod leader;
 mod moosefs;
@@ -54,6 +55,8 @@ enum With {
     Group(group::Options),
     /// Compare put, get, rm and sync with cp, rm and rsync on a mount, and measure their peak memory
     Copy(copy::Options),
+    /// Compare the HDFS gateway with real HDFS, through Hadoop's client
+    Hdfs(hdfs::Options),
     /// Compare the S3 gateway with that of SeaweedFS, through s5cmd
     S3(s3::Options),
     /// Measure the gain of the shared-memory ring, and of TCP over QUIC without segmentation offload
@@ -108,6 +111,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(With::Group(options)) => group::run(options),
         Some(With::Copy(options)) => copy::run(options),
         Some(With::Transport(options)) => transport::run(options),
+        Some(With::Hdfs(options)) => hdfs::run(options),
         Some(With::S3(options)) => s3::run(options),
         None => run_own(&options.own),
     }

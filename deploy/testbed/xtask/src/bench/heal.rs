@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use dfs_cluster::{Cluster, Layout};
+use serde_json::Value;
 
 use super::Place;
 use super::moosefs::{MooseFs, Setup};
@@ -30,11 +31,11 @@ const COPIES: u64 = 3;
 const POLL: Duration = Duration::from_millis(200);
 
 /// Times from the death on.
-struct Healed {
+pub struct Healed {
     /// Until it is known that copies are missing.
-    noticed: Duration,
+    pub noticed: Duration,
     /// Until none is missing.
-    whole: Duration,
+    pub whole: Duration,
 }
 
 pub fn run(options: &Options) -> Result<()> {
@@ -76,13 +77,16 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(fs::remove_dir_all(&dir)?)
 }
 
-fn heal_dfs(cluster: &Cluster, deadline: Duration) -> Result<Healed> {
+pub fn heal_dfs(cluster: &Cluster, deadline: Duration) -> Result<Healed> {
     let victim = cluster.datanodes().pop().context("there are datanodes")?;
     cluster.kill(&victim)?;
     let died = Instant::now();
     let noticed = poll(died, deadline, || {
         let status = cluster.status()?;
-        Ok(status["chunks"]["under_replicated"].as_u64().is_some_and(|chunks| chunks > 0))
+        // A small repair can begin and end between two polls.
+        let is_dead = |node: &Value| node["name"] == victim.as_str() && node["state"] == "dead";
+        Ok(status["chunks"]["under_replicated"].as_u64().is_some_and(|chunks| chunks > 0)
+            || status["datanodes"].as_array().is_some_and(|nodes| nodes.iter().any(is_dead)))
     })?;
     // Each new copy is verified before it counts.
     cluster.wait_healthy(deadline)?;
@@ -98,7 +102,7 @@ fn heal_moosefs(moosefs: &mut MooseFs, file: &Path, deadline: Duration) -> Resul
     Ok(Healed { noticed, whole: poll(died, deadline, || all_have(moosefs))? })
 }
 
-fn poll(since: Instant, deadline: Duration, mut done: impl FnMut() -> Result<bool>) -> Result<Duration> {
+pub fn poll(since: Instant, deadline: Duration, mut done: impl FnMut() -> Result<bool>) -> Result<Duration> {
     while !done()? {
         if since.elapsed() > deadline {
             bail!("not within {deadline:?}");

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::rows::drop_caches;
 use super::{Place, seaweedfs};
+use crate::compat;
 use crate::run::{must, output};
 
 #[derive(clap::Args)]
@@ -21,9 +22,9 @@ pub struct Options {
     /// The program of SeaweedFS [default: `weed` on PATH]
     #[arg(long, value_name = "FILE")]
     weed: Option<PathBuf>,
-    /// The program s5cmd
-    #[arg(long, value_name = "FILE", default_value = "s5cmd")]
-    s5cmd: PathBuf,
+    /// The program s5cmd [default: `s5cmd` on PATH, or else installed with micromamba]
+    #[arg(long, value_name = "FILE")]
+    s5cmd: Option<PathBuf>,
     /// Number of 64 MiB objects
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
     large: u64,
@@ -42,6 +43,7 @@ struct Workload {
 
 pub fn run(options: &Options) -> Result<()> {
     let weed = options.weed.clone().or_else(seaweedfs::find).context("put `weed` on PATH, or name it with --weed")?;
+    let s5cmd = options.s5cmd.clone().map_or_else(compat::s5cmd, Ok)?;
     let (weed, (program, dir)) = (weed.canonicalize()?, options.place.take()?);
     let workloads = [
         Workload { name: "64 MiB", count: options.large, bytes: 64 << 20, workers: 4 },
@@ -60,14 +62,14 @@ pub fn run(options: &Options) -> Result<()> {
         let [url, id, secret] =
             ["s3", "access_key", "secret_key"].map(|field| started["gateway"][field].as_str().unwrap_or_default());
         ensure!(!url.is_empty(), "`dfs up` reported no gateway");
-        let client = || connect(Command::new(&options.s5cmd), url, id, secret);
+        let client = || connect(Command::new(&s5cmd), url, id, secret);
         output(client().args(["mb", "s3://bench"]))?;
         measure(&dir, &workloads, client)?
     };
     fs::remove_dir_all(dir.join("dfs"))?;
     let theirs = {
         let (servers, url) = seaweedfs::start_s3(&weed, &dir.join("seaweedfs"))?;
-        let client = || connect(servers.command(0, &options.s5cmd), &url, seaweedfs::S3_KEY, seaweedfs::S3_KEY);
+        let client = || connect(servers.command(0, &s5cmd), &url, seaweedfs::S3_KEY, seaweedfs::S3_KEY);
         servers.wait("a bucket", || Ok(output(client().args(["mb", "s3://bench"])).is_ok()))?;
         // A bucket gets its volumes with its first object.
         let first = dir.join(workloads[1].name).join("0");
