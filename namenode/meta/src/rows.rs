@@ -136,7 +136,7 @@ pub use snapshots::{
     KeptRow, PastRow, SnapshotRow, SnapshotsRow, kept, kept_of, snapshot, snapshot_of, snapshots, snapshots_row,
 };
 pub use stripes::{
-    CodingRow, DueRow, ListedStripeRow, StripeCountsRow, StripeList, StripeMember, StripeRow, coding, due_chunks,
+    CodingRow, DueCodingRow, ListedStripeRow, StripeCountsRow, StripeList, StripeMember, StripeRow, coding, due_chunks,
     due_schemes, listed_stripes, stripe, stripe_counts, stripes_from,
 };
 pub(crate) use stripes::{codings_from, count_due};

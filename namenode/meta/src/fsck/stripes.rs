@@ -5,7 +5,7 @@ use dfs_proto::erasure::BLOCK;
 use dfs_proto::msg::stripes::{StripeCounts, StripeState};
 
 use super::Findings;
-use crate::rows::{self, ChunkState, CodingRow, DueRow, ListedStripeRow, StripeList, StripeRow};
+use crate::rows::{self, ChunkState, CodingRow, DueCodingRow, ListedStripeRow, StripeList, StripeRow};
 use crate::stripes;
 use crate::view::{Fault, View};
 
@@ -106,7 +106,7 @@ fn coding_problem(
     if let Some(scheme) = coding.due().filter(|_| !coding.coded) {
         counts.due_chunks += 1;
         counts.due_bytes += u64::from(row.len);
-        let is_queued = rows::get(view, &DueRow { scheme, len: row.len }.key(chunk))?.is_some();
+        let is_queued = rows::get(view, &DueCodingRow { scheme, len: row.len }.key(chunk))?.is_some();
         return Ok((!is_queued).then_some("is due but not queued"));
     }
     let has_it = |(_, stripe): (ChunkId, StripeRow)| stripe.members.iter().any(|member| member.chunk == chunk);

@@ -128,17 +128,17 @@ impl ListedStripeRow {
 
 /// A chunk that waits for a stripe. The keys of one scheme are ordered by length, the longest first.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct DueRow {
+pub struct DueCodingRow {
     pub scheme: Scheme,
     pub len: u32,
 }
 
-impl Row for DueRow {
+impl Row for DueCodingRow {
     const TABLE: Table = Table::Stripes;
 }
 
-impl DueRow {
-    pub fn key(&self, chunk: ChunkId) -> Key<DueRow> {
+impl DueCodingRow {
+    pub fn key(&self, chunk: ChunkId) -> Key<DueCodingRow> {
         let scheme = [DUE, self.scheme.data, self.scheme.parity];
         Key::new([&scheme[..], &(!self.len).to_be_bytes()[..], &chunk.0.to_be_bytes()[..]].concat())
     }
@@ -181,7 +181,7 @@ pub fn listed_stripes(view: &dyn View, list: StripeList, first: ChunkId, limit: 
 }
 
 /// At most `limit` chunks that wait for a stripe of this scheme, the longest first.
-pub fn due_chunks(view: &dyn View, scheme: Scheme, limit: usize) -> Result<Vec<(ChunkId, DueRow)>, Fault> {
+pub fn due_chunks(view: &dyn View, scheme: Scheme, limit: usize) -> Result<Vec<(ChunkId, DueCodingRow)>, Fault> {
     let prefix = [DUE, scheme.data, scheme.parity];
     page(view, &prefix, &prefix, limit)
 }
@@ -189,7 +189,7 @@ pub fn due_chunks(view: &dyn View, scheme: Scheme, limit: usize) -> Result<Vec<(
 /// The schemes for which chunks wait.
 pub fn due_schemes(view: &dyn View) -> Result<Vec<Scheme>, Fault> {
     let (mut schemes, mut start) = (Vec::new(), vec![DUE]);
-    while let Some((_, DueRow { scheme, .. })) = page::<DueRow>(view, &start, &[DUE], 1)?.pop() {
+    while let Some((_, DueCodingRow { scheme, .. })) = page::<DueCodingRow>(view, &start, &[DUE], 1)?.pop() {
         schemes.push(scheme);
         start = prefix_end(&[DUE, scheme.data, scheme.parity]);
     }
@@ -199,7 +199,7 @@ pub fn due_schemes(view: &dyn View) -> Result<Vec<Scheme>, Fault> {
 /// The number of chunks that wait for a stripe. Reads all their rows.
 pub(crate) fn count_due(view: &dyn View) -> Result<u64, Fault> {
     let mut count = 0;
-    scan::<DueRow>(view, &[DUE], &prefix_end(&[DUE]), &mut |_, _| {
+    scan::<DueCodingRow>(view, &[DUE], &prefix_end(&[DUE]), &mut |_, _| {
         count += 1;
         true
     })?;

@@ -9,7 +9,7 @@ use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 use super::{SET_CODING_MAX, StripeCommand, form, replicas_to_leave};
 use crate::command::Reply;
 use crate::rows::{
-    self, ChunkRow, ChunkState, CodingRow, CompactionRow, DueRow, ListedStripeRow, NodeChunkRow, RetainedRow,
+    self, ChunkRow, ChunkState, CodingRow, CompactionRow, DueCodingRow, ListedStripeRow, NodeChunkRow, RetainedRow,
     StripeCountsRow, StripeList, StripeMember, StripeRow,
 };
 use crate::tx::{Failure, Tx, refuse};
@@ -331,9 +331,9 @@ fn put_coding(tx: &mut Tx<'_>, chunk: ChunkId, coding: CodingRow) -> Result<(), 
 fn put_coding_row(tx: &mut Tx<'_>, chunk: ChunkId, len: u32, after: CodingRow) -> Result<(), Fault> {
     let before = rows::coding(tx.view(), chunk)?.and_then(|coding| coding.due());
     if let Some(scheme) = before {
-        tx.delete(DueRow { scheme, len }.key(chunk));
+        tx.delete(DueCodingRow { scheme, len }.key(chunk));
     }
-    if let Some(due) = after.due().map(|scheme| DueRow { scheme, len }) {
+    if let Some(due) = after.due().map(|scheme| DueCodingRow { scheme, len }) {
         tx.put(due.key(chunk), &due)?;
     }
     match after.wanted.is_some() || after.stripe.is_some() {
