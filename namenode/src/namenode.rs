@@ -74,7 +74,7 @@ pub struct Namenode {
     pub diagnosing: Arc<Semaphore>,
     /// Limits the shard reports that are compared with the rows at the same time.
     pub reconciling: Semaphore,
-    /// Held by who looks at every row: that takes memory for all of them, and a thread.
+    /// Held by a running `fsck`, which reads every row and occupies a thread.
     pub checking: Arc<Semaphore>,
     /// Something may need a copy or a drop: look now rather than at the next tick.
     pub repair_wanted: Notify,
