@@ -13,7 +13,7 @@ use super::{Candidate, Conditions, GatherPlan, choose, merge, plan};
 use crate::rows;
 use crate::view::{Fault, View};
 
-/// Chunks that a backlog holds, at some 200 bytes each.
+/// Chunks that a backlog holds, at some 500 bytes each.
 const ENTRIES_MAX: usize = if cfg!(test) { 100 } else { 16 << 10 };
 
 /// Chunk rows that one step of a scan reads.

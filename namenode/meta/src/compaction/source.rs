@@ -1,8 +1,10 @@
 //! Decides whether a chunk may be a source of a compaction, and with which others it may be combined.
 
-use dfs_proto::ChunkId;
+use std::collections::BTreeSet;
+
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
+use dfs_proto::{ChunkId, InodeId, codec};
 
 use super::Candidate;
 use crate::repair::Known;
@@ -12,6 +14,9 @@ use crate::view::{Fault, View};
 
 /// Chunks shorter than this are merged.
 pub const SMALL_BYTES: u32 = 2 << 20;
+
+/// The files of a chunk whose policies stand for all. Files that were written together mostly have the same.
+const POLICY_FILES_MAX: usize = 16;
 
 /// Why data is copied into a new chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,6 +52,9 @@ pub struct Form {
     pub target: u8,
     pub class: Option<Class>,
     pub scheme: Option<Scheme>,
+    /// The encoded policies of its first files. A chunk is erasure-coded only if all of its files ask for that, so data that
+    /// is not due yet must not be mixed with data that never will be.
+    pub policies: BTreeSet<Vec<u8>>,
 }
 
 /// A chunk that a compaction may copy from, if its replicas are healthy.
@@ -68,7 +76,12 @@ pub fn source(view: &dyn View, chunk: ChunkId) -> Result<Option<Source>, Fault> 
         return Ok(None);
     }
     let (target, needed) = stripes::as_replicated(view, chunk, &row)?;
-    let form = Form { target, class: rows::chunk_class(view, chunk)?, scheme: stripes::wanted(view, chunk)? };
+    let mut policies = BTreeSet::new();
+    for inode in rows::chunk_files_from(view, chunk, InodeId(0), POLICY_FILES_MAX)? {
+        let policy = rows::member(view, inode)?.policy;
+        policies.insert(codec::encode(&policy).map_err(|error| Fault(format!("policy of inode {inode}: {error}")))?);
+    }
+    let form = Form { target, class: rows::chunk_class(view, chunk)?, scheme: stripes::wanted(view, chunk)?, policies };
     Ok(Some(Source { chunk, row, form, needed, in_stripe: stripes::is_member(view, chunk)? }))
 }
 

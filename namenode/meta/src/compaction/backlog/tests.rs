@@ -69,7 +69,7 @@ fn the_rows_read_for_a_compaction_do_not_depend_on_the_number_of_chunks() {
         view.rows.get()
     };
     assert_eq!(rows_read(0), rows_read(5000));
-    assert!(rows_read(0) <= 20);
+    assert!(rows_read(0) <= 40);
 }
 
 #[test]
@@ -191,4 +191,30 @@ fn chunks_with_different_storage_classes_are_not_merged() {
     let mut backlog = scanned(&rig.state, Purpose::Merge);
     rig.apply(Body::SetClass { chunks: vec![rig.extents(files[0])[0].chunk], class: "ssd".parse().ok() }).unwrap();
     assert_eq!(next(&mut backlog, &rig.state), None);
+}
+
+#[test]
+fn chunks_with_different_classes_are_not_merged() {
+    let mut rig = Rig::new();
+    let files: Vec<_> = (0..merge::SOURCES_MIN).map(|number| rig.write_new(ROOT, &number.to_string(), 10)).collect();
+    let class = Some("ssd".parse().unwrap());
+    rig.apply(Body::SetClass { chunks: vec![rig.extents(files[0])[0].chunk], class }).unwrap();
+    assert_eq!(next(&mut scanned(&rig.state, Purpose::Merge), &rig.state), None);
+}
+
+#[test]
+fn data_that_will_be_encoded_later_is_merged_only_with_its_like() {
+    use dfs_proto::msg::policy::{Coding, Policy};
+
+    let mut rig = Rig::new();
+    let directory = rig.mkdir(ROOT, "cold").inode;
+    let scheme = dfs_proto::erasure::Scheme { data: 2, parity: 1 };
+    let policy = Policy { coding: Some(Coding::Erasure { scheme, after_s: 86_400 }), ..Policy::default() };
+    rig.apply(Body::Domain(crate::domain::DomainCommand::SetPolicy { directory, policy })).unwrap();
+    rig.write_new(ROOT, "hot", 10);
+    let files: Vec<_> =
+        (0..merge::SOURCES_MIN).map(|number| rig.write_new(directory, &number.to_string(), 10)).collect();
+    let plan = next(&mut scanned(&rig.state, Purpose::Merge), &rig.state).unwrap();
+    let sources: Vec<_> = plan.sources.iter().map(|(chunk, _)| *chunk).collect();
+    assert_eq!(sources, files.iter().map(|file| rig.extents(*file)[0].chunk).collect::<Vec<_>>());
 }
