@@ -117,8 +117,11 @@ async fn status(namenode: &Arc<Namenode>) -> Result<UpgradeStatus, WireError> {
     let versions = count(&pending);
     pending.retain(|process| !process.program.is_current());
     pending.truncate(UPGRADE_LIST_MAX);
+    let mut unready = namenode.read(|view| namenode.datanodes(view))?;
+    let has_scanned = |node| namenode.nodes.seen(node).is_some_and(|seen| seen.scanned);
+    unready.retain(|node| namenode.liveness(*node) != Liveness::Live || !has_scanned(*node));
     let from = NodeId(namenode.config.node);
-    Ok(UpgradeStatus { from, leading, finalized: namenode.is_finalized(), versions, pending })
+    Ok(UpgradeStatus { from, leading, finalized: namenode.is_finalized(), versions, pending, unready })
 }
 
 fn count(processes: &[Process]) -> Vec<ProgramCount> {

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::NodeId;
 use crate::release::Release;
 
-/// The most entries in each list of an [`UpgradeStatus`].
+/// The most entries in the lists of processes and of versions of an [`UpgradeStatus`].
 pub const UPGRADE_LIST_MAX: usize = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -28,6 +28,8 @@ pub struct UpgradeStatus {
     pub versions: Vec<ProgramCount>,
     /// The processes that are not known to run the current release.
     pub pending: Vec<Process>,
+    /// The datanodes that are down, or are still scanning their volumes after a restart.
+    pub unready: Vec<NodeId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Debug)]

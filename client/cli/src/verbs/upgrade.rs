@@ -199,7 +199,8 @@ mod tests {
             group(ProcessKind::Client, Some(Release::Previous), 4),
             group(ProcessKind::Client, Some(Release::Current), 5),
         ];
-        let status = UpgradeStatus { from: NodeId(1), leading: true, finalized: false, versions, pending: Vec::new() };
+        let (pending, unready) = (Vec::new(), Vec::new());
+        let status = UpgradeStatus { from: NodeId(1), leading: true, finalized: false, versions, pending, unready };
         let expected = [
             ("versions", "2.0: 3 namenodes, 2 datanodes; unknown: 1 datanode; previous release: 4 clients".to_owned()),
             ("upgrade", "not finalized; 5 processes pending".to_owned()),

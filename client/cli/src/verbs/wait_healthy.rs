@@ -1,6 +1,7 @@
 use std::time::{Duration, Instant};
 
 use dfs_client::{Dfs, Options};
+use dfs_proto::msg::admin::Status;
 use serde_json::json;
 
 use crate::context::Context;
@@ -10,11 +11,18 @@ use crate::verbs::status::{NodeNames, Settling, ask, left_to_do};
 
 /// Wait until every chunk is fully replicated and all nodes are in sync
 #[derive(clap::Args, Debug)]
-#[command(before_help = "Examples:\n  dfs wait-healthy --timeout 60 && echo 'safe to stop the next node'")]
+#[command(before_help = "\
+Examples:
+  dfs wait-healthy --timeout 60 && echo 'safe to stop the next node'
+  dfs wait-healthy --under-load --timeout 10m")]
 pub struct Args {
     /// Timeout in seconds, or with a unit such as 5m; exit with code 5 if it expires
     #[arg(long, value_name = "TIME", default_value = "60", value_parser = units::parse_seconds)]
     timeout: TypedDuration,
+    /// Wait only until each datanode has scanned its disks, not until its replica report matches the metadata, which
+    /// may never happen while applications write
+    #[arg(long)]
+    under_load: bool,
 }
 
 const POLL: Duration = Duration::from_millis(200);
@@ -29,7 +37,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut told = Vec::new();
     let mut told_at = Instant::now();
     loop {
-        let left = match ask(&dfs).await {
+        let left = match observe(&dfs, args.under_load).await {
             Ok(status) => left_to_do(&status, &names, settling.observe(&status, Instant::now())),
             Err(failure) if failure.exit == Exit::Temporary => vec!["a namenode to respond".to_owned()],
             Err(failure) => return Err(failure),
@@ -53,6 +61,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         tokio::time::sleep(POLL.min(deadline.saturating_sub(waited))).await;
     }
+}
+
+async fn observe(dfs: &Dfs, under_load: bool) -> Result<Status> {
+    let mut status = ask(dfs).await?;
+    if under_load {
+        // Namenodes of the previous release do not tell which datanodes are scanning.
+        let unready = dfs.upgrade_status().await?.map(|upgrade| upgrade.unready).unwrap_or_default();
+        status.datanodes.iter_mut().for_each(|node| node.digest_agrees = !unready.contains(&node.node));
+    }
+    Ok(status)
 }
 
 fn answer(context: &Context, healthy: bool, waited: Duration, left: &[String]) -> Result {

@@ -15,6 +15,10 @@ remount() {
     start_load
 }
 
+settle() {
+    new/dfs wait-healthy --under-load --timeout 2m
+}
+
 # all_run old|new: every node runs that program.
 all_run() {
     for node in nn{1..3} dn{1..4}; do
@@ -45,7 +49,7 @@ exercise() {
     old/dfs -q snapshot remove "$1-new"
     new/dfs -q snapshot remove "$1-old"
     await_load
-    dfs wait-healthy --timeout 2m
+    settle
     old/dfs fsck
     new/dfs fsck
     dfs namenode hash
@@ -63,7 +67,7 @@ echo "== A mixed cluster, under a leader of each release"
 follow "Upgrade without an outage" 1 2
 use new
 ssh 10.0.0.1 systemctl restart dfs-nn1 dfs-dn1
-dfs wait-healthy --timeout 2m
+settle
 for leader in nn2 nn1; do
     dfs namenode transfer-leader "$leader"
     exercise "under-$leader"
@@ -77,7 +81,7 @@ await_load
 dfs namenode purge-log
 scp old/dfs 10.0.0.3:/usr/local/bin/dfs
 ssh 10.0.0.3 systemctl start dfs-nn3
-dfs wait-healthy --timeout 2m
+settle
 dfs namenode hash
 grep 'Raft snapshot received' "$SITE/logs/dfs-nn3"
 scp new/dfs 10.0.0.3:/usr/local/bin/dfs
@@ -103,7 +107,7 @@ remount
 ssh 10.0.0.4 systemctl stop dfs-dn4
 eventually refused 1 'datanode dn4 is not responding' dfs upgrade finalize --timeout 1
 ssh 10.0.0.4 systemctl start dfs-dn4
-dfs wait-healthy --timeout 2m
+settle
 prints 'not finalized' dfs status
 follow "Upgrade without an outage" 6
 prints 'upgrade +finalized' dfs upgrade status
