@@ -48,6 +48,8 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert!(cluster.run(["status"]).unwrap().contains("not finalized"));
     assert_eq!(backup_version(), PREVIOUS_STATE_VERSION);
 
+    let new_feature = || cluster.run(["config", "set", "repair-copies", "3"]);
+    expect_error(new_feature(), "`dfs upgrade finalize`");
     let new_request = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status));
     let refusal = ask_as_previous(&cluster, &new_request).unwrap_err();
     assert_eq!(refusal.kind(), ErrorKind::NotSupported);
@@ -66,6 +68,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     }
     assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], true);
     assert_eq!(backup_version(), STATE_VERSION);
+    new_feature().unwrap();
     let refusal = ask_as_previous(&cluster, &open).unwrap_err();
     assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
     cluster.run(["namenode", "hash"]).unwrap();

@@ -19,6 +19,10 @@ settle() {
     new/dfs wait-healthy --under-load --timeout 2m
 }
 
+new_feature() {
+    new/dfs config set repair-copies 3
+}
+
 # all_run old|new: every node runs that program.
 all_run() {
     for node in nn{1..3} dn{1..4}; do
@@ -71,6 +75,7 @@ settle
 for leader in nn2 nn1; do
     dfs namenode transfer-leader "$leader"
     exercise "under-$leader"
+    refused 1 'dfs upgrade finalize' new_feature
     refused 1 'namenode nn2 runs the previous release' dfs upgrade finalize
 done
 dfs upgrade status
@@ -111,6 +116,7 @@ settle
 prints 'not finalized' dfs status
 follow "Upgrade without an outage" 6
 prints 'upgrade +finalized' dfs upgrade status
+new_feature
 
 echo "== The previous release is refused, and damages nothing"
 refused 1 'too old for the cluster' old/dfs ls /
