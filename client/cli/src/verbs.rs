@@ -51,6 +51,7 @@ mod snapshot;
 mod stat;
 pub mod status;
 mod sync;
+mod synthesize;
 mod tail;
 mod test;
 mod top;
@@ -147,6 +148,8 @@ pub enum Verb {
     Manpages(manpages::Args),
     #[command(hide = true)]
     PrepareService(prepare_service::Args),
+    #[command(hide = true)]
+    Synthesize(synthesize::Args),
 }
 
 impl Verb {
@@ -226,6 +229,7 @@ impl Verb {
             Verb::Snapshot(args) => snapshot::run(context, args).await,
             Verb::Backup(args) => backup::run(context, args).await,
             Verb::SafeMode(args) => safe_mode::run(context, args).await,
+            Verb::Synthesize(args) => synthesize::run(&args),
             Verb::PrepareService(args) => prepare_service::run(context, &args),
             Verb::Ls(args) => ls::run(context, args).await,
             Verb::Tree(args) => tree::run(context, args).await,

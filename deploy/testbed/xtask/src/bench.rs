@@ -14,6 +14,7 @@ mod moosefs;
 mod peers;
 mod rows;
 mod s3;
+mod scale;
 mod seaweedfs;
 mod servers;
 mod table;
@@ -53,6 +54,8 @@ enum With {
     Erasure(erasure::Options),
     /// Measure the namenodes: create and stat throughput, memory per file and restart time
     Group(group::Options),
+    /// Measure one namenode with up to thousands of simulated datanodes: memory, status, and repair after a death
+    Scale(scale::Options),
     /// Compare put, get, rm and sync with cp, rm and rsync on a mount, and measure their peak memory
     Copy(copy::Options),
     /// Compare the HDFS gateway with real HDFS, through Hadoop's client
@@ -109,6 +112,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(With::Leader(options)) => leader::run(options),
         Some(With::Erasure(options)) => erasure::run(options),
         Some(With::Group(options)) => group::run(options),
+        Some(With::Scale(options)) => scale::run(options),
         Some(With::Copy(options)) => copy::run(options),
         Some(With::Transport(options)) => transport::run(options),
         Some(With::Hdfs(options)) => hdfs::run(options),

@@ -1,0 +1,220 @@
+//! A simulated datanode. It speaks the real protocol with its own certificate and socket, and stores only chunk numbers.
+
+use std::collections::VecDeque;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use dfs_proto::chunk::digest_shard;
+use dfs_proto::limits::{CHUNK_MAX, DIGEST_SHARDS, SHARD_PAGE_MAX};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::node::{Heartbeat, NodeReply, NodeRequest, Order, Outcome, ReplicaReport, VolumeStatus};
+use dfs_proto::{ChunkId, Epoch, Timestamp};
+use dfs_rpc::{Connection, Endpoint, Pool, Target, Tls, call};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// As a real datanode: the interval between heartbeats, and the least time between two.
+const INTERVAL: Duration = Duration::from_secs(1);
+const GAP: Duration = Duration::from_millis(50);
+const DEADLINE: Duration = Duration::from_secs(15);
+pub const VOLUMES: u64 = 12;
+/// Of every chunk that `dfs synthesize` makes.
+const EPOCH: Epoch = Epoch(2);
+
+pub fn digest(chunk: ChunkId) -> u64 {
+    dfs_proto::chunk::replica_digest(chunk, EPOCH, CHUNK_MAX)
+}
+
+/// The copy orders that all datanodes have received.
+#[derive(Clone, Copy, Default)]
+pub struct Copies {
+    pub count: u64,
+    pub first: Option<Instant>,
+    pub last: Option<Instant>,
+}
+
+/// What the datanodes share with the benchmark.
+pub struct World {
+    pub namenode: Target,
+    pub volume_bytes: u64,
+    pub copy_ms: AtomicU64,
+    pub copies: watch::Sender<Copies>,
+    pub failed_heartbeats: AtomicU64,
+}
+
+pub struct Datanode {
+    world: Arc<World>,
+    pool: Pool,
+    addr: SocketAddr,
+    rack: String,
+    shards: Vec<Vec<u32>>,
+    digests: Vec<u64>,
+    pub replicas: u64,
+    /// With the time at which each copy ends.
+    copying: VecDeque<(ChunkId, Instant)>,
+    outcomes: Vec<Outcome>,
+    /// When it sent the last heartbeat that the namenode answered.
+    pub last_heartbeat: Instant,
+}
+
+impl Datanode {
+    pub fn new(world: Arc<World>, tls: &Tls, rack: String) -> Result<Datanode> {
+        let endpoint = Endpoint::server(tls, (Ipv4Addr::LOCALHOST, 0).into(), &[])?;
+        Ok(Datanode {
+            world,
+            addr: endpoint.local_addr()?,
+            pool: Pool::new(endpoint),
+            rack,
+            shards: vec![Vec::new(); DIGEST_SHARDS],
+            digests: vec![0; DIGEST_SHARDS],
+            replicas: 0,
+            copying: VecDeque::new(),
+            outcomes: Vec::new(),
+            last_heartbeat: Instant::now(),
+        })
+    }
+
+    /// Adds a replica that it does not have.
+    pub fn add(&mut self, chunk: ChunkId, digest: u64) {
+        self.shards[digest_shard(chunk)].push(chunk.0 as u32);
+        self.digests[digest_shard(chunk)] ^= digest;
+        self.replicas += 1;
+    }
+
+    fn find(&self, chunk: ChunkId) -> Option<usize> {
+        self.shards[digest_shard(chunk)].iter().position(|held| u64::from(*held) == chunk.0)
+    }
+
+    /// Makes the namenode store its address, and disconnects.
+    pub async fn register(&mut self) -> Result<()> {
+        self.beat().await?.close();
+        self.pool.forget(&self.world.namenode);
+        Ok(())
+    }
+
+    /// Sends heartbeats from `start` on and obeys the replies. Once `stop` is set it falls silent, as a machine that has
+    /// lost power does: its socket stays open for as long as the caller keeps it.
+    pub async fn serve(mut self, start: Instant, stop: Arc<AtomicBool>) -> Datanode {
+        let mut awaiting = JoinSet::new();
+        tokio::time::sleep_until(start).await;
+        while !stop.load(Ordering::Relaxed) {
+            match self.beat().await {
+                Ok(connection) if awaiting.is_empty() => {
+                    awaiting.spawn(async move { ask(&connection, NodeRequest::AwaitOrders).await.is_ok() });
+                }
+                Ok(_) => {}
+                Err(_) => {
+                    self.world.failed_heartbeats.fetch_add(1, Ordering::Relaxed);
+                    self.pool.forget(&self.world.namenode);
+                }
+            }
+            let due = Instant::now() + INTERVAL;
+            tokio::time::sleep(GAP).await;
+            tokio::select! {
+                () = tokio::time::sleep_until(self.copying.front().map_or(due, |(_, end)| due.min(*end))) => {}
+                Some(Ok(true)) = awaiting.join_next() => {}
+            }
+        }
+        self
+    }
+
+    async fn beat(&mut self) -> Result<Connection> {
+        let connection = self.pool.get(&self.world.namenode).await?;
+        let sent = Instant::now();
+        while let Some(&(chunk, _)) = self.copying.front().filter(|(_, end)| *end <= sent) {
+            self.copying.pop_front();
+            if self.find(chunk).is_none() {
+                self.add(chunk, digest(chunk));
+            }
+            self.outcomes.push(Outcome::Copied { chunk, epoch: EPOCH, len: CHUNK_MAX });
+        }
+        let reply = match ask(&connection, NodeRequest::Heartbeat(Box::new(self.heartbeat()))).await? {
+            NodeReply::Heartbeat(reply) if reply.leading => reply,
+            _ => bail!("the namenode is not the leader yet"),
+        };
+        self.last_heartbeat = sent;
+        self.outcomes.clear();
+        reply.orders.into_iter().for_each(|order| self.obey(order));
+        for shard in reply.want_shards {
+            self.report(&connection, shard).await?;
+        }
+        Ok(connection)
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        let (total_bytes, chunks) = (self.world.volume_bytes, self.replicas / VOLUMES);
+        let free_bytes = total_bytes.saturating_sub(self.replicas * u64::from(CHUNK_MAX) / VOLUMES);
+        let volume = |number| {
+            let path = format!("/srv/dfs/disk{number}");
+            VolumeStatus { path, total_bytes, free_bytes, chunks, failed: None, draining: false }
+        };
+        let now = dfs_rpc::since_1970();
+        Heartbeat {
+            boot: 1,
+            addr: self.addr,
+            volumes: (1..=VOLUMES).map(volume).collect(),
+            digests: self.digests.clone(),
+            open: Vec::new(),
+            outcomes: self.outcomes.clone(),
+            copying: self.copying.iter().map(|(chunk, _)| *chunk).collect(),
+            scanned: true,
+            leaving: false,
+            now: Timestamp { secs: now.as_secs() as i64, nanos: now.subsec_nanos() },
+            skew: None,
+            scrub: Default::default(),
+            pace: Default::default(),
+            rack: self.rack.clone(),
+        }
+    }
+
+    fn obey(&mut self, order: Order) {
+        match order {
+            Order::Copy { chunk, .. } => {
+                let now = Instant::now();
+                self.copying
+                    .push_back((chunk, now + Duration::from_millis(self.world.copy_ms.load(Ordering::Relaxed))));
+                self.world.copies.send_modify(|copies| {
+                    *copies = Copies { count: copies.count + 1, first: copies.first.or(Some(now)), last: Some(now) };
+                });
+            }
+            Order::Delete { chunk, epoch } => {
+                if let Some(at) = self.find(chunk) {
+                    self.shards[digest_shard(chunk)].swap_remove(at);
+                    self.digests[digest_shard(chunk)] ^= digest(chunk);
+                    self.replicas -= 1;
+                }
+                self.outcomes.push(Outcome::Deleted { chunk, epoch });
+            }
+            Order::Verify { chunk, epoch, len } => self.outcomes.push(match self.find(chunk) {
+                Some(_) => Outcome::Verified { chunk, epoch, len },
+                None => Outcome::Bad { chunk, epoch, reason: "the replica is missing".to_owned() },
+            }),
+            // The other orders concern bytes, and there are none.
+            _ => {}
+        }
+    }
+
+    async fn report(&self, connection: &Connection, shard: u16) -> Result<()> {
+        let (held, digest) = (&self.shards[usize::from(shard)], self.digests[usize::from(shard)]);
+        let replica =
+            |chunk: &u32| ReplicaReport { chunk: ChunkId((*chunk).into()), epoch: EPOCH, len: CHUNK_MAX, sealed: true };
+        let pages = held.len().div_ceil(SHARD_PAGE_MAX).max(1);
+        for page in 0..pages {
+            let replicas = held.iter().skip(page * SHARD_PAGE_MAX).take(SHARD_PAGE_MAX).map(replica).collect();
+            let last = page + 1 == pages;
+            ask(connection, NodeRequest::ShardReport { shard, digest, page: page as u32, last, replicas }).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn ask(connection: &Connection, request: NodeRequest) -> Result<NodeReply> {
+    match call(connection, &MetaRequest::Node(request), DEADLINE).await? {
+        MetaReply::Node(reply) => Ok(reply),
+        other => bail!("unexpected reply: {other:?}"),
+    }
+}
