@@ -31,6 +31,7 @@ pub fn step<T>(
     then: impl FnOnce(&mut Survey, &mut Examiner<'_>, &Scene<'_>) -> Result<T, Fault>,
 ) -> Result<Option<T>, WireError> {
     let mut survey = namenode.survey.lock();
+    namenode.board.step_begins();
     let roster = namenode.roster()?;
     if namenode.read(rows::config)?.is_none() || !namenode.nodes.have_had_their_say(&roster.ids, Instant::now()) {
         return Ok(None);

@@ -47,6 +47,8 @@ struct Inner {
     flights: BTreeMap<(ChunkId, NodeId), CopyInFlight>,
     /// The keys of `flights` by target. It may also list copies that have ended since the target's last heartbeat.
     arriving: BTreeMap<NodeId, BTreeSet<ChunkId>>,
+    /// Copies that were committed during the survey's current step. Its view of the rows may not show them yet.
+    committed: BTreeSet<(ChunkId, NodeId)>,
     bad: BTreeMap<(ChunkId, NodeId), Bad>,
     /// Replicas of chunks with a bad one that were read well since that came out.
     proven: BTreeSet<(ChunkId, NodeId)>,
@@ -173,6 +175,7 @@ impl Board {
             let older = if bytes > TIMED_BYTES_MAX { 2 } else { 1 };
             inner.timed_copies = (bytes / u64::from(older) + u64::from(len), took / older + flight.since.elapsed());
         }
+        inner.committed.insert((chunk, target));
         inner.recent.copied(flight, target);
         let moves = flight.is_some_and(|copy| copy.moves);
         let Inner {
@@ -181,6 +184,11 @@ impl Board {
         let (chunks, bytes) = if moves { (moved_chunks, moved_bytes) } else { (copied_chunks, copied_bytes) };
         *chunks += 1;
         *bytes += u64::from(len);
+    }
+
+    /// The survey is about to take a view of the rows, which will show every copy committed so far.
+    pub fn step_begins(&self) {
+        self.0.lock().committed.clear();
     }
 
     /// The bytes per second of a single copy; `None` until enough have been timed.
@@ -423,6 +431,11 @@ impl Board {
         view.hopeless = inner.hopeless.contains_key(&view.chunk);
         let flights = inner.flights.range(of_chunk.clone());
         view.in_flight = flights.map(|((_, target), copy)| Flight { target: *target, source: copy.source }).collect();
+        for (_, target) in inner.committed.range(of_chunk.clone()) {
+            if !view.replicas.contains(target) && !inner.flights.contains_key(&(view.chunk, *target)) {
+                view.in_flight.push(Flight { target: *target, source: None });
+            }
+        }
         view.busy = inner.deletions.range(of_chunk).map(|((_, node), _)| *node).collect();
     }
 
@@ -525,6 +538,20 @@ mod tests {
             stripe: None,
             placing: Default::default(),
         }
+    }
+
+    #[test]
+    fn a_copy_that_is_committed_during_a_step_is_not_ordered_again() {
+        let board = Board::default();
+        let in_flight = |replicas: &[u64]| {
+            let mut view = ChunkView { replicas: replicas.iter().copied().map(NodeId).collect(), ..view() };
+            board.annotate(&mut view);
+            view.in_flight.len()
+        };
+        board.copied(ChunkId(1), NodeId(4), 10);
+        assert_eq!((in_flight(&[2]), in_flight(&[2, 4])), (1, 0));
+        board.step_begins();
+        assert_eq!(in_flight(&[2]), 0);
     }
 
     #[test]

@@ -119,12 +119,12 @@ impl Backlog {
         }
     }
 
-    /// The first chunks of each source's queue. `count` says how many, given the urgency of the first.
-    pub fn heads(&self, count: impl Fn(Urgency) -> usize) -> BTreeSet<ChunkId> {
+    /// The first chunks of each source's queue. `count` says how many, given the source and the urgency of the first.
+    pub fn heads(&self, count: impl Fn(NodeId, Urgency) -> usize) -> BTreeSet<ChunkId> {
         let mut heads = BTreeSet::new();
-        for items in self.queues.values() {
-            if let Some((Some(urgency), _)) = items.first() {
-                heads.extend(items.iter().take(count(*urgency)).map(|(_, chunk)| *chunk));
+        for (queue, items) in &self.queues {
+            if let (Queue::CopyFrom(source), Some((Some(urgency), _))) = (queue, items.first()) {
+                heads.extend(items.iter().take(count(*source, *urgency)).map(|(_, chunk)| *chunk));
             }
         }
         heads

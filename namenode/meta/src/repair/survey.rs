@@ -12,7 +12,7 @@ use dfs_proto::{ChunkId, NodeId};
 
 use super::backlog::{Backlog, Queue};
 use super::census::{Census, EXPOSED_MAX, Note, Site, Summary};
-use super::plan::{Need, Triage, reason_to_wait_for};
+use super::plan::{Need, Triage, reason_to_wait_for, used};
 use super::{ChunkView, NodeView, Policy, Reason};
 use crate::duty;
 use crate::rows::{self, ChunkRow};
@@ -426,11 +426,19 @@ impl Survey {
     /// The chunks for the next plan: those `in_flight`, the most urgent ones of each source, and a page of those that
     /// are to be trimmed or wait. Call it with the examiner of the last step.
     pub fn window(&mut self, at: &mut Examiner<'_>, in_flight: BTreeSet<ChunkId>) -> Result<Window, Fault> {
-        let mut chunks = BTreeMap::new();
+        let mut chunks: BTreeMap<ChunkId, ChunkView> = BTreeMap::new();
         // These come first, so that they leave the heads of the queues to others.
         self.add_to_window(at, in_flight, &mut chunks)?;
-        let (policy, share) = (at.policy, HEADS / at.nodes.len().max(1));
-        let mut wanted = self.backlog.heads(|urgency| share.max(2 * policy.copies_out(urgency.is_urgent()) as usize));
+        let (policy, share) = (at.policy, (HEADS / at.nodes.len().max(1)).max(1));
+        let mut serving: BTreeMap<NodeId, u32> = BTreeMap::new();
+        for source in chunks.values().flat_map(|chunk| &chunk.in_flight).filter_map(|flight| flight.source) {
+            *serving.entry(source).or_default() += 1;
+        }
+        // Twice the free slots, because a chunk is in the queues of several sources.
+        let mut wanted = self.backlog.heads(|source, urgency| {
+            let free = policy.copies_out(urgency.is_urgent()).saturating_sub(used(&serving, source));
+            share.max(2 * free as usize)
+        });
         wanted.extend(self.backlog.page(Queue::Trim, policy.drops_per_pass as usize));
         for queue in [Queue::Verify, Queue::Wait, Queue::Idle] {
             wanted.extend(self.backlog.page(queue, POLLED));
