@@ -2,6 +2,7 @@
 
 mod datanode;
 mod fleet;
+mod rules;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -114,6 +115,9 @@ pub fn run(options: &Options) -> Result<()> {
         let Some(file) = &options.save else { return Ok(()) };
         Ok(fs::write(file, serde_json::to_string_pretty(report)? + "\n")?)
     };
+    if let (Some(size), None) = (options.sizes.first(), options.keep) {
+        report["placement"] = rules::run(*size);
+    }
     let mut columns = Vec::new();
     for &size in &options.sizes {
         let Size { nodes, chunks } = size;
