@@ -27,7 +27,7 @@ const VOLUMES_MAX: usize = 256;
 /// How long a datanode is left waiting for orders before it is to ask again.
 const AWAIT_ORDERS: Duration = Duration::from_secs(10);
 
-/// Replicas of one report that are proposed at a time.
+/// Replicas of one report or heartbeat that are proposed at a time.
 const ADOPTIONS: usize = 64;
 
 /// The peer's certificate says which node it is; no message names one.
@@ -108,8 +108,14 @@ async fn heartbeat_came(
             }
         });
     }
-    for outcome in heartbeat.outcomes {
-        outcome_came(namenode, node, outcome).await;
+    // Consecutive completed copies share log entries. All other outcomes keep their order.
+    let is_copy = |outcome: &Outcome| matches!(outcome, Outcome::Copied { .. });
+    let runs: Vec<Vec<Outcome>> =
+        heartbeat.outcomes.chunk_by(|one, next| is_copy(one) && is_copy(next)).map(<[Outcome]>::to_vec).collect();
+    for run in runs {
+        futures::stream::iter(run)
+            .for_each_concurrent(ADOPTIONS, |outcome| outcome_came(namenode, node, outcome))
+            .await;
     }
     let (keys, counted) = namenode.read(|view| {
         Ok((ChunkKeys::read(view)?.accepted(namenode.consensus.now()), namenode.state.node_digests(node)?))
