@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::limits::{CHUNK_MAX, DIGEST_SHARDS, SHARD_PAGE_MAX};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
@@ -21,6 +21,8 @@ use tokio::time::Instant;
 const INTERVAL: Duration = Duration::from_secs(1);
 const GAP: Duration = Duration::from_millis(50);
 const DEADLINE: Duration = Duration::from_secs(15);
+/// On a busy machine, a connection may time out more than once.
+const REGISTRATION_DEADLINE: Duration = Duration::from_secs(60);
 pub const VOLUMES: u64 = 12;
 /// Of every chunk that `dfs synthesize` makes.
 const EPOCH: Epoch = Epoch(2);
@@ -91,9 +93,15 @@ impl Datanode {
 
     /// Makes the namenode store its address, and disconnects.
     pub async fn register(&mut self) -> Result<()> {
-        self.beat().await?.close();
-        self.pool.forget(&self.world.namenode);
-        Ok(())
+        let deadline = Instant::now() + REGISTRATION_DEADLINE;
+        loop {
+            let answered = self.beat().await.map(drop);
+            self.pool.forget(&self.world.namenode);
+            if answered.is_ok() || Instant::now() >= deadline {
+                return answered.context("a simulated datanode cannot register");
+            }
+            tokio::time::sleep(GAP).await;
+        }
     }
 
     /// Sends heartbeats from `start` on and obeys the replies. Once `stop` is set it falls silent, as a machine that has

@@ -26,7 +26,7 @@ const FIRST_ID: usize = 101;
 /// The simulation shares the machine with the leader, and gives way to it.
 const NICENESS: i32 = 5;
 /// Datanodes that register at the same time.
-const REGISTERING: usize = 64;
+const REGISTERING: usize = 32;
 
 pub struct Fleet {
     pub world: Arc<World>,
@@ -52,11 +52,14 @@ impl Fleet {
             failed_heartbeats: AtomicU64::new(0),
         });
         let authority = Authority::load(&dir.join("pki"))?;
-        let files = TlsFiles { ca: dir.join("pki/ca.pem"), cert: dir.join("sim.pem"), key: dir.join("sim.key") };
+        let keys = dir.join("simulated");
+        fs::create_dir(&keys)?;
         let mut registered = runtime.block_on(async {
             let (mut registering, mut registered) = (JoinSet::new(), Vec::new());
             for index in 0..size.nodes {
                 let issued = authority.issue(Role::Datanode, NodeId((FIRST_ID + index) as u64))?;
+                let file = |ending| keys.join(format!("{index}.{ending}"));
+                let files = TlsFiles { ca: dir.join("pki/ca.pem"), cert: file("pem"), key: file("key") };
                 fs::write(&files.cert, issued.cert_pem)?;
                 fs::write(&files.key, issued.key_pem)?;
                 let rack = format!("rack{:02}", index % size.racks() + 1);
