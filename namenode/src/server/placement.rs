@@ -33,6 +33,10 @@ const TURN_DEADLINE: Duration = Duration::from_secs(1);
 /// The most bytes of labels for one datanode. A page of labels ends once it has as many.
 const LABEL_BYTES_MAX: usize = CONTROL_FRAME_MAX / 4;
 
+/// A new label reaches the leader with the next heartbeat, so the leader waits this long before it refuses a class.
+const LABEL_DEADLINE: Duration = Duration::from_secs(3);
+const LABEL_POLL: Duration = Duration::from_millis(100);
+
 /// The most classes in a reply.
 const CLASSES_MAX: usize = 1024;
 
@@ -101,6 +105,20 @@ pub async fn labels_came(namenode: &Namenode, node: NodeId, labels: Vec<VolumeLa
         namenode.propose(Body::Classes(ClassCommand::Label { node, labels })).await?;
         namenode.placer.forget_node(node);
         info!(%node, "the storage classes of a datanode changed");
+    }
+    Ok(())
+}
+
+/// Refuses a class that no volume has, which is probably misspelt.
+pub async fn require_class(namenode: &Namenode, class: &Class) -> Result<(), WireError> {
+    let deadline = Instant::now() + LABEL_DEADLINE;
+    while !namenode.read(rows::labels)?.values().flatten().any(|label| label.class == *class) {
+        if Instant::now() >= deadline {
+            let message =
+                format!("no volume has the class {class}; label one with `dfs volume add NODE DIR --class {class}`");
+            return Err(WireError::new(ErrorKind::InvalidArgument, message));
+        }
+        tokio::time::sleep(LABEL_POLL).await;
     }
     Ok(())
 }

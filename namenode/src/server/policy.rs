@@ -103,5 +103,10 @@ async fn require_feasible(namenode: &Namenode, policy: &Policy) -> Result<(), Wi
     {
         return refuse(reason);
     }
+    if let Some(storage) = &policy.storage {
+        for class in [storage.class.as_ref(), storage.then.as_ref().map(|(class, _)| class)].into_iter().flatten() {
+            super::placement::require_class(namenode, class).await?;
+        }
+    }
     Ok(())
 }

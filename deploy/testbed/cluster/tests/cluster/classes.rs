@@ -67,6 +67,8 @@ fn chunks_move_between_classes_although_nodes_are_killed_during_the_moves() {
     };
     add_ssd("dn1");
     add_ssd("dn2");
+    let misspelt = cluster.run(["policy", "set", "/hot", "--class", "sdd"]).unwrap_err().to_string();
+    assert!(misspelt.contains("no volume has the class sdd"), "{misspelt}");
     cluster.run(["policy", "set", "/hot", "--class", "ssd"]).unwrap();
     wait_until("dn1 moves a replica", || cluster.log_since("dn1", 0).contains("replica moved to its storage class"));
     kill_and_restart(cluster, &["dn1"]);
