@@ -103,6 +103,7 @@ pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64
     let len = row.len;
     if row.state == ChunkState::Gathering {
         chunks::gathered(tx, chunk, row)?;
+        crate::stripes::inherit(tx, &compaction.sources, chunk)?;
     }
     let moves = Moves::of(chunk, &compaction);
     let mut usage = Usage::default();

@@ -213,6 +213,20 @@ pub(crate) fn forget(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
     }
 }
 
+/// Makes the new chunk of a compaction due for the scheme of its sources. Data that a stripe has protected keeps the floor
+/// until it is encoded again, whatever replication its files have.
+pub(crate) fn inherit(tx: &mut Tx<'_>, sources: &[(ChunkId, Epoch)], chunk: ChunkId) -> Result<(), Fault> {
+    let mut new = CodingRow { wanted: None, stripe: None, coded: false, replication: 1, floor: 0 };
+    for (source, _) in sources {
+        if let Some(old) = rows::coding(tx.view(), *source)?.filter(|old| old.wanted.is_some()) {
+            let floor = if old.coded { floor_for(old.wanted) } else { old.floor };
+            new.wanted = new.wanted.or(old.wanted);
+            (new.replication, new.floor) = (new.replication.max(old.replication), new.floor.max(floor));
+        }
+    }
+    if new.wanted.is_some() { put_coding(tx, chunk, new) } else { Ok(()) }
+}
+
 /// Records the replication that a chunk's files want. Returns the target for the caller to write to the chunk's row.
 pub(crate) fn set_replication(tx: &mut Tx<'_>, chunk: ChunkId, replication: u8) -> Result<u8, Fault> {
     let Some(before) = rows::coding(tx.view(), chunk)? else { return Ok(replication) };

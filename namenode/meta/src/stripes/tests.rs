@@ -7,7 +7,7 @@ use super::*;
 use crate::backup::BackupCommand;
 use crate::command::Body;
 use crate::repair::Known;
-use crate::rows::StripeList;
+use crate::rows::{CodingRow, StripeList};
 use crate::testing::{NODES, Rig, kind_of};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -276,6 +276,20 @@ fn data_that_is_compacted_out_of_a_stripe_gets_replicas_again() {
     let world = World::coded();
     let chunk = world.chunks[0];
     assert_eq!(as_replicated(&world.rig.state, chunk, &world.row(chunk).unwrap()).unwrap(), (3, 3));
+}
+
+#[test]
+fn data_that_is_compacted_out_of_a_stripe_keeps_its_floor_and_its_replication() {
+    let mut world = World::coded();
+    world.set_replication(0, 1);
+    let (source, chunk) = (world.chunks[0], world.rig.totals().next_chunk);
+    let sources = vec![(source, world.row(source).unwrap().epoch)];
+    let pieces = vec![dfs_proto::msg::node::Piece { source: 0, offset: 0, len: 1000 }];
+    world.rig.apply(Body::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
+    world.rig.apply(Body::Relocate { chunk, extents: vec![(world.files[0], 1000)] }).unwrap();
+    let coding = CodingRow { wanted: Some(TWO_TWO), stripe: None, coded: false, replication: 1, floor: 3 };
+    assert_eq!((rows::coding(&world.rig.state, chunk), world.row(chunk).unwrap().target), (Ok(Some(coding)), 3));
+    world.rig.recount();
 }
 
 #[test]
