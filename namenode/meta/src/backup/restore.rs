@@ -3,6 +3,7 @@
 use dfs_proto::{CapabilityKey, ChunkId, Epoch, InodeId, NodeId, SessionId, Timestamp};
 
 use crate::chunk_keys::ChunkKeys;
+use crate::domain::{self, Check};
 use crate::ops::{compact, lock, recover};
 use crate::rows::{
     self, BackupsRow, CapabilityKeys, ChunkKeysRow, ChunkRow, FencingRow, JournalRow, NamenodeIds, Pin, SafeModeRow,
@@ -45,7 +46,8 @@ fn seconds(now: Timestamp) -> u64 {
 /// The changes to the rows of a backup that put the cluster into safe mode.
 pub fn restore(view: &dyn View, wanted: &Restore<'_>) -> Result<Vec<Change>, Fault> {
     let mut tx = Tx::open(view)?;
-    let done = tx.attempt(|tx| change(tx, wanted))?;
+    tx.now = wanted.now;
+    let done = tx.attempt(|tx| change(tx, wanted).and_then(|()| domain::settle(tx, Check::Never)))?;
     done.map_err(|refusal| Fault(refusal.message))?;
     Ok(tx.finish()?.0)
 }

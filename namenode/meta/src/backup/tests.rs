@@ -241,3 +241,18 @@ fn replicas_that_moved_or_grew_after_the_backup_are_adopted() {
     assert_eq!(later(&was_open, report(2, 60, true)), Verdict::Ignore);
     assert_eq!(later(&row(3), report(2, 500, true)), Verdict::Ignore, "the chunk was shortened, not restored");
 }
+
+#[test]
+fn a_restore_leaves_no_review_of_a_chunk_that_it_releases() {
+    let mut rig = Rig::new();
+    let policy = dfs_proto::msg::policy::Policy { replication: Some(3), ..Default::default() };
+    rig.apply(Body::Domain(crate::domain::DomainCommand::SetPolicy { directory: ROOT, policy })).unwrap();
+    let chunk = write(&mut rig, "a");
+    back_up(&mut rig, "first");
+    rig.unlink(ROOT, "a", None).unwrap();
+    let backup = back_up(&mut rig, "second");
+    let lifecycle = |view: &MemoryView| rows::get(view, &rows::LifecycleRow::key(chunk)).unwrap();
+    assert!(lifecycle(&backup).is_some());
+    let rig = restored(&backup, "second", NOW);
+    assert_eq!((row(&rig, chunk), lifecycle(&rig.state)), (None, None));
+}
