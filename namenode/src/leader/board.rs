@@ -261,10 +261,13 @@ impl Board {
         }
     }
 
-    /// The targets of a chunk's copies in flight.
+    /// The targets of a chunk's copies that are in flight, or that the survey's view may not show yet.
     pub fn arriving(&self, chunk: ChunkId) -> Vec<NodeId> {
         let of_chunk = (chunk, NodeId(0))..=(chunk, NodeId(u64::MAX));
-        self.0.lock().flights.range(of_chunk).map(|((_, target), _)| *target).collect()
+        let inner = self.0.lock();
+        let flights = inner.flights.range(of_chunk.clone()).map(|(key, _)| key);
+        let committed = inner.committed.range(of_chunk).filter(|key| !inner.flights.contains_key(*key));
+        flights.chain(committed).map(|(_, target)| *target).collect()
     }
 
     /// The lost members of stripes that can be decoded, according to the last counts.
@@ -550,8 +553,9 @@ mod tests {
         };
         board.copied(ChunkId(1), NodeId(4), 10);
         assert_eq!((in_flight(&[2]), in_flight(&[2, 4])), (1, 0));
+        assert_eq!(board.arriving(ChunkId(1)), [NodeId(4)], "no other member of its stripe may go there");
         board.step_begins();
-        assert_eq!(in_flight(&[2]), 0);
+        assert_eq!((in_flight(&[2]), board.arriving(ChunkId(1)).len()), (0, 0));
     }
 
     #[test]
