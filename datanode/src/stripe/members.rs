@@ -92,7 +92,12 @@ impl Members {
                 Ok(Some(Ok((at, Ok(bytes))))) => _ = found.insert(at, bytes),
                 Ok(Some(Ok((_, Err(miss))))) => misses.push(miss),
                 Ok(Some(Err(error))) => return Err(WireError::new(ErrorKind::Internal, error.to_string())),
-                Ok(None) => return Err(undecodable(code, found.len(), &misses)),
+                Ok(None) => {
+                    // The member's own replica may be damaged elsewhere and intact here.
+                    self.start(&mut reads, wanted, offset, len, false);
+                    let own = reads.join_next().await.and_then(|read| read.ok()?.1.ok());
+                    return own.ok_or_else(|| undecodable(code, found.len(), &misses));
+                }
             }
         }
         order[..asked].iter().for_each(|at| self.demoted[*at] = !found.contains_key(at));
@@ -132,7 +137,10 @@ fn undecodable(code: Code, found: usize, misses: &[Miss]) -> WireError {
     let damaged = misses.iter().filter(|miss| miss.is_damaged).count();
     let kind = if damaged >= code.parity { ErrorKind::Corrupt } else { ErrorKind::Unavailable };
     let last = misses.last().map_or(String::new(), |miss| format!("; {}", miss.reason));
-    WireError::new(kind, format!("decoding needs {} chunks of the stripe, but {found} are readable{last}", code.data))
+    WireError::new(
+        kind,
+        format!("decoding needs {} chunks of the stripe, but only {found} can be read{last}", code.data),
+    )
 }
 
 fn combination(pattern: Pattern) -> Result<Combination, CodeError> {

@@ -68,6 +68,25 @@ async fn a_member_is_rebuilt_only_with_the_hash_that_verification_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn members_that_are_damaged_in_different_windows_heal_each_other() {
+    let rig = encoded().await;
+    let hash = check(&rig, 4, ticket(&rig, &[])).await.unwrap()[0];
+    // In the first window only the member itself and one other are left.
+    for (node, at) in [(1, 17 * FRAME_MAX), (2, 5), (3, 5)] {
+        rig.damage(node, MEMBERS[node as usize - 1], at);
+    }
+    let order = Order::Rebuild { chunk: MEMBERS[0], epoch: SECOND, stripe: ticket(&rig, &[]), hash };
+    let ended = |outcome: &Outcome| matches!(outcome, Outcome::Copied { .. } | Outcome::CopyFailed { .. });
+    assert_eq!(
+        carry_out(&rig, 1, order, ended).await,
+        Outcome::Copied { chunk: MEMBERS[0], epoch: SECOND, len: LENS[0] }
+    );
+    let frames = rig.read(1, MEMBERS[0], SECOND, 0, LENS[0]).await.unwrap();
+    assert!(frames.iter().flat_map(|(_, bytes)| bytes.to_vec()).eq(content(MEMBERS[0], LENS[0])));
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn verification_refuses_wrong_or_damaged_parity() {
     let rig = encoded().await;
     let mut swapped = ticket(&rig, &[]).layout;

@@ -287,6 +287,10 @@ async fn outcome_came(namenode: &Arc<Namenode>, node: NodeId, outcome: Outcome) 
                 _ => warn!(%chunk, %node, reason, "replica copy failed"),
             }
             namenode.board.copy_ended(chunk, node);
+            // As below, this matters only if the members that the chunk is decoded from are damaged.
+            if namenode.read(|view| dfs_meta::stripes::is_member(view, chunk)).unwrap_or(false) {
+                namenode.board.copy_hopeless(chunk, Instant::now());
+            }
             match bad_sources.is_empty() {
                 true => namenode.board.copy_failed(chunk, node, Instant::now()),
                 // Matters only where the planner has nothing but damaged replicas to copy from.

@@ -34,7 +34,7 @@ pub async fn locate(namenode: &Namenode, peer: PeerIdentity, capability: Capabil
         };
         WireError::new(kind, format!("capability for chunk {chunk}: {refusal}"))
     })?;
-    let ticket = namenode.read(|view| stripe_ticket(namenode, view, chunk))?;
+    let ticket = namenode.read(|view| stripe_ticket(namenode, view, chunk, true))?;
     Ok(MetaReply::Stripe(ticket.map(|(ticket, _)| ticket)))
 }
 

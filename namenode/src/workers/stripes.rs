@@ -210,8 +210,13 @@ fn signing_key(namenode: &Namenode, view: &dyn View) -> Result<Option<Capability
 }
 
 /// The signed layout from which a datanode can decode a chunk, and the chunk's recorded hash. `None` if the chunk is in
-/// no stripe with complete parity.
-pub fn ticket(namenode: &Namenode, view: &dyn View, chunk: ChunkId) -> Result<Option<(StripeTicket, u64)>, Fault> {
+/// no stripe with complete parity. For a client it lists only good replicas of the chunk itself.
+pub fn ticket(
+    namenode: &Namenode,
+    view: &dyn View,
+    chunk: ChunkId,
+    for_client: bool,
+) -> Result<Option<(StripeTicket, u64)>, Fault> {
     let Some((_, stripe)) = stripes::of_chunk(view, chunk)? else { return Ok(None) };
     let hash = stripe.members.iter().find(|member| member.chunk == chunk).map(|member| member.hash);
     let hash = hash.filter(|_| stripe.state != StripeState::Encoding);
@@ -221,7 +226,7 @@ pub fn ticket(namenode: &Namenode, view: &dyn View, chunk: ChunkId) -> Result<Op
     let sources = layout.members.iter().filter(|member| member.chunk != chunk && !member.replicas.is_empty());
     if sources.count() < stripe.data().len() {
         // A damaged replica has good frames too, and a silent datanode may still answer.
-        let may_help = |member, node| match member == chunk {
+        let may_help = |member, node| match member == chunk && for_client {
             true => is_good(member, node),
             false => namenode.liveness(node) != Liveness::Dead,
         };
@@ -233,7 +238,7 @@ pub fn ticket(namenode: &Namenode, view: &dyn View, chunk: ChunkId) -> Result<Op
 /// Sends the order for a copy that the planner wants decoded from the chunk's stripe.
 pub fn order_rebuild(namenode: &Namenode, view: &dyn View, copy: &CopyPlan) -> Result<(), Fault> {
     let CopyPlan { chunk, epoch, len, target, .. } = *copy;
-    let Some((stripe, hash)) = ticket(namenode, view, chunk)? else { return Ok(()) };
+    let Some((stripe, hash)) = ticket(namenode, view, chunk, false)? else { return Ok(()) };
     if namenode.orders.push(target, Order::Rebuild { chunk, epoch, stripe, hash }) {
         info!(%chunk, node = %target, "rebuild from the stripe scheduled");
         let flight = CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves: false };

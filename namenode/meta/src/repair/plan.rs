@@ -189,7 +189,7 @@ impl<'a> Planner<'a> {
 
     /// The copies that the chunk needs; where it needs none yet but will, notes why it waits.
     fn jobs<'c>(&mut self, chunk: &'c ChunkView) -> Vec<Job<'c>> {
-        if let Some((_, margin)) = chunk.rebuildable() {
+        if let Some((_, margin)) = chunk.to_rebuild() {
             let risk = self.rebuild_risk(chunk, margin).map_err(|reason| self.wait(chunk, reason));
             return risk.into_iter().map(|(risk, have)| Job { chunk, risk, have }).collect();
         }
@@ -288,7 +288,7 @@ impl<'a> Planner<'a> {
         if let Some(siblings) = &chunk.stripe {
             self.promised_in_stripe.entry(siblings.stripe).or_default().push(target);
         }
-        let rebuild = chunk.rebuildable().is_some();
+        let rebuild = chunk.to_rebuild().is_some();
         let ChunkView { chunk, epoch, len, .. } = *chunk;
         self.promised.entry(chunk).or_default().push(target);
         self.plan.copies.push(CopyPlan { chunk, epoch, len, target, sources, why, rebuild });
@@ -387,7 +387,7 @@ impl<'a> Planner<'a> {
 
     /// The live holders of good replicas, the least busy one first; without any, those of damaged ones.
     fn sources(&self, chunk: &ChunkView, urgent: bool) -> Result<Vec<NodeId>, Reason> {
-        let mut sources = match chunk.rebuildable() {
+        let mut sources = match chunk.to_rebuild() {
             Some((siblings, _)) => siblings.sources.clone(),
             None => self.with(chunk, |node| node.liveness == Liveness::Live),
         };

@@ -28,6 +28,13 @@ impl ChunkView {
         let siblings = self.stripe.as_ref().filter(|siblings| siblings.lost.contains(&self.chunk))?;
         Some((siblings, siblings.margin?))
     }
+
+    /// As `rebuildable`, and also if decoding from damaged members is worth a try.
+    pub(super) fn to_rebuild(&self) -> Option<(&Siblings, u8)> {
+        let may_heal =
+            |siblings: &&Siblings| siblings.may_heal && siblings.lost.contains(&self.chunk) && !self.hopeless;
+        self.rebuildable().or_else(|| Some((self.stripe.as_ref().filter(may_heal)?, 0)))
+    }
 }
 
 impl Planner<'_> {
@@ -49,7 +56,7 @@ impl Planner<'_> {
     /// The datanode whose damaged replica the rebuilt one can replace. A stripe may span every machine, so there need not
     /// be another.
     pub(super) fn in_place(&self, chunk: &ChunkView) -> Option<NodeId> {
-        chunk.rebuildable()?;
+        chunk.to_rebuild()?;
         let holders = chunk.bad.iter().filter(|node| !chunk.busy.contains(node));
         let fits =
             |node: &&&NodeView| node.liveness == Liveness::Live && node.writable && self.has_room(node, chunk.len);
@@ -119,6 +126,7 @@ mod tests {
             sources: others().filter(|other| !lost.contains(other)).map(NodeId).collect(),
             lost: lost.iter().copied().map(ChunkId).collect(),
             margin: 2_u8.checked_sub(lost.len() as u8),
+            may_heal: false,
         };
         ChunkView { stripe: Some(siblings), ..chunk(id, 1, &[id]) }
     }
@@ -175,6 +183,15 @@ mod tests {
         assert_eq!(copies(&planned(&[short(&[1])], &nodes)), [(1, 1, true)]);
         let plan = planned(&[short(&[1, 2, 3])], &nodes);
         assert!(plan.copies.is_empty() && plan.cuts.is_empty() && plan.drops.is_empty());
+    }
+
+    #[test]
+    fn members_that_may_heal_each_other_are_tried_until_one_attempt_fails() {
+        let nodes = nodes(&[1, 2, 3, 4], &[]);
+        let mut damaged = ChunkView { bad: vec![NodeId(1)], ..member(1, &[1, 2, 3]) };
+        damaged.stripe.as_mut().unwrap().may_heal = true;
+        assert_eq!(copies(&planned(std::slice::from_ref(&damaged), &nodes)), [(1, 1, true)]);
+        assert_eq!(copies(&planned(&[ChunkView { hopeless: true, ..damaged }], &nodes)), []);
     }
 
     #[test]

@@ -25,6 +25,9 @@ pub struct Siblings {
     pub lost: Vec<ChunkId>,
     /// See [`margin`].
     pub margin: Option<u8>,
+    /// There is no margin, but the damaged members may decode each other if they are damaged in different places.
+    /// `sources` then includes their datanodes.
+    pub may_heal: bool,
 }
 
 impl Siblings {
@@ -37,9 +40,11 @@ impl Siblings {
     ) -> Result<Option<Siblings>, Fault> {
         let Some((id, stripe)) = super::of_chunk(view, chunk)? else { return Ok(None) };
         let (mut nodes, mut sources, mut lost) = (Vec::new(), Vec::new(), Vec::new());
+        let mut reachable = Vec::new();
         for member in stripe.members.iter().map(|member| member.chunk) {
             let replicas = rows::chunk(view, member)?.map(|row| row.replicas).unwrap_or_default();
             let good = replicas.iter().copied().find(|node| is_good(known, member, *node));
+            reachable.extend(replicas.iter().copied().find(|node| (known.live)(*node)));
             lost.extend(good.is_none().then_some(member));
             if member != chunk {
                 sources.extend(good);
@@ -50,7 +55,9 @@ impl Siblings {
             nodes.clear();
         }
         let margin = spare(&stripe, stripe.members.len() - lost.len());
-        Ok(Some(Siblings { stripe: id, state: stripe.state, nodes, sources, lost, margin }))
+        let may_heal = margin.is_none() && spare(&stripe, reachable.len()).is_some_and(|spare| spare > 0);
+        let sources = if may_heal { reachable } else { sources };
+        Ok(Some(Siblings { stripe: id, state: stripe.state, nodes, sources, lost, margin, may_heal }))
     }
 
     /// Whether a datanode other than `from` could take the chunk without sharing a machine with another member.

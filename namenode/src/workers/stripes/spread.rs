@@ -7,7 +7,7 @@ use dfs_meta::Fault;
 use dfs_meta::rows::{self, StripeRow};
 use dfs_meta::spread::Place;
 use dfs_meta::stripes::{self, form};
-use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
 use tokio::time::Instant;
@@ -63,21 +63,34 @@ impl Pass<'_> {
         Ok(())
     }
 
+    /// Whether an unreadable member has a replica on a datanode that is down and has not been given up.
+    fn may_return(&self, chunk: ChunkId) -> Result<bool, Fault> {
+        for node in rows::chunk(self.view, chunk)?.map(|row| row.replicas).unwrap_or_default() {
+            if !(self.known.live)(node) && !matches!(rows::duty(self.view, node)?, Duty::Removing { .. }) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the member for which it has ordered a copy.
     fn review(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<Option<ChunkId>, Fault> {
-        let (mut at, mut lost, mut is_data_lost) = (Vec::new(), 0, false);
+        let (mut at, mut lost, mut may_return, mut is_data_lost) = (Vec::new(), 0, 0, false);
         for (member, holders) in stripe.members.iter().zip(stripes::readable(self.view, stripe, self.known)?) {
             match holders[..] {
                 [] => {
                     lost += 1;
+                    may_return += usize::from(self.may_return(member.chunk)?);
                     is_data_lost |= stripes::is_needed(self.view, member.chunk)?;
                 }
                 [node] => at.push(node),
                 _ => self.memory.round.is_unsettled = true,
             }
         }
-        // Nothing can rebuild the lost members, and no file needs them: a new stripe protects the rest.
-        if lost > stripe.parity().len() && !is_data_lost && self.dissolving < self.limit {
+        // The parity protects nothing any more, so the surviving data gets replicas. If the datanodes of lost data may
+        // return, an outage must not fill the disks with those.
+        let parity = stripe.parity().len();
+        if lost > parity && (!is_data_lost || lost - may_return > parity) && self.dissolving < self.limit {
             self.dissolve(id);
         }
         if at.len() < stripe.members.len() {

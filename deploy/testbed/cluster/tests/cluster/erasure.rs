@@ -91,6 +91,14 @@ fn damaged_lost_and_decommissioned_members_are_replaced_apart_from_each_other() 
     files.verify(cluster).unwrap();
     erasure::settle(cluster, DEADLINE).unwrap();
 
+    // Three members are damaged, but no range in more than two.
+    for (member, offset) in [(&stripe.data[0], 1_150_000), (&stripe.data[1], 100), (&stripe.parity[1], 100)] {
+        damage::flip_at(&member.on_disk(cluster).unwrap(), offset).unwrap();
+    }
+    cluster.run(["scrub", "--now"]).unwrap();
+    erasure::settle(cluster, DEADLINE).unwrap();
+    files.verify(cluster).unwrap();
+
     let [lost, leaving] = &data_nodes(cluster, "/cold/a")[..] else { panic!("two data chunks") };
     cluster.kill(lost).unwrap();
     erasure::settle(cluster, DEADLINE).unwrap();
