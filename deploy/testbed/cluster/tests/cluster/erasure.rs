@@ -81,7 +81,8 @@ fn encoded_files_survive_as_many_lost_datanodes_as_they_have_parity_and_convert_
 fn damaged_lost_and_decommissioned_members_are_replaced_apart_from_each_other() {
     let (bed, files) = encoded(6, 0);
     let cluster = &bed.cluster;
-    let stripe = erasure::audit(cluster).unwrap().remove(0);
+    let mut stripes = erasure::audit(cluster).unwrap().into_iter();
+    let stripe = stripes.find(|stripe| stripe.data[0].path.as_deref() == Some("/cold/a")).unwrap();
     damage::flip_at(&stripe.parity[0].on_disk(cluster).unwrap(), 100).unwrap();
     assert!(erasure::audit(cluster).is_err());
     cluster.run(["scrub", "--now"]).unwrap();

@@ -55,7 +55,8 @@ pub fn run(options: &Options) -> Result<()> {
         let mut nodes = cluster.datanodes();
         nodes.sort_by_key(|node| std::cmp::Reverse(held(node)));
         let killed = process::kill(&cluster, &nodes[..lost])?;
-        let degraded = lost * stripes.len();
+        let members = stripes.iter().flat_map(|stripe| stripe.data.iter().chain(&stripe.parity));
+        let degraded = members.filter(|member| nodes[..lost].contains(&member.nodes[0])).count();
         poll_until(DEADLINE, "the losses are counted", || {
             Ok(erasure::status(&cluster)?["degraded_chunks"] == degraded)
         })?;
