@@ -36,7 +36,7 @@ pub struct Options {
     #[arg(long, default_value_t = 0)]
     copy_ms: u64,
     /// Stop waiting for a repair after this many seconds
-    #[arg(long, default_value_t = 80)]
+    #[arg(long, default_value_t = 60)]
     repair_seconds: u64,
     /// Instead of measuring, print the console's address and keep each cluster for this many seconds; a datanode
     /// fails at once and a rack halfway through, and each copy takes at least 2 s
@@ -94,10 +94,9 @@ impl FromStr for Size {
 const NODES_PER_RACK: usize = 20;
 const CHUNKS_PER_FILE: u64 = 1000;
 const NAMENODE: &str = "nn1";
-/// The default of `datanode_dead_ms`.
-const DEAD_AFTER: Duration = Duration::from_secs(10);
-/// With the default of 3 s, a thousand handshakes on a shared machine would make datanodes suspect at the start.
-const TIMERS: &str = "\n[timers]\ndatanode_suspect_ms = 8000\n";
+/// With the default timers, datanodes would be suspect or dead before a thousand handshakes on one machine are done.
+const SUSPECT_AFTER: Duration = Duration::from_secs(13);
+const DEAD_AFTER: Duration = Duration::from_secs(15);
 /// For the start, with the first count of all chunks.
 const START_DEADLINE: Duration = Duration::from_secs(120);
 /// How long idle CPU use and idle latency are measured.
@@ -197,7 +196,9 @@ impl Bed {
         let (holders, settings) = (dir.join("holders"), dir.join(NAMENODE).join("namenode.toml"));
         fleet.place(&holders)?;
         must(cluster.dfs(["synthesize", "--config"]).arg(&settings).arg("--holders").arg(&holders))?;
-        fs::write(&settings, fs::read_to_string(&settings)? + TIMERS)?;
+        let (suspect_ms, dead_ms) = (SUSPECT_AFTER.as_millis(), DEAD_AFTER.as_millis());
+        let timers = format!("\n[timers]\ndatanode_suspect_ms = {suspect_ms}\ndatanode_dead_ms = {dead_ms}\n");
+        fs::write(&settings, fs::read_to_string(&settings)? + &timers)?;
         let mut stored_bytes = 0;
         for generation in fs::read_dir(dir.join(NAMENODE).join("data/state"))? {
             for file in fs::read_dir(generation?.path()).into_iter().flatten() {
@@ -213,7 +214,10 @@ impl Bed {
         fleet.start();
         let bed = Bed { size, fleet, cluster, config, directory };
         if !bed.becomes_healthy(begun + START_DEADLINE) {
-            bail!("the cluster did not become healthy: {}", bed.cluster.status()?["chunks"]);
+            bail!(
+                "the cluster did not become healthy: {}",
+                bed.cluster.status().context("the cluster did not become healthy")?["chunks"]
+            );
         }
         figures.add("start_s", "start until all chunks are counted, s", begun.elapsed().as_secs_f64());
         Ok(bed)

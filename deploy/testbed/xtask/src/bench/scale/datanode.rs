@@ -12,8 +12,8 @@ use dfs_proto::limits::{CHUNK_MAX, DIGEST_SHARDS, SHARD_PAGE_MAX};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, NodeReply, NodeRequest, Order, Outcome, ReplicaReport, VolumeStatus};
 use dfs_proto::{ChunkId, Epoch, Timestamp};
-use dfs_rpc::{Connection, Endpoint, Pool, Target, Tls, call};
-use tokio::sync::watch;
+use dfs_rpc::{Connection, Endpoint, Target, Tls, call};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -42,6 +42,8 @@ pub struct Copies {
 /// What the datanodes share with the benchmark.
 pub struct World {
     pub namenode: Target,
+    /// If all datanodes connected at once on one machine, every handshake would time out.
+    pub handshakes: Semaphore,
     pub volume_bytes: u64,
     pub copy_ms: AtomicU64,
     pub copies: watch::Sender<Copies>,
@@ -50,7 +52,8 @@ pub struct World {
 
 pub struct Datanode {
     world: Arc<World>,
-    pool: Pool,
+    endpoint: Endpoint,
+    connection: Option<Connection>,
     addr: SocketAddr,
     rack: String,
     shards: Vec<Vec<u32>>,
@@ -69,7 +72,8 @@ impl Datanode {
         Ok(Datanode {
             world,
             addr: endpoint.local_addr()?,
-            pool: Pool::new(endpoint),
+            endpoint,
+            connection: None,
             rack,
             shards: vec![Vec::new(); DIGEST_SHARDS],
             digests: vec![0; DIGEST_SHARDS],
@@ -96,7 +100,7 @@ impl Datanode {
         let deadline = Instant::now() + REGISTRATION_DEADLINE;
         loop {
             let answered = self.beat().await.map(drop);
-            self.pool.forget(&self.world.namenode);
+            self.disconnect();
             if answered.is_ok() || Instant::now() >= deadline {
                 return answered.context("a simulated datanode cannot register");
             }
@@ -117,7 +121,7 @@ impl Datanode {
                 Ok(_) => {}
                 Err(_) => {
                     self.world.failed_heartbeats.fetch_add(1, Ordering::Relaxed);
-                    self.pool.forget(&self.world.namenode);
+                    self.disconnect();
                 }
             }
             let due = Instant::now() + INTERVAL;
@@ -130,8 +134,24 @@ impl Datanode {
         self
     }
 
+    fn disconnect(&mut self) {
+        if let Some(connection) = self.connection.take() {
+            connection.close();
+        }
+    }
+
+    async fn connect(&mut self) -> Result<Connection> {
+        if let Some(connection) = &self.connection {
+            return Ok(connection.clone());
+        }
+        let _turn = self.world.handshakes.acquire().await?;
+        let connection = self.endpoint.connect(&self.world.namenode).await?;
+        self.connection = Some(connection.clone());
+        Ok(connection)
+    }
+
     async fn beat(&mut self) -> Result<Connection> {
-        let connection = self.pool.get(&self.world.namenode).await?;
+        let connection = self.connect().await?;
         let sent = Instant::now();
         while let Some(&(chunk, _)) = self.copying.front().filter(|(_, end)| *end <= sent) {
             self.copying.pop_front();
@@ -141,11 +161,13 @@ impl Datanode {
             self.outcomes.push(Outcome::Copied { chunk, epoch: EPOCH, len: CHUNK_MAX });
         }
         let reply = match ask(&connection, NodeRequest::Heartbeat(Box::new(self.heartbeat()))).await? {
-            NodeReply::Heartbeat(reply) if reply.leading => reply,
-            _ => bail!("the namenode is not the leader yet"),
+            NodeReply::Heartbeat(reply) => reply,
+            other => bail!("unexpected reply: {other:?}"),
         };
         self.last_heartbeat = sent;
-        self.outcomes.clear();
+        if reply.leading {
+            self.outcomes.clear();
+        }
         reply.orders.into_iter().for_each(|order| self.obey(order));
         for shard in reply.want_shards {
             self.report(&connection, shard).await?;

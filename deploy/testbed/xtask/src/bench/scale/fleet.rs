@@ -14,7 +14,7 @@ use dfs_proto::{ChunkId, NodeId, Plane, Role};
 use dfs_rpc::pki::Authority;
 use dfs_rpc::{Target, Tls, TlsFiles};
 use tokio::runtime::Runtime;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
@@ -25,8 +25,8 @@ use super::datanode::{Copies, Datanode, VOLUMES, World, digest};
 const FIRST_ID: usize = 101;
 /// The simulation shares the machine with the leader, and gives way to it.
 const NICENESS: i32 = 5;
-/// Datanodes that register at the same time.
-const REGISTERING: usize = 32;
+/// Datanodes that connect at the same time.
+const CONNECTING: usize = 32;
 
 pub struct Fleet {
     pub world: Arc<World>,
@@ -47,6 +47,7 @@ impl Fleet {
             namenode: Target { plane: Plane::Meta, role: Role::Namenode, node: namenode.id, addr: namenode.addr },
             // The disks are at most a third full, and so large that chance differences start no balancing.
             volume_bytes: (9 * size.chunks * u64::from(CHUNK_MAX) / size.nodes as u64 / VOLUMES).max(64 << 30),
+            handshakes: Semaphore::new(CONNECTING),
             copy_ms: AtomicU64::new(copy_ms),
             copies: watch::channel(Copies::default()).0,
             failed_heartbeats: AtomicU64::new(0),
@@ -65,7 +66,7 @@ impl Fleet {
                 let rack = format!("rack{:02}", index % size.racks() + 1);
                 let mut node = Datanode::new(world.clone(), &Tls::load(&files)?, rack)?;
                 registering.spawn(async move { node.register().await.map(|()| (index, node)) });
-                if registering.len() >= REGISTERING {
+                if registering.len() >= CONNECTING {
                     registered.extend(registering.join_next().await.transpose()?);
                 }
             }
