@@ -31,7 +31,7 @@
 //! | `LostEnds` | chunk | [`LostEndRow`]: committed bytes behind the chunk's end, which was cut off |
 //! | `Compactions` | chunk | [`CompactionRow`]: what the chunk is, or was lately, gathered from |
 //! | `Codings` | chunk | [`CodingRow`]: the erasure coding scheme that it wants, and its stripe |
-//! | `Stripes` | kind (u8), for a due chunk its scheme and inverted length, ID | [`StripeRow`], [`DueRow`], [`ListedStripeRow`] |
+//! | `Stripes` | kind (u8), for a due chunk its scheme and inverted length, ID | [`StripeRow`], [`DueCodingRow`], [`ListedStripeRow`] |
 //! | `Counters` | `stripes` | [`StripeCountsRow`] |
 //! | `Journals` | inode | [`JournalRow`]: of a file that one session alone sees and changes |
 //! | `Snapshots` | snapshot | [`SnapshotRow`]: its name |
