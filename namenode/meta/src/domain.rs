@@ -14,7 +14,7 @@ use dfs_proto::msg::policy::{GOVERNED_MAX, Policy, Quota};
 use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, Name};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::limits::{Check, require_one_quota};
+pub(crate) use self::limits::{Check, require_one_quota, require_space_for_journal};
 use self::members::Update;
 pub(crate) use self::members::{charge_of, inherited};
 pub(crate) use self::queries::{allowance, governance};

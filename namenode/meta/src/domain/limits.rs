@@ -2,7 +2,7 @@
 
 use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, FILE_QUOTA_EXCEEDED, Usage};
-use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId};
+use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, SessionId};
 
 use super::chain;
 use crate::rows::{self, DomainRow, Overdraft};
@@ -78,6 +78,20 @@ pub(super) fn enforce(
         _ => return Ok(()),
     }
     Ok(tx.put(DomainRow::key(domain), &row)?)
+}
+
+/// Refuses a restricted key a journal under a quota that is used up. The leader cannot refuse the journal's data later,
+/// when it replays the journal of an ended session.
+pub(crate) fn require_space_for_journal(tx: &Tx<'_>, op: &Op, is_restricted: bool) -> Result<(), Failure> {
+    if let Op::BeginJournal { inode, chunk, .. } = op
+        && tx.governed
+        && is_restricted
+        && *chunk != ChunkId::NONE
+        && matches!(super::allowance(tx.view(), *inode)?.bytes, Some((_, 0)))
+    {
+        return Err(refuse(ErrorKind::QuotaExceeded, "disk quota exceeded: no space is left for a journal"));
+    }
+    Ok(())
 }
 
 /// Refuses a link or a rename that would give one file names under different quotas.

@@ -170,6 +170,21 @@ fn a_restricted_key_that_ignores_its_allowance_is_stopped_even_in_new_sessions()
 }
 
 #[test]
+fn a_restricted_key_gets_no_journal_under_a_quota_that_is_used_up() {
+    let mut rig = Rig::new();
+    let team = limited(&mut rig, ROOT, "team", 11);
+    let inode = rig.write_new(team, "f", 10);
+    let op = Op::BeginJournal { inode, grant: rig.grant(inode), chunk: rig.allocate(1)[0] };
+    let begin = |rig: &Rig, is_restricted| {
+        let mut tx = Tx::open(&rig.state).unwrap();
+        kind_of(tx.attempt(|tx| require_space_for_journal(tx, &op, is_restricted)).unwrap())
+    };
+    assert_eq!(begin(&rig, true), None);
+    limit(&mut rig, team, Some(10), None);
+    assert_eq!([begin(&rig, true), begin(&rig, false)], [EXCEEDED, None]);
+}
+
+#[test]
 fn a_hard_link_counts_once_and_cannot_cross_quotas() {
     let mut rig = Rig::new();
     let team = limited(&mut rig, ROOT, "team", 100);
