@@ -200,7 +200,7 @@ pub fn member(view: &dyn View, inode: InodeId) -> Result<MemberRow, Fault> {
 fn visit_kind<R: Row>(
     view: &dyn View,
     (kind, first): (u8, &[u8]),
-    visit: &mut dyn FnMut(&[u8], R) -> Result<bool, Fault>,
+    visit: &mut impl FnMut(&[u8], R) -> Result<bool, Fault>,
 ) -> Result<(), Fault> {
     let mut outcome = Ok(true);
     scan::<R>(view, &[&[kind][..], first].concat(), &[kind + 1], &mut |key, row| {
