@@ -277,6 +277,8 @@ class RabbitMQ(Server):
             raft.wal_max_size_bytes = 1048576
         """
         self.env.update(
+            # RabbitMQ starts a helper VM that does not read its configuration.
+            ERL_AFLAGS="-kernel inet_dist_use_interface {127,0,0,1}",
             ERL_EPMD_ADDRESS=HOST,
             ERL_EPMD_PORT=str(self.second_port),
             RABBITMQ_DIST_PORT=str(self.third_port),
