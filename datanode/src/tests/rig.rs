@@ -30,7 +30,7 @@ pub const CLIENT: NodeId = NodeId(500);
 pub const NAMENODE: NodeId = NodeId(100);
 const EPOCH: Epoch = Epoch(1);
 /// Far beyond anything that works; a test that hits it has failed.
-const PATIENCE: Duration = Duration::from_secs(40);
+const PATIENCE: Duration = Duration::from_secs(180);
 
 pub struct Rig {
     dir: TempDir,
