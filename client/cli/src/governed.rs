@@ -34,7 +34,7 @@ pub async fn await_tree(context: &Context, remote: &Remote, inode: InodeId, no_w
         }
         polls += 1;
         if polls == QUIET_POLLS {
-            context.out.note("the leader is going through the tree; it continues if you press Ctrl-C");
+            context.out.note("the leader is scanning the tree; it continues if you press Ctrl-C");
         }
         tokio::time::sleep(POLL).await;
     }

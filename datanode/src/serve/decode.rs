@@ -78,7 +78,7 @@ async fn stream(
         }
         *has_replied = true;
         let sent = timeout(SEND_DEADLINE, send.send_raw_all(&mut pieces)).await;
-        sent.map_err(|_| lost("the client takes no data".into()))?.map_err(|error| lost(error.to_string()))?;
+        sent.map_err(|_| lost("the client stopped reading".into()))?.map_err(|error| lost(error.to_string()))?;
         node.meter.add(Load { read_bytes, ..Load::default() });
     }
     Ok(())

@@ -72,7 +72,7 @@ struct New {
     /// Number of namenodes: 1, 3 or 5; default 3, or 1 with fewer than three machines
     #[arg(long, value_name = "N")]
     namenodes: Option<usize>,
-    /// Number of replicas of each chunk
+    /// Default number of replicas of each chunk
     #[arg(long, value_name = "N", default_value_t = 3)]
     replication: u8,
     /// Output directory; default: the directory of the cluster file (./dfs-data)

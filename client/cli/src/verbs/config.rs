@@ -25,6 +25,8 @@ Settings:
                           If that mount dies, it can lose the last two seconds
                           of changes that were not synced. On for new clusters,
                           off for upgraded ones.
+  placement               weighted, random, round-robin or rendezvous. The rule
+                          that chooses the datanodes of new chunks.
   repair-copies           auto or 1 to 16. Repair copies that a datanode
                           receives, and serves, at a time.
   repair-drops            auto or 1 to 4096. Replicas that the leader drops in

@@ -37,10 +37,10 @@ enum Task {
     Set {
         /// The directory
         dir: DfsPath,
-        /// The most data, such as 500G or 1T, or `none`
+        /// Maximum size, such as 500G or 1T, or `none`
         #[arg(long, group = "limit", value_name = "SIZE", value_parser = parse_bytes)]
         bytes: Option<Limit>,
-        /// The most files, such as 50k or 1M (a million), or `none`
+        /// Maximum number of files, such as 50k or 1M (a million), or `none`
         #[arg(long, group = "limit", value_name = "COUNT", value_parser = parse_files)]
         files: Option<Limit>,
         /// Return before an existing tree is counted

@@ -98,7 +98,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let class = Some(label).filter(|class| class.as_str() != "none");
         let now = class.as_ref().map_or("no class".to_owned(), |class| format!("the class {class}"));
         let labelled = dfs.manage(at, Manage::LabelVolume { path: path.clone(), class }).await;
-        labelled.map_err(|error| Failure::from(error).cause("the volume is in use, but its class was not set"))?;
+        labelled.map_err(|error| Failure::from(error).cause("the volume was added, but its class was not set"))?;
         said = format!("{} is a volume of {name} and has {now}", escape(&path));
     }
     if !relabels && !matches!(request, Manage::DrainVolume { .. }) {
