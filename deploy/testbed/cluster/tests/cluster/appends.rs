@@ -101,5 +101,5 @@ fn a_lone_mount_appends_and_extends_without_a_commit_per_call_and_others_see_the
     drop(log);
     killed.undo().unwrap();
     assert!(fs::read_to_string(there.join("off")).unwrap() == lines('a', 110));
-    assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
+    bed.expect_healthy();
 }

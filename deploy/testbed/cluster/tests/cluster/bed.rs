@@ -46,6 +46,12 @@ impl Bed {
     pub fn mount(&self) -> PathBuf {
         self.cluster.mount(0).to_owned()
     }
+
+    /// Requires a clean `fsck` after repair has finished. A chunk can be sealed without a replica that was slow.
+    pub fn expect_healthy(&self) {
+        self.cluster.wait_healthy(DEADLINE).unwrap();
+        assert!(self.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
+    }
 }
 
 /// The `dfs` under test.

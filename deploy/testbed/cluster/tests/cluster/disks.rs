@@ -75,8 +75,7 @@ fn a_full_cluster_says_so_keeps_what_it_has_and_takes_writes_again_once_somethin
     expect_stored(&bed.mount().join("again"), 1000);
     (stored / 2..stored).for_each(|number| expect_stored(&path(number), number));
     // The first datanodes that had room again took the last file; the third copy follows.
-    bed.cluster.wait_healthy(DEADLINE).unwrap();
-    assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
+    bed.expect_healthy();
 }
 
 #[test]
@@ -135,8 +134,7 @@ fn room_of_dead_bytes_comes_back_although_something_in_each_chunk_lives() {
         let bytes = fs::read(path(number)).unwrap();
         assert!(bytes == bytes_of(number)[..KEPT as usize], "file {number}, {} bytes", bytes.len());
     }
-    bed.cluster.wait_healthy(DEADLINE).unwrap();
-    assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
+    bed.expect_healthy();
 }
 
 /// Takes all that a datanode's disk has for data, and leaves it what it leaves free. Returns how many bytes that were.
@@ -169,8 +167,7 @@ fn dead_bytes_give_their_room_back_on_disks_that_are_full_to_the_last_byte() {
     store_when_there_is_room(&path(files), files);
     expect_stored(&path(files), files);
     folders.iter().for_each(|folder| fs::remove_file(folder.join("fill")).unwrap());
-    bed.cluster.wait_healthy(DEADLINE).unwrap();
-    assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
+    bed.expect_healthy();
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn sequentially_written_files_are_hashed_while_all_datanodes_are_down() {
         serde_json::from_str(&bed.cluster.run(["hash", "--json", "/changed"]).unwrap()).unwrap();
     assert_eq!(object["blake3"], blake3::hash(&changed).to_string());
     assert_eq!(bed.cluster.output(["hash", "/absent", "/changed"]).unwrap().status.code(), Some(3));
-    assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("HEALTHY"));
+    bed.expect_healthy();
 
     for node in bed.cluster.datanodes() {
         bed.cluster.kill(&node).unwrap();

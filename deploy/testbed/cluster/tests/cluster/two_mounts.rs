@@ -44,7 +44,7 @@ fn a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended(
     waits.join().unwrap();
     holds.kill().unwrap();
     holds.wait().unwrap();
-    assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
+    bed.expect_healthy();
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn what_a_killed_mount_has_synced_is_there_when_its_lease_has_ended_and_its_lock
     bed.cluster.kill("m1").unwrap();
     flock(&other, FlockOperation::LockExclusive).unwrap();
     assert!(fs::read(&there).unwrap() == expected);
-    assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
+    bed.expect_healthy();
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn locks_and_files_without_a_name_outlive_the_leader() {
     flock(&other, FlockOperation::LockExclusive).unwrap();
     bed.cluster.start(&next).unwrap();
     bed.cluster.wait_caught_up(DEADLINE).unwrap();
-    assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
+    bed.expect_healthy();
 }
 
 /// A lock of this open file, on all of it; waits for it if it has to.
@@ -231,5 +231,5 @@ fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
     assert_eq!(&bytes, b"theirs");
     fs::write(here.join("new"), b"new").unwrap();
     assert_eq!(fs::read(there.join("new")).unwrap(), b"new");
-    assert!(bed.cluster.run(["fsck", "/"]).unwrap().contains("is HEALTHY"));
+    bed.expect_healthy();
 }
