@@ -2,11 +2,13 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.IOException;
+import java.net.ConnectException;
 import java.net.InetSocketAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
 import java.net.URI;
 import java.security.PrivilegedExceptionAction;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -274,16 +276,19 @@ public final class Gateways {
     byte[] data = Main.bytes(3 * BLOCK);
     write(a, file, data);
     URI uri;
+    int dataPort;
     ProcessBuilder command;
     try (ServerSocket rpc = new ServerSocket(0); ServerSocket blocks = new ServerSocket(0)) {
       uri = URI.create("hdfs://127.0.0.1:" + rpc.getLocalPort());
+      dataPort = blocks.getLocalPort();
       command = new ProcessBuilder(System.getenv("DFS_PROGRAM"), "gateway", "--hdfs=" + rpc.getLocalPort(),
-          "--hdfs-data=" + blocks.getLocalPort(), "--hdfs-block-mib=1", "--hdfs-superuser=hdfs",
+          "--hdfs-data=" + dataPort, "--hdfs-block-mib=1", "--hdfs-superuser=hdfs",
           "--hdfs-peer=" + System.getenv("GATEWAY_B_DATA"));
     }
     Process gateway = command.inheritIO().start();
     try {
-      // The client retries its first connection until the gateway listens.
+      awaitListening(gateway, uri.getPort());
+      awaitListening(gateway, dataPort);
       FileSystem doomed = FileSystem.newInstance(Main.configuration(uri));
       Path log = new Path(dir, "log");
       FSDataOutputStream out = doomed.create(log);
@@ -316,6 +321,22 @@ public final class Gateways {
     assertThat(a.getFileStatus(odd).getModificationTime()).isEqualTo(1234);
     assertThat(web.truncate(odd, 0)).isTrue();
     assertThat(web.getContentSummary(dir).getFileCount()).isEqualTo(1);
+  }
+
+  /** Hadoop's client does not retry a refused connection unless it is configured for failover. */
+  private static void awaitListening(Process gateway, int port) throws Exception {
+    Instant deadline = Instant.now().plusSeconds(60);
+    while (true) {
+      try {
+        new Socket("127.0.0.1", port).close();
+        return;
+      } catch (ConnectException refused) {
+        if (!gateway.isAlive() || Instant.now().isAfter(deadline)) {
+          throw new IOException("the gateway does not listen on port " + port, refused);
+        }
+        Thread.sleep(20);
+      }
+    }
   }
 
   /** A new client, which is a lease holder of its own. */
