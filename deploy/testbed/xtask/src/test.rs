@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use dfs_cluster::{Cluster, Layout};
 
-use crate::run::{cargo, must, program, workspace};
+use crate::run::{cargo, must, output, program, workspace};
 use crate::{compat, manual, prerequisites, programs, tools, torture};
 use executables::{Build, Executable};
 
@@ -86,21 +86,19 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
         }
         Ok(())
     })?;
-    steps.step("format and links", || {
+    steps.step("format, ruff and links", || {
         must(&mut cargo(["fmt", "--all", "--check"]))?;
         must(&mut cargo(["fmt", "--check", "--manifest-path", "deploy/testbed/fuzz/Cargo.toml"]))?;
+        compat::lint()?;
         manual::check_links()
     })?;
     steps.step("licences and bans", || {
         let mut deny = Command::new(tools::CARGO_DENY.program()?);
         must(deny.args(["--workspace", "--locked", "check", "licenses", "bans", "sources"]).current_dir(workspace()))
     })?;
-    steps.step("lints", || {
-        compat::lint()?;
-        must(cargo(["clippy", "--release", "--workspace", "--all-targets"]).args(["--", "--deny", "warnings"]))?;
-        // `--all-targets` leaves out the mount tests, which run only when asked for by name.
-        must(cargo(["clippy", "--release", "--workspace", "--test", "mount"]).args(["--", "--deny", "warnings"]))
-    })?;
+    if options.quick {
+        steps.step("clippy", clippy)?;
+    }
     let build = if options.long { Build::Optimised } else { Build::Quick };
     let executables = steps.step("build the tests", || executables::build(build))?;
     let skipped = if options.long { Vec::new() } else { skip_long_tests(&executables)? };
@@ -116,29 +114,9 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
     if options.quick {
         return steps.step("unit tests", unit_tests);
     }
-    // These tests mostly wait, so the compiler gets the processor time that they leave.
-    let program = steps.step("unit tests and the program", || {
-        std::thread::scope(|scope| {
-            let building = scope.spawn(|| {
-                // On Linux, this lowers the priority of one thread and of the processes that it starts.
-                rustix::process::nice(19)?;
-                program(None)
-            });
-            let tested = unit_tests();
-            tested.and(building.join().expect("the build thread does not panic"))
-        })
-    })?;
-    steps.step("cluster and mount tests", || {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let path = std::env::join_paths([tools::prometheus()?].into_iter().chain(std::env::split_paths(&path)))?;
-        let mut tests = cluster.command();
-        tests.arg(format!("--test-threads={CLUSTERS_AT_ONCE}")).args(&skipped);
-        tests.env("DFS_TEST_PROGRAM", &program).env("PATH", path);
-        std::thread::scope(|scope| {
-            let mounting = scope.spawn(|| mount_tests(&program, mount).context("mount tests"));
-            let tested = must(&mut tests);
-            tested.and(mounting.join().expect("the thread of the mount tests does not panic"))
-        })
+    let ((), program) = steps.step("unit tests and the program", || beside(unit_tests, || program(None)))?;
+    steps.step("cluster, mount and clippy", || {
+        beside(|| cluster_and_mount_tests(&program, cluster, mount, &skipped), clippy)
     })?;
     steps.step("package and manual", || manual::run_pages(&program, true))?;
     let only: &[&str] = if options.long { &[] } else { &SHORT_PROGRAMS };
@@ -149,6 +127,44 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
         steps.step("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;
     }
     Ok(())
+}
+
+/// Runs tests, which mostly wait, and gives a compiler the processor time that they leave.
+fn beside<T, C: Send>(tests: impl FnOnce() -> Result<T>, compile: impl FnOnce() -> Result<C> + Send) -> Result<(T, C)> {
+    std::thread::scope(|scope| {
+        let compiling = scope.spawn(|| {
+            // On Linux, this lowers the priority of one thread and of the processes that it starts.
+            rustix::process::nice(19)?;
+            compile()
+        });
+        let tested = tests();
+        let compiled = compiling.join().expect("the compiler's thread does not panic");
+        Ok((tested?, compiled?))
+    })
+}
+
+fn clippy() -> Result<()> {
+    // `--all-targets` leaves out the mount tests, which run only when asked for by name.
+    for targets in [&["--all-targets"][..], &["--test", "mount"]] {
+        let mut clippy = cargo(["clippy", "--release", "--workspace"]);
+        clippy.args(targets).args(["--", "--deny", "warnings"]);
+        // The output is captured, so that warnings appear in the error and not between the lines of the tests.
+        output(&mut clippy)?;
+    }
+    Ok(())
+}
+
+fn cluster_and_mount_tests(program: &Path, cluster: &Executable, mount: &Executable, skipped: &[&str]) -> Result<()> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let path = std::env::join_paths([tools::prometheus()?].into_iter().chain(std::env::split_paths(&path)))?;
+    let mut tests = cluster.command();
+    tests.arg(format!("--test-threads={CLUSTERS_AT_ONCE}")).args(skipped);
+    tests.env("DFS_TEST_PROGRAM", program).env("PATH", path);
+    std::thread::scope(|scope| {
+        let mounting = scope.spawn(|| mount_tests(program, mount).context("mount tests"));
+        let tested = must(&mut tests);
+        tested.and(mounting.join().expect("the thread of the mount tests does not panic"))
+    })
 }
 
 /// The arguments that skip `LONG_TESTS`. A name that matches no test is an error.
