@@ -27,6 +27,7 @@ pub use fault::Fault;
 pub use ledger::{CallError, Ledger, LedgerReport, Names, OnError};
 pub use local::{Cluster, DIRSYNC, Layout, is_alive, output_within};
 pub use mount_helper::MountHelper;
+pub use ports::ReservedPort;
 pub use registers::{Registers, RegistersReport, history, judge};
 pub use renames::{Renames, RenamesReport};
 pub use stream::{Stream, StreamReport};

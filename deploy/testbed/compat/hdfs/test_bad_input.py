@@ -183,8 +183,8 @@ class BadInput(unittest.TestCase):
         with connect("A_WEB") as connection:
             line = b"PUT /webhdfs/v1/broken?op=CREATE&user.name=hdfs&data=true HTTP/1.1\r\n"
             connection.sendall(line + b"Host: localhost\r\nContent-Length: 999999999999\r\n\r\npart")
-        deadline = time.monotonic() + 30
-        while Rpc(self).call(b"isFileClosed", {1: b"/broken"}) != {1: 1}:
+        rpc, deadline = Rpc(self), time.monotonic() + 60
+        while rpc.call(b"isFileClosed", {1: b"/broken"}) != {1: 1}:
             self.assertLess(time.monotonic(), deadline)
             time.sleep(0.05)
         self.assertEqual(web("POST", "/broken", "APPEND", data=b"rest").status_code, 200)

@@ -10,7 +10,7 @@ import subprocess
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -27,11 +27,13 @@ REGION = "us-east-1"
 DEADLINE_S = 120
 
 
-def wait_until(what: str, holds: Callable[[], object]) -> None:
+def wait_until(what: str, holds: Callable[[], Any]) -> Any:
+    """Returns the first result that is true."""
     end = time.monotonic() + DEADLINE_S
-    while not holds():
+    while not (result := holds()):
         assert time.monotonic() < end, f"timed out waiting until {what}"
         time.sleep(0.05)
+    return result
 
 
 def run(*command: object, **options: Any) -> str:
@@ -57,9 +59,13 @@ def read(s3: Any, bucket: str, key: str, **options: Any) -> bytes:
     return s3.get_object(Bucket=bucket, Key=key, **options)["Body"].read()
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
+@contextmanager
+def reserved_port() -> Iterator[int]:
+    """The socket does not listen, so a gateway can bind the port, but the kernel chooses it for no other socket."""
+    with socket.socket() as holder:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        yield holder.getsockname()[1]
 
 
 class Gateway:
@@ -91,7 +97,9 @@ class Gateway:
     def send(self, method: str, target: str, body: bytes = b"", headers: dict[str, str] | None = None) -> Any:
         """Sends a request as it is. Returns the status, and the error code or the body."""
         connection = http.client.HTTPConnection(self.host, timeout=DEADLINE_S)
-        connection.request(method, target.removeprefix(self.url), body, headers or {})
+        # The gateway discards the rest of a refused request only for two seconds. Its answer can still be read.
+        with suppress(BrokenPipeError, ConnectionResetError):
+            connection.request(method, target.removeprefix(self.url), body, headers or {})
         response = connection.getresponse()
         content = response.read()
         connection.close()
@@ -143,20 +151,25 @@ class Cluster:
         return json.loads(self.dfs("--json", "s3", "key", "add", *args))
 
     def metric(self, name: str, role: str = "namenodes") -> float:
-        pages = (Gateway("//", node["http"], 0, {}).page("/metrics") for node in self.started[role])
-        return max(float(value) for page in pages for value in re.findall(rf"^{name} (\S+)$", page, re.MULTILINE))
+        def values() -> list[str]:
+            pages = (Gateway("//", node["http"], 0, {}).page("/metrics") for node in self.started[role])
+            return [value for page in pages for value in re.findall(rf"^{name} (\S+)$", page, re.MULTILINE)]
+
+        # Only a confirmed leader exports the cluster's metrics.
+        return max(map(float, wait_until(f"a node exports {name}", values)))
 
     @contextmanager
     def gateway(self, key: dict[str, str], *flags: object, ca: Path | None = None) -> Iterator[Gateway]:
-        port, monitoring = free_port(), f"127.0.0.1:{free_port()}"
-        command = [self.program, "--cluster", self.file, "gateway", "--s3", port, "--http", monitoring, *flags]
-        with (self.home / f"gateway-{port}.log").open("w") as log:
-            process = subprocess.Popen([str(word) for word in command], stderr=log)
-        try:
-            gateway = Gateway(f"{'https' if ca else 'http'}://127.0.0.1:{port}", monitoring, process.pid, key, ca)
-            wait_until("the gateway is ready", lambda: process.poll() is not None or gateway.is_ready())
-            assert process.poll() is None, Path(log.name).read_text()
-            yield gateway
-        finally:
-            process.terminate()
-            process.wait(DEADLINE_S)
+        with reserved_port() as port, reserved_port() as http_port:
+            monitoring = f"127.0.0.1:{http_port}"
+            command = [self.program, "--cluster", self.file, "gateway", "--s3", port, "--http", monitoring, *flags]
+            with (self.home / f"gateway-{port}.log").open("w") as log:
+                process = subprocess.Popen([str(word) for word in command], stderr=log)
+            try:
+                gateway = Gateway(f"{'https' if ca else 'http'}://127.0.0.1:{port}", monitoring, process.pid, key, ca)
+                wait_until("the gateway is ready", lambda: process.poll() is not None or gateway.is_ready())
+                assert process.poll() is None, Path(log.name).read_text()
+                yield gateway
+            finally:
+                process.terminate()
+                process.wait(DEADLINE_S)

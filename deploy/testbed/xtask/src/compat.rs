@@ -86,6 +86,8 @@ fn run_suites(program: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
             eprintln!("   {name:<20} {:>6.1} s  {said}", start.elapsed().as_secs_f64());
         }
         ensure!(failed.is_empty(), "these suites failed: {}", failed.join(", "));
+        // The last replica of a recent write can lag, and fsck fails for that.
+        bed.wait_healthy()?;
         bed.cluster.run(["fsck", "/"]).map(drop)
     });
     match &result {

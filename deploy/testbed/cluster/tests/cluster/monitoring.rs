@@ -10,7 +10,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use dfs_cluster::{Cluster, Layout, output_within};
+use dfs_cluster::{Cluster, Layout, ReservedPort, output_within};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -22,17 +22,17 @@ const FILE_BYTES: usize = 8 << 20;
 
 struct Monitored {
     cluster: Cluster,
-    mount_http: SocketAddr,
+    mount_http: ReservedPort,
     dir: TempDir,
 }
 
 impl Monitored {
     fn start() -> Monitored {
-        let (dir, mount_http) = (TempDir::new().unwrap(), free_addr());
+        let (dir, mount_http) = (TempDir::new().unwrap(), ReservedPort::reserve().unwrap());
         let layout = Layout {
             datanodes: 3,
             mounts: vec![dir.path().join("mnt")],
-            mount_options: vec![format!("dirsync,slow=1ms,http={}", mount_http.port())],
+            mount_options: vec![format!("dirsync,slow=1ms,http={}", mount_http.addr.port())],
             extra: ["--log=info,op=debug", "--log-format=json"].map(str::to_owned).into(),
             ..Layout::default()
         };
@@ -45,7 +45,7 @@ impl Monitored {
 
     fn addr(&self, name: &str) -> SocketAddr {
         if name == "m1" {
-            return self.mount_http;
+            return self.mount_http.addr;
         }
         let text = fs::read_to_string(self.config(name)).unwrap();
         text.lines().find_map(|line| line.strip_prefix("http_listen = ")).unwrap().trim_matches('"').parse().unwrap()
@@ -73,10 +73,6 @@ impl Monitored {
         let answers = || get(self.addr(name), path).is_ok_and(|(found, _)| found == status);
         wait_until(&format!("{path} of {name} answers {status}"), answers);
     }
-}
-
-fn free_addr() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
 fn wait_until(what: &str, mut done: impl FnMut() -> bool) {

@@ -4,7 +4,6 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import java.io.IOException;
 import java.net.ConnectException;
 import java.net.InetSocketAddress;
-import java.net.ServerSocket;
 import java.net.Socket;
 import java.net.URI;
 import java.security.PrivilegedExceptionAction;
@@ -253,9 +252,7 @@ public final class Gateways {
 
   @Test
   void aClientFailsOverToTheNextGatewayAndSurvivesAnUnsupportedCall() throws Exception {
-    // A bound socket that does not listen refuses connections, as a stopped gateway does.
-    Socket refusing = new Socket();
-    refusing.bind(new InetSocketAddress("127.0.0.1", 0));
+    Socket refusing = reservePort();
     Configuration conf = Main.configuration(URI.create("hdfs://dfs"));
     conf.set("dfs.nameservices", "dfs");
     conf.set("dfs.ha.namenodes.dfs", "broken,b");
@@ -275,20 +272,15 @@ public final class Gateways {
   void whenAGatewayDiesItsReaderGoesOnAndItsWriterKeepsWhatWasFlushed() throws Exception {
     byte[] data = Main.bytes(3 * BLOCK);
     write(a, file, data);
-    URI uri;
-    int dataPort;
-    ProcessBuilder command;
-    try (ServerSocket rpc = new ServerSocket(0); ServerSocket blocks = new ServerSocket(0)) {
-      uri = URI.create("hdfs://127.0.0.1:" + rpc.getLocalPort());
-      dataPort = blocks.getLocalPort();
-      command = new ProcessBuilder(System.getenv("DFS_PROGRAM"), "gateway", "--hdfs=" + rpc.getLocalPort(),
-          "--hdfs-data=" + dataPort, "--hdfs-block-mib=1", "--hdfs-superuser=hdfs",
-          "--hdfs-peer=" + System.getenv("GATEWAY_B_DATA"));
-    }
-    Process gateway = command.inheritIO().start();
-    try {
-      awaitListening(gateway, uri.getPort());
-      awaitListening(gateway, dataPort);
+    Socket rpc = reservePort();
+    Socket blocks = reservePort();
+    Process gateway = new ProcessBuilder(System.getenv("DFS_PROGRAM"), "gateway", "--hdfs=" + rpc.getLocalPort(),
+        "--hdfs-data=" + blocks.getLocalPort(), "--hdfs-block-mib=1", "--hdfs-superuser=hdfs",
+        "--hdfs-peer=" + System.getenv("GATEWAY_B_DATA")).inheritIO().start();
+    try (rpc; blocks) {
+      awaitListening(gateway, rpc.getLocalPort());
+      awaitListening(gateway, blocks.getLocalPort());
+      URI uri = URI.create("hdfs://127.0.0.1:" + rpc.getLocalPort());
       FileSystem doomed = FileSystem.newInstance(Main.configuration(uri));
       Path log = new Path(dir, "log");
       FSDataOutputStream out = doomed.create(log);
@@ -321,6 +313,14 @@ public final class Gateways {
     assertThat(a.getFileStatus(odd).getModificationTime()).isEqualTo(1234);
     assertThat(web.truncate(odd, 0)).isTrue();
     assertThat(web.getContentSummary(dir).getFileCount()).isEqualTo(1);
+  }
+
+  /** A bound socket that does not listen. Its port refuses connections until a gateway, which may share it, listens. */
+  private static Socket reservePort() throws IOException {
+    Socket socket = new Socket();
+    socket.setReuseAddress(true);
+    socket.bind(new InetSocketAddress("127.0.0.1", 0));
+    return socket;
   }
 
   /** Hadoop's client does not retry a refused connection unless it is configured for failover. */

@@ -1,14 +1,14 @@
 //! A local cluster with three HDFS gateways and a mount.
 
 use std::fs;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dfs_cluster::{Cluster, Layout};
+use dfs_cluster::{Cluster, Layout, ReservedPort};
 use serde_json::Value;
 
 use crate::programs::run::{Running, kill_group};
@@ -50,7 +50,8 @@ impl Bed {
             dir: dir.to_owned(),
             variables: Vec::new(),
         };
-        let [a, b, c] = free_addresses()?;
+        let ports = (0..12).map(|_| ReservedPort::reserve()).collect::<Result<Vec<_>>>()?;
+        let [a, b, c] = [0, 4, 8].map(|first| [0, 1, 2, 3].map(|port| ports[first + port].addr));
         let peers = format!("--hdfs-peer={},{}", a[1], b[1]);
         bed.start_gateway("A", a, &[&peers, "--hdfs-superuser=hdfs"])?;
         bed.start_gateway("B", b, &[&peers, "--hdfs-superuser=hdfs"])?;
@@ -79,7 +80,8 @@ impl Bed {
 
     /// Starts a gateway that serves only S3, creates a bucket, and gives the client the address and a key.
     pub fn start_s3_gateway(&self, bucket: &str, client: &mut Command) -> Result<Gateway> {
-        let addr = free_addresses()?[0][0];
+        let port = ReservedPort::reserve()?;
+        let addr = port.addr;
         let gateway = self.spawn_gateway("S3", &mut self.cluster.dfs(["gateway", &format!("--s3={addr}")]), &[addr])?;
         self.cluster.run(["mkdir", "-p", &format!("/buckets/{bucket}")])?;
         let key: Value = serde_json::from_str(&self.cluster.run(["s3", "key", "add", "root", "--json"])?)?;
@@ -140,10 +142,4 @@ impl Bed {
     pub fn wait_healthy(&self) -> Result<()> {
         self.cluster.wait_healthy(HEALTH_DEADLINE).map(drop)
     }
-}
-
-fn free_addresses() -> Result<[[SocketAddr; 4]; 3]> {
-    let listeners = (0..12).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
-    let addrs = listeners.iter().map(TcpListener::local_addr).collect::<Result<Vec<_>, _>>()?;
-    Ok(std::array::from_fn(|gateway| std::array::from_fn(|port| addrs[4 * gateway + port])))
 }

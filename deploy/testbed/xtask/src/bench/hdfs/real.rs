@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use dfs_cluster::ReservedPort;
 
 use super::{DATANODES, DEADLINE, Hadoop};
 use crate::bench::heal::{Healed, poll};
@@ -29,10 +30,8 @@ pub struct Hdfs {
 impl Hdfs {
     /// Formats the file system, and returns when all datanodes have registered.
     pub fn start(hadoop: &Hadoop, dir: &Path, synced: bool) -> Result<Hdfs> {
-        let (rpc, http) = {
-            let (rpc, http) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
-            (rpc.local_addr()?, http.local_addr()?)
-        };
+        let ports = [ReservedPort::reserve()?, ReservedPort::reserve()?];
+        let (rpc, http) = (ports[0].addr, ports[1].addr);
         let node = |name: &str, class: &str| {
             let mut java = hadoop.java(dir);
             // `hdfs-site.xml` refers to these properties.
