@@ -15,6 +15,9 @@ use super::{Place, seaweedfs};
 use crate::compat;
 use crate::run::{must, output};
 
+/// What s5cmd logs before it repeats a request.
+const RETRY: &str = "DEBUG retryable error";
+
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]
@@ -39,6 +42,13 @@ struct Workload {
     bytes: u64,
     /// Objects in flight.
     workers: u32,
+}
+
+struct Row {
+    name: String,
+    rate: f64,
+    /// Requests that failed and that s5cmd repeated.
+    retries: usize,
 }
 
 pub fn run(options: &Options) -> Result<()> {
@@ -71,14 +81,18 @@ pub fn run(options: &Options) -> Result<()> {
         let (servers, url) = seaweedfs::start_s3(&weed, &dir.join("seaweedfs"))?;
         let client = || connect(servers.command(0, &s5cmd), &url, seaweedfs::S3_KEY, seaweedfs::S3_KEY);
         servers.wait("a bucket", || Ok(output(client().args(["mb", "s3://bench"])).is_ok()))?;
-        // A bucket gets its volumes with its first object.
-        let first = dir.join(workloads[1].name).join("0");
-        servers.wait("volumes", || Ok(output(client().arg("cp").arg(&first).arg("s3://bench/first")).is_ok()))?;
+        // The first object creates the bucket's volumes. Once it has volumes, the master of SeaweedFS 4.18 assigns no
+        // space until 15 s after its start, and concurrent uploads fail. The second object waits for that.
+        let small = dir.join(workloads[1].name).join("0");
+        for what in ["volumes", "the master"] {
+            servers.wait(what, || Ok(output(client().arg("cp").arg(&small).arg("s3://bench/probe")).is_ok()))?;
+        }
         measure(&dir, &workloads, client)?
     };
-    println!("{:<28} {:>9} {:>9} {:>6}", "", "dfs", "SeaweedFS", "ratio");
-    for ((row, ours), (_, theirs)) in ours.iter().zip(&theirs) {
-        println!("{row:<28} {ours:>9.0} {theirs:>9.0} {:>6.2}", ours / theirs);
+    println!("{:<28} {:>9} {:>9} {:>6} {:>9}", "", "dfs", "SeaweedFS", "ratio", "retries");
+    for (ours, theirs) in ours.iter().zip(&theirs) {
+        let (ratio, retries) = (ours.rate / theirs.rate, format!("{}, {}", ours.retries, theirs.retries));
+        println!("{:<28} {:>9.0} {:>9.0} {ratio:>6.2} {retries:>9}", ours.name, ours.rate, theirs.rate);
     }
     println!("Both keep three copies. Before it answers an upload, dfs syncs two copies");
     println!("and the metadata. SeaweedFS, with its defaults, syncs nothing.");
@@ -88,30 +102,29 @@ pub fn run(options: &Options) -> Result<()> {
 fn connect(mut s5cmd: Command, url: &str, id: &str, secret: &str) -> Command {
     s5cmd.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     s5cmd.envs([("AWS_ACCESS_KEY_ID", id), ("AWS_SECRET_ACCESS_KEY", secret), ("AWS_REGION", "us-east-1")]);
-    s5cmd.env("AWS_EC2_METADATA_DISABLED", "true").args([
-        "--log",
-        "error",
-        "--retry-count",
-        "0",
-        "--endpoint-url",
-        url,
-    ]);
+    // s5cmd reports its retries only at this level.
+    s5cmd.env("AWS_EC2_METADATA_DISABLED", "true").args(["--log", "debug", "--endpoint-url", url]);
     s5cmd
 }
 
-/// The name and the rate of each row.
-fn measure(dir: &Path, workloads: &[Workload], client: impl Fn() -> Command) -> Result<Vec<(String, f64)>> {
+fn measure(dir: &Path, workloads: &[Workload], client: impl Fn() -> Command) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for &Workload { name, count, bytes, workers } in workloads {
+        let copy = |operands: [String; 2]| {
+            // With this part size, every object takes one request.
+            output(client().args(["--numworkers", &workers.to_string(), "cp", "--part-size", "128"]).args(operands))
+        };
         let (source, back, objects) = (dir.join(name), dir.join("back"), format!("s3://bench/{bytes}/"));
         let (unit, amount) = if bytes >= 1 << 20 { ("MiB/s", (count * bytes) >> 20) } else { ("objects/s", count) };
         let [from, to] = [&source, &back].map(|dir| format!("{}/", dir.display()));
+        // Uncounted, so that the servers have opened their connections.
+        copy([format!("{from}0"), format!("s3://bench/warm-up/{bytes}")])?;
         for (verb, operands) in [("upload", [from, objects.clone()]), ("download", [format!("{objects}*"), to])] {
             drop_caches();
             let start = Instant::now();
-            // With this part size, every object takes one request.
-            output(client().args(["--numworkers", &workers.to_string(), "cp", "--part-size", "128"]).args(operands))?;
-            rows.push((format!("{verb} {name}, {unit}"), amount as f64 / start.elapsed().as_secs_f64()));
+            let log = copy(operands)?;
+            let rate = amount as f64 / start.elapsed().as_secs_f64();
+            rows.push(Row { name: format!("{verb} {name}, {unit}"), rate, retries: log.matches(RETRY).count() });
         }
         must(Command::new("diff").arg("-rq").args([&source, &back]))?;
         fs::remove_dir_all(back)?;
