@@ -34,8 +34,7 @@ pub struct Config {
     /// UDP address of the data plane.
     #[serde(with = "dfs_rpc::address")]
     pub listen: SocketAddr,
-    /// Offer clients and datanodes of other machines a TCP port beside the UDP port, for bulk bytes. It takes a third
-    /// of the processor time that QUIC does.
+    /// Deprecated. Has no effect: data travels between machines over QUIC.
     #[serde(default)]
     pub bulk_tcp: bool,
     /// What others dial, where it is not `listen`.

@@ -15,7 +15,7 @@ use crate::config::{Config, VolumeClasses};
 use crate::monitoring::Monitor;
 use crate::node::Node;
 use crate::orders::{self, Orders};
-use crate::serve::{DataService, local, tcp};
+use crate::serve::{DataService, local};
 use crate::store::Store;
 use crate::{drain, heartbeat, scrub, upkeep};
 
@@ -85,6 +85,9 @@ async fn live(
     let pool = Pool::new(endpoint.clone());
     let node = Arc::new(Node::new(config, addr, Arc::new(store), pool, orders));
     info!(node = %me.id, name = node.config.name, %addr, "datanode started");
+    if node.config.bulk_tcp {
+        warn!("bulk_tcp has no effect: data travels between machines over QUIC");
+    }
     let serve_http = |listener: Listener| {
         listener.serve(dfs_metrics::routes(&node.config.name, Monitor(node.clone())), Router::new(), None)
     };
@@ -98,9 +101,6 @@ async fn live(
     let mut service = tokio::spawn(service);
     tasks.spawn(heartbeat::group::run(node.clone(), background.clone()));
     orders::start(&node, queues, &mut tasks, &background);
-    if let Some(listener) = tcp::listen(&data, &tls).await? {
-        tasks.spawn(tcp::run(data.clone(), listener, accepting.clone(), DRAIN));
-    }
     tasks.spawn(local::run(data, accepting.clone(), DRAIN));
     tasks.spawn(upkeep::sync_lazily(node.clone(), background.clone()));
     tasks.spawn(upkeep::maintain_volumes(node.clone(), background.clone()));

@@ -9,7 +9,6 @@ mod intake;
 pub mod local;
 mod manage;
 mod read;
-pub mod tcp;
 mod trim;
 mod turn;
 mod window;
@@ -81,9 +80,9 @@ impl Handler for DataService {
                 send.finish();
             }
             DataRequest::Bulk => {
-                let refused = || WireError::new(ErrorKind::NotSupported, "this node has no TCP port");
-                let ticket = node.door.ticket(connection, Instant::now());
-                let answer = if node.config.bulk_tcp { ticket } else { Err(refused()) };
+                // Peers of version 0.1 ask once per connection, and then use QUIC.
+                let refusal = WireError::new(ErrorKind::NotSupported, "this datanode does not transfer data over TCP");
+                let answer = Err::<[u8; 32], _>(refusal);
                 let _ = tokio::time::timeout(REQUEST_DEADLINE, send.send(&answer)).await;
                 send.finish();
             }

@@ -120,7 +120,6 @@ pub fn create(
         data: addrs(machines, ports::DATA),
     };
     let founded = Founded {
-        bulk_tcp: setup.bulk_tcp,
         public_http: setup.public_http,
         ..scaffold::found(&layout.dir, replication, &ports, Some(DEFAULT_LIFETIME))?
     };
@@ -157,8 +156,7 @@ pub fn add(layout: &Layout, config: ClusterConfig, machines: &[Machine], setup: 
         return Err(Failure::usage(format!("a cluster has at most {DATANODES_MAX} datanodes")));
     }
     let authority = Authority::load(&layout.pki())?;
-    let mut founded =
-        Founded { authority, config, peers: Vec::new(), bulk_tcp: setup.bulk_tcp, public_http: setup.public_http };
+    let mut founded = Founded { authority, config, peers: Vec::new(), public_http: setup.public_http };
     for machine in machines {
         let member = Member { kind: Kind::Datanode, index: founded.config.datanodes.len() + 1 };
         let addr = SocketAddr::new(machine.ip, ports::DATA);
@@ -375,7 +373,7 @@ mod tests {
         let with_tcp = Setup { bulk_tcp: true, public_http: true, ..setup() };
         let grown = add(&layout, config, &["b2/10.0.0.9".parse().unwrap()], &with_tcp).unwrap();
         let offers_tcp = |node: &str| dfs_datanode::Config::load(&layout.dir.join(node)).unwrap().bulk_tcp;
-        assert!(offers_tcp("10.0.0.9/dn5/datanode.toml") && !offers_tcp("10.0.0.3/dn3/datanode.toml"));
+        assert!(!offers_tcp("10.0.0.9/dn5/datanode.toml"), "--bulk-tcp has no effect");
         let http = |node: &str| dfs_datanode::Config::load_monitored(&layout.dir.join(node)).unwrap().1.http_listen;
         assert_eq!(http("10.0.0.9/dn5/datanode.toml"), "10.0.0.9:9891".parse().unwrap());
         assert_eq!(http("10.0.0.3/dn3/datanode.toml"), dfs_metrics::Listen::Default);

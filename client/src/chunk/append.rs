@@ -282,11 +282,6 @@ impl AppendState {
         self.lanes[lane].prompt
     }
 
-    /// Bytes that every node of a lane has acknowledged.
-    pub fn written(&self, lane: usize) -> u32 {
-        self.lanes[lane].written
-    }
-
     /// Whether a lane owes an acknowledgement of bytes, and whether it owes one of a sync.
     pub fn owes(&self, lane: usize) -> (bool, bool) {
         let lane = &self.lanes[lane];

@@ -1,52 +1,16 @@
-//! Cuts data into checksummed frames and encodes them for an append stream. A datanode on this machine is sent only the
-//! headers, and it and the local datanodes after it read the data from a shared-memory ring buffer.
-
-use std::sync::Arc;
+//! Cuts data into checksummed frames and encodes them for an append stream.
 
 use bytes::{Bytes, BytesMut};
 use dfs_proto::msg::data::append_item;
 use dfs_proto::{ChunkId, FrameHeader};
-use dfs_rpc::Ring;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tracing::debug;
 
 use crate::chunk::append::frame_bounds;
-
-/// The most unacknowledged bytes in one chunk. Enough for each node of a chain to have a long write in progress while
-/// the client prepares the next.
-pub(crate) const WINDOW: usize = 16 << 20;
 
 /// Frames that follow each other, with their bytes.
 pub(crate) struct Frames {
     headers: Vec<FrameHeader>,
     /// Each holds whole frames, as many as lay in one of the writer's buffers.
     spans: Vec<Bytes>,
-}
-
-/// Rings in use at a time: each takes memory beside the writer's budget. Who finds none left sends its bytes.
-const RINGS: usize = 8;
-
-#[derive(Clone)]
-pub(crate) struct Rings(Arc<Semaphore>);
-
-impl Default for Rings {
-    fn default() -> Self {
-        // `cargo xtask bench transport` measures the gain of the ring with this switch.
-        let is_off = std::env::var_os("DFS_SHARED_MEMORY").is_some_and(|value| value == "off");
-        Rings(Arc::new(Semaphore::new(if is_off { 0 } else { RINGS })))
-    }
-}
-
-impl Rings {
-    /// A ring for one stream, with the place that it takes. As large as the window of a chunk: what is in it is
-    /// acknowledged before its place is needed again.
-    pub fn take(&self) -> Option<(Arc<Ring>, OwnedSemaphorePermit)> {
-        let place = self.0.clone().try_acquire_owned().ok()?;
-        let ring = Ring::new(WINDOW as u32)
-            .inspect_err(|error| debug!(%error, "failed to create a shared-memory ring buffer"))
-            .ok()?;
-        Some((Arc::new(ring), place))
-    }
 }
 
 /// The frames of runs one behind the other from `at` on, without a copy wherever the writer's buffers are large enough.
@@ -83,23 +47,6 @@ pub(crate) fn items(frames: &Frames) -> Vec<Bytes> {
         }
     }
     parts
-}
-
-/// Leaves the frames' bytes in the ring, and returns what announces them. `None` if there is no room, as no more than
-/// `written` bytes of the chunk are acknowledged: then the bytes have to be sent.
-pub(crate) fn leave(ring: &Ring, frames: &Frames, written: u32) -> Option<Vec<Bytes>> {
-    if frames.headers.last()?.end() > written.saturating_add(ring.len()) {
-        return None;
-    }
-    let mut at = frames.headers.first()?.offset;
-    for span in &frames.spans {
-        ring.write(at, span)
-            .inspect_err(|error| debug!(%error, "failed to write to the shared-memory ring buffer"))
-            .ok()?;
-        at += span.len() as u32;
-    }
-    let announce = |item| append_item::announce(append_item::RING, item).into();
-    Some(append_item::split(&frames.headers).map(announce).collect())
 }
 
 struct Rope {
@@ -182,20 +129,5 @@ mod tests {
         let buffer = Bytes::from(vec![7; 1 << 20]);
         let parts = items(&cut(ChunkId(9), 1000, vec![vec![buffer.clone()]]));
         assert_eq!((parts.len(), parts[1].as_ptr_range()), (2, buffer.as_ptr_range()));
-    }
-
-    #[test]
-    fn what_is_not_acknowledged_stays_in_the_ring() {
-        let ring = Ring::new(160_000).unwrap();
-        let frames = cut(ChunkId(9), 1000, runs());
-        let (end, len) = (frames.headers.last().unwrap().end(), frames.spans.concat().len());
-        let next = cut(ChunkId(9), end, runs());
-        let next_end = next.headers.last().unwrap().end();
-        assert!(leave(&ring, &frames, 0).is_some());
-        assert_eq!(leave(&ring, &next, next_end - 160_001), None);
-        let all: Vec<u8> = runs().iter().flatten().flatten().copied().collect();
-        assert!(ring.read(1000, len).unwrap() == all);
-        assert!(leave(&ring, &next, next_end - 160_000).is_some());
-        assert!(ring.read(end, len).unwrap() == all);
     }
 }

@@ -18,10 +18,14 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info, info_span, warn};
 
 use crate::chunk::append::{AppendState, PieceId, Settled};
-use crate::chunk::frames::{self, Rings, WINDOW};
+use crate::chunk::frames;
 use crate::cluster::datanodes::Datanodes;
 use lane::{LaneFailure, LaneHandle, LaneItem, Urgency, run_lane};
 pub(crate) use piece::{ChunkListener, Owner, Piece, PieceListener, Stored};
+
+/// The most unacknowledged bytes in one chunk. Enough for each node of a chain to have a long write in progress while
+/// the client prepares the next.
+const WINDOW: usize = 16 << 20;
 
 /// Every piece takes at least this much of the window, which thereby also bounds the queues of the lanes.
 const PIECE_COST_MIN: usize = 4 << 10;
@@ -82,7 +86,6 @@ impl ChunkWriter {
     /// Starts the append streams of a chunk just allocated.
     pub fn open(
         datanodes: &Arc<Datanodes>,
-        rings: &Rings,
         listener: Arc<dyn ChunkListener>,
         location: ChunkLocation,
         shape: Shape,
@@ -126,7 +129,7 @@ impl ChunkWriter {
         });
         for (lane, (route, items)) in routes.into_iter().zip(queues).enumerate() {
             let span = info_span!("append", chunk = %writer.chunk(), node = %datanodes.name(route.0.node));
-            let run = run_lane(datanodes.clone(), rings.clone(), listener.clone(), writer.clone(), lane, route, items);
+            let run = run_lane(datanodes.clone(), listener.clone(), writer.clone(), lane, route, items);
             tokio::spawn(trace::inherit(run).instrument(span));
         }
         writer

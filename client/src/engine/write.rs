@@ -28,7 +28,6 @@ use dfs_proto::{ChunkId, InodeId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::chunk::frames::Rings;
 use crate::chunk::writer::ChunkWriter;
 use crate::config::Options;
 use crate::engine::write::commit::Committer;
@@ -59,7 +58,6 @@ pub(crate) struct Writes {
     uploads_acked: AtomicU64,
     failing: Mutex<Failing>,
     committer: Committer,
-    rings: Rings,
     pub journals: Journals,
     closed: ClosedFiles,
     pub created: Created,
@@ -80,7 +78,6 @@ impl Writes {
             uploads_acked: AtomicU64::new(0),
             failing: Mutex::default(),
             committer: Committer::default(),
-            rings: Rings::default(),
             journals: Journals::default(),
             closed: ClosedFiles::default(),
             created: Created::default(),

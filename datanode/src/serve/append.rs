@@ -101,7 +101,7 @@ async fn run(
 
     // Not the first error of the two: a chunk that is made although the chain cannot be opened must still
     // get its end of stream.
-    let (local, downstream) = tokio::join!(open_local(node, &request), Downstream::open(node, &request, recv.ring()));
+    let (local, downstream) = tokio::join!(open_local(node, &request), Downstream::open(node, &request));
     let (local, downstream) = (local?, downstream?);
     tell(node, send, &AppendEvent::Ready).await?;
     in_one_turn(pump(node, request.chunk, local, downstream, send, recv)).await
@@ -124,7 +124,7 @@ async fn pump(
     let (to_disk, for_disk) = mpsc::channel(QUEUE_ITEMS);
     let (to_chain, for_chain) = mpsc::channel(QUEUE_ITEMS);
     let to_chain = downstream.is_some().then_some(to_chain);
-    let is_vouched_for = downstream.as_ref().is_some_and(Downstream::vouches);
+    let is_vouched_for = downstream.is_some();
     let chain = async {
         match downstream {
             Some(downstream) => downstream.run(for_chain, &progress).await,

@@ -1,5 +1,5 @@
-//! The ways past QUIC begin at a door: whoever comes by a Unix socket or by TCP may be anybody, until they show the
-//! ticket that they were given on their QUIC connection.
+//! Admission to the Unix socket. Any local process can connect, so a peer must present the ticket that it was issued on
+//! its QUIC connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use dfs_proto::limits::LOCAL_TICKET_S;
 use dfs_proto::msg::data::LocalDoor;
 use dfs_proto::{ErrorKind, WireError};
-use dfs_rpc::{Connection, RpcError, Ticket};
+use dfs_rpc::{Connection, LocalListener, LocalStream, RpcError};
 use futures::TryFutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -25,7 +25,7 @@ const TICKETS_MAX: usize = 1024;
 /// Until a descriptor is free again, for example.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Where clients of this machine knock, and who was told; and who has a ticket for TCP.
+/// The Unix socket's name, and the tickets issued for it.
 pub struct Door {
     /// Of the Unix socket.
     pub name: String,
@@ -40,12 +40,7 @@ impl Door {
 
     /// Lets the peer of a connection, whose certificate is known, come in by the door.
     pub fn admit(&self, connection: &Connection, now: Instant) -> Result<LocalDoor, WireError> {
-        Ok(LocalDoor { name: self.name.clone(), ticket: self.ticket(connection, now)? })
-    }
-
-    /// What proves for which connection somebody comes.
-    pub fn ticket(&self, connection: &Connection, now: Instant) -> Result<Ticket, WireError> {
-        self.tickets.give(connection.clone(), now)
+        Ok(LocalDoor { name: self.name.clone(), ticket: self.tickets.give(connection.clone(), now)? })
     }
 }
 
@@ -77,13 +72,6 @@ impl<T> Default for Tickets<T> {
     }
 }
 
-/// Where strangers arrive.
-pub trait Entrance: Send {
-    type Guest: Send + 'static;
-
-    fn next(&self) -> impl Future<Output = Result<Self::Guest, RpcError>> + Send;
-}
-
 /// How many may be there at once.
 pub struct Room {
     /// Who has shown a ticket. Who finds no place takes QUIC.
@@ -101,7 +89,7 @@ pub struct Stranger {
 impl Stranger {
     /// A place, free again when it is dropped, and the connection that the ticket was given to. `None` if the ticket is
     /// not good, or no place is free.
-    pub fn enter(self, door: &Door, ticket: &Ticket) -> Option<(OwnedSemaphorePermit, Connection)> {
+    pub fn enter(self, door: &Door, ticket: &[u8; 32]) -> Option<(OwnedSemaphorePermit, Connection)> {
         let Some(connection) = door.tickets.redeem(ticket, Instant::now()) else {
             debug!("connection rejected: missing or invalid ticket");
             return None;
@@ -117,10 +105,10 @@ impl Stranger {
 }
 
 /// Has everybody who comes received until `stop`; those who are there then get `drain` to finish.
-pub async fn keep<E: Entrance, F>(
-    entrance: E,
+pub async fn keep<F>(
+    listener: LocalListener,
     room: Room,
-    receive: impl Fn(E::Guest, Stranger) -> F,
+    receive: impl Fn(LocalStream, Stranger) -> F,
     stop: CancellationToken,
     drain: Duration,
 ) where
@@ -132,7 +120,7 @@ pub async fn keep<E: Entrance, F>(
         let arrived = tokio::select! {
             () = stop.cancelled() => break,
             Some(_) = guests.join_next(), if !guests.is_empty() => continue,
-            arrived = entrance.next() => arrived,
+            arrived = listener.accept() => arrived,
         };
         match (arrived, strangers.clone().try_acquire_owned()) {
             (Ok(guest), Ok(among_strangers)) => {
@@ -147,7 +135,7 @@ pub async fn keep<E: Entrance, F>(
             }
         }
     }
-    drop(entrance);
+    drop(listener);
     let _ = tokio::time::timeout(drain, async { while guests.join_next().await.is_some() {} }).await;
 }
 

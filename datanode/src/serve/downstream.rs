@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, append_item};
 use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
-use dfs_rpc::{RecvStream, Ring, RpcError, SendStream};
+use dfs_rpc::{RecvStream, RpcError, SendStream};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -79,18 +79,13 @@ impl Owed {
 }
 
 impl Downstream {
-    /// Opens the chunk on every node behind this one; `None` at the end of the chain. A node of this machine gets the
-    /// writer's ring as well.
-    pub async fn open(
-        node: &Arc<Node>,
-        request: &Request,
-        ring: Option<&Arc<Ring>>,
-    ) -> Result<Option<Downstream>, Failure> {
+    /// Opens the chunk on every node behind this one; `None` at the end of the chain.
+    pub async fn open(node: &Arc<Node>, request: &Request) -> Result<Option<Downstream>, Failure> {
         let Some((next, behind)) = request.chain.split_first() else { return Ok(None) };
         let allowance = HOP_DEADLINE * request.chain.len() as u32;
         let target = data_target(next);
         let opened = async {
-            let (mut send, mut recv) = node.pool.get(&target).await?.open_bulk_with(ring).await?;
+            let (mut send, mut recv) = node.pool.get(&target).await?.open_bulk().await?;
             let append = DataRequest::Append {
                 chunk: request.chunk,
                 epoch: request.epoch,
@@ -126,11 +121,6 @@ impl Downstream {
         }
     }
 
-    /// Whether the next node gets all bytes from this one, so that what it acknowledges is right here as well.
-    pub fn vouches(&self) -> bool {
-        self.send.ring().is_none()
-    }
-
     /// Passes on what is queued and takes in the answers, until both have ended.
     pub async fn run(self, queue: mpsc::Receiver<Item>, progress: &Progress) -> Result<(), Failure> {
         let Downstream { chunk, here, next, send, recv, allowance } = self;
@@ -158,18 +148,13 @@ async fn forward(
     owed: &Owed,
     allowance: Duration,
 ) -> Result<(), RpcError> {
-    let shares_ring = send.ring().is_some();
-    while let Some(items) = next_batch(&mut queue, shares_ring).await {
+    while let Some(items) = next_batch(&mut queue).await {
         let mut pieces = Vec::new();
         for item in &items {
             match item {
                 Item::Frames(frames) => {
-                    if frames.is_in_ring && shares_ring {
-                        pieces.push(append_item::announce(append_item::RING, &frames.headers).into());
-                    } else {
-                        pieces.push(append_item::announce(append_item::FRAMES, &frames.headers).into());
-                        pieces.push(frames.bytes.clone());
-                    }
+                    pieces.push(append_item::announce(append_item::FRAMES, &frames.headers).into());
+                    pieces.push(frames.bytes.clone());
                     owed.add(frames);
                 }
                 Item::Sync => {
@@ -190,10 +175,10 @@ async fn forward(
 }
 
 /// Waits for an item, and takes along those behind it that one call has room for.
-async fn next_batch(queue: &mut mpsc::Receiver<Item>, shares_ring: bool) -> Option<Vec<Item>> {
+async fn next_batch(queue: &mut mpsc::Receiver<Item>) -> Option<Vec<Item>> {
     let bytes = |item: &Item| match item {
-        Item::Frames(frames) if !(frames.is_in_ring && shares_ring) => frames.bytes.len(),
-        _ => 0,
+        Item::Frames(frames) => frames.bytes.len(),
+        Item::Sync => 0,
     };
     let mut items = vec![queue.recv().await?];
     while items.len() < FORWARD_ITEMS
@@ -270,7 +255,7 @@ mod tests {
         }
         drop(to_chain);
         let mut batches = Vec::new();
-        while let Some(items) = next_batch(&mut queue, false).await {
+        while let Some(items) = next_batch(&mut queue).await {
             batches.push(items.len());
         }
         assert_eq!(batches, [1, 2, 32, 8]);

@@ -33,8 +33,6 @@ pub enum Item {
 pub struct Frames {
     pub headers: Vec<FrameHeader>,
     pub bytes: Bytes,
-    /// The bytes are a copy of what is in the stream's ring, where a next node that has it too gets its own.
-    pub is_in_ring: bool,
     pub arrived: Instant,
     _room: Room,
 }
@@ -54,7 +52,7 @@ impl Frames {
     pub fn of_zeros(offset: u32, len: u32) -> Frames {
         let (headers, bytes) = (vec![FrameHeader { offset, len, digest: [0; 32] }], vec![0; len as usize].into());
         let _room = Room::default();
-        Frames { headers, bytes, is_in_ring: false, arrived: Instant::now(), _room }
+        Frames { headers, bytes, arrived: Instant::now(), _room }
     }
 }
 
@@ -73,13 +71,12 @@ impl Intake {
     /// The next item, or the next part of a slow one; `None` at the end of the stream. Cannot be broken off and taken up
     /// again.
     pub async fn next(&mut self) -> Result<Option<Item>, WireError> {
-        let (headers, is_in_ring) = match self.announced.next() {
-            Some(header) => (vec![header], false),
+        let headers = match self.announced.next() {
+            Some(header) => vec![header],
             None => match self.kind().await? {
                 None => return Ok(None),
                 Some(append_item::SYNC) => return Ok(Some(Item::Sync)),
-                Some(append_item::FRAMES) => (in_time(self.headers()).await?, false),
-                Some(append_item::RING) => (in_time(self.headers()).await?, true),
+                Some(append_item::FRAMES) => in_time(self.headers()).await?,
                 Some(other) => {
                     return Err(WireError::new(
                         ErrorKind::Malformed,
@@ -89,11 +86,8 @@ impl Intake {
             },
         };
         let _room = self.window.take(headers.len() as u32, len_of(&headers)).await;
-        let (bytes, headers) = match is_in_ring {
-            true => (self.in_ring(&headers).map_err(|error| error.to_wire())?, headers),
-            false => in_time(self.sent(headers)).await?,
-        };
-        Ok(Some(Item::Frames(Arc::new(Frames { headers, bytes, is_in_ring, arrived: Instant::now(), _room }))))
+        let (bytes, headers) = in_time(self.sent(headers)).await?;
+        Ok(Some(Item::Frames(Arc::new(Frames { headers, bytes, arrived: Instant::now(), _room }))))
     }
 
     async fn kind(&mut self) -> Result<Option<u8>, WireError> {
@@ -132,21 +126,6 @@ impl Intake {
             self.recv.read_exact(buffer.grow(headers[here].len as usize)).await?;
         }
         Ok((buffer.freeze(), headers))
-    }
-
-    /// Takes in frames whose bytes the writer has left in the ring. They are copied before anything is concluded from them, so
-    /// that nothing depends on its leaving them alone.
-    fn in_ring(&self, headers: &[FrameHeader]) -> Result<Bytes, RpcError> {
-        let ring = self
-            .recv
-            .ring()
-            .ok_or_else(|| malformed("the frames refer to a shared-memory buffer, but the stream has none"))?;
-        if len_of(headers) > ring.len() {
-            return Err(malformed("the frames exceed the size of the shared-memory buffer"));
-        }
-        // A quarter of a millisecond at most: not worth another thread.
-        let bytes = ring.read(headers[0].offset, len_of(headers) as usize);
-        bytes.map_err(|error| RpcError::Io { what: "shared-memory buffer".into(), reason: error.to_string() })
     }
 }
 

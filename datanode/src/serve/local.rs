@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
 
 use super::DataService;
-use super::door::{self, Entrance, Room, Stranger};
+use super::door::{self, Room, Stranger};
 use crate::monitoring::events;
 use crate::node::Node;
 
@@ -31,14 +31,6 @@ const SEND_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A client that wants nothing for so long may come again.
 const IDLE_DEADLINE: Duration = Duration::from_secs(600);
-
-impl Entrance for LocalListener {
-    type Guest = LocalStream;
-
-    async fn next(&self) -> Result<LocalStream, RpcError> {
-        self.accept().await
-    }
-}
 
 /// Serves who is on this machine until `stop`; streams that run then get `drain` to finish. A node that cannot listen
 /// goes on without.
@@ -69,10 +61,12 @@ async fn receive(
             let files = serve_files(&service.node, connection.peer(), stream);
             stop.run_until_cancelled(files).await.unwrap_or(Ok(()))
         }
-        LocalUse::Stream | LocalUse::RingStream => {
-            if wants == LocalUse::RingStream {
-                within(HELLO_DEADLINE, stream.recv_ring()).await?;
-            }
+        LocalUse::RingStream => {
+            // The peer runs version 0.1, and now asks for a plain stream.
+            let refusal = WireError::new(ErrorKind::NotSupported, "this datanode does not use shared memory");
+            within(SEND_DEADLINE, stream.send(&Err::<(), _>(refusal))).await
+        }
+        LocalUse::Stream => {
             within(SEND_DEADLINE, stream.send(&Ok::<_, WireError>(()))).await?;
             let peer = connection.peer();
             let (send, recv) = stream.into_halves_beside(&connection);

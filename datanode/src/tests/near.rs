@@ -1,13 +1,12 @@
-//! Who is on the datanode's own machine: its door, streams that do not leave the machine, rings and chunk files.
+//! Who is on the datanode's own machine: its door, streams that do not leave the machine, and chunk files.
 
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
 
 use dfs_proto::WireError;
 use dfs_proto::msg::data::{
     DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalDoor, LocalHello, LocalOpen, LocalUse, ReadReply,
 };
-use dfs_rpc::{LocalStream, RecvStream, Ring, SendStream};
+use dfs_rpc::{LocalStream, RecvStream, SendStream};
 
 use super::*;
 
@@ -78,118 +77,38 @@ async fn a_stream_within_the_machine_is_one_of_the_data_plane() {
     rig.stop().await;
 }
 
-/// An append stream within the machine with a ring of so many bytes, open.
-async fn append_by_ring(rig: &Rig, chunk: ChunkId, nodes: &[u64], ring: u32) -> (SendStream, RecvStream) {
-    let ring = Arc::new(Ring::new(ring).unwrap());
-    let (mut send, mut recv) = rig.connection(nodes[0]).await.open_bulk_with(Some(&ring)).await.unwrap();
-    let (chain, capability) = (rig.replicas(&nodes[1..]), rig.capability(chunk, Access::Append));
-    let prompt = nodes.len() as u8;
-    send.send(&DataRequest::Append { chunk, epoch: FIRST, capability, chain, prompt }).await.unwrap();
-    assert_eq!(recv.recv::<AppendEvent>().await.unwrap(), AppendEvent::Ready);
-    (send, recv)
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_left_in_a_ring_goes_down_a_chain_like_what_is_sent() {
-    let rig = Rig::start(2).await;
-    // Four times what the ring has room for, with sizes that go beyond its end.
-    let lens: Vec<u32> = (0..64).flat_map(|n| [16 << 10, 5000 + n]).collect();
-    let frames = frames(CHUNK, &lens);
-    let len = frames.last().unwrap().0.end();
-    let (mut send, mut recv) = append_by_ring(&rig, CHUNK, &[1, 2], 300 << 10).await;
-    for (number, part) in frames.chunks(9).enumerate() {
-        if number % 4 == 3 {
-            // Both ways may take turns.
-            for (header, bytes) in part {
-                let head = append_item::announce(append_item::FRAMES, &[*header]).into();
-                send.send_raw_all(&mut [head, bytes.clone()]).await.unwrap();
-            }
-        } else {
-            let ring = send.ring().unwrap();
-            part.iter().for_each(|(header, bytes)| ring.write(header.offset, bytes).unwrap());
-            let headers: Vec<_> = part.iter().map(|(header, _)| *header).collect();
-            send.send_raw(append_item::announce(append_item::RING, &headers).into()).await.unwrap();
-        }
-        let end = part.last().unwrap().0.end();
-        while !matches!(recv.recv().await.unwrap(), AppendEvent::Ack { written, .. } if written == end) {}
-    }
-    for node in [1, 2] {
-        assert_eq!(rig.read(node, CHUNK, FIRST, 0, len).await.unwrap(), frames);
-    }
-    rig.stop().await;
-}
-
-/// Each node takes a copy of its own out of the ring, so that what the second has acknowledged says nothing of the
-/// first's. Which of them meets the wrong byte is chance: hence the many chunks.
-#[tokio::test(flavor = "multi_thread")]
-async fn no_node_keeps_a_wrong_frame_of_a_ring_that_changes_while_they_read_it() {
-    let (rig, len) = (Rig::start(2).await, 48 * FRAME_MAX);
-    for chunk in (100..148).map(ChunkId) {
-        let frames = frames(chunk, &[FRAME_MAX; 48]);
-        let (mut send, mut recv) = append_by_ring(&rig, chunk, &[1, 2], len).await;
-        let (ring, right) = (send.ring().unwrap().clone(), frames[0].1[0]);
-        frames.iter().for_each(|(header, bytes)| ring.write(header.offset, bytes).unwrap());
-        let (flickers, wanted) = tokio::sync::oneshot::channel::<()>();
-        let flickering = tokio::task::spawn_blocking(move || {
-            for byte in [!right, right].into_iter().cycle().take_while(|_| !flickers.is_closed()) {
-                ring.write(0, &[byte]).unwrap();
-                std::thread::yield_now();
-            }
-        });
-        let headers: Vec<_> = frames.iter().map(|(header, _)| *header).collect();
-        let items = headers.chunks(16).flat_map(|headers| append_item::announce(append_item::RING, headers));
-        send.send_raw(items.collect()).await.unwrap();
-        let is_stored = loop {
-            match within(recv.recv()).await.unwrap() {
-                AppendEvent::Ack { written, .. } if written < len => {}
-                AppendEvent::Ack { .. } => break true,
-                AppendEvent::Failed { error, .. } if error.kind == ErrorKind::Malformed => break false,
-                other => panic!("{other:?}"),
-            }
-        };
-        drop(wanted);
-        flickering.await.unwrap();
-        for node in [1, 2] {
-            match rig.read(node, chunk, FIRST, 0, FRAME_MAX).await {
-                Ok(kept) => assert!(frames.starts_with(&kept), "node {node} has kept a wrong frame"),
-                Err(nothing) => assert_eq!((nothing.kind(), is_stored), (ErrorKind::BadReplica, false)),
-            }
-        }
-    }
-    rig.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_ring_that_does_not_hold_what_is_announced_ends_the_stream() {
+#[expect(deprecated, reason = "this is what a writer of version 0.1 does")]
+async fn a_writer_that_offers_a_ring_buffer_gets_a_plain_local_stream() {
     let rig = Rig::start(1).await;
-    // What is in a new ring.
-    let frame = |offset, len| FrameHeader::new(ChunkId(100), offset, &vec![0; len]);
-    let announced = |headers: &[FrameHeader]| append_item::announce(append_item::RING, headers);
-    let number = |number: u32| [&[append_item::RING][..], &number.to_le_bytes()].concat();
-    let (mut send, mut recv) = append_by_ring(&rig, ChunkId(100), &[1], 4096).await;
-    send.send_raw(announced(&[frame(0, 4000), frame(4000, 96)]).into()).await.unwrap();
-    assert_eq!(recv.recv::<AppendEvent>().await.unwrap(), AppendEvent::Ack { written: 4096, synced: 0 });
-    let bad = [
-        announced(&[FrameHeader { digest: [0; 32], ..frame(0, 100) }]),
-        announced(&[frame(0, 100), frame(101, 100)]),
-        announced(&[frame(0, 4000), frame(4000, 97)]),
-        number(0),
-        number(u32::MAX),
-    ];
-    for item in bad {
-        // A digest holds for one chunk, and that has one stream in its life on each node.
-        let rig = Rig::start(1).await;
-        let (mut send, mut recv) = append_by_ring(&rig, ChunkId(100), &[1], 4096).await;
-        send.send_raw(item.into()).await.unwrap();
-        let failed = recv.recv().await.unwrap();
-        assert!(matches!(failed, AppendEvent::Failed { .. }), "{failed:?}");
-        rig.stop().await;
-    }
-    // And on a stream without one.
-    let mut stream = rig.append(CHUNK, &[1]).await;
-    assert_eq!(stream.event().await, AppendEvent::Ready);
-    stream.send_raw(announced(&[frame(0, 100)]).into()).await;
-    assert_eq!(stream.until_failed().await.1.kind, ErrorKind::Malformed);
+    let ring = std::sync::Arc::new(dfs_rpc::Ring::new(4096).unwrap());
+    let (mut send, mut recv) = rig.connection(1).await.open_bulk_with(Some(&ring)).await.unwrap();
+    assert!(send.is_near() && send.ring().is_none());
+    let (chain, capability) = (Vec::new(), rig.capability(CHUNK, Access::Append));
+    send.send(&DataRequest::Append { chunk: CHUNK, epoch: FIRST, capability, chain, prompt: 1 }).await.unwrap();
+    assert_eq!(recv.recv::<AppendEvent>().await.unwrap(), AppendEvent::Ready);
+
+    let frames = frames(CHUNK, &[100, 100]);
+    let head = append_item::announce(append_item::FRAMES, &[frames[0].0]);
+    send.send_raw_all(&mut [head.into(), frames[0].1.clone()]).await.unwrap();
+    assert!(matches!(recv.recv().await.unwrap(), AppendEvent::Ack { written: 100, .. }));
+    send.send_raw(append_item::announce(append_item::RING, &[frames[1].0]).into()).await.unwrap();
+    let error = loop {
+        if let AppendEvent::Failed { error, .. } = recv.recv().await.unwrap() {
+            break error;
+        }
+    };
+    assert_eq!(error.kind, ErrorKind::Malformed);
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_for_a_tcp_ticket_is_refused_permanently() {
+    let rig = Rig::start(1).await;
+    let (mut send, mut recv) = rig.stream(1).await;
+    send.send(&DataRequest::Bulk).await.unwrap();
+    let refusal = recv.recv::<Result<[u8; 32], WireError>>().await.unwrap().unwrap_err();
+    assert!(refusal.kind == ErrorKind::NotSupported && !refusal.kind.retryable());
     rig.stop().await;
 }
 

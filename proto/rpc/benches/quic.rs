@@ -1,10 +1,8 @@
 //! What one stream of QUIC carries by itself, with both ends on this machine: `cargo bench -p dfs-rpc`. A client cannot
-//! read faster from one datanode over a network, whatever else is done. Beside it what TLS over TCP carries, with the
-//! same cipher: the difference is what it costs to cut and acknowledge packets outside the kernel.
+//! read faster from one datanode over a network, whatever else is done.
 
 use std::hint::black_box;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -110,40 +108,5 @@ fn bench_stream(criterion: &mut Criterion) {
     }
 }
 
-/// A connection whose other end answers each byte with `BYTES`, until it ends.
-fn connect_tcp() -> impl Read + Write {
-    let (server_tls, client_tls) = tls();
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let addr = listener.local_addr().unwrap();
-    std::thread::spawn(move || {
-        let (socket, _) = listener.accept().unwrap();
-        let session = rustls::ServerConnection::new(Arc::new(server_tls)).unwrap();
-        let mut stream = rustls::StreamOwned::new(session, socket);
-        let piece = vec![0x5a; PIECE];
-        while stream.read_exact(&mut [0]).is_ok() {
-            for _ in 0..BYTES / PIECE {
-                stream.write_all(&piece).unwrap();
-            }
-        }
-    });
-    let session = rustls::ClientConnection::new(Arc::new(client_tls), "server".try_into().unwrap()).unwrap();
-    rustls::StreamOwned::new(session, TcpStream::connect(addr).unwrap())
-}
-
-fn bench_tcp(criterion: &mut Criterion) {
-    let mut group = criterion.benchmark_group("TLS over TCP");
-    group.throughput(Throughput::Bytes(BYTES as u64)).sample_size(10);
-    let (mut stream, mut buffer) = (connect_tcp(), vec![0; PIECE]);
-    group.bench_function("one connection", |bencher| {
-        bencher.iter(|| {
-            stream.write_all(b"?").unwrap();
-            for _ in 0..BYTES / PIECE {
-                stream.read_exact(&mut buffer).unwrap();
-                black_box(&buffer);
-            }
-        });
-    });
-}
-
-criterion_group!(benches, bench_stream, bench_tcp);
+criterion_group!(benches, bench_stream);
 criterion_main!(benches);

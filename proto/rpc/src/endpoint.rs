@@ -10,7 +10,6 @@ use crate::error::RpcError;
 use crate::near::Near;
 use crate::network::Network;
 use crate::stream::{RecvStream, SendStream};
-use crate::tcp::Way;
 use crate::tls::Tls;
 use crate::{certificate, memory, quic, route};
 
@@ -135,8 +134,7 @@ impl Endpoint {
             Inner::Quic(endpoint) => Line::Quic(endpoint.connect(target, expected).await?),
             Inner::Memory(endpoint) => Line::Memory(endpoint.connect(target, expected).await?),
         };
-        let way = Some(Arc::new(Way::new(&self.tls)));
-        Ok(Connection { way, ..Connection::new(line, expected, target.plane) })
+        Ok(Connection::new(line, expected, target.plane))
     }
 
     /// The next connection attempt; `None` once the endpoint is closed.
@@ -203,8 +201,6 @@ pub struct Connection {
     plane: Plane,
     release: Release,
     near: Arc<Near>,
-    /// The way past QUIC, for who has dialled.
-    way: Option<Arc<Way>>,
     /// Of an accepted connection: when the certificate expires that the peer has presented.
     expires: Option<Timestamp>,
 }
@@ -230,7 +226,7 @@ impl Connection {
             Line::Quic(line) => quic::protocol(line).map_or(Release::Previous, |(_, release)| release),
             Line::Memory(_) => Release::Current,
         };
-        Connection { line, peer, plane, release, near: Arc::default(), way: None, expires: None }
+        Connection { line, peer, plane, release, near: Arc::default(), expires: None }
     }
 
     pub(crate) fn has_expired(&self) -> bool {
@@ -279,14 +275,6 @@ impl Connection {
                 let (send, recv) = line.accept().await?;
                 Ok((SendStream::memory(send), RecvStream::memory(recv)))
             }
-        }
-    }
-
-    /// The way past QUIC, and where it leads: the TCP port beside the UDP port.
-    pub(crate) fn way(&self) -> Option<(&Arc<Way>, SocketAddr)> {
-        match &self.line {
-            Line::Quic(line) => self.way.as_ref().map(|way| (way, line.remote_address())),
-            Line::Memory(_) => None,
         }
     }
 

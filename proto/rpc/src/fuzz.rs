@@ -50,7 +50,7 @@ pub fn framing(input: &[u8]) {
     receiver.set_nonblocking(true).expect("a non-blocking socket");
     let received = RUNTIME.with(|runtime| {
         runtime.block_on(async {
-            let (_send, recv) = runs::local(unix::split(receiver.into()).expect("a registered socket"), None, None);
+            let (_send, recv) = runs::halves(unix::split(receiver.into()).expect("a registered socket"), None);
             receive(RecvStream::socket(recv)).await
         })
     });

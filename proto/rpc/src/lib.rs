@@ -11,6 +11,7 @@ mod certificate;
 pub mod cold;
 pub mod config_file;
 mod congestion;
+mod deprecated;
 mod endpoint;
 mod error;
 #[cfg(any(test, fuzzing))]
@@ -29,12 +30,10 @@ pub mod probe;
 pub mod quantity;
 mod quic;
 mod readiness;
-mod ring;
 mod route;
 mod runs;
 mod serve;
 mod stream;
-mod tcp;
 mod tls;
 pub mod trace;
 mod transport;
@@ -43,6 +42,11 @@ mod unix;
 mod virtual_time;
 
 pub use call::{ask, call, call_large};
+#[allow(deprecated)]
+pub use deprecated::{
+    ring::Ring,
+    tcp::{BulkIncoming, BulkLine, BulkListener, BulkStreams, Ticket},
+};
 pub use endpoint::{Connection, Endpoint, Target};
 pub use error::RpcError;
 pub use home::{Home, HomeError};
@@ -53,10 +57,8 @@ pub use moment::{Moment, since_1970};
 pub use network::Network;
 pub use outage::{Outage, OutageReport};
 pub use pool::Pool;
-pub use ring::Ring;
 pub use serve::{Handler, serve};
 pub use stream::{RecvStream, SendStream, framed};
-pub use tcp::{BulkIncoming, BulkLine, BulkListener, BulkStreams, Ticket};
 pub use tls::{Tls, TlsFiles};
 #[doc(hidden)]
 pub use udp::fragment::PACKET_MAX;

@@ -6,7 +6,6 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net;
-use std::sync::Arc;
 
 use dfs_proto::codec;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
@@ -19,11 +18,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
-use tokio::sync::Semaphore;
 
+use crate::deprecated::ring::SharedRing;
 use crate::endpoint::Connection;
 use crate::error::{RpcError, lost};
-use crate::ring::Ring;
 use crate::runs;
 use crate::stream::{RecvStream, SendStream, framed};
 use crate::unix;
@@ -40,8 +38,7 @@ pub struct LocalListener {
 pub struct LocalStream {
     read: unix::ReadHalf,
     write: unix::WriteHalf,
-    /// What both ends have.
-    ring: Option<Arc<Ring>>,
+    pub(crate) ring: Option<SharedRing>,
 }
 
 impl LocalListener {
@@ -102,30 +99,6 @@ impl LocalStream {
         poll_fn(|context| self.write.poll_with(context, send)).await.map_err(lost).map(drop)
     }
 
-    /// Lets the peer read what is in a ring.
-    pub async fn send_ring(&mut self, ring: &Arc<Ring>) -> Result<(), RpcError> {
-        self.send_file(ring.file()).await?;
-        self.ring = Some(ring.clone());
-        Ok(())
-    }
-
-    pub async fn recv_ring(&mut self) -> Result<(), RpcError> {
-        // Whoever sends something else may keep a thread from going on.
-        static LOOKED_AT: Semaphore = Semaphore::const_new(16);
-        let place = LOOKED_AT
-            .try_acquire()
-            .map_err(|_| RpcError::Malformed("too many shared-memory buffers are being set up".into()))?;
-        let files = self.recv_files().await?;
-        let received = tokio::task::spawn_blocking(move || {
-            let _place = place;
-            Ring::received(files.only()?)
-        });
-        let received =
-            received.await.map_err(|e| RpcError::Io { what: "shared-memory buffer".into(), reason: e.to_string() })?;
-        self.ring = Some(Arc::new(received?));
-        Ok(())
-    }
-
     /// Receives a message of at most `limits::CONTROL_FRAME_MAX` bytes.
     pub async fn recv<T: DeserializeOwned>(&mut self) -> Result<T, RpcError> {
         self.recv_at_most(CONTROL_FRAME_MAX).await
@@ -162,7 +135,8 @@ impl LocalStream {
         if set_socket_send_buffer_size_force(&self.write, SOCKET_BUFFER).is_err() {
             _ = set_socket_send_buffer_size(&self.write, SOCKET_BUFFER);
         }
-        let (send, recv) = runs::local((self.read, self.write), Some(connection.clone()), self.ring);
+        let (mut send, mut recv) = runs::halves((self.read, self.write), Some(connection.clone()));
+        (send.ring, recv.ring) = (self.ring.clone(), self.ring);
         (SendStream::socket(send), RecvStream::socket(recv))
     }
 
@@ -173,7 +147,7 @@ impl LocalStream {
 
     /// All that came with one byte, which should be one file. Where a peer may send anything, they are not to be dropped on
     /// a thread that others need: a file system of its own may keep whoever closes a file waiting.
-    async fn recv_files(&mut self) -> Result<Files, RpcError> {
+    pub(crate) async fn recv_files(&mut self) -> Result<Files, RpcError> {
         let receive = || {
             let mut byte = [0];
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -202,14 +176,14 @@ impl LocalStream {
     }
 }
 
-struct Files {
+pub(crate) struct Files {
     arrived: Vec<OwnedFd>,
     /// No descriptor was free, for example, or there were too many.
     some_lost: bool,
 }
 
 impl Files {
-    fn only(self) -> Result<OwnedFd, RpcError> {
+    pub(crate) fn only(self) -> Result<OwnedFd, RpcError> {
         let unlike = |arrived: usize| RpcError::Malformed(format!("expected one file descriptor, received {arrived}"));
         if self.some_lost {
             return Err(RpcError::Malformed("expected one file descriptor, but some could not be received".into()));

@@ -1,23 +1,18 @@
-//! The two halves of a stream over a socket of its own: a Unix socket within this machine, or TCP with TLS. A socket
-//! that ends does not say whether its process meant it: so bytes go in runs, each behind its length in four
-//! little-endian bytes, and a run of no bytes is the end of the stream.
+//! The two halves of a stream over a Unix socket of its own. A closed socket does not tell a finished stream from a
+//! failed one, so data travels in runs: a four-byte little-endian length, then that many bytes. An empty run ends the
+//! stream.
 
 use std::io::{self, IoSlice};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::net::{SendFlags, Shutdown, send, shutdown};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsStream;
-use tokio_util::either::Either;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::deprecated::ring::SharedRing;
 use crate::endpoint::Connection;
 use crate::error::{RpcError, lost};
-use crate::ring::Ring;
 use crate::unix;
 
 const HEADER: usize = 4;
@@ -33,130 +28,41 @@ const READ_AHEAD: usize = 4 << 10;
 /// Read at once where frame follows frame: a call for each header and one for each frame cost more than copying them.
 const FRAMES_AHEAD: usize = 256 << 10;
 
-/// Encrypted at once, and given to the kernel in one call.
-const SEALED_AHEAD: usize = 256 << 10;
-
 /// For the end of a stream whose reader takes nothing.
 const END_DEADLINE: Duration = Duration::from_secs(30);
-
-/// For the end of a stream that nobody reads any more: a peer that still sends is cut off.
-const LAST_DEADLINE: Duration = Duration::from_secs(1);
 
 /// How often it is looked whether the peer still reads: the kernel does not tell.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// rustls takes what has arrived in pieces of one TLS record: the buffer spares a system call for each.
-pub(crate) type TlsSocket = TlsStream<BufReader<TcpStream>>;
-
-type Reader = Either<unix::ReadHalf, ReadHalf<TlsSocket>>;
-
-type Writer = Either<unix::WriteHalf, WriteHalf<TlsSocket>>;
-
-/// A connection to another machine between two streams.
-pub(crate) struct Line {
-    pub stream: TlsSocket,
-    /// Received behind the end of the stream before.
-    pub ahead: BytesMut,
-}
-
-impl Line {
-    pub fn new(mut stream: TlsSocket) -> Line {
-        match &mut stream {
-            TlsStream::Client(stream) => stream.get_mut().1.set_buffer_limit(Some(SEALED_AHEAD)),
-            TlsStream::Server(stream) => stream.get_mut().1.set_buffer_limit(Some(SEALED_AHEAD)),
-        }
-        Line { stream, ahead: BytesMut::new() }
-    }
-}
-
-/// Takes a line whose stream has ended in order, or hears that it has not.
-pub(crate) type Home = Box<dyn FnOnce(Option<Line>) + Send>;
-
-/// Puts a line together again when both halves of its stream have ended in order. If one has not, it is dropped with
-/// the other, which ends the connection.
-struct Return(Mutex<Returned>);
-
-impl Drop for Return {
-    fn drop(&mut self) {
-        self.break_off();
-    }
-}
-
-struct Returned {
-    read: Option<(ReadHalf<TlsSocket>, BytesMut)>,
-    write: Option<WriteHalf<TlsSocket>>,
-    home: Option<Home>,
-}
-
-impl Return {
-    /// Says that the line does not come back. Whoever knows that says it at once: what is concluded from it about other
-    /// lines holds for those that came home before.
-    fn break_off(&self) {
-        let home = self.0.lock().home.take();
-        if let Some(home) = home {
-            home(None);
-        }
-    }
-
-    fn take(&self, put: impl FnOnce(&mut Returned)) {
-        let mut returned = self.0.lock();
-        put(&mut returned);
-        if returned.read.is_none() || returned.write.is_none() {
-            return;
-        }
-        let (read, write, home) = (returned.read.take(), returned.write.take(), returned.home.take());
-        drop(returned);
-        if let (Some((read, ahead)), Some(write), Some(home)) = (read, write, home) {
-            home(Some(Line { stream: read.unsplit(write), ahead }));
-        }
-    }
-}
-
 pub(crate) struct SendStream {
     /// `None` once it is finished or given up.
-    half: Option<Writer>,
-    /// Where the line goes, if it can carry another stream.
-    back: Option<Arc<Return>>,
+    half: Option<unix::WriteHalf>,
     /// A run was begun, and given up before its end: nothing can follow it.
     broken: bool,
     beside: Option<Connection>,
-    /// Which both ends have, within a machine.
-    pub ring: Option<Arc<Ring>>,
+    /// This field and `ring` are set only through the items in `deprecated`.
+    pub is_relayed: bool,
+    pub ring: Option<SharedRing>,
 }
 
 pub(crate) struct RecvStream {
-    /// `None` once it is dropped.
-    half: Option<Reader>,
-    back: Option<Arc<Return>>,
+    half: unix::ReadHalf,
     /// Received, of this run and behind it.
     ahead: BytesMut,
     /// What this run still has.
     run: usize,
     ended: bool,
     beside: Option<Connection>,
-    pub ring: Option<Arc<Ring>>,
+    pub ring: Option<SharedRing>,
 }
 
-/// A stream within this machine.
-pub(crate) fn local(
+/// Makes a stream of a socket. The stream fails when the connection `beside` ends.
+pub(crate) fn halves(
     (read, write): (unix::ReadHalf, unix::WriteHalf),
     beside: Option<Connection>,
-    ring: Option<Arc<Ring>>,
 ) -> (SendStream, RecvStream) {
-    let (read, write) = (Some(Either::Left(read)), Some(Either::Left(write)));
-    let send = SendStream { half: write, back: None, broken: false, beside: beside.clone(), ring: ring.clone() };
-    (send, RecvStream { half: read, back: None, ahead: BytesMut::new(), run: 0, ended: false, beside, ring })
-}
-
-/// A stream to another one. The line goes `home` when it is over.
-pub(crate) fn remote(line: Line, beside: Connection, home: Home) -> (SendStream, RecvStream) {
-    let Line { stream, ahead } = line;
-    let (read, write) = tokio::io::split(stream);
-    let back = Some(Arc::new(Return(Mutex::new(Returned { read: None, write: None, home: Some(home) }))));
-    let beside = Some(beside);
-    let half = Some(Either::Right(write));
-    let send = SendStream { half, back: back.clone(), broken: false, beside: beside.clone(), ring: None };
-    (send, RecvStream { half: Some(Either::Right(read)), back, ahead, run: 0, ended: false, beside, ring: None })
+    let send = SendStream { half: Some(write), broken: false, beside: beside.clone(), is_relayed: false, ring: None };
+    (send, RecvStream { half: read, ahead: BytesMut::new(), run: 0, ended: false, beside, ring: None })
 }
 
 /// Does what may have to wait for the peer, unless the connection beside the stream ends meanwhile.
@@ -170,11 +76,6 @@ async fn beside<T>(connection: &Option<Connection>, work: impl Future<Output = i
 }
 
 impl SendStream {
-    /// Whether it does not leave this machine.
-    pub fn is_local(&self) -> bool {
-        matches!(self.half, Some(Either::Left(_)))
-    }
-
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), RpcError> {
         self.write_all(&mut [bytes]).await
     }
@@ -204,46 +105,26 @@ impl SendStream {
             }
             pieces.iter_mut().for_each(Bytes::clear);
         }
-        // What is encrypted may still be here.
-        beside(&self.beside, half.flush()).await
+        Ok(())
     }
 
     pub fn finish(&mut self) {
         // What was broken off must not look like something that has ended, and with the connection everything has.
         let broken = self.broken || self.beside.as_ref().is_some_and(Connection::is_closed);
         let Some(mut half) = self.half.take().filter(|_| !broken) else { return self.reset() };
-        let written = match &half {
-            Either::Left(half) => half.try_write(&END).unwrap_or(0),
-            Either::Right(_) => 0,
-        };
+        let written = half.try_write(&END).unwrap_or(0);
         if written < HEADER
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            // There is no room now, or it has to be encrypted. Ends with the reader, or with its silence.
-            let back = self.back.take();
-            runtime.spawn(async move {
-                let end = async {
-                    half.write_all(&END[written..]).await?;
-                    half.flush().await
-                };
-                let ended = tokio::time::timeout(END_DEADLINE, end).await;
-                match (ended, half, back) {
-                    (Ok(Ok(())), Either::Right(half), Some(back)) => back.take(|returned| returned.write = Some(half)),
-                    (_, _, Some(back)) => back.break_off(),
-                    _ => {}
-                }
-            });
+            // The socket's buffer is full.
+            runtime.spawn(async move { _ = tokio::time::timeout(END_DEADLINE, half.write_all(&END[written..])).await });
         }
     }
 
-    /// Returns when the peer does not want to read any more, or is gone; of another machine, only when the connection
-    /// beside the stream has ended.
+    /// Returns when the peer does not want to read any more, or is gone.
     pub async fn stopped(&mut self) {
-        // Refused as soon as nobody reads, though it brings nothing.
-        let is_read = |half: &Writer| match half {
-            Either::Left(half) => send(half, &[], SendFlags::NOSIGNAL) != Err(Errno::PIPE),
-            Either::Right(_) => self.beside.as_ref().is_some_and(|connection| !connection.is_closed()),
-        };
+        // Even an empty write fails once the peer has stopped reading.
+        let is_read = |half: &unix::WriteHalf| send(half, &[], SendFlags::NOSIGNAL) != Err(Errno::PIPE);
         while self.half.as_ref().is_some_and(is_read) {
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
@@ -252,9 +133,6 @@ impl SendStream {
     /// The peer sees that the stream broke off.
     pub fn reset(&mut self) {
         self.half = None;
-        if let Some(back) = self.back.take() {
-            back.break_off();
-        }
     }
 }
 
@@ -299,8 +177,7 @@ impl RecvStream {
         }
         let max = max.min(self.run);
         let len = if self.ahead.is_empty() {
-            let Some(half) = &mut self.half else { return Err(broken_off()) };
-            match beside(&self.beside, half.read_buf(&mut target.limit(max))).await? {
+            match beside(&self.beside, self.half.read_buf(&mut target.limit(max))).await? {
                 0 => return Err(broken_off()),
                 len => len,
             }
@@ -332,11 +209,6 @@ impl RecvStream {
         Ok(Some(self.ahead.split_to(len).freeze()))
     }
 
-    /// Returns when something of the stream is here, if only its end.
-    pub async fn begun(&mut self) -> Result<(), RpcError> {
-        self.next_run().await.map(drop)
-    }
-
     /// Goes on to the next run if this one is over; `false` at the end of the stream.
     async fn next_run(&mut self) -> Result<bool, RpcError> {
         while self.run == 0 && !self.ended {
@@ -362,49 +234,25 @@ impl RecvStream {
     /// Takes in what has arrived, at most `max` bytes.
     async fn receive(&mut self, max: usize) -> Result<(), RpcError> {
         self.ahead.reserve(max);
-        let Some(half) = &mut self.half else { return Err(broken_off()) };
         let mut room = (&mut self.ahead).limit(max);
-        match beside(&self.beside, half.read_buf(&mut room)).await? {
+        match beside(&self.beside, self.half.read_buf(&mut room)).await? {
             0 => Err(broken_off()),
             _ => Ok(()),
         }
     }
 
-    /// Tells the peer that nothing more is wanted. On another machine it hears of it when the other half has gone as
-    /// well.
+    /// Tells the peer that nothing more is wanted.
     pub fn stop(&mut self) {
-        if let Some(Either::Left(half)) = &self.half {
-            // Fails only if the peer is gone.
-            _ = shutdown(half, Shutdown::Read);
-        }
+        // Fails only if the peer is gone.
+        _ = shutdown(&self.half, Shutdown::Read);
     }
 }
 
 impl Drop for RecvStream {
     fn drop(&mut self) {
-        let Some(back) = self.back.take() else {
-            if !self.ended {
-                self.stop();
-            }
-            return;
-        };
-        // Who has read the last message has not read that it was the last one. The end is here, or on its way.
-        let between_runs = self.ended || self.run == 0;
-        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| between_runs) else {
-            return back.break_off();
-        };
-        let (half, ahead, beside) = (self.half.take(), std::mem::take(&mut self.ahead), self.beside.take());
-        let mut rest = RecvStream { half, back: None, ahead, run: 0, ended: self.ended, beside, ring: None };
-        runtime.spawn(async move {
-            let ended =
-                rest.ended || matches!(tokio::time::timeout(LAST_DEADLINE, rest.next_run()).await, Ok(Ok(false)));
-            if let (true, Some(Either::Right(half))) = (ended, rest.half.take()) {
-                let ahead = std::mem::take(&mut rest.ahead);
-                back.take(|returned| returned.read = Some((half, ahead)));
-            } else {
-                back.break_off();
-            }
-        });
+        if !self.ended {
+            self.stop();
+        }
     }
 }
 
@@ -436,7 +284,7 @@ mod tests {
     }
 
     fn split_whole(stream: UnixStream) -> (SendStream, RecvStream) {
-        let (send, recv) = local(unix::split(stream.into()).unwrap(), None, None);
+        let (send, recv) = halves(unix::split(stream.into()).unwrap(), None);
         (SendStream::socket(send), RecvStream::socket(recv))
     }
 

@@ -1,7 +1,6 @@
 //! One stream: messages framed by a length, and raw bytes that never pass through the codec.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -13,8 +12,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt;
 
+use crate::deprecated::ring::SharedRing;
 use crate::error::{RpcError, lost};
-use crate::ring::Ring;
 use crate::trace::{self, TraceId};
 use crate::{memory, runs};
 
@@ -60,11 +59,12 @@ impl SendStream {
 
     /// Whether it does not leave this machine.
     pub fn is_near(&self) -> bool {
-        matches!(&self.inner, Sending::Socket(stream) if stream.is_local())
+        matches!(&self.inner, Sending::Socket(stream) if !stream.is_relayed)
     }
 
-    /// Memory that the peer has as well, if it is on this machine: what is there need not be sent.
-    pub fn ring(&self) -> Option<&Arc<Ring>> {
+    /// The ring buffer that both ends share, if any.
+    #[deprecated(note = "dfs does not use shared memory; send the data on the stream")]
+    pub fn ring(&self) -> Option<&SharedRing> {
         match &self.inner {
             Sending::Socket(stream) => stream.ring.as_ref(),
             _ => None,
@@ -188,8 +188,9 @@ impl RecvStream {
         RecvStream { inner: Receiving::Memory(inner) }
     }
 
-    /// Where the peer may leave what it does not send.
-    pub fn ring(&self) -> Option<&Arc<Ring>> {
+    /// The ring buffer that both ends share, if any.
+    #[deprecated(note = "dfs does not use shared memory; send the data on the stream")]
+    pub fn ring(&self) -> Option<&SharedRing> {
         match &self.inner {
             Receiving::Socket(stream) => stream.ring.as_ref(),
             _ => None,

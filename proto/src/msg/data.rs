@@ -46,8 +46,8 @@ pub enum DataRequest {
     /// An administrator's request to this node alone. Answer: `Result<ManageReply, WireError>`, then the end of the
     /// stream.
     Manage(Manage),
-    /// Asks for a ticket for the TCP port that has the number of this node's UDP port. Answer: `Result<[u8; 32],
-    /// WireError>`, good for one connection within `limits::LOCAL_TICKET_S`.
+    /// Sent by version 0.1 to ask for a TCP ticket. Answer: `Result<[u8; 32], WireError>`. Datanodes answer
+    /// `NotSupported`, and the sender then uses QUIC.
     Bulk,
     /// Reads at most `limits::READ_RANGES_MAX` ranges. Answer, for each chunk in turn: `Result<ReadReply, WireError>`,
     /// then for each range and each frame that overlaps it the frame's header and a `frame_slice::FrameSlice`. The
@@ -98,8 +98,8 @@ pub enum LocalUse {
     /// behind its length in four little-endian bytes; a run of no bytes is the end of the stream. A `DataRequest` is
     /// first.
     Stream,
-    /// As `Stream`, but behind the hello comes a byte that carries the descriptor of a ring: what is left there need not
-    /// be sent (`append_item::RING`).
+    /// Sent by version 0.1 to offer a shared-memory ring buffer. Datanodes answer `NotSupported`, and the sender then
+    /// asks for a `Stream`.
     RingStream,
 }
 
@@ -200,11 +200,11 @@ pub mod append_item {
     /// Sync everything before this to disk, then acknowledge with `synced` moved on. For a late node there is nothing
     /// to do.
     pub const SYNC: u8 = 2;
-    /// As `FRAMES`, without the bytes: byte `n` of the chunk is at place `n` of the stream's ring, modulo its length, until
-    /// it is acknowledged as written.
+    /// As `FRAMES`, but the data is in a shared-memory ring buffer. Datanodes reject it.
+    #[deprecated(note = "dfs does not use shared memory; send `FRAMES`")]
     pub const RING: u8 = 3;
 
-    /// An item of the kind `FRAMES` or `RING`, up to the frames' bytes.
+    /// An item of the kind `FRAMES`, up to the frames' bytes.
     pub fn announce(kind: u8, frames: &[FrameHeader]) -> Vec<u8> {
         let mut item = Vec::with_capacity(5 + frames.len() * FRAME_HEADER_LEN);
         item.push(kind);

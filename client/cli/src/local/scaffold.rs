@@ -45,8 +45,6 @@ pub struct Founded {
     pub config: ClusterConfig,
     /// The namenodes, with both addresses of each.
     pub peers: Vec<NamenodeAddr>,
-    /// Whether datanodes offer TCP for bulk bytes.
-    pub bulk_tcp: bool,
     /// Whether nodes serve HTTP on their own addresses instead of loopback.
     pub public_http: bool,
 }
@@ -83,7 +81,7 @@ pub fn found(dir: &Path, replication: u8, ports: &Ports, lifetime: Option<Durati
         raft_addr: *raft,
     };
     let peers = config.namenodes.iter().zip(&ports.raft).map(peer).collect();
-    Ok(Founded { authority, config, peers, bulk_tcp: false, public_http: false })
+    Ok(Founded { authority, config, peers, public_http: false })
 }
 
 /// A node with a file system of its own is there to have its power cut. Its certificate and its configuration must
@@ -121,8 +119,7 @@ pub fn make_node(layout: &Layout, fs: Option<Filesystem>, founded: &Founded, mem
 /// numbers follow those that were ever given out, so that none is used twice.
 pub fn add_datanodes(layout: &Layout, settings: &mut Settings, config: &mut ClusterConfig, count: usize) -> Result {
     let authority = Authority::load(&layout.pki())?;
-    let mut founded =
-        Founded { authority, config: config.clone(), peers: Vec::new(), bulk_tcp: false, public_http: false };
+    let mut founded = Founded { authority, config: config.clone(), peers: Vec::new(), public_http: false };
     while config.datanodes.len() < count {
         let member = Member { kind: Kind::Datanode, index: config.datanodes.len() + 1 };
         let folder = layout.folder(member);
@@ -351,9 +348,6 @@ fn datanode_toml(founded: &Founded, member: Member, rack: &str) -> String {
     let config = &founded.config;
     let mut file = node_file(config, member, config.datanodes[member.index - 1].addr, founded.public_http);
     file["must_exist"] = value(true);
-    if founded.bulk_tcp {
-        file["bulk_tcp"] = value(true);
-    }
     if !rack.is_empty() {
         file["rack"] = value(rack);
     }

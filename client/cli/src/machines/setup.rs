@@ -17,7 +17,8 @@ const PROGRAM: &str = "/usr/local/bin/dfs";
 pub struct Setup {
     pub home: PathBuf,
     pub program: PathBuf,
-    #[serde(default)]
+    /// Has no effect, but files of version 0.1 contain the key.
+    #[serde(default, skip_serializing)]
     pub bulk_tcp: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub public_http: bool,
@@ -32,8 +33,7 @@ pub struct Wishes {
     /// Path of the dfs binary on each machine; default /usr/local/bin/dfs, or for `add` the value given to `new`
     #[arg(long, value_name = "FILE", value_parser = absolute)]
     pub program: Option<PathBuf>,
-    /// Let datanodes transfer bulk data over TCP as well as QUIC; equally secure and faster on some networks, but needs
-    /// a TCP port; `add` inherits this from `new`
+    /// Has no effect: data travels between machines over QUIC
     #[arg(long)]
     pub bulk_tcp: bool,
     /// Serve metrics and the console on each machine's address (TCP ports 9890 and 9891) instead of loopback; `add`
@@ -69,7 +69,7 @@ impl Setup {
         let setup: Setup = toml::from_str(&text).map_err(|error| {
             Failure::usage(format!("cannot read {}", path.display()))
                 .cause(error.message().to_owned())
-                .hint("move it away, and pass the same --home, --program and --bulk-tcp as to `dfs cluster new`")
+                .hint("move it away, and pass the same --home, --program and --public-http as to `dfs cluster new`")
         })?;
         for value in [&setup.home, &setup.program] {
             let invalid =
@@ -83,7 +83,7 @@ impl Setup {
         Setup {
             home: wishes.home.clone().unwrap_or(self.home),
             program: wishes.program.clone().unwrap_or(self.program),
-            bulk_tcp: wishes.bulk_tcp || self.bulk_tcp,
+            bulk_tcp: wishes.bulk_tcp,
             public_http: wishes.public_http || self.public_http,
         }
     }
@@ -109,11 +109,14 @@ mod tests {
         let usual = Setup { home: HOME.into(), program: PROGRAM.into(), bulk_tcp: false, public_http: false };
         assert_eq!(Setup::of(&layout, &nothing).unwrap(), usual);
 
-        let first = Setup::new(&Wishes { home: Some("/srv/dfs".into()), bulk_tcp: true, ..Wishes::default() });
+        let first = Setup::new(&Wishes { home: Some("/srv/dfs".into()), public_http: true, ..Wishes::default() });
         first.save(&layout).unwrap();
         assert_eq!(Setup::of(&layout, &nothing).unwrap(), first);
         let program = Wishes { program: Some("/opt/dfs".into()), ..Wishes::default() };
         assert_eq!(Setup::of(&layout, &program).unwrap(), Setup { program: "/opt/dfs".into(), ..first });
+
+        fs::write(layout.setup_toml(), format!("home = '{HOME}'\nprogram = '{PROGRAM}'\nbulk_tcp = true")).unwrap();
+        assert_eq!(Setup::of(&layout, &nothing).unwrap(), usual);
 
         fs::write(layout.setup_toml(), "home = 3").unwrap();
         assert!(Setup::of(&layout, &nothing).is_err());

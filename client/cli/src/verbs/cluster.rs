@@ -263,8 +263,10 @@ impl Made<'_> {
         let unless = if self.later.is_some() { " (unless it is installed)" } else { "" };
         out.say(format!("Copy each directory and this program{unless} to its machine, and start the services:"))?;
         out.line(machines::installation(self.layout, self.machines, &self.suffix(), &this_program()?, self.setup))?;
-        let tcp = if self.setup.bulk_tcp { ", and TCP port 9866" } else { "" };
-        out.note(format!("firewalls must allow UDP ports 8020 and 8030 (namenodes) and 9866 (datanodes){tcp}"));
+        out.note("firewalls must allow UDP ports 8020 and 8030 (namenodes) and 9866 (datanodes)");
+        if self.setup.bulk_tcp {
+            out.note("--bulk-tcp has no effect: data travels between machines over QUIC");
+        }
         if self.setup.public_http {
             out.note("metrics and the console use TCP ports 9890 (namenodes) and 9891 (datanodes)");
         }

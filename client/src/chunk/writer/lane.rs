@@ -7,13 +7,13 @@ use bytes::Bytes;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, append_item};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ErrorKind, NodeId};
-use dfs_rpc::{Connection, RecvStream, Ring, RpcError, SendStream};
+use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tracing::debug;
 
 use super::{ChunkListener, ChunkWriter, Shape};
-use crate::chunk::frames::{self, Frames, Rings};
+use crate::chunk::frames::{self, Frames};
 use crate::cluster::datanodes::Datanodes;
 
 /// A lane that owes bytes and shows no progress for so long has failed. A chain gets more for each of
@@ -105,7 +105,6 @@ impl LaneFailure {
 /// Runs one append stream to its end. Holding `_listener` keeps it alive until every piece has been reported.
 pub(super) async fn run_lane(
     datanodes: Arc<Datanodes>,
-    rings: Rings,
     _listener: Arc<dyn ChunkListener>,
     writer: Arc<ChunkWriter>,
     lane: usize,
@@ -114,13 +113,7 @@ pub(super) async fn run_lane(
 ) {
     let work = async {
         let blame = |error: RpcError| LaneFailure::new(head.node, error.kind(), error);
-        // Small writes gain nothing by one.
-        let wants_ring = writer.shape == Shape::Chain && datanodes.is_local(head.addr.ip());
-        let (ring, place) = wants_ring.then(|| rings.take()).flatten().unzip();
-        let started = start(&datanodes, &writer, lane, head, chain.clone(), ring.as_ref()).await;
-        let (connection, send, recv) = started.map_err(blame)?;
-        // A stream that came in another way leaves its place to others.
-        let _place = place.filter(|_| send.ring().is_some());
+        let (connection, send, recv) = start(&datanodes, &writer, lane, head, chain.clone()).await.map_err(blame)?;
         let sending = async { send_items(&writer, lane, send, items).await.map_err(blame) };
         let route: Vec<ReplicaAt> = std::iter::once(head).chain(chain).collect();
         let receiving = receive_events(&datanodes, &writer, lane, &route, &connection, recv);
@@ -141,7 +134,6 @@ async fn start(
     lane: usize,
     head: ReplicaAt,
     chain: Vec<ReplicaAt>,
-    ring: Option<&Arc<Ring>>,
 ) -> Result<(Connection, SendStream, RecvStream), RpcError> {
     let capability = writer
         .location
@@ -154,7 +146,7 @@ async fn start(
     let patience = if datanodes.health.is_suspect(head.node) { PROGRESS_SUSPECT } else { PROGRESS };
     tokio::time::timeout(patience, async {
         let connection = datanodes.connect(&head).await?;
-        let (mut send, recv) = connection.open_bulk_with(ring).await?;
+        let (mut send, recv) = connection.open_bulk().await?;
         send.send_request(&request).await?;
         Ok((connection, send, recv))
     })
@@ -181,9 +173,7 @@ async fn send_items(
         for item in std::iter::once(first).chain(std::iter::from_fn(|| items.try_recv().ok()).take(others)) {
             match item {
                 LaneItem::Frames(frames, urgency) => {
-                    let written = writer.state.lock().append.written(lane);
-                    let announced = send.ring().and_then(|ring| frames::leave(ring, &frames, written));
-                    parts.extend(announced.unwrap_or_else(|| frames::items(&frames)));
+                    parts.extend(frames::items(&frames));
                     // In one go with the bytes: a node that finds both writes and syncs without a wait in between.
                     parts.extend((urgency == Urgency::Synced).then_some(SYNC));
                 }

@@ -19,7 +19,7 @@ impl Client {
         shape: Shape,
         required: usize,
     ) -> Arc<ChunkWriter> {
-        let writer = ChunkWriter::open(&self.datanodes, &self.writes.rings, self.clone(), location, shape, required);
+        let writer = ChunkWriter::open(&self.datanodes, self.clone(), location, shape, required);
         self.writes.writers.lock().insert(writer.chunk(), writer.clone());
         writer
     }

@@ -320,7 +320,8 @@ impl Cluster {
         self.configure(&self.datanodes(), "datanode.toml", |_, text| format!("{lines}{text}"))
     }
 
-    /// Starts the datanodes anew, and has them offer TCP for bulk bytes to other machines.
+    /// Restarts the datanodes with `bulk_tcp = true`.
+    #[deprecated(note = "datanodes ignore `bulk_tcp`")]
     pub fn offer_bulk_tcp(&self) -> Result<()> {
         self.configure_datanodes("bulk_tcp = true\n")
     }

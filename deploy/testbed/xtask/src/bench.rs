@@ -18,7 +18,6 @@ mod scale;
 mod seaweedfs;
 mod servers;
 mod table;
-mod transport;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -62,8 +61,6 @@ enum With {
     Hdfs(hdfs::Options),
     /// Compare the S3 gateway with that of SeaweedFS, through s5cmd
     S3(s3::Options),
-    /// Measure the gain of the shared-memory ring, and of TCP over QUIC without segmentation offload
-    Transport(transport::Options),
 }
 
 /// With what and where a benchmark runs.
@@ -114,7 +111,6 @@ pub fn run(options: &Options) -> Result<()> {
         Some(With::Group(options)) => group::run(options),
         Some(With::Scale(options)) => scale::run(options),
         Some(With::Copy(options)) => copy::run(options),
-        Some(With::Transport(options)) => transport::run(options),
         Some(With::Hdfs(options)) => hdfs::run(options),
         Some(With::S3(options)) => s3::run(options),
         None => run_own(&options.own),

@@ -45,7 +45,6 @@ const LONG_TESTS: &[&str] = &[
     "procedures::renewed_certificates_outlast_the_old_ones_without_a_restart",
     "procedures::replacing_a_lost_machine_loses_nothing",
     "procedures::the_compose_file_forms_a_cluster_that_survives_new_addresses",
-    "tcp::bulk_bytes_take_tcp_and_quic_where_a_firewall_drops_that",
     "trash::a_tree_that_was_removed_comes_back_as_it_was",
     "two_mounts::a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost",
     "two_mounts::a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended",

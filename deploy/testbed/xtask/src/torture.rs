@@ -59,16 +59,15 @@ struct Setup {
     /// Mount options, for example `dirsync`; M19 uses the options stored in its fixture
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     mount_options: Vec<String>,
-    /// Use TCP for bulk data, in cells whose nodes have separate networks
-    #[arg(long)]
-    bulk_tcp: bool,
+    /// Has no effect: data travels over QUIC
+    #[arg(long = "bulk-tcp", id = "bulk_tcp")]
+    _bulk_tcp: bool,
 }
 
 /// The arguments that say the same.
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.mount_options.iter().try_for_each(|option| write!(f, " -o {option}"))?;
-        if self.bulk_tcp { write!(f, " --bulk-tcp") } else { Ok(()) }
+        self.mount_options.iter().try_for_each(|option| write!(f, " -o {option}"))
     }
 }
 

@@ -153,13 +153,6 @@ fn ports(cluster: &Cluster) -> Check {
                 "check that this node of this cluster has the address, that it runs a compatible version, and that \
                  this machine's certificate is not revoked",
             ),
-            Contact::Measured(Measured { is_tcp_blocked: true, .. }) => check.add(
-                Level::Warning,
-                name,
-                format!("TCP port {port} cannot be reached"),
-                "`bulk_tcp` is on, but a firewall blocks the port, so transfers fall back to QUIC",
-                &format!("allow TCP port {port}, or turn `bulk_tcp` off"),
-            ),
             Contact::Measured(_) | Contact::TooOld | Contact::Incompatible => {}
         }
     }

@@ -13,10 +13,9 @@ use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
-use dfs_rpc::{Connection, Endpoint, RpcError, Target, Ticket, Tls, address, call, probe, since_1970};
+use dfs_rpc::{Connection, Endpoint, RpcError, Target, Tls, address, call, probe, since_1970};
 use futures::{StreamExt, stream};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::cluster_status;
 use crate::error::Result;
@@ -74,8 +73,6 @@ pub struct Measured {
     pub round_trip: Duration,
     /// Of the route from this machine.
     pub mtu: Option<u32>,
-    /// It offers bulk TCP, and the port cannot be reached.
-    pub is_tcp_blocked: bool,
 }
 
 #[derive(Default)]
@@ -182,7 +179,7 @@ async fn examine(endpoint: &Endpoint, target: Target, disks: bool) -> Contact {
         }
         Err(error) => return Contact::Refused(error.to_string()),
     };
-    match measure(&connection, target, disks).await {
+    match measure(&connection, disks).await {
         Ok(measured) => Contact::Measured(measured),
         Err(error) if error.kind() == ErrorKind::Malformed => Contact::TooOld,
         // An older datanode resets the stream, and keeps the connection.
@@ -191,7 +188,7 @@ async fn examine(endpoint: &Endpoint, target: Target, disks: bool) -> Contact {
     }
 }
 
-async fn measure(connection: &Connection, target: Target, disks: bool) -> std::result::Result<Measured, RpcError> {
+async fn measure(connection: &Connection, disks: bool) -> std::result::Result<Measured, RpcError> {
     let (mut round_trip, mut offset_ms) = (Duration::MAX, 0);
     for _ in 0..CLOCK_SAMPLES {
         let (sent, started) = (since_1970(), Instant::now());
@@ -201,12 +198,8 @@ async fn measure(connection: &Connection, target: Target, disks: bool) -> std::r
             (round_trip, offset_ms) = (took, now.as_millis().saturating_sub((sent + took / 2).as_millis() as i64));
         }
     }
-    let offers_tcp =
-        target.role == Role::Datanode && call::<_, Ticket>(connection, &DataRequest::Bulk, REQUEST).await.is_ok();
-    let addr = SocketAddr::new(connection.peer_ip(), target.addr.port());
-    let is_tcp_blocked = offers_tcp && !matches!(timeout(REQUEST, TcpStream::connect(addr)).await, Ok(Ok(_)));
     let probe = ask(connection, disks).await?;
-    Ok(Measured { probe, offset_ms, round_trip, mtu: probe::route_mtu(addr.ip()), is_tcp_blocked })
+    Ok(Measured { probe, offset_ms, round_trip, mtu: probe::route_mtu(connection.peer_ip()) })
 }
 
 async fn ask(connection: &Connection, disks: bool) -> std::result::Result<Probe, RpcError> {

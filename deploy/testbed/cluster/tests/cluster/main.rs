@@ -33,7 +33,6 @@ mod quotas;
 mod racks;
 mod samples;
 mod snapshots;
-mod tcp;
 mod this_machine;
 mod trash;
 mod two_mounts;

@@ -61,9 +61,9 @@ pub struct Options {
     /// MTU in bytes; use 9000 for jumbo frames
     #[arg(long, value_name = "BYTES", default_value_t = MTU, conflicts_with = "local")]
     mtu: u32,
-    /// Let the dfs datanodes transfer bulk data over TCP (`bulk_tcp` in their configuration)
-    #[arg(long, conflicts_with = "local")]
-    tcp: bool,
+    /// Has no effect: dfs data travels over QUIC
+    #[arg(long = "tcp", id = "tcp")]
+    _tcp: bool,
     /// Make MooseFS sync as often as it can: the master after each change, chunk servers when they close a chunk
     #[arg(long)]
     synced: bool,
@@ -227,9 +227,6 @@ impl Comparison<'_> {
         if self.options.mtu != MTU {
             fault::network::set_mtu(&cluster, self.options.mtu)?;
         }
-        if self.options.tcp {
-            cluster.offer_bulk_tcp()?;
-        }
         Ok(cluster)
     }
 }
@@ -237,8 +234,7 @@ impl Comparison<'_> {
 fn print(options: &Options, results: &Results) {
     println!("\n3 servers of each kind, 3 copies and 2 mounts on one machine of {} cores", cores());
     if !options.local {
-        let bulk = if options.tcp { "TCP" } else { "QUIC" };
-        println!("each process in its own network namespace; MTU {}; dfs data over {bulk}", options.mtu);
+        println!("each process in its own network namespace; MTU {}", options.mtu);
     }
     if options.synced {
         println!("MooseFS syncs each change of its master, and each chunk that it closes");
@@ -255,7 +251,7 @@ fn save(file: &Path, options: &Options, results: &Results) -> Result<()> {
         .collect();
     let report = json!({
         "schema": 4, "machine": { "cores": cores() }, "remote": !options.local, "mtu": options.mtu,
-        "bulk_tcp": options.tcp, "moosefs_synced": options.synced, "rounds": rounds,
+        "bulk_tcp": false, "moosefs_synced": options.synced, "rounds": rounds,
     });
     Ok(fs::write(file, serde_json::to_string_pretty(&report)? + "\n")?)
 }

@@ -98,9 +98,6 @@ impl Run {
             extra: [&["--quiet"], extra].concat().into_iter().map(str::to_owned).collect(),
         };
         let cluster = Cluster::up(&self.program, &dir.join("data"), layout).context("start the cluster")?;
-        if self.setup.bulk_tcp {
-            cluster.offer_bulk_tcp()?;
-        }
         Ok(Bed { cluster, mounts })
     }
 

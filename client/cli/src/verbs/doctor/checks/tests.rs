@@ -20,7 +20,6 @@ fn findings(change: impl FnOnce(&mut Machine, &mut Cluster)) -> Vec<String> {
             offset_ms: 0,
             round_trip: Duration::from_millis(1),
             mtu: Some(1500),
-            is_tcp_blocked: false,
         }),
     };
     let own = Probe { disks: Vec::new(), ..probe() };

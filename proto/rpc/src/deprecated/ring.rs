@@ -1,24 +1,32 @@
-//! Memory that processes of one machine have in common. Whoever sends bulk bytes leaves them there once, and each node of
-//! a chain reads them, where a socket between any two of them would copy them twice more. PROTOCOL.md, section 4.
+//! A ring buffer in shared memory, and the methods that pass it to a process of the same machine.
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use dfs_proto::WireError;
 use dfs_proto::limits::CHUNK_MAX;
+use dfs_proto::msg::data::LocalUse;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, fcntl_get_seals, memfd_create};
+use tokio::sync::Semaphore;
 
 use crate::buffers;
-
+use crate::endpoint::Connection;
 use crate::error::RpcError;
+use crate::local::LocalStream;
+use crate::near::ENTER_DEADLINE;
+use crate::stream::{RecvStream, SendStream};
 
-/// Its length never changes, whoever has it.
+pub(crate) type SharedRing = Arc<Ring>;
+
+/// Neither process can change the length.
 const FIXED: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW);
 
-/// What is written at a place takes that of what was written a whole length before. A file in memory that is never
-/// mapped: nothing that another process does with it can harm more than the bytes which are read.
+/// A file in memory whose offsets wrap around. It is never mapped, so the other process can change only its content.
+#[deprecated(note = "dfs does not use shared memory; send the data on the stream")]
 #[derive(Debug)]
 pub struct Ring {
     file: File,
@@ -35,9 +43,8 @@ impl Ring {
         Ok(Ring { file, len })
     }
 
-    /// Takes what a peer has sent, which may be any file. One that is not in memory might keep whoever looks at it, reads
-    /// or closes it waiting for ever: not for a thread that others need.
-    pub(crate) fn received(file: OwnedFd) -> Result<Ring, RpcError> {
+    /// Checks a file that a peer has sent. This can block, because the file may be on any file system.
+    fn received(file: OwnedFd) -> Result<Ring, RpcError> {
         // Files on disks have no seals, and are not even asked.
         let is_fixed = fcntl_get_seals(&file).is_ok_and(|seals| seals.contains(FIXED));
         let file = File::from(file);
@@ -48,10 +55,6 @@ impl Ring {
                 "the file descriptor is not a sealed shared-memory buffer of a valid size".into(),
             )),
         }
-    }
-
-    pub(crate) fn file(&self) -> BorrowedFd<'_> {
-        self.file.as_fd()
     }
 
     /// In bytes; never 0.
@@ -85,12 +88,64 @@ impl Ring {
     }
 }
 
+impl LocalStream {
+    /// Shares a ring buffer with the peer.
+    #[deprecated(note = "dfs does not use shared memory; send the data on the stream")]
+    pub async fn send_ring(&mut self, ring: &Arc<Ring>) -> Result<(), RpcError> {
+        self.send_file(&ring.file).await?;
+        self.ring = Some(ring.clone());
+        Ok(())
+    }
+
+    /// Receives what `send_ring` sent.
+    #[deprecated(note = "dfs does not use shared memory; send the data on the stream")]
+    pub async fn recv_ring(&mut self) -> Result<(), RpcError> {
+        // Limits the threads that peers can block.
+        static CHECKS: Semaphore = Semaphore::const_new(16);
+        let permit = CHECKS
+            .try_acquire()
+            .map_err(|_| RpcError::Malformed("too many shared-memory buffers are being set up".into()))?;
+        let files = self.recv_files().await?;
+        let received = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            Ring::received(files.only()?)
+        });
+        let received =
+            received.await.map_err(|e| RpcError::Io { what: "shared-memory buffer".into(), reason: e.to_string() })?;
+        self.ring = Some(Arc::new(received?));
+        Ok(())
+    }
+}
+
+impl Connection {
+    /// As `open_bulk`, but first offers the ring buffer to a peer on this machine. `SendStream::ring` tells whether the
+    /// peer accepted it; datanodes refuse it.
+    #[deprecated(note = "dfs does not use shared memory; call `open_bulk`")]
+    pub async fn open_bulk_with(&self, ring: Option<&Arc<Ring>>) -> Result<(SendStream, RecvStream), RpcError> {
+        if let Some(ring) = ring.filter(|_| self.is_local())
+            && let Ok(Ok(stream)) = tokio::time::timeout(ENTER_DEADLINE, self.offer_ring(ring)).await
+        {
+            let (send, recv) = stream.into_halves_beside(self);
+            return Ok((send.limited_to(self.release()), recv));
+        }
+        self.open_bulk().await
+    }
+
+    async fn offer_ring(&self, ring: &Arc<Ring>) -> Result<LocalStream, RpcError> {
+        let mut stream = self.enter(LocalUse::RingStream).await?;
+        stream.send_ring(ring).await?;
+        stream.recv::<Result<(), WireError>>().await?.map_err(RpcError::Refused)?;
+        Ok(stream)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
     use crate::buffers::PAGE;
+    use crate::local::LocalListener;
 
     #[test]
     fn what_goes_beyond_the_end_goes_on_at_the_start() {
@@ -104,13 +159,21 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_peer_may_send_memory_of_a_fixed_size_and_nothing_else() {
-        let ring = Ring::new(100).unwrap();
+    #[tokio::test]
+    async fn the_peer_reads_what_the_sender_writes() {
+        let name = format!("dfs-test-ring-{}", std::process::id());
+        let listener = LocalListener::bind(&name).unwrap();
+        let (mut sender, ring) = (LocalStream::connect(&name).unwrap(), Arc::new(Ring::new(100).unwrap()));
+        let mut receiver = listener.accept().await.unwrap();
+        sender.send_ring(&ring).await.unwrap();
+        receiver.recv_ring().await.unwrap();
         ring.write(0, b"hello").unwrap();
-        let received = Ring::received(ring.file().try_clone_to_owned().unwrap()).unwrap();
+        let received = receiver.ring.unwrap();
         assert_eq!((received.len(), &received.read(0, 5).unwrap()[..]), (100, &b"hello"[..]));
+    }
 
+    #[test]
+    fn only_memory_of_a_fixed_size_is_accepted() {
         let sealed = |len, seals| {
             let file = File::from(memfd_create("test", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING).unwrap());
             file.set_len(len).unwrap();
