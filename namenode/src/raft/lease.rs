@@ -71,8 +71,14 @@ impl Lease {
     /// somebody may have been already. `voters` are the sets of which each must have a majority: one, or
     /// two while the membership changes.
     pub fn remaining(&self, me: u64, term: u64, voters: &[BTreeSet<u64>], now: Moment) -> Duration {
-        let votes = self.votes.lock();
+        let mut votes = self.votes.lock();
         let leads = |vote: &Vote| vote.leader_id().term == term && vote.leader_id().node_id == me;
+        // The only voter is a majority by itself, and has no follower whose answer could confirm its term.
+        let is_only_voter = matches!(voters, [set] if set.len() == 1 && set.contains(&me));
+        if is_only_voter && votes.highest.is_none_or(|vote| vote.leader_id().term < term || leads(&vote)) {
+            votes.ends = votes.ends.max(Some(now + self.duration));
+            return self.duration;
+        }
         if !votes.highest.as_ref().is_some_and(leads) {
             return Duration::ZERO;
         }
@@ -135,6 +141,19 @@ mod tests {
         assert!(!holds(&lease, 1, 5, &three(), at(1)));
         lease.accepted(vote(5, 1), 2, at(2));
         assert!(!holds(&lease, 1, 5, &three(), at(3)));
+    }
+
+    #[test]
+    fn the_only_voter_has_a_lease_until_the_group_grows_or_it_votes_for_another_node() {
+        let (lease, alone) = (Lease::new(PROMISE), [BTreeSet::from([1])]);
+        assert_eq!(lease.remaining(1, 5, &alone, at(0)), PROMISE / 2);
+        assert_eq!(lease.remaining(1, 5, &alone, at(9000)), PROMISE / 2);
+        assert_eq!(lease.outstanding(at(9000)), PROMISE / 2);
+        assert!(!holds(&lease, 2, 5, &alone, at(9000)), "node 2 is not the voter");
+        assert!(!holds(&lease, 1, 5, &[BTreeSet::from([1]), BTreeSet::from([1, 2])], at(9000)));
+        lease.granted(Vote::new(6, 2));
+        assert!(!holds(&lease, 1, 5, &alone, at(9001)));
+        assert!(holds(&lease, 1, 7, &alone, at(9002)));
     }
 
     #[test]

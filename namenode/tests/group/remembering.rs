@@ -145,6 +145,28 @@ fn who_is_refused_because_of_a_change_hears_so_when_nobody_believes_what_was_bef
     until("a refusal while somebody watches", || refused_while_another_believes(&group, &names.next()?));
 }
 
+#[test]
+fn a_single_namenode_grants_a_cache_lease_and_honours_it_after_a_restart() {
+    let mut group = Group::formed(1, |_| {});
+    let expires = {
+        let reader = group.client(Role::Client, 601);
+        let session = reader.open_session().session;
+        let (life, _answers, _invalidations) = reader.watch(session).unwrap();
+        let query = Query::Lookup { parent: InodeId::ROOT, name: Name::new("new").unwrap() };
+        let asked = Moment::now();
+        match reader.ask_leader(&MetaRequest::WatchedQuery { session, caller: Caller::ROOT, query, life }) {
+            Ok(MetaReply::Watched { valid_ms: valid_ms @ 1.., .. }) => asked + Duration::from_millis(valid_ms.into()),
+            other => panic!("no cache lease: {other:?}"),
+        }
+    };
+    // The restarted namenode does not know what the reader caches.
+    group.kill(0);
+    group.restart(0);
+    let writer = group.client(Role::Client, 602);
+    writer.mutate(RequestId { session: writer.open_session().session, number: 1 }, mkdir("new")).unwrap();
+    assert!(Moment::now() >= expires, "a change was acknowledged while a cache could still hide it");
+}
+
 /// One session remembers that there is no such name and does not answer when it is told otherwise; another one makes the
 /// name, and a third one tries to. `None` if the first one was not told.
 fn refused_while_another_believes(group: &Group, name: &str) -> Option<()> {

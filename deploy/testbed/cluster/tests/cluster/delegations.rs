@@ -136,7 +136,6 @@ fn expect_sizes_from_the_kernel(bed: &Bed) {
 #[test]
 fn other_mounts_see_every_change_in_a_delegated_directory_and_keep_their_open_files() {
     promised("A namespace operation that has returned is seen by every other mount at its next look-up.");
-    // Mounts cache nothing with a single namenode.
     let bed = Bed::start_with_default_mounts(3, 3, 2, &[]);
     let (here, there) = existing(&bed, "dir", |dir| write_files(dir, 4 * STREAK));
     let mut open = File::open(there.join("70")).unwrap();
