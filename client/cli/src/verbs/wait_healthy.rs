@@ -27,6 +27,8 @@ pub struct Args {
 
 const POLL: Duration = Duration::from_millis(200);
 
+const UNDER_LOAD_HINT: &str = "while clients write, the reports may never match; add --under-load";
+
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
@@ -36,9 +38,17 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let mut settling = Settling::new(start);
     let mut told = Vec::new();
     let mut told_at = Instant::now();
+    let mut has_hinted = false;
     loop {
+        let mut only_reports = false;
         let left = match observe(&dfs, args.under_load).await {
-            Ok(status) => left_to_do(&status, &names, settling.observe(&status, Instant::now())),
+            Ok(mut status) => {
+                let settled = settling.observe(&status, Instant::now());
+                let left = left_to_do(&status, &names, settled);
+                status.datanodes.iter_mut().for_each(|node| node.digest_agrees = true);
+                only_reports = !args.under_load && left_to_do(&status, &names, settled).is_empty();
+                left
+            }
             Err(failure) if failure.exit == Exit::Temporary => vec!["a namenode to respond".to_owned()],
             Err(failure) => return Err(failure),
         };
@@ -51,11 +61,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
             answer(context, false, waited, &left)?;
             let failure = Failure::temporary(format!("not healthy after {} s", deadline.as_secs_f64()));
             let failure = left.iter().fold(failure, |failure, what| failure.cause(format!("waiting for {what}")));
-            return Err(failure.hint("`dfs status` shows the problems and their remedies"));
+            let hint =
+                if only_reports { UNDER_LOAD_HINT } else { "`dfs status` shows the problems and their remedies" };
+            return Err(failure.hint(hint));
         }
         // Every node must send one heartbeat first, so the first second is not reported.
         if left != told && told_at.elapsed() > Duration::from_secs(1) {
             context.out.note(format!("waiting for {}", left.join("; ")));
+            if only_reports && !std::mem::replace(&mut has_hinted, true) {
+                context.out.note(UNDER_LOAD_HINT);
+            }
             told = left;
             told_at = Instant::now();
         }
