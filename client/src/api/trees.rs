@@ -24,9 +24,17 @@ pub struct RemoveOptions {
 }
 
 impl Dfs {
-    /// Looks up `names` one below the other, beginning in `start`, with one query. It follows no symlink. It stops without
-    /// an error at a name that is missing or whose parent is not a directory. `xattr` asks for one extended attribute of
-    /// the target.
+    /// Lets [`Dfs::resolve_from`] answer from a cache, for paths that begin at the root and ask for no extended attribute.
+    /// The answers stay the same: the client checks each caller's permissions, and the leader invalidates the cache before
+    /// it acknowledges a change. Call it before the client's first change, within a tokio runtime. It has no effect with a
+    /// restricted key or with [`Options::write_behind`](crate::Options::write_behind).
+    pub fn cache_paths(&self) {
+        self.client.cache_paths();
+    }
+
+    /// Looks up `names` one below the other, beginning in `start`, with at most one query. It follows no symlink. It stops
+    /// without an error at a name that is missing or whose parent is not a directory. `xattr` asks for one extended
+    /// attribute of the target.
     ///
     /// # Errors
     /// `AccessDenied` if the caller may not search a directory on the way, and `NameTooLong` for more than 2,048 names.
@@ -37,9 +45,21 @@ impl Dfs {
         names: &[Name],
         xattr: Option<&XattrName>,
     ) -> Result<Resolved> {
+        let is_cacheable = start == InodeId::ROOT && xattr.is_none() && self.client.may_cache_path(names);
+        if is_cacheable
+            && names.len() <= RESOLVE_NAMES_MAX
+            && let Some(resolved) = self.client.cached_path(caller, names)
+        {
+            return Ok(resolved);
+        }
         // One more name is enough for the leader to refuse the path.
         let names = names.iter().take(RESOLVE_NAMES_MAX + 1).cloned().collect();
-        match self.query_leader(caller, Query::Resolve { start, names, xattr: xattr.cloned() }).await? {
+        let query = Query::Resolve { start, names, xattr: xattr.cloned() };
+        let answer = match is_cacheable {
+            true => self.client.watched(caller, query).await?,
+            false => self.query_leader(caller, query).await?,
+        };
+        match answer {
             Answer::Resolved { denied: true, .. } => Err(Error::new(ErrorKind::AccessDenied, "permission denied")),
             Answer::Resolved { resolved, .. } if !resolved.attrs.is_empty() => Ok(resolved),
             _ => Err(unexpected_answer("Resolve")),

@@ -3,7 +3,9 @@
 
 mod ahead;
 mod memory;
+mod paths;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -27,6 +29,9 @@ use memory::{Concerned, Memory};
 /// Pause before the stream is opened again.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// How long a change whose reply was lost may still be applied: twice the time after which the leader gives it up.
+const IN_DOUBT: Duration = Duration::from_secs(120);
+
 pub(crate) struct Watch {
     memory: Mutex<Memory>,
     /// The stream on which the session hears of changes, if there is one.
@@ -37,6 +42,8 @@ pub(crate) struct Watch {
     broken: Notify,
     /// What the kernel believes of it.
     pub lent: Arc<Lent>,
+    /// Whole paths are resolved from the cache.
+    paths: AtomicBool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +60,12 @@ impl Watch {
             wanted: Notify::new(),
             broken: Notify::new(),
             lent: Arc::default(),
+            paths: AtomicBool::new(false),
         }
+    }
+
+    pub fn caches_paths(&self) -> bool {
+        self.paths.load(Ordering::SeqCst)
     }
 
     /// The files of a directory that are remembered; none of one with more than `max` names.
@@ -99,6 +111,12 @@ impl Watch {
     /// An own change is about to be sent. What it names is not answered from memory until the result is dropped.
     pub fn changing(&self, op: &Op) -> Changing<'_> {
         let mut concerned = named_in(op);
+        // A resolved path shows committed data only, so a commit outdates it.
+        if let Op::Commit { files, .. } | Op::CommitHashed { files, .. } = op
+            && self.caches_paths()
+        {
+            concerned.inodes.extend(files.iter().map(|file| file.inode));
+        }
         let mut memory = self.memory.lock();
         memory.change_begins(&mut concerned);
         // Before the life is looked at: see `Watch::over`.
@@ -106,7 +124,7 @@ impl Watch {
         let removes = matches!(op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. })
             || matches!(op, Op::UnlinkIf { .. } | Op::RemoveTree { .. } | Op::Publish { .. })
             || matches!(op, Op::Concat { .. } | Op::MakeLeased { replace: true, .. });
-        Changing { watch: self, concerned, asked, removes, moves_from: moves_from(op) }
+        Changing { watch: self, concerned, asked, removes, moves_from: moves_from(op), is_in_doubt: false }
     }
 
     /// An own change has been done, and has touched these inodes, in directories only the names that it names.
@@ -169,6 +187,8 @@ pub(crate) struct Changing<'a> {
     asked: Asked,
     removes: bool,
     moves_from: Vec<InodeId>,
+    /// The change was sent, and its outcome is not known.
+    pub is_in_doubt: bool,
 }
 
 impl Changing<'_> {
@@ -195,7 +215,13 @@ impl Changing<'_> {
 
 impl Drop for Changing<'_> {
     fn drop(&mut self) {
-        self.watch.memory.lock().change_ended(&self.concerned);
+        let mut memory = self.watch.memory.lock();
+        memory.change_ended(&self.concerned);
+        // A gateway drops a request when its own client disconnects. The leader may apply the change later, and would
+        // invalidate this cache only through the reply.
+        if self.is_in_doubt && !self.concerned.inodes.is_empty() && self.watch.caches_paths() {
+            memory.suspend(Moment::now() + IN_DOUBT);
+        }
     }
 }
 
@@ -271,7 +297,9 @@ impl Client {
     }
 
     async fn look_up(self: &Arc<Self>, caller: &Caller, parent: InodeId, name: &Name, query: Query) -> Result<Attr> {
-        if let Some(known) = self.watch.memory.lock().name(parent, name, Moment::now()) {
+        if self.options.remember
+            && let Some(known) = self.watch.memory.lock().name(parent, name, Moment::now())
+        {
             metrics::NAMES.count(true);
             return known.cloned().ok_or_else(|| Error::new(ErrorKind::NotFound, "no such file or directory"));
         }
@@ -311,7 +339,7 @@ impl Client {
         if let Some(answer) = self.answer_privately(caller, &Query::GetAttr { inode }).await? {
             return Ok(self.files.merge(attr_in(Ok(answer))?));
         }
-        let known = self.watch.memory.lock().attr(inode, Moment::now()).cloned();
+        let known = self.watch.memory.lock().attr(inode, Moment::now()).filter(|_| self.options.remember).cloned();
         metrics::ATTRIBUTES.count(known.is_some());
         match known {
             Some(known) => Ok(self.merged(known)),
@@ -321,7 +349,7 @@ impl Client {
 
     /// Asks, and remembers the answer where that is allowed.
     pub async fn watched(self: &Arc<Self>, caller: &Caller, query: Query) -> Result<Answer> {
-        if !self.options.remember {
+        if !self.options.remember && !matches!(query, Query::Resolve { .. }) {
             return self.query(caller, query).await;
         }
         if let Some(answer) = self.answer_privately(caller, &query).await? {
@@ -363,6 +391,9 @@ impl Client {
                             }
                         }
                     }
+                    (Query::Resolve { names, .. }, Ok(Answer::Resolved { resolved, denied: false })) => {
+                        paths::learn(&mut memory, asked, names, resolved, until);
+                    }
                     (_, Ok(Answer::Attr(attr))) => memory.learn_attr(asked, attr, until),
                     _ => {}
                 }
@@ -374,9 +405,13 @@ impl Client {
     /// Keeps the stream open from when it is first wanted, until the client is shut down or dropped.
     pub fn start_watching(self: &Arc<Self>) {
         if self.options.remember {
-            let (group, watch, stopped) = (self.group.clone(), self.watch.clone(), self.stopped.clone());
-            tokio::spawn(keep_watching(Arc::downgrade(self), group, watch, stopped));
+            self.spawn_watcher();
         }
+    }
+
+    fn spawn_watcher(self: &Arc<Self>) {
+        let (group, watch, stopped) = (self.group.clone(), self.watch.clone(), self.stopped.clone());
+        tokio::spawn(keep_watching(Arc::downgrade(self), group, watch, stopped));
     }
 }
 

@@ -168,16 +168,18 @@ impl Client {
         deadline: Deadline,
     ) -> std::result::Result<OpReply, CallError> {
         // Until its end, whatever that is.
-        let changing = self.watch.changing(&op);
+        let mut changing = self.watch.changing(&op);
         self.watch.lent.take_back_for_change(changing.inodes(), changing.removed(), changing.moves_from()).await;
         let ticket = session.begin();
         let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), caller.clone());
-        let told = self.options.remember && changing.names_any();
+        let told = (self.options.remember || self.watch.caches_paths()) && changing.names_any();
         let request = match told.then(|| self.watch.life(session.id())).flatten() {
             Some(life) => MetaRequest::WatchedMutate { id, acked_below, caller, op, life },
             None => MetaRequest::Mutate { id, acked_below, caller, op },
         };
+        changing.is_in_doubt = true;
         let answered = self.ask_for_change(request, &ticket, deadline).await;
+        changing.is_in_doubt = answered.as_ref().is_err_and(|failed| failed.unknown);
         let answered = answered.inspect_err(|failed| {
             if failed.unknown {
                 self.watch.anything_may_have_changed();

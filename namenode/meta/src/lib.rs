@@ -59,4 +59,5 @@ pub use apply::apply;
 pub use command::{Applied, Body, Command, Event, HolderChange, Outcome, Reply};
 pub use local::{LocalTree, Missing, Queued, Routed, shortened};
 pub use ops::release::TAKEN_APART_MAX;
+pub use permission::mode_allows_search;
 pub use view::{Change, Fault, MemoryView, Table, View};

@@ -1,6 +1,6 @@
 //! Who may do what: the one place where mode bits and ACLs are looked at. The rules are Linux's.
 
-use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, WireError, XattrKinds};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, WireError, XattrKinds};
 
 use crate::acl::{self, Which};
 use crate::rows::InodeRow;
@@ -34,17 +34,30 @@ pub(crate) fn allows(
     if caller.uid == 0 {
         return Ok(mask & EXECUTE == 0 || row.is_directory() || row.mode & 0o111 != 0);
     }
-    let class = if row.uid == caller.uid {
-        row.mode >> 6
-    } else if row.xattrs.contains(XattrKinds::ACCESS_ACL) && row.mode & GROUP_ALL != 0 {
+    let Some(class) = class_bits(row.mode, (row.uid, row.gid), row.xattrs, caller) else {
         return Ok(acl::stored(view, inode, Which::Access)?.permits(row.gid, caller, mask & 7));
-    } else if caller.in_group(row.gid) {
-        row.mode >> 3
-    } else {
-        row.mode
     };
     let mask = u16::from(mask & 7);
     Ok(class & mask == mask)
+}
+
+/// Whether a directory's attributes prove that the caller may search it. `false` also if its ACL decides.
+pub fn mode_allows_search(directory: &Attr, caller: &Caller) -> bool {
+    let class = class_bits(directory.mode, (directory.uid, directory.gid), directory.xattrs, caller);
+    caller.uid == 0 || class.is_some_and(|class| class & u16::from(EXECUTE) != 0)
+}
+
+/// The mode, shifted so that its lowest three bits apply to the caller. `None` if the ACL decides.
+fn class_bits(mode: u16, (uid, gid): (u32, u32), xattrs: XattrKinds, caller: &Caller) -> Option<u16> {
+    if uid == caller.uid {
+        Some(mode >> 6)
+    } else if xattrs.contains(XattrKinds::ACCESS_ACL) && mode & GROUP_ALL != 0 {
+        None
+    } else if caller.in_group(gid) {
+        Some(mode >> 3)
+    } else {
+        Some(mode)
+    }
 }
 
 /// `allows`, or `AccessDenied`.

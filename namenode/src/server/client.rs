@@ -271,6 +271,7 @@ fn names_in(op: &Op) -> Vec<(InodeId, Name)> {
         Op::Make { parent, name, .. }
         | Op::MakeMasked { parent, name, .. }
         | Op::MakeDelegated { parent, name, .. }
+        | Op::MakeLeased { parent, name, .. }
         | Op::Link { parent, name, .. }
         | Op::Unlink { parent, name, .. }
         | Op::Rmdir { parent, name } => vec![(*parent, name.clone())],
@@ -458,6 +459,7 @@ fn remembered(query: &Query, answer: &Result<Answer, WireError>) -> Option<Vec<I
         (Query::ReadDir { inode, attrs: true, .. }, Ok(Answer::Page(page))) => {
             Some([*inode].into_iter().chain(page.entries.iter().map(|entry| entry.inode)).collect())
         }
+        (Query::Resolve { .. }, Ok(answer @ Answer::Resolved { denied: false, .. })) => Some(private::reached(answer)),
         _ => None,
     }
 }

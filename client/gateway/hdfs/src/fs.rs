@@ -49,10 +49,11 @@ enum Found {
 
 impl Fs {
     pub fn new(dfs: Dfs, config: Config) -> Fs {
+        dfs.cache_paths();
         Fs { dfs, users: Users::new(&config), config }
     }
 
-    /// Follows symlinks, except in the last component. Costs one query if the path has none.
+    /// Follows symlinks, except in the last component. Costs at most one query if the path has none.
     async fn find(&self, caller: &Caller, path: &Path) -> Result<Found> {
         let (mut start, mut depth) = (InodeId::ROOT, 0);
         loop {

@@ -32,6 +32,8 @@ pub(crate) struct Memory {
     /// When everything was.
     cleared: u64,
     valid_until: Moment,
+    /// Answers to queries that were sent before this moment are not cached.
+    suspended_until: Moment,
     pub ahead: Ahead,
     /// What changes of our own are about to touch: the attributes of inodes, and names in directories; and how many.
     changing: HashMap<InodeId, usize>,
@@ -72,6 +74,7 @@ impl Memory {
             marks: vec![0; MARKS],
             cleared: 0,
             valid_until: Moment::from_boot(Duration::ZERO),
+            suspended_until: Moment::from_boot(Duration::ZERO),
             ahead: Ahead::default(),
             changing: HashMap::new(),
             changing_names: HashMap::new(),
@@ -264,8 +267,16 @@ impl Memory {
         self.valid_until = Moment::from_boot(Duration::ZERO);
     }
 
+    /// Empties the cache, and keeps it empty until then.
+    pub fn suspend(&mut self, until: Moment) {
+        self.clear();
+        self.suspended_until = until;
+    }
+
     pub fn may_learn(&self, asked: Asked, inodes: &[InodeId]) -> bool {
-        asked.clock >= self.cleared && inodes.iter().all(|inode| self.marks[mark_of(*inode)] <= asked.clock)
+        asked.at >= self.suspended_until
+            && asked.clock >= self.cleared
+            && inodes.iter().all(|inode| self.marks[mark_of(*inode)] <= asked.clock)
     }
 
     fn make_room(&mut self) {
