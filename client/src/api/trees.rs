@@ -32,6 +32,11 @@ impl Dfs {
         self.client.cache_paths();
     }
 
+    /// Returns what [`Dfs::resolve_from`] would for a path from the root, if that needs no query. See [`Dfs::cache_paths`].
+    pub fn resolve_cached(&self, caller: &Caller, names: &[Name]) -> Option<Resolved> {
+        (names.len() <= RESOLVE_NAMES_MAX).then(|| self.client.cached_path(caller, names)).flatten()
+    }
+
     /// Looks up `names` one below the other, beginning in `start`, with at most one query. It follows no symlink. It stops
     /// without an error at a name that is missing or whose parent is not a directory. `xattr` asks for one extended
     /// attribute of the target.
@@ -46,10 +51,7 @@ impl Dfs {
         xattr: Option<&XattrName>,
     ) -> Result<Resolved> {
         let is_cacheable = start == InodeId::ROOT && xattr.is_none() && self.client.may_cache_path(names);
-        if is_cacheable
-            && names.len() <= RESOLVE_NAMES_MAX
-            && let Some(resolved) = self.client.cached_path(caller, names)
-        {
+        if is_cacheable && let Some(resolved) = self.resolve_cached(caller, names) {
             return Ok(resolved);
         }
         // One more name is enough for the leader to refuse the path.

@@ -75,6 +75,16 @@ impl Fs {
         }
     }
 
+    /// The directory of the path's last name, if the cache has that directory but cannot tell whether the name exists.
+    /// A new name is usually free, so the caller attempts its change instead of asking first.
+    fn parent_of_uncached(&self, caller: &Caller, path: &Path) -> Option<InodeId> {
+        if self.dfs.resolve_cached(caller, path.names()).is_some() {
+            return None;
+        }
+        let above = self.dfs.resolve_cached(caller, path.names().split_last()?.1)?;
+        above.target().filter(|attr| attr.kind == FileKind::Directory).map(|attr| attr.inode)
+    }
+
     async fn follow(&self, caller: &Caller, link: &Path) -> Result<Option<Attr>> {
         match Box::pin(self.dfs.resolve(caller, link.to_string())).await {
             Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
@@ -136,6 +146,17 @@ impl Fs {
 
 pub const READ: u8 = 4;
 pub const WRITE: u8 = 2;
+
+/// Whether an attempt certainly changed nothing. The caller then resolves the path, and decides as HDFS would.
+fn was_refused<T>(attempt: &dfs_client::Result<T>) -> bool {
+    use ErrorKind::{
+        AccessDenied, CrossQuota, Exists, InvalidArgument, IsADirectory, NoSpace, NotADirectory, NotFound,
+        NotPermitted, QuotaExceeded, ReadOnly, Stale,
+    };
+    let Err(error) = attempt else { return false };
+    matches!(error.kind, Exists | IsADirectory | NotADirectory | NotFound | Stale | InvalidArgument)
+        || matches!(error.kind, AccessDenied | NotPermitted | ReadOnly | NoSpace | QuotaExceeded | CrossQuota)
+}
 
 fn not_a_directory(path: &Path, depth: usize) -> Exception {
     Class::ParentNotDirectory.with(format!("{} (is not a directory)", path.prefix(depth)))

@@ -4,7 +4,7 @@ use dfs_client::proto::limits::REPLICATION_MAX;
 use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Leased, NewFile};
 
 use super::namespace::no_parent;
-use super::{Found, Fs, Mode, WRITE, not_a_directory};
+use super::{Found, Fs, Mode, WRITE, not_a_directory, was_refused};
 use crate::exception::{At, Class, Exception, Result};
 use crate::path::Path;
 
@@ -53,6 +53,13 @@ impl Fs {
     pub async fn create(&self, writer: Writer<'_>, path: &Path, how: &Creation) -> Result<Leased> {
         let Writer { caller, holder } = writer;
         let replication = how.replication.map(replication).transpose()?;
+        let new = NewFile { mode: how.mode.bits, umask: how.mode.umask, replication };
+        if let (Some(parent), Some(name)) = (self.parent_of_uncached(caller, path), path.name()) {
+            let created = Box::pin(self.dfs.create_leased(caller, parent, name, new, false, holder)).await;
+            if !was_refused(&created) {
+                return created.at(path);
+            }
+        }
         let parent = match self.find(caller, path).await? {
             Found::Exists { parent, attr } => self.check_overwrite(caller, path, &attr, how).await.map(|()| parent)?,
             Found::Missing { dir, depth } => {
@@ -63,7 +70,6 @@ impl Fs {
             Found::Blocked { depth } => return Err(not_a_directory(path, depth)),
         };
         let name = path.name().expect("the root exists and is a directory");
-        let new = NewFile { mode: how.mode.bits, umask: how.mode.umask, replication };
         self.dfs.create_leased(caller, parent, name, new, how.overwrite, holder).await.at(path)
     }
 

@@ -2,7 +2,7 @@
 
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, MakeOptions, NewNode, RenameMode};
 
-use super::{Found, Fs, not_a_directory};
+use super::{Found, Fs, not_a_directory, was_refused};
 use crate::exception::{At, Class, Exception, Result};
 use crate::path::Path;
 
@@ -83,6 +83,13 @@ impl Fs {
         else {
             return Ok(false);
         };
+        if let (Some(parent), Some(name)) = (self.parent_of_uncached(caller, to), to.name()) {
+            let attempt = self.dfs.rename(caller, from_parent, from_name, parent, name, RenameMode::NoReplace);
+            let renamed = Box::pin(attempt).await;
+            if !was_refused(&renamed) {
+                return renamed.map(|_| true).at(from);
+            }
+        }
         let (to_parent, to_name) = match (self.find(caller, to).await?, to.name()) {
             (Found::Exists { attr, .. }, _) if attr.kind == FileKind::Directory => (attr.inode, from_name),
             (Found::Exists { parent, .. }, Some(name)) => match self.lookup(caller, to).await? {
@@ -111,10 +118,13 @@ impl Fs {
         let (Some(from_name), Some(to_name)) = (from.name(), to.name()) else {
             return Err(Class::Io.with("cannot rename from or to the root"));
         };
-        let to_parent = match self.find(caller, to).await? {
-            Found::Exists { parent, .. } => parent,
-            Found::Missing { dir, depth } => self.make_parents(caller, to, &dir, depth, None).await?,
-            Found::Blocked { depth } => return Err(not_a_directory(to, depth)),
+        let to_parent = match self.parent_of_uncached(caller, to) {
+            Some(parent) => parent,
+            None => match self.find(caller, to).await? {
+                Found::Exists { parent, .. } => parent,
+                Found::Missing { dir, depth } => self.make_parents(caller, to, &dir, depth, None).await?,
+                Found::Blocked { depth } => return Err(not_a_directory(to, depth)),
+            },
         };
         if (from_parent, from_name) == (to_parent, to_name) {
             return Err(Class::FileAlreadyExists.with(format!("The source {from} and destination {to} are the same")));

@@ -18,6 +18,7 @@ mod file_verbs;
 mod fixtures;
 mod gateway_api;
 mod hashes_and_locks;
+mod hdfs_namespace;
 mod keys;
 mod large;
 mod links;

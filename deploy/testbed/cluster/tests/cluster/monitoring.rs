@@ -1,6 +1,6 @@
 //! Metrics, health endpoints and logs of a live cluster, and the files in `deploy/monitoring`.
 
-mod http;
+pub mod http;
 mod prometheus;
 
 use std::collections::BTreeSet;
