@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use dfs_proto::class::Class;
 use dfs_proto::msg::placement::VolumeLabel;
 use dfs_proto::placement::Rule;
-use dfs_proto::{ChunkId, ErrorKind, NodeId};
+use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::command::Reply;
 use crate::rows::{self, ClassCountRow, ClassRow, LabelsRow, PendingRow, ReviewRow, RuleHistoryRow};
-use crate::rules;
 use crate::tx::{Failure, Tx, refuse};
 use crate::usage::shifted;
 use crate::view::{Fault, View};
+use crate::{rules, stripes};
 
 /// The most chunks that one command changes.
 pub const BATCH_MAX: usize = 1024;
@@ -42,21 +42,27 @@ pub(crate) fn set(tx: &mut Tx<'_>, chunks: &[ChunkId], class: Option<&Class>) ->
     for chunk in chunks {
         if rows::chunk(tx.view(), *chunk)?.is_some() {
             assign(tx, *chunk, class)?;
-            for parity in parity_led_by(tx.view(), *chunk)? {
-                assign(tx, parity, class)?;
+            for follower in followers(tx.view(), *chunk)? {
+                assign(tx, follower, class)?;
             }
         }
     }
     Ok(Reply::Done)
 }
 
-/// Parity has the class of the first data chunk of its stripe. Returns the parity chunks that follow this chunk.
-fn parity_led_by(view: &dyn View, chunk: ChunkId) -> Result<Vec<ChunkId>, Fault> {
-    let Some(id) = rows::coding(view, chunk)?.and_then(|coding| coding.stripe) else { return Ok(Vec::new()) };
-    let members = rows::stripe(view, id)?.map_or_else(Vec::new, |stripe| stripe.members);
-    let is_first = members.first().is_some_and(|first| first.chunk == chunk);
-    // A stripe has the ID of its first parity chunk, and its data chunks are older.
-    Ok(members.iter().map(|member| member.chunk).filter(|member| is_first && *member >= id).collect())
+/// No policy reaches the parity and the deleted members of a stripe, so they have the class of the first member that a
+/// file uses. Returns them if this chunk is that member.
+fn followers(view: &dyn View, chunk: ChunkId) -> Result<Vec<ChunkId>, Fault> {
+    let members = stripes::of_chunk(view, chunk)?.map_or_else(Vec::new, |(_, stripe)| stripe.members);
+    let (mut first_used, mut followers) = (None, Vec::new());
+    for member in members.iter().map(|member| member.chunk) {
+        if rows::chunk(view, member)?.is_some_and(|row| row.live_bytes == 0) {
+            followers.push(member);
+        } else if first_used.is_none() && !rows::chunk_files_from(view, member, InodeId(0), 1)?.is_empty() {
+            first_used = Some(member);
+        }
+    }
+    Ok(if first_used == Some(chunk) { followers } else { Vec::new() })
 }
 
 /// `Body::Classes`.
@@ -227,7 +233,6 @@ pub(crate) fn check(view: &dyn View, broken: &mut dyn FnMut(String)) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::InodeId;
     use dfs_proto::settings::Setting;
 
     use super::*;

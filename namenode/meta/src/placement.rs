@@ -71,17 +71,18 @@ pub fn choose(nodes: &[NodeView], wanted: &Wanted<'_>, seed: u64) -> Vec<NodeId>
 /// The datanodes that rendezvous hashing selects for a chunk. Each further replica goes to the datanode with the
 /// highest score among the least crowded ones.
 pub fn hashed(nodes: &[NodeView], wanted: &Wanted<'_>, chunk: ChunkId) -> Vec<NodeId> {
-    let key = SplitMix(chunk.0).next();
-    // The logarithm makes a datanode's share proportional to its capacity (Schindelhauer and Schomaker).
-    let score = |node: &NodeView| {
-        let hash = SplitMix(key ^ SplitMix(!node.node.0).next()).next();
-        let uniform = ((hash >> 12) as f64 + 0.5) / (1u64 << 52) as f64;
-        node.total_bytes as f64 / -uniform.ln()
-    };
     choose_with(nodes, &Wanted { near: &[], ..*wanted }, &mut |candidates| {
-        let scores = candidates.iter().map(|node| score(node)).enumerate();
+        let scores = candidates.iter().map(|node| score(chunk, node.node, node.total_bytes)).enumerate();
         scores.max_by(|a, b| a.1.total_cmp(&b.1)).map_or(0, |(at, _)| at)
     })
+}
+
+/// A datanode's rendezvous score for a chunk. The logarithm makes the share of chunks for which it scores highest
+/// proportional to its weight (Schindelhauer and Schomaker).
+pub(crate) fn score(chunk: ChunkId, node: NodeId, weight: u64) -> f64 {
+    let hash = SplitMix(SplitMix(chunk.0).next() ^ SplitMix(!node.0).next()).next();
+    let uniform = ((hash >> 12) as f64 + 0.5) / (1u64 << 52) as f64;
+    weight as f64 / -uniform.ln()
 }
 
 /// Chooses by any rule, and keeps what round-robin has to remember.

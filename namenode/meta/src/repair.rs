@@ -4,7 +4,7 @@
 //! rest. A replica counts while its node lives; one on a node that is silent but not given up, or that
 //! left in order a short while ago or is in maintenance, counts too unless only one live copy is left. A replica that
 //! is to leave its node is copied like a lost one, is a source meanwhile, and is dropped last. A copy is planned from
-//! live holders to the live node with most room, within each node's budget. A replica is dropped
+//! live holders to the live node that the placement rule selects, within each node's budget. A replica is dropped
 //! only if, without it, as many live and confirmed good ones as wanted remain (or, if it is itself bad,
 //! at least one). While one replica is damaged, only those count as confirmed that were read since.
 //!
@@ -25,6 +25,7 @@
 
 mod backlog;
 pub mod balance;
+mod by_rule;
 mod census;
 mod check;
 mod forecast;
@@ -50,6 +51,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use dfs_proto::msg::admin::Balance;
+use dfs_proto::placement::Rule;
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
 use balance::Share;
@@ -74,6 +76,8 @@ pub struct Policy {
     pub leaving_grace_ms: u64,
     /// The cluster's `Config::min_copies`.
     pub min_copies: u8,
+    /// Selects the target of a repair among equally crowded datanodes.
+    pub rule: Rule,
 }
 
 impl Default for Policy {
@@ -88,6 +92,7 @@ impl Default for Policy {
             drops_per_pass: 64,
             leaving_grace_ms: 300_000,
             min_copies: 2,
+            rule: Rule::Weighted,
         }
     }
 }

@@ -40,10 +40,15 @@ const LABEL_POLL: Duration = Duration::from_millis(100);
 /// The most classes in a reply.
 const CLASSES_MAX: usize = 1024;
 
-/// Chunks get their IDs when an allocation is applied, and rendezvous hashing needs them before. So under that rule
-/// allocations take turns: hold the result until the command is applied.
+/// [`chunk_id_turn`], if the operation allocates chunks.
 pub async fn allocation_turn<'a>(namenode: &'a Namenode, op: &Op) -> Option<MutexGuard<'a, ()>> {
-    if !matches!(op, Op::AllocateChunks { .. }) || namenode.read(rows::placement_rule).ok()? != Rule::Rendezvous {
+    if matches!(op, Op::AllocateChunks { .. }) { chunk_id_turn(namenode).await } else { None }
+}
+
+/// Chunks get their IDs when a command is applied, and rendezvous hashing needs them before. So under that rule the
+/// commands that create chunks take turns: hold the result until the command is applied.
+pub async fn chunk_id_turn(namenode: &Namenode) -> Option<MutexGuard<'_, ()>> {
+    if namenode.read(rows::placement_rule).ok()? != Rule::Rendezvous {
         return None;
     }
     tokio::time::timeout(TURN_DEADLINE, namenode.placer.allocating.lock()).await.ok()

@@ -23,6 +23,7 @@ use tracing::info;
 
 use crate::leader::Next;
 use crate::namenode::Namenode;
+use crate::server::placement::chunk_id_turn;
 use search::{Search, Start};
 
 /// Time between two steps without a hint.
@@ -232,8 +233,10 @@ async fn end(namenode: &Arc<Namenode>, chunk: ChunkId, freed_bytes: Option<u64>)
     Ok(())
 }
 
-async fn begin(namenode: &Arc<Namenode>, Start { purpose, plan, nodes }: Start) -> Result<(), WireError> {
-    let GatherPlan { sources, pieces, .. } = plan;
+async fn begin(namenode: &Arc<Namenode>, start: Start) -> Result<(), WireError> {
+    let _turn = chunk_id_turn(namenode).await;
+    let nodes = start.nodes(namenode.read(rows::totals)?.next_chunk);
+    let Start { purpose, plan: GatherPlan { sources, pieces, .. }, .. } = start;
     nodes.iter().for_each(|node| namenode.nodes.placed(*node));
     info!(?purpose, sources = sources.len(), pieces = pieces.len(), ?nodes, "compaction started");
     match namenode.propose(Body::BeginCompaction { sources, pieces, nodes }).await {

@@ -97,6 +97,8 @@ async fn step(namenode: &Arc<Namenode>, memory: &mut Memory) -> Result<(), WireE
     let (me, mut taken) = (namenode.clone(), std::mem::take(memory));
     let commands;
     (commands, *memory) = namenode.read_long(move |view| Ok((pass(&me, view, &mut taken)?, taken))).await?;
+    let creates_parity = commands.iter().any(|command| matches!(command, StripeCommand::Begin { .. }));
+    let _turn = if creates_parity { crate::server::placement::chunk_id_turn(namenode).await } else { None };
     // Together, so that they share log entries.
     let proposals = commands.into_iter().map(|command| async move {
         match namenode.propose(Body::Stripe(command.clone())).await {

@@ -27,7 +27,8 @@ pub fn forecast(
     troubled: &BTreeSet<ChunkId>,
     annotate: &dyn Fn(&mut ChunkView),
 ) -> Result<(Forecast, u64), Fault> {
-    let policy = Policy { uneven_above: None, ..*policy };
+    // The other rules score every datanode for each copy, which is too slow for all chunks of a rack.
+    let policy = Policy { uneven_above: None, rule: Default::default(), ..*policy };
     let live: BTreeSet<NodeId> =
         nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
     let unwell = nodes.iter().filter(|node| node.liveness != Liveness::Live || !node.writable);

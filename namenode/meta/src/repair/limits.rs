@@ -40,6 +40,7 @@ impl Policy {
             drops_per_pass: limit(RepairLimit::Drops, DROPS_PER_CORE * hardware.leader_cores as u64)?,
             leaving_grace_ms: 1000 * u64::from(limit(RepairLimit::GraceSeconds, least.leaving_grace_ms / 1000)?),
             min_copies: rows::config(view)?.map_or(1, |config| config.min_copies),
+            rule: rows::placement_rule(view)?,
         })
     }
 }

@@ -312,8 +312,8 @@ impl<'a> Planner<'a> {
         node.writable && !self.is_beside_sibling(chunk, node.node)
     }
 
-    /// The live node without a replica that has the fewest others beside it, and of these the one with most room. What is
-    /// urgent may go anywhere: it can be moved later.
+    /// The live node without a replica that has the fewest others beside it, and of these the one that the placement
+    /// rule selects. An urgent copy may go anywhere: it can be moved later.
     fn target(&self, chunk: &ChunkView, urgent: bool) -> Result<NodeId, Reason> {
         let arriving = chunk.in_flight.iter().map(|flight| &flight.target).chain(self.promised(chunk));
         let mut taken: BTreeSet<NodeId> = chunk.replicas.iter().chain(&chunk.busy).chain(arriving).copied().collect();
@@ -338,7 +338,8 @@ impl<'a> Planner<'a> {
             }
         }
         let idle = idle.best(chunk.len.into(), &fit);
-        idle.filter(|(fit, _)| urgent || *fit == best_fit).map(|(_, node)| node).ok_or(Reason::BudgetUsedUp(best))
+        let (idle_fit, node) = idle.filter(|(fit, _)| urgent || *fit == best_fit).ok_or(Reason::BudgetUsedUp(best))?;
+        self.by_rule(chunk, urgent, node, &|node| fit(node) == Some(idle_fit))
     }
 
     /// Where replicas are that stay, and where more will be.

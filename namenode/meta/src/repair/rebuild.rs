@@ -195,6 +195,15 @@ mod tests {
     }
 
     #[test]
+    fn the_balancer_moves_members_only_to_machines_without_a_member() {
+        // The empty datanode 5 shares the machine of 3, and the empty datanodes 6 and 7 share one.
+        let mut nodes = nodes(&[1, 2, 3, 4, 3, 6, 6], &[]);
+        nodes[4..].iter_mut().for_each(|node| node.free_bytes = node.total_bytes);
+        let members = [member(1, &[]), member(2, &[]), member(4, &[])];
+        assert_eq!(copies(&plan(&[], &members, &nodes, &Policy::default())), [(1, 6, false)]);
+    }
+
+    #[test]
     fn the_replica_beside_another_member_is_dropped_but_none_while_encoding() {
         let nodes = nodes(&[1, 2, 3, 4, 5], &[]);
         let mut moved = ChunkView { replicas: vec![NodeId(2), NodeId(5)], ..member(1, &[]) };

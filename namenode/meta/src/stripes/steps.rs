@@ -7,7 +7,8 @@ use dfs_proto::msg::stripes::{StripeCounts, StripeState};
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
 use super::{SET_CODING_MAX, StripeCommand, form, replicas_to_leave};
-use crate::command::Reply;
+use crate::command::{Event, Reply};
+use crate::compaction::Purpose;
 use crate::rows::{
     self, ChunkRow, ChunkState, CodingRow, CompactionRow, DueCodingRow, ListedStripeRow, NodeChunkRow, RetainedRow,
     StripeCountsRow, StripeList, StripeMember, StripeRow,
@@ -338,6 +339,10 @@ fn shift_counts(tx: &mut Tx<'_>, before: StripeCounts, after: StripeCounts) -> R
 fn put_coding(tx: &mut Tx<'_>, chunk: ChunkId, coding: CodingRow) -> Result<(), Fault> {
     let row = existing(tx.view(), chunk)?;
     put_coding_row(tx, chunk, row.len, coding)?;
+    // The coding decides whether and with which others a small chunk is merged, but its own row may not change.
+    if coding.stripe.is_none() && Purpose::Merge.selects(&row) {
+        tx.event(Event::Compactable(chunk));
+    }
     put_target(tx, chunk, row, coding.target())
 }
 

@@ -293,6 +293,35 @@ fn data_that_is_compacted_out_of_a_stripe_keeps_its_floor_and_its_replication() 
 }
 
 #[test]
+fn small_chunks_are_offered_for_merging_when_their_stripe_ends() {
+    let mut world = World::coded();
+    world.want(None);
+    while !world.stripes().is_empty() {
+        assert!(world.step());
+    }
+    for chunk in world.chunks {
+        assert!(world.rig.events.contains(&crate::command::Event::Compactable(chunk)), "{:?}", world.rig.events);
+    }
+}
+
+#[test]
+fn parity_and_deleted_members_follow_the_class_of_the_first_member_that_a_file_uses() {
+    let mut world = World::coded();
+    let members: Vec<ChunkId> = world.stripes()[0].1.members.iter().map(|member| member.chunk).collect();
+    let set = |world: &mut World, member: usize, class: &str| {
+        world.rig.apply(Body::SetClass { chunks: vec![members[member]], class: class.parse().ok() }).unwrap();
+        world.rig.recount();
+        let class = |chunk: &ChunkId| rows::chunk_class(&world.rig.state, *chunk).unwrap().unwrap().to_string();
+        if member == 0 { Vec::new() } else { members.iter().map(class).collect() }
+    };
+    set(&mut world, 0, "ssd");
+    assert_eq!(set(&mut world, 1, "hdd"), ["ssd", "hdd", "ssd", "ssd"]);
+    let first = world.chunks.iter().position(|chunk| *chunk == members[0]).unwrap();
+    world.delete(first);
+    assert_eq!(set(&mut world, 1, "tape"), ["tape"; 4]);
+}
+
+#[test]
 fn invalid_stripes_and_older_rules_are_refused() {
     let mut world = World::due();
     let [a, b] = world.chunks;

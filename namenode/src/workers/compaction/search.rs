@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dfs_meta::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Purpose};
-use dfs_meta::placement::{self, NodeView};
+use dfs_meta::placement::{self, NodeView, Wanted};
 use dfs_meta::repair::Known;
 use dfs_meta::rows::{self, CompactionRow};
 use dfs_meta::{Fault, View};
 use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::Liveness;
+use dfs_proto::placement::Rule;
 use dfs_proto::{ChunkId, NodeId};
 use tokio::time::Instant;
 
@@ -38,7 +39,29 @@ const PAGES_MAX: usize = 8;
 pub struct Start {
     pub purpose: Purpose,
     pub plan: GatherPlan,
-    pub nodes: Vec<NodeId>,
+    pub targets: Targets,
+}
+
+/// The datanodes that write the new chunk.
+pub enum Targets {
+    Chosen(Vec<NodeId>),
+    /// Rendezvous hashing needs the chunk's ID, which is known only just before the proposal.
+    ToHash { nodes: Vec<NodeView>, avoid: Vec<NodeId> },
+}
+
+impl Start {
+    /// The datanodes for the new chunk if it gets this ID.
+    pub fn nodes(&self, chunk: ChunkId) -> Vec<NodeId> {
+        match &self.targets {
+            Targets::Chosen(nodes) => nodes.clone(),
+            Targets::ToHash { nodes, avoid } => placement::hashed(nodes, &wanted(&self.plan, avoid), chunk),
+        }
+    }
+}
+
+fn wanted<'a>(plan: &GatherPlan, avoid: &'a [NodeId]) -> Wanted<'a> {
+    let bytes = plan.pieces.iter().map(|piece| u64::from(piece.len)).sum();
+    Wanted { bytes, avoid, ..Wanted::chunk(usize::from(plan.target)) }
 }
 
 /// What the worker remembers during one term.
@@ -97,6 +120,7 @@ impl Search {
                 cluster.charge(&row.replicas, row.len.into());
             }
         }
+        let rule = rows::placement_rule(view)?;
         let (mut starts, mut misses) = (Vec::new(), 0);
         while under_way.len() + starts.len() < slots(cluster.live.len()) && misses < self.turns.len() {
             let purpose = self.turns[0];
@@ -105,18 +129,22 @@ impl Search {
                 misses += 1;
                 continue;
             };
-            let bytes = plan.pieces.iter().map(|piece| u64::from(piece.len)).sum();
             let avoid = namenode.nodes.slow(&roster.ids, now);
-            let wanted =
-                placement::Wanted { bytes, avoid: &avoid, ..placement::Wanted::chunk(usize::from(plan.target)) };
-            let nodes = placement::choose(&nodes, &wanted, rand::random());
-            if nodes.len() < usize::from(plan.needed) {
+            let wanted = wanted(&plan, &avoid);
+            // The number of datanodes chosen does not depend on the chunk's ID.
+            let chosen = namenode.placer.chooser.lock().choose(rule, &nodes, &wanted, ChunkId(0), rand::random());
+            if chosen.len() < usize::from(plan.needed) {
                 misses += 1;
                 continue;
             }
-            cluster.charge(&nodes, bytes);
+            if rule == Rule::Rendezvous {
+                // The next look starts another one, when the rows show which datanodes are busy with this one.
+                starts.push(Start { purpose, plan, targets: Targets::ToHash { nodes, avoid } });
+                break;
+            }
+            cluster.charge(&chosen, wanted.bytes);
             cluster.busy.extend(plan.sources.iter().map(|(source, _)| *source));
-            starts.push(Start { purpose, plan, nodes });
+            starts.push(Start { purpose, plan, targets: Targets::Chosen(chosen) });
             misses = 0;
         }
         Ok(starts)
