@@ -3,6 +3,7 @@
 
 mod audit;
 mod check;
+pub mod classes;
 mod dice;
 pub mod erasure;
 pub mod fault;

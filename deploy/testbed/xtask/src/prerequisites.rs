@@ -73,7 +73,8 @@ const FOR_MANUAL: [Package; 2] =
     [("iproute2", &["/usr/sbin/ip", "/sbin/ip"]), ("systemd", &["/usr/bin/systemd-analyze"])];
 
 /// The programs that the cluster tests compare with or drive.
-const FOR_CLUSTER_TESTS: [Package; 4] = [
+const FOR_CLUSTER_TESTS: [Package; 5] = [
+    ("curl", &["/usr/bin/curl"]),
     ("systemd", &["/usr/bin/systemd-analyze"]),
     ("b3sum", &["/usr/bin/b3sum"]),
     ("chromium", &["/usr/bin/chromium"]),

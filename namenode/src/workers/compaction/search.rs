@@ -46,7 +46,10 @@ pub struct Start {
 pub enum Targets {
     Chosen(Vec<NodeId>),
     /// Rendezvous hashing needs the chunk's ID, which is known only just before the proposal.
-    ToHash { nodes: Vec<NodeView>, avoid: Vec<NodeId> },
+    ToHash {
+        nodes: Vec<NodeView>,
+        avoid: Vec<NodeId>,
+    },
 }
 
 impl Start {

@@ -105,6 +105,12 @@ pub fn sync_is_slow<'a>(cluster: &'a Cluster, node: &str, delay: Duration) -> Re
     Ok(Fault::new(format!("syncs of {node} take {delay:?} longer"), move || end_tracer(tracer)))
 }
 
+/// Each sync of `node` succeeds without doing anything. This is for negative controls.
+pub fn sync_is_skipped<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>> {
+    let tracer = trace(cluster, node, Calls::Sync.list(), &format!("inject={}:retval=0", Calls::Sync.list()))?;
+    Ok(Fault::new(format!("syncs of {node} do nothing"), move || end_tracer(tracer)))
+}
+
 const ATTACH_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Attaches, and returns when it is in force.

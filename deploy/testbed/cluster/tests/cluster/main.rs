@@ -34,6 +34,7 @@ mod quotas;
 mod racks;
 mod samples;
 mod snapshots;
+mod stripes;
 mod this_machine;
 mod trash;
 mod two_mounts;

@@ -11,9 +11,11 @@ mod fronts;
 mod hostile;
 mod identity;
 mod kills;
+mod moves;
 mod network;
 mod power;
 mod space;
+mod steps;
 mod torn;
 mod versions;
 
@@ -33,7 +35,7 @@ pub struct Cell {
     pub run: fn(&mut Run) -> Result<()>,
 }
 
-pub const CELLS: [Cell; 31] = [
+pub const CELLS: [Cell; 33] = [
     Cell {
         name: "M1",
         text: "random kills",
@@ -281,5 +283,21 @@ pub const CELLS: [Cell; 31] = [
         rounds_at_random: 2,
         rounds_in_tests: None,
         run: erasure::damaged_parity,
+    },
+    Cell {
+        name: "E5",
+        text: "kills at each step of a move between storage classes",
+        rounds: 44,
+        rounds_at_random: 11,
+        rounds_in_tests: None,
+        run: moves::kills,
+    },
+    Cell {
+        name: "E6",
+        text: "power cuts at each step of a move between storage classes",
+        rounds: 44,
+        rounds_at_random: 11,
+        rounds_in_tests: None,
+        run: moves::power_cuts,
     },
 ];

@@ -1,19 +1,15 @@
 //! E1 to E4: faults of erasure-coded data. Each cell ends with a negative control: a fault that its check must notice.
 
 use std::fs;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
-use dfs_cluster::erasure::{self, Files, Member, QUICK_TIMERS, Stripe};
+use anyhow::{Context, Result};
+use dfs_cluster::erasure::{self, Member, Stripe};
 use dfs_cluster::fault::damage::{self, Damage};
-use dfs_cluster::fault::{Fault, power, process};
-use dfs_cluster::{Cluster, Dice, Invariant, Layout, check_at_rest};
+use dfs_cluster::fault::process;
+use dfs_cluster::{Invariant, check_at_rest};
 
+use super::steps::{LogMarks, Round, Scene, Strike, at_every_step, control};
 use crate::torture::run::{DEADLINE, Run, wait};
-
-/// A 2+2 stripe can be rebuilt after the loss of two of them.
-const DATANODES: usize = 6;
-const FILE_BYTES: u64 = 3 << 20;
 
 /// A step of the background work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,38 +48,8 @@ impl Step {
     }
 }
 
-type Strike = for<'a> fn(&'a Cluster, &[String]) -> Result<Fault<'a>>;
-
-/// A cluster with two files in one stripe.
-struct Scene {
-    cluster: Cluster,
-    files: Files,
-    dice: Dice,
-}
-
+/// The files in one 2+2 stripe.
 impl Scene {
-    fn new(run: &Run, extra: &[&str]) -> Result<Scene> {
-        let extra = [&["--quiet"], extra].concat().into_iter().map(str::to_owned).collect();
-        let layout = Layout { datanodes: DATANODES, extra, ..Layout::default() };
-        let cluster = Cluster::up(&run.program, &run.dir.join("data"), layout).context("start the cluster")?;
-        cluster.configure_namenodes(QUICK_TIMERS)?;
-        Ok(Scene { cluster, files: Files::default(), dice: Dice::apart(run.seed, "erasure") })
-    }
-
-    /// Replaces the files with new, replicated ones. Returns their directory.
-    fn write(&mut self, round: u64) -> Result<String> {
-        for path in self.files.0.keys().cloned().collect::<Vec<_>>() {
-            self.files.remove(&self.cluster, &path)?;
-        }
-        let directory = format!("/round{round}");
-        self.cluster.run(["mkdir", &directory])?;
-        for name in ["a", "b"] {
-            let len = FILE_BYTES - self.dice.between(0, FILE_BYTES / 8);
-            self.files.put(&self.cluster, &format!("{directory}/{name}"), len as usize)?;
-        }
-        Ok(directory)
-    }
-
     fn encode(&self, directory: &str) -> Result<()> {
         self.cluster.run(["policy", "set", directory, "--ec", "2+2", "--after", "0s"]).map(drop)
     }
@@ -106,29 +72,6 @@ impl Scene {
         killed.undo()?;
         check_at_rest(&self.cluster, DEADLINE, &mut run.verdict).map(drop)
     }
-
-    fn check_files(&self, run: &mut Run) -> Result<()> {
-        run.done.acknowledged += self.files.0.len() as u64;
-        run.verdict.hold(Invariant::AcknowledgedSurvives, self.files.verify(&self.cluster))
-    }
-
-    fn log_lens(&self) -> Vec<(String, usize)> {
-        self.cluster.nodes().into_iter().map(|node| (node.clone(), self.cluster.log_len(&node))).collect()
-    }
-
-    /// Waits for the step, and returns the node that logged it.
-    fn await_step(&self, step: Step, lens: &[(String, usize)]) -> Result<String> {
-        let begun = Instant::now();
-        loop {
-            let has_logged =
-                |(node, len): &&(String, usize)| self.cluster.log_since(node, *len).contains(step.logged());
-            if let Some((node, _)) = lens.iter().find(has_logged) {
-                return Ok(node.clone());
-            }
-            ensure!(begun.elapsed() < DEADLINE, "{step:?} did not begin");
-            std::thread::sleep(Duration::from_millis(1));
-        }
-    }
 }
 
 fn nodes_of(members: &[Member]) -> Vec<String> {
@@ -136,29 +79,28 @@ fn nodes_of(members: &[Member]) -> Vec<String> {
 }
 
 pub fn kills(run: &mut Run) -> Result<()> {
-    at_every_step(run, &[], process::kill)
+    during_coding(run, Strike::Kill)
 }
 
 pub fn power_cuts(run: &mut Run) -> Result<()> {
-    at_every_step(run, &["--fs", "xfs:8G"], power::cut)
+    during_coding(run, Strike::PowerCut)
 }
 
-fn at_every_step(run: &mut Run, extra: &[&str], strike: Strike) -> Result<()> {
-    let mut scene = Scene::new(run, extra)?;
-    for (round, step) in (1..=run.rounds).zip(Step::ALL.into_iter().cycle()) {
-        if !run.goes_on() {
-            return Ok(());
-        }
-        let struck = interrupt(&mut scene, round, step, strike)?;
-        if matches!(step, Step::Replicating | Step::DeletingParity) {
+fn during_coding(run: &mut Run, strike: Strike) -> Result<()> {
+    let mut scene = Scene::new(run, strike)?;
+    let goes_on = at_every_step(run, &Step::ALL, |run, round| {
+        let struck = interrupt(&mut scene, round, strike)?;
+        if matches!(round.step, Step::Replicating | Step::DeletingParity) {
             run.verdict.hold(Invariant::ReplicasAgree, erasure::wait_replicated(&scene.cluster, DEADLINE))?;
             check_at_rest(&scene.cluster, DEADLINE, &mut run.verdict)?;
             scene.check_files(run)?;
         } else {
             scene.check_encoded(run)?;
         }
-        run.say(round, format!("{step:?}: {}", struck.join(" ")), "intact");
-        run.done.rounds += 1;
+        Ok(struck)
+    })?;
+    if !goes_on {
+        return Ok(());
     }
     // This is what a parity chunk that was reported before its sync would look like after a power cut.
     let stripe = scene.encoded(0)?;
@@ -167,31 +109,25 @@ fn at_every_step(run: &mut Run, extra: &[&str], strike: Strike) -> Result<()> {
 }
 
 /// Brings about the step, strikes during it, and starts everything again. Returns the nodes that were struck.
-fn interrupt(scene: &mut Scene, round: u64, step: Step, strike: Strike) -> Result<Vec<String>> {
-    let directory = scene.write(round)?;
-    let mut lens = scene.log_lens();
+fn interrupt(scene: &mut Scene, round: Round<Step>, strike: Strike) -> Result<Vec<String>> {
+    let (step, directory) = (round.step, scene.write(round.number)?);
+    let mut marks = LogMarks::now(&scene.cluster);
     scene.encode(&directory)?;
     let (mut lost, mut leaving) = (None, None);
     if !matches!(step, Step::Encoding | Step::Verifying | Step::Dropping) {
         let stripe = scene.stripe()?;
         let holder = scene.dice.pick(&nodes_of(&[stripe.data, stripe.parity].concat())).clone();
-        lens = scene.log_lens();
+        marks = LogMarks::now(&scene.cluster);
         match step {
             Step::Rebuilding => scene.cluster.kill(lost.insert(holder))?,
             Step::Moving => drop(scene.cluster.run(["datanode", "decommission", leaving.insert(holder)])?),
             _ => drop(scene.cluster.run(["policy", "set", &directory, "--replication", "3"])?),
         }
     }
-    let witness = scene.await_step(step, &lens)?;
-    std::thread::sleep(Duration::from_millis(scene.dice.between(0, 40)));
     let mut running = scene.cluster.nodes();
     running.retain(|node| Some(node) != lost.as_ref());
-    // Each step is struck everywhere first, and in later rounds on some nodes.
-    let mut struck = if round <= Step::ALL.len() as u64 { running } else { scene.dice.some(&running) };
-    if !struck.contains(&witness) {
-        struck.push(witness);
-    }
-    strike(&scene.cluster, &struck)?.undo()?;
+    let struck = round.await_step(&mut scene.dice, running, || marks.find(&scene.cluster, step.logged()))?;
+    strike.at(&scene.cluster, &struck)?.undo()?;
     if lost.is_some() || leaving.is_some() {
         let away = lost.as_ref().or(leaving.as_ref());
         wait("the members leave their datanode", DEADLINE, || {
@@ -207,7 +143,7 @@ fn interrupt(scene: &mut Scene, round: u64, step: Step, strike: Strike) -> Resul
 }
 
 pub fn lost_nodes(run: &mut Run) -> Result<()> {
-    let mut scene = Scene::new(run, &[])?;
+    let mut scene = Scene::new(run, Strike::Kill)?;
     for round in 1..=run.rounds {
         if !run.goes_on() {
             return Ok(());
@@ -235,7 +171,7 @@ pub fn lost_nodes(run: &mut Run) -> Result<()> {
 }
 
 pub fn damaged_parity(run: &mut Run) -> Result<()> {
-    let mut scene = Scene::new(run, &[])?;
+    let mut scene = Scene::new(run, Strike::Kill)?;
     for (round, kind) in (1..=run.rounds).zip(Damage::ALL.into_iter().cycle()) {
         if !run.goes_on() {
             return Ok(());
@@ -267,10 +203,4 @@ fn check_at_rest_after_scrub(scene: &Scene, run: &mut Run) -> Result<()> {
     scene.cluster.wait_healthy(DEADLINE)?;
     scene.cluster.run(["scrub", "--now"])?;
     scene.check_encoded(run)
-}
-
-fn control(run: &mut Run, what: &str, is_noticed: bool) -> Result<()> {
-    ensure!(is_noticed, "the negative control failed: it is not true that {what}");
-    run.done.figures.push(format!("negative control: {what}"));
-    Ok(())
 }
