@@ -21,7 +21,7 @@ mod snapshots;
 mod watches;
 
 pub use board::{Board, CopyInFlight};
-pub use compaction_hints::CompactionHints;
+pub use compaction_hints::{CompactionHints, Hinted};
 pub use encodings::{Encodings, Progress, Task};
 pub use exports::{Exports, Frozen, page as export_page};
 pub use gatherings::{Gatherings, Next};

@@ -271,6 +271,6 @@ pub enum Event {
     LocksReleased(InodeId),
     /// A session has ended and left a journal.
     JournalLeft,
-    /// The row of a mostly dead or small chunk was written.
+    /// The row or the erasure coding of a mostly dead or small chunk has changed.
     Compactable(ChunkId),
 }

@@ -5,6 +5,7 @@
 
 mod backlog;
 pub mod defragment;
+mod index;
 mod merge;
 mod source;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use crate::rows::{self, ChunkRow, CompactionRow};
 use crate::view::{Change, Fault, Table, View};
 
 pub use backlog::Backlog;
+pub use index::Index;
 pub use source::{Form, Purpose, SMALL_BYTES, Source, source};
 #[cfg(test)]
 pub(crate) use testing::candidates;

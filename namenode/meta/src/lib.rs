@@ -39,6 +39,7 @@ pub mod view;
 
 mod acl;
 mod apply;
+mod bitmap;
 mod chunks;
 mod dedup;
 mod hashes;

@@ -24,6 +24,7 @@ use tracing::info;
 use crate::leader::Next;
 use crate::namenode::Namenode;
 use crate::server::placement::chunk_id_turn;
+use crate::survey;
 use search::{Search, Start};
 
 /// Time between two steps without a hint.
@@ -85,17 +86,31 @@ async fn step(namenode: &Arc<Namenode>, term: &mut Term) -> Result<bool, WireErr
         let Some(row) = row else { continue };
         advance(namenode, &term.search, chunk, &compaction, &row).await?;
     }
-    let now = Instant::now();
-    if now < term.next_look {
+    if Instant::now() < term.next_look {
         return Ok(true);
     }
     let (me, search) = (namenode.clone(), term.search.clone());
-    let starts = namenode.read_long(move |view| search.lock().look(&me, view)).await?;
-    term.next_look = Instant::now() + now.elapsed() * REST_FACTOR;
+    let looked = tokio::task::spawn_blocking(move || look(&me, &mut search.lock())).await;
+    let (starts, took, has_more) = looked.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))??;
+    term.next_look = Instant::now() + took * REST_FACTOR;
     for start in starts {
         begin(namenode, start).await?;
     }
-    Ok(term.search.lock().is_catching_up())
+    Ok(has_more)
+}
+
+/// Returns the compactions to start, the time that the search took, and whether it can go on catching up. Blocks.
+fn look(namenode: &Namenode, search: &mut Search) -> Result<(Vec<Start>, Duration, bool), WireError> {
+    let hinted = namenode.compaction_hints.take();
+    search.note_losses(&hinted);
+    // The step brings the index up to date, so every change is either in it or in a later hint.
+    let index = match search.is_catching_up() {
+        true => survey::step(namenode, |survey, _, _| Ok(survey.compactable()))?.flatten(),
+        false => None,
+    };
+    let began = Instant::now();
+    let starts = namenode.read(|view| search.look(namenode, view, hinted, index.as_deref()))?;
+    Ok((starts, began.elapsed(), index.is_some() && search.is_catching_up()))
 }
 
 /// The next step of a compaction that is in the rows.

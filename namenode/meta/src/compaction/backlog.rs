@@ -1,6 +1,6 @@
 //! The chunks that wait to be compacted or merged, as the leader remembers them.
 //!
-//! A backlog learns of chunks from the rows that change. It scans the chunk table, page by page, only to catch up: when a
+//! A backlog learns of chunks from the rows that change. It scans the [`Index`], page by page, only to catch up: when a
 //! leader begins, and when changes did not fit into memory.
 
 use std::collections::BTreeMap;
@@ -9,14 +9,13 @@ use std::time::Duration;
 use dfs_proto::ChunkId;
 
 use super::source::{Form, Purpose, Source, source};
-use super::{Candidate, Conditions, GatherPlan, choose, merge, plan};
-use crate::rows;
+use super::{Candidate, Conditions, GatherPlan, Index, choose, merge, plan};
 use crate::view::{Fault, View};
 
 /// Chunks that a backlog holds, at some 500 bytes each.
 const ENTRIES_MAX: usize = if cfg!(test) { 100 } else { 16 << 10 };
 
-/// Chunk rows that one step of a scan reads.
+/// Candidates that one step of a scan reads.
 const PAGE: usize = if cfg!(test) { 10 } else { 4096 };
 
 /// How often one search starts again because its choice was out of date.
@@ -34,7 +33,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// An empty backlog that has yet to scan all chunks.
+    /// An empty backlog that has yet to scan the whole index.
     pub fn new(purpose: Purpose) -> Backlog {
         Backlog { purpose, entries: BTreeMap::new(), cursor: None, missed: Some(ChunkId(0)) }
     }
@@ -50,17 +49,16 @@ impl Backlog {
     }
 
     /// Reads the next page of a scan, if one is due.
-    pub fn scan(&mut self, view: &dyn View, now: Duration) -> Result<(), Fault> {
+    pub fn scan(&mut self, view: &dyn View, index: &Index, now: Duration) -> Result<(), Fault> {
         if !self.wants_scan() {
             return Ok(());
         }
         let Some(first) = self.cursor.or_else(|| self.missed.take()) else { return Ok(()) };
-        let (page, next) = rows::chunks_from(view, first, PAGE)?;
-        self.cursor = next;
-        for (chunk, row) in page {
-            if self.purpose.selects(&row) {
-                self.update(chunk, source(view, chunk)?, now);
-            }
+        let mut chunks = index.chunks_from(self.purpose, first);
+        let page: Vec<ChunkId> = chunks.by_ref().take(PAGE).collect();
+        self.cursor = chunks.next();
+        for chunk in page {
+            self.update(chunk, source(view, chunk)?, now);
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_proto::ChunkId;
 use dfs_proto::limits::CHUNK_MAX;
 
-use super::{Backlog, Candidate, Conditions, GatherPlan, Purpose, busy, left};
+use super::{Backlog, Candidate, Conditions, GatherPlan, Index, Purpose, busy, left};
 use crate::command::{Body, Event};
 use crate::repair::Known;
 use crate::rows;
@@ -17,7 +17,7 @@ use crate::view::{Fault, View};
 pub fn candidates(view: &dyn View, known: Known<'_>, live_nodes: usize, limit: usize) -> Result<Vec<Candidate>, Fault> {
     let (mut backlog, busy) = (Backlog::new(Purpose::Reclaim), busy(&rows::compactions(view)?));
     while backlog.wants_scan() {
-        backlog.scan(view, Duration::ZERO)?;
+        backlog.scan(view, &Index::of(view), Duration::ZERO)?;
     }
     let conditions = Conditions { known, live_nodes, ..all_well(&busy) };
     let found = backlog.sources().filter_map(|source| conditions.admit(source, Purpose::Reclaim, Duration::ZERO));

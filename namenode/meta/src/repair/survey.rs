@@ -1,10 +1,12 @@
-//! Keeps the health counts and the repair backlog up to date, with work in proportion to what has changed.
+//! Keeps the health counts, the repair backlog and the candidates for compaction up to date, with work in proportion to
+//! what has changed.
 //!
 //! The survey *examines* a chunk when its row changes, when one of its holders changes state, and when the leader marks
 //! one of its replicas. To examine a chunk is to load it, recount it and file it in the backlog. The survey reads all
 //! chunk rows only once, after the process starts, and repair does not wait for that. Every step has a budget of rows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::admin::{Duty, Liveness};
@@ -14,9 +16,9 @@ use super::backlog::{Backlog, Queue};
 use super::census::{Census, EXPOSED_MAX, Note, Site, Summary};
 use super::plan::{Need, Triage, reason_to_wait_for, used};
 use super::{ChunkView, NodeView, Policy, Reason};
-use crate::duty;
 use crate::rows::{self, ChunkRow};
 use crate::view::{Fault, Table, View};
+use crate::{compaction, duty};
 
 /// Tables whose rows mark chunks that may need work. Their keys begin with the chunk's id.
 pub const WORK_TABLES: &[Table] = &[Table::Attention];
@@ -163,6 +165,8 @@ pub struct Survey {
     capacity: usize,
     census: Census,
     backlog: Backlog,
+    /// Copied if it changes while the compaction worker reads it.
+    compactable: Arc<compaction::Index>,
     /// The first chunk that the initial count has not reached.
     uncounted: Option<ChunkId>,
     datanodes: BTreeMap<NodeId, Datanode>,
@@ -190,6 +194,7 @@ impl Survey {
             capacity,
             census: Census::default(),
             backlog: Backlog::default(),
+            compactable: Arc::default(),
             uncounted: Some(ChunkId(0)),
             datanodes: BTreeMap::new(),
             overlap: Round::default(),
@@ -278,6 +283,7 @@ impl Survey {
                 }
                 row.iter().for_each(|row| self.census.add(chunk, row));
             }
+            Arc::make_mut(&mut self.compactable).update(chunk, row.as_ref());
             changed.push((chunk, row));
         }
         // Only now does the census agree with the view, which examining a related chunk relies on.
@@ -359,7 +365,11 @@ impl Survey {
         if let Some(first) = self.uncounted {
             let page;
             (page, self.uncounted) = rows::chunks_from(view, first, SCANNED_PER_LOOKUP * self.budget)?;
-            page.iter().for_each(|(chunk, row)| self.census.add(*chunk, row));
+            let compactable = Arc::make_mut(&mut self.compactable);
+            for (chunk, row) in &page {
+                self.census.add(*chunk, row);
+                compactable.update(*chunk, Some(row));
+            }
         }
         Ok(())
     }
@@ -475,6 +485,11 @@ impl Survey {
         self.crowded_from = found.get(CROWDED_MAX).copied().or(next).unwrap_or(ChunkId(0));
         found.truncate(CROWDED_MAX);
         Ok(found)
+    }
+
+    /// The candidates for compaction at the last step; `None` until the initial count is complete.
+    pub fn compactable(&self) -> Option<Arc<compaction::Index>> {
+        self.uncounted.is_none().then(|| self.compactable.clone())
     }
 
     /// The chunks that a single failure could make unreadable; `None` if they are too many or not known right now.

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dfs_meta::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Purpose};
 use dfs_meta::placement::{self, NodeView, Wanted};
+use dfs_meta::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Index, Purpose};
 use dfs_meta::repair::Known;
 use dfs_meta::rows::{self, CompactionRow};
 use dfs_meta::{Fault, View};
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::regions::Regions;
 use crate::config::Timers;
+use crate::leader::Hinted;
 use crate::namenode::Namenode;
 
 /// The sources of an abandoned compaction are left alone for this long.
@@ -32,7 +33,7 @@ const UNDER_WAY_MAX: usize = 64;
 /// Chunks that one datanode is given to write at a time. Repair uses the same queue there.
 pub(super) const PER_NODE_MAX: usize = 2;
 
-/// Pages of the chunk table that one look reads while a backlog catches up.
+/// Pages of the index that one look reads while a backlog catches up.
 const PAGES_MAX: usize = 8;
 
 /// A compaction to propose.
@@ -103,15 +104,30 @@ impl Search {
         self.failures += 1;
     }
 
+    /// Takes in that changes were lost, if they were.
+    pub fn note_losses(&mut self, hinted: &Hinted) {
+        if hinted.incomplete {
+            self.mostly_dead.rescan();
+            self.small.rescan();
+        }
+    }
+
     pub fn is_catching_up(&self) -> bool {
         self.mostly_dead.wants_scan() || self.small.wants_scan()
     }
 
-    /// Takes in what has changed, and plans as many compactions as may start.
-    pub fn look(&mut self, namenode: &Namenode, view: &dyn View) -> Result<Vec<Start>, Fault> {
+    /// Takes in what has changed, and plans as many compactions as may start. `view` must be no older than `hinted` and
+    /// `index`.
+    pub fn look(
+        &mut self,
+        namenode: &Namenode,
+        view: &dyn View,
+        hinted: Hinted,
+        index: Option<&Index>,
+    ) -> Result<Vec<Start>, Fault> {
         let now = Instant::now();
         self.given_up.retain(|_, time| now < *time + GIVEN_UP);
-        self.catch_up(namenode, view, now - self.began)?;
+        self.catch_up(view, hinted, index, now - self.began)?;
 
         let (roster, under_way) = (namenode.state.roster()?, rows::compactions(view)?);
         let live: BTreeSet<NodeId> =
@@ -153,18 +169,22 @@ impl Search {
         Ok(starts)
     }
 
-    fn catch_up(&mut self, namenode: &Namenode, view: &dyn View, elapsed: Duration) -> Result<(), Fault> {
-        let hinted = namenode.compaction_hints.take();
+    fn catch_up(
+        &mut self,
+        view: &dyn View,
+        hinted: Hinted,
+        index: Option<&Index>,
+        elapsed: Duration,
+    ) -> Result<(), Fault> {
         for chunk in hinted.chunks {
             let source = compaction::source(view, chunk)?;
             self.mostly_dead.update(chunk, source.clone(), elapsed);
             self.small.update(chunk, source, elapsed);
         }
-        for backlog in [&mut self.mostly_dead, &mut self.small] {
-            if hinted.incomplete {
-                backlog.rescan();
+        if let Some(index) = index {
+            for backlog in [&mut self.mostly_dead, &mut self.small] {
+                (0..PAGES_MAX).try_for_each(|_| backlog.scan(view, index, elapsed))?;
             }
-            (0..PAGES_MAX).try_for_each(|_| backlog.scan(view, elapsed))?;
         }
         self.regions.add(hinted.reads, elapsed);
         Ok(())

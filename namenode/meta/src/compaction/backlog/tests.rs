@@ -16,7 +16,7 @@ const MIB: u32 = 1 << 20;
 fn scanned(view: &dyn View, purpose: Purpose) -> Backlog {
     let mut backlog = Backlog::new(purpose);
     while backlog.wants_scan() {
-        backlog.scan(view, NOW).unwrap();
+        backlog.scan(view, &Index::of(view), NOW).unwrap();
     }
     backlog
 }
@@ -64,12 +64,28 @@ fn the_rows_read_for_a_compaction_do_not_depend_on_the_number_of_chunks() {
         multiply(&mut rig, chunk, 1000..1000 + others);
         let view = Watched::new(&rig.state);
         follow(&mut backlog, &view, &rig.events);
-        backlog.scan(&view, NOW).unwrap();
+        backlog.scan(&view, &Index::of(&rig.state), NOW).unwrap();
         assert_eq!(next(&mut backlog, &view).unwrap().sources[0].0, rig.extents(file)[0].chunk);
         view.rows.get()
     };
     assert_eq!(rows_read(0), rows_read(5000));
     assert!(rows_read(0) <= 40);
+}
+
+#[test]
+fn a_new_leader_reads_only_the_rows_of_the_candidates() {
+    let rows_read = |others: u64| {
+        let mut rig = Rig::new();
+        let (full, file) = (rig.write_new(ROOT, "full", 8 * MIB), rig.write_new(ROOT, "cut", 8 * MIB));
+        truncate(&mut rig, file, 100);
+        let chunk = rig.extents(full)[0].chunk;
+        multiply(&mut rig, chunk, 1000..1000 + others);
+        let (view, mut backlog) = (Watched::new(&rig.state), Backlog::new(Purpose::Reclaim));
+        backlog.scan(&view, &Index::of(&rig.state), NOW).unwrap();
+        assert_eq!((backlog.entries.len(), backlog.wants_scan()), (1, false));
+        view.rows.get()
+    };
+    assert_eq!(rows_read(0), rows_read(5000));
 }
 
 #[test]
@@ -86,7 +102,7 @@ fn a_backlog_stays_within_its_limit_and_finds_the_rest_later() {
         assert!(backlog.entries.len() <= ENTRIES_MAX);
         seen.append(&mut std::mem::take(&mut backlog.entries).into_keys().collect());
         while backlog.wants_scan() {
-            backlog.scan(&rig.state, NOW).unwrap();
+            backlog.scan(&rig.state, &Index::of(&rig.state), NOW).unwrap();
         }
     }
     assert_eq!(seen.len() as u64, count + 1);

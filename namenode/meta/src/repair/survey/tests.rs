@@ -322,3 +322,20 @@ proptest! {
         prop_assert_eq!(kept, (cluster.catch_up(), cluster.survey.exposed(), cluster.survey.backlog.awaited()));
     }
 }
+
+#[test]
+fn the_candidates_for_compaction_follow_the_rows_during_and_after_the_initial_count() {
+    let mut cluster = Cluster::new(3, 2, 100);
+    cluster.put(1..100, 3, &[1, 2, 3]);
+    assert_eq!(cluster.step_and(|survey, _| Ok(survey.compactable())), None);
+    cluster.put(1..5, 3, &[]);
+    cluster.put(90..95, 3, &[]);
+    cluster.catch_up();
+    cluster.put(50..52, 3, &[]);
+    cluster.put(200..202, 3, &[1, 2, 3]);
+    cluster.rows_read.set(0);
+    let index = cluster.step_and(|survey, _| Ok(survey.compactable())).unwrap();
+    assert_eq!(*index, compaction::Index::of(&cluster.state));
+    assert_eq!(index.chunks_from(compaction::Purpose::Merge, ChunkId(0)).count(), 90);
+    assert!(cluster.rows_read.get() <= 8, "{} rows were read for 4 changes", cluster.rows_read.get());
+}
