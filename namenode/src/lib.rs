@@ -8,6 +8,7 @@ pub mod backup;
 
 mod activity;
 mod audit;
+mod background;
 mod config;
 mod console;
 mod credentials;

@@ -74,8 +74,10 @@ pub struct Namenode {
     pub diagnosing: Arc<Semaphore>,
     /// Limits the shard reports that are compared with the rows at the same time.
     pub reconciling: Semaphore,
-    /// Held by a running `fsck`, which reads every row and occupies a thread.
+    /// Held by a running `fsck /`, which reads every row and occupies a thread.
     pub checking: Arc<Semaphore>,
+    /// Limits the checks of single directories, which need not wait for that of the whole cluster.
+    pub checking_trees: Arc<Semaphore>,
     /// Something may need a copy or a drop: look now rather than at the next tick.
     pub repair_wanted: Notify,
     /// A nameless inode waits to be taken apart.
@@ -143,6 +145,7 @@ impl Namenode {
             accounts: Accounts::new(Instant::now()),
             diagnosing: Arc::new(Semaphore::new(2)),
             checking: Arc::new(Semaphore::new(1)),
+            checking_trees: Arc::new(Semaphore::new(2)),
             repair_wanted: Notify::new(),
             reclaim_wanted: Notify::new(),
             removal_wanted: Notify::new(),

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::background::Background;
 use crate::config::{Config, Timers};
 use crate::credentials::RaftGuard;
 use crate::fail_stop::FailStop;
@@ -83,6 +84,7 @@ async fn live(
     let raft = Endpoint::server_on(&config.network, &tls, config.raft_listen, &[Plane::Raft])?;
     let listener = Listener::of_node(&settings, config.listen)?;
 
+    let background = Background::start(&config.network).context("cannot start the background threads")?;
     let fail = FailStop::default();
     let tasks = CancellationToken::new();
     let built = build(config.clone(), home.disk(), &raft, &fail, &tasks).await;
@@ -103,14 +105,15 @@ async fn live(
     let serve_http = |listener| console::serve_http(listener, &namenode, &settings, console.as_ref());
     let http = listener.map(serve_http).transpose()?;
     let mut servers = JoinSet::new();
-    let server = Arc::new(Server::new(namenode.clone()));
+    let server = Arc::new(Server::new(namenode.clone(), background.handle()));
     let raft_server = RaftGuard { inner: raft_server, namenode: namenode.clone() };
     servers.spawn(dfs_rpc::serve(raft.clone(), Arc::new(raft_server), tasks.clone(), DRAIN));
     servers.spawn(dfs_rpc::serve(meta.clone(), server, tasks.clone(), DRAIN));
-    let mut workers = workers::start(&namenode, events, &tasks);
+    let mut workers = workers::start(&namenode, events, &background.handle(), &tasks);
     if let Some(console) = console {
         let stopped = tasks.clone();
-        workers.spawn(async move { stopped.run_until_cancelled(console.run()).await.unwrap_or_default() });
+        let observe = async move { stopped.run_until_cancelled(console.run()).await.unwrap_or_default() };
+        workers.spawn_on(observe, &background.handle());
     }
     info!(
         node = namenode.config.node, name = namenode.config.name, listen = %namenode.config.listen,
@@ -133,7 +136,7 @@ async fn live(
     }
     stop(&namenode, &tasks, servers, workers, [meta, raft]).await;
     // The folder stays locked until nothing uses it any more.
-    drop((namenode, home));
+    drop((background, namenode, home));
     match failure.or_else(|| fail.reason()) {
         Some(reason) => bail!("{reason}"),
         None => Ok(()),

@@ -4,6 +4,7 @@ pub mod activity;
 pub mod admin;
 mod audit;
 mod backups;
+mod check;
 mod client;
 mod datanode;
 mod delegations;
@@ -37,6 +38,7 @@ use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{ErrorKind, InodeId, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::{Instrument, Span, debug, debug_span, info_span};
 
@@ -48,18 +50,19 @@ use crate::server::client::Mutation;
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 /// How long answering may take; longer than a proposal's own deadline.
 pub const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
-/// How long looking at every row may take, which is as long as clients wait for it.
-const CHECK_DEADLINE: Duration = Duration::from_secs(600);
+/// How long a diagnosis may take, which is as long as clients wait for it.
+const DIAGNOSE_DEADLINE: Duration = Duration::from_secs(600);
 /// How long a peer may take to take its answer.
 const SEND_DEADLINE: Duration = Duration::from_secs(30);
 
 pub struct Server {
     namenode: Arc<Namenode>,
+    background: Handle,
 }
 
 impl Server {
-    pub fn new(namenode: Arc<Namenode>) -> Server {
-        Server { namenode }
+    pub fn new(namenode: Arc<Namenode>, background: Handle) -> Server {
+        Server { namenode, background }
     }
 
     async fn receive(&self, recv: &mut RecvStream) -> Result<(MetaRequest, Option<TraceId>), WireError> {
@@ -83,7 +86,9 @@ impl Server {
             self.admit(connection, &request)?;
             audited.prepare(&self.namenode).await?;
             let deadline = match request {
-                MetaRequest::Admin(AdminRequest::Fsck { .. } | AdminRequest::Diagnose(_)) => CHECK_DEADLINE,
+                // It has a deadline for each step instead.
+                MetaRequest::Admin(AdminRequest::Fsck { .. }) => Duration::MAX,
+                MetaRequest::Admin(AdminRequest::Diagnose(_)) => DIAGNOSE_DEADLINE,
                 _ => ANSWER_DEADLINE,
             };
             tokio::time::timeout(deadline, self.dispatch(connection, request))
@@ -220,6 +225,10 @@ impl Server {
 }
 
 impl Handler for Server {
+    fn runtime_for(&self, peer: &PeerIdentity) -> Option<Handle> {
+        (peer.role == Role::Datanode).then(|| self.background.clone())
+    }
+
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
         let reply = match self.receive(&mut recv).await {
@@ -230,6 +239,10 @@ impl Handler for Server {
                     return Box::pin(watch.instrument(span)).await;
                 }
                 Err(error) => Err(error),
+            },
+            Ok((request @ MetaRequest::Admin(AdminRequest::Fsck { .. }), id)) => tokio::select! {
+                reply = Box::pin(self.answer(connection, request, id)) => reply,
+                () = Box::pin(send.abandoned()) => return,
             },
             Ok((request, id)) => self.answer(connection, request, id).await,
             Err(error) => Err(error),

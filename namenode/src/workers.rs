@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use dfs_meta::Event;
 use dfs_proto::WireError;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -44,22 +45,27 @@ pub(crate) fn log_retry(what: &str, error: &WireError) {
     }
 }
 
-/// Starts all workers; they end at `shutdown`.
-pub fn start(namenode: &Arc<Namenode>, events: mpsc::Receiver<Event>, shutdown: &CancellationToken) -> JoinSet<()> {
+/// Starts all workers; they end at `shutdown`. Those that look after datanodes and chunks run on `background`.
+pub fn start(
+    namenode: &Arc<Namenode>,
+    events: mpsc::Receiver<Event>,
+    background: &Handle,
+    shutdown: &CancellationToken,
+) -> JoinSet<()> {
     let mut workers = JoinSet::new();
     workers.spawn(reign::run(namenode.clone(), shutdown.clone()));
     workers.spawn(hints::run(namenode.clone(), events, shutdown.clone()));
     workers.spawn(sessions::run(namenode.clone(), shutdown.clone()));
     workers.spawn(journals::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(knock::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(repair::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(compaction::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(stripes::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(duty::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(classes::run(namenode.clone(), shutdown.clone()));
+    workers.spawn_on(knock::run(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(repair::run(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(compaction::run(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(stripes::run(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(duty::run(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(classes::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn(reclaim::run(namenode.clone(), shutdown.clone()));
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(lifecycle::run(namenode.clone(), shutdown.clone()));
+    workers.spawn_on(lifecycle::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn(trash::run(namenode.clone(), shutdown.clone()));
     workers.spawn(snapshots::run(namenode.clone(), shutdown.clone()));
     workers.spawn(backups::run(namenode.clone(), shutdown.clone()));

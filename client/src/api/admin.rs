@@ -248,7 +248,8 @@ impl Dfs {
         }
     }
 
-    /// Checks `root` and everything below it. Problems are listed in the report; they are not errors.
+    /// Checks `root` and everything below it. Problems are listed in the report; they are not errors. The call
+    /// waits for as long as the check makes progress; dropping it stops the check.
     pub async fn fsck(&self, root: InodeId) -> Result<FsckReport> {
         match self.admin(AdminRequest::Fsck { root }, THOROUGH).await? {
             AdminReply::Fsck(report) => Ok(report),

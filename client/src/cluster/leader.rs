@@ -204,11 +204,15 @@ impl Group {
     ) -> Result<Answered, CallError> {
         let mut route = Route::new(self.len(), *self.leader.borrow());
         let mut unknown = false;
+        // The leader fails a check that makes no progress, and the connection ends if the leader dies. So the deadline
+        // limits only the search for a leader that runs the check.
+        let is_check = matches!(request, MetaRequest::Admin(AdminRequest::Fsck { .. }));
         loop {
             let at = route.at();
+            let within = if is_check { Duration::MAX } else { deadline.cap(attempt) };
             let found = tokio::select! {
                 biased;
-                answer = self.ask(at, request, deadline.cap(attempt)) => Found::Answer(at, answer),
+                answer = self.ask(at, request, within) => Found::Answer(at, answer),
                 found = self.look_round(at, request, deadline) => {
                     // The attempt that is given up may yet be carried out.
                     unknown = true;

@@ -2,6 +2,9 @@
 //!
 //! The checks stream the tables and look up single rows. Their memory does not grow with the number of inodes, names,
 //! extents or chunks. [`tally`] compares tables that are stored in different orders.
+//!
+//! The check of one directory tree runs on a view that hides the other rows ([`window`]). It leaves out the comparisons
+//! that need rows from outside the tree.
 
 mod availability;
 mod delegations;
@@ -18,7 +21,10 @@ mod stripes;
 mod subtree;
 mod tally;
 mod tree;
+mod window;
 mod xattrs;
+
+use std::rc::Rc;
 
 use dfs_proto::msg::admin::{Counts, FsckReport, Problem, ProblemKind};
 use dfs_proto::{ChunkId, InodeId, Name};
@@ -28,12 +34,12 @@ use crate::risk;
 use crate::rows::{self, ChunkRow, Content, InodeRow};
 use crate::view::{Fault, View};
 
-use subtree::Window;
+use window::Window;
 
 /// Problems that a report lists. The rest are only counted.
 const PROBLEMS_MAX: usize = 1000;
 
-/// Checks the state. `root` limits the report to one file or to what lies below one directory; the cluster's root means
+/// Checks the state. `root` limits the check to one file or to what lies below one directory; the cluster's root means
 /// everything.
 pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckReport, Fault> {
     let live_nodes = rows::datanodes(view)?.iter().filter(|(node, _)| (known.live)(*node)).count();
@@ -51,18 +57,19 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
         let mut next = Some(Window::first());
         while let Some(mut window) = next {
             window.load(view, root)?;
-            for inode in window.inodes() {
-                if let Some(row) = rows::inode(view, inode)? {
+            next = window.following();
+            let window = Rc::new(window);
+            found.only = Some(window.clone());
+            let view = &window.restrict(view);
+            rows::inodes(view, &mut |inode, row| {
+                if window.covers(Some(inode), None) {
                     count_inode(&mut report.counts, &row);
                 }
-            }
-            for chunk in window.chunks() {
-                if let Some(row) = rows::chunk(view, chunk)? {
-                    count_chunk(view, &mut report, chunk, &row, known, live_nodes)?;
-                }
-            }
-            next = window.following();
-            found.only = Some(window);
+            })?;
+            each_chunk(view, &mut |chunk, row| match window.covers(None, Some(chunk)) {
+                true => count_chunk(view, &mut report, chunk, &row, known, live_nodes),
+                false => Ok(()),
+            })?;
             check_rows(view, known, &mut found)?;
         }
     }
@@ -70,7 +77,7 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
     report.problems = found.into_problems();
     let inodes: Vec<InodeId> = report.problems.iter().filter_map(|problem| problem.inode).collect();
     let with_inode = report.problems.iter_mut().filter(|problem| problem.inode.is_some());
-    for (problem, path) in with_inode.zip(paths(view, &inodes, usize::MAX)?) {
+    for (problem, path) in with_inode.zip(window::paths(view, root, &inodes)?) {
         problem.path = path;
     }
     Ok(report)
@@ -79,18 +86,20 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
 fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result<(), Fault> {
     tree::check(view, found)?;
     storage::check(view, found)?;
-    past_index::check(view, found)?;
     nodes::check(view, found)?;
     availability::check(view, known, found)?;
     stripes::check(view, found)?;
     sessions::check(view, found)?;
-    leases::check(view, found)?;
     locks::check(view, found)?;
     xattrs::check(view, found)?;
     hashes::check(view, found)?;
     delegations::check(view, found)?;
     domains::check(view, found)?;
     parents::check(view, found)?;
+    if !found.is_partial() {
+        past_index::check(view, found)?;
+        leases::check(view, found)?;
+    }
     Ok(())
 }
 
@@ -162,12 +171,22 @@ struct Findings {
     damage: Vec<Problem>,
     under_replicated: Vec<Problem>,
     /// Problems outside this window are ignored.
-    only: Option<Window>,
+    only: Option<Rc<Window>>,
 }
 
 impl Findings {
+    /// Whether only one directory tree is checked, so that a scan of a table shows only part of it.
+    fn is_partial(&self) -> bool {
+        self.only.is_some()
+    }
+
+    /// Whether a problem with this inode and this chunk would be reported.
+    fn covers(&self, inode: Option<InodeId>, chunk: Option<ChunkId>) -> bool {
+        self.only.as_ref().is_none_or(|window| window.covers(inode, chunk))
+    }
+
     fn add(&mut self, kind: ProblemKind, inode: Option<InodeId>, chunk: Option<ChunkId>, text: String) {
-        if self.only.as_ref().is_some_and(|window| !window.covers(inode, chunk)) {
+        if !self.covers(inode, chunk) {
             return;
         }
         self.total += 1;

@@ -31,6 +31,8 @@ const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 /// Encoded commands that are applied on the runtime's own thread: for few, the way to another one and back takes longer
 /// than the work.
 const HERE_BYTES_MAX: usize = 2 << 10;
+/// Short commands, such as those of a repair, can each read several rows from the disk while requests wait.
+const HERE_COMMANDS_MAX: usize = 8;
 
 /// Cheap to clone; clones share the state.
 #[derive(Clone)]
@@ -221,11 +223,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
         }
         const WHAT: &str = "failed to apply the Raft log";
-        let size = |entry: &Entry| match &entry.payload {
-            EntryPayload::Normal(batch) => batch.len(),
-            _ => 0,
+        let batches = || {
+            entries.iter().filter_map(|entry| match &entry.payload {
+                EntryPayload::Normal(batch) => Some(batch),
+                _ => None,
+            })
         };
-        let few = entries.iter().map(size).sum::<usize>() <= HERE_BYTES_MAX;
+        let few = batches().map(|batch| batch.len()).sum::<usize>() <= HERE_BYTES_MAX
+            && batches().map(|batch| batch.count()).sum::<usize>() <= HERE_COMMANDS_MAX;
         // Finalizing creates tables, which syncs the disk.
         if few && self.0.state.is_finalized() && self.0.state.takes_writes() {
             return self.0.apply(entries).map_err(|error| self.failed(format!("{WHAT}: {error}")));

@@ -102,6 +102,15 @@ impl Batch {
         self.0.len()
     }
 
+    /// The number of commands, without decoding them.
+    pub fn count(&self) -> usize {
+        fn skip(rest: &[u8]) -> Option<&[u8]> {
+            let (len, behind) = rest.split_first_chunk::<4>()?;
+            behind.get(u32::from_le_bytes(*len) as usize..)
+        }
+        std::iter::successors(skip(&self.0), |rest| skip(rest)).count()
+    }
+
     pub fn decode(&self) -> Result<Vec<Command>, CodecError> {
         let mut rest = &self.0[..];
         let mut commands = Vec::new();

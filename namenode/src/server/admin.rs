@@ -1,15 +1,14 @@
-//! Genesis, checks and snapshots.
+//! Genesis and the other requests of administrators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::repair::Known;
 use dfs_meta::rows::{self, SessionRow};
-use dfs_meta::{Body, fsck, query};
+use dfs_meta::{Body, query};
 use dfs_proto::limits::{CLIENTS_MAX, CONTROL_FRAME_MAX, NAMENODES_MAX, REPLICATION_MAX};
-use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, FileInfo, Liveness, Member, Problem, ProblemKind};
-use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, Role, SessionId, WireError, codec};
+use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, FileInfo, Member};
+use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, NodeId, Role, SessionId, WireError, codec};
 use dfs_rpc::Connection;
 use tokio::time::Instant;
 use tracing::info;
@@ -18,16 +17,12 @@ use super::{activity, backups, diagnose, duties, group, keys, snapshots, status}
 use crate::namenode::Namenode;
 use crate::raft;
 use crate::store::StoreError;
-use crate::store::state::recount_hash;
 
 /// How long the first election and the genesis command may take.
 const GENESIS_DEADLINE: Duration = Duration::from_secs(20);
 
 /// How often it is looked whether all datanodes were heard.
 const SAY_PAUSE: Duration = Duration::from_millis(50);
-
-/// As many as `FsckReport` promises at most.
-const PROBLEMS_MAX: usize = 1000;
 
 /// The tags of `Ok` and `MetaReply::Admin` around a reply.
 const ENVELOPE_BYTES: usize = 8;
@@ -47,39 +42,7 @@ pub async fn answer(
             let (status, next) = status::page(namenode, from).await?;
             Ok(AdminReply::StatusPage { status: Box::new(status), next })
         }
-        AdminRequest::Fsck { root } if root.snapshot().is_some() => {
-            let message = "a snapshot cannot be checked separately; `dfs fsck /` includes all snapshots";
-            Err(WireError::new(ErrorKind::InvalidArgument, message))
-        }
-        AdminRequest::Fsck { root } => {
-            namenode.leading()?;
-            let checking = namenode.checking.clone().try_acquire_owned();
-            let checking =
-                checking.map_err(|_| WireError::new(ErrorKind::Unavailable, "another fsck is already running"))?;
-            datanodes_are_known(namenode).await?;
-            // Somebody else may have come to lead meanwhile.
-            namenode.leading()?;
-            namenode.read_barrier().await?;
-            let me = namenode.clone();
-            let check = move |view: &dyn dfs_meta::View| {
-                // Until the end, even if nobody waits for it any more.
-                let _checking = checking;
-                let live = |node| me.liveness(node) == Liveness::Live;
-                let known = Known { live: &live, bad: &|chunk, node| me.board.is_bad(chunk, node) };
-                let mut report = fsck::check(view, root, known)?;
-                if root == InodeId::ROOT
-                    && let Some(text) = recount_hash(view)?
-                {
-                    report.problems_total += 1;
-                    let problem =
-                        Problem { kind: ProblemKind::Inconsistent, text, inode: None, chunk: None, path: None };
-                    report.problems.insert(0, problem);
-                    report.problems.truncate(PROBLEMS_MAX);
-                }
-                Ok(report)
-            };
-            namenode.read_long(check).await.map(AdminReply::Fsck)
-        }
+        AdminRequest::Fsck { root } => super::check::run(namenode, root).await.map(AdminReply::Fsck),
         AdminRequest::FileInfo { inode } => {
             namenode.leading()?;
             namenode.read_barrier().await?;

@@ -30,6 +30,7 @@ pub mod probe;
 pub mod quantity;
 mod quic;
 mod readiness;
+mod relocate;
 mod route;
 mod runs;
 mod serve;

@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::{PeerIdentity, Role};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info, info_span};
 
 use crate::endpoint::{Connection, Endpoint};
+use crate::relocate::Destination;
 use crate::stream::{RecvStream, SendStream};
 
 /// Connections that are served at once, of clients and again of the cluster's nodes: a datanode that was refused because
@@ -27,6 +29,12 @@ pub trait Handler: Send + Sync + 'static {
     /// Whether such a peer has any business here. Its connection is ended otherwise.
     fn admits(&self, _peer: &PeerIdentity) -> bool {
         true
+    }
+
+    /// The runtime for this peer's connection and requests, if it is not the one that runs [`serve`]. The work for such
+    /// peers then does not queue in front of the requests of others.
+    fn runtime_for(&self, _peer: &PeerIdentity) -> Option<Handle> {
+        None
     }
 
     /// Serves one stream of a connection to its end. The peer has been authenticated; what it may do has not been
@@ -61,7 +69,8 @@ pub async fn serve<H: Handler>(endpoint: Endpoint, handler: Arc<H>, shutdown: Ca
         let (endpoint, handler, shutdown) = (endpoint.clone(), handler.clone(), shutdown.clone());
         let places = places.clone();
         connections.spawn(async move {
-            let established = endpoint.establish(incoming).await;
+            let destination = Destination::default();
+            let established = destination.govern(endpoint.establish(incoming)).await;
             drop(handshake);
             let is_node = |connection: &Connection| matches!(connection.peer().role, Role::Namenode | Role::Datanode);
             let place = places[usize::from(established.as_ref().is_ok_and(is_node))].try_acquire();
@@ -74,7 +83,14 @@ pub async fn serve<H: Handler>(endpoint: Endpoint, handler: Arc<H>, shutdown: Ca
                 Ok(connection) => {
                     let span =
                         info_span!("connection", peer = %connection.peer().id, role = connection.peer().role.as_str());
-                    serve_connection(connection, handler, shutdown, drain).instrument(span).await;
+                    let runtime = handler.runtime_for(&connection.peer());
+                    let served = serve_connection(connection, handler, shutdown, drain).instrument(span);
+                    let Some(runtime) = runtime else { return served.await };
+                    // A set, so that the task ends with this one.
+                    let mut task = JoinSet::new();
+                    task.spawn_on(served, &runtime);
+                    destination.set(runtime);
+                    task.join_next().await;
                 }
                 Err(error) => debug!(%error, "handshake failed"),
             }

@@ -48,7 +48,7 @@ impl Runtime for Surroundings {
     fn spawn(&self, future: Pin<Box<dyn Future<Output = ()> + Send>>) {
         match self.socket.get() {
             Some(socket) if self.has_endpoint.swap(true, Ordering::Relaxed) => {
-                TokioRuntime.spawn(Box::pin(Driver::new(future, socket.clone())));
+                crate::relocate::spawn(Box::pin(Driver::new(future, socket.clone())));
             }
             _ => TokioRuntime.spawn(future),
         }

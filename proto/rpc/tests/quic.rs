@@ -258,3 +258,36 @@ async fn strangers_who_only_begin_handshakes_have_to_show_that_they_hear() {
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
     dialling.iter().for_each(tokio::task::JoinHandle::abort);
 }
+
+/// Serves datanodes on another runtime, and replies whether a request ran there.
+struct Separating(tokio::runtime::Handle);
+
+impl Handler for Separating {
+    fn runtime_for(&self, peer: &dfs_proto::PeerIdentity) -> Option<tokio::runtime::Handle> {
+        (peer.role == Role::Datanode).then(|| self.0.clone())
+    }
+
+    async fn handle(&self, _: &Connection, mut send: SendStream, mut recv: RecvStream) {
+        recv.recv::<u64>().await.unwrap();
+        let _ = send.send(&Ok::<_, WireError>(std::thread::current().name() == Some("other"))).await;
+    }
+}
+
+#[tokio::test]
+async fn a_handler_chooses_the_runtime_for_each_peer() {
+    let (dir, authority) = (TempDir::new().unwrap(), Authority::create(ClusterId([1; 16])).unwrap());
+    let mut other = tokio::runtime::Builder::new_multi_thread();
+    let other = other.worker_threads(1).thread_name("other").enable_all().build().unwrap();
+    let own = tls(&dir, &authority, Role::Namenode, 1);
+    let endpoint = Endpoint::server(&own, "127.0.0.1:0".parse().unwrap(), &[Plane::Meta]).unwrap();
+    let target = namenode(endpoint.local_addr().unwrap(), 1);
+    tokio::spawn(serve(endpoint, Arc::new(Separating(other.handle().clone())), CancellationToken::new(), DEADLINE));
+    for role in [Role::Client, Role::Datanode] {
+        let peer = Endpoint::client(&tls(&dir, &authority, role, 7)).unwrap();
+        let connection = peer.connect(&target).await.unwrap();
+        for number in 0..3u64 {
+            assert_eq!(call::<_, bool>(&connection, &number, DEADLINE).await.unwrap(), role == Role::Datanode);
+        }
+    }
+    other.shutdown_background();
+}

@@ -29,10 +29,13 @@ fn check_chunk(
     if row.is_sealed() && copies < usize::from(row.target) {
         let (mut first, mut files) = (None, 0_u64);
         rows::chunk_files(view, chunk, &mut |inode, _| {
-            first = first.or(Some(inode));
+            first = first.or(Some(inode).filter(|inode| found.covers(Some(*inode), Some(chunk))));
             files += 1;
             true
         })?;
+        if first.is_none() && found.is_partial() {
+            return Ok(());
+        }
         let text = match margin {
             Some(margin) => format!(
                 "chunk {chunk} is lost but can be decoded; its stripe can lose {margin} more; files affected: {files}"
@@ -81,7 +84,8 @@ fn check_lost_end(view: &dyn View, chunk: ChunkId, found: &mut Findings) -> Resu
     }
     rows::try_scan_prefix::<ChunkFileRow>(view, &chunk.0.to_be_bytes(), &mut |key, _| {
         let inode = InodeId(rows::key_number::<ChunkFileRow>(key, 8)?);
-        let Some(file) = rows::inode(view, inode)? else { return Ok(()) };
+        let file = rows::inode(view, inode)?.filter(|_| found.covers(Some(inode), Some(chunk)));
+        let Some(file) = file else { return Ok(()) };
         let mut bytes = 0;
         rows::extents_past(view, file.span(inode), 0, &mut |extent| {
             if extent.chunk == chunk {

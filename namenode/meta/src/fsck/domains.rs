@@ -6,11 +6,15 @@ use dfs_proto::InodeId;
 
 use super::Findings;
 use crate::domain::{charge_of, inherited};
-use crate::rows::{self, Charge, Content, DirIndexRow, DomainRow, DueRow, LifecycleRow, WalkRow};
+use crate::rows::{self, Charge, Content, DirIndexRow, DomainRow, DueRow, LifecycleRow, MemberRow, WalkRow};
 use crate::view::{Fault, View};
 
 pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
     let Some(governed) = rows::governed(view)? else { return Ok(()) };
+    if found.is_partial() {
+        rows::all_members(view, &mut |inode, member| check_member(view, inode, &member, found).map(drop))?;
+        return check_entries(view, governed.walks, found);
+    }
     let mut domains: BTreeMap<InodeId, (DomainRow, Charge)> = BTreeMap::new();
     rows::domains_from(view, InodeId(0), &mut |directory, row| {
         domains.insert(directory, (row, Charge::default()));
@@ -33,6 +37,11 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
     if active != governed.domains as usize {
         found.broken(format!("{active} directories have a quota or a policy, but the counter is {}", governed.domains));
     }
+    check_entries(view, walks, found)?;
+    check_reviews(view, found)
+}
+
+fn check_entries(view: &dyn View, walks: u64, found: &mut Findings) -> Result<(), Fault> {
     let mut outcome = Ok(());
     let checks_nesting = walks == 0 && rows::removals(view)?.is_empty();
     let trash = rows::trash(view)?.and_then(|row| row.directory);
@@ -40,8 +49,24 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
         outcome = check_entry(view, (parent, &entry), trash, checks_nesting, found);
         outcome.is_ok()
     })?;
-    outcome?;
-    check_reviews(view, found)
+    outcome
+}
+
+/// Returns what the inode should be charged, if it exists.
+fn check_member(
+    view: &dyn View,
+    inode: InodeId,
+    member: &MemberRow,
+    found: &mut Findings,
+) -> Result<Option<Charge>, Fault> {
+    let charge = rows::inode(view, inode)?.map(|row| charge_of(member, &row));
+    if charge != Some(member.charge) {
+        found.broken_inode(inode, format!("inode {inode} is charged {:?} instead of {charge:?}", member.charge));
+    }
+    if member.walk.is_some() && rows::get(view, &WalkRow::key(inode))?.is_none() {
+        found.broken_inode(inode, format!("the walk of inode {inode} is not queued"));
+    }
+    Ok(charge)
 }
 
 /// Adds every member to its domains. Returns the number of pending walks.
@@ -52,13 +77,7 @@ fn recount(
 ) -> Result<u64, Fault> {
     let mut walks = 0u64;
     rows::all_members(view, &mut |inode, member| {
-        let charge = rows::inode(view, inode)?.map(|row| charge_of(&member, &row));
-        if charge != Some(member.charge) {
-            found.broken_inode(inode, format!("inode {inode} is charged {:?} instead of {charge:?}", member.charge));
-        }
-        if member.walk.is_some() && rows::get(view, &WalkRow::key(inode))?.is_none() {
-            found.broken_inode(inode, format!("the walk of inode {inode} is not queued"));
-        }
+        let charge = check_member(view, inode, &member, found)?;
         walks += u64::from(member.walk.is_some());
         let mut next = member.domain;
         for _ in 0..domains.len() {

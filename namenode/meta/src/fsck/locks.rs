@@ -19,8 +19,10 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
                         check_inode(view, current, std::mem::take(&mut held), found)?;
                         current = inode;
                     }
-                    tally.counted((lock.session, inode), 1);
-                    tally.counted((lock.session, ALL_INODES), 1);
+                    if !found.is_partial() {
+                        tally.counted((lock.session, inode), 1);
+                        tally.counted((lock.session, ALL_INODES), 1);
+                    }
                     held.push(lock);
                 }
                 Err(fault) => found.broken(fault.0),

@@ -30,6 +30,9 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
                 if !registered.contains(node) {
                     found.broken_chunk(chunk, format!("chunk {chunk} is on node {node}, which is not registered"));
                 }
+                if found.is_partial() {
+                    continue;
+                }
                 holders.insert(*node);
                 tally.counted(Entry::Replica(NodeChunkRow::key(*node, chunk).into_bytes()), 1);
                 if row.is_sealed() {
@@ -42,8 +45,10 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
             }
             Ok(())
         })?;
-        check_digests(view, digests, found)?;
-        rows::scan_all::<NodeChunkRow>(view, &mut |key, _| tally.stored(Entry::Replica(key.to_vec()), 1))?;
+        if !found.is_partial() {
+            check_digests(view, digests, found)?;
+            rows::scan_all::<NodeChunkRow>(view, &mut |key, _| tally.stored(Entry::Replica(key.to_vec()), 1))?;
+        }
         rows::scan_all::<AttentionRow>(view, &mut |key, _| {
             tally.stored(Entry::Attention(number_at(key, 0).map_or(ChunkId::NONE, ChunkId)), 1);
         })

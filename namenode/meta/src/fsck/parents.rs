@@ -2,7 +2,7 @@
 
 use dfs_proto::{FileKind, InodeId, Name};
 
-use super::Findings;
+use super::{Findings, each_inode};
 use crate::rows::{self, IndexedRow, ParentIndexEntry, ParentRow};
 use crate::view::{Fault, View};
 
@@ -10,6 +10,12 @@ use crate::view::{Fault, View};
 const PAGE: usize = 1024;
 
 pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
+    if found.is_partial() {
+        return each_inode(view, &mut |inode, row| {
+            let indexed = if row.is_directory() { rows::get(view, &IndexedRow::key(inode))? } else { None };
+            indexed.map_or(Ok(()), |indexed| check_directory(view, inode, indexed, found))
+        });
+    }
     rows::scan_parent_index(view, &mut |entry| {
         match entry {
             ParentIndexEntry::Name { inode, parent, name } => {

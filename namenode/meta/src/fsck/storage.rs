@@ -32,12 +32,16 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
     let next_chunk = rows::totals(view)?.next_chunk;
     let wrong = tally::compare::<Sum>(found, &mut |tally, found| {
         count_extents(view, tally, found)?;
-        count_kept(view, tally, found)?;
+        match found.is_partial() {
+            true => count_recorded_users(view, tally)?,
+            false => count_kept(view, tally, found)?,
+        }
         each_inode(view, &mut |inode, row| {
             tally.stored(Sum::Mapped(inode), row.attr(inode).mapped_bytes);
             Ok(())
         })?;
         rows::scan_all::<ChunkFileRow>(view, &mut |key, row| match number_at(key, 0).zip(number_at(key, 8)) {
+            Some((chunk, inode)) if row.bytes > 0 && !found.covers(Some(InodeId(inode)), Some(ChunkId(chunk))) => {}
             Some((chunk, inode)) if row.bytes > 0 => tally.stored(Sum::Used(ChunkId(chunk), InodeId(inode)), row.bytes),
             _ => found.broken(format!("the chunk-file row under key {key:02x?} is invalid")),
         })?;
@@ -109,7 +113,7 @@ impl File {
         } else if let Some((_, target)) = chunk.filter(|(_, target)| *target < replication) {
             let chunk = extent.chunk;
             let text = format!("chunk {chunk} has a replication target of {target}, but its files need {replication}");
-            found.broken_chunk(chunk, text);
+            found.chunk(ProblemKind::Inconsistent, chunk, found.is_partial().then_some(self.inode), text);
         } else {
             self.end = extent.file_end();
             return;
@@ -119,7 +123,6 @@ impl File {
 }
 
 fn count_extents(view: &dyn View, tally: &mut Tally<Sum>, found: &mut Findings) -> Result<(), Fault> {
-    let lost_ends = rows::lost_ends(view)?;
     let mut current: Option<File> = None;
     let mut last_chunk: Option<(ChunkId, Option<(u32, u8)>)> = None;
     rows::try_scan_all::<ExtentRow>(view, &mut |key, row| {
@@ -129,11 +132,15 @@ fn count_extents(view: &dyn View, tally: &mut Tally<Sum>, found: &mut Findings) 
             return Ok(());
         };
         let ExtentRow { chunk, chunk_offset, len } = row;
-        for sum in [Sum::Mapped(inode), Sum::Used(chunk, inode), Sum::Live(chunk)] {
-            tally.counted(sum, len.into());
+        tally.counted(Sum::Mapped(inode), len.into());
+        if found.covers(Some(inode), Some(chunk)) {
+            tally.counted(Sum::Used(chunk, inode), len.into());
+        }
+        if !found.is_partial() {
+            tally.counted(Sum::Live(chunk), len.into());
         }
         if last_chunk.is_none_or(|(last, _)| last != chunk) {
-            let lost = lost_ends.get(&chunk).copied().unwrap_or(0);
+            let lost = rows::lost_end(view, chunk)?;
             let facts = match rows::chunk(view, chunk)? {
                 Some(row) => Some((row.len.saturating_add(lost), stripes::replication(view, chunk, &row)?)),
                 None => None,
@@ -148,6 +155,17 @@ fn count_extents(view: &dyn View, tally: &mut Tally<Sum>, found: &mut Findings) 
         current = Some(file);
         Ok(())
     })
+}
+
+/// A partial check cannot read the extents of all files and snapshots that use a chunk, so it adds up their records.
+fn count_recorded_users(view: &dyn View, tally: &mut Tally<Sum>) -> Result<(), Fault> {
+    let mut count = |key: &[u8], bytes: u64| {
+        if let Some(chunk) = number_at(key, 0) {
+            tally.counted(Sum::Live(ChunkId(chunk)), bytes);
+        }
+    };
+    rows::scan_all::<ChunkFileRow>(view, &mut |key, row| count(key, row.bytes))?;
+    rows::scan_all::<KeptRow>(view, &mut |key, row| count(key, row.bytes))
 }
 
 /// The bytes that only snapshots use.

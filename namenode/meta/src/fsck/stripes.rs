@@ -13,6 +13,9 @@ const PAGE: usize = if cfg!(test) { 2 } else { 1024 };
 
 pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
     let (mut counts, mut listed) = (StripeCounts::default(), 0);
+    if found.is_partial() {
+        return check_codings(view, &mut counts, found);
+    }
     each(&|first| rows::stripes_from(view, first, PAGE), &mut |id, stripe| {
         if let Some(wrong) = stripe_problem(view, id, &stripe)? {
             found.broken_chunk(id, format!("stripe {id} {wrong}"));
@@ -21,12 +24,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
         listed += i64::from(stripe.list.is_some());
         Ok(())
     })?;
-    each(&|first| rows::codings_from(view, first, PAGE), &mut |chunk, coding| {
-        if let Some(wrong) = coding_problem(view, chunk, coding, &mut counts)? {
-            found.broken_chunk(chunk, format!("erasure-coded chunk {chunk} {wrong}"));
-        }
-        Ok(())
-    })?;
+    check_codings(view, &mut counts, found)?;
     for list in StripeList::ALL {
         let page = |first| -> Result<Vec<(ChunkId, ())>, Fault> {
             Ok(rows::listed_stripes(view, list, first, PAGE)?.into_iter().map(|id| (id, ())).collect())
@@ -44,6 +42,16 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
         found.broken(format!("the stripe counters are {stored:?}, but a recount gives {counts:?}"));
     }
     Ok(())
+}
+
+fn check_codings(view: &dyn View, counts: &mut StripeCounts, found: &mut Findings) -> Result<(), Fault> {
+    rows::try_scan_all::<CodingRow>(view, &mut |key, coding| {
+        let chunk = ChunkId(rows::key_number::<CodingRow>(key, 0)?);
+        if let Some(wrong) = coding_problem(view, chunk, coding, counts)? {
+            found.broken_chunk(chunk, format!("erasure-coded chunk {chunk} {wrong}"));
+        }
+        Ok(())
+    })
 }
 
 type Page<T> = Result<Vec<(ChunkId, T)>, Fault>;

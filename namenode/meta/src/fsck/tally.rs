@@ -42,7 +42,7 @@ pub(super) fn compare<K: Ord + Hash>(found: &mut Findings, pass: &mut Pass<'_, K
         return Ok(Vec::new());
     }
     tally.exact = Some(BTreeMap::new());
-    pass(&mut tally, &mut Findings::default())?;
+    pass(&mut tally, &mut Findings { only: found.only.clone(), ..Findings::default() })?;
     let mut mismatches = Vec::new();
     for (key, (stored, counted)) in tally.exact.take().unwrap_or_default() {
         if stored != counted {

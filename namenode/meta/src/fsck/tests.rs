@@ -323,3 +323,78 @@ fn damage_in_the_tables_of_snapshots_leases_and_delegations_is_found() {
         change(rig, rows::DirIndexRow::key(dir, entry.cookie), Some(&listed));
     }));
 }
+
+#[test]
+fn the_rows_read_for_a_directory_do_not_depend_on_the_rest_of_the_cluster() {
+    let (mut rig, ..) = filled();
+    let (dir, other) = (rig.lookup(ROOT, "dir").unwrap().inode, rig.mkdir(ROOT, "other").inode);
+    let mut read_after = |names: std::ops::Range<u32>| {
+        for number in names {
+            let file = rig.write_new(other, &number.to_string(), 10);
+            rig.set_xattr(file, "user.a", b"x").unwrap();
+            rig.op(Op::Lock { inode: file, claim: claim(1) }).unwrap();
+        }
+        [Known::ALL_WELL, Known { live: &|_| false, bad: &|_, _| false }].map(|known| {
+            let view = Watched::new(&rig.state);
+            let paths: Vec<_> = check(&view, dir, known).unwrap().problems.into_iter().map(|one| one.path).collect();
+            (view.rows.get(), paths)
+        })
+    };
+    let [few, many] = [0..1, 1..30].map(&mut read_after);
+    assert_eq!(few, many);
+    assert_eq!((&few[0].1[..], &few[1].1[..]), (&[][..], &[Some("/dir/file".to_owned())][..]));
+}
+
+#[test]
+fn links_and_shared_chunks_outside_a_directory_are_no_damage() {
+    let mut rig = Rig::new();
+    let dir = rig.mkdir(ROOT, "dir").inode;
+    let files = [rig.create(ROOT, "outside").inode, rig.create(dir, "inside").inode];
+    let chunk = rig.allocate(1)[0];
+    for (file, chunk_offset) in files.into_iter().zip([0, 10]) {
+        let extent = dfs_proto::Extent { file_offset: 0, chunk, chunk_offset, len: 10 };
+        rig.commit(file, vec![extent], chunk, chunk_offset + 10, chunk_offset > 0).unwrap();
+    }
+    rig.op(Op::Link { inode: files[1], parent: ROOT, name: name("link") }).unwrap();
+    rig.snapshot_root("s");
+    rig.set_attr(files[1], dfs_proto::SetAttr { size_bytes: Some(5), ..Default::default() }).unwrap();
+    assert_eq!(check(&rig.state, dir, Known::ALL_WELL).unwrap().problems, []);
+    let degraded = check(&rig.state, dir, Known { live: &|node| node != NODES[0], bad: &|_, _| false }).unwrap();
+    let named: Vec<_> = degraded.problems.iter().map(|problem| (problem.kind, problem.inode)).collect();
+    assert_eq!(named, [(ProblemKind::UnderReplicated, Some(files[1]))]);
+}
+
+#[test]
+fn the_check_of_a_directory_finds_damage_in_it_and_not_beside_it() {
+    type Damage = fn(&mut Rig, InodeId, ChunkId);
+    let damages: [Damage; 11] = [
+        |rig, file, _| change(rig, InodeRow::key(file), None),
+        |rig, _, chunk| change(rig, ChunkRow::key(chunk), None),
+        |rig, file, chunk| change(rig, ChunkFileRow::key(chunk, file), None),
+        |rig, _, chunk| change(rig, AttentionRow::key(chunk), Some(&AttentionRow)),
+        |rig, _, chunk| change(rig, LostEndRow::key(chunk), Some(&LostEndRow { lost: 0 })),
+        |rig, _, chunk| change(rig, rows::KeptRow::key(chunk), Some(&rows::KeptRow { bytes: 1 })),
+        |rig, file, _| change(rig, XattrRow::key(file, &xattr_name("user.a")), None),
+        |rig, file, _| change(rig, rows::HolderRow::key(file, rig.session), Some(&rows::HolderRow)),
+        |rig, file, _| {
+            let row = rows::DelegationRow(rig.session);
+            change(rig, rows::DelegationRow::key(file), Some(&row));
+        },
+        |rig, file, _| {
+            let extent = rig.extents(file)[0];
+            change(rig, rows::ExtentRow::key(file, &extent), None);
+        },
+        |rig, _, _| {
+            let dir = rig.lookup(ROOT, "dir").unwrap().inode;
+            change(rig, DentryRow::key(dir, &name("file")), None);
+        },
+    ];
+    for (number, damage) in damages.into_iter().enumerate() {
+        let (mut rig, file, chunk) = filled();
+        let (dir, other) = (rig.lookup(ROOT, "dir").unwrap().inode, rig.mkdir(ROOT, "other").inode);
+        rig.write_new(other, "file", 10);
+        damage(&mut rig, file, chunk);
+        let finds = [dir, other].map(|root| check(&rig.state, root, Known::ALL_WELL).unwrap().problems_total > 0);
+        assert_eq!(finds, [true, false], "damage {number}");
+    }
+}

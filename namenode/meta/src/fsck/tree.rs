@@ -24,6 +24,17 @@ enum Sum {
 }
 
 pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
+    let wrong = match found.is_partial() {
+        true => tally::compare::<Sum>(found, &mut |tally, found| {
+            count_inodes(view, &[], tally, found)?;
+            count_entries(view, tally, found)
+        })?,
+        false => compare_all(view, found)?,
+    };
+    wrong.into_iter().try_for_each(|mismatch| report(view, mismatch, found))
+}
+
+fn compare_all(view: &dyn View, found: &mut Findings) -> Result<Vec<Mismatch<Sum>>, Fault> {
     let (snapshots, detached) = (rows::snapshots_row(view)?, rows::removals(view)?);
     for top in &detached {
         let is_directory = rows::inode(view, *top)?.is_some_and(|row| row.is_directory());
@@ -34,7 +45,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
     if let Some(snapshots) = &snapshots {
         check_snapshots(view, snapshots, found)?;
     }
-    let wrong = tally::compare::<Sum>(found, &mut |tally, found| {
+    tally::compare::<Sum>(found, &mut |tally, found| {
         count_inodes(view, &detached, tally, found)?;
         count_entries(view, tally, found)?;
         if let Some(snapshots) = &snapshots {
@@ -47,7 +58,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
             if rows::inode(view, top)?.is_some_and(|row| row.is_directory()) {
                 tally.counted(Sum::Reached(top), 1);
             }
-            subtree::walk(view, top, &mut |inode, is_entered| {
+            subtree::walk(view, top, &mut |_, inode, is_entered| {
                 if is_entered {
                     tally.counted(Sum::Reached(inode), 1);
                 }
@@ -55,8 +66,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
             })?;
         }
         Ok(())
-    })?;
-    wrong.into_iter().try_for_each(|mismatch| report(view, mismatch, found))
+    })
 }
 
 fn count_inodes(
@@ -71,9 +81,14 @@ fn count_inodes(
             names = u64::from(inode != InodeId::ROOT && !detached.contains(&inode));
             tally.stored(Sum::Links(inode), row.nlink.into());
             tally.counted(Sum::Links(inode), 2);
-            tally.stored(Sum::Reached(inode), 1);
         }
-        tally.stored(Sum::Names(inode, row.kind() as u8), names);
+        // An inode of one directory tree can have names outside it.
+        if !found.is_partial() {
+            if row.is_directory() {
+                tally.stored(Sum::Reached(inode), 1);
+            }
+            tally.stored(Sum::Names(inode, row.kind() as u8), names);
+        }
         if row.orphan.is_some() != (row.nlink == 0) {
             found.broken_inode(
                 inode,
@@ -124,7 +139,10 @@ fn count_name(
         tally.counted(Sum::Links(parent), 1);
         return Ok(());
     }
-    tally.counted(Sum::Names(inode, kind as u8), 1);
+    // A partial check counts only the names that no link count accounts for.
+    if !found.is_partial() || rows::inode(view, inode)?.is_none_or(|row| row.kind() != kind || row.nlink == 0) {
+        tally.counted(Sum::Names(inode, kind as u8), 1);
+    }
     if kind == FileKind::Directory
         && let Some(Content::Directory { parent: recorded, .. }) = rows::inode(view, inode)?.map(|row| row.content)
     {

@@ -206,11 +206,6 @@ pub(crate) fn count_due(view: &dyn View) -> Result<u64, Fault> {
     Ok(count)
 }
 
-/// At most `limit` rows of the codings table, from the chunk `first` on.
-pub(crate) fn codings_from(view: &dyn View, first: ChunkId, limit: usize) -> Result<Vec<(ChunkId, CodingRow)>, Fault> {
-    page(view, &first.0.to_be_bytes(), &[], limit)
-}
-
 /// Rows with `prefix` from `start` on, each with the ID that ends its key. `limit` is above 0.
 fn page<R: Row>(view: &dyn View, start: &[u8], prefix: &[u8], limit: usize) -> Result<Vec<(ChunkId, R)>, Fault> {
     let mut found = Vec::new();
