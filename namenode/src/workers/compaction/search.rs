@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use dfs_meta::placement::{self, NodeView, Wanted};
 use dfs_meta::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Index, Purpose};
+use dfs_meta::placement::{self, NodeView, Wanted};
 use dfs_meta::repair::Known;
 use dfs_meta::rows::{self, CompactionRow};
 use dfs_meta::{Fault, View};

@@ -36,7 +36,7 @@ pub struct Options {
     #[arg(long, default_value_t = 0)]
     copy_ms: u64,
     /// Stop waiting for a repair after this many seconds
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 240)]
     repair_seconds: u64,
     /// Instead of measuring, print the console's address and keep each cluster for this many seconds; a datanode
     /// fails at once and a rack halfway through, and each copy takes at least 2 s
@@ -244,7 +244,8 @@ impl Bed {
         figures.add("idle_memory_mib", "idle: leader memory, MiB", self.memory_mib("VmRSS:")?);
         figures.add("status_s", "idle: dfs status, s", self.time("status")?);
         figures.add("risk_s", "idle: dfs risk, s", self.time("risk")?);
-        let p99_ms = self.lookup_p99_ms(|| std::thread::sleep(IDLE))?;
+        let [p50_ms, p99_ms] = self.lookup_ms(|| std::thread::sleep(IDLE))?;
+        figures.add("idle_lookup_p50_ms", "idle: lookup median, ms", p50_ms);
         figures.add("idle_lookup_p99_ms", "idle: lookup p99, ms", p99_ms);
         self.fail("node", 0..1, repair_limit, figures)?;
         self.fail("rack", self.size.failing_rack(), repair_limit, figures)?;
@@ -266,12 +267,13 @@ impl Bed {
         let declared = last_heartbeat.into_std() + DEAD_AFTER;
         let copies = || *self.fleet.world.copies.borrow();
         std::thread::sleep(declared.saturating_duration_since(Instant::now()));
-        let p99_ms = self.lookup_p99_ms(|| {
+        let cpu_s = self.cpu_s()?;
+        let [p50_ms, p99_ms] = self.lookup_ms(|| {
             while copies().count < lost && Instant::now() < declared + limit {
                 std::thread::sleep(Duration::from_millis(50));
             }
         })?;
-        let Copies { count, first, last } = copies();
+        let (Copies { count, first, last }, cpu_s) = (copies(), self.cpu_s()? - cpu_s);
         let after = |at: tokio::time::Instant| at.into_std().saturating_duration_since(declared).as_secs_f64();
         let mut add = |key: &str, label: &str, value: Option<f64>| {
             figures.add(format!("{what}_{key}"), format!("{what} death: {label}"), value);
@@ -280,6 +282,8 @@ impl Bed {
         add("first_order_s", "first repair order, s", first.map(after));
         add("last_order_s", "last repair order, s", last.filter(|_| count >= lost).map(after));
         add("orders_per_s", "repair orders per second", last.map(|last| count as f64 / after(last).max(0.001)));
+        add("cpu_us_per_order", "leader CPU per order, microseconds", last.map(|_| 1e6 * cpu_s / count as f64));
+        add("lookup_p50_ms", "lookup median, ms", Some(p50_ms));
         add("lookup_p99_ms", "lookup p99, ms", Some(p99_ms));
         let is_healthy = self.becomes_healthy(declared + limit);
         add("healthy_s", "status shows full health, s", is_healthy.then(|| declared.elapsed().as_secs_f64()));
@@ -312,8 +316,9 @@ impl Bed {
         Ok(times[1])
     }
 
-    /// Has a client without a cache look up one file after another for as long as `meanwhile` runs.
-    fn lookup_p99_ms(&self, meanwhile: impl FnOnce()) -> Result<f64> {
+    /// Has a client without a cache look up one file after another for as long as `meanwhile` runs. Returns the median
+    /// and the 99th percentile of the latency.
+    fn lookup_ms(&self, meanwhile: impl FnOnce()) -> Result<[f64; 2]> {
         let (config, directory, files, done) =
             (&self.config, self.directory, self.size.files(), AtomicBool::new(false));
         let look_up = async {
@@ -328,7 +333,7 @@ impl Bed {
             }
             client.shutdown().await?;
             times.sort_unstable();
-            Ok::<_, anyhow::Error>(times[times.len() * 99 / 100].as_secs_f64() * 1000.0)
+            Ok::<_, anyhow::Error>([50, 99].map(|percent| times[times.len() * percent / 100].as_secs_f64() * 1000.0))
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::scope(|scope| {

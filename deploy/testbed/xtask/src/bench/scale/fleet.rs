@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -23,8 +24,6 @@ use super::datanode::{Copies, Datanode, VOLUMES, World, digest};
 
 /// The number that `dfs up` gives its first datanode. The simulated datanodes take the places of the real ones.
 const FIRST_ID: usize = 101;
-/// The simulation shares the machine with the leader, and gives way to it.
-const NICENESS: i32 = 5;
 /// Datanodes that connect at the same time.
 const CONNECTING: usize = 32;
 
@@ -41,7 +40,7 @@ impl Fleet {
     /// Makes the datanodes of the cluster in `dir` and registers them with its running namenode.
     pub fn register(dir: &Path, config: &ClusterConfig, size: Size, copy_ms: u64) -> Result<Fleet> {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.enable_all().on_thread_start(|| _ = rustix::process::nice(NICENESS)).build()?;
+        let runtime = runtime.enable_all().on_thread_start(use_only_idle_cores).build()?;
         let namenode = config.namenodes.first().context("the cluster has no namenode")?;
         let world = Arc::new(World {
             namenode: Target { plane: Plane::Meta, role: Role::Namenode, node: namenode.id, addr: namenode.addr },
@@ -111,6 +110,15 @@ impl Fleet {
             self.idle.push(node);
         }
         Ok((earliest, replicas))
+    }
+}
+
+/// Real datanodes have machines of their own, so the leader and the client must be able to interrupt the calling thread at
+/// once. A lower priority is not enough: such a thread still finishes its time slice.
+fn use_only_idle_cores() {
+    let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
+    if !Command::new("chrt").args(["--idle", "--pid", "0", &thread]).status().is_ok_and(|status| status.success()) {
+        eprintln!("warning: `chrt --idle` failed, so the simulated datanodes compete with the leader and the client");
     }
 }
 
