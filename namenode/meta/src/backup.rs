@@ -7,11 +7,11 @@ use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::chunks;
 use crate::command::Reply;
 use crate::rows::{self, BackupsRow, ChunkRow, CompactionRow, Pin, RetainedRow, SafeModeRow};
 use crate::tx::{Failure, Tx, refuse};
 use crate::view::{Fault, View};
+use crate::{chunks, stripes};
 
 pub use restore::{Restore, restore, time_floor};
 
@@ -35,7 +35,7 @@ pub enum BackupCommand {
         name: String,
         only_incomplete: bool,
     },
-    /// Deletes those of the retained chunks that no pin needs.
+    /// Deletes those of the retained chunks and spare replicas that no pin needs.
     Release {
         chunks: Vec<ChunkId>,
     },
@@ -120,8 +120,21 @@ pub(crate) fn retain(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<
     Ok(true)
 }
 
+/// Called for a chunk whose stripe has just become coded. Returns whether a backup may name the chunk. No existing backup
+/// can decode it, so it needs a spare replica until those backups are removed.
+pub(crate) fn retain_spare(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<bool, Fault> {
+    let backups = rows::backups(tx.view())?;
+    let is_covered = backups.covers(chunk);
+    // An unused chunk has its row already, and later backups do not name it.
+    if is_covered && row.live_bytes > 0 {
+        tx.put(RetainedRow::key(chunk), &RetainedRow { last_pin: backups.last })?;
+    }
+    Ok(is_covered)
+}
+
 fn release(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
     tx.delete(RetainedRow::key(chunk));
+    stripes::release_spare(tx, chunk)?;
     match rows::chunk(tx.view(), chunk)? {
         Some(row) if row.live_bytes == 0 => chunks::delete(tx, chunk, &row),
         _ => Ok(()),

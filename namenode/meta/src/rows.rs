@@ -38,7 +38,7 @@
 //! | `Past` | table (u8), a key of that, snapshot | [`PastRow`]: what that row was when the snapshot was taken |
 //! | `PastIndex` | kind (u8); removal, or snapshot and a key of `Past` | [`IndexedFromRow`], [`RemovedSnapshotRow`], [`PastIndexRow`] |
 //! | `Kept` | chunk | [`KeptRow`]: how much of it only snapshots have |
-//! | `Retained` | chunk | [`RetainedRow`]: only backups need the chunk |
+//! | `Retained` | chunk | [`RetainedRow`]: only backups need the chunk, or its spare replica |
 //! | `Hashes` | inode | [`HashesRow`]: recorded parts of the file's BLAKE3 tree |
 //! | `Leases` | inode | [`LeaseRow`]: the file's write lease and its fenced sessions |
 //! | `LeaseHolders` | holder's name | [`LeaseHolderRow`]: its last renewal |

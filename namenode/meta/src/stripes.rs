@@ -11,7 +11,7 @@ mod steps;
 pub use health::{Siblings, exposure, layout, margin, margin_of, readable, stored_share};
 pub use steps::is_needed;
 pub(crate) use steps::{
-    apply, counts_of, forget, inherit, keep_unused, list_of, raise_replication, set_coding, set_replication,
+    apply, counts_of, forget, inherit, keep_unused, list_of, raise_replication, release_spare, replica_dropped, set_coding, set_replication,
 };
 
 use dfs_proto::erasure::Scheme;
@@ -30,7 +30,8 @@ pub enum StripeCommand {
     /// Makes a stripe of due chunks, and allocates its parity chunks. `homes` has a datanode for each data chunk and
     /// then for each parity chunk.
     Begin { scheme: Scheme, data: Vec<ChunkId>, homes: Vec<NodeId> },
-    /// The proposer has had the replicas on the homes verified by decoding. All other replicas are dropped.
+    /// The proposer has had the replicas on the homes verified by decoding. All other replicas are dropped,
+    /// except a spare one of each chunk that a backup may name.
     Finish { stripe: ChunkId, hashes: Vec<u64> },
     /// Gives up a stripe that is still encoding. Does nothing to any other.
     Abort { stripe: ChunkId },
@@ -48,6 +49,11 @@ pub fn wanted(view: &dyn View, chunk: ChunkId) -> Result<Option<Scheme>, Fault> 
 /// Whether a chunk is a data or parity member of a stripe in any state.
 pub fn is_member(view: &dyn View, chunk: ChunkId) -> Result<bool, Fault> {
     Ok(rows::coding(view, chunk)?.is_some_and(|coding| coding.stripe.is_some()))
+}
+
+/// See [`rows::CodingRow::has_spare`].
+pub fn has_spare(view: &dyn View, chunk: ChunkId) -> Result<bool, Fault> {
+    Ok(rows::coding(view, chunk)?.is_some_and(|coding| coding.has_spare()))
 }
 
 /// The stripe of a chunk, with its ID.

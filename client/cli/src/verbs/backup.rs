@@ -112,7 +112,7 @@ async fn list(context: &Context) -> Result {
     }
     context.out.table(&table)?;
     let (bytes, chunks) = (units::human(backups.retained_bytes), plural(backups.retained_chunks, "chunk"));
-    context.out.say(format!("backups hold {bytes} of deleted data in {chunks}"))
+    context.out.say(format!("backups hold {bytes} of deleted data and spare replicas in {chunks}"))
 }
 
 async fn remove(context: &Context, names: &[String]) -> Result {

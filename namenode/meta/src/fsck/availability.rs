@@ -54,7 +54,7 @@ fn report_missing(
     known: Known<'_>,
     found: &mut Findings,
 ) -> Result<(), Fault> {
-    if rows::get(view, &RetainedRow::key(chunk))?.is_some() {
+    if row.live_bytes == 0 && rows::get(view, &RetainedRow::key(chunk))?.is_some() {
         let text = format!("chunk {chunk}, which only backups need, has no healthy replica");
         found.chunk(ProblemKind::Missing, chunk, None, text);
     }

@@ -226,7 +226,8 @@ fn check_chunk(
 fn check_marks(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
     rows::try_scan_all::<RetainedRow>(view, &mut |key, _| {
         let chunk = ChunkId(rows::key_number::<RetainedRow>(key, 0)?);
-        if !rows::chunk(view, chunk)?.is_some_and(|row| row.is_sealed() && row.live_bytes == 0) {
+        let has_spare = stripes::has_spare(view, chunk)?;
+        if !rows::chunk(view, chunk)?.is_some_and(|row| row.is_sealed() && (row.live_bytes == 0 || has_spare)) {
             found.broken_chunk(chunk, format!("chunk {chunk} is retained for backups, but is missing or in use"));
         }
         Ok(())

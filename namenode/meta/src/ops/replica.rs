@@ -48,6 +48,7 @@ pub(crate) fn drop(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, node: NodeId) 
         return Err(refuse(ErrorKind::NotPermitted, message));
     }
     chunks::drop_replica(tx, chunk, row, node)?;
+    crate::stripes::replica_dropped(tx, chunk)?;
     Ok(Reply::Done)
 }
 

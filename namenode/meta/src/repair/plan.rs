@@ -358,7 +358,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Of replicas of which there is one too many, the one to go: the one with most of the others beside it, and of these
-    /// a misplaced one, and then the one on the fullest node.
+    /// a misplaced one, and then the one on the fullest node. It is never the home of a chunk with a spare replica.
     pub(super) fn superfluous(
         &self,
         chunk: &ChunkView,
@@ -370,6 +370,7 @@ impl<'a> Planner<'a> {
         replicas
             .iter()
             .copied()
+            .filter(|node| chunk.home() != Some(*node))
             .max_by_key(|node| (closeness(*node), chunk.placing.is_misplaced(*node), used(*node), *node))
     }
 

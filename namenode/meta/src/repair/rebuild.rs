@@ -2,7 +2,7 @@
 //!
 //! A member without a live replica is rebuilt from the others. The number of further losses that its stripe survives
 //! ranks it among the replicated chunks: none is as urgent as one copy left. No copy of a member goes to a machine that
-//! has another member.
+//! has another member. The exception is the spare replica for backups, while the member's home has a good one.
 
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::Liveness;
@@ -16,6 +16,11 @@ use crate::stripes::form::share_machine;
 impl ChunkView {
     pub(super) fn is_in_stripe(&self, state: StripeState) -> bool {
         self.stripe.as_ref().is_some_and(|siblings| siblings.state == state)
+    }
+
+    /// The replica that keeps the chunk apart from the other members, if the chunk also has a spare one.
+    pub(super) fn home(&self) -> Option<NodeId> {
+        self.stripe.as_ref()?.home.filter(|home| !self.leaving.contains(home))
     }
 
     /// The losses that the chunk's stripe survives beyond those of its replicas.
@@ -63,11 +68,11 @@ impl Planner<'_> {
         holders.filter_map(|node| self.nodes.get(node)).find(fits).map(|node| node.node)
     }
 
-    /// The datanodes that have other members of a coded stripe or are about to get one.
+    /// The datanodes that have other members of a coded stripe or are about to get one. Empty if they do not matter,
+    /// because only a spare replica is to be placed or dropped.
     pub(super) fn siblings(&self, chunk: &ChunkView) -> Vec<NodeId> {
-        let Some(siblings) = chunk.stripe.as_ref().filter(|siblings| siblings.state == StripeState::Coded) else {
-            return Vec::new();
-        };
+        let matter = |siblings: &&Siblings| siblings.state == StripeState::Coded && chunk.home().is_none();
+        let Some(siblings) = chunk.stripe.as_ref().filter(matter) else { return Vec::new() };
         siblings
             .nodes
             .iter()
@@ -123,6 +128,7 @@ mod tests {
             stripe: ChunkId(3),
             state: StripeState::Coded,
             nodes: others().map(NodeId).collect(),
+            home: None,
             sources: others().filter(|other| !lost.contains(other)).map(NodeId).collect(),
             lost: lost.iter().copied().map(ChunkId).collect(),
             margin: 2_u8.checked_sub(lost.len() as u8),
@@ -192,6 +198,33 @@ mod tests {
         damaged.stripe.as_mut().unwrap().may_heal = true;
         assert_eq!(copies(&planned(std::slice::from_ref(&damaged), &nodes)), [(1, 1, true)]);
         assert_eq!(copies(&planned(&[ChunkView { hopeless: true, ..damaged }], &nodes)), []);
+    }
+
+    /// Member 1 with a spare replica, at home on datanode 1.
+    fn with_spare(target: u8, replicas: &[u64]) -> ChunkView {
+        let stripe = member(1, &[]).stripe.map(|siblings| Siblings { home: Some(NodeId(1)), ..siblings });
+        ChunkView { stripe, ..chunk(1, target, replicas) }
+    }
+
+    #[test]
+    fn a_spare_replica_may_go_beside_another_member_but_the_replacement_of_a_home_may_not() {
+        // Datanode 5 shares the home's machine.
+        let nodes = nodes(&[1, 2, 3, 4, 1], &[3, 4]);
+        assert_eq!(copies(&planned(&[with_spare(2, &[1, 3])], &nodes)), [(1, 2, false)]);
+        let leaving = ChunkView { leaving: vec![NodeId(1)], ..with_spare(2, &[1, 3]) };
+        assert!(copies(&planned(&[leaving], &nodes)).iter().all(|(_, target, _)| *target == 5));
+    }
+
+    #[test]
+    fn the_home_stays_when_the_replicas_beside_it_are_dropped() {
+        let mut nodes = nodes(&[1, 2, 3, 4, 1, 6], &[]);
+        nodes[0].free_bytes = 1 << 20;
+        let dropped = |target, replicas| {
+            let drops = planned(&[with_spare(target, replicas)], &nodes).drops;
+            drops.iter().map(|drop| drop.node.0).collect::<Vec<_>>()
+        };
+        assert_eq!(dropped(2, &[1, 2, 5]), [5]);
+        assert_eq!(dropped(1, &[1, 6]), [6]);
     }
 
     #[test]

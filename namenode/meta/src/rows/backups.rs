@@ -49,10 +49,11 @@ impl BackupsRow {
     }
 }
 
-/// Marks a sealed chunk that no file or snapshot uses, and that is kept for backups.
+/// Marks a sealed chunk that no file or snapshot uses, and that is kept for backups. It also marks a coded chunk in use
+/// that keeps a spare replica for them.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RetainedRow {
-    /// `BackupsRow::last` when the chunk lost its last use.
+    /// `BackupsRow::last` when the chunk lost its last use or was coded.
     pub last_pin: u64,
 }
 

@@ -22,7 +22,8 @@ pub struct CodingRow {
     pub coded: bool,
     /// The target that the chunk would have without erasure coding.
     pub replication: u8,
-    /// The lowest target between two stripes, so that the chunk survives as many losses as its scheme promises.
+    /// The lowest target. Between two stripes it lets the chunk survive as many losses as its scheme promises. For a
+    /// coded chunk it is 2 while a backup needs a spare replica, and then 1 until that replica is dropped.
     pub floor: u8,
 }
 
@@ -37,7 +38,12 @@ impl CodingRow {
 
     /// The chunk's `ChunkRow::target`.
     pub fn target(&self) -> u8 {
-        if self.coded { 1 } else { self.replication.max(self.floor) }
+        self.floor.max(if self.coded { 1 } else { self.replication })
+    }
+
+    /// Whether the chunk is coded and has a replica besides its home's, for backups that do not know its stripe.
+    pub fn has_spare(&self) -> bool {
+        self.coded && self.floor > 0
     }
 
     /// The scheme for which the chunk waits.
@@ -62,7 +68,8 @@ pub struct StripeRow {
 pub struct StripeMember {
     pub chunk: ChunkId,
     pub len: u32,
-    /// The datanode whose replica stays when encoding ends. Afterwards only the chunk's row says where it is.
+    /// The datanode whose replica stays when encoding ends. Afterwards only the chunk's row says where it is,
+    /// and this field only tells that replica from a spare one.
     pub home: NodeId,
     /// The first eight bytes of the BLAKE3 hash of its bytes, little-endian; 0 while encoding.
     pub hash: u64,

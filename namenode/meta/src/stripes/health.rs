@@ -8,7 +8,7 @@ use dfs_proto::msg::stripes::{MemberAt, Share, StripeLayout, StripeState};
 use dfs_proto::{ChunkId, Extent, NodeId};
 
 use crate::repair::{Known, NodeView};
-use crate::rows::{self, StripeRow};
+use crate::rows::{self, StripeMember, StripeRow};
 use crate::spread::Place;
 use crate::view::{Fault, View};
 
@@ -17,8 +17,11 @@ use crate::view::{Fault, View};
 pub struct Siblings {
     pub stripe: ChunkId,
     pub state: StripeState,
-    /// The datanodes that have or are receiving another member. Empty unless the stripe is coded.
+    /// The datanodes that have or are receiving another member, without the spare replicas for backups. Empty unless the
+    /// stripe is coded.
     pub nodes: Vec<NodeId>,
+    /// If this chunk has a spare replica: its home, provided that the replica there is good.
+    pub home: Option<NodeId>,
     /// A datanode with a good replica for each other member that has one.
     pub sources: Vec<NodeId>,
     /// The members without a good replica, which may include this chunk.
@@ -40,16 +43,24 @@ impl Siblings {
     ) -> Result<Option<Siblings>, Fault> {
         let Some((id, stripe)) = super::of_chunk(view, chunk)? else { return Ok(None) };
         let (mut nodes, mut sources, mut lost) = (Vec::new(), Vec::new(), Vec::new());
-        let mut reachable = Vec::new();
-        for member in stripe.members.iter().map(|member| member.chunk) {
-            let replicas = rows::chunk(view, member)?.map(|row| row.replicas).unwrap_or_default();
+        let (mut reachable, mut own_home) = (Vec::new(), None);
+        for &StripeMember { chunk: member, home, .. } in &stripe.members {
+            let mut replicas = rows::chunk(view, member)?.map(|row| row.replicas).unwrap_or_default();
             let good = replicas.iter().copied().find(|node| is_good(known, member, *node));
             reachable.extend(replicas.iter().copied().find(|node| (known.live)(*node)));
             lost.extend(good.is_none().then_some(member));
-            if member != chunk {
-                sources.extend(good);
-                nodes.extend(replicas.into_iter().chain(arriving(member)));
+            let has_spare = (member == chunk || replicas.len() > 1) && super::has_spare(view, member)?;
+            let home = Some(home).filter(|home| has_spare && replicas.contains(home) && is_good(known, member, *home));
+            if member == chunk {
+                own_home = home;
+                continue;
             }
+            if has_spare {
+                // Without a home, the newest replica is the one that was placed apart from the other members.
+                replicas = Vec::from_iter(home.or(replicas.last().copied()));
+            }
+            sources.extend(good);
+            nodes.extend(replicas.into_iter().chain(arriving(member)));
         }
         if stripe.state != StripeState::Coded {
             nodes.clear();
@@ -57,11 +68,15 @@ impl Siblings {
         let margin = spare(&stripe, stripe.members.len() - lost.len());
         let may_heal = margin.is_none() && spare(&stripe, reachable.len()).is_some_and(|spare| spare > 0);
         let sources = if may_heal { reachable } else { sources };
-        Ok(Some(Siblings { stripe: id, state: stripe.state, nodes, sources, lost, margin, may_heal }))
+        Ok(Some(Siblings { stripe: id, state: stripe.state, nodes, home: own_home, sources, lost, margin, may_heal }))
     }
 
     /// Whether a datanode other than `from` could take the chunk without sharing a machine with another member.
     pub fn leaves_machine(&self, from: NodeId, nodes: &[NodeView]) -> bool {
+        // A spare replica may go beside another member.
+        if self.home.is_some_and(|home| home != from) {
+            return true;
+        }
         let taken: Vec<&NodeView> = nodes.iter().filter(|view| self.nodes.contains(&view.node)).collect();
         let is_free = |view: &NodeView| {
             !taken.iter().any(|other| super::form::share_machine((view.node, &view.place), (other.node, &other.place)))

@@ -20,7 +20,8 @@ use crate::{backup, chunks, rules};
 /// A stripe is dissolved once this part of its data is in deleted chunks. Less is not worth copying the rest.
 const DEAD_SHARE: u64 = 4;
 
-/// The replicas of a parity or deleted chunk that outlives its stripe for a backup.
+/// The replicas of a chunk whose protection a backup does not know: a parity or deleted chunk that outlives its stripe,
+/// or a data chunk that was coded after the backup. A restore then survives the loss of one machine.
 const RETAINED_TARGET: u8 = 2;
 
 /// `Body::SetCoding`.
@@ -40,7 +41,7 @@ pub(crate) fn set_coding(tx: &mut Tx<'_>, list: &[ChunkId], scheme: Option<Schem
         let plain = CodingRow { wanted: None, stripe: None, coded: false, replication: row.target, floor: 0 };
         let before = rows::coding(tx.view(), chunk)?.unwrap_or(plain);
         if before.wanted != scheme {
-            let floor = if before.floor > 0 { floor_for(scheme) } else { 0 };
+            let floor = if before.floor > 0 && !before.coded { floor_for(scheme) } else { before.floor };
             put_coding(tx, chunk, CodingRow { wanted: scheme, floor, ..before })?;
             changed.extend(before.stripe);
         }
@@ -130,6 +131,11 @@ fn finish(tx: &mut Tx<'_>, id: ChunkId, hashes: &[u64]) -> Result<(), Failure> {
             continue;
         }
         let coding = member_coding(tx.view(), chunk)?;
+        if row.target >= RETAINED_TARGET && backup::retain_spare(tx, chunk, &row)? {
+            // The repair planner chooses the spare replica, because it knows the machines and racks.
+            put_coding(tx, chunk, CodingRow { coded: true, floor: RETAINED_TARGET, ..coding })?;
+            continue;
+        }
         put_coding(tx, chunk, CodingRow { coded: true, floor: 0, ..coding })?;
         for node in row.replicas.into_iter().filter(|node| *node != home) {
             let row = existing(tx.view(), chunk)?;
@@ -201,6 +207,22 @@ pub(crate) fn keep_unused(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Re
     tx.put(ChunkRow::key(chunk), row)?;
     review(tx, stripe)?;
     Ok(true)
+}
+
+/// Lowers the target of a chunk whose spare replica no backup needs any more. The repair planner drops the replica,
+/// because it knows whether the other one is good.
+pub(crate) fn release_spare(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
+    let Some(coding) = rows::coding(tx.view(), chunk)?.filter(CodingRow::has_spare) else { return Ok(()) };
+    let floor = u8::from(existing(tx.view(), chunk)?.replicas.len() > 1);
+    put_coding(tx, chunk, CodingRow { floor, ..coding })
+}
+
+/// Makes a chunk an ordinary member once its released spare replica is gone.
+pub(crate) fn replica_dropped(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
+    match rows::coding(tx.view(), chunk)? {
+        Some(coding) if coding.coded && coding.floor == 1 => release_spare(tx, chunk),
+        _ => Ok(()),
+    }
 }
 
 /// Takes a chunk out of erasure coding before its length changes. Its stripe ends at once.
@@ -338,6 +360,10 @@ fn shift_counts(tx: &mut Tx<'_>, before: StripeCounts, after: StripeCounts) -> R
 /// Writes a chunk's coding row, and the target that follows from it.
 fn put_coding(tx: &mut Tx<'_>, chunk: ChunkId, coding: CodingRow) -> Result<(), Fault> {
     let row = existing(tx.view(), chunk)?;
+    // With its replication back, the chunk needs no spare replica.
+    if !coding.coded && row.live_bytes > 0 && tx.get(&RetainedRow::key(chunk))?.is_some() {
+        tx.delete(RetainedRow::key(chunk));
+    }
     put_coding_row(tx, chunk, row.len, coding)?;
     // The coding decides whether and with which others a small chunk is merged, but its own row may not change.
     if coding.stripe.is_none() && Purpose::Merge.selects(&row) {

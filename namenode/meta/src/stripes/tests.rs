@@ -10,6 +10,8 @@ use crate::repair::Known;
 use crate::rows::{CodingRow, StripeList};
 use crate::testing::{NODES, Rig, kind_of};
 
+mod backups;
+
 const ROOT: InodeId = InodeId::ROOT;
 const TWO_TWO: Scheme = Scheme { data: 2, parity: 2 };
 const FILES: [&str; 2] = ["a", "b"];
@@ -72,6 +74,11 @@ impl World {
         rows::stripes_from(&self.rig.state, ChunkId(0), 99).unwrap()
     }
 
+    fn siblings(&self, chunk: ChunkId) -> Option<Siblings> {
+        let known = Known { live: &|_| true, bad: &|_, _| false };
+        Siblings::load(&self.rig.state, chunk, known, &|_| Vec::new()).unwrap()
+    }
+
     fn counts(&self) -> StripeCounts {
         rows::stripe_counts(&self.rig.state).unwrap()
     }
@@ -88,9 +95,11 @@ impl World {
         }
         if let Some(&chunk) = rows::attention(&self.rig.state, 1).unwrap().first() {
             let row = self.row(chunk).unwrap();
+            let home = self.siblings(chunk).and_then(|siblings| siblings.home);
+            let surplus = || *row.replicas.iter().find(|node| Some(**node) != home).unwrap();
             return Some(match row.replicas.len() < row.target.into() {
                 true => add(chunk, &row, *NODES.iter().find(|node| !row.replicas.contains(node)).unwrap()),
-                false => Body::DropReplica { chunk, epoch: row.epoch, node: row.replicas[0] },
+                false => Body::DropReplica { chunk, epoch: row.epoch, node: surplus() },
             });
         }
         for (id, stripe) in stripes {

@@ -84,7 +84,7 @@ impl Pass<'_> {
                     is_data_lost |= stripes::is_needed(self.view, member.chunk)?;
                 }
                 [node] => at.push(node),
-                _ => self.memory.round.is_unsettled = true,
+                _ => self.memory.round.is_unsettled |= !stripes::has_spare(self.view, member.chunk)?,
             }
         }
         // The parity protects nothing any more, so the surviving data gets replicas. If the datanodes of lost data may
