@@ -23,6 +23,7 @@ use crate::orders::Orders;
 use crate::scrub::Wish;
 use crate::serve::door::Door;
 use crate::store::Store;
+use crate::stripe::Prefetched;
 
 /// Bytes that all reads together may hold on their way from disk to network. Not shared with appends:
 /// those wait for other nodes, and two nodes that wait for each other's memory would wait for ever.
@@ -54,6 +55,7 @@ pub struct Node {
     pub meter: Meter,
     pub read_memory: Semaphore,
     pub decodings: Semaphore,
+    pub prefetched: Prefetched,
     pub append_streams: Semaphore,
     pub append_spare: Arc<Semaphore>,
     /// For clients on this machine.
@@ -93,6 +95,7 @@ impl Node {
             meter: Meter::default(),
             read_memory: Semaphore::new(READ_MEMORY_BYTES),
             decodings: Semaphore::new(DECODINGS_MAX),
+            prefetched: Prefetched::default(),
             append_streams: Semaphore::new(APPEND_STREAMS_MAX),
             append_spare: Arc::new(Semaphore::new(APPEND_SPARE_BYTES)),
             door: Door::new(),

@@ -83,14 +83,9 @@ pub async fn receive_frames(recv: &mut RecvStream) -> (Vec<(FrameHeader, Bytes)>
     let mut frames = Vec::new();
     let mut bytes = 0;
     while bytes < RECEIVE_BYTES {
-        let mut header = [0; FRAME_HEADER_LEN];
-        match within(recv.read_exact_or_end(&mut header)).await {
-            Ok(true) => {}
-            Ok(false) => return (frames, Some(Ok(()))),
-            Err(error) => return (frames, Some(Err(SourceError::Away(error)))),
-        }
-        let Some(header) = FrameHeader::from_bytes(&header) else {
-            return (frames, Some(Err(SourceError::Bad("received an invalid frame".into()))));
+        let header = match receive_header(recv).await {
+            Ok(Some(header)) => header,
+            end => return (frames, Some(end.map(drop))),
         };
         match within(recv.read_whole(header.len as usize)).await {
             Ok(data) => frames.push((header, data)),
@@ -99,6 +94,20 @@ pub async fn receive_frames(recv: &mut RecvStream) -> (Vec<(FrameHeader, Bytes)>
         bytes += header.len as usize;
     }
     (frames, None)
+}
+
+/// The header of the next frame, or `None` at the end of the stream.
+pub async fn receive_header(recv: &mut RecvStream) -> Result<Option<FrameHeader>, SourceError> {
+    let mut header = [0; FRAME_HEADER_LEN];
+    if !within(recv.read_exact_or_end(&mut header)).await.map_err(SourceError::Away)? {
+        return Ok(None);
+    }
+    FrameHeader::from_bytes(&header).map(Some).ok_or_else(|| SourceError::Bad("received an invalid frame".into()))
+}
+
+/// Receives the bytes of a frame.
+pub async fn receive_into(recv: &mut RecvStream, bytes: &mut [u8]) -> Result<(), SourceError> {
+    within(recv.read_exact(bytes)).await.map_err(SourceError::Away)
 }
 
 async fn within<T>(work: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {

@@ -2,7 +2,9 @@
 //!
 //! All of it works on one window of the members at a time, so a job holds about 2 MiB for each member.
 
+mod fetch;
 mod members;
+mod prefetch;
 
 use std::sync::Arc;
 
@@ -20,6 +22,7 @@ use crate::node::Node;
 use crate::replicate;
 use crate::store::{Incoming, StoreError};
 pub use members::Members;
+pub use prefetch::{Lookup, Prefetched};
 
 /// Bytes of each member that are processed at a time.
 pub const WINDOW: u32 = 1 << 20;

@@ -16,7 +16,7 @@ use tracing::debug;
 
 use crate::monitoring::events;
 use crate::node::Node;
-use crate::stripe::{self, Members, WINDOW};
+use crate::stripe::{self, Lookup, Members, WINDOW};
 
 /// A client that takes nothing for this long loses its place.
 const SEND_DEADLINE: Duration = Duration::from_secs(30);
@@ -64,8 +64,17 @@ async fn stream(
     let place = timeout(QUEUE_DEADLINE, node.decodings.acquire()).await.ok().and_then(Result::ok);
     let _place = place.ok_or_else(|| WireError::new(ErrorKind::Unavailable, "too many concurrent degraded reads"))?;
     let lost = |reason: String| WireError::new(ErrorKind::Unavailable, reason);
-    for start in (offset..offset + len).step_by(WINDOW as usize) {
-        let decoded = members.decode(at, start, WINDOW.min(offset + len - start)).await?;
+    let (mut start, end) = (offset, offset + len);
+    while start < end {
+        let decoded = match node.prefetched.take(chunk, start, WINDOW.min(end - start)) {
+            Lookup::Found(bytes) => bytes,
+            Lookup::Missing(missing) => {
+                let others = if node.prefetched.wants(len.min(WINDOW)) { members.lost_after(at, start) } else { Vec::new() };
+                let (decoded, others) = members.decode_with(at, &others, start, missing).await?;
+                others.into_iter().for_each(|(other, bytes)| node.prefetched.insert(other, start, bytes));
+                decoded
+            }
+        };
         let read_bytes = decoded.len() as u64;
         let frames = node.store.blocking(move |_| stripe::frames(chunk, start, &decoded));
         let mut pieces = Vec::new();
@@ -80,6 +89,7 @@ async fn stream(
         let sent = timeout(SEND_DEADLINE, send.send_raw_all(&mut pieces)).await;
         sent.map_err(|_| lost("the client stopped reading".into()))?.map_err(|error| lost(error.to_string()))?;
         node.meter.add(Load { read_bytes, ..Load::default() });
+        start += read_bytes as u32;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Reads verified ranges of a stripe's members, and decodes one member from the others.
+//! Chooses which members of a stripe to read, and decodes lost members from them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,18 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::erasure::{BLOCK, Code, CodeError, Combination};
-use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::msg::node::Outcome;
-use dfs_proto::msg::stripes::{MemberAt, StripeLayout, StripeTicket};
-use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, FrameHeader, Timestamp, WireError};
+use dfs_proto::msg::stripes::{StripeLayout, StripeTicket};
+use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, Timestamp, WireError};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tracing::{Instrument, Span};
 
+use super::fetch::{Miss, Range, read};
 use crate::clock;
 use crate::node::Node;
-use crate::source::{self, SourceError, Wanted};
-use crate::store::{Store, StoreError};
 
 /// If no member has arrived for this long, one more is requested. A dead datanode would otherwise cost a timeout.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
@@ -70,6 +67,25 @@ impl Members {
     /// # Errors
     /// `Corrupt` if too many members are damaged in this range, and `Unavailable` if some may still come back.
     pub async fn decode(&mut self, wanted: usize, offset: u32, len: u32) -> Result<Bytes, WireError> {
+        self.decode_with(wanted, &[], offset, len).await.map(|(bytes, _)| bytes)
+    }
+
+    /// The lost data members that reach beyond `offset`, and that a sequential reader comes to after the member `at`.
+    /// A file's chunks are allocated in the order of their IDs.
+    pub fn lost_after(&self, at: usize, offset: u32) -> Vec<usize> {
+        let members = &self.layout.members;
+        let is_next = |other: &usize| members[*other].chunk > members[at].chunk && members[*other].len > offset;
+        (0..self.layout.code().data).filter(is_next).filter(|other| members[*other].replicas.is_empty()).collect()
+    }
+
+    /// As `decode`. From the same reads it also decodes what the members `others` have of the range, if it can.
+    pub async fn decode_with(
+        &mut self,
+        wanted: usize,
+        others: &[usize],
+        offset: u32,
+        len: u32,
+    ) -> Result<(Bytes, Vec<(ChunkId, Bytes)>), WireError> {
         let (code, members) = (self.layout.code(), &self.layout.members);
         let start = offset / BLOCK * BLOCK;
         let span = (offset + len).next_multiple_of(BLOCK) - start;
@@ -96,20 +112,26 @@ impl Members {
                     // The member's own replica may be damaged elsewhere and intact here.
                     self.start(&mut reads, wanted, offset, len, false);
                     let own = reads.join_next().await.and_then(|read| read.ok()?.1.ok());
-                    return own.ok_or_else(|| undecodable(code, found.len(), &misses));
+                    return own.map(|own| (own, Vec::new())).ok_or_else(|| undecodable(code, found.len(), &misses));
                 }
             }
         }
         order[..asked].iter().for_each(|at| self.demoted[*at] = !found.contains_key(at));
 
         let skip = (offset - start) as usize;
+        let part = |at: &usize| (*at, members[*at].chunk, len.min(members[*at].len.saturating_sub(offset)));
+        let others: Vec<(usize, ChunkId, u32)> = others.iter().map(part).collect();
         let decoded = self.node.store.blocking(move |_| {
             let (sources, bytes): (Vec<usize>, Vec<Bytes>) = found.into_iter().unzip();
-            combination((code, sources, wanted)).map(|combination| combination.apply(&bytes, skip + len as usize))
+            let decode = |at: usize, len: u32| {
+                let decoded = combination((code, sources.clone(), at))?.apply(&bytes, skip + len as usize);
+                Ok::<_, CodeError>(Bytes::from(decoded).slice(skip..))
+            };
+            let others = others.into_iter().map(|(at, chunk, len)| decode(at, len).map(|bytes| (chunk, bytes)));
+            Ok::<_, CodeError>((decode(wanted, len)?, others.collect::<Result<Vec<_>, CodeError>>()?))
         });
         let decoded = decoded.await.map_err(|error| error.to_wire())?;
-        let decoded = decoded.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?;
-        Ok(Bytes::from(decoded).slice(skip..))
+        decoded.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))
     }
 
     /// Starts reading the part of a range that a member has.
@@ -125,13 +147,6 @@ impl Members {
 
 /// Dropping it ends the reads in progress.
 type Reads = JoinSet<(usize, Result<Bytes, Miss>)>;
-
-/// Why a member could not be read.
-struct Miss {
-    /// Every listed replica is damaged or missing.
-    is_damaged: bool,
-    reason: String,
-}
 
 fn undecodable(code: Code, found: usize, misses: &[Miss]) -> WireError {
     let damaged = misses.iter().filter(|miss| miss.is_damaged).count();
@@ -154,105 +169,4 @@ fn combination(pattern: Pattern) -> Result<Combination, CodeError> {
     }
     cache.insert(pattern, combination.clone());
     Ok(combination)
-}
-
-#[derive(Clone, Copy)]
-struct Range {
-    chunk: ChunkId,
-    offset: u32,
-    len: u32,
-    sealed_only: bool,
-}
-
-/// Reads a range from the first replica that has all of it, this datanode's own first.
-async fn read(node: &Arc<Node>, member: &MemberAt, range: Range, capability: &Capability) -> Result<Bytes, Miss> {
-    if range.len == 0 {
-        return Ok(Bytes::new());
-    }
-    let &MemberAt { chunk, epoch, .. } = member;
-    let mut replicas = member.replicas.clone();
-    replicas.sort_by_key(|replica| replica.node != node.id());
-    let mut miss = Miss { is_damaged: true, reason: format!("chunk {chunk} has no replica") };
-    for replica in replicas {
-        let result = match replica.node == node.id() {
-            true => node.store.blocking(move |store| read_local(store, range)).await.map_err(SourceError::Here),
-            false => Ok(read_remote(node, &replica, range, capability).await),
-        };
-        let error = match result.and_then(|result| result) {
-            Ok(bytes) => return Ok(bytes),
-            Err(error) => error,
-        };
-        let is_damaged = matches!(error, SourceError::Bad(_));
-        if is_damaged {
-            node.outcomes.push(Outcome::Suspected { chunk, epoch, node: replica.node });
-        }
-        miss.is_damaged &= is_damaged;
-        miss.reason = format!("chunk {chunk} on node {}: {error}", replica.node);
-    }
-    Err(miss)
-}
-
-fn read_local(store: &Store, range: Range) -> Result<Bytes, SourceError> {
-    let classify = |error: StoreError| match error.kind() {
-        ErrorKind::BadReplica => SourceError::Bad(error.to_string()),
-        _ => SourceError::Here(error),
-    };
-    let mut reader = store.reader(range.chunk, dfs_proto::Epoch::FIRST, range.offset, range.len).map_err(classify)?;
-    require_sealed(range, reader.is_sealed())?;
-    let mut frames = Vec::new();
-    while let Some(batch) = reader.next_batch().map_err(classify)? {
-        frames.extend(batch.iter().map(|(header, bytes)| (*header, bytes)));
-    }
-    assemble(range, &frames)
-}
-
-async fn read_remote(
-    node: &Arc<Node>,
-    replica: &ReplicaAt,
-    range: Range,
-    capability: &Capability,
-) -> Result<Bytes, SourceError> {
-    let Range { chunk, offset, len, .. } = range;
-    // A byte of a chunk is written once, so a replica of any epoch has the right one.
-    let wanted = Wanted { chunk, epoch: dfs_proto::Epoch::FIRST, offset, len, capability };
-    let (mut recv, reply) = source::request_with_reply(node, &wanted, replica).await?;
-    require_sealed(range, reply.sealed)?;
-    let (mut frames, mut received) = (Vec::<(FrameHeader, Bytes)>::new(), 0);
-    while frames.last().is_none_or(|(header, _)| header.end() < offset + len)
-        && received <= 2 * len as usize + (1 << 20)
-    {
-        let (more, end) = source::receive_frames(&mut recv).await;
-        received += more.iter().map(|(_, bytes)| bytes.len()).sum::<usize>();
-        frames.extend(more);
-        if let Some(end) = end {
-            end?;
-            break;
-        }
-    }
-    node.store.blocking(move |_| assemble(range, &frames)).await?
-}
-
-fn require_sealed(range: Range, is_sealed: bool) -> Result<(), SourceError> {
-    match range.sealed_only && !is_sealed {
-        true => Err(SourceError::Here(StoreError::NotSealed(range.chunk))),
-        false => Ok(()),
-    }
-}
-
-/// Verifies the frames that cover a range, and cuts the range out of them.
-fn assemble(range: Range, frames: &[(FrameHeader, Bytes)]) -> Result<Bytes, SourceError> {
-    let (mut at, end) = (range.offset, range.offset + range.len);
-    let mut bytes = Vec::with_capacity(range.len as usize);
-    for (header, data) in frames {
-        if at == end {
-            break;
-        }
-        if !(header.offset..header.end()).contains(&at) || !header.matches(range.chunk, data) {
-            return Err(SourceError::Bad(format!("the frame at byte {} is damaged", header.offset)));
-        }
-        let until = header.end().min(end);
-        bytes.extend_from_slice(&data[(at - header.offset) as usize..(until - header.offset) as usize]);
-        at = until;
-    }
-    if at < end { Err(SourceError::Bad(format!("the replica ends at byte {at}"))) } else { Ok(bytes.into()) }
 }

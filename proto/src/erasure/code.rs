@@ -14,6 +14,8 @@ const BLOCK_LEN: usize = BLOCK as usize;
 /// Bytes that are combined at a time, so that the partial result stays in the first-level cache.
 const SLICE_LEN: usize = 16 << 10;
 
+static ZEROS: [u8; SLICE_LEN] = [0; SLICE_LEN];
+
 /// The numbers of members in one stripe. Data members come first, then parity members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Code {
@@ -122,8 +124,13 @@ impl Combination {
         let terms = sources.iter().zip(&self.weights).filter_map(|(bytes, weight)| Some((bytes.as_ref(), (*weight)?)));
         let terms: Vec<(&[u8], u16)> = terms.collect();
         let (engine, modulus) = (DefaultEngine::new(), u32::from(GF_MODULUS));
-        let mut result = vec![0; len.next_multiple_of(BLOCK_LEN)];
-        for (start, sum) in (0_usize..).step_by(SLICE_LEN).zip(result.chunks_mut(SLICE_LEN)) {
+        // Zeroing one slice at a time keeps it in the cache, and spares the allocator from mapping fresh pages.
+        let total = len.next_multiple_of(BLOCK_LEN);
+        let mut result = Vec::with_capacity(total);
+        for start in (0..total).step_by(SLICE_LEN) {
+            let end = total.min(start + SLICE_LEN);
+            result.extend_from_slice(&ZEROS[..end - start]);
+            let sum = &mut result[start..];
             // Horner's method, because the engine multiplies in place: add a term, then scale by the ratio of its
             // weight to the next one.
             for (at, (bytes, weight)) in terms.iter().enumerate() {

@@ -94,7 +94,7 @@ impl std::fmt::Debug for BackupPage {
 pub struct Backups {
     /// Oldest first.
     pub list: Vec<BackupInfo>,
-    /// Chunks that only backups need, and their bytes without replication.
+    /// Chunks that only backups need or that have a spare replica for them, and their bytes without replication.
     pub retained_chunks: u64,
     pub retained_bytes: u64,
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::msg::data::DataRequest;
 use dfs_proto::msg::meta::{ChunkLocation, MetaReply, MetaRequest, ReplicaAt};
-use dfs_proto::msg::stripes::StripeTicket;
+use dfs_proto::msg::stripes::{MemberAt, StripeTicket};
 use dfs_proto::{Capability, ChunkId, ErrorKind, Extent};
 use dfs_rpc::RpcError;
 use parking_lot::Mutex;
@@ -23,6 +23,12 @@ use crate::deadline::Deadline;
 
 /// A chunk's only replica may send nothing for this long before the client also tries decoding.
 const SILENCE: Duration = Duration::from_secs(1);
+
+/// A connection takes a few milliseconds. After this long, the client asks the leader whether the replica is lost.
+const CONNECTING: Duration = Duration::from_millis(25);
+
+/// Consecutive ranges of this many bytes go to different datanodes, because each receives k - 1 times what it sends.
+const DECODER_BYTES: u32 = 1 << 20;
 
 /// How long the leader's answer about a chunk is used. Then the client tries the chunk's replica again.
 const REMEMBERED: Duration = Duration::from_secs(5);
@@ -97,7 +103,7 @@ impl Reader {
         let flows = AtomicBool::new(false);
         let hedge = async {
             let [only] = location.replicas[..] else { return pending().await };
-            if !self.datanodes.health.is_suspect(only.node) {
+            if !self.datanodes.health.is_suspect(only.node) && !Box::pin(self.is_lost(location, &only, deadline)).await {
                 tokio::time::sleep(SILENCE).await;
                 while flows.swap(false, Ordering::Relaxed) {
                     tokio::time::sleep(SILENCE).await;
@@ -137,6 +143,21 @@ impl Reader {
             }
         }
         Err(round)
+    }
+
+    /// Whether the replica's datanode accepts no connection, and the leader has given up the replica too.
+    async fn is_lost(&self, location: &ChunkLocation, replica: &ReplicaAt, deadline: Deadline) -> bool {
+        let Some(capability) = &location.capability else { return false };
+        if tokio::time::timeout(CONNECTING, self.datanodes.connect(replica)).await.is_ok() {
+            return false;
+        }
+        let Ok(Some(stripe)) = self.locate_stripe(capability, deadline).await else { return false };
+        let is_listed = |member: &MemberAt| member.chunk == location.chunk && member.replicas.contains(replica);
+        let is_lost = !stripe.layout.members.iter().any(is_listed);
+        if !is_lost {
+            self.stripes.forget(location.chunk);
+        }
+        is_lost
     }
 
     async fn decode(
@@ -194,10 +215,13 @@ impl Reader {
         capability: &Capability,
     ) -> Result<Bytes, Miss> {
         let &Extent { chunk, chunk_offset: offset, len, .. } = extent;
+        let first_member = stripe.layout.members.first().map_or(chunk, |member| member.chunk);
+        let mut decoders = decoder_order(first_member, offset, decoders);
+        decoders.sort_by_cached_key(|decoder| self.datanodes.health.is_suspect(decoder.node));
         let (capability, stripe) = (capability.clone(), stripe.clone());
         let request = DataRequest::ReadDecoded { chunk, offset, len, capability, stripe };
         let mut miss = Miss::Away("no other chunk of its stripe is readable".into());
-        for decoder in self.datanodes.read_order(chunk, offset, decoders).into_iter().take(DECODERS_MAX) {
+        for decoder in decoders.into_iter().take(DECODERS_MAX) {
             let _reading = self.datanodes.health.reading(decoder.node);
             let started = async {
                 let mut recv = super::within_progress(self.send(&decoder, &request, len)).await?;
@@ -222,5 +246,34 @@ impl Reader {
             };
         }
         Err(miss)
+    }
+}
+
+/// The order in which to ask for a range. It is the same for every lost member of a stripe, so the client asks the
+/// datanode that has prefetched the range while it decoded an earlier member.
+fn decoder_order(first_member: ChunkId, offset: u32, decoders: &[ReplicaAt]) -> Vec<ReplicaAt> {
+    let mut order = decoders.to_vec();
+    // The multiplication spreads stripes whose IDs are a multiple of k apart.
+    let turn = (first_member.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) + u64::from(offset / DECODER_BYTES);
+    order.rotate_left(turn.checked_rem(decoders.len() as u64).unwrap_or(0) as usize);
+    order
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use dfs_proto::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn the_datanodes_of_a_stripe_share_its_ranges_and_short_stripes_start_on_different_ones() {
+        let at = |node: u8| ReplicaAt { node: NodeId(node.into()), addr: ([10, 0, 0, node], 1).into() };
+        let decoders: Vec<ReplicaAt> = (1..=6).map(at).collect();
+        let first = |stripe, offset| decoder_order(ChunkId(stripe), offset, &decoders)[0].node;
+        assert_eq!((0..6).map(|range| first(1, range * DECODER_BYTES)).collect::<BTreeSet<_>>().len(), 6);
+        assert_eq!((0..100).map(|stripe| first(6 * stripe, 0)).collect::<BTreeSet<_>>().len(), 6);
+        assert!(decoder_order(ChunkId(1), 0, &[]).is_empty());
     }
 }

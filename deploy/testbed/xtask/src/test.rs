@@ -32,6 +32,7 @@ const LONG_TESTS: &[&str] = &[
     "erasure::data_of_the_released_version_can_be_encoded_and_decoded",
     "erasure::overwrites_clones_snapshots_and_deletions_work_and_free_their_space",
     "erasure::code::tests::every_loss_pattern_of_the_wide_schemes_decodes",
+    "erasure_reads::a_sequential_reader_has_the_survivors_fetched_once_for_two_lost_chunks",
     "erasure_restore::a_restore_survives_a_lost_datanode_whatever_was_encoded_or_dissolved_after_the_backup",
     "fixtures::fixtures_before_the_release_open_hold_their_files_and_accept_changes",
     "keys::certificates_are_renewed_without_a_restart_and_revoked_everywhere",

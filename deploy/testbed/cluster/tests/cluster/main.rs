@@ -13,6 +13,7 @@ mod delegations;
 mod diagnostics;
 mod disks;
 mod erasure;
+mod erasure_reads;
 mod erasure_restore;
 mod faults;
 mod file_verbs;

@@ -35,35 +35,20 @@ const ROUNDS: usize = 3;
 const DEADLINE: Duration = Duration::from_secs(600);
 
 pub fn run(options: &Options) -> Result<()> {
+    ensure!(rustix::process::geteuid().is_root(), "the benchmark needs root: for network namespaces and cold caches");
     prerequisites::install()?;
     let (program, dir) = options.place.take()?;
-    let layout = Layout { namenodes: 1, datanodes: DATANODES, extra: vec!["--quiet".into()], ..Layout::default() };
-    let cluster = Cluster::up(&program, &dir.join("data"), layout).context("start the cluster")?;
-    cluster.configure_namenodes(QUICK_TIMERS)?;
     let (local, large_bytes) = (dir.join("local"), options.large_mib << 20);
 
-    put(&cluster, &local, "/large", [large_bytes].into_iter())?;
-    let replicated = read_rate(&cluster, large_bytes)?;
-    let mut spaces = vec![("large file", encode(&cluster, "/large", large_bytes)?)];
-    let mut rates =
-        vec![("replicated".to_owned(), replicated), ("6+3, healthy".into(), read_rate(&cluster, large_bytes)?)];
-    for lost in [1, 3] {
-        // The datanodes with the most data chunks are the worst to lose.
-        let stripes = erasure::stripes(&cluster)?.0;
-        let held =
-            |node: &String| stripes.iter().flat_map(|stripe| &stripe.data).filter(|at| at.nodes.contains(node)).count();
-        let mut nodes = cluster.datanodes();
-        nodes.sort_by_key(|node| std::cmp::Reverse(held(node)));
-        let killed = process::kill(&cluster, &nodes[..lost])?;
-        let members = stripes.iter().flat_map(|stripe| stripe.data.iter().chain(&stripe.parity));
-        let degraded = members.filter(|member| nodes[..lost].contains(&member.nodes[0])).count();
-        poll_until(DEADLINE, "the losses are counted", || {
-            Ok(erasure::status(&cluster)?["degraded_chunks"] == degraded)
-        })?;
-        rates.push((format!("6+3, {lost} of 9 datanodes lost"), read_rate(&cluster, large_bytes)?));
-        killed.undo()?;
-        cluster.wait_healthy(DEADLINE)?;
-    }
+    let cluster = start(&program, &dir.join("network"), &["--netns"])?;
+    let (_, network_rates) = measure_large(&cluster, &local, large_bytes)?;
+    cluster.down()?;
+    drop(cluster);
+    fs::remove_dir_all(dir.join("network"))?;
+
+    let cluster = start(&program, &dir.join("data"), &[])?;
+    let (space, rates) = measure_large(&cluster, &local, large_bytes)?;
+    let mut spaces = vec![("large file", space)];
     cluster.run(["rm", "-r", "/large"])?;
     poll_until(DEADLINE, "the large file is deleted", || Ok(cluster.status()?["counts"]["chunks"] == 0))?;
 
@@ -74,11 +59,50 @@ pub fn run(options: &Options) -> Result<()> {
     println!("\n1 namenode and {DATANODES} datanodes on this machine\n");
     println!("{:<30} {:>16} {:>14}", "6+3", "bytes per byte", "encoded in s");
     spaces.iter().for_each(|(what, (ratio, took))| println!("{what:<30} {ratio:>16.3} {:>14.1}", took.as_secs_f64()));
-    println!("\n{:<30} {:>16} {:>14}", "dfs cat, cold", "MB/s", "of replicated");
-    rates.iter().for_each(|(what, rate)| println!("{what:<30} {rate:>16.0} {:>14.2}", rate / replicated));
+    for (title, rates) in [("dfs cat, cold", rates), ("dfs cat, cold, over a network", network_rates)] {
+        println!("\n{title:<30} {:>16} {:>14}", "MB/s", "of replicated");
+        rates.iter().for_each(|(what, rate)| println!("{what:<30} {rate:>16.0} {:>14.2}", rate / rates[0].1));
+    }
     cluster.down()?;
     drop(cluster);
     Ok(fs::remove_dir_all(&dir)?)
+}
+
+fn start(program: &Path, dir: &Path, extra: &[&str]) -> Result<Cluster> {
+    let extra = extra.iter().chain(&["--quiet"]).map(|argument| (*argument).to_owned()).collect();
+    let layout = Layout { namenodes: 1, datanodes: DATANODES, extra, ..Layout::default() };
+    let cluster = Cluster::up(program, dir, layout).context("start the cluster")?;
+    cluster.configure_namenodes(QUICK_TIMERS)?;
+    Ok(cluster)
+}
+
+/// Read speeds in MB/s with their labels, the replicated one first.
+type Rates = Vec<(String, f64)>;
+
+/// Stores and encodes the large file. Returns the result of [`encode`], and the read speeds.
+fn measure_large(cluster: &Cluster, local: &Path, large_bytes: u64) -> Result<((f64, Duration), Rates)> {
+    put(cluster, local, "/large", [large_bytes].into_iter())?;
+    let mut rates = vec![("replicated".to_owned(), read_rate(cluster, large_bytes)?)];
+    let space = encode(cluster, "/large", large_bytes)?;
+    rates.push(("6+3, healthy".into(), read_rate(cluster, large_bytes)?));
+    for lost in [1, 3] {
+        // The datanodes with the most data chunks are the worst to lose.
+        let stripes = erasure::stripes(cluster)?.0;
+        let held =
+            |node: &String| stripes.iter().flat_map(|stripe| &stripe.data).filter(|at| at.nodes.contains(node)).count();
+        let mut nodes = cluster.datanodes();
+        nodes.sort_by_key(|node| std::cmp::Reverse(held(node)));
+        let killed = process::kill(cluster, &nodes[..lost])?;
+        let members = stripes.iter().flat_map(|stripe| stripe.data.iter().chain(&stripe.parity));
+        let degraded = members.filter(|member| nodes[..lost].contains(&member.nodes[0])).count();
+        poll_until(DEADLINE, "the losses are counted", || {
+            Ok(erasure::status(cluster)?["degraded_chunks"] == degraded)
+        })?;
+        rates.push((format!("6+3, {lost} of 9 datanodes lost"), read_rate(cluster, large_bytes)?));
+        killed.undo()?;
+        cluster.wait_healthy(DEADLINE)?;
+    }
+    Ok((space, rates))
 }
 
 /// Stores files of these lengths, named by number, in a new directory.
