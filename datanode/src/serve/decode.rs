@@ -69,7 +69,8 @@ async fn stream(
         let decoded = match node.prefetched.take(chunk, start, WINDOW.min(end - start)) {
             Lookup::Found(bytes) => bytes,
             Lookup::Missing(missing) => {
-                let others = if node.prefetched.wants(len.min(WINDOW)) { members.lost_after(at, start) } else { Vec::new() };
+                let others =
+                    if node.prefetched.wants(len.min(WINDOW)) { members.lost_after(at, start) } else { Vec::new() };
                 let (decoded, others) = members.decode_with(at, &others, start, missing).await?;
                 others.into_iter().for_each(|(other, bytes)| node.prefetched.insert(other, start, bytes));
                 decoded

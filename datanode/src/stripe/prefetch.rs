@@ -67,7 +67,8 @@ impl Prefetched {
     pub fn take(&self, chunk: ChunkId, offset: u32, len: u32) -> Lookup {
         let mut cache = self.0.lock();
         let before = cache.ranges.range((chunk, 0)..=(chunk, offset)).next_back();
-        let covering = before.filter(|((_, start), (bytes, _))| start + bytes.len() as u32 > offset).map(|(key, _)| *key);
+        let covering =
+            before.filter(|((_, start), (bytes, _))| start + bytes.len() as u32 > offset).map(|(key, _)| *key);
         if let Some(key) = covering
             && let Some(bytes) = cache.remove(key)
         {

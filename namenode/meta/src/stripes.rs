@@ -11,7 +11,8 @@ mod steps;
 pub use health::{Siblings, exposure, layout, margin, margin_of, readable, stored_share};
 pub use steps::is_needed;
 pub(crate) use steps::{
-    apply, counts_of, forget, inherit, keep_unused, list_of, raise_replication, release_spare, replica_dropped, set_coding, set_replication,
+    apply, counts_of, forget, inherit, keep_unused, list_of, raise_replication, release_spare, replica_dropped,
+    set_coding, set_replication,
 };
 
 use dfs_proto::erasure::Scheme;

@@ -103,7 +103,8 @@ impl Reader {
         let flows = AtomicBool::new(false);
         let hedge = async {
             let [only] = location.replicas[..] else { return pending().await };
-            if !self.datanodes.health.is_suspect(only.node) && !Box::pin(self.is_lost(location, &only, deadline)).await {
+            if !self.datanodes.health.is_suspect(only.node) && !Box::pin(self.is_lost(location, &only, deadline)).await
+            {
                 tokio::time::sleep(SILENCE).await;
                 while flows.swap(false, Ordering::Relaxed) {
                     tokio::time::sleep(SILENCE).await;

@@ -95,9 +95,11 @@ fn measure_large(cluster: &Cluster, local: &Path, large_bytes: u64) -> Result<((
         let killed = process::kill(cluster, &nodes[..lost])?;
         let members = stripes.iter().flat_map(|stripe| stripe.data.iter().chain(&stripe.parity));
         let degraded = members.filter(|member| nodes[..lost].contains(&member.nodes[0])).count();
-        poll_until(DEADLINE, "the losses are counted", || {
-            Ok(erasure::status(cluster)?["degraded_chunks"] == degraded)
-        })?;
+        poll_until(
+            DEADLINE,
+            "the losses are counted",
+            || Ok(erasure::status(cluster)?["degraded_chunks"] == degraded),
+        )?;
         rates.push((format!("6+3, {lost} of 9 datanodes lost"), read_rate(cluster, large_bytes)?));
         killed.undo()?;
         cluster.wait_healthy(DEADLINE)?;
