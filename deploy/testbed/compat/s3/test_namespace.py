@@ -3,11 +3,12 @@
 import os
 import re
 import shutil
+import urllib.request
 from pathlib import Path
 
 import pytest
 
-from bed import Cluster, keys_of, read, refused
+from bed import Cluster, keys_of, read, refused, run
 
 
 def test_a_mount_and_the_gateway_see_the_same_file(s3, bucket, mounted):
@@ -26,6 +27,24 @@ def test_a_mount_and_the_gateway_see_the_same_file(s3, bucket, mounted):
         s3.put_object(Bucket=bucket, Key="d/moved", IfMatch=etag)
     s3.put_object(Bucket=bucket, Key="d/moved", Body=b"again", IfMatch=changed["ETag"])
     assert (mounted / "d/moved").read_bytes() == b"again"
+
+
+def test_the_addresses_that_up_prints_serve_the_same_files_over_each_protocol(cluster, gateway, s3, bucket):
+    printed = cluster.dfs("up")
+    assert f"aws --endpoint-url {gateway.url} s3 mb" in printed
+    [rpc], [listing] = re.findall(r"hadoop fs -ls hdfs://(\S+)/", printed), re.findall(r"curl '(\S+)'", printed)
+    assert b'"buckets"' in urllib.request.urlopen(listing).read()
+
+    def rclone(verb, key, **options):
+        flags = ["--config=", "--retries=1", f"--hdfs-namenode={rpc}", "--hdfs-username=nobody"]
+        return run("rclone", *flags, verb, f":hdfs:/buckets/{bucket}/{key}", **options)
+
+    cluster.dfs("chmod", "777", f"/buckets/{bucket}")
+    s3.put_object(Bucket=bucket, Key="s3", Body=b"from S3")
+    assert rclone("cat", "s3") == "from S3"
+    assert urllib.request.urlopen(listing.replace("?op=LISTSTATUS", f"buckets/{bucket}/s3?op=OPEN")).read() == b"from S3"
+    rclone("rcat", "hdfs", input="from HDFS")
+    assert read(s3, bucket, "hdfs") == b"from HDFS"
 
 
 def test_files_and_directories_of_a_mount_are_listed(s3, bucket, mounted):

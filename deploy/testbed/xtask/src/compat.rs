@@ -46,7 +46,7 @@ const SUITES: [(&str, Suite, &str); 13] = [
     ("flink", applications::flink, "8 passed"),
     ("storm", applications::storm, "4 passed"),
     ("servers", applications::servers, "7 passed, 0 skipped"),
-    ("s3", s3::short, "49 passed, 0 skipped"),
+    ("s3", s3::short, "50 passed, 0 skipped"),
     ("s3-long", s3::long, "12 passed, 0 skipped"),
 ];
 
