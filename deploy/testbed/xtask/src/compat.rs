@@ -40,7 +40,7 @@ const SUITES: [(&str, Suite, &str); 13] = [
     ("hdfs-gateways", hadoop::gateways, "17 passed, 0 skipped, 0 excluded"),
     ("hdfs-shell", hadoop::shell, "94 passed, 0 skipped, 0 excluded"),
     ("hdfs-clients", clients::run, "17 passed, 0 skipped, 0 excluded"),
-    ("s3a-contract", hadoop::s3a_contract, "177 passed, 4 skipped, 49 excluded"),
+    ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
     ("spark", applications::spark, "12 passed"),
     ("flink", applications::flink, "8 passed"),

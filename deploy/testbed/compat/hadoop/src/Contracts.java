@@ -43,6 +43,10 @@ public final class Contracts {
           + " create-file-under-file-allowed rename-remove-dest-if-empty-dir supports-seek-on-closed-file"
           + " supports-available-on-closed-file vector-io-early-eof-check");
 
+  private static boolean isS3() {
+    return Main.scheme.equals("s3a");
+  }
+
   private static final class Contract extends AbstractFSContract {
     private static FileSystem fs;
 
@@ -56,7 +60,7 @@ public final class Contracts {
     @Override
     public FileSystem getTestFileSystem() throws IOException {
       if (fs == null) {
-        fs = FileSystem.get(Main.scheme.equals("s3a") ? bucket() : Main.configuration(cluster()));
+        fs = FileSystem.get(isS3() ? bucket() : Main.configuration(cluster()));
       }
       return fs;
     }
@@ -100,6 +104,7 @@ public final class Contracts {
 
   public static class BulkDelete extends AbstractContractBulkDeleteTest {
     @Override protected AbstractFSContract createContract(Configuration conf) { return new Contract(conf); }
+    @Override protected int getExpectedPageSize() { return isS3() ? 250 : 1; }
   }
 
   public static class Concat extends AbstractContractConcatTest {
@@ -132,13 +137,15 @@ public final class Contracts {
 
   public static class MultipartUploader extends AbstractContractMultipartUploaderTest {
     @Override protected AbstractFSContract createContract(Configuration conf) { return new Contract(conf); }
-    @Override protected int partSizeInBytes() { return 1024; }
-    @Override protected boolean finalizeConsumesUploadIdImmediately() { return true; }
+    @Override protected int partSizeInBytes() { return isS3() ? 5 << 20 : 1024; }
+    @Override protected int getTestPayloadCount() { return isS3() ? 3 : super.getTestPayloadCount(); }
+    @Override protected boolean finalizeConsumesUploadIdImmediately() { return !isS3(); }
     @Override protected boolean supportsConcurrentUploadsToSamePath() { return true; }
   }
 
   public static class Open extends AbstractContractOpenTest {
     @Override protected AbstractFSContract createContract(Configuration conf) { return new Contract(conf); }
+    @Override protected boolean areZeroByteFilesEncrypted() { return isS3(); }
   }
 
   public static class PathHandle extends AbstractContractPathHandleTest {
