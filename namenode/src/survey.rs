@@ -40,7 +40,9 @@ pub fn step<T>(
         let nodes = namenode.nodes.for_repair(&roster.ids, &roster.duties, Instant::now());
         let policy = policy(namenode, view)?;
         let live = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
-        let mut annotator = Annotator { namenode, view, roster: &roster, live, agreement: namenode.agreement(view) };
+        let (stripes, agreement) = (rows::stripe_counts(view)?, namenode.agreement(view));
+        let has_stripes = stripes.encoding + stripes.coded + stripes.dissolving > 0;
+        let mut annotator = Annotator { namenode, view, roster: &roster, live, has_stripes, agreement };
         let mut annotate = |chunk: &mut ChunkView| annotator.annotate(chunk);
         let mut examiner = Examiner::new(view, &nodes, &policy, &mut annotate);
         survey.step(&mut examiner, changes, &roster.duties, namenode.board.troubles())?;
@@ -61,6 +63,8 @@ struct Annotator<'a> {
     view: &'a dyn View,
     roster: &'a Roster,
     live: BTreeSet<NodeId>,
+    /// Without stripes, a lookup for each chunk is saved.
+    has_stripes: bool,
     agreement: Agreement<'a>,
 }
 
@@ -70,7 +74,9 @@ impl Annotator<'_> {
         chunk.mark_leaving(&self.roster.duties, &|node| self.live.contains(&node));
         let board = &self.namenode.board;
         let known = Known { live: &|node| self.live.contains(&node), bad: &|chunk, node| board.is_bad(chunk, node) };
-        chunk.stripe = Siblings::load(self.view, chunk.chunk, known, &|member| board.arriving(member))?;
+        if self.has_stripes {
+            chunk.stripe = Siblings::load(self.view, chunk.chunk, known, &|member| board.arriving(member))?;
+        }
         // A lost replica counts until its shard has been compared, so it must not justify dropping another.
         if chunk.replicas.len() > usize::from(chunk.target) {
             let mut doubtful = Vec::new();

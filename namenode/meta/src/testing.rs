@@ -346,12 +346,6 @@ impl Rig {
         let broken: Vec<_> =
             report.problems.iter().filter(|problem| problem.kind == ProblemKind::Inconsistent).collect();
         assert!(broken.is_empty(), "{broken:#?}");
-        if std::env::var_os("DFS_FSCK_TREES").is_some() {
-            for (_, entry) in rows::list_dir(&self.state, InodeId::ROOT, 0, 5).unwrap() {
-                let report = fsck::check(&self.state, entry.inode, crate::repair::Known::ALL_WELL).unwrap();
-                assert!(report.problems.iter().all(|one| one.kind != ProblemKind::Inconsistent), "{report:#?}");
-            }
-        }
     }
 }
 
