@@ -38,6 +38,9 @@ pub struct Options {
     /// Stop waiting for a repair after this many seconds
     #[arg(long, default_value_t = 240)]
     repair_seconds: u64,
+    /// Let the simulated datanodes compete for the cores; without this, other programs can starve them
+    #[arg(long)]
+    busy_machine: bool,
     /// Instead of measuring, print the console's address and keep each cluster for this many seconds; a datanode
     /// fails at once and a rack halfway through, and each copy takes at least 2 s
     #[arg(long, value_name = "SECONDS")]
@@ -110,6 +113,7 @@ pub fn run(options: &Options) -> Result<()> {
     let (program, dir) = options.place.take()?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut report = json!({ "schema": 1, "machine": { "cores": cores }, "copy_ms": options.copy_ms });
+    report["busy_machine"] = options.busy_machine.into();
     let save = |report: &Value| -> Result<()> {
         let Some(file) = &options.save else { return Ok(()) };
         Ok(fs::write(file, serde_json::to_string_pretty(report)? + "\n")?)
@@ -191,7 +195,7 @@ impl Bed {
         let config = ClusterConfig::load(&cluster.config())?;
         let directory = Runtime::new()?.block_on(create_files(&config, size.files()))?;
         cluster.datanodes().iter().try_for_each(|name| cluster.stop(name))?;
-        let mut fleet = Fleet::register(dir, &config, size, options.copy_ms)?;
+        let mut fleet = Fleet::register(dir, &config, size, options)?;
         cluster.stop(NAMENODE)?;
         let (holders, settings) = (dir.join("holders"), dir.join(NAMENODE).join("namenode.toml"));
         fleet.place(&holders)?;
@@ -199,6 +203,9 @@ impl Bed {
         let (suspect_ms, dead_ms) = (SUSPECT_AFTER.as_millis(), DEAD_AFTER.as_millis());
         let timers = format!("\n[timers]\ndatanode_suspect_ms = {suspect_ms}\ndatanode_dead_ms = {dead_ms}\n");
         fs::write(&settings, fs::read_to_string(&settings)? + &timers)?;
+        // Linux schedules each session as a group, and priorities have no effect between groups.
+        let script = dir.join(format!("{NAMENODE}.start"));
+        fs::write(&script, fs::read_to_string(&script)?.replace("\nsetsid ", "\n"))?;
         let mut stored_bytes = 0;
         for generation in fs::read_dir(dir.join(NAMENODE).join("data/state"))? {
             for file in fs::read_dir(generation?.path()).into_iter().flatten() {

@@ -19,8 +19,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-use super::Size;
 use super::datanode::{Copies, Datanode, VOLUMES, World, digest};
+use super::{Options, Size};
 
 /// The number that `dfs up` gives its first datanode. The simulated datanodes take the places of the real ones.
 const FIRST_ID: usize = 101;
@@ -38,16 +38,19 @@ pub struct Fleet {
 
 impl Fleet {
     /// Makes the datanodes of the cluster in `dir` and registers them with its running namenode.
-    pub fn register(dir: &Path, config: &ClusterConfig, size: Size, copy_ms: u64) -> Result<Fleet> {
+    pub fn register(dir: &Path, config: &ClusterConfig, size: Size, options: &Options) -> Result<Fleet> {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.enable_all().on_thread_start(use_only_idle_cores).build()?;
+        if !options.busy_machine && options.keep.is_none() {
+            runtime.on_thread_start(use_only_idle_cores);
+        }
+        let runtime = runtime.enable_all().build()?;
         let namenode = config.namenodes.first().context("the cluster has no namenode")?;
         let world = Arc::new(World {
             namenode: Target { plane: Plane::Meta, role: Role::Namenode, node: namenode.id, addr: namenode.addr },
             // The disks are at most a third full, and so large that chance differences start no balancing.
             volume_bytes: (9 * size.chunks * u64::from(CHUNK_MAX) / size.nodes as u64 / VOLUMES).max(64 << 30),
             handshakes: Semaphore::new(CONNECTING),
-            copy_ms: AtomicU64::new(copy_ms),
+            copy_ms: AtomicU64::new(options.copy_ms),
             copies: watch::channel(Copies::default()).0,
             failed_heartbeats: AtomicU64::new(0),
         });
