@@ -42,7 +42,8 @@ def test_the_addresses_that_up_prints_serve_the_same_files_over_each_protocol(cl
     cluster.dfs("chmod", "777", f"/buckets/{bucket}")
     s3.put_object(Bucket=bucket, Key="s3", Body=b"from S3")
     assert rclone("cat", "s3") == "from S3"
-    assert urllib.request.urlopen(listing.replace("?op=LISTSTATUS", f"buckets/{bucket}/s3?op=OPEN")).read() == b"from S3"
+    download = listing.replace("?op=LISTSTATUS", f"buckets/{bucket}/s3?op=OPEN")
+    assert urllib.request.urlopen(download).read() == b"from S3"
     rclone("rcat", "hdfs", input="from HDFS")
     assert read(s3, bucket, "hdfs") == b"from HDFS"
 
