@@ -1,12 +1,12 @@
 //! A gateway process, and the few calls of Hadoop's RPC that the test needs. `cargo xtask compat` uses the real client.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::process::Child;
 use std::time::Duration;
 
-use dfs_cluster::Cluster;
 use dfs_cluster::fault::poll_until;
+use dfs_cluster::{Cluster, ReservedPort};
 
 use crate::bed::DEADLINE;
 
@@ -16,22 +16,22 @@ const HOLDER: &[u8] = b"test";
 
 pub struct Gateway {
     process: Child,
-    addr: SocketAddr,
+    ports: [ReservedPort; 2],
 }
 
 impl Gateway {
     pub fn start(cluster: &Cluster) -> Gateway {
-        let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [addr, data] = listeners.map(|listener| listener.local_addr().unwrap());
+        let ports = [(); 2].map(|()| ReservedPort::reserve().unwrap());
+        let [addr, data] = ports.each_ref().map(|port| port.addr);
         let mut command = cluster.dfs(["gateway", "--hdfs-superuser", SUPERUSER]);
         let process = command.args([format!("--hdfs={addr}"), format!("--hdfs-data={data}")]).spawn().unwrap();
-        let gateway = Gateway { process, addr };
+        let gateway = Gateway { process, ports };
         poll_until(DEADLINE, "the gateway listens", || Ok(TcpStream::connect(addr).is_ok())).unwrap();
         gateway
     }
 
     pub fn connect(&self, user: &str) -> Client {
-        let mut client = Client(TcpStream::connect(self.addr).unwrap());
+        let mut client = Client(TcpStream::connect(self.ports[0].addr).unwrap());
         client.0.set_nodelay(true).unwrap();
         client.0.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         client.0.write_all(b"hrpc\x09\0\0").unwrap();

@@ -8,7 +8,7 @@ use std::process::{Child, Command};
 use serde_json::Value;
 
 use super::http::get;
-use super::{Monitored, free_addr, wait_until};
+use super::{Monitored, ReservedPort, wait_until};
 
 const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../monitoring");
 const SCRAPE: &str = include_str!("../../../../../monitoring/prometheus.yml");
@@ -89,7 +89,8 @@ impl Prometheus {
             }
             None => line.replace("15s", "1s").replace("10s", "1s") + "\n",
         };
-        let (dir, addr) = (bed.dir.path().join("prometheus"), free_addr());
+        let port = ReservedPort::reserve().unwrap();
+        let (dir, addr) = (bed.dir.path().join("prometheus"), port.addr);
         fs::create_dir(&dir).unwrap();
         fs::write(dir.join("prometheus.yml"), SCRAPE.lines().map(retarget).collect::<String>()).unwrap();
         fs::write(dir.join("rules.yml"), RULES.replace("for: 30s", "for: 1s")).unwrap();
