@@ -1,7 +1,7 @@
 //! Storage classes and placement, as `status`, `df`, `volume list` and `info` show them. These commands show nothing
 //! about them if the leader does not answer, for example during an upgrade.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_client::Dfs;
 use dfs_client::admin::{ChunkInfo, ChunkPlacement, ClassState, ClassStatus, FileInfo, VolumeLabel};
@@ -49,18 +49,25 @@ impl Labels {
 }
 
 /// Why the chunks of a file are where they are.
-pub struct Reasons(BTreeMap<ChunkId, ChunkPlacement>);
+pub struct Reasons {
+    placements: BTreeMap<ChunkId, ChunkPlacement>,
+    /// The members of coded stripes, to which the placement rule does not apply.
+    coded: BTreeSet<ChunkId>,
+}
 
 impl Reasons {
-    pub async fn ask(dfs: &Dfs, info: &FileInfo) -> Reasons {
+    pub async fn ask(dfs: &Dfs, info: &FileInfo, coded: BTreeSet<ChunkId>) -> Reasons {
         let chunks: Vec<ChunkId> = info.chunks.iter().map(|chunk| chunk.chunk).collect();
-        Reasons(or_nothing(dfs.chunk_placement(&chunks)).await.into_iter().map(|found| (found.chunk, found)).collect())
+        let found = or_nothing(dfs.chunk_placement(&chunks)).await;
+        Reasons { placements: found.into_iter().map(|found| (found.chunk, found)).collect(), coded }
     }
 
     pub fn sentence(&self, chunk: &ChunkInfo, names: &NodeNames) -> Option<String> {
-        let ChunkPlacement { rule, racks, cluster_racks, class, hashed, .. } = self.0.get(&chunk.chunk)?;
+        let ChunkPlacement { rule, racks, cluster_racks, class, hashed, .. } = self.placements.get(&chunk.chunk)?;
+        let is_coded = self.coded.contains(&chunk.chunk);
         let mut parts = vec![
             match rule {
+                _ if is_coded => "apart from the other chunks of its stripe, weighted by free space",
                 Some(Rule::Weighted) => "weighted by free space",
                 Some(Rule::Random) => "random",
                 Some(Rule::RoundRobin) => "round-robin",
@@ -69,7 +76,7 @@ impl Reasons {
             }
             .to_owned(),
         ];
-        if *cluster_racks > 1 {
+        if *cluster_racks > 1 && !is_coded {
             parts.push(format!("in {racks} of {cluster_racks} racks"));
         }
         if !hashed.is_empty() {
@@ -86,6 +93,9 @@ impl Reasons {
                 format!("moves to class {class} once it is sealed and all its replicas are available")
             }
             ClassState::Absent => format!("belongs on class {class}, which no available volume has"),
+            ClassState::Full if is_coded => {
+                format!("belongs on class {class}, but no machine outside its stripe has free space in it")
+            }
             ClassState::Full => format!("belongs on class {class}, but too few datanodes have free space in it"),
             ClassState::Spread => format!("belongs on class {class}, but a move would put more replicas in one rack"),
         }));
@@ -94,7 +104,7 @@ impl Reasons {
 
     /// The field `placement` of a chunk in JSON.
     pub fn object(&self, chunk: &ChunkInfo, names: &NodeNames) -> Value {
-        let Some(found) = self.0.get(&chunk.chunk) else { return Value::Null };
+        let Some(found) = self.placements.get(&chunk.chunk) else { return Value::Null };
         let state = found.class.as_ref().map(|(_, state)| match state {
             ClassState::Placed => "placed",
             ClassState::Moving => "moving",

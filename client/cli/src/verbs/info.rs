@@ -57,7 +57,7 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
     let status = super::status::ask(&remote.dfs).await?;
     let verified = Verified::ask(&remote.dfs, &status, &info).await;
     let stripes = Stripes::ask(&remote.dfs, attr.inode, &info).await?;
-    let reasons = Reasons::ask(&remote.dfs, &info).await;
+    let reasons = Reasons::ask(&remote.dfs, &info, stripes.coded_members()).await;
     if context.out.json {
         let mut object = object(&info, &verified, names);
         stripes.add_to(&mut object, names);

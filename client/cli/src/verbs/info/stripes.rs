@@ -1,5 +1,7 @@
 //! The erasure-coded stripes of a file, for `dfs info` and `dfs fsck --locations`.
 
+use std::collections::BTreeSet;
+
 use dfs_client::Dfs;
 use dfs_proto::msg::admin::{ChunkInfo, FileInfo};
 use dfs_proto::msg::stripes::{StripeInfo, StripeState};
@@ -19,6 +21,12 @@ impl Stripes {
     pub async fn ask(dfs: &Dfs, inode: InodeId, info: &FileInfo) -> Result<Stripes> {
         let sealed: Vec<ChunkId> = info.chunks.iter().filter(|chunk| chunk.sealed).map(|chunk| chunk.chunk).collect();
         Ok(Stripes(dfs.stripes_of(inode, &sealed).await?))
+    }
+
+    /// The chunks that their stripes have placed.
+    pub fn coded_members(&self) -> BTreeSet<ChunkId> {
+        let coded = self.0.iter().filter(|stripe| stripe.state == StripeState::Coded);
+        coded.flat_map(|stripe| &stripe.members).map(|member| member.chunk).collect()
     }
 
     /// Adds `stripes` to the object of a file, and `stripe` to each of its chunks.

@@ -305,7 +305,7 @@ impl Health {
         if chunks.under_replicated > 0 {
             let one = match chunks.one_copy {
                 0 => String::new(),
-                n => format!(", {} with only one replica", units::count(n)),
+                n => format!(", {} that cannot survive another loss", units::count(n)),
             };
             self.warn(format!("{}{one}", plural(chunks.under_replicated, "under-replicated chunk")), "dfs watch");
         }

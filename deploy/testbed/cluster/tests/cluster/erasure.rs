@@ -45,7 +45,9 @@ fn encoded_files_survive_as_many_lost_datanodes_as_they_have_parity_and_convert_
     assert!(too_wide.contains("9 machines"), "{too_wide}");
     let stored = json(cluster, ["du", "-s", "--json", "/cold"])["stored_bytes"].as_u64().unwrap();
     assert!((4_700_000..4_730_000).contains(&stored), "{stored}");
-    assert!(cluster.run(["info", "/cold/a"]).unwrap().contains("2+2  coded  can lose 2 chunks"));
+    let info = cluster.run(["info", "/cold/a"]).unwrap();
+    assert!(info.contains("2+2  coded  can lose 2 chunks"), "{info}");
+    assert!(info.contains("placement: apart from the other chunks of its stripe"), "{info}");
     assert!(cluster.run(["status"]).unwrap().contains("2 stripes"));
     let risk = json(cluster, ["risk", "--json"]);
     assert!(risk["failures"].as_array().unwrap().iter().all(|failure| failure["unavailable"]["chunks"] == 0), "{risk}");

@@ -99,6 +99,8 @@ fn the_gateways_read_degraded_stripes_and_the_balancer_keeps_their_members_apart
     let bed = start(4, &["--gateway", "--fs", "xfs:400M"]);
     let (cluster, mut files) = (&bed.cluster, Files::default());
     put(cluster, &mut files, "/buckets/cold", 8, 12 * MIB);
+    // WebHDFS reads as `nobody`.
+    cluster.run(["chmod", "644", "/buckets/cold/*"]).unwrap();
     let gateway = Gateway::of(cluster);
     // The gateway then has the locations of replicas that encoding deletes.
     gateway.verify(&files, "/buckets/cold/0");
