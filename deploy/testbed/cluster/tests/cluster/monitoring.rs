@@ -105,12 +105,17 @@ fn a_cluster_is_scraped_traced_and_alerted_on() {
 
     // Without a majority the processes are healthy but not ready, and the cluster's series disappear.
     bed.cluster.stop("m1").unwrap();
-    ["nn1", "nn2"].iter().for_each(|name| bed.cluster.kill(name).unwrap());
-    for name in ["nn3", "dn1"] {
+    // A follower survives, because a leader without a majority goes on answering heartbeats.
+    let leader = bed.cluster.leader(DEADLINE).unwrap();
+    let followers: Vec<String> = bed.cluster.namenodes().into_iter().filter(|name| *name != leader).collect();
+    bed.cluster.kill(&followers[0]).unwrap();
+    bed.cluster.kill(&leader).unwrap();
+    let survivor = followers[1].as_str();
+    for name in [survivor, "dn1"] {
         bed.wait_for_status(name, "/readyz", 503);
         bed.wait_for_status(name, "/healthz", 200);
     }
-    let page = get(bed.addr("nn3"), "/metrics").unwrap().1;
+    let page = get(bed.addr(survivor), "/metrics").unwrap().1;
     assert!(page.contains("\ndfs_raft_leader 0\n") && !page.contains("dfs_cluster_"), "{page}");
 }
 
