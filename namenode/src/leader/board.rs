@@ -28,6 +28,16 @@ const UNWANTED_REPEATED: Duration = Duration::from_secs(180);
 /// A chunk that could not be put together from damaged replicas is tried again after so long: a disk's reads may go
 /// better later, and a replica may come back that was away.
 const HOPELESS: Duration = Duration::from_secs(600);
+/// A target is avoided this long after a failed copy of a chunk, and twice as long after each further one, up to
+/// `HOPELESS`. The first pause is short because a move may have no other target, and a source may just be restarting.
+const FAILED_PAUSE: Duration = Duration::from_secs(10);
+
+/// The failed copies of one chunk to one datanode.
+struct Failed {
+    last: Instant,
+    pause: Duration,
+    is_avoided: bool,
+}
 /// Chunks that cannot be moved for so long will not be by waiting. For less, a node that has just come back takes none:
 /// what it was copying is not given up yet, or what it has is not confirmed.
 const STUCK: Duration = Duration::from_secs(15);
@@ -61,7 +71,7 @@ struct Inner {
     /// When a copy last failed of a chunk of which only damaged replicas are left.
     hopeless: BTreeMap<ChunkId, Instant>,
     /// When a copy last failed to get to a node, and not for want of a good source.
-    failed: BTreeMap<(ChunkId, NodeId), Instant>,
+    failed: BTreeMap<(ChunkId, NodeId), Failed>,
     deletions: BTreeMap<(ChunkId, NodeId), Instant>,
     /// The health counts, and the last moment at which they were complete.
     counts: Option<(Summary, Instant)>,
@@ -163,7 +173,9 @@ impl Board {
 
     /// A copy failed although its sources were good: the target has no room, say, or cannot reach them.
     pub fn copy_failed(&self, chunk: ChunkId, target: NodeId, now: Instant) {
-        self.0.lock().failed.insert((chunk, target), now);
+        let failed = &mut self.0.lock().failed;
+        let pause = failed.get(&(chunk, target)).map_or(FAILED_PAUSE, |before| HOPELESS.min(before.pause * 2));
+        failed.insert((chunk, target), Failed { last: now, pause, is_avoided: true });
     }
 
     /// Counts a copy that is in the rows now.
@@ -402,7 +414,11 @@ impl Board {
         inner
             .flights
             .retain(|(_, target), copy| now.saturating_duration_since(copy.since) < COPY_DEADLINE && !gone(*target));
-        inner.failed.retain(|_, since| now.saturating_duration_since(*since) < HOPELESS);
+        inner.failed.retain(|_, failed| {
+            let elapsed = now.saturating_duration_since(failed.last);
+            failed.is_avoided = elapsed < failed.pause;
+            elapsed < failed.pause + HOPELESS
+        });
         inner.hopeless.retain(|_, since| now.saturating_duration_since(*since) < HOPELESS);
         inner.unwanted.retain(|_, said| now.saturating_duration_since(*said) < UNWANTED_REPEATED);
         inner.deletions.retain(|_, since| now.saturating_duration_since(*since) < DELETION_DEADLINE);
@@ -430,7 +446,8 @@ impl Board {
             let known = |node: &&NodeId| view.bad.contains(node) || inner.proven.contains(&(view.chunk, **node));
             view.unproven = view.replicas.iter().filter(|node| !known(node)).copied().collect();
         }
-        view.failed = inner.failed.range(of_chunk.clone()).map(|((_, node), _)| *node).collect();
+        let avoided = inner.failed.range(of_chunk.clone()).filter(|(_, failed)| failed.is_avoided);
+        view.failed = avoided.map(|((_, node), _)| *node).collect();
         view.hopeless = inner.hopeless.contains_key(&view.chunk);
         let flights = inner.flights.range(of_chunk.clone());
         view.in_flight = flights.map(|((_, target), copy)| Flight { target: *target, source: copy.source }).collect();
@@ -593,6 +610,24 @@ mod tests {
         board.cut(ChunkId(1));
         board.annotate(&mut view);
         assert!(view.bad.is_empty() && !view.hopeless);
+    }
+
+    #[test]
+    fn a_target_is_avoided_briefly_after_one_failed_copy_and_longer_after_each_further_one() {
+        let (board, mut now) = (Board::default(), Instant::now());
+        let is_avoided = |at: Instant| {
+            let mut view = view();
+            board.sweep(&|_| false, at);
+            board.annotate(&mut view);
+            view.failed == [NodeId(9)]
+        };
+        for secs in [10, 20, 40, 80, 160, 320, 600, 600] {
+            board.copy_failed(ChunkId(1), NodeId(9), now);
+            assert!(is_avoided(now + Duration::from_secs(secs - 1)));
+            now += Duration::from_secs(secs);
+            assert!(!is_avoided(now));
+        }
+        assert!(!is_avoided(now + HOPELESS) && board.0.lock().failed.is_empty());
     }
 
     #[test]
