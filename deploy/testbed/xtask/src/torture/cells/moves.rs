@@ -191,6 +191,9 @@ fn interrupt(
     let (Scene { cluster, dice, .. }, (_, route, step)) = (scene, round.step);
     let cluster = &*cluster;
     let datanodes = cluster.datanodes();
+    if strike == Strike::PowerCut {
+        sync_disks(cluster)?;
+    }
     let tracers = datanodes.iter().map(|node| calls::sync_is_slow(cluster, node, SYNC_DELAY));
     let tracers = tracers.collect::<Result<Vec<_>>>()?;
     let marks = LogMarks::now(cluster);
@@ -207,6 +210,11 @@ fn interrupt(
     run.verdict.hold(Invariant::ReplicasAgree, outcome)?;
     fault.undo()?;
     Ok(struck)
+}
+
+/// Makes earlier deletions durable. A deleted replica that a power cut brings back would hide a loss from the audit.
+fn sync_disks(cluster: &Cluster) -> Result<()> {
+    cluster.datanodes().iter().try_for_each(|node| Ok(rustix::fs::syncfs(fs::File::open(cluster.dir().join(node))?)?))
 }
 
 /// Strikes nodes of which some are traced, and ends the tracers. The disks of the nodes are mounted afterwards.
@@ -241,6 +249,7 @@ fn control_without_syncs(run: &mut Run, scene: &mut Scene) -> Result<()> {
         let mut placed = Placed::new(scene, run.rounds + attempt, Form::Replicated)?;
         let cluster = &scene.cluster;
         ensure!(placed.chunks_with_losses(cluster)?.is_empty(), "the audit fails without a fault");
+        sync_disks(cluster)?;
         let receivers = holders(cluster, placed.class ^ 2);
         let tracers = receivers.iter().map(|node| calls::sync_is_skipped(cluster, node)).collect::<Result<_>>()?;
         let marks = LogMarks::now(cluster);
