@@ -217,9 +217,9 @@ impl Drop for Changing<'_> {
     fn drop(&mut self) {
         let mut memory = self.watch.memory.lock();
         memory.change_ended(&self.concerned);
-        // A gateway drops a request when its own client disconnects. The leader may apply the change later, and would
-        // invalidate this cache only through the reply.
-        if self.is_in_doubt && !self.concerned.inodes.is_empty() && self.watch.caches_paths() {
+        // The request timed out, or its caller dropped it. The leader may apply the change later, and would invalidate
+        // this cache only through the reply.
+        if self.is_in_doubt && !self.concerned.inodes.is_empty() {
             memory.suspend(Moment::now() + IN_DOUBT);
         }
     }
@@ -501,4 +501,21 @@ async fn hear(
         send.send(&RevocationDone { number }).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_without_a_known_outcome_suspends_the_cache() {
+        for is_in_doubt in [false, true] {
+            let watch = Watch::new();
+            let op = Op::Rmdir { parent: InodeId::ROOT, name: Name::new(b"dir".to_vec()).unwrap() };
+            let mut changing = watch.changing(&op);
+            changing.is_in_doubt = is_in_doubt;
+            drop(changing);
+            assert_eq!(watch.may_learn(watch.asked(), InodeId::ROOT), !is_in_doubt);
+        }
+    }
 }
