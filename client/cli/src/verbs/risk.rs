@@ -171,7 +171,7 @@ fn print(context: &Context, cluster: &Cluster, unavailable: &Loss, losses: &BTre
         out.note("hint: keep at least three namenodes running, on separate machines");
     }
     if losses.values().any(|loss| !loss.is_empty()) {
-        out.note("hint: `dfs setrep 3 PATH` adds replicas; `dfs status` shows a running repair");
+        out.note("hint: `dfs status` shows a running repair; for data that is not erasure-coded, `dfs setrep 3 PATH` adds replicas");
     }
     if topology.is_on_loopback() {
         out.note("note: all nodes run on this machine, whose own failure is not counted");

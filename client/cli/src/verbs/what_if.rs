@@ -197,7 +197,10 @@ fn print(context: &Context, cluster: &Cluster, outcome: &Outcome) -> Result {
         (0, _) => row("degraded", "nothing".into())?,
         (_, 0) => row("degraded", amount(forecast.degraded))?,
         (_, single) => {
-            row("degraded", format!("{}, {} with one replica left", amount(forecast.degraded), units::count(single)))?;
+            row(
+                "degraded",
+                format!("{}, {} that could not survive another loss", amount(forecast.degraded), units::count(single)),
+            )?;
         }
     }
     match forecast.copies {

@@ -231,15 +231,15 @@ fn lines(name: &str, change: DutyChange, plan: &DutyPlan, dry_run: bool) -> Vec<
             });
             lines.extend(plan.lost_files.iter().map(|path| format!("    {}", escape(path))));
             if plan.one_copy > 0 {
-                lines.push(format!("  {} would have only one replica until repaired", plural(plan.one_copy, "chunk")));
+                lines.push(format!(
+                    "  {} could not survive another loss until repaired",
+                    plural(plan.one_copy, "chunk")
+                ));
             }
         }
         DutyChange::Maintenance { .. } => {
             if let Duty::Maintenance { until } = plan.after {
-                lines.push(format!(
-                    "  until {}; chunks with only one replica are still repaired",
-                    units::local_time(until)
-                ));
+                lines.push(format!("  until {}; chunks at risk of loss are still repaired", units::local_time(until)));
             }
         }
         DutyChange::Recommission => {}
