@@ -2,9 +2,7 @@
 //!
 //! openraft appends one entry at a time and waits for its flush, so throughput is commands per entry
 //! times flushes per second. One task drains the queue into one entry, waits until that is applied, and
-//! hands each proposer its own outcome. With several concurrent callers it may wait briefly for more commands: see `window`.
-
-mod window;
+//! hands each proposer its own outcome. It never waits for more to come.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,10 +13,7 @@ use dfs_proto::codec;
 use dfs_proto::limits::RAFT_FRAME_MAX;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use self::window::Window;
 use super::clock::Clock;
 use super::node::{ProposeError, write_error};
 use super::types::{Batch, Raft};
@@ -42,7 +37,6 @@ struct Proposal {
     body: Body,
     kept: Option<Kept>,
     reply: oneshot::Sender<Result<Outcome, ProposeError>>,
-    undecided: TaskTrackerToken,
 }
 
 #[derive(Clone)]
@@ -50,8 +44,6 @@ pub struct Batcher {
     queue: mpsc::Sender<Proposal>,
     /// How many reasons there are to take no proposals.
     pauses: Arc<AtomicUsize>,
-    /// Counts the proposals that are queued, waiting for others or in flight.
-    undecided: TaskTracker,
 }
 
 /// While it lives, proposals are refused.
@@ -100,10 +92,7 @@ impl Batcher {
     {
         let (queue, proposals) = mpsc::channel(QUEUE);
         tokio::spawn(run(write, clock, proposals));
-        // A closed tracker still counts, and its `wait` returns whenever the count is zero.
-        let undecided = TaskTracker::new();
-        undecided.close();
-        Batcher { queue, pauses: Arc::default(), undecided }
+        Batcher { queue, pauses: Arc::default() }
     }
 
     /// Proposals that the task has not taken yet.
@@ -117,22 +106,16 @@ impl Batcher {
         Pause(self.pauses.clone())
     }
 
-    /// Returns when every proposal has been decided. Until then, a complete log does not mean that no entry follows.
-    pub async fn drained(&self) {
-        self.undecided.wait().await;
-    }
-
     /// Stamps, proposes and returns what applying answered. Dropping the future before that leaves it
     /// open whether the command is done; `kept` lasts until that is decided.
     pub async fn propose(&self, body: Body, kept: Option<Kept>) -> Result<Outcome, ProposeError> {
-        let undecided = self.undecided.token();
         if self.pauses.load(Ordering::SeqCst) > 0 {
             return Err(ProposeError::Unavailable(
                 "this namenode is not ready to act as leader, or is transferring leadership".into(),
             ));
         }
         let (reply, outcome) = oneshot::channel();
-        self.queue.try_send(Proposal { body, kept, reply, undecided }).map_err(|error| match error {
+        self.queue.try_send(Proposal { body, kept, reply }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
                 ProposeError::Unavailable("too many metadata changes are waiting".into())
             }
@@ -149,9 +132,6 @@ where
 {
     // Encoded, but there was no room in the entry before.
     let mut waiting = VecDeque::new();
-    let mut window = Window::default();
-    // The number of commands that the next entry waits for, and until when.
-    let mut awaited: Option<(usize, Instant)> = None;
     loop {
         if waiting.is_empty() {
             match proposals.recv().await {
@@ -177,26 +157,16 @@ where
                 break;
             }
             if waiting.is_empty() {
-                let next = match (proposals.try_recv(), awaited) {
-                    (Ok(next), _) => Some(next),
-                    (Err(_), Some((count, until))) if commands.len() < count && Instant::now() < until => {
-                        tokio::time::timeout_at(until, proposals.recv()).await.ok().flatten()
-                    }
-                    (Err(_), _) => None,
-                };
-                let Some(next) = next else { break };
-                waiting.extend(stamp(next, &clock));
+                match proposals.try_recv() {
+                    Ok(next) => waiting.extend(stamp(next, &clock)),
+                    Err(_) => break,
+                }
             }
         }
         if commands.is_empty() {
             continue;
         }
-        let began = Instant::now();
-        let written = write(Batch::new(&commands)).await;
-        let (ended, queued) = (Instant::now(), waiting.len() + proposals.len());
-        awaited =
-            window.after_entry(commands.len(), ended - began, queued).map(|wait| (wait.commands, ended + wait.limit));
-        deliver(written, answers);
+        deliver(write(Batch::new(&commands)).await, answers);
     }
 }
 
@@ -204,19 +174,16 @@ where
 struct Answer {
     reply: oneshot::Sender<Result<Outcome, ProposeError>>,
     kept: Option<Kept>,
-    _undecided: TaskTrackerToken,
 }
 
 /// Puts the time into a proposal and encodes it; `None` if nobody waits for it any more.
 fn stamp(proposal: Proposal, clock: &Clock) -> Option<(Vec<u8>, Answer)> {
-    let Proposal { body, kept, reply, undecided } = proposal;
+    let Proposal { body, kept, reply } = proposal;
     if reply.is_closed() {
         return None;
     }
     let too_long = match codec::encode(&Command { now: clock.now(), body }) {
-        Ok(command) if command.len() <= COMMAND_MAX => {
-            return Some((command, Answer { reply, kept, _undecided: undecided }));
-        }
+        Ok(command) if command.len() <= COMMAND_MAX => return Some((command, Answer { reply, kept })),
         Ok(command) => format!("the command is {} bytes long; the limit is {COMMAND_MAX}", command.len()),
         Err(error) => error.to_string(),
     };
@@ -229,13 +196,13 @@ fn deliver(written: Result<Vec<Outcome>, ProposeError>, answers: Vec<Answer>) {
     // A proposer that has given up is not waiting; there is nobody to tell.
     match written {
         Ok(outcomes) => {
-            for (outcome, Answer { reply, kept, .. }) in outcomes.into_iter().zip(answers) {
+            for (outcome, Answer { reply, kept }) in outcomes.into_iter().zip(answers) {
                 drop(kept);
                 let _ = reply.send(Ok(outcome));
             }
         }
         Err(error) => {
-            for Answer { reply, kept, .. } in answers {
+            for Answer { reply, kept } in answers {
                 drop(kept);
                 let _ = reply.send(Err(error.clone()));
             }
@@ -247,7 +214,6 @@ fn deliver(written: Result<Vec<Outcome>, ProposeError>, answers: Vec<Answer>) {
 mod tests {
     use std::pin::pin;
     use std::task::{Context, Waker};
-    use std::time::Duration;
 
     use dfs_meta::Reply;
     use tokio::sync::Semaphore;
@@ -293,7 +259,6 @@ mod tests {
             assert!(proposal.as_mut().poll(&mut context).is_pending());
         }
         assert!(of_first.has_changed().is_ok() && of_second.has_changed().is_ok());
-        assert!(pin!(batcher.drained()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
 
         permits.add_permits(2);
         of_first.changed().await.unwrap_err();
@@ -302,41 +267,6 @@ mod tests {
         batcher.propose(Body::CheckState, third).await.unwrap().unwrap();
         assert!(of_third.has_changed().is_err(), "it is over before the proposer hears of it");
         assert_eq!(*begun.borrow(), 2);
-        batcher.drained().await;
-    }
-
-    /// The entries that `callers` need for 50 commands each, if an entry takes 4 ms and a caller pauses after each reply.
-    async fn entries_for(callers: u64, pause_ms: u64) -> usize {
-        let entries = Arc::new(AtomicUsize::new(0));
-        let counter = entries.clone();
-        let write = move |batch: Batch| {
-            counter.fetch_add(1, Ordering::SeqCst);
-            async move {
-                tokio::time::sleep(Duration::from_millis(4)).await;
-                Ok(batch.decode().unwrap().iter().map(|_| Ok(Reply::Done)).collect())
-            }
-        };
-        let batcher = Batcher::start_with(write, Clock::default());
-        let mut tasks = tokio::task::JoinSet::new();
-        for caller in 0..callers {
-            let batcher = batcher.clone();
-            tasks.spawn(async move {
-                tokio::time::sleep(Duration::from_millis(caller)).await;
-                for _ in 0..50 {
-                    batcher.propose(Body::CheckState, None).await.unwrap().unwrap();
-                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-                }
-            });
-        }
-        tasks.join_all().await;
-        entries.load(Ordering::SeqCst)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn callers_that_return_at_once_share_one_entry_per_round() {
-        assert_eq!(entries_for(1, 1).await, 50);
-        let entries = entries_for(8, 1).await;
-        assert!(entries <= 55, "{entries} entries; without a wait, the callers need two per round");
     }
 
     #[tokio::test]

@@ -138,8 +138,7 @@ impl Consensus {
             let matched = standing.matched.get(&to).copied().unwrap_or(0);
             standing.applied_index == standing.last_log_index && matched == standing.last_log_index
         };
-        let is_drained = tokio::time::timeout(CATCH_UP, self.batcher.drained()).await.is_ok();
-        if !is_drained || !self.comes_true(CATCH_UP, has_all).await {
+        if !self.comes_true(CATCH_UP, has_all).await {
             return failed("the successor did not catch up in time");
         }
         let closed = self.gate.close();
