@@ -78,6 +78,8 @@ pub struct Namenode {
     pub checking: Arc<Semaphore>,
     /// Limits the checks of single directories, which need not wait for that of the whole cluster.
     pub checking_trees: Arc<Semaphore>,
+    /// Limits the scans of a datanode's replicas and of the chunks that backups retain.
+    pub scanning: Arc<Semaphore>,
     /// Something may need a copy or a drop: look now rather than at the next tick.
     pub repair_wanted: Notify,
     /// A nameless inode waits to be taken apart.
@@ -146,6 +148,7 @@ impl Namenode {
             diagnosing: Arc::new(Semaphore::new(2)),
             checking: Arc::new(Semaphore::new(1)),
             checking_trees: Arc::new(Semaphore::new(2)),
+            scanning: Arc::new(Semaphore::new(4)),
             repair_wanted: Notify::new(),
             reclaim_wanted: Notify::new(),
             removal_wanted: Notify::new(),

@@ -17,6 +17,7 @@ pub mod opens;
 pub mod placement;
 mod policy;
 pub mod safe_mode;
+mod scans;
 mod settings;
 mod snapshots;
 pub mod status;
@@ -75,6 +76,7 @@ impl Server {
     async fn answer(
         &self,
         connection: &Connection,
+        send: &mut SendStream,
         request: MetaRequest,
         id: Option<TraceId>,
     ) -> Result<MetaReply, WireError> {
@@ -86,12 +88,16 @@ impl Server {
             self.admit(connection, &request)?;
             audited.prepare(&self.namenode).await?;
             let deadline = match request {
-                // It has a deadline for each step instead.
-                MetaRequest::Admin(AdminRequest::Fsck { .. }) => Duration::MAX,
+                // These have a deadline for each step instead: see `scans`.
+                MetaRequest::Admin(
+                    AdminRequest::Fsck { .. }
+                    | AdminRequest::ChangeDuty { .. }
+                    | AdminRequest::Backup(BackupRequest::List),
+                ) => Duration::MAX,
                 MetaRequest::Admin(AdminRequest::Diagnose(_)) => DIAGNOSE_DEADLINE,
                 _ => ANSWER_DEADLINE,
             };
-            tokio::time::timeout(deadline, self.dispatch(connection, request))
+            tokio::time::timeout(deadline, self.dispatch(connection, send, request))
                 .await
                 .unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request timed out")))
         }
@@ -157,7 +163,12 @@ impl Server {
 
     /// Questions are answered here. All else is in a box: otherwise the largest of these futures would be copied several
     /// times for each question.
-    async fn dispatch(&self, connection: &Connection, request: MetaRequest) -> Result<MetaReply, WireError> {
+    async fn dispatch(
+        &self,
+        connection: &Connection,
+        send: &mut SendStream,
+        request: MetaRequest,
+    ) -> Result<MetaReply, WireError> {
         let (namenode, peer) = (&self.namenode, connection.peer());
         match request {
             MetaRequest::Query { session, caller, query } => {
@@ -166,11 +177,16 @@ impl Server {
             MetaRequest::WatchedQuery { session, caller, query, life } => {
                 client::watched_query(namenode, peer.id, session, caller, query, life).await
             }
-            other => Box::pin(self.carry_out(connection, other)).await,
+            other => Box::pin(self.carry_out(connection, send, other)).await,
         }
     }
 
-    async fn carry_out(&self, connection: &Connection, request: MetaRequest) -> Result<MetaReply, WireError> {
+    async fn carry_out(
+        &self,
+        connection: &Connection,
+        send: &mut SendStream,
+        request: MetaRequest,
+    ) -> Result<MetaReply, WireError> {
         let (namenode, peer) = (&self.namenode, connection.peer());
         match request {
             MetaRequest::OpenSession { description } => {
@@ -218,7 +234,7 @@ impl Server {
             }
             MetaRequest::Node(request) => datanode::answer(namenode, peer.id, request).await.map(MetaReply::Node),
             MetaRequest::Admin(request) => {
-                admin::answer(namenode, connection, request).await.map(|reply| MetaReply::Admin(Box::new(reply)))
+                admin::answer(namenode, connection, send, request).await.map(|reply| MetaReply::Admin(Box::new(reply)))
             }
         }
     }
@@ -240,11 +256,7 @@ impl Handler for Server {
                 }
                 Err(error) => Err(error),
             },
-            Ok((request @ MetaRequest::Admin(AdminRequest::Fsck { .. }), id)) => tokio::select! {
-                reply = Box::pin(self.answer(connection, request, id)) => reply,
-                () = Box::pin(send.abandoned()) => return,
-            },
-            Ok((request, id)) => self.answer(connection, request, id).await,
+            Ok((request, id)) => self.answer(connection, &mut send, request, id).await,
             Err(error) => Err(error),
         };
         let reply = send.check(&reply).and(reply);

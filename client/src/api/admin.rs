@@ -287,7 +287,8 @@ impl Dfs {
         self.admin(AdminRequest::PurgeLog, THOROUGH).await.map(|_| ())
     }
 
-    /// Changes a datanode's admin state. With `dry_run`, only returns the plan.
+    /// Changes a datanode's admin state. With `dry_run`, only returns the plan. The call waits while the leader reads
+    /// the datanode's replicas, however long that takes.
     ///
     /// # Errors
     /// `NotFound` for an unknown datanode, `InvalidArgument` if its current state does not allow the change, and

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use dfs_proto::limits::NAMENODES_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
@@ -204,12 +205,17 @@ impl Group {
     ) -> Result<Answered, CallError> {
         let mut route = Route::new(self.len(), *self.leader.borrow());
         let mut unknown = false;
-        // The leader fails a check that makes no progress, and the connection ends if the leader dies. So the deadline
-        // limits only the search for a leader that runs the check.
-        let is_check = matches!(request, MetaRequest::Admin(AdminRequest::Fsck { .. }));
+        // The leader fails a scan that makes no progress, and the connection ends if the leader dies. So the deadline
+        // limits only the search for a leader that runs the scan.
+        let is_scan = matches!(
+            request,
+            MetaRequest::Admin(
+                AdminRequest::Fsck { .. } | AdminRequest::ChangeDuty { .. } | AdminRequest::Backup(BackupRequest::List)
+            )
+        );
         loop {
             let at = route.at();
-            let within = if is_check { Duration::MAX } else { deadline.cap(attempt) };
+            let within = if is_scan { Duration::MAX } else { deadline.cap(attempt) };
             let found = tokio::select! {
                 biased;
                 answer = self.ask(at, request, within) => Found::Answer(at, answer),

@@ -9,7 +9,7 @@ use dfs_meta::{Body, query};
 use dfs_proto::limits::{CLIENTS_MAX, CONTROL_FRAME_MAX, NAMENODES_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, FileInfo, Member};
 use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, NodeId, Role, SessionId, WireError, codec};
-use dfs_rpc::Connection;
+use dfs_rpc::{Connection, SendStream};
 use tokio::time::Instant;
 use tracing::info;
 
@@ -30,6 +30,7 @@ const ENVELOPE_BYTES: usize = 8;
 pub async fn answer(
     namenode: &Arc<Namenode>,
     connection: &Connection,
+    caller: &mut SendStream,
     request: AdminRequest,
 ) -> Result<AdminReply, WireError> {
     match request {
@@ -42,7 +43,7 @@ pub async fn answer(
             let (status, next) = status::page(namenode, from).await?;
             Ok(AdminReply::StatusPage { status: Box::new(status), next })
         }
-        AdminRequest::Fsck { root } => super::check::run(namenode, root).await.map(AdminReply::Fsck),
+        AdminRequest::Fsck { root } => super::check::run(namenode, caller, root).await.map(AdminReply::Fsck),
         AdminRequest::FileInfo { inode } => {
             namenode.leading()?;
             namenode.read_barrier().await?;
@@ -62,7 +63,9 @@ pub async fn answer(
         AdminRequest::Stripes(request) => {
             super::stripes::answer(namenode, connection.peer(), request).await.map(AdminReply::Stripes)
         }
-        AdminRequest::ChangeDuty { node, change, dry_run } => duties::change(namenode, node, change, dry_run).await,
+        AdminRequest::ChangeDuty { node, change, dry_run } => {
+            duties::change(namenode, caller, node, change, dry_run).await
+        }
         AdminRequest::Placement(request) => {
             super::placement::answer(namenode, request).await.map(AdminReply::Placement)
         }
@@ -91,7 +94,7 @@ pub async fn answer(
         }
         AdminRequest::TakeSnapshot { name, mark } => snapshots::take(namenode, name, mark).await,
         AdminRequest::RemoveSnapshot { name } => snapshots::remove(namenode, name).await,
-        AdminRequest::Backup(request) => backups::answer(namenode, request).await.map(AdminReply::Backup),
+        AdminRequest::Backup(request) => backups::answer(namenode, caller, request).await.map(AdminReply::Backup),
         AdminRequest::Upgrade(request) => super::upgrade::answer(namenode, connection.peer().id, request).await,
         AdminRequest::Snapshots => snapshots::list(namenode).await,
         AdminRequest::Disk => {
@@ -106,7 +109,7 @@ pub async fn answer(
             Ok(AdminReply::Activity(Box::new(activity::report(namenode, detail, directories).await?)))
         }
         AdminRequest::Diagnose(request) => {
-            diagnose::answer(namenode, connection.peer_ip(), request).await.map(AdminReply::Diagnose)
+            diagnose::answer(namenode, caller, connection.peer_ip(), request).await.map(AdminReply::Diagnose)
         }
         AdminRequest::Console(request) => {
             crate::console::answer(namenode, connection.peer(), request).await.map(AdminReply::Console)

@@ -8,16 +8,21 @@ use dfs_meta::{Body, Fault, View, rows};
 use dfs_proto::msg::backup::{BackupManifest, BackupReply, BackupRequest};
 use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError};
+use dfs_rpc::SendStream;
 use tracing::info;
 
-use super::{safe_mode, snapshots};
+use super::{safe_mode, scans, snapshots};
 use crate::config::Config;
 use crate::leader::{Frozen, Recall, export_page};
 use crate::namenode::Namenode;
 use crate::raft::{self, Member};
 use crate::store::state::mark_and_hash;
 
-pub async fn answer(namenode: &Arc<Namenode>, request: BackupRequest) -> Result<BackupReply, WireError> {
+pub async fn answer(
+    namenode: &Arc<Namenode>,
+    caller: &mut SendStream,
+    request: BackupRequest,
+) -> Result<BackupReply, WireError> {
     namenode.leading()?;
     match request {
         BackupRequest::Begin { name, location } => {
@@ -29,8 +34,8 @@ pub async fn answer(namenode: &Arc<Namenode>, request: BackupRequest) -> Result<
             return Ok(BackupReply::Page { page, next });
         }
         BackupRequest::List => {
-            namenode.read_barrier().await?;
-            return namenode.read_long(backup::list).await.map(BackupReply::List);
+            let slot = scans::slot(&namenode.scanning);
+            return scans::run(namenode, caller, slot, |_, view| backup::list(view)).await.map(BackupReply::List);
         }
         BackupRequest::SafeMode => return safe_mode::status(namenode).map(BackupReply::SafeMode),
         BackupRequest::Finish { name } => finish(namenode, &name).await?,

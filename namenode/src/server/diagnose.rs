@@ -9,23 +9,25 @@ use dfs_meta::{Fault, View, risk, rows};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, FAILED_MAX, Forecast, INODES_MAX};
 use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
-use dfs_rpc::probe;
+use dfs_rpc::{SendStream, probe};
 use tokio::time::Instant;
 
 use super::admin::datanodes_are_known;
+use super::scans;
 use crate::namenode::Namenode;
 use crate::survey;
 use crate::workers::REPAIR_PASS_EVERY;
 
 pub async fn answer(
     namenode: &Arc<Namenode>,
-    caller: IpAddr,
+    caller: &mut SendStream,
+    caller_ip: IpAddr,
     request: DiagnoseRequest,
 ) -> Result<DiagnoseReply, WireError> {
     match request {
         DiagnoseRequest::Exposed { failed, from } => {
             let failed = registered(namenode, failed)?;
-            scan(namenode, move |namenode, view| {
+            scan(namenode, caller, move |namenode, view| {
                 let candidates = exposable(namenode, view, &failed)?;
                 let nodes = nodes(namenode, view)?;
                 let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
@@ -41,20 +43,22 @@ pub async fn answer(
         }
         DiagnoseRequest::Files { chunks, from } => {
             at_most(chunks.len(), CHUNKS_MAX, "chunks")?;
-            let (inodes, next) = scan(namenode, move |_, view| risk::files(view, &chunks, from)).await?;
+            let (inodes, next) = scan(namenode, caller, move |_, view| risk::files(view, &chunks, from)).await?;
             Ok(DiagnoseReply::Files { inodes, next })
         }
         DiagnoseRequest::Paths { inodes } => {
             at_most(inodes.len(), INODES_MAX, "inodes")?;
-            scan(namenode, move |_, view| risk::paths(view, &inodes)).await.map(DiagnoseReply::Paths)
+            scan(namenode, caller, move |_, view| risk::paths(view, &inodes)).await.map(DiagnoseReply::Paths)
         }
         DiagnoseRequest::Forecast { failed } => {
             let failed = registered(namenode, failed)?;
-            scan(namenode, move |namenode, view| forecast(namenode, view, &failed)).await.map(DiagnoseReply::Forecast)
+            scan(namenode, caller, move |namenode, view| forecast(namenode, view, &failed))
+                .await
+                .map(DiagnoseReply::Forecast)
         }
         DiagnoseRequest::Probe { disks } => {
             let directories = Vec::from_iter(disks.then(|| namenode.config.data_dir.clone()));
-            Ok(DiagnoseReply::Probe(probe::machine(caller, directories).await))
+            Ok(DiagnoseReply::Probe(probe::machine(caller_ip, directories).await))
         }
     }
 }
@@ -77,21 +81,14 @@ fn registered(namenode: &Namenode, failed: Vec<NodeId>) -> Result<BTreeSet<NodeI
 /// Reads the leader's rows on a blocking thread.
 async fn scan<T: Send + 'static>(
     namenode: &Arc<Namenode>,
+    caller: &mut SendStream,
     read: impl FnOnce(&Namenode, &dyn View) -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, WireError> {
-    namenode.leading()?;
-    let permit = namenode.diagnosing.clone().acquire_owned().await;
-    datanodes_are_known(namenode).await?;
-    namenode.leading()?;
-    namenode.read_barrier().await?;
-    let me = namenode.clone();
-    namenode
-        .read_long(move |view| {
-            // Held until the thread is done, even if the caller has gone.
-            let _permit = permit;
-            read(&me, view)
-        })
-        .await
+    let slot = async {
+        let slot = scans::slot(&namenode.diagnosing).await?;
+        datanodes_are_known(namenode).await.map(|()| slot)
+    };
+    scans::run(namenode, caller, slot, read).await
 }
 
 fn nodes(namenode: &Namenode, view: &dyn View) -> Result<Vec<NodeView>, Fault> {

@@ -6,9 +6,11 @@ use dfs_meta::{Body, duty, rows};
 use dfs_proto::msg::admin::{AdminReply, Balance, Duty, DutyChange, DutyPlan, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{ErrorKind, NodeId, WireError};
+use dfs_rpc::SendStream;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::scans;
 use crate::namenode::Namenode;
 
 /// Plans a change and, unless it is only to be looked at, makes it.
@@ -18,19 +20,16 @@ use crate::namenode::Namenode;
 /// at a time.
 pub async fn change(
     namenode: &Arc<Namenode>,
+    caller: &mut SendStream,
     node: NodeId,
     change: DutyChange,
     dry_run: bool,
 ) -> Result<AdminReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
-    let (me, clock) = (namenode.clone(), namenode.consensus.now());
-    let plan = namenode
-        .read_long(move |view| {
-            let nodes = me.nodes.for_repair(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
-            duty::plan(view, node, change, &nodes, &|chunk, node| me.board.is_bad(chunk, node), clock)
-        })
-        .await??;
+    let plan = scans::run(namenode, caller, scans::slot(&namenode.scanning), move |me, view| {
+        let nodes = me.nodes.for_repair(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
+        duty::plan(view, node, change, &nodes, &|chunk, node| me.board.is_bad(chunk, node), me.consensus.now())
+    })
+    .await??;
     let DutyPlan { before, after, lost, .. } = plan;
     if dry_run || before == after {
         return Ok(AdminReply::DutyPlan(Box::new(plan)));
