@@ -48,6 +48,19 @@ impl Backlog {
         self.cursor.or(self.missed).is_some() && self.entries.len() + PAGE <= ENTRIES_MAX
     }
 
+    /// If a scan is waiting for room, evicts the chunks that have been known since `before` or earlier. Otherwise chunks that
+    /// cannot be compacted would keep all others out for good. The scan after this one finds them again.
+    pub fn evict(&mut self, before: Duration) {
+        if self.cursor.or(self.missed).is_none() || self.wants_scan() {
+            return;
+        }
+        let evicted = self.entries.iter().find(|(_, (_, since))| *since <= before).map(|(chunk, _)| *chunk);
+        let Some(first) = evicted else { return };
+        self.entries.retain(|_, (_, since)| *since > before);
+        self.cursor = self.cursor.or_else(|| self.missed.take());
+        self.missed = Some(self.missed.map_or(first, |missed| missed.min(first)));
+    }
+
     /// Reads the next page of a scan, if one is due.
     pub fn scan(&mut self, view: &dyn View, index: &Index, now: Duration) -> Result<(), Fault> {
         if !self.wants_scan() {

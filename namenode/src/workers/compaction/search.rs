@@ -33,6 +33,9 @@ const UNDER_WAY_MAX: usize = 64;
 /// Chunks that one datanode is given to write at a time. Repair uses the same queue there.
 pub(super) const PER_NODE_MAX: usize = 2;
 
+/// A full backlog evicts the chunks that have not been compacted this long after their timers.
+const EVICT_AFTER: Duration = Duration::from_secs(300);
+
 /// Pages of the index that one look reads while a backlog catches up.
 const PAGES_MAX: usize = 8;
 
@@ -127,6 +130,12 @@ impl Search {
     ) -> Result<Vec<Start>, Fault> {
         let now = Instant::now();
         self.given_up.retain(|_, time| now < *time + GIVEN_UP);
+        let Timers { compaction_after_ms, merge_after_ms, .. } = namenode.config.timers;
+        for (backlog, timer_ms) in [(&mut self.mostly_dead, compaction_after_ms), (&mut self.small, merge_after_ms)] {
+            if let Some(before) = (now - self.began).checked_sub(Duration::from_millis(timer_ms) + EVICT_AFTER) {
+                backlog.evict(before);
+            }
+        }
         self.catch_up(view, hinted, index, now - self.began)?;
 
         let (roster, under_way) = (namenode.state.roster()?, rows::compactions(view)?);

@@ -5,7 +5,7 @@ use dfs_proto::{Extent, InodeId, SetAttr};
 use super::*;
 use crate::command::{Body, Event};
 use crate::compaction::testing::{all_well, carry_out};
-use crate::rows::ChunkRow;
+use crate::rows::{self, ChunkRow};
 use crate::testing::{Rig, Watched, name};
 use crate::view::{Change, Table};
 
@@ -106,6 +106,49 @@ fn a_backlog_stays_within_its_limit_and_finds_the_rest_later() {
         }
     }
     assert_eq!(seen.len() as u64, count + 1);
+}
+
+#[test]
+fn chunks_that_cannot_be_compacted_make_room_for_one_that_can() {
+    let mut rig = Rig::new();
+    // Mostly dead, but all of them together free too little.
+    let tiny = rig.write_new(ROOT, "tiny", 100);
+    truncate(&mut rig, tiny, 1);
+    let totals = rows::Totals { next_chunk: ChunkId(5000), ..rig.totals() };
+    let (key, value) = (rows::Totals::key().into_bytes(), dfs_proto::codec::encode(&totals).ok());
+    rig.state.write(vec![Change { table: Table::Counters, key, value }]);
+    let large = rig.write_new(ROOT, "large", 8 * MIB);
+    truncate(&mut rig, large, 100);
+    let chunk = rig.extents(tiny)[0].chunk;
+    multiply(&mut rig, chunk, 1000..1000 + 2 * ENTRIES_MAX as u64);
+
+    let (mut backlog, mut rounds) = (scanned(&rig.state, Purpose::Reclaim), Vec::new());
+    for round in 1..=3 {
+        rounds.push(next(&mut backlog, &rig.state).is_some());
+        let (view, now) = (Watched::new(&rig.state), Duration::from_secs(round));
+        backlog.evict(now - Duration::from_secs(1));
+        while backlog.wants_scan() {
+            backlog.scan(&view, &Index::of(&rig.state), now).unwrap();
+        }
+        assert!(backlog.entries.len() <= ENTRIES_MAX && view.rows.get() <= 10 * ENTRIES_MAX, "{}", view.rows.get());
+    }
+    assert_eq!(rounds, [false, false, true]);
+}
+
+#[test]
+fn a_backlog_evicts_only_old_chunks_and_only_for_a_waiting_scan() {
+    let mut rig = Rig::new();
+    let file = rig.write_new(ROOT, "small", 10);
+    let (chunk, later) = (rig.extents(file)[0].chunk, Duration::from_secs(9));
+    let mut backlog = scanned(&rig.state, Purpose::Merge);
+    multiply(&mut rig, chunk, 1000..1000 + ENTRIES_MAX as u64);
+    for id in (1000..1000 + ENTRIES_MAX as u64).map(ChunkId) {
+        backlog.evict(later);
+        backlog.update(id, source(&rig.state, id).unwrap(), later);
+    }
+    assert_eq!(backlog.entries.len(), ENTRIES_MAX);
+    backlog.evict(NOW);
+    assert_eq!((backlog.entries.len(), backlog.missed), (ENTRIES_MAX - 1, Some(chunk)));
 }
 
 #[test]
