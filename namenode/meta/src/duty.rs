@@ -100,9 +100,10 @@ pub fn due(view: &dyn View, now: Timestamp) -> Result<Vec<Body>, Fault> {
     Ok(due)
 }
 
-/// The nodes that are to hold nothing in the end.
+/// The nodes that are being emptied. A node that has been emptied has no open chunk either.
 pub fn leaving(duties: &BTreeMap<NodeId, Duty>) -> BTreeSet<NodeId> {
-    duties.iter().filter(|(_, duty)| leaves(duty)).map(|(node, _)| *node).collect()
+    let is_emptying = |duty: &Duty| matches!(duty, Duty::Decommissioning { .. } | Duty::Removing { .. });
+    duties.iter().filter(|(_, duty)| is_emptying(duty)).map(|(node, _)| *node).collect()
 }
 
 /// Open chunks with a replica on one of these nodes, at most `limit`: their writers have to move.

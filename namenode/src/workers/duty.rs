@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::placement::NodeView;
-use dfs_meta::{Body, duty, rows};
+use dfs_meta::{Body, duty};
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{NodeId, WireError};
@@ -37,13 +37,12 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 
 async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let now = namenode.consensus.now();
-    let me = namenode.clone();
+    let (me, roster) = (namenode.clone(), namenode.roster()?);
     let (due, writers) = namenode
         .read_long(move |view| {
-            let duties = rows::duties(view)?;
-            let mut writers = duty::open_on(view, &duty::leaving(&duties), WRITERS_MAX)?;
+            let mut writers = duty::open_on(view, &duty::leaving(&roster.duties), WRITERS_MAX)?;
             // Where a chunk has fewer nodes to go to than it wants copies, it is better slow than short.
-            let (slow, quick) = by_pace(&me, &me.datanodes(view)?, &duties);
+            let (slow, quick) = by_pace(&me, &roster.ids, &roster.duties);
             let slow = duty::open_on(view, &slow, WRITERS_MAX)?;
             writers.extend(slow.into_iter().filter(|(_, _, row)| usize::from(row.target) <= quick));
             Ok((duty::due(view, now)?, writers))

@@ -108,6 +108,25 @@ fn writers_on_a_leaving_node_are_found_through_their_sessions() {
 }
 
 #[test]
+fn no_session_is_read_for_a_node_that_has_been_emptied() {
+    let mut rig = Rig::new();
+    let leave = asked(&rig, DutyChange::Decommission, &[]).unwrap();
+    take(&mut rig, &leave);
+    let rows_read = |rig: &Rig| {
+        let view = Watched::new(&rig.state);
+        open_on(&view, &leaving(&rows::duties(&rig.state).unwrap()), 9).unwrap();
+        view.rows.get()
+    };
+    assert!(rows_read(&rig) > 0);
+    let done = due(&rig.state, NOW).unwrap().remove(0);
+    rig.apply(done).unwrap();
+    assert_eq!(rows_read(&rig), 0);
+    let remove = asked(&rig, DutyChange::Remove, &[]).unwrap();
+    take(&mut rig, &remove);
+    assert_eq!(rows_read(&rig), 0);
+}
+
+#[test]
 fn nothing_is_left_on_a_node_only_when_there_is_nothing_now() {
     let mut rig = Rig::new();
     let counted = Drain { chunks: 5, bytes: 50, open: 0 };
