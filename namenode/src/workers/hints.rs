@@ -23,10 +23,13 @@ pub async fn run(namenode: Arc<Namenode>, mut events: mpsc::Receiver<Event>, shu
         // The state machine drops events while the queue is full.
         if events.len() + 1 >= events.max_capacity() {
             namenode.compaction_hints.changes_lost();
+            namenode.journals_wanted.notify_one();
         }
         // Followers apply the same commands; the orders are the leader's.
         // In safe mode the datanodes change nothing, and their reports make up for it afterwards.
-        if namenode.leading().is_ok() && (!namenode.in_safe_mode() || matches!(event, Event::LocksReleased(_))) {
+        if namenode.leading().is_ok()
+            && (!namenode.in_safe_mode() || matches!(event, Event::LocksReleased(_) | Event::JournalLeft))
+        {
             act(&namenode, event);
         }
     }

@@ -10,6 +10,7 @@ use dfs_meta::{Body, Fault, View};
 use dfs_proto::msg::admin::Duty;
 use dfs_proto::msg::node::Order;
 use dfs_proto::{ChunkId, InodeId, WireError};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -17,7 +18,10 @@ use tracing::info;
 use crate::leader::Told;
 use crate::namenode::Namenode;
 
-const TICK: Duration = Duration::from_millis(500);
+/// The time between two looks while a journal waits for its replay.
+const BUSY_TICK: Duration = Duration::from_millis(500);
+/// The same otherwise. A look reads every file delegation, and the end of a session that leaves a journal wakes the worker.
+const IDLE_TICK: Duration = Duration::from_secs(30);
 
 /// A journal that was left.
 struct Left {
@@ -32,25 +36,34 @@ struct Left {
 }
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
+    repeat(&namenode.journals_wanted, &shutdown, || step(&namenode)).await;
+}
+
+/// Runs `step` when it is `wanted`, and again soon for as long as it returns true.
+async fn repeat<F: Future<Output = bool>>(wanted: &Notify, shutdown: &CancellationToken, step: impl Fn() -> F) {
+    let mut pause = IDLE_TICK;
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = namenode.journals_wanted.notified() => {}
-            () = tokio::time::sleep(TICK) => {}
+            () = wanted.notified() => {}
+            () = tokio::time::sleep(pause) => {}
         }
-        if namenode.leading().is_err() {
-            continue;
-        }
-        let Ok(left) = namenode.read(left) else { continue };
-        for journal in left {
-            if let Err(error) = roll_forward(&namenode, &journal).await {
-                super::log_retry(
-                    &format!("cannot replay journal {} of inode {}", journal.chunk, journal.inode),
-                    &error,
-                );
-            }
+        pause = if step().await { BUSY_TICK } else { IDLE_TICK };
+    }
+}
+
+/// Returns whether a journal may still be waiting.
+async fn step(namenode: &Arc<Namenode>) -> bool {
+    if namenode.leading().is_err() {
+        return false;
+    }
+    let Ok(left) = namenode.read_long(left).await else { return true };
+    for journal in &left {
+        if let Err(error) = roll_forward(namenode, journal).await {
+            super::log_retry(&format!("cannot replay journal {} of inode {}", journal.chunk, journal.inode), &error);
         }
     }
+    !left.is_empty()
 }
 
 fn left(view: &dyn View) -> Result<Vec<Left>, Fault> {
@@ -101,4 +114,31 @@ async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError>
     namenode.journals.ended(chunk);
     namenode.recalls.shared();
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_journals_are_read_often_only_while_one_waits() {
+        let (wanted, shutdown, looks, waiting) =
+            (Notify::new(), CancellationToken::new(), Cell::new(0), Cell::new(0_u32));
+        let step = || {
+            looks.set(looks.get() + 1);
+            std::future::ready(waiting.replace(waiting.get().saturating_sub(1)) > 0)
+        };
+        let script = async {
+            tokio::time::sleep(Duration::from_secs(100)).await;
+            assert_eq!(looks.replace(0), 3);
+            waiting.set(4);
+            wanted.notify_one();
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            assert_eq!(looks.get(), 5);
+            shutdown.cancel();
+        };
+        tokio::join!(repeat(&wanted, &shutdown, step), script);
+    }
 }
