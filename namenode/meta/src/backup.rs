@@ -141,6 +141,16 @@ fn release(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
     }
 }
 
+/// The lowest chunk that the change of the pins from `before` to `now` can have made releasable, if there is one. A new
+/// pin releases nothing, and its completion releases only the chunks that were allocated while it was written.
+pub fn first_releasable(before: &BackupsRow, now: &BackupsRow) -> Option<ChunkId> {
+    let added = now.last.saturating_sub(before.last);
+    if (now.pins.len() as u64) < before.pins.len() as u64 + added {
+        return Some(ChunkId(0));
+    }
+    now.pins.iter().filter(|pin| !before.pins.contains(pin)).filter_map(|pin| pin.next_chunk).min()
+}
+
 /// The chunks that no backup needs in one page of the retained chunks, and the start of the next page.
 pub fn releasable(view: &dyn View, first: ChunkId) -> Result<(Vec<ChunkId>, Option<ChunkId>), Fault> {
     let (backups, page) = (rows::backups(view)?, rows::retained_from(view, first, PAGE)?);

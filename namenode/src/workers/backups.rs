@@ -41,7 +41,7 @@ async fn step(namenode: &Arc<Namenode>, swept: &mut BackupsRow) -> Result<(), Wi
         }
     }
     let pins = namenode.read(rows::backups)?;
-    let mut next = (pins != *swept).then_some(ChunkId(0));
+    let mut next = backup::first_releasable(swept, &pins);
     while let Some(first) = next {
         let chunks;
         (chunks, next) = namenode.read_long(move |view: &dyn View| backup::releasable(view, first)).await?;

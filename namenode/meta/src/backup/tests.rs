@@ -8,7 +8,7 @@ use crate::compaction::{self, Candidate, GatherPlan};
 use crate::reconcile::{self, Verdict};
 use crate::repair::Known;
 use crate::rows::{ChunkState, NamenodeIds};
-use crate::testing::{NODES, Rig, kind_of, name};
+use crate::testing::{NODES, Rig, Watched, kind_of, name};
 use crate::view::MemoryView;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -255,4 +255,47 @@ fn a_restore_leaves_no_review_of_a_chunk_that_it_releases() {
     assert!(lifecycle(&backup).is_some());
     let rig = restored(&backup, "second", NOW);
     assert_eq!((row(&rig, chunk), lifecycle(&rig.state)), (None, None));
+}
+
+#[test]
+fn only_the_removal_of_a_backup_reads_all_retained_chunks() {
+    // Returns the chunks that the leader finds after the pins have changed, and the rows that it reads.
+    fn sweep(rig: &Rig, swept: &mut BackupsRow) -> (Vec<ChunkId>, usize) {
+        let (view, pins, mut found) = (Watched::new(&rig.state), rows::backups(&rig.state).unwrap(), Vec::new());
+        let mut next = first_releasable(swept, &pins);
+        while let Some(first) = next {
+            let chunks;
+            (chunks, next) = releasable(&view, first).unwrap();
+            found.extend(chunks);
+        }
+        *swept = pins;
+        (found, view.rows.get())
+    }
+    let (mut rig, mut swept) = (Rig::new(), BackupsRow::default());
+    let old: Vec<ChunkId> = (0..10).map(|number| write(&mut rig, &number.to_string())).collect();
+    back_up(&mut rig, "first");
+    for number in 0..10 {
+        rig.unlink(ROOT, &number.to_string(), None).unwrap();
+    }
+    assert_eq!(sweep(&rig, &mut swept), (vec![], 1));
+
+    assert_eq!(begin(&mut rig, "second"), None);
+    assert_eq!(sweep(&rig, &mut swept), (vec![], 0));
+    let new = write(&mut rig, "new");
+    rig.unlink(ROOT, "new", None).unwrap();
+    run(&mut rig, BackupCommand::Complete { name: "second".into(), next_chunk: new });
+    assert_eq!(sweep(&rig, &mut swept), (vec![new], 2));
+    run(&mut rig, BackupCommand::Release { chunks: vec![new] });
+
+    // A backup that comes and goes between two sweeps.
+    assert_eq!(begin(&mut rig, "brief"), None);
+    let brief = write(&mut rig, "brief");
+    rig.unlink(ROOT, "brief", None).unwrap();
+    run(&mut rig, BackupCommand::Unpin { name: "brief".into(), only_incomplete: true });
+    assert_eq!(sweep(&rig, &mut swept).0, [brief]);
+    run(&mut rig, BackupCommand::Release { chunks: vec![brief] });
+
+    run(&mut rig, BackupCommand::Unpin { name: "first".into(), only_incomplete: false });
+    assert_eq!(sweep(&rig, &mut swept).0, old);
+    assert_eq!(sweep(&rig, &mut BackupsRow::default()).0, old, "a new leader finds them too");
 }
