@@ -249,7 +249,8 @@ impl Dfs {
     }
 
     /// Checks `root` and everything below it. Problems are listed in the report; they are not errors. The call
-    /// waits for as long as the check makes progress; dropping it stops the check.
+    /// waits for as long as the check makes progress; dropping it stops the check. If `root` is a file, its problems
+    /// may have no path in a large cluster.
     pub async fn fsck(&self, root: InodeId) -> Result<FsckReport> {
         match self.admin(AdminRequest::Fsck { root }, THOROUGH).await? {
             AdminReply::Fsck(report) => Ok(report),

@@ -1,5 +1,5 @@
-use dfs_proto::FileKind;
 use dfs_proto::msg::admin::{FsckReport, ProblemKind};
+use dfs_proto::{FileKind, InodeId};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -46,10 +46,18 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             if args.files || args.locations {
                 print_files(context, &args, remote, &names).await?;
             }
-            let report = remote.dfs.fsck(attr.inode).await.map_err(Failure::from)?;
+            let mut report = remote.dfs.fsck(attr.inode).await.map_err(Failure::from)?;
+            name_operand(&mut report, attr.inode, &args.path);
             print(context, &args.path, &report, &names)
         })
         .await
+}
+
+/// In a large cluster the leader does not find the path of a single file that it has checked.
+fn name_operand(report: &mut FsckReport, inode: InodeId, path: &DfsPath) {
+    for problem in report.problems.iter_mut().filter(|problem| problem.inode == Some(inode)) {
+        problem.path.get_or_insert_with(|| path.to_string());
+    }
 }
 
 async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &NodeNames) -> Result {
@@ -186,6 +194,16 @@ fn kind_name(kind: ProblemKind) -> &'static str {
 mod tests {
     use super::*;
     use dfs_proto::msg::admin::Problem;
+
+    #[test]
+    fn problems_of_the_checked_file_get_its_path() {
+        let (kind, chunk) = (ProblemKind::Missing, None);
+        let problem = |inode| Problem { kind, text: String::new(), inode: Some(InodeId(inode)), chunk, path: None };
+        let mut report = FsckReport { problems: vec![problem(5), problem(6)], ..FsckReport::default() };
+        name_operand(&mut report, InodeId(5), &"/a/b".parse().unwrap());
+        let paths: Vec<_> = report.problems.iter().map(|problem| problem.path.as_deref()).collect();
+        assert_eq!(paths, [Some("/a/b"), None]);
+    }
 
     #[test]
     fn lacking_copies_degrade_and_contradictions_corrupt() {

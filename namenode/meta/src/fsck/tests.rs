@@ -346,6 +346,24 @@ fn the_rows_read_for_a_directory_do_not_depend_on_the_rest_of_the_cluster() {
 }
 
 #[test]
+fn the_rows_read_for_a_damaged_file_do_not_depend_on_the_number_of_names() {
+    let check_after = |names: u32| {
+        let mut rig = Rig::new();
+        for number in 0..names {
+            rig.mkdir(ROOT, &number.to_string());
+        }
+        let file = rig.write_new(ROOT, "file", 10);
+        let view = Watched::new(&rig.state);
+        let mut report = check(&view, file, Known { live: &|_| false, bad: &|_, _| false }).unwrap();
+        let problem = report.problems.remove(0);
+        assert_eq!(problem.inode, Some(file));
+        (view.rows.get(), problem.path)
+    };
+    assert_eq!(check_after(1).1.as_deref(), Some("/file"));
+    assert_eq!(check_after(20), check_after(60));
+}
+
+#[test]
 fn links_and_shared_chunks_outside_a_directory_are_no_damage() {
     let mut rig = Rig::new();
     let dir = rig.mkdir(ROOT, "dir").inode;

@@ -11,6 +11,9 @@ use crate::view::{Fault, Table, View};
 /// Words of 64 numbers that one set holds, at some 30 bytes each.
 const WORDS_MAX: usize = if cfg!(test) { 2 } else { 1 << 20 };
 
+/// Names that the check of one file searches for its path. The caller has found the file by a path, so it needs none.
+const NAMES_MAX: usize = if cfg!(test) { 10 } else { 1 << 16 };
+
 /// The inodes of a tree within one range of numbers, and its chunks within another. One window holds at least a million
 /// of each, and up to 64 times as many if their numbers are close together. A larger tree has one window for each pair
 /// of ranges.
@@ -63,7 +66,8 @@ impl Window {
 }
 
 /// One path for each of `inodes`, which are `root` or lie below it. For a directory it reads only the names of the tree
-/// and of the directories above it. A file does not record its parent, so its name is searched among all.
+/// and of the directories above it. A file does not record its parent, so its name is searched among the first
+/// `NAMES_MAX` of the cluster.
 pub(super) fn paths(view: &dyn View, root: InodeId, inodes: &[InodeId]) -> Result<Vec<Option<String>>, Fault> {
     let parent_of = |directory: InodeId| -> Result<Option<InodeId>, Fault> {
         Ok(match rows::inode(view, directory)?.map(|row| row.content) {
@@ -72,8 +76,7 @@ pub(super) fn paths(view: &dyn View, root: InodeId, inodes: &[InodeId]) -> Resul
         })
     };
     let Some(above) = parent_of(root)?.filter(|_| root != InodeId::ROOT && !inodes.is_empty()) else {
-        let can_have_name = rows::inode(view, root)?.is_some();
-        return super::paths(view, inodes, if can_have_name { usize::MAX } else { 0 });
+        return super::paths(view, inodes, if root == InodeId::ROOT { usize::MAX } else { NAMES_MAX });
     };
     let (mut wanted, mut parents) = (Bitmap::default(), vec![above]);
     inodes.iter().for_each(|inode| wanted.insert(inode.0));
