@@ -372,6 +372,29 @@ fn removing_a_snapshot_does_not_read_the_past_rows_of_others() {
 }
 
 #[test]
+fn after_an_upgrade_only_the_removal_of_an_older_snapshot_reads_all_past_rows() {
+    let rows_read = |extents: u32| {
+        let mut rig = Rig::under_rules(4);
+        let large = rig.write_scattered(ROOT, "large", extents);
+        take(&mut rig, "older");
+        take(&mut rig, "old");
+        while rig.attr(large).size_bytes > 0 {
+            rig.set_attr(large, SetAttr { size_bytes: Some(0), ..SetAttr::default() }).unwrap();
+        }
+        rig.apply(Body::SetRules(5)).unwrap();
+        take(&mut rig, "new");
+        rig.mkdir(ROOT, "d");
+        ["new", "older"].map(|text| {
+            remove(&mut rig, text);
+            sweep(&mut rig)
+        })
+    };
+    let ([few_new, few_old], [many_new, many_old]) = (rows_read(8), rows_read(48));
+    assert_eq!(few_new, many_new);
+    assert!((40..=3 * 40).contains(&(many_old - few_old)), "{few_old} and {many_old} rows");
+}
+
+#[test]
 fn data_of_a_file_that_stayed_open_goes_with_the_last_snapshot_that_names_it() {
     let mut rig = Rig::new();
     let file = rig.write_new(ROOT, "f", 100);
