@@ -52,7 +52,7 @@ pub struct Observation {
     pub term: u64,
     pub replication: u8,
     pub namenodes: Vec<Namenode>,
-    /// Every namenode receives heartbeats, so these are known without a leader.
+    /// Every namenode receives heartbeats, so these are known without a leader. Sorted by ID.
     pub datanodes: Vec<Datanode>,
     pub activity: Activity,
     /// `None` unless this namenode leads.
@@ -194,7 +194,7 @@ impl Datanode {
 
 impl Observation {
     pub(crate) fn datanode(&self, node: NodeId) -> Option<&Datanode> {
-        self.datanodes.iter().find(|datanode| datanode.node == node)
+        self.datanodes.get(self.datanodes.binary_search_by_key(&node, |datanode| datanode.node).ok()?)
     }
 
     pub(crate) fn name(&self, node: NodeId) -> String {
