@@ -38,6 +38,9 @@ const WISHED_BYTES_PER_S: u64 = 128 << 20;
 /// A replica that could not be read for a reason that says nothing about it is left alone for so long.
 const POSTPONED: Duration = Duration::from_secs(60);
 
+/// Replicas that the scrubber takes from one listing of a volume. A listing visits every replica of the datanode.
+const QUEUE_MAX: usize = 4096;
+
 /// How soon a volume that was added is scrubbed too.
 const VOLUMES_LOOK: Duration = Duration::from_secs(5);
 
@@ -49,12 +52,51 @@ enum Step {
     Rest(Duration),
 }
 
-/// Decides the next step from the sealed replicas of a volume and when each last matched (seconds since 1970).
+/// The replicas of a volume that were verified longest ago, with that time in seconds since 1970.
+#[derive(Default)]
+struct Queue {
+    /// The oldest is last.
+    oldest: Vec<(u64, ChunkId)>,
+    /// The number of sealed replicas on the volume.
+    replicas: usize,
+    listed_s: u64,
+}
+
+impl Queue {
+    fn of(mut oldest: Vec<(u64, ChunkId)>, now_s: u64) -> Queue {
+        let replicas = oldest.len();
+        if replicas > QUEUE_MAX {
+            oldest.select_nth_unstable(QUEUE_MAX);
+            oldest.truncate(QUEUE_MAX);
+            oldest.shrink_to_fit();
+        }
+        oldest.sort_unstable_by(|a, b| b.cmp(a));
+        Queue { oldest, replicas, listed_s: now_s }
+    }
+
+    /// Skips the replicas that are no longer as they were listed. Lists the volume again if none is left, and after
+    /// `LOOK_INTERVAL_S`.
+    fn refresh(
+        &mut self,
+        now_s: u64,
+        is_unchanged: impl Fn(u64, ChunkId) -> bool,
+        list: impl FnOnce() -> Vec<(u64, ChunkId)>,
+    ) {
+        while self.oldest.last().is_some_and(|(verified_s, chunk)| !is_unchanged(*verified_s, *chunk)) {
+            self.oldest.pop();
+        }
+        if self.oldest.is_empty() || now_s.abs_diff(self.listed_s) >= LOOK_INTERVAL_S {
+            *self = Queue::of(list(), now_s);
+        }
+    }
+}
+
+/// Decides the next step for a volume.
 /// What has not matched since `asked_s` is due at once.
-fn next_step(replicas: &[(u64, ChunkId)], period_s: u64, asked_s: u64, now_s: u64) -> Step {
+fn next_step(queue: &Queue, period_s: u64, asked_s: u64, now_s: u64) -> Step {
     let half = Duration::from_secs(period_s) / 2;
     let look = Duration::from_secs(LOOK_INTERVAL_S).min(half / 4);
-    let Some((verified_s, chunk)) = replicas.iter().min() else { return Step::Rest(look) };
+    let Some((verified_s, chunk)) = queue.oldest.last() else { return Step::Rest(look) };
     if *verified_s < asked_s {
         return Step::Verify(*chunk, Duration::ZERO);
     }
@@ -62,7 +104,7 @@ fn next_step(replicas: &[(u64, ChunkId)], period_s: u64, asked_s: u64, now_s: u6
     if Duration::from_secs(now_s.saturating_sub(*verified_s)) < half {
         return Step::Rest(look);
     }
-    Step::Verify(*chunk, (half / replicas.len() as u32).min(look))
+    Step::Verify(*chunk, (half / queue.replicas as u32).min(look))
 }
 
 /// Scrubs every volume that is in use, and those that come into use, until `stop`.
@@ -85,14 +127,24 @@ pub async fn run_all(node: Arc<Node>, stop: CancellationToken) {
 
 async fn run(node: Arc<Node>, volume: usize) {
     let mut postponed: HashMap<ChunkId, Instant> = HashMap::new();
-    let mut wished = node.scrub.watch();
+    let (mut wished, mut queue) = (node.scrub.watch(), Queue::default());
     loop {
         let asked_s = *wished.borrow_and_update();
         postponed.retain(|_, since| since.elapsed() < POSTPONED);
-        let mut replicas = node.store.sealed_on(volume);
-        replicas.retain(|(_, chunk)| !postponed.contains_key(chunk));
-        let rest = match next_step(&replicas, node.config.scrub_period_s, asked_s, clock::now_s()) {
-            Step::Rest(rest) => rest,
+        let is_unchanged = |verified_s: u64, chunk: ChunkId| {
+            let replica = node.store.get(chunk).filter(|_| !postponed.contains_key(&chunk));
+            replica.is_some_and(|replica| replica.is_sealed_on(volume) && replica.verified_s == verified_s)
+        };
+        queue.refresh(clock::now_s(), is_unchanged, || {
+            let mut replicas = node.store.sealed_on(volume);
+            replicas.retain(|(_, chunk)| !postponed.contains_key(chunk));
+            replicas
+        });
+        let rest = match next_step(&queue, node.config.scrub_period_s, asked_s, clock::now_s()) {
+            Step::Rest(rest) => {
+                queue = Queue::default();
+                rest
+            }
             Step::Verify(chunk, pause) => {
                 // Fast enough to be done with a full chunk in half of the pause, which is counted from here.
                 let rate = match pause.as_millis() as u64 {
@@ -225,7 +277,7 @@ mod tests {
             let mut replicas: Vec<_> =
                 ages.iter().enumerate().map(|(i, age)| (start - age, ChunkId(i as u64))).collect();
             while now.as_secs() < start + 3 * period_s {
-                let rest = match next_step(&replicas, period_s, 0, now.as_secs()) {
+                let rest = match next_step(&Queue::of(replicas.clone(), 0), period_s, 0, now.as_secs()) {
                     Step::Rest(rest) => rest,
                     Step::Verify(chunk, rest) => {
                         let entry = &mut replicas[chunk.0 as usize];
@@ -246,8 +298,33 @@ mod tests {
     #[test]
     fn what_was_not_verified_since_the_wish_is_due_at_once_oldest_first() {
         let replicas = [(900, ChunkId(1)), (800, ChunkId(2)), (1000, ChunkId(3))];
-        assert_eq!(next_step(&replicas, 1 << 20, 1000, 1000), Step::Verify(ChunkId(2), Duration::ZERO));
-        assert!(matches!(next_step(&replicas[2..], 1 << 20, 1000, 1000), Step::Rest(_)));
+        assert_eq!(
+            next_step(&Queue::of(replicas.to_vec(), 0), 1 << 20, 1000, 1000),
+            Step::Verify(ChunkId(2), Duration::ZERO)
+        );
+        assert!(matches!(next_step(&Queue::of(replicas[2..].to_vec(), 0), 1 << 20, 1000, 1000), Step::Rest(_)));
+    }
+
+    #[test]
+    fn a_scrub_lists_the_volume_once_for_thousands_of_replicas_and_takes_the_oldest_first() {
+        const NOW_S: u64 = 1_000_000;
+        let count = 3 * QUEUE_MAX as u64 - 1;
+        let mut verified: Vec<u64> = (0..count).rev().collect();
+        let (mut queue, mut listings, mut order) = (Queue::default(), 0, Vec::new());
+        loop {
+            let list = || {
+                listings += 1;
+                verified.iter().copied().zip((0..).map(ChunkId)).collect()
+            };
+            queue.refresh(NOW_S, |verified_s, chunk| verified[chunk.0 as usize] == verified_s, list);
+            let Step::Verify(chunk, _) = next_step(&queue, 1 << 30, NOW_S, NOW_S) else { break };
+            verified[chunk.0 as usize] = NOW_S;
+            order.push(chunk.0);
+        }
+        assert!(order.into_iter().eq((0..count).rev()));
+        assert_eq!(listings, 3);
+        queue.refresh(NOW_S + LOOK_INTERVAL_S, |_, _| true, Vec::new);
+        assert!(queue.oldest.is_empty(), "an old listing is replaced");
     }
 
     #[tokio::test]
@@ -264,6 +341,6 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_set_back_verifies_nothing_twice() {
-        assert!(matches!(next_step(&[(5000, ChunkId(1))], 1000, 0, 10), Step::Rest(_)));
+        assert!(matches!(next_step(&Queue::of(vec![(5000, ChunkId(1))], 0), 1000, 0, 10), Step::Rest(_)));
     }
 }

@@ -76,6 +76,11 @@ impl Replica {
         (self.state == State::Sealed && inode != 0).then_some(Record { inode, epoch: epoch.0, verified_s, frames, len })
     }
 
+    /// Whether it is sealed, on this volume, and counts.
+    pub fn is_sealed_on(&self, volume: usize) -> bool {
+        self.volume == volume && self.state == State::Sealed && !self.lost
+    }
+
     fn share(&self, chunk: ChunkId) -> u64 {
         let counts = self.state == State::Sealed && !self.lost;
         if counts { replica_digest(chunk, self.epoch, self.len) } else { 0 }
@@ -248,8 +253,7 @@ impl Chunks {
         let mut sealed = Vec::new();
         for shard in &self.shards {
             let shard = shard.lock();
-            let there =
-                shard.replicas.iter().filter(|(_, r)| r.volume == volume && r.state == State::Sealed && !r.lost);
+            let there = shard.replicas.iter().filter(|(_, replica)| replica.is_sealed_on(volume));
             sealed.extend(there.map(|(chunk, replica)| (replica.verified_s, *chunk)));
         }
         sealed
