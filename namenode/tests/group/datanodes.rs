@@ -36,6 +36,7 @@ pub struct Datanode<'g> {
     /// Every order that came.
     pub orders: Vec<Order>,
     pace: Pace,
+    scanned: bool,
     /// Of the hundred that its disk has.
     pub free_gib: u64,
 }
@@ -54,6 +55,7 @@ impl<'g> Datanode<'g> {
             notes: Vec::new(),
             orders: Vec::new(),
             pace: Pace::default(),
+            scanned: true,
             free_gib: 90,
         }
     }
@@ -83,7 +85,7 @@ impl<'g> Datanode<'g> {
             open: Vec::new(),
             outcomes: self.outcomes.clone(),
             copying: Vec::new(),
-            scanned: true,
+            scanned: self.scanned,
             leaving: false,
             now: Timestamp::default(),
             skew: None,
@@ -499,6 +501,34 @@ fn an_unknown_replica_of_a_deleted_chunk_is_deleted_and_one_never_heard_of_is_no
         (none && asked).then_some(())
     });
     assert!(datanodes[0].sealed.contains_key(&nowhere));
+}
+
+#[test]
+fn a_datanode_gets_no_new_chunks_until_it_has_read_its_disks() {
+    // The leader would fall back to that datanode if another one seemed silent.
+    let group = Group::formed(1, |config| {
+        config.timers.datanode_suspect_ms = 60_000;
+        config.timers.datanode_dead_ms = 120_000;
+        config.timers.session_lease_ms = 600_000;
+    });
+    let client = group.client(Role::Client, 100);
+    let mut datanodes: Vec<_> = (11..=14).map(|id| Datanode::new(&group, id)).collect();
+    let (session, mut number) = (client.open_session().session, 0);
+    let mut next_id = || {
+        number += 1;
+        RequestId { session, number }
+    };
+    let mut uses_first = |datanodes: &mut [Datanode<'_>]| {
+        new_chunk(&client, 0, datanodes, &mut next_id).replicas.iter().any(|at| at.node == NodeId(11))
+    };
+    datanodes[0].scanned = false;
+    until("all four are known", || {
+        datanodes.iter_mut().for_each(|node| node.beat(0));
+        (client.status(0)?.datanodes.iter().filter(|node| node.liveness == Liveness::Live).count() == 4).then_some(())
+    });
+    assert_eq!((0..10).filter(|_| uses_first(&mut datanodes)).count(), 0);
+    datanodes[0].scanned = true;
+    until("a chunk is placed on it", || uses_first(&mut datanodes).then_some(()));
 }
 
 #[test]
