@@ -24,6 +24,7 @@ pub mod placement;
 pub mod release;
 pub mod repair_limit;
 pub mod settings;
+pub mod stuck;
 pub mod trash;
 pub mod version;
 pub mod xattr;

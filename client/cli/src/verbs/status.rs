@@ -1,6 +1,7 @@
 mod health;
 mod report;
 mod stripes;
+mod stuck;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -309,6 +309,9 @@ impl Health {
             };
             self.warn(format!("{}{one}", plural(chunks.under_replicated, "under-replicated chunk")), "dfs watch");
         }
+        for (text, command) in super::stuck::warnings(&status.repair.waits) {
+            self.warn(text, command);
+        }
         if chunks.age_ms > VERDICT_AGE_MAX_MS + chunks.total * VERDICT_AGE_PER_CHUNK_US / 1000 {
             let age = units::duration(Duration::from_millis(chunks.age_ms));
             self.warn(format!("chunks were last checked {age} ago"), "dfs fsck");

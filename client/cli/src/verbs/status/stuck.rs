@@ -1,0 +1,33 @@
+//! Health warnings for repairs that need an operator.
+
+use dfs_proto::stuck::Stuck;
+
+/// The text and the suggested command for each such cause among the leader's wait reasons. There is no count, because
+/// the leader judges only a page of the waiting chunks in each pass.
+pub fn warnings(waits: &[(String, u64)]) -> impl Iterator<Item = (String, &'static str)> {
+    let found = Stuck::ALL.into_iter().filter(move |stuck| waits.iter().any(|(reason, _)| reason == stuck.text()));
+    found.map(|stuck| (format!("repair is stuck: {}", stuck.text()), command(stuck)))
+}
+
+fn command(stuck: Stuck) -> &'static str {
+    match stuck {
+        Stuck::NoMachineOutsideStripe => "dfs datanode list",
+        Stuck::NoRoom | Stuck::NoRoomOutsideStripe => "dfs volume list",
+        Stuck::TooFewMembers => "dfs fsck",
+        Stuck::RebuildFailed => "dfs scrub --now",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_waits_that_need_an_operator_become_warnings() {
+        let waits = ["a copy is in progress", Stuck::RebuildFailed.text(), Stuck::TooFewMembers.text()];
+        let waits = waits.map(|text| (text.to_owned(), 3));
+        let found: Vec<_> = warnings(&waits).collect();
+        assert_eq!(found.iter().map(|(_, command)| *command).collect::<Vec<_>>(), ["dfs fsck", "dfs scrub --now"]);
+        assert!(found[0].0.starts_with("repair is stuck: too few chunks of the stripe are readable"));
+    }
+}
