@@ -23,6 +23,7 @@
 //!
 //! What is planned names everything, with the epoch: carried out late or twice, it does no harm.
 
+mod apart;
 mod backlog;
 pub mod balance;
 mod by_rule;
@@ -52,6 +53,7 @@ use std::fmt;
 
 use dfs_proto::msg::admin::Balance;
 use dfs_proto::placement::Rule;
+use dfs_proto::stuck::Stuck;
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
 use balance::Share;
@@ -76,7 +78,7 @@ pub struct Policy {
     pub leaving_grace_ms: u64,
     /// The cluster's `Config::min_copies`.
     pub min_copies: u8,
-    /// Selects the target of a repair among equally crowded datanodes.
+    /// Selects the target of a copy among equally crowded datanodes.
     pub rule: Rule,
 }
 
@@ -196,6 +198,13 @@ pub enum Reason {
     /// The nodes without a replica are full or take no writes.
     NoRoom,
     NoMachineOutsideStripe,
+    NoRoomOutsideStripe,
+    /// The chunk has no good replica, and its stripe cannot decode it.
+    TooFewMembers,
+    /// The next attempt to decode the chunk waits for the pause after a failed one.
+    RebuildFailed,
+    /// The node could take a copy once it has deleted its old replica.
+    Deleting(NodeId),
     BudgetUsedUp(NodeId),
     LeftInOrder(NodeId),
     InMaintenance(NodeId),
@@ -216,10 +225,12 @@ impl fmt::Display for Reason {
         match self {
             Reason::NoLiveSource => write!(f, "no live replica to copy from"),
             Reason::NoNodeWithoutReplica => write!(f, "every available node already has a replica"),
-            Reason::NoRoom => write!(f, "no node has enough free space"),
-            Reason::NoMachineOutsideStripe => {
-                write!(f, "every machine with free space already has a chunk of the stripe")
-            }
+            Reason::NoRoom => f.write_str(Stuck::NoRoom.text()),
+            Reason::NoMachineOutsideStripe => f.write_str(Stuck::NoMachineOutsideStripe.text()),
+            Reason::NoRoomOutsideStripe => f.write_str(Stuck::NoRoomOutsideStripe.text()),
+            Reason::TooFewMembers => f.write_str(Stuck::TooFewMembers.text()),
+            Reason::RebuildFailed => f.write_str(Stuck::RebuildFailed.text()),
+            Reason::Deleting(node) => write!(f, "node {node} is still deleting an old replica"),
             Reason::BudgetUsedUp(node) => write!(f, "node {node} is at its limit of concurrent copies"),
             Reason::LeftInOrder(node) => write!(f, "node {node} shut down cleanly and may return"),
             Reason::InMaintenance(node) => write!(f, "node {node} is in maintenance"),

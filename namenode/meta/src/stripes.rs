@@ -3,9 +3,11 @@
 //! * `steps`: the commands, and what follows when a member is deleted or its replication changes.
 //! * `form`: which chunks go into one stripe, and on which datanodes.
 //! * `health`: what can be decoded, and from where.
+//! * `mains`: which replicas keep the members on different machines.
 
 pub mod form;
 mod health;
+pub mod mains;
 mod steps;
 
 pub use health::{Siblings, exposure, layout, margin, margin_of, readable, stored_share};

@@ -12,10 +12,12 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
 
+use super::apart::accepts;
 use super::plan::{Planner, used};
 use super::{ChunkView, NodeView, Risk};
 use crate::rows;
 use crate::spread::Crowd;
+use crate::stripes::mains::Neighbours;
 use crate::view::{Fault, View};
 
 /// Full nodes of which chunks are looked at in one pass, fullest first.
@@ -217,7 +219,8 @@ impl Planner<'_> {
         }
         let to = self.takers(chunk).filter(|node| crowd(node) < now);
         let unfit = |node: &NodeView| !chunk.placing.fits(node.node, chunk.len);
-        Some((from, to.min_by_key(|node| (crowd(node), unfit(node), levels.share(node.node), node.node))?.node))
+        let rank = |node: &NodeView| (self.rank_by_rule(chunk, node), levels.share(node.node), node.node);
+        Some((from, to.min_by_key(|node| (crowd(node), unfit(node), rank(node)))?.node))
     }
 
     /// From where to where the chunk could move so that nodes are more alike: to the emptiest node that is emptier than the one
@@ -226,7 +229,8 @@ impl Planner<'_> {
         let above = self.policy.uneven_above?;
         let fullest = levels.share(levels.fullest(&chunk.replicas)?)?;
         let emptier = levels.1.iter().take_while(|(share, _)| fullest.above(*share) > above);
-        emptier.map(|(_, node)| self.nodes[node]).filter(|node| self.may_take(chunk, node)).find_map(|node| {
+        let avoid = self.to_avoid(chunk);
+        emptier.map(|(_, node)| self.nodes[node]).filter(|node| self.may_take(chunk, node, &avoid)).find_map(|node| {
             let all: Vec<NodeId> = chunk.replicas.iter().copied().chain([node.node]).collect();
             let from = self.superfluous(chunk, &all, |node| levels.share(node))?;
             let is_allowed = from != node.node && chunk.placing.allows_move(from, node.node, chunk.len);
@@ -236,14 +240,15 @@ impl Planner<'_> {
 
     /// Nodes without the chunk that could take one more.
     pub(super) fn takers(&self, chunk: &ChunkView) -> impl Iterator<Item = &NodeView> {
-        self.nodes.values().copied().filter(|node| self.may_take(chunk, node))
+        let avoid = self.to_avoid(chunk);
+        self.nodes.values().copied().filter(move |node| self.may_take(chunk, node, &avoid))
     }
 
-    fn may_take(&self, chunk: &ChunkView, node: &NodeView) -> bool {
+    fn may_take(&self, chunk: &ChunkView, node: &NodeView, avoid: &Neighbours<'_>) -> bool {
         takes_part(node)
             && !chunk.knows(node.node)
             && !chunk.failed.contains(&node.node)
-            && !self.is_beside_sibling(chunk, node.node)
+            && accepts(node, avoid)
             && self.has_room(node, chunk.len)
             && used(&self.copies_in, node.node) < self.policy.moves_per_node
     }
@@ -265,7 +270,7 @@ impl Planner<'_> {
             && chunk.unproven.is_empty()
             && chunk.in_flight.is_empty()
             && chunk.busy.is_empty()
-            && !chunk.is_in_stripe(StripeState::Encoding);
+            && chunk.stripe.as_ref().is_none_or(|siblings| siblings.state == StripeState::Coded);
         let confirmed = |node: &NodeId| self.nodes.get(node).is_some_and(|view| takes_part(view));
         untouched && chunk.replicas.len() == usize::from(chunk.target) && chunk.replicas.iter().all(confirmed)
     }

@@ -1,17 +1,31 @@
-//! Applies the cluster's placement rule to the targets of repair copies.
+//! Applies the cluster's placement rule to the targets of repairs and moves.
+
+use std::cmp::Reverse;
 
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::Liveness;
-use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::placement::Rule;
 
 use super::plan::{Planner, used};
-use super::{ChunkView, Placing, Reason};
+use super::{ChunkView, NodeView, Placing, Reason};
 use crate::placement;
 
 impl Planner<'_> {
+    /// The rank that the rule gives a datanode for a chunk, the best first. The default rule ranks all alike, and leaves
+    /// the choice to their free space.
+    pub(super) fn rank_by_rule(&self, chunk: &ChunkView, node: &NodeView) -> Reverse<u64> {
+        let weight = match self.policy.rule {
+            Rule::Weighted => return Reverse(0),
+            // Both give the datanodes equal shares.
+            Rule::Random | Rule::RoundRobin => 1,
+            Rule::Rendezvous => node.total_bytes,
+        };
+        // A score is not negative, so its bits have the same order.
+        Reverse(placement::score(chunk.chunk, node.node, weight).to_bits())
+    }
+
     /// The target that the rule selects among the datanodes that are `suitable`. `by_space` is the idle one of them with
-    /// the most free space. It stays the target under the default rule, for chunks with a class, and for coded members.
+    /// the most free space. It stays the target under the default rule.
     pub(super) fn by_rule(
         &self,
         chunk: &ChunkView,
@@ -20,20 +34,18 @@ impl Planner<'_> {
         suitable: &dyn Fn(NodeId) -> bool,
     ) -> Result<NodeId, Reason> {
         let rule = self.policy.rule;
-        let is_exempt = matches!(chunk.placing, Placing::Class { .. }) || chunk.is_in_stripe(StripeState::Coded);
-        if rule == Rule::Weighted || is_exempt {
+        if rule == Rule::Weighted {
             return Ok(by_space);
         }
         let is_idle = |node: NodeId| used(&self.copies_in, node) < self.policy.copies_in(urgent);
         // Most datanodes are busy during a large repair, so few replicas would follow the hash without the wait.
-        let may_wait = rule == Rule::Rendezvous && !urgent;
-        let mut best = (f64::MIN, by_space);
+        // A class may have few datanodes, and must not delay a repair.
+        let may_wait = rule == Rule::Rendezvous && !urgent && !matches!(chunk.placing, Placing::Class { .. });
+        let mut best = (Reverse(0), by_space);
         for node in self.nodes.values().filter(|node| node.liveness == Liveness::Live) {
-            // Random and round-robin placement both give the datanodes equal shares.
-            let weight = if rule == Rule::Rendezvous { node.total_bytes } else { 1 };
-            let score = placement::score(chunk.chunk, node.node, weight);
-            if score > best.0 && (may_wait || is_idle(node.node)) && suitable(node.node) {
-                best = (score, node.node);
+            let rank = self.rank_by_rule(chunk, node);
+            if rank < best.0 && (may_wait || is_idle(node.node)) && suitable(node.node) {
+                best = (rank, node.node);
             }
         }
         if is_idle(best.1) { Ok(best.1) } else { Err(Reason::BudgetUsedUp(best.1)) }

@@ -149,7 +149,7 @@ impl Run {
                 Some(Reason::NoNodeWithoutReplica | Reason::NoMachineOutsideStripe) => {
                     result.lacking_nodes.add_chunk(chunk.len.into())
                 }
-                Some(Reason::NoRoom) => result.lacking_space.add_chunk(chunk.len.into()),
+                Some(Reason::NoRoom | Reason::NoRoomOutsideStripe) => result.lacking_space.add_chunk(chunk.len.into()),
                 _ => {}
             }
             false

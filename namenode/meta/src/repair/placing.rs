@@ -11,6 +11,7 @@ use dfs_proto::class::Class;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::placement::ClassState;
 
+use super::apart::accepts;
 use super::balance::Share;
 use super::plan::Planner;
 use super::{ChunkView, NodeView, Policy};
@@ -65,12 +66,18 @@ impl Planner<'_> {
             return None;
         }
         let mut takers = self.fitting_takers(chunk);
-        takers.sort_by_cached_key(|node| (used(*node), *node));
+        takers.sort_by_cached_key(|node| (self.rank_by_rule(chunk, self.nodes[node]), used(*node), *node));
         takers.into_iter().find_map(|to| {
             let all: Vec<NodeId> = chunk.replicas.iter().copied().chain([to]).collect();
             let from = self.superfluous(chunk, &all, &used)?;
             placing.is_misplaced(from).then_some((from, to))
         })
+    }
+
+    /// Whether no datanode outside the chunk's stripe has space for it in its place.
+    fn is_place_full(&self, chunk: &ChunkView) -> bool {
+        let neighbours = self.neighbours(chunk, &chunk.replicas);
+        !self.fitting_takers(chunk).iter().any(|node| accepts(self.nodes[node], &neighbours))
     }
 
     fn fitting_takers(&self, chunk: &ChunkView) -> Vec<NodeId> {
@@ -103,7 +110,7 @@ impl<'a> ClassJudge<'a> {
             || planner.to_its_place(chunk, used).is_some()
         {
             ClassState::Moving
-        } else if planner.fitting_takers(chunk).is_empty() {
+        } else if planner.is_place_full(chunk) {
             ClassState::Full
         } else {
             ClassState::Spread

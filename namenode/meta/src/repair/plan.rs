@@ -7,9 +7,11 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
 
+use super::apart::accepts;
 use super::balance::Share;
 use super::targets::{Fit, Targets};
 use crate::spread::Crowd;
+use crate::stripes::mains::Neighbours;
 
 use super::{ChunkView, CopyPlan, CutPlan, DropPlan, NodeView, Plan, Policy, Reason, Risk, Wait};
 
@@ -97,8 +99,13 @@ impl<'a> Triage<'a> {
         let planner = &mut self.planner;
         planner.plan = Plan::default();
         planner.waiting.clear();
+        planner.dropped.clear();
         let jobs = planner.jobs(chunk);
-        let target = || self.targets.iter().find(|node| !chunk.knows(node.node) && planner.accepts(chunk, node));
+        let target = || {
+            let is_coded = chunk.is_in_stripe(StripeState::Coded);
+            let avoid = if is_coded { planner.to_avoid(chunk) } else { Neighbours::default() };
+            self.targets.iter().find(|node| !chunk.knows(node.node) && accepts(node, &avoid))
+        };
         if let Some(job) = jobs.first()
             && (planner.in_place(chunk).is_some() || target().is_some_and(|node| planner.has_room(node, chunk.len)))
             && let Ok(sources) = planner.sources(chunk, true)
@@ -136,8 +143,8 @@ pub(super) struct Planner<'a> {
     reserved_bytes: BTreeMap<NodeId, u64>,
     /// The targets of planned copies, by chunk.
     promised: BTreeMap<ChunkId, Vec<NodeId>>,
-    /// The same by stripe.
-    pub(super) promised_in_stripe: BTreeMap<ChunkId, Vec<NodeId>>,
+    /// The planned drops of stripe members.
+    pub(super) dropped: BTreeSet<(ChunkId, NodeId)>,
     live_nodes: usize,
     /// The live nodes that accept copies.
     writable: Targets<'a>,
@@ -157,7 +164,7 @@ impl<'a> Planner<'a> {
             copies_out: BTreeMap::new(),
             reserved_bytes: BTreeMap::new(),
             promised: BTreeMap::new(),
-            promised_in_stripe: BTreeMap::new(),
+            dropped: BTreeSet::new(),
             live_nodes: nodes.iter().filter(|node| node.liveness == Liveness::Live).count(),
             writable: Targets::default(),
             idle: Default::default(),
@@ -208,7 +215,7 @@ impl<'a> Planner<'a> {
             if !chunk.hopeless && chunk.in_flight.is_empty() && !damaged.is_empty() {
                 return vec![Job { chunk, risk: Risk::OneCopyLeft, have: 0 }];
             }
-            self.wait(chunk, Reason::NoLiveSource);
+            self.wait(chunk, chunk.lack_of_source());
             return Vec::new();
         }
         let stay = |node: &NodeId| !chunk.leaving.contains(node);
@@ -233,14 +240,17 @@ impl<'a> Planner<'a> {
             have if have < min_copies => Risk::BelowMinCopies,
             _ => Risk::BelowTarget,
         };
-        (have..target).map(|have| Job { chunk, risk: risk(have), have: have + besides }).collect()
+        // The replicas that stay may be enough in number, but beside other members of the stripe.
+        let is_replaced = chunk.in_flight.is_empty() && chunk.unharmed().count() > staying.len() + away.len();
+        let wanted = if have >= target && is_replaced && self.lacks_main(chunk, &staying) { have + 1 } else { target };
+        (have..wanted).map(|have| Job { chunk, risk: risk(have), have: have + besides }).collect()
     }
 
     /// Plans to end a chunk at its longest replica, all that can be asked being short; or says why that has to wait.
     fn cut(&mut self, chunk: &ChunkView) -> Result<(), Reason> {
         // The end of a member can be decoded when enough of the others return.
         if chunk.stripe.is_some() && !chunk.is_in_stripe(StripeState::Encoding) {
-            return Err(Reason::NoLiveSource);
+            return Err(Reason::TooFewMembers);
         }
         let mut len = None;
         for node in &chunk.replicas {
@@ -278,6 +288,10 @@ impl<'a> Planner<'a> {
             Some(node) => Ok(node),
             None => self.target(job.chunk, urgent),
         }?;
+        // Each attempt reads the whole stripe, so a failed one is not repeated at once.
+        if job.chunk.to_rebuild().is_some() && job.chunk.failed.contains(&target) {
+            return Err(Reason::RebuildFailed);
+        }
         let sources = self.sources(job.chunk, urgent)?;
         self.order_copy(job.chunk, target, sources, job.risk);
         Ok(())
@@ -285,9 +299,6 @@ impl<'a> Planner<'a> {
 
     pub(super) fn order_copy(&mut self, chunk: &ChunkView, target: NodeId, sources: Vec<NodeId>, why: Risk) {
         self.charge(target, sources[0], chunk.len);
-        if let Some(siblings) = &chunk.stripe {
-            self.promised_in_stripe.entry(siblings.stripe).or_default().push(target);
-        }
         let rebuild = chunk.to_rebuild().is_some();
         let ChunkView { chunk, epoch, len, .. } = *chunk;
         self.promised.entry(chunk).or_default().push(target);
@@ -307,34 +318,41 @@ impl<'a> Planner<'a> {
         self.list_as_target(node);
     }
 
-    /// Whether a replica of the chunk may lie on the node, free space and existing replicas aside.
-    fn accepts(&self, chunk: &ChunkView, node: &NodeView) -> bool {
-        node.writable && !self.is_beside_sibling(chunk, node.node)
+    fn target(&self, chunk: &ChunkView, urgent: bool) -> Result<NodeId, Reason> {
+        match self.target_avoiding(chunk, urgent, &self.to_avoid(chunk)) {
+            // A dissolving stripe cannot end without its copies, so they do not wait for a machine.
+            Err(Reason::NoMachineOutsideStripe | Reason::NoRoomOutsideStripe)
+                if chunk.is_in_stripe(StripeState::Dissolving) =>
+            {
+                self.target_avoiding(chunk, urgent, &Neighbours::default())
+            }
+            found => found,
+        }
     }
 
     /// The live node without a replica that has the fewest others beside it, and of these the one that the placement
-    /// rule selects. An urgent copy may go anywhere: it can be moved later.
-    fn target(&self, chunk: &ChunkView, urgent: bool) -> Result<NodeId, Reason> {
-        let arriving = chunk.in_flight.iter().map(|flight| &flight.target).chain(self.promised(chunk));
+    /// rule selects. An urgent copy may go to any rack: it can be moved later.
+    fn target_avoiding(&self, chunk: &ChunkView, urgent: bool, avoid: &Neighbours<'_>) -> Result<NodeId, Reason> {
+        let arriving = chunk.in_flight.iter().map(|flight| &flight.target).chain(self.promised(chunk.chunk));
         let mut taken: BTreeSet<NodeId> = chunk.replicas.iter().chain(&chunk.busy).chain(arriving).copied().collect();
         taken.retain(|node| self.nodes.get(node).is_some_and(|view| view.liveness == Liveness::Live));
         if taken.len() == self.live_nodes {
             return Err(Reason::NoNodeWithoutReplica);
         }
-        let others = self.to_be_beside(chunk);
+        let others: Vec<NodeId> = self.to_be_beside(chunk).into_iter().chain(avoid.nodes()).collect();
         let fit = |id: NodeId| {
             let node = self.nodes[&id];
-            let is_possible = !taken.contains(&id) && self.has_room(node, chunk.len) && self.accepts(chunk, node);
+            let is_possible = !taken.contains(&id) && self.has_room(node, chunk.len) && accepts(node, avoid);
             is_possible.then(|| Fit { failed: chunk.failed.contains(&id), crowd: self.crowd(id, &others) })
         };
-        let lack = if chunk.is_in_stripe(StripeState::Coded) { Reason::NoMachineOutsideStripe } else { Reason::NoRoom };
-        let (best_fit, best) = self.writable.best(chunk.len.into(), &fit).ok_or(lack)?;
+        let best = self.writable.best(chunk.len.into(), &fit);
+        let (best_fit, best) = best.ok_or_else(|| self.lack_of_target(chunk, avoid))?;
         let idle = &self.idle[usize::from(urgent)];
         // A storage class is preferred, but neither over the racks nor at the price of a wait.
         if matches!(chunk.placing, super::Placing::Class { .. }) {
             let on_class = |id: NodeId| chunk.placing.fits(id, chunk.len).then(|| fit(id)).flatten();
             if let Some((_, node)) = idle.best(chunk.len.into(), &on_class).filter(|(fit, _)| *fit == best_fit) {
-                return Ok(node);
+                return self.by_rule(chunk, urgent, node, &|node| on_class(node) == Some(best_fit));
             }
         }
         let idle = idle.best(chunk.len.into(), &fit);
@@ -345,9 +363,9 @@ impl<'a> Planner<'a> {
     /// Where replicas are that stay, and where more will be.
     fn to_be_beside(&self, chunk: &ChunkView) -> Vec<NodeId> {
         let stays = |node: &NodeId| !chunk.leaving.contains(node) && !self.is_given_up(*node);
-        let promised = self.promised(chunk).iter().copied();
+        let promised = self.promised(chunk.chunk).iter().copied();
         let arriving = chunk.in_flight.iter().map(|flight| flight.target);
-        chunk.unharmed().filter(stays).chain(arriving).chain(promised).chain(self.siblings(chunk)).collect()
+        chunk.unharmed().filter(stays).chain(arriving).chain(promised).collect()
     }
 
     /// How many of the `others` share the node's rack and machine. It may be one of them.
@@ -358,24 +376,23 @@ impl<'a> Planner<'a> {
     }
 
     /// Of replicas of which there is one too many, the one to go: the one with most of the others beside it, and of these
-    /// a misplaced one, and then the one on the fullest node. It is never the home of a chunk with a spare replica.
+    /// a misplaced one, and then the one on the fullest node. It is never the one that a stripe needs.
     pub(super) fn superfluous(
         &self,
         chunk: &ChunkView,
         replicas: &[NodeId],
         used: impl Fn(NodeId) -> Option<Share>,
     ) -> Option<NodeId> {
-        let others = [replicas, &self.siblings(chunk)[..]].concat();
-        let closeness = |node: NodeId| (self.is_beside_sibling(chunk, node), self.crowd(node, &others));
+        let kept = self.indispensable(chunk, replicas);
         replicas
             .iter()
             .copied()
-            .filter(|node| chunk.home() != Some(*node))
-            .max_by_key(|node| (closeness(*node), chunk.placing.is_misplaced(*node), used(*node), *node))
+            .filter(|node| kept != Some(*node))
+            .max_by_key(|node| (self.crowd(*node, replicas), chunk.placing.is_misplaced(*node), used(*node), *node))
     }
 
-    fn promised(&self, chunk: &ChunkView) -> &[NodeId] {
-        self.promised.get(&chunk.chunk).map_or(&[], Vec::as_slice)
+    pub(super) fn promised(&self, chunk: ChunkId) -> &[NodeId] {
+        self.promised.get(&chunk).map_or(&[], Vec::as_slice)
     }
 
     /// The live holders of damaged replicas, by id.
@@ -439,6 +456,9 @@ impl<'a> Planner<'a> {
         let moved: Vec<NodeId> =
             chunk.unharmed().filter(|node| chunk.leaving.contains(node) && !victims.contains(node)).collect();
         victims.extend(moved);
+        if !victims.is_empty() && self.lacks_main(chunk, &confirmed) {
+            return;
+        }
         while confirmed.len() > target {
             let Some(node) = self.superfluous(chunk, &confirmed, |node| Some(Share::used(self.nodes[&node]))) else {
                 break;
@@ -454,6 +474,7 @@ impl<'a> Planner<'a> {
     fn drop_one(&mut self, chunk: &ChunkView, node: NodeId) {
         if self.plan.drops.len() < self.policy.drops_per_pass as usize {
             self.plan.drops.push(DropPlan { chunk: chunk.chunk, epoch: chunk.epoch, node });
+            self.dropped.extend(chunk.stripe.is_some().then_some((chunk.chunk, node)));
         } else {
             self.wait(chunk, Reason::DropBudgetUsedUp);
         }

@@ -1,8 +1,7 @@
 //! The planner's rules for members of erasure-coded stripes.
 //!
 //! A member without a live replica is rebuilt from the others. The number of further losses that its stripe survives
-//! ranks it among the replicated chunks: none is as urgent as one copy left. No copy of a member goes to a machine that
-//! has another member. The exception is the spare replica for backups, while the member's home has a good one.
+//! ranks it among the replicated chunks: none is as urgent as one copy left. `apart` says where it may go.
 
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::Liveness;
@@ -11,16 +10,21 @@ use dfs_proto::msg::stripes::StripeState;
 use super::plan::Planner;
 use super::{ChunkView, NodeView, Reason, Risk};
 use crate::stripes::Siblings;
-use crate::stripes::form::share_machine;
+
+/// A rebuild that has failed on this many datanodes pauses, because the cause is then probably in the stripe.
+const FAILED_TARGETS_MAX: usize = 3;
 
 impl ChunkView {
     pub(super) fn is_in_stripe(&self, state: StripeState) -> bool {
         self.stripe.as_ref().is_some_and(|siblings| siblings.state == state)
     }
 
-    /// The replica that keeps the chunk apart from the other members, if the chunk also has a spare one.
-    pub(super) fn home(&self) -> Option<NodeId> {
-        self.stripe.as_ref()?.home.filter(|home| !self.leaving.contains(home))
+    /// Why a chunk without a good replica can be neither copied nor rebuilt.
+    pub(super) fn lack_of_source(&self) -> Reason {
+        match self.stripe.is_none() || self.is_in_stripe(StripeState::Encoding) {
+            true => Reason::NoLiveSource,
+            false => Reason::TooFewMembers,
+        }
     }
 
     /// The losses that the chunk's stripe survives beyond those of its replicas.
@@ -48,6 +52,9 @@ impl Planner<'_> {
         if !chunk.in_flight.is_empty() {
             return Err(Reason::CopyUnderWay);
         }
+        if chunk.failed.len() >= FAILED_TARGETS_MAX {
+            return Err(Reason::RebuildFailed);
+        }
         if margin == 0 {
             return Ok((Risk::OneCopyLeft, 1));
         }
@@ -64,28 +71,11 @@ impl Planner<'_> {
         chunk.to_rebuild()?;
         let holders = chunk.bad.iter().filter(|node| !chunk.busy.contains(node));
         let fits =
-            |node: &&&NodeView| node.liveness == Liveness::Live && node.writable && self.has_room(node, chunk.len);
-        holders.filter_map(|node| self.nodes.get(node)).find(fits).map(|node| node.node)
-    }
-
-    /// The datanodes that have other members of a coded stripe or are about to get one. Empty if they do not matter,
-    /// because only a spare replica is to be placed or dropped.
-    pub(super) fn siblings(&self, chunk: &ChunkView) -> Vec<NodeId> {
-        let matter = |siblings: &&Siblings| siblings.state == StripeState::Coded && chunk.home().is_none();
-        let Some(siblings) = chunk.stripe.as_ref().filter(matter) else { return Vec::new() };
-        siblings
-            .nodes
-            .iter()
-            .chain(self.promised_in_stripe.get(&siblings.stripe).into_iter().flatten())
-            .copied()
-            .collect()
-    }
-
-    /// Whether the datanode's machine has another member of the chunk's stripe.
-    pub(super) fn is_beside_sibling(&self, chunk: &ChunkView, node: NodeId) -> bool {
-        let site = |node: NodeId| self.nodes.get(&node).map(|view| (node, &view.place));
-        let shares = |other: NodeId| site(node).zip(site(other)).is_some_and(|(a, b)| share_machine(a, b));
-        self.siblings(chunk).into_iter().any(shares)
+            |node: &&NodeView| node.liveness == Liveness::Live && node.writable && self.has_room(node, chunk.len);
+        // If the spare replica is damaged too, the main one comes first.
+        let closeness = |node: &NodeView| self.neighbours(chunk, &[]).closeness((node.node, &node.place));
+        let holders = holders.filter_map(|node| self.nodes.get(node).copied()).filter(fits);
+        holders.min_by(|a, b| closeness(a).cmp(&closeness(b))).map(|node| node.node)
     }
 }
 
@@ -97,6 +87,7 @@ mod tests {
     use crate::repair::{Plan, Policy, plan};
     use crate::rows::{ChunkRow, ChunkState};
     use crate::spread::tests::place;
+    use crate::stripes::mains::Holders;
 
     /// Datanodes 1, 2, ... on these machines of one rack.
     fn nodes(machines: &[u8], dead: &[u64]) -> Vec<NodeView> {
@@ -124,11 +115,16 @@ mod tests {
     /// Member `id` of a 2+2 stripe whose chunks 1 to 4 are on the datanodes 1 to 4.
     fn member(id: u64, lost: &[u64]) -> ChunkView {
         let others = || (1..=4).filter(|other| *other != id);
+        let holders = |id: u64| {
+            let (home, all) = (NodeId(id), vec![NodeId(id)]);
+            let good = if lost.contains(&id) { Vec::new() } else { all.clone() };
+            Holders { chunk: ChunkId(id), target: 1, home, all, good, arriving: Vec::new() }
+        };
         let siblings = Siblings {
             stripe: ChunkId(3),
             state: StripeState::Coded,
-            nodes: others().map(NodeId).collect(),
-            home: None,
+            members: (1..=4).map(holders).collect(),
+            own: id as usize - 1,
             sources: others().filter(|other| !lost.contains(other)).map(NodeId).collect(),
             lost: lost.iter().copied().map(ChunkId).collect(),
             margin: 2_u8.checked_sub(lost.len() as u8),
@@ -200,10 +196,37 @@ mod tests {
         assert_eq!(copies(&planned(&[ChunkView { hopeless: true, ..damaged }], &nodes)), []);
     }
 
+    #[test]
+    fn a_stuck_rebuild_waits_with_its_cause() {
+        let cause = |chunk: ChunkView, nodes: &[NodeView]| {
+            let plan = planned(&[chunk], nodes);
+            assert_eq!(plan.copies, []);
+            plan.waits[0].reason
+        };
+        let mut five = nodes(&[1, 2, 3, 4, 5], &[1]);
+        let failed = |on: &[u64]| ChunkView { failed: on.iter().copied().map(NodeId).collect(), ..member(1, &[1]) };
+        assert_eq!(cause(member(1, &[1]), &five[..4]), Reason::NoMachineOutsideStripe);
+        assert_eq!(cause(member(1, &[1, 2, 3]), &nodes(&[1, 2, 3, 4, 5], &[1, 2, 3])), Reason::TooFewMembers);
+        assert_eq!(cause(failed(&[5]), &five), Reason::RebuildFailed);
+        assert_eq!(cause(ChunkView { busy: vec![NodeId(5)], ..member(1, &[1]) }, &five), Reason::Deleting(NodeId(5)));
+        five[4].free_bytes = 99;
+        assert_eq!(cause(member(1, &[1]), &five), Reason::NoRoomOutsideStripe);
+
+        let eight = nodes(&[1, 2, 3, 4, 5, 6, 7, 8], &[1]);
+        assert_eq!(copies(&planned(&[failed(&[5, 6])], &eight)), [(1, 7, true)]);
+        assert_eq!(cause(failed(&[5, 6, 7]), &eight), Reason::RebuildFailed);
+    }
+
     /// Member 1 with a spare replica, at home on datanode 1.
     fn with_spare(target: u8, replicas: &[u64]) -> ChunkView {
-        let stripe = member(1, &[]).stripe.map(|siblings| Siblings { home: Some(NodeId(1)), ..siblings });
-        ChunkView { stripe, ..chunk(1, target, replicas) }
+        ChunkView { stripe: member(1, &[]).stripe, ..chunk(1, target, replicas) }
+    }
+
+    #[test]
+    fn of_two_damaged_replicas_the_main_one_is_rebuilt_first() {
+        let bad = vec![NodeId(2), NodeId(5)];
+        let damaged = ChunkView { target: 2, replicas: bad.clone(), bad, ..member(1, &[1]) };
+        assert_eq!(copies(&planned(&[damaged], &nodes(&[1, 2, 3, 4, 5], &[]))), [(1, 5, true)]);
     }
 
     #[test]
@@ -216,15 +239,15 @@ mod tests {
     }
 
     #[test]
-    fn the_home_stays_when_the_replicas_beside_it_are_dropped() {
-        let mut nodes = nodes(&[1, 2, 3, 4, 1, 6], &[]);
+    fn the_fullest_datanode_keeps_its_replica_if_no_other_is_apart_from_the_stripe() {
+        let mut nodes = nodes(&[1, 2, 3, 4, 3, 6], &[]);
         nodes[0].free_bytes = 1 << 20;
         let dropped = |target, replicas| {
             let drops = planned(&[with_spare(target, replicas)], &nodes).drops;
             drops.iter().map(|drop| drop.node.0).collect::<Vec<_>>()
         };
-        assert_eq!(dropped(2, &[1, 2, 5]), [5]);
-        assert_eq!(dropped(1, &[1, 6]), [6]);
+        assert_eq!(dropped(1, &[1, 2, 5]), [5, 2]);
+        assert_eq!(dropped(1, &[1, 6]), [1]);
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl CodingRow {
         self.floor.max(if self.coded { 1 } else { self.replication })
     }
 
-    /// Whether the chunk is coded and has a replica besides its home's, for backups that do not know its stripe.
+    /// Whether the chunk is coded and has a replica besides its main one, for backups that do not know its stripe.
     pub fn has_spare(&self) -> bool {
         self.coded && self.floor > 0
     }
@@ -69,7 +69,7 @@ pub struct StripeMember {
     pub chunk: ChunkId,
     pub len: u32,
     /// The datanode whose replica stays when encoding ends. Afterwards only the chunk's row says where it is,
-    /// and this field only tells that replica from a spare one.
+    /// and the planner only prefers this datanode as the place of the main replica.
     pub home: NodeId,
     /// The first eight bytes of the BLAKE3 hash of its bytes, little-endian; 0 while encoding.
     pub hash: u64,

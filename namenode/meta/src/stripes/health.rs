@@ -7,6 +7,7 @@ use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::stripes::{MemberAt, Share, StripeLayout, StripeState};
 use dfs_proto::{ChunkId, Extent, NodeId};
 
+use super::mains::{self, Holders, Neighbours};
 use crate::repair::{Known, NodeView};
 use crate::rows::{self, StripeMember, StripeRow};
 use crate::spread::Place;
@@ -17,11 +18,9 @@ use crate::view::{Fault, View};
 pub struct Siblings {
     pub stripe: ChunkId,
     pub state: StripeState,
-    /// The datanodes that have or are receiving another member, without the spare replicas for backups. Empty unless the
-    /// stripe is coded.
-    pub nodes: Vec<NodeId>,
-    /// If this chunk has a spare replica: its home, provided that the replica there is good.
-    pub home: Option<NodeId>,
+    /// All members, and the position of this chunk among them.
+    pub members: Vec<Holders>,
+    pub own: usize,
     /// A datanode with a good replica for each other member that has one.
     pub sources: Vec<NodeId>,
     /// The members without a good replica, which may include this chunk.
@@ -42,46 +41,43 @@ impl Siblings {
         arriving: &dyn Fn(ChunkId) -> Vec<NodeId>,
     ) -> Result<Option<Siblings>, Fault> {
         let Some((id, stripe)) = super::of_chunk(view, chunk)? else { return Ok(None) };
-        let (mut nodes, mut sources, mut lost) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut reachable, mut own_home) = (Vec::new(), None);
+        let Some(own) = stripe.members.iter().position(|member| member.chunk == chunk) else { return Ok(None) };
+        let (mut members, mut sources, mut lost, mut reachable) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for &StripeMember { chunk: member, home, .. } in &stripe.members {
-            let mut replicas = rows::chunk(view, member)?.map(|row| row.replicas).unwrap_or_default();
-            let good = replicas.iter().copied().find(|node| is_good(known, member, *node));
-            reachable.extend(replicas.iter().copied().find(|node| (known.live)(*node)));
-            lost.extend(good.is_none().then_some(member));
-            let has_spare = (member == chunk || replicas.len() > 1) && super::has_spare(view, member)?;
-            let home = Some(home).filter(|home| has_spare && replicas.contains(home) && is_good(known, member, *home));
-            if member == chunk {
-                own_home = home;
-                continue;
-            }
-            if has_spare {
-                // Without a home, the newest replica is the one that was placed apart from the other members.
-                replicas = Vec::from_iter(home.or(replicas.last().copied()));
-            }
-            sources.extend(good);
-            nodes.extend(replicas.into_iter().chain(arriving(member)));
-        }
-        if stripe.state != StripeState::Coded {
-            nodes.clear();
+            let (target, all) = rows::chunk(view, member)?.map_or((1, Vec::new()), |row| (row.target, row.replicas));
+            let good: Vec<NodeId> = all.iter().copied().filter(|node| is_good(known, member, *node)).collect();
+            reachable.extend(all.iter().copied().find(|node| (known.live)(*node)));
+            lost.extend(good.is_empty().then_some(member));
+            sources.extend(good.first().copied().filter(|_| member != chunk));
+            members.push(Holders { chunk: member, target, home, all, good, arriving: arriving(member) });
         }
         let margin = spare(&stripe, stripe.members.len() - lost.len());
         let may_heal = margin.is_none() && spare(&stripe, reachable.len()).is_some_and(|spare| spare > 0);
         let sources = if may_heal { reachable } else { sources };
-        Ok(Some(Siblings { stripe: id, state: stripe.state, nodes, home: own_home, sources, lost, margin, may_heal }))
+        Ok(Some(Siblings { stripe: id, state: stripe.state, members, own, sources, lost, margin, may_heal }))
     }
 
-    /// Whether a datanode other than `from` could take the chunk without sharing a machine with another member.
+    /// Whether the chunk has or can get a main replica on a datanode other than `from`, which must not count as good.
     pub fn leaves_machine(&self, from: NodeId, nodes: &[NodeView]) -> bool {
-        // A spare replica may go beside another member.
-        if self.home.is_some_and(|home| home != from) {
+        if self.state != StripeState::Coded {
             return true;
         }
-        let taken: Vec<&NodeView> = nodes.iter().filter(|view| self.nodes.contains(&view.node)).collect();
-        let is_free = |view: &NodeView| {
-            !taken.iter().any(|other| super::form::share_machine((view.node, &view.place), (other.node, &other.place)))
+        let holds = |view: &&NodeView| self.members.iter().any(|member| member.all.contains(&view.node));
+        let holders: Vec<&NodeView> = nodes.iter().filter(holds).collect();
+        let place = |node: NodeId| holders.iter().copied().find(|view| view.node == node).map(|view| &view.place);
+        let neighbours = Neighbours::of(&self.members, self.own, &place);
+        let is_free = |view: &NodeView| view.node != from && !neighbours.bars((view.node, &view.place));
+        neighbours.is_apart
+            || nodes.iter().any(|view| view.liveness == Liveness::Live && view.writable && is_free(view))
+    }
+
+    /// A datanode for each member, if all are readable but some must share a machine whichever replicas they keep.
+    pub fn shared<'a>(&self, place: &dyn Fn(NodeId) -> Option<&'a Place>) -> Option<Vec<NodeId>> {
+        let mains = Some(mains::mains(&self.members, None, place)).filter(|mains| mains.contains(&None))?;
+        let node = |(member, main): (&Holders, Option<mains::Site<'_>>)| {
+            main.map(|site| site.0).or(member.good.first().copied())
         };
-        nodes.iter().any(|view| view.node != from && view.liveness == Liveness::Live && view.writable && is_free(view))
+        self.members.iter().zip(mains).map(node).collect()
     }
 }
 

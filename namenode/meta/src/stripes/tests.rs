@@ -95,7 +95,8 @@ impl World {
         }
         if let Some(&chunk) = rows::attention(&self.rig.state, 1).unwrap().first() {
             let row = self.row(chunk).unwrap();
-            let home = self.siblings(chunk).and_then(|siblings| siblings.home);
+            let home = self.siblings(chunk).filter(|siblings| siblings.state == StripeState::Coded);
+            let home = home.map(|siblings| siblings.members[siblings.own].home);
             let surplus = || *row.replicas.iter().find(|node| Some(**node) != home).unwrap();
             return Some(match row.replicas.len() < row.target.into() {
                 true => add(chunk, &row, *NODES.iter().find(|node| !row.replicas.contains(node)).unwrap()),

@@ -70,8 +70,16 @@ fn spare_replicas_go_with_the_last_backup_that_does_not_know_the_stripe() {
 fn spare_replicas_do_not_count_as_places_of_the_stripe() {
     let world = World::coded_after_backup();
     let homes: Vec<NodeId> = world.stripes()[0].1.members.iter().map(|member| member.home).collect();
-    let siblings = world.siblings(world.chunks[0]).unwrap();
-    assert_eq!((siblings.home, &siblings.nodes[..]), (Some(homes[0]), &homes[1..]));
+    let mut siblings = world.siblings(world.chunks[0]).unwrap();
+    let place = Place::default();
+    let neighbours = mains::Neighbours::of(&siblings.members, siblings.own, &|_| Some(&place));
+    assert!(neighbours.is_apart && neighbours.nodes().eq(homes[1..].iter().copied()));
+    assert_eq!(siblings.shared(&|_| Some(&place)), None);
+
+    // Both replicas of the first chunk are beside the parity.
+    siblings.members[0].good = homes[2..].to_vec();
+    siblings.members[1].good = homes[1..3].to_vec();
+    assert_eq!(siblings.shared(&|_| Some(&place)), Some(vec![homes[2], homes[1], homes[2], homes[3]]));
 }
 
 #[test]
