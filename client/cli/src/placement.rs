@@ -51,7 +51,7 @@ impl Labels {
 /// Why the chunks of a file are where they are.
 pub struct Reasons {
     placements: BTreeMap<ChunkId, ChunkPlacement>,
-    /// The members of coded stripes, to which the placement rule does not apply.
+    /// The members of coded stripes.
     coded: BTreeSet<ChunkId>,
 }
 
@@ -65,17 +65,15 @@ impl Reasons {
     pub fn sentence(&self, chunk: &ChunkInfo, names: &NodeNames) -> Option<String> {
         let ChunkPlacement { rule, racks, cluster_racks, class, hashed, .. } = self.placements.get(&chunk.chunk)?;
         let is_coded = self.coded.contains(&chunk.chunk);
-        let mut parts = vec![
-            match rule {
-                _ if is_coded => "apart from the other chunks of its stripe, weighted by free space",
-                Some(Rule::Weighted) => "weighted by free space",
-                Some(Rule::Random) => "random",
-                Some(Rule::RoundRobin) => "round-robin",
-                Some(Rule::Rendezvous) => "rendezvous hashing",
-                None => "an earlier rule",
-            }
-            .to_owned(),
-        ];
+        let rule = match rule {
+            Some(Rule::Weighted) => "weighted by free space",
+            Some(Rule::Random) => "random",
+            Some(Rule::RoundRobin) => "round-robin",
+            Some(Rule::Rendezvous) => "rendezvous hashing",
+            None => "an earlier rule",
+        };
+        let apart = if is_coded { "apart from the other chunks of its stripe, " } else { "" };
+        let mut parts = vec![format!("{apart}{rule}")];
         if *cluster_racks > 1 && !is_coded {
             parts.push(format!("in {racks} of {cluster_racks} racks"));
         }

@@ -18,6 +18,7 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::placement::{
     ChunkPlacement, ClassState, ClassStatus, EXPLAINED_MAX, PlacementReply, PlacementRequest, VolumeLabel,
 };
+use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::placement::Rule;
 use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
 use tokio::sync::MutexGuard;
@@ -212,7 +213,11 @@ fn explain(namenode: &Namenode, view: &dyn View, chunks: &[ChunkId]) -> Result<V
             _ => Vec::new(),
         };
         let racks = row.replicas.iter().filter_map(|node| racks.get(node)).collect::<BTreeSet<_>>().len() as u32;
-        found.push(ChunkPlacement { chunk, rule: history.rule_of(chunk), racks, cluster_racks, class, hashed });
+        // A stripe has the ID of its first parity chunk, which was created when the members were placed.
+        let stripe = sealed.get(&chunk).and_then(|chunk| chunk.stripe.as_ref());
+        let placed_at =
+            stripe.filter(|stripe| stripe.state == StripeState::Coded).map_or(chunk, |stripe| stripe.stripe);
+        found.push(ChunkPlacement { chunk, rule: history.rule_of(placed_at), racks, cluster_racks, class, hashed });
     }
     Ok(found)
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::chunk_keys::ChunkKeys;
-use dfs_meta::placement::NodeView;
+use dfs_meta::placement::{NodeView, Wanted};
 use dfs_meta::repair::{CopyPlan, Known};
 use dfs_meta::stripes::{self, StripeCommand};
 use dfs_meta::{Body, Fault, View, rows};
@@ -19,6 +19,7 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::stripes::{StripeCounts, StripeState, StripeTicket};
+use dfs_proto::placement::Rule;
 use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, Timestamp, WireError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -132,6 +133,9 @@ struct Pass<'a> {
     agreement: Agreement<'a>,
     memory: &'a mut Memory,
     nodes: Vec<NodeView>,
+    rule: Rule,
+    /// The ID of the next parity chunk, unless another command creates a chunk first.
+    next_chunk: ChunkId,
     key: CapabilityKey,
     now: Instant,
     /// How many stripes may be encoding, and how many dissolving.
@@ -156,6 +160,8 @@ fn pass(namenode: &Namenode, view: &dyn View, memory: &mut Memory) -> Result<Vec
         memory,
         limit: (ids.iter().filter(|node| live(**node)).count() / NODES_PER_STRIPE).clamp(1, STRIPES_AT_ONCE_MAX),
         nodes,
+        rule: rows::placement_rule(view)?,
+        next_chunk: rows::totals(view)?.next_chunk,
         key,
         now,
         encoding: rows::stripe_counts(view)?.encoding as usize,
@@ -172,6 +178,12 @@ fn pass(namenode: &Namenode, view: &dyn View, memory: &mut Memory) -> Result<Vec
 impl Pass<'_> {
     fn is_good(&self, chunk: ChunkId, node: NodeId) -> bool {
         (self.known.live)(node) && !(self.known.bad)(chunk, node)
+    }
+
+    /// The one of these datanodes that the placement rule selects for a chunk.
+    fn pick(&self, chunk: ChunkId, len: u32, nodes: &[NodeView]) -> Option<NodeId> {
+        let wanted = Wanted { bytes: len.into(), ..Wanted::chunk(1) };
+        self.namenode.placer.chooser.lock().choose(self.rule, nodes, &wanted, chunk, rand::random()).pop()
     }
 
     /// The good replicas that their datanodes have reported as sealed on their disks.

@@ -56,7 +56,7 @@ pub struct ClassStatus {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ChunkPlacement {
     pub chunk: ChunkId,
-    /// The rule in force when the chunk was created, or `None` if the leader no longer knows it.
+    /// The rule in force when the chunk was created or encoded, or `None` if the leader no longer knows it.
     pub rule: Option<Rule>,
     /// The number of racks that hold its replicas, and the number that accept replicas.
     pub racks: u32,

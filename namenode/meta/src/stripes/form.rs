@@ -6,7 +6,7 @@ use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ChunkId, NodeId};
 
-use crate::placement::{self, NodeView, Wanted};
+use crate::placement::NodeView;
 use crate::spread::{Crowd, Place};
 
 /// A sealed chunk that could go into a new stripe.
@@ -87,19 +87,27 @@ fn farthest<'a>(nodes: &'a [NodeView], beside: &[&NodeView], len: u32) -> Option
     Some((least, free.into_iter().filter(|(crowd, _)| *crowd == least).map(|(_, node)| node).collect()))
 }
 
-/// Draws one datanode, weighted by its free space.
-fn draw<'a>(nodes: &[&'a NodeView], len: u32, seed: u64) -> Option<&'a NodeView> {
+/// Applies the placement rule: chooses one of equally good datanodes for the member at this position of the stripe.
+pub type Pick<'p> = &'p mut dyn FnMut(usize, &[NodeView]) -> Option<NodeId>;
+
+fn draw<'a>(nodes: &[&'a NodeView], member: usize, pick: Pick<'_>) -> Option<&'a NodeView> {
     let views: Vec<NodeView> = nodes.iter().map(|node| (*node).clone()).collect();
-    let drawn = placement::choose(&views, &Wanted { bytes: len.into(), ..Wanted::chunk(1) }, seed);
-    nodes.iter().copied().find(|node| drawn.contains(&node.node))
+    let picked = pick(member, &views)?;
+    nodes.iter().copied().find(|node| node.node == picked)
 }
 
 /// A datanode for each data chunk and then each parity chunk: all on different machines, and spread evenly over the
 /// racks. `holders` are the good replicas of each data chunk, which are preferred because they need no copy. `None` if
 /// too few machines have space for `len` bytes.
-pub fn homes(holders: &[Vec<NodeId>], parity: usize, len: u32, nodes: &[NodeView], seed: u64) -> Option<Vec<NodeId>> {
+pub fn homes(
+    holders: &[Vec<NodeId>],
+    parity: usize,
+    len: u32,
+    nodes: &[NodeView],
+    pick: Pick<'_>,
+) -> Option<Vec<NodeId>> {
     let mut homes: Vec<Option<&NodeView>> = vec![None; holders.len() + parity];
-    for step in 0..homes.len() as u64 {
+    for _ in 0..homes.len() {
         let chosen: Vec<&NodeView> = homes.iter().flatten().copied().collect();
         let (_, best) = farthest(nodes, &chosen, len)?;
         let held = |at: usize| (at, best.iter().copied().filter(|node| holders[at].contains(&node.node)).collect());
@@ -111,14 +119,14 @@ pub fn homes(holders: &[Vec<NodeId>], parity: usize, len: u32, nodes: &[NodeView
             Some(found) => found,
             None => (homes.iter().rposition(Option::is_none)?, best),
         };
-        homes[at] = Some(draw(&choice, len, seed.wrapping_add(step))?);
+        homes[at] = Some(draw(&choice, at, pick)?);
     }
     homes.into_iter().map(|home| home.map(|node| node.node)).collect()
 }
 
 /// A member that shares its machine or rack with more others than it has to, and a better datanode for it. `at` has the
 /// datanode of each member.
-pub fn better_home(at: &[NodeId], len: u32, nodes: &[NodeView], seed: u64) -> Option<(usize, NodeId)> {
+pub fn better_home(at: &[NodeId], len: u32, nodes: &[NodeView], pick: Pick<'_>) -> Option<(usize, NodeId)> {
     let view = |node: &NodeId| nodes.iter().find(|view| view.node == *node);
     let views: Vec<&NodeView> = at.iter().map(view).collect::<Option<_>>()?;
     let others = |member: usize| [&views[..member], &views[member + 1..]].concat();
@@ -135,20 +143,31 @@ pub fn better_home(at: &[NodeId], len: u32, nodes: &[NodeView], seed: u64) -> Op
     if !shares && least >= crowd {
         return None;
     }
-    Some((worst, draw(&best, len, seed)?.node))
+    Some((worst, draw(&best, worst, pick)?.node))
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use dfs_proto::placement::Rule;
+
     use super::*;
+    use crate::placement::{Chooser, Wanted};
     use crate::spread::tests::place;
 
     const SIX_THREE: Scheme = Scheme { data: 6, parity: 3 };
 
     fn due(lens: &[u32]) -> Vec<Piece> {
         (1..).zip(lens).map(|(id, len)| Piece { chunk: ChunkId(id), len: *len, loose_in: None }).collect()
+    }
+
+    fn by(rule: Rule, seed: u64) -> impl FnMut(usize, &[NodeView]) -> Option<NodeId> {
+        let mut chooser = Chooser::default();
+        move |member: usize, nodes: &[NodeView]| {
+            let seed = seed + member as u64;
+            chooser.choose(rule, nodes, &Wanted::chunk(1), ChunkId(seed), seed).first().copied()
+        }
     }
 
     /// Two datanodes on each machine.
@@ -198,28 +217,42 @@ mod tests {
             let nodes = cluster(racks, machines);
             let holder = |at: u64| NodeId((seed * 31 + at * at * 7) % nodes.len() as u64);
             let holders: Vec<Vec<NodeId>> = (0..6).map(|at| (0..3).map(|n| holder(at * 3 + n)).collect()).collect();
-            let homes = homes(&holders, 3, 100, &nodes, seed).unwrap();
+            let homes = homes(&holders, 3, 100, &nodes, &mut by(Rule::ALL[seed as usize % 4], seed)).unwrap();
             let places = || homes.iter().map(|node| &nodes[node.0 as usize].place);
             assert_eq!(places().map(|place| place.machine).collect::<BTreeSet<_>>().len(), 9);
             let mut by_rack = BTreeMap::<_, u8>::new();
             places().for_each(|place| *by_rack.entry(&place.rack).or_default() += 1);
             assert_eq!(by_rack.into_values().max(), Some(9_u8.div_ceil(racks)));
-            assert_eq!(better_home(&homes, 100, &nodes, seed), None);
+            assert_eq!(better_home(&homes, 100, &nodes, &mut by(Rule::Weighted, seed)), None);
         }
+    }
+
+    #[test]
+    fn round_robin_gives_the_allowed_datanodes_equal_shares_of_the_parity() {
+        let (nodes, mut pick, mut shares) = (cluster(1, 4), by(Rule::RoundRobin, 0), BTreeMap::<u64, u8>::new());
+        for _ in 0..60 {
+            let homes = homes(&[vec![NodeId(0)]], 1, 100, &nodes, &mut pick).unwrap();
+            *shares.entry(homes[1].0).or_default() += 1;
+        }
+        assert_eq!(shares, (2..8).map(|node| (node, 10)).collect::<BTreeMap<u64, u8>>());
     }
 
     #[test]
     fn existing_replicas_are_preferred_and_too_few_machines_are_refused() {
         let holders = [vec![NodeId(0), NodeId(2)], vec![NodeId(1)]];
-        assert_eq!(homes(&holders, 1, 100, &cluster(1, 5), 1).unwrap()[..2], [NodeId(2), NodeId(1)]);
-        assert_eq!(homes(&holders, 1, 100, &cluster(1, 2), 1), None);
+        assert_eq!(
+            homes(&holders, 1, 100, &cluster(1, 5), &mut by(Rule::Weighted, 1)).unwrap()[..2],
+            [NodeId(2), NodeId(1)]
+        );
+        assert_eq!(homes(&holders, 1, 100, &cluster(1, 2), &mut by(Rule::Weighted, 1)), None);
     }
 
     #[test]
     fn a_member_leaves_a_shared_machine_or_rack_if_there_is_a_better_one() {
         let moved_to = |at: [u64; 3], racks| {
             let nodes = cluster(racks, 3);
-            better_home(&at.map(NodeId), 100, &nodes, 1).map(|(_, node)| nodes[node.0 as usize].place.clone())
+            better_home(&at.map(NodeId), 100, &nodes, &mut by(Rule::Weighted, 1))
+                .map(|(_, node)| nodes[node.0 as usize].place.clone())
         };
         assert_eq!(moved_to([0, 1, 2], 1), Some(place(0, 2)));
         assert_eq!(moved_to([0, 2, 4], 1), None);

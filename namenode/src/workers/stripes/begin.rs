@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dfs_meta::Fault;
+use dfs_meta::placement::NodeView;
 use dfs_meta::rows::{self, StripeList};
 use dfs_meta::stripes::form::{self, Piece};
 use dfs_meta::stripes::{self, StripeCommand};
@@ -67,10 +68,14 @@ impl Pass<'_> {
         for data in groups.into_iter().take(self.limit.saturating_sub(self.encoding)) {
             let holders: Vec<Vec<NodeId>> = data.iter().map(|chunk| ready[chunk].1.clone()).collect();
             let len = data.iter().map(|chunk| ready[chunk].0).max().unwrap_or(0).next_multiple_of(BLOCK);
-            let Some(homes) = form::homes(&holders, scheme.parity.into(), len, &self.nodes, rand::random()) else {
+            let parity = self.next_chunk.0..self.next_chunk.0 + u64::from(scheme.parity);
+            let members: Vec<ChunkId> = data.iter().copied().chain(parity.clone().map(ChunkId)).collect();
+            let mut pick = |member: usize, nodes: &[NodeView]| self.pick(members[member], len, nodes);
+            let Some(homes) = form::homes(&holders, scheme.parity.into(), len, &self.nodes, &mut pick) else {
                 return Ok(Some(format!("too few machines have free space for a {scheme} stripe")));
             };
             homes.iter().for_each(|node| self.namenode.nodes.placed(*node));
+            self.next_chunk = ChunkId(parity.end);
             self.encoding += 1;
             self.commands.push(StripeCommand::Begin { scheme, data, homes });
         }

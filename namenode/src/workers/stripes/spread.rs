@@ -1,12 +1,15 @@
 //! Walks the stripes a page at a time, and moves members that share a machine or rack without need. A move is a copy;
-//! the repair planner then drops the replica that lies closer to the other members.
+//! the repair planner then drops the replica that lies closer to the other members. While a stripe has spare replicas,
+//! only members that share a machine are moved.
 
 use std::time::Duration;
 
 use dfs_meta::Fault;
+use dfs_meta::placement::NodeView;
+use dfs_meta::repair::ChunkView;
 use dfs_meta::rows::{self, StripeRow};
 use dfs_meta::spread::Place;
-use dfs_meta::stripes::{self, form};
+use dfs_meta::stripes::{self, Siblings, form};
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
@@ -76,6 +79,7 @@ impl Pass<'_> {
     /// Returns the member for which it has ordered a copy.
     fn review(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<Option<ChunkId>, Fault> {
         let (mut at, mut lost, mut may_return, mut is_data_lost) = (Vec::new(), 0, 0, false);
+        let mut with_spare = 0;
         for (member, holders) in stripe.members.iter().zip(stripes::readable(self.view, stripe, self.known)?) {
             match holders[..] {
                 [] => {
@@ -84,7 +88,9 @@ impl Pass<'_> {
                     is_data_lost |= stripes::is_needed(self.view, member.chunk)?;
                 }
                 [node] => at.push(node),
-                _ => self.memory.round.is_unsettled |= !stripes::has_spare(self.view, member.chunk)?,
+                // A target of 1 means that the spare replica is released and about to be dropped.
+                _ if rows::chunk(self.view, member.chunk)?.is_some_and(|row| row.target > 1) => with_spare += 1,
+                _ => self.memory.round.is_unsettled = true,
             }
         }
         // The parity protects nothing any more, so the surviving data gets replicas. If the datanodes of lost data may
@@ -93,11 +99,25 @@ impl Pass<'_> {
         if lost > parity && (!is_data_lost || lost - may_return > parity) && self.dissolving < self.limit {
             self.dissolve(id);
         }
-        if at.len() < stripe.members.len() {
+        if at.len() + with_spare < stripe.members.len() {
             return Ok(None);
         }
+        if with_spare > 0 {
+            let place = |node: NodeId| self.nodes.iter().find(|view| view.node == node).map(|view| &view.place);
+            let siblings = Siblings::load(self.view, id, self.known, &|_| Vec::new())?;
+            let Some(shared) = siblings.and_then(|siblings| siblings.shared(&place)) else { return Ok(None) };
+            at = shared;
+        }
         let len = stripe.parity().first().map_or(0, |member| member.len);
-        let Some((member, target)) = form::better_home(&at, len, &self.nodes, rand::random()) else { return Ok(None) };
+        // The hash would select a datanode again and again, even if every copy to it fails.
+        let mut pick = |member: usize, nodes: &[NodeView]| {
+            let mut chunk = ChunkView::load(self.view, stripe.members[member].chunk).ok()??;
+            self.namenode.board.annotate(&mut chunk);
+            let nodes: Vec<NodeView> =
+                nodes.iter().filter(|view| !chunk.failed.contains(&view.node)).cloned().collect();
+            self.pick(chunk.chunk, len, &nodes)
+        };
+        let Some((member, target)) = form::better_home(&at, len, &self.nodes, &mut pick) else { return Ok(None) };
         let chunk = stripe.members[member].chunk;
         self.copy(chunk, target)?;
         Ok(Some(chunk))
