@@ -34,6 +34,8 @@ const LONG_TESTS: &[&str] = &[
     "erasure::code::tests::every_loss_pattern_of_the_wide_schemes_decodes",
     "erasure_reads::a_sequential_reader_has_the_survivors_fetched_once_for_two_lost_chunks",
     "erasure_restore::a_restore_survives_a_lost_datanode_whatever_was_encoded_or_dissolved_after_the_backup",
+    "erasure_spares::a_main_replica_moves_to_its_class_while_a_backup_keeps_a_spare_one",
+    "erasure_spares::decommission_repair_and_removal_finish_while_a_backup_keeps_spare_replicas",
     "fixtures::fixtures_before_the_release_open_hold_their_files_and_accept_changes",
     "keys::certificates_are_renewed_without_a_restart_and_revoked_everywhere",
     "large::info_lists_a_million_extents",

@@ -61,10 +61,16 @@ fn encoded_files_survive_as_many_lost_datanodes_as_they_have_parity_and_convert_
     poll_until(DEADLINE, "the losses are counted", || Ok(erasure::status(cluster)?["degraded_chunks"] == 4)).unwrap();
     assert_eq!(cluster.status().unwrap()["chunks"]["missing"], 0);
     assert!(erasure::missing_files(cluster).unwrap().is_empty());
+    let expect_stuck = |cause: &str| {
+        let warning = format!("repair is stuck: {cause}");
+        poll_until(DEADLINE, &warning, || Ok(cluster.status()?["reasons"].to_string().contains(&warning))).unwrap();
+    };
+    expect_stuck("every machine in service already has a chunk of the stripe");
 
     let third = cluster.datanodes().into_iter().find(|node| cluster.is_running(node)).unwrap();
     let third = process::kill(cluster, &[third]).unwrap();
     poll_until(DEADLINE, "fsck names the files", || Ok(erasure::missing_files(cluster)?.contains("/cold/a"))).unwrap();
+    expect_stuck("too few chunks of the stripe are readable");
     third.undo().unwrap();
     killed.undo().unwrap();
 

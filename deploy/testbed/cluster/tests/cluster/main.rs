@@ -15,6 +15,7 @@ mod disks;
 mod erasure;
 mod erasure_reads;
 mod erasure_restore;
+mod erasure_spares;
 mod faults;
 mod file_verbs;
 mod fixtures;
