@@ -10,6 +10,7 @@
 mod bulk;
 mod feed;
 mod statistics;
+mod tables;
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -24,7 +25,7 @@ use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BoundColumnFamily, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, DBWithThreadMode, Direction,
+    BoundColumnFamily, ColumnFamilyDescriptor, DBRecoveryMode, DBWithThreadMode, Direction,
     IteratorMode, MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch,
 };
 
@@ -53,15 +54,6 @@ const LIVE: &str = "LIVE";
 const WRITE_BUFFERS_BYTES: usize = 128 << 20;
 /// Room that a checkpoint needs beside what is in memory: the end of the log, which is copied, and small files.
 const CHECKPOINT_MARGIN: u64 = 4 << 20;
-/// A step of a scan that has to pass over so many deleted rows in memory has them written to a table file. There they
-/// make for a compaction, which removes them for good: where rows come and go, like the extents of a file that is
-/// written over again and again, each scan would pass over all that ever were.
-const DELETED_IN_THE_WAY: usize = 500;
-
-/// A table file is compacted soon if so many of so many rows in a row are deleted ones, or this part of all.
-const DELETED_WINDOW: usize = 4096;
-const DELETED_IN_WINDOW: usize = 1024;
-const DELETED_RATIO: f64 = 0.25;
 
 /// A log of writes longer than this makes RocksDB flush, so that opening after a crash stays quick.
 const WAL_BYTES_MAX: u64 = 256 << 20;
@@ -102,8 +94,11 @@ impl Generation {
         let mut names: BTreeSet<String> = Db::list_cf(&options, path).unwrap_or_default().into_iter().collect();
         names.extend(rules::tables(rules::PREVIOUS).iter().map(|table| table.name().to_owned()));
         names.insert(rocksdb::DEFAULT_COLUMN_FAMILY_NAME.to_owned());
-        let table_options = table_options(resources)?;
-        let descriptors = names.into_iter().map(|name| ColumnFamilyDescriptor::new(name, table_options.clone()));
+        let (table_options, replica_lists) = (tables::options(resources)?, tables::replica_lists(resources)?);
+        let descriptors = names.into_iter().map(|name| {
+            let options = if name == Table::NodeChunks.name() { &replica_lists } else { &table_options };
+            ColumnFamilyDescriptor::new(name, options.clone())
+        });
         let db_handle =
             Db::open_cf_descriptors(&options, path, descriptors).map_err(db("cannot open the metadata store"))?;
         let generation = Generation::new(db_handle, table_options, path);
@@ -195,20 +190,6 @@ impl Generation {
     fn mark(&self) -> Result<Option<Vec<u8>>, StoreError> {
         self.db.get_cf(&self.table(Table::Meta)?, MARK_KEY).map_err(db("cannot read the metadata store"))
     }
-}
-
-fn table_options(resources: &Resources) -> Result<Options, StoreError> {
-    // By its name, since it has no function yet.
-    let trigger = format!("memtable_op_scan_flush_trigger={DELETED_IN_THE_WAY}");
-    let mut table = options().get_options_from_string(trigger).map_err(db("cannot configure the metadata store"))?;
-    table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_IN_WINDOW, DELETED_RATIO);
-    table.set_block_based_table_factory(&resources.block_options());
-    table.set_compression_type(DBCompressionType::Lz4);
-    table.set_write_buffer_size(32 << 20);
-    // Most rows that are looked for before they are written are new. Ten bits for each row of a full buffer.
-    table.set_memtable_whole_key_filtering(true);
-    table.set_memtable_prefix_bloom_ratio(0.01);
-    Ok(table)
 }
 
 /// The state of this node.
@@ -557,6 +538,7 @@ fn visit_rows(rows: impl Iterator<Item = Row>, visit: &mut dyn FnMut(&[u8], &[u8
 
 #[cfg(test)]
 mod tests {
+    use super::tables::DELETED_IN_THE_WAY;
     use super::*;
 
     fn put(key: &[u8], value: &[u8]) -> Change {

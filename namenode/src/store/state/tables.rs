@@ -1,0 +1,76 @@
+//! RocksDB's options for the tables of the state.
+
+use rocksdb::{DBCompressionType, Options};
+
+use crate::store::tuning::Resources;
+use crate::store::{StoreError, db};
+
+/// A step of a scan that has to pass over so many deleted rows in memory has them written to a table file. There they
+/// make for a compaction, which removes them for good: where rows come and go, like the extents of a file that is
+/// written over again and again, each scan would pass over all that ever were.
+pub const DELETED_IN_THE_WAY: usize = 500;
+
+/// A table file is compacted soon if so many of so many rows in a row are deleted ones, or this part of all.
+const DELETED_WINDOW: usize = 4096;
+const DELETED_IN_WINDOW: usize = 1024;
+const DELETED_RATIO: f64 = 0.25;
+
+/// The least size of the first level of the replica lists. A table that is smaller has only one level.
+const REPLICA_LISTS_LEVEL_BYTES: u64 = 64 << 20;
+
+/// For every table but the replica lists.
+pub fn options(resources: &Resources) -> Result<Options, StoreError> {
+    let mut table = common(resources)?;
+    table.add_compact_on_deletion_collector_factory(DELETED_WINDOW, DELETED_IN_WINDOW, DELETED_RATIO);
+    Ok(table)
+}
+
+/// For `Table::NodeChunks`. A repair deletes rows of one datanode and adds rows to all others, so each flushed file
+/// overlaps the whole table. Compacting such a file for its deletions would rewrite the lists of all datanodes.
+pub fn replica_lists(resources: &Resources) -> Result<Options, StoreError> {
+    let mut table = common(resources)?;
+    table.set_max_bytes_for_level_base(REPLICA_LISTS_LEVEL_BYTES);
+    Ok(table)
+}
+
+fn common(resources: &Resources) -> Result<Options, StoreError> {
+    // By its name, since it has no function yet.
+    let trigger = format!("memtable_op_scan_flush_trigger={DELETED_IN_THE_WAY}");
+    let table = crate::store::options().get_options_from_string(trigger);
+    let mut table = table.map_err(db("cannot configure the metadata store"))?;
+    table.set_block_based_table_factory(&resources.block_options());
+    table.set_compression_type(DBCompressionType::Lz4);
+    table.set_write_buffer_size(32 << 20);
+    // Most rows that are looked for before they are written are new. Ten bits for each row of a full buffer.
+    table.set_memtable_whole_key_filtering(true);
+    table.set_memtable_prefix_bloom_ratio(0.01);
+    Ok(table)
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_meta::{Change, Table};
+    use rocksdb::WaitForCompactOptions;
+
+    use crate::store::state::StateStore;
+
+    #[test]
+    fn deletions_start_a_compaction_except_in_the_replica_lists() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = StateStore::open(dir.path()).unwrap();
+        let live = store.current();
+        let deletions_left = |table| {
+            let handle = live.table(table).unwrap();
+            for (step, value) in [(1, Some(Vec::new())), (2, None)] {
+                let change = |key: u32| Change { table, key: key.to_be_bytes().to_vec(), value: value.clone() };
+                let changes: Vec<_> = (0..100).step_by(step).map(change).collect();
+                store.latest().write(&changes, b"mark", None).unwrap();
+                live.db.flush_cf(&handle).unwrap();
+            }
+            live.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+            let files = live.db.live_files().unwrap().into_iter().filter(|file| file.column_family_name == table.name());
+            files.map(|file| file.num_deletions).sum::<u64>()
+        };
+        assert_eq!([Table::Extents, Table::NodeChunks].map(deletions_left), [0, 50]);
+    }
+}
