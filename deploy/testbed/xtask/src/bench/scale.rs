@@ -36,11 +36,8 @@ pub struct Options {
     #[arg(long, default_value_t = 0)]
     copy_ms: u64,
     /// Stop waiting for a repair after this many seconds
-    #[arg(long, default_value_t = 240)]
+    #[arg(long, default_value_t = 600)]
     repair_seconds: u64,
-    /// Let the simulated datanodes compete for the cores; without this, other programs can starve them
-    #[arg(long)]
-    busy_machine: bool,
     /// Instead of measuring, print the console's address and keep each cluster for this many seconds; a datanode
     /// fails at once and a rack halfway through, and each copy takes at least 2 s
     #[arg(long, value_name = "SECONDS")]
@@ -113,7 +110,6 @@ pub fn run(options: &Options) -> Result<()> {
     let (program, dir) = options.place.take()?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut report = json!({ "schema": 1, "machine": { "cores": cores }, "copy_ms": options.copy_ms });
-    report["busy_machine"] = options.busy_machine.into();
     let save = |report: &Value| -> Result<()> {
         let Some(file) = &options.save else { return Ok(()) };
         Ok(fs::write(file, serde_json::to_string_pretty(report)? + "\n")?)
@@ -203,9 +199,6 @@ impl Bed {
         let (suspect_ms, dead_ms) = (SUSPECT_AFTER.as_millis(), DEAD_AFTER.as_millis());
         let timers = format!("\n[timers]\ndatanode_suspect_ms = {suspect_ms}\ndatanode_dead_ms = {dead_ms}\n");
         fs::write(&settings, fs::read_to_string(&settings)? + &timers)?;
-        // Linux schedules each session as a group, and priorities have no effect between groups.
-        let script = dir.join(format!("{NAMENODE}.start"));
-        fs::write(&script, fs::read_to_string(&script)?.replace("\nsetsid ", "\n"))?;
         let mut stored_bytes = 0;
         for generation in fs::read_dir(dir.join(NAMENODE).join("data/state"))? {
             for file in fs::read_dir(generation?.path()).into_iter().flatten() {
@@ -220,7 +213,7 @@ impl Bed {
         cluster.leader(START_DEADLINE)?;
         fleet.start();
         let bed = Bed { size, fleet, cluster, config, directory };
-        if !bed.becomes_healthy(begun + START_DEADLINE) {
+        if !bed.becomes_healthy(begun + START_DEADLINE, true) {
             bail!(
                 "the cluster did not become healthy: {}",
                 bed.cluster.status().context("the cluster did not become healthy")?["chunks"]
@@ -230,12 +223,12 @@ impl Bed {
         Ok(bed)
     }
 
-    /// Waits until current counts show every chunk with exactly its replicas.
-    fn becomes_healthy(&self, deadline: Instant) -> bool {
+    /// Waits until current counts show every chunk with its replicas and, if `exactly`, with no others.
+    fn becomes_healthy(&self, deadline: Instant, exactly: bool) -> bool {
         while Instant::now() < deadline {
             let chunks = self.cluster.status().map(|mut status| status["chunks"].take()).unwrap_or_default();
             let is_current = chunks["age_ms"].as_u64().is_some_and(|age_ms| age_ms < 2000);
-            if is_current && chunks["healthy"] == self.size.chunks && chunks["over_replicated"] == 0 {
+            if is_current && chunks["healthy"] == self.size.chunks && (!exactly || chunks["over_replicated"] == 0) {
                 return true;
             }
             std::thread::sleep(Duration::from_secs(1));
@@ -286,14 +279,16 @@ impl Bed {
             figures.add(format!("{what}_{key}"), format!("{what} death: {label}"), value);
         };
         add("lost_replicas", "replicas lost", Some(lost as f64));
+        add("orders", "repair orders", Some(count as f64));
         add("first_order_s", "first repair order, s", first.map(after));
         add("last_order_s", "last repair order, s", last.filter(|_| count >= lost).map(after));
         add("orders_per_s", "repair orders per second", last.map(|last| count as f64 / after(last).max(0.001)));
         add("cpu_us_per_order", "leader CPU per order, microseconds", last.map(|_| 1e6 * cpu_s / count as f64));
         add("lookup_p50_ms", "lookup median, ms", Some(p50_ms));
         add("lookup_p99_ms", "lookup p99, ms", Some(p99_ms));
-        let is_healthy = self.becomes_healthy(declared + limit);
-        add("healthy_s", "status shows full health, s", is_healthy.then(|| declared.elapsed().as_secs_f64()));
+        let until = |exactly| self.becomes_healthy(declared + limit, exactly).then(|| declared.elapsed().as_secs_f64());
+        add("healthy_s", "status shows full health, s", until(false));
+        add("forgotten_s", "lost replicas removed, s", until(true));
         Ok(())
     }
 

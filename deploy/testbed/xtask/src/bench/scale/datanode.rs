@@ -20,7 +20,9 @@ use tokio::time::Instant;
 /// As a real datanode: the interval between heartbeats, and the least time between two.
 const INTERVAL: Duration = Duration::from_secs(1);
 const GAP: Duration = Duration::from_millis(50);
-const DEADLINE: Duration = Duration::from_secs(15);
+/// As a real datanode: how long it waits for the reply to a heartbeat or a report, and for orders.
+const CALL_DEADLINE: Duration = Duration::from_secs(3);
+const AWAIT_DEADLINE: Duration = Duration::from_secs(15);
 /// On a busy machine, a connection may time out more than once.
 const REGISTRATION_DEADLINE: Duration = Duration::from_secs(60);
 pub const VOLUMES: u64 = 12;
@@ -243,7 +245,8 @@ impl Datanode {
 }
 
 async fn ask(connection: &Connection, request: NodeRequest) -> Result<NodeReply> {
-    match call(connection, &MetaRequest::Node(request), DEADLINE).await? {
+    let deadline = if matches!(request, NodeRequest::AwaitOrders) { AWAIT_DEADLINE } else { CALL_DEADLINE };
+    match call(connection, &MetaRequest::Node(request), deadline).await? {
         MetaReply::Node(reply) => Ok(reply),
         other => bail!("unexpected reply: {other:?}"),
     }

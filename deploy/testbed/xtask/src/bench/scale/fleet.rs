@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,6 +13,8 @@ use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::{ChunkId, NodeId, Plane, Role};
 use dfs_rpc::pki::Authority;
 use dfs_rpc::{Target, Tls, TlsFiles};
+use rustix::process::getpid;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -39,11 +40,7 @@ pub struct Fleet {
 impl Fleet {
     /// Makes the datanodes of the cluster in `dir` and registers them with its running namenode.
     pub fn register(dir: &Path, config: &ClusterConfig, size: Size, options: &Options) -> Result<Fleet> {
-        let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        if !options.busy_machine && options.keep.is_none() {
-            runtime.on_thread_start(use_only_idle_cores);
-        }
-        let runtime = runtime.enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread().on_thread_start(leave_first_core).enable_all().build()?;
         let namenode = config.namenodes.first().context("the cluster has no namenode")?;
         let world = Arc::new(World {
             namenode: Target { plane: Plane::Meta, role: Role::Namenode, node: namenode.id, addr: namenode.addr },
@@ -116,12 +113,15 @@ impl Fleet {
     }
 }
 
-/// Real datanodes have machines of their own, so the leader and the client must be able to interrupt the calling thread at
-/// once. A lower priority is not enough: such a thread still finishes its time slice.
-fn use_only_idle_cores() {
-    let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
-    if !Command::new("chrt").args(["--idle", "--pid", "0", &thread]).status().is_ok_and(|status| status.success()) {
-        eprintln!("warning: `chrt --idle` failed, so the simulated datanodes compete with the leader and the client");
+/// Real datanodes have machines of their own, so the simulated ones stay off the core that the leader reserves for
+/// requests. A lower priority would starve them while the leader is busy, and the leader would declare them dead.
+fn leave_first_core() {
+    let Ok(mut cores) = sched_getaffinity(Some(getpid())) else { return };
+    if let Some(first) = (0..CpuSet::MAX_CPU).find(|core| cores.is_set(*core)).filter(|_| cores.count() > 1) {
+        cores.unset(first);
+        if let Err(error) = sched_setaffinity(None, &cores) {
+            eprintln!("warning: the simulated datanodes compete with the client for all cores: {error}");
+        }
     }
 }
 
