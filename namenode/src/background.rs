@@ -1,12 +1,15 @@
 //! A second runtime for the datanodes' connections and for the workers whose steps grow with the cluster.
 //!
 //! A runtime serves its tasks in the order in which they become ready. During a repair, a thousand datanodes report and
-//! fetch orders at the same moment, and a client's request on the same runtime would wait behind all of them.
+//! fetch orders at the same moment, and a client's request on the same runtime would wait behind all of them. Its threads
+//! stay off the cores that `crate::cores` reserves.
 
 use std::time::Duration;
 
 use dfs_rpc::Network;
 use tokio::runtime::{Builder, Handle, Runtime};
+
+use crate::cores;
 
 /// The runtime has one thread for each this many cores, and at least one.
 const CORES_PER_THREAD: usize = 2;
@@ -21,9 +24,9 @@ impl Background {
         if *network != Network::Udp {
             return Ok(Background(None));
         }
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let mut builder = Builder::new_multi_thread();
-        builder.worker_threads((cores / CORES_PER_THREAD).max(1)).thread_name("background").enable_all();
+        builder.worker_threads((cores::count() / CORES_PER_THREAD).max(1)).thread_name("background");
+        builder.on_thread_start(cores::leave_reserved).enable_all();
         Ok(Background(Some(builder.build()?)))
     }
 

@@ -11,6 +11,7 @@ mod audit;
 mod background;
 mod config;
 mod console;
+mod cores;
 mod credentials;
 mod fail_stop;
 mod group;

@@ -38,6 +38,9 @@ const PAUSE: Duration = Duration::from_secs(2);
 const CONFIRM: Duration = Duration::from_secs(1);
 /// Each comparison of a shard report takes a blocking thread, and applying the log needs those too.
 const RECONCILING_MAX: usize = 4;
+/// Proposals of each kind that repair may have waiting. They fit into one log entry, so a client's change waits for at
+/// most that one, and is never refused because of them.
+pub const REPAIR_PROPOSALS_MAX: usize = 256;
 
 pub struct Namenode {
     pub config: Config,
@@ -74,6 +77,8 @@ pub struct Namenode {
     pub diagnosing: Arc<Semaphore>,
     /// Limits the shard reports that are compared with the rows at the same time.
     pub reconciling: Semaphore,
+    /// Limits the new replicas that are proposed at the same time.
+    pub adopting: Semaphore,
     /// Held by a running `fsck /`, which reads every row and occupies a thread.
     pub checking: Arc<Semaphore>,
     /// Limits the checks of single directories, which need not wait for that of the whole cluster.
@@ -134,6 +139,7 @@ impl Namenode {
             board: Board::default(),
             survey: Mutex::default(),
             reconciling: Semaphore::new(RECONCILING_MAX),
+            adopting: Semaphore::new(REPAIR_PROPOSALS_MAX),
             gatherings: Gatherings::default(),
             compaction_hints: CompactionHints::default(),
             encodings: Encodings::default(),

@@ -17,6 +17,7 @@ use tracing::{info, warn};
 
 use crate::background::Background;
 use crate::config::{Config, Timers};
+use crate::cores::Restricted;
 use crate::credentials::RaftGuard;
 use crate::fail_stop::FailStop;
 use crate::leader::Watches;
@@ -160,6 +161,8 @@ async fn build(
         if let Err(error) = reserve.look() {
             warn!(%error, "cannot reserve emergency disk space");
         }
+        // RocksDB starts its threads for flushes and compactions now, and they inherit the restriction.
+        let _restricted = Restricted::begin();
         StateStore::open_tuned(&state_dir, tuning)
     };
     let state = tokio::task::spawn_blocking(open).await??;

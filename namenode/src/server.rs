@@ -2,6 +2,7 @@
 
 pub mod activity;
 pub mod admin;
+mod adoption;
 mod audit;
 mod backups;
 mod check;

@@ -2,7 +2,6 @@
 //! Followers keep a survey too, so a new leader has its counts and its backlog at once.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
 use dfs_meta::repair::{ChunkView, Examiner, Hardware, Known, NodeView, Policy, Survey};
 use dfs_meta::stripes::Siblings;
@@ -53,8 +52,7 @@ pub fn step<T>(
 
 /// The limits of repair.
 pub fn policy(namenode: &Namenode, view: &dyn View) -> Result<Policy, Fault> {
-    static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
-    Policy::read(view, Hardware { volumes: namenode.nodes.median_volumes(), leader_cores: *CORES })
+    Policy::read(view, Hardware { volumes: namenode.nodes.median_volumes(), leader_cores: crate::cores::count() })
 }
 
 /// Adds to a chunk what its row does not say.

@@ -43,6 +43,8 @@ struct Failed {
 const STUCK: Duration = Duration::from_secs(15);
 /// Replicas remembered as bad. More than that is a node that has lost everything, and the digests say so too.
 const BAD_MAX: usize = 65_536;
+/// Completed copies that wait for their commit: as many as 4,096 datanodes can have in flight. Block reports find the rest.
+const COMMITTING_MAX: usize = 1 << 18;
 /// A shorter copy measures the latency of orders, not the bandwidth.
 const TIMED_COPY_MIN: u32 = 4 << 20;
 /// The copy rate needs this many bytes. Beyond the maximum, the older copies lose half their weight.
@@ -57,6 +59,8 @@ struct Inner {
     flights: BTreeMap<(ChunkId, NodeId), CopyInFlight>,
     /// The keys of `flights` by target. It may also list copies that have ended since the target's last heartbeat.
     arriving: BTreeMap<NodeId, BTreeSet<ChunkId>>,
+    /// Copies that their target has completed, and that wait for their commit.
+    committing: BTreeSet<(NodeId, ChunkId)>,
     /// Copies that were committed during the survey's current step. Its view of the rows may not show them yet.
     committed: BTreeSet<(ChunkId, NodeId)>,
     bad: BTreeMap<(ChunkId, NodeId), Bad>,
@@ -161,7 +165,24 @@ impl Board {
         inner.arriving.entry(target).or_default().insert(chunk);
     }
 
-    /// A copy has ended, well or not.
+    /// A target has completed a copy. Returns false if its commit is under way already, or if too many are.
+    pub fn commit_begins(&self, chunk: ChunkId, target: NodeId) -> bool {
+        let committing = &mut self.0.lock().committing;
+        committing.len() < COMMITTING_MAX && committing.insert((target, chunk))
+    }
+
+    /// The commit of a completed copy has succeeded or failed.
+    pub fn commit_ended(&self, chunk: ChunkId, target: NodeId) {
+        let mut inner = self.0.lock();
+        inner.committing.remove(&(target, chunk));
+        inner.flights.remove(&(chunk, target));
+    }
+
+    pub fn is_committing_for(&self, target: NodeId) -> bool {
+        self.0.lock().committing.range((target, ChunkId(0))..=(target, ChunkId(u64::MAX))).next().is_some()
+    }
+
+    /// A copy has failed.
     pub fn copy_ended(&self, chunk: ChunkId, target: NodeId) {
         self.0.lock().flights.remove(&(chunk, target));
     }
@@ -257,11 +278,12 @@ impl Board {
 
     /// Takes over what a node says it is copying, and gives up copies that never reached it.
     pub fn copying(&self, target: NodeId, chunks: &[ChunkId], now: Instant) {
-        let Inner { flights, arriving, .. } = &mut *self.0.lock();
+        let Inner { flights, arriving, committing, .. } = &mut *self.0.lock();
         let arriving = arriving.entry(target).or_default();
         arriving.retain(|chunk| {
             let Some(copy) = flights.get(&(*chunk, target)) else { return false };
-            let is_lost = !chunks.contains(chunk) && now.saturating_duration_since(copy.since) >= COPY_UNCONFIRMED;
+            let is_known = chunks.contains(chunk) || committing.contains(&(target, *chunk));
+            let is_lost = !is_known && now.saturating_duration_since(copy.since) >= COPY_UNCONFIRMED;
             if is_lost {
                 flights.remove(&(*chunk, target));
             }
@@ -537,6 +559,23 @@ mod tests {
         assert_eq!(flights(&board), [(ChunkId(2), NodeId(9)), (ChunkId(3), NodeId(9))]);
         board.sweep(&|node| node == NodeId(9), start + COPY_UNCONFIRMED);
         assert!(flights(&board).is_empty());
+    }
+
+    #[test]
+    fn a_completed_copy_stays_in_flight_until_its_commit_ends() {
+        let (board, start, (chunk, target)) = (Board::default(), Instant::now(), (ChunkId(1), NodeId(9)));
+        board.copy_ordered(
+            chunk,
+            target,
+            CopyInFlight { source: Some(NodeId(5)), len: 10, since: start, moves: false },
+        );
+        assert!(board.commit_begins(chunk, target));
+        assert!(!board.commit_begins(chunk, target), "a repeated report was proposed again");
+        board.copying(target, &[], start + COPY_UNCONFIRMED);
+        assert_eq!(flights(&board), [(chunk, target)]);
+        assert!(board.is_committing_for(target) && !board.is_committing_for(NodeId(8)));
+        board.commit_ended(chunk, target);
+        assert!(flights(&board).is_empty() && !board.is_committing_for(target));
     }
 
     fn view() -> ChunkView {

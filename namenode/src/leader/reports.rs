@@ -70,7 +70,7 @@ impl Default for Node {
 impl Reports {
     /// Compares a heartbeat's digests with the rows' and returns the shards to ask for: those that have waited longest.
     /// Of a node that has lost a disk nearly all go on differing until its chunks are copied.
-    /// `backed_up`: orders wait for the node that will change its digests.
+    /// `backed_up`: orders or commits are waiting that will change one side of the comparison.
     pub fn compare(&self, node: NodeId, said: &[u64], counted: &[u64], backed_up: bool, now: Instant) -> Vec<u16> {
         let mut nodes = self.0.lock();
         let Node { differing, reported, .. } = nodes.entry(node).or_default();

@@ -16,6 +16,7 @@ use super::snapshot::{SnapshotFiles, Snapshots, decode_mark};
 use super::types::{
     AppliedMark, Entry, LogId, Outcomes, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig,
 };
+use crate::cores::Restricted;
 use crate::fail_stop::FailStop;
 use crate::leader::{Changed, Watches};
 use crate::store::StoreError;
@@ -145,6 +146,7 @@ impl Inner {
         let Some(last_applied) = group.last_applied else {
             return Ok(());
         };
+        let _restricted = group.is_repair().then(Restricted::begin);
         let latest = self.state.latest();
         let damaged = |fault: Fault| StoreError::Damaged(fault.0);
         let check = match group.check {
@@ -190,6 +192,14 @@ struct Group {
     membership: Option<StoredMembership>,
     /// The first entry asks for the hash of the state before it.
     check: Option<u64>,
+}
+
+impl Group {
+    /// Whether this is a long run of changes to replicas, with no change of a client among them.
+    fn is_repair(&self) -> bool {
+        let is_repair = |command: &Command| matches!(command.body, Body::AddReplica { .. } | Body::DropReplica { .. });
+        self.commands.len() > HERE_COMMANDS_MAX && self.commands.iter().all(is_repair)
+    }
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {

@@ -11,10 +11,10 @@ use dfs_proto::limits::{DIGEST_SHARDS, NODE_NAME_MAX, ORDERS_MAX, SHARD_PAGE_MAX
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId, Noted, WireError};
-use futures::StreamExt;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::adoption;
 use crate::leader::{JournalAnswer, Task};
 use crate::namenode::{Agreement, Namenode};
 use crate::raft::machine_time;
@@ -26,9 +26,6 @@ const VOLUMES_MAX: usize = 256;
 
 /// How long a datanode is left waiting for orders before it is to ask again.
 const AWAIT_ORDERS: Duration = Duration::from_secs(10);
-
-/// Replicas of one report or heartbeat that are proposed at a time.
-const ADOPTIONS: usize = 64;
 
 /// The peer's certificate says which node it is; no message names one.
 pub async fn answer(namenode: &Arc<Namenode>, node: NodeId, request: NodeRequest) -> Result<NodeReply, WireError> {
@@ -98,7 +95,9 @@ async fn heartbeat_came(
         });
     };
     register(namenode, node, &heartbeat).await?;
-    namenode.board.copying(node, &heartbeat.copying, now);
+    // The datanode no longer lists a completed copy, but that is in flight until it is committed.
+    let completed = heartbeat.outcomes.iter().filter_map(adoption::copy_of).map(|(chunk, ..)| chunk);
+    namenode.board.copying(node, &completed.chain(heartbeat.copying.iter().copied()).collect::<Vec<_>>(), now);
     if !heartbeat.open.is_empty() && !namenode.in_safe_mode() && namenode.reports.is_time_for_open(node, now) {
         // What comes of it waits for the next heartbeat, and not this one for it.
         let (namenode, open) = (namenode.clone(), heartbeat.open);
@@ -108,20 +107,24 @@ async fn heartbeat_came(
             }
         });
     }
-    // Consecutive completed copies share log entries. All other outcomes keep their order.
-    let is_copy = |outcome: &Outcome| matches!(outcome, Outcome::Copied { .. });
-    let runs: Vec<Vec<Outcome>> =
-        heartbeat.outcomes.chunk_by(|one, next| is_copy(one) && is_copy(next)).map(<[Outcome]>::to_vec).collect();
+    // Consecutive completed copies share log entries.
+    let is_copy = |outcome: &Outcome| adoption::copy_of(outcome).is_some();
+    let runs: Vec<_> = heartbeat.outcomes.chunk_by(|one, next| is_copy(one) && is_copy(next)).collect();
     for run in runs {
-        futures::stream::iter(run)
-            .for_each_concurrent(ADOPTIONS, |outcome| outcome_came(namenode, node, outcome))
-            .await;
+        match run {
+            [outcome] if !is_copy(outcome) => outcome_came(namenode, node, outcome.clone()),
+            copies => {
+                let copies = copies.iter().filter_map(adoption::copy_of).collect();
+                adoption::copies_came(namenode, node, copies, now + adoption::PATIENCE).await;
+            }
+        }
     }
     let (keys, counted) = namenode.read(|view| {
         Ok((ChunkKeys::read(view)?.accepted(namenode.consensus.now()), namenode.state.node_digests(node)?))
     })?;
+    let is_backed_up = namenode.orders.is_backed_up(node) || namenode.board.is_committing_for(node);
     let want_shards = match heartbeat.scanned {
-        true => namenode.reports.compare(node, &heartbeat.digests, &counted, namenode.orders.is_backed_up(node), now),
+        true => namenode.reports.compare(node, &heartbeat.digests, &counted, is_backed_up, now),
         // Nothing may be concluded from what a node that is still scanning does not list.
         false => Vec::new(),
     };
@@ -271,16 +274,11 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
     Ok(())
 }
 
-/// Takes in how an order ended. A failed proposal is no loss: the replica then differs from the rows,
-/// and the digests say so.
-async fn outcome_came(namenode: &Arc<Namenode>, node: NodeId, outcome: Outcome) {
+/// Takes in how an order ended.
+fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome) {
     match outcome {
-        Outcome::Copied { chunk, epoch, len } => {
-            if adopt(namenode, node, chunk, epoch, len).await {
-                namenode.board.found_good(chunk, node);
-            }
-            namenode.board.copy_ended(chunk, node);
-        }
+        // See `adoption`.
+        Outcome::Copied { .. } => {}
         Outcome::CopyFailed { chunk, epoch, reason, bad_sources } => {
             match namenode.read(|view| rows::chunk(view, chunk)) {
                 Ok(None) => debug!(%chunk, %node, reason, "the chunk was deleted while it was being copied"),
@@ -353,22 +351,6 @@ fn gathered(namenode: &Namenode, node: NodeId, chunk: ChunkId, answer: Result<u6
 fn counts(namenode: &Namenode, node: NodeId, chunk: ChunkId, epoch: Epoch) -> bool {
     let counted = namenode.read(|view| rows::chunk(view, chunk)).ok().flatten();
     counted.is_some_and(|row| row.is_sealed() && row.epoch == epoch && row.replicas.contains(&node))
-}
-
-/// Counts a replica that is said to be whole; whether it counts now. Only the node of a new copy has read every frame: any
-/// other may be damaged, and makes up for no bad one before it is read.
-async fn adopt(namenode: &Arc<Namenode>, node: NodeId, chunk: ChunkId, epoch: Epoch, len: u32) -> bool {
-    match namenode.propose(Body::AddReplica { chunk, epoch, len, node }).await {
-        Ok(_) => {
-            info!(%chunk, %node, len, "replica added");
-            namenode.board.copied(chunk, node, len);
-            true
-        }
-        Err(error) => {
-            info!(%chunk, %node, %error, "replica not added");
-            false
-        }
-    }
 }
 
 /// Has a node read its replica again, if it counts.
@@ -451,12 +433,7 @@ async fn report_came(
     for (chunk, row) in missing {
         namenode.orders.push(node, Order::Verify { chunk, epoch: row.epoch, len: row.len });
     }
-    // Together, so that they share log entries.
-    futures::stream::iter(whole)
-        .for_each_concurrent(ADOPTIONS, |(chunk, epoch, len)| async move {
-            adopt(namenode, node, chunk, epoch, len).await;
-        })
-        .await;
+    adoption::replicas_found(namenode, node, whole).await;
     namenode.repair_wanted.notify_one();
     Ok(())
 }

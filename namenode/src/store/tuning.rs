@@ -37,9 +37,7 @@ impl Tuning {
         let installed = (system.totalram as u128 * u128::from(system.mem_unit)).try_into().unwrap_or(u64::MAX);
         let own_groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let limit = cgroup_memory_limit(&own_groups, Path::new("/sys/fs/cgroup"));
-        // This respects CPU affinity and the cgroup's quota.
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Tuning::of(limit.unwrap_or(u64::MAX).min(installed), cores, namenodes)
+        Tuning::of(limit.unwrap_or(u64::MAX).min(installed), crate::cores::count(), namenodes)
     }
 
     fn of(memory_bytes: u64, cores: usize, namenodes: usize) -> Tuning {

@@ -16,12 +16,13 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Order;
 use dfs_proto::{Access, Capability, CapabilityKey, ErrorKind, NodeId, Timestamp, WireError};
+use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::leader::{CopyInFlight, Placer};
-use crate::namenode::Namenode;
+use crate::namenode::{Namenode, REPAIR_PROPOSALS_MAX};
 use crate::store::state::Roster;
 use crate::survey::{self, Scene};
 
@@ -33,6 +34,8 @@ const BUSY_TICK: Duration = Duration::from_millis(200);
 pub const PASS_EVERY: Duration = Duration::from_millis(100);
 /// The pause between two passes while the survey is behind.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
+/// The longest time between two plans in which the survey only catches up.
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 /// How long a copy's capability is good for; longer than a copy may take.
 const CAPABILITY_SECS: i64 = 600;
 
@@ -65,7 +68,8 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 struct Progress {
     /// When the health counts were last complete.
     counted: Option<Instant>,
-    planned: Option<Instant>,
+    /// While the survey is behind, no plan is made before this.
+    next_plan: Option<Instant>,
     is_behind: bool,
     is_busy: bool,
 }
@@ -80,18 +84,28 @@ async fn pass(namenode: &Arc<Namenode>, progress: &mut Progress) -> Result<(), W
             if survey.is_current() {
                 next.counted = Some(started);
             }
-            let is_early = next.is_behind && next.planned.is_some_and(|at| started < at + PASS_EVERY);
+            let is_early = next.is_behind && next.next_plan.is_some_and(|at| started < at);
             if is_early || me.leading().is_err() {
-                return Ok((next, Plan::default()));
+                return Ok((next, None));
             }
+            let began = Instant::now();
             let plan = plan_and_order(&me, survey, examiner, scene, &mut next)?;
-            Ok((Progress { planned: Some(Instant::now()), ..next }, plan))
+            Ok((next, Some((plan, began))))
         })
     });
     let stepped = stepped.await.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?;
-    let Some((next, plan)) = stepped? else { return Ok(()) };
+    let Some((next, planned)) = stepped? else { return Ok(()) };
     *progress = next;
-    propose(namenode, plan).await
+    let Some((plan, began)) = planned else { return Ok(()) };
+    let proposed = propose(namenode, plan).await;
+    progress.next_plan = Some(Instant::now() + catch_up_time(began.elapsed()));
+    proposed
+}
+
+/// How long a survey that is behind runs alone after a plan that `took` so long. A plan for a large cluster takes much
+/// longer than a step, so with one step per plan, the health counts would stay out of date for most of a rack's repair.
+fn catch_up_time(took: Duration) -> Duration {
+    (4 * took).clamp(PASS_EVERY, CATCH_UP_MAX)
 }
 
 /// Plans, publishes the state of repair, and gives the orders. Returns the plan, whose commands remain to be proposed.
@@ -164,7 +178,7 @@ async fn propose(namenode: &Arc<Namenode>, plan: Plan) -> Result<(), WireError> 
         info!(%chunk, %node, "replica removed");
         Ok::<_, WireError>(())
     });
-    futures::future::try_join_all(drops).await?;
+    stream::iter(drops).buffer_unordered(REPAIR_PROPOSALS_MAX).try_collect::<()>().await?;
     // The replicas are told by the event that comes with the command, and by their digests.
     let cuts = plan.cuts.into_iter().map(|CutPlan { chunk, epoch, len, replicas }| async move {
         namenode.propose(Body::CutChunk { chunk, epoch, len, replicas }).await?;
@@ -172,7 +186,7 @@ async fn propose(namenode: &Arc<Namenode>, plan: Plan) -> Result<(), WireError> 
         warn!(target: "audit", %chunk, len, "data lost: no replica has the end of this chunk; truncated the chunk");
         Ok::<_, WireError>(())
     });
-    futures::future::try_join_all(cuts).await.map(|_| ())
+    stream::iter(cuts).buffer_unordered(REPAIR_PROPOSALS_MAX).try_collect().await
 }
 
 fn order_copy(

@@ -68,7 +68,8 @@ mod tests {
                 live.db.flush_cf(&handle).unwrap();
             }
             live.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
-            let files = live.db.live_files().unwrap().into_iter().filter(|file| file.column_family_name == table.name());
+            let files =
+                live.db.live_files().unwrap().into_iter().filter(|file| file.column_family_name == table.name());
             files.map(|file| file.num_deletions).sum::<u64>()
         };
         assert_eq!([Table::Extents, Table::NodeChunks].map(deletions_left), [0, 50]);

@@ -40,7 +40,8 @@ pub struct Fleet {
 impl Fleet {
     /// Makes the datanodes of the cluster in `dir` and registers them with its running namenode.
     pub fn register(dir: &Path, config: &ClusterConfig, size: Size, options: &Options) -> Result<Fleet> {
-        let runtime = tokio::runtime::Builder::new_multi_thread().on_thread_start(leave_first_core).enable_all().build()?;
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().on_thread_start(leave_first_core).enable_all().build()?;
         let namenode = config.namenodes.first().context("the cluster has no namenode")?;
         let world = Arc::new(World {
             namenode: Target { plane: Plane::Meta, role: Role::Namenode, node: namenode.id, addr: namenode.addr },
