@@ -20,12 +20,11 @@ const SKEW_MAX_MS: i64 = 500;
 /// A scrub that is late by this part of its period is stuck, not just busy.
 const SCRUB_SLACK: u64 = 10;
 
-/// The repair worker judges all chunks every few seconds; a verdict this old means that it is stuck.
+/// The leader keeps the health counts up to date, so counts of this age mean that it is stuck or overloaded.
 const VERDICT_AGE_MAX_MS: u64 = 60_000;
 
-/// So much older may it be for each chunk: to judge one takes up to 10 us, and the worker spends a twentieth of its time
-/// on that.
-const VERDICT_AGE_PER_CHUNK_US: u64 = 200;
+/// The further age that each chunk allows: several times what the count after a start takes.
+const VERDICT_AGE_PER_CHUNK_US: u64 = 10;
 
 /// Below this share of free room, writers are close to "no space".
 const FREE_PERCENT_MIN: u64 = 5;

@@ -183,7 +183,7 @@ fn a_look_at_many_chunks_may_be_older() {
         reasons.contains("last checked")
     };
     assert!(old(4, 61_000) && !old(4, 59_000));
-    assert!(old(3_000_000, 700_000) && !old(3_000_000, 600_000));
+    assert!(old(3_000_000, 91_000) && !old(3_000_000, 89_000));
     assert!(old(0, u64::MAX), "never");
 }
 
