@@ -235,7 +235,7 @@ mod tests {
         let nodes = nodes(&[1, 2, 3, 4, 1], &[3, 4]);
         assert_eq!(copies(&planned(&[with_spare(2, &[1, 3])], &nodes)), [(1, 2, false)]);
         let leaving = ChunkView { leaving: vec![NodeId(1)], ..with_spare(2, &[1, 3]) };
-        assert!(copies(&planned(&[leaving], &nodes)).iter().all(|(_, target, _)| *target == 5));
+        assert_eq!(copies(&planned(&[leaving], &nodes)), [(1, 5, false), (1, 2, false)]);
     }
 
     #[test]

@@ -57,7 +57,7 @@ fn main_holder(members: &[Member]) -> String {
 }
 
 fn wait_until_empty(cluster: &Cluster, node: &str) {
-    poll_until(DEADLINE, "the datanode has no chunks", || Ok(replicas_of(cluster, node)?.is_empty()))
+    poll_until(DEADLINE / 2, "the datanode has no chunks", || Ok(replicas_of(cluster, node)?.is_empty()))
         .unwrap_or_else(|error| panic!("{error}: {node}: {}", cluster.status().unwrap()["repair"]));
 }
 
