@@ -1,12 +1,14 @@
 //! Finds the files whose data cannot be read or lacks replicas.
 
 use dfs_proto::msg::admin::ProblemKind;
+use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, InodeId, NodeId};
 
 use super::nodes::list;
 use super::{Findings, each_chunk};
 use crate::repair::Known;
 use crate::rows::{self, ChunkFileRow, ChunkRow, RetainedRow};
+use crate::stripes;
 use crate::view::{Fault, View};
 
 pub(super) fn check(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result<(), Fault> {
@@ -22,11 +24,14 @@ fn check_chunk(
     found: &mut Findings,
 ) -> Result<(), Fault> {
     let copies = known.good(chunk, row);
-    let margin = if copies == 0 { crate::stripes::margin(view, chunk, known)? } else { None };
+    let margin = if copies == 0 { stripes::margin(view, chunk, known)? } else { None };
     if copies == 0 && margin.is_none() {
         return report_missing(view, chunk, row, known, found);
     }
-    if row.is_sealed() && copies < usize::from(row.target) {
+    let is_short = row.is_sealed() && copies < usize::from(row.target);
+    // The check of one tree does not reach the lost members that hold parity or other files.
+    let weakness = if found.is_partial() && !is_short { stripe_weakness(view, chunk, known)? } else { None };
+    if is_short || weakness.is_some() {
         let (mut first, mut files) = (None, 0_u64);
         rows::chunk_files(view, chunk, &mut |inode, _| {
             first = first.or(Some(inode).filter(|inode| found.covers(Some(*inode), Some(chunk))));
@@ -36,15 +41,35 @@ fn check_chunk(
         if first.is_none() && found.is_partial() {
             return Ok(());
         }
-        let text = match margin {
-            Some(margin) => format!(
+        let text = match (margin, weakness) {
+            (Some(margin), _) if is_parity(view, chunk)? => {
+                format!("parity chunk {chunk} is lost but can be rebuilt; its stripe can lose {margin} more")
+            }
+            (Some(margin), _) => format!(
                 "chunk {chunk} is lost but can be decoded; its stripe can lose {margin} more; files affected: {files}"
             ),
-            None => format!("chunk {chunk} has {copies} of {} replicas; files affected: {files}", row.target),
+            (None, Some(weakness)) => format!("chunk {chunk} is readable, but {weakness}; files affected: {files}"),
+            (None, None) => format!("chunk {chunk} has {copies} of {} replicas; files affected: {files}", row.target),
         };
         found.chunk(ProblemKind::UnderReplicated, chunk, first, text);
     }
     Ok(())
+}
+
+/// Describes the chunk's stripe if it is coded and has lost members.
+fn stripe_weakness(view: &dyn View, chunk: ChunkId, known: Known<'_>) -> Result<Option<String>, Fault> {
+    let coded = stripes::of_chunk(view, chunk)?.filter(|(_, stripe)| stripe.state == StripeState::Coded);
+    let Some((id, stripe)) = coded else { return Ok(None) };
+    Ok(match stripes::margin_of(view, &stripe, known)? {
+        Some(margin) if margin == stripe.scheme.parity => None,
+        Some(margin) => Some(format!("its stripe {id} is degraded and can lose {margin} more")),
+        None => Some(format!("its stripe {id} has lost too many chunks to protect it")),
+    })
+}
+
+fn is_parity(view: &dyn View, chunk: ChunkId) -> Result<bool, Fault> {
+    let stripe = stripes::of_chunk(view, chunk)?;
+    Ok(stripe.is_some_and(|(_, stripe)| stripe.parity().iter().any(|member| member.chunk == chunk)))
 }
 
 fn report_missing(
@@ -63,11 +88,18 @@ fn report_missing(
         found.chunk(ProblemKind::Missing, chunk, None, text);
     }
     let damaged: Vec<NodeId> = row.replicas.iter().copied().filter(|node| (known.live)(*node)).collect();
-    let why = match damaged.is_empty() {
+    let mut why = match damaged.is_empty() {
         true => format!("none of its nodes ({}) is reachable", list(&row.replicas)),
         // A frame that is good in any of them is still served; the rest is an error, never zeros.
         false => format!("its replicas on nodes {} are damaged and no other replica is reachable", list(&damaged)),
     };
+    if let Some((id, _)) = stripes::of_chunk(view, chunk)?.filter(|(_, stripe)| stripe.state != StripeState::Encoding) {
+        why += &format!("; stripe {id} has lost too many chunks to decode it");
+        if !stripes::is_needed(view, chunk)? {
+            let kind = if is_parity(view, chunk)? { "parity" } else { "deleted" };
+            found.chunk(ProblemKind::Missing, chunk, None, format!("{kind} chunk {chunk}: {why}"));
+        }
+    }
     rows::chunk_files(view, chunk, &mut |inode, bytes| {
         let text = format!("{bytes} bytes of inode {inode} are in chunk {chunk}, and {why}");
         found.chunk(ProblemKind::Missing, chunk, Some(inode), text);

@@ -372,6 +372,32 @@ fn fsck_names_a_file_only_when_its_chunk_cannot_be_decoded() {
     assert_eq!(missing(3), (vec!["/a".to_owned(), "/b".to_owned()], 0));
 }
 
+/// The texts of the problems below `root` while only the datanodes at these positions of the stripe are down.
+fn fsck_without(world: &World, root: InodeId, members: &[usize]) -> Vec<String> {
+    let stripe = world.stripes().remove(0).1;
+    let live = |node| members.iter().all(|at| stripe.members[*at].home != node);
+    let report = crate::fsck::check(&world.rig.state, root, Known { live: &live, bad: &|_, _| false }).unwrap();
+    report.problems.into_iter().map(|problem| problem.text).collect()
+}
+
+#[test]
+fn fsck_of_one_file_reports_the_losses_of_its_stripe() {
+    let world = World::coded();
+    let problems = |members| fsck_without(&world, world.files[0], members).join("\n");
+    assert_eq!(problems(&[]), "");
+    assert!(problems(&[2, 3]).contains("is degraded and can lose 0 more"));
+    assert!(problems(&[1, 2, 3]).contains("has lost too many chunks to protect it"));
+}
+
+#[test]
+fn fsck_names_lost_parity_chunks() {
+    let world = World::coded();
+    assert!(fsck_without(&world, ROOT, &[2])[0].starts_with("parity chunk"));
+    let lost = fsck_without(&world, ROOT, &[1, 2, 3]);
+    assert_eq!((lost.len(), lost.iter().filter(|text| text.starts_with("parity chunk")).count()), (3, 2), "{lost:?}");
+    assert!(lost.iter().all(|text| text.ends_with("too many chunks to decode it")), "{lost:?}");
+}
+
 #[test]
 fn risk_lists_a_member_only_for_failures_that_its_stripe_does_not_survive() {
     use crate::spread::tests::place;
