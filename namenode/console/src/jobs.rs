@@ -17,6 +17,8 @@ const COMPACTION: &str = "Compaction";
 const RATE_WINDOW_MS: u64 = 30_000;
 /// A job has stalled if it made no progress for this long, and for three of its usual steps.
 const STALLED_MS: u64 = 10_000;
+/// A job that says why it waits has stalled after this long without progress.
+const WAITING_MS: u64 = 2000;
 /// Compactions run all the time under some workloads. Only a longer one is logged.
 const COMPACTION_LOGGED_MS: u64 = 10_000;
 
@@ -84,6 +86,7 @@ impl Jobs {
             before.runs.clear();
         }
         let mut finished = Vec::new();
+        let missing = seen.lead.as_ref().and_then(|lead| lead.count.as_ref()).map_or(0, |count| count.health.missing);
         for work in seen.lead.iter().flat_map(|lead| all_work(seen, lead)) {
             let mut run = before.runs.remove(&work.title).unwrap_or_default();
             let was_running = run.since_ms.is_some();
@@ -92,7 +95,7 @@ impl Jobs {
                 self.running.push(job);
             } else {
                 let is_notable = job.done > 0 && (job.title != COMPACTION || job.elapsed_ms >= COMPACTION_LOGGED_MS);
-                finished.extend((was_running && is_notable).then(|| job.finished(seen.at_ms)));
+                finished.extend((was_running && is_notable).then(|| job.finished(seen.at_ms, missing)));
                 let base = if let Progress::Counter(counter) = work.progress { counter } else { 0 };
                 run = Run { base, ..Run::default() };
             }
@@ -112,7 +115,7 @@ impl Run {
             }
         };
         let since_ms = *self.since_ms.get_or_insert(work.since.map_or(now_ms, |since| since.as_millis() as u64));
-        let (gained, took_ms) = self.recent_progress(done, now_ms);
+        let (gained, took_ms) = self.recent_progress(done, now_ms, work.note.is_some());
         Job {
             title: work.title.clone(),
             unit: work.unit,
@@ -127,7 +130,7 @@ impl Run {
     }
 
     /// Notes `done`, and returns the recent gain and the time that it took. The gain of a stalled job is 0.
-    fn recent_progress(&mut self, done: u64, now_ms: u64) -> (u64, u64) {
+    fn recent_progress(&mut self, done: u64, now_ms: u64, waits: bool) -> (u64, u64) {
         // The wait before the first progress, such as for a datanode to be declared dead, is not part of the rate.
         if done == 0 {
             self.window.clear();
@@ -142,13 +145,15 @@ impl Run {
         let steps = self.window.len() - 1;
         let ((start_ms, start), (changed_ms, _)) = (self.window[0], self.window[steps]);
         let usual_ms = changed_ms.saturating_sub(start_ms) / steps.max(1) as u64;
-        let stalled = now_ms.saturating_sub(changed_ms) > STALLED_MS.max(3 * usual_ms);
+        let limit_ms = if waits { WAITING_MS } else { STALLED_MS.max(3 * usual_ms) };
+        let stalled = now_ms.saturating_sub(changed_ms) > limit_ms;
         (if stalled { 0 } else { done.saturating_sub(start) }, now_ms.saturating_sub(start_ms))
     }
 }
 
 impl Job {
-    fn finished(&self, at_ms: u64) -> Event {
+    /// A repair also ends when its chunks can no longer be read, so it is no success while any are `missing`.
+    fn finished(&self, at_ms: u64, missing: u64) -> Event {
         let amount = match self.unit {
             Unit::Chunks if self.done == 1 => "1 chunk".to_owned(),
             Unit::Chunks => format!("{} chunks", self.done),
@@ -162,7 +167,13 @@ impl Job {
             seconds @ ..120 => format!("{seconds} s"),
             seconds => format!("{} min", seconds / 60),
         };
-        Event { at_ms, kind: Kind::Job, level: Level::Ok, text: format!("{} finished: {amount} in {took}", self.title) }
+        let (level, text) = match missing {
+            1.. if self.title == REPAIR => {
+                (Level::Warn, format!("Repair stopped after {amount} in {took}; chunks that it cannot repair: {missing}"))
+            }
+            _ => (Level::Ok, format!("{} finished: {amount} in {took}", self.title)),
+        };
+        Event { at_ms, kind: Kind::Job, level, text }
     }
 }
 
@@ -249,6 +260,39 @@ mod tests {
         count_of(&mut seen).down.insert(dead);
         assert_eq!(jobs.update(&seen)[0].text, "Repair finished: 10.0 MiB in 21 s");
         assert!(jobs.running.is_empty() && jobs.update(&seen).is_empty());
+    }
+
+    /// A repair that has copied 10 of 30 chunks.
+    fn repair_under_way() -> (Jobs, Observation) {
+        let (mut jobs, mut seen) = (Jobs::default(), cluster(4, 30));
+        seen.datanodes[0].liveness = Liveness::Dead;
+        jobs.update(&seen);
+        advance(&mut seen, 5000);
+        lead_of(&mut seen).repair.copied_bytes = 10 * CHUNK_BYTES;
+        jobs.update(&seen);
+        (jobs, seen)
+    }
+
+    #[test]
+    fn a_repair_that_waits_has_no_time_left() {
+        let (mut jobs, mut seen) = repair_under_way();
+        advance(&mut seen, 3000);
+        jobs.update(&seen);
+        assert!(jobs.running[0].eta_ms.is_some());
+        lead_of(&mut seen).repair.waits = vec![("no machine is outside the stripe".to_owned(), 20)];
+        jobs.update(&seen);
+        assert_eq!((jobs.running[0].eta_ms, jobs.running[0].per_s), (None, 0));
+    }
+
+    #[test]
+    fn a_repair_that_ends_with_missing_chunks_is_no_success() {
+        let (mut jobs, mut seen) = repair_under_way();
+        let dead = seen.datanodes[0].node;
+        count_of(&mut seen).down.insert(dead);
+        count_of(&mut seen).health.missing = 20;
+        let Event { level, text, .. } = jobs.update(&seen).remove(0);
+        assert_eq!(text, "Repair stopped after 10.0 MiB in 5 s; chunks that it cannot repair: 20");
+        assert_eq!(level, Level::Warn);
     }
 
     #[test]
