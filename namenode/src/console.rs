@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 
 use crate::monitoring::Monitor;
 use crate::namenode::Namenode;
-use crate::server::{admin, group, safe_mode, status};
+use crate::server::{admin, group, safe_mode, status, stripes};
 
 /// For another namenode to provide a page. It may itself wait for a quorum and for the others' disks.
 const PAGE_DEADLINE: Duration = Duration::from_secs(3);
@@ -142,7 +142,8 @@ impl Source for Local {
             let disks = join_all(asked).await.into_iter().flatten().collect();
             let leads = self.namenode.leading().is_ok();
             let safe_mode = if leads { safe_mode::status(&self.namenode)? } else { None };
-            Ok(HealthInput { status, group, disks, safe_mode, finalized: self.namenode.is_finalized() })
+            let stripes = leads.then(|| stripes::status(&self.namenode)).transpose()?;
+            Ok(HealthInput { status, group, disks, safe_mode, stripes, finalized: self.namenode.is_finalized() })
         })
     }
 

@@ -20,7 +20,7 @@ export const STATES = [
   ["healthy", "square", "Healthy"],
   ["open", "frame", "Being written"],
   ["under_replicated", "diamond", "Under-replicated"],
-  ["one_copy", "triangle", "One replica left"],
+  ["one_copy", "triangle", "At risk from one more loss"],
   ["missing", "cross", "Missing"],
   ["incoming", "circle", "Being copied"],
   ["replaced", "dash", "Replaced elsewhere"],

@@ -3,6 +3,7 @@
 import * as api from "./api.js";
 import { badge, card, command, detail, empty, h, icon, name, stat, table } from "./dom.js";
 import { bytes, count, dateTime, naturally, plural } from "./format.js";
+import { stripeTable } from "./stripes.js";
 
 const link = (path, after) => `#/files${path}${after ? `?after=${after}` : ""}`;
 
@@ -17,7 +18,7 @@ function mode({ kind, mode }) {
 const ENTRY_COLUMNS = [
   ["Name", (entry) => h("a", { class: "entry", href: link(entry.path) }, icon(entry.kind === "directory" ? "directory" : "file"), name(entry.name))],
   ["Size", (entry) => (entry.kind === "file" ? bytes(entry.size_bytes) : null), "number"],
-  ["Replicas", (entry) => (entry.kind === "file" ? entry.replication : null), "number minor"],
+  ["Replication", (entry) => (entry.kind === "file" ? entry.replication : null), "number minor"],
   ["Mode", (entry) => h("code", null, mode(entry)), "minor"],
   ["Owner", (entry) => `${entry.uid}:${entry.gid}`, "minor"],
   ["Modified", (entry) => dateTime(entry.modified_ms), "minor"],
@@ -34,6 +35,11 @@ const CHUNK_HEALTH = {
   lost_end: ["error", "end lost"],
 };
 
+function chunkHealth(chunk) {
+  if (chunk.decodable) return badge("warn", "lost, can be decoded");
+  return chunk.unprotected ? badge("warn", "only copy") : badge(...CHUNK_HEALTH[chunk.health]);
+}
+
 function replica({ name: node, rack, state }) {
   const level = { live: "ok", suspect: "warn", leaving: "warn" }[state] ?? "error";
   const word = { live: "", suspect: " silent", leaving: " stopped" }[state] ?? ` ${state}`;
@@ -41,13 +47,19 @@ function replica({ name: node, rack, state }) {
 }
 
 const CHUNK_COLUMNS = [
-  ["Chunk", (chunk) => h("b", null, chunk.chunk)],
+  ["Chunk", (chunk) => [h("b", null, chunk.chunk), chunk.stripe && detail(`stripe ${chunk.stripe}`)]],
   ["File offset", (chunk) => count(chunk.file_offset), "number"],
   ["Of this file", (chunk) => [bytes(chunk.file_bytes), chunk.extents > 1 && detail(plural(chunk.extents, "extent"))], "number"],
   ["Chunk size", (chunk) => bytes(chunk.len_bytes), "number"],
-  ["Health", (chunk) => badge(...CHUNK_HEALTH[chunk.health])],
+  ["Health", chunkHealth],
   ["Replicas", (chunk) => h("span", { class: "replicas" }, chunk.replicas.map(replica))],
 ];
+
+/** The replication of a file applies only to its chunks that are not encoded. */
+function protection({ entry, chunks = [] }) {
+  const [coded, wanted] = [chunks.filter((chunk) => chunk.coded).length, `${plural(entry.replication, "replica")} wanted`];
+  return !coded ? wanted : coded === chunks.length ? "erasure-coded" : `partly erasure-coded, otherwise ${wanted}`;
+}
 
 const loginPrompt = () =>
   h("section", { class: "card login" }, icon("lock"), h("h2", null, "Log in to browse files"),
@@ -65,11 +77,12 @@ function render(data) {
   if (data.entries) return card(title, data.entries.length ? h("div", { class: "listing" }, table(ENTRY_COLUMNS, sorted(data.entries))) : empty("This directory is empty."), pager);
   return [
     card(title, h("dl", { class: "stats wide" },
-      stat("Size", bytes(entry.size_bytes), entry.kind === "file" ? `${plural(entry.replication, "replica")} wanted` : entry.kind),
+      stat("Size", bytes(entry.size_bytes), entry.kind === "file" ? protection(data) : entry.kind),
       stat("Mode", mode(entry), `owner ${entry.uid}:${entry.gid}`),
       stat("Modified", dateTime(entry.modified_ms), `inode ${entry.inode}`),
       data.target && stat("Target", name(data.target)))),
     data.chunks && card("Chunks", data.chunks.length ? table(CHUNK_COLUMNS, data.chunks) : empty("This file has no stored data."), pager),
+    data.stripes?.length > 0 && stripeTable(data.stripes, replica),
   ];
 }
 

@@ -3,6 +3,7 @@
 import * as api from "./api.js";
 import { badge, card, command, detail, empty, h, icon, meter, name, nodeState, table } from "./dom.js";
 import { byteRate, bytes, count, dateTime, duration, latency, naturally, percent, plural, time } from "./format.js";
+import { totals } from "./stripes.js";
 
 const byName = (list) => [...list].sort((a, b) => naturally(a.name, b.name));
 const needsLeader = (what) => empty(`Only the leader knows ${what}, and none answers.`);
@@ -97,6 +98,7 @@ export const jobs = {
       : data.jobs.length ? h("ul", { class: "jobs" }, data.jobs.map(job))
       : empty("No repair, decommission, balance, scrub or compaction is running.")),
     data.background && card("Background work", background(data.background, data.now_ms)),
+    totals(data.stripes),
     card("Finished", eventList(data.finished, dateTime)),
   ],
 };

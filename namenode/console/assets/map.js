@@ -5,6 +5,7 @@ import { PITCH, STATES, allot, centre, grid, scale, swatch, tally, total } from 
 import { badge, card, detail, empty, h, icon, meter, name, nodeState, show, stat, svg, table } from "./dom.js";
 import { byteRate, bytes, count, duration, naturally, percent, plural } from "./format.js";
 import { eventList } from "./lists.js";
+import { complete, totals } from "./stripes.js";
 
 /** Up to so many datanodes: the class of their tiles, and the grids that a tile may have as [columns, rows]. */
 const DENSITIES = [
@@ -24,15 +25,19 @@ let layout = { size: null, spans: new Map() };
 /** The state of the whole map as `[key, level, headline]`. */
 function condition({ chunks, repair, datanodes, stripes }) {
   if (!chunks) return ["unknown", "idle", "Chunk health is unknown"];
-  if (chunks.missing) return ["degraded", "error", `${plural(chunks.missing, "chunk has", "chunks have")} no live replica`];
+  if (chunks.missing) {
+    const lost = `${plural(chunks.missing, "chunk has", "chunks have")} no live replica`;
+    return ["degraded", "error", complete(stripes) ? `${lost} and cannot be decoded` : lost];
+  }
   if (chunks.under_replicated) {
     const copying = repair.copying > 0 || repair.job?.eta_ms;
+    const state = stripes?.degraded_chunks >= chunks.under_replicated ? "lost, but can be decoded" : "under-replicated";
     return ["degraded", "warn", copying ? `Repairing ${plural(chunks.under_replicated, "chunk")}`
-      : `${plural(chunks.under_replicated, "chunk is", "chunks are")} under-replicated`];
+      : `${plural(chunks.under_replicated, "chunk is", "chunks are")} ${state}`];
   }
   const silent = datanodes.filter((node) => node.state === "suspect" && node.duty === "serving");
   if (silent.length) return ["degraded", "warn", `${plural(silent.length, "datanode is", "datanodes are")} silent`];
-  if (stripes?.counts.coded) return ["healthy", "ok", "Every chunk is fully replicated or erasure-coded"];
+  if (complete(stripes)) return ["healthy", "ok", "Every chunk is fully replicated or erasure-coded"];
   return ["healthy", "ok", chunks.total ? "Every chunk is fully replicated" : "No chunks yet"];
 }
 
@@ -44,13 +49,11 @@ function summary(data) {
     : down.length ? down.map((node, index) => [index > 0 && ", ", name(node.name), ` silent for ${duration(node.silent_ms)}`])
     : `${plural(datanodes.length, "datanode")} live`;
   const job = repair?.job;
-  const coded = data.stripes?.counts.coded > 0 && ` · ${plural(data.stripes.counts.coded, "stripe")}`;
-  const degraded = data.stripes?.degraded_chunks > 0 && `, ${plural(data.stripes.degraded_chunks, "chunk")} to rebuild`;
   return h("section", { class: `card hero ${level}`, "data-condition": key },
     h("div", { class: "headline" },
       h("span", { class: "mark" }, icon(level)),
       h("div", null, h("h2", null, headline),
-        detail(outage, coded, coded && degraded, job && ` · ${percent(job.done, job.total)} repaired`, data.estimated && " · estimated until the next count"))),
+        detail(outage, job && ` · ${percent(job.done, job.total)} repaired`, data.estimated && " · estimated until the next count"))),
     chunks && h("dl", { class: "stats" },
       stat("Healthy", count(chunks.healthy), `of ${plural(chunks.total - chunks.open, "chunk")}`),
       stat("To copy", bytes(job?.left ?? 0), `${count(repair.copying)} in flight`),
@@ -126,6 +129,7 @@ function render(data) {
         states.map((state) => h("li", null, swatch(state), state[2])),
         h("li", { class: "scale" }, `1 cell = ${plural(size.perCell, "chunk")}`,
           shownRoutes(data).length > ROUTES_DRAWN && ` · ${ROUTES_DRAWN} of ${count(shownRoutes(data).length)} routes drawn; select a datanode to see its routes`))),
+    totals(data.stripes),
     h("div", { class: "columns" }, copies(data), card("Recent events", eventList(data.events))),
   ];
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::ChunkHealth;
 
-use crate::source::{Observation, Tally};
+use crate::source::{Datanode, Observation, Tally};
 
 #[derive(Debug)]
 pub struct Estimate {
@@ -42,6 +42,10 @@ pub fn estimate(seen: &Observation) -> Option<Estimate> {
     let left = needed.saturating_sub(count.copied_since.0).max(1);
     let remaining = |chunks| share(chunks, left, needed);
 
+    // The loss of a stripe's member affects no replica elsewhere, so only the share of replicated chunks counts.
+    let replicas: u64 = seen.datanodes.iter().map(Datanode::replicas).sum();
+    let elsewhere = share(lost * u64::from(seen.replication), replicas.saturating_sub(count.health.total), replicas);
+
     let mut by_node = count.by_node.clone();
     for node in &seen.datanodes {
         let Some(tally) = by_node.get_mut(&node.node) else { continue };
@@ -49,7 +53,7 @@ pub fn estimate(seen: &Observation) -> Option<Estimate> {
             (true, _) => 0,
             (false, false) => tally.healthy,
             // The other replicas of the lost chunks are taken to be spread evenly.
-            (false, true) => share(tally.healthy, lost * u64::from(seen.replication.saturating_sub(1)), surviving),
+            (false, true) => share(tally.healthy, elsewhere, surviving),
         };
         let sealed = tally.healthy + tally.under_replicated + tally.one_copy;
         tally.under_replicated = remaining(tally.under_replicated + hit);
@@ -96,6 +100,15 @@ mod tests {
         assert_eq!(after(&seen), (5000, 5000, 51, 5000 * CHUNK_BYTES));
         count_of(&mut seen).copied_since = (20_000, 20_000 * CHUNK_BYTES);
         assert_eq!(after(&seen), (1, 1, 1, 1), "only a count declares the repair finished");
+    }
+
+    #[test]
+    fn the_loss_of_stripe_members_leaves_the_chunks_of_other_datanodes_healthy() {
+        let mut seen = cluster(9, 10);
+        count_of(&mut seen).health = ChunkHealth { total: 90, healthy: 90, ..ChunkHealth::default() };
+        seen.datanodes[0].liveness = Liveness::Dead;
+        let now = estimate(&seen).unwrap();
+        assert_eq!([101, 102].map(|node| now.by_node[&NodeId(node)].under_replicated), [10, 0]);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
-use dfs_proto::msg::stripes::StripeInfo;
+use dfs_proto::msg::stripes::{StripeInfo, StripeState};
 use dfs_proto::{Attr, ChunkId, FileKind, Name, NodeId};
 use serde_json::{Value, json};
 
@@ -60,19 +60,37 @@ fn entry(name: String, path: &str, attr: &Attr) -> Value {
     })
 }
 
-fn health(chunk: &ChunkInfo, stripes: &[StripeInfo]) -> &'static str {
-    let is_good = |(node, state): &&(NodeId, Liveness)| *state == Liveness::Live && !chunk.damaged.contains(node);
-    let decodes = |stripe: &StripeInfo| {
-        stripe.margin.is_some() && stripe.members.iter().any(|member| member.chunk == chunk.chunk)
-    };
-    match chunk.replicas.iter().filter(is_good).count() {
-        0 if stripes.iter().any(decodes) => "under_replicated",
+fn good_replicas(chunk: &ChunkInfo) -> usize {
+    chunk.replicas.iter().filter(|(node, state)| *state == Liveness::Live && !chunk.damaged.contains(node)).count()
+}
+
+fn health(chunk: &ChunkInfo, is_decodable: bool) -> &'static str {
+    match good_replicas(chunk) {
+        0 if is_decodable => "under_replicated",
         0 => "missing",
         _ if chunk.lost > 0 => "lost_end",
         _ if !chunk.sealed => "open",
         good if good < usize::from(chunk.target) => "under_replicated",
         _ => "healthy",
     }
+}
+
+fn replicas(seen: &Observation, chunk: &ChunkInfo) -> Vec<Value> {
+    let replica = |&(node, liveness): &(NodeId, Liveness)| {
+        let state = if chunk.damaged.contains(&node) { "damaged" } else { state_name(liveness) };
+        json!({"name": seen.name(node), "rack": seen.datanode(node).map(|node| &node.rack), "state": state})
+    };
+    chunk.replicas.iter().map(replica).collect()
+}
+
+fn stripe(seen: &Observation, stripe: &StripeInfo) -> Value {
+    let member = |chunk: &ChunkInfo| json!({"chunk": chunk.chunk.to_string(), "replicas": replicas(seen, chunk)});
+    let members: Vec<Value> = stripe.members.iter().map(member).collect();
+    let (data, parity) = members.split_at(members.len().saturating_sub(stripe.scheme.parity.into()));
+    json!({
+        "stripe": stripe.stripe.to_string(), "state": stripe.state.name(), "margin": stripe.margin,
+        "data": data, "parity": parity,
+    })
 }
 
 /// One row per chunk, in the order of their first bytes in the file.
@@ -85,15 +103,18 @@ fn chunks(seen: &Observation, info: &FileInfo, stripes: &[StripeInfo]) -> Vec<Va
     }
     let mut rows: Vec<_> = info.chunks.iter().filter_map(|chunk| Some((*uses.get(&chunk.chunk)?, chunk))).collect();
     rows.sort_by_key(|(used, _)| *used);
+    let stripe_of: BTreeMap<ChunkId, &StripeInfo> =
+        stripes.iter().flat_map(|stripe| stripe.members.iter().map(move |member| (member.chunk, stripe))).collect();
     let row = |((offset, bytes, extents), chunk): ((u64, u64, u64), &ChunkInfo)| {
-        let replica = |&(node, liveness): &(NodeId, Liveness)| {
-            let state = if chunk.damaged.contains(&node) { "damaged" } else { state_name(liveness) };
-            json!({"name": seen.name(node), "rack": seen.datanode(node).map(|node| &node.rack), "state": state})
-        };
+        let stripe = stripe_of.get(&chunk.chunk);
+        let is_decodable = good_replicas(chunk) == 0 && stripe.is_some_and(|stripe| stripe.margin.is_some());
+        let is_broken = stripe.is_some_and(|stripe| stripe.state != StripeState::Encoding && stripe.margin.is_none());
         json!({
             "chunk": chunk.chunk.to_string(), "file_offset": offset, "file_bytes": bytes, "extents": extents,
-            "len_bytes": chunk.len, "health": health(chunk, stripes),
-            "replicas": chunk.replicas.iter().map(replica).collect::<Vec<_>>(),
+            "len_bytes": chunk.len, "health": health(chunk, is_decodable), "replicas": replicas(seen, chunk),
+            "stripe": stripe.map(|stripe| stripe.stripe.to_string()), "decodable": is_decodable,
+            "unprotected": is_broken && good_replicas(chunk) == 1,
+            "coded": stripe.is_some_and(|stripe| stripe.state == StripeState::Coded),
         })
     };
     rows.into_iter().map(row).collect()
@@ -121,7 +142,10 @@ pub fn page(seen: &Observation, names: &[Name], after: u64, found: Result<Found,
             let entries = entries.iter().map(|(name, attr)| entry(name.to_string(), &join(&path, name), attr));
             page["entries"] = entries.collect();
         }
-        Content::Chunks(info, stripes) => page["chunks"] = chunks(seen, &info, &stripes).into(),
+        Content::Chunks(info, stripes) => {
+            page["chunks"] = chunks(seen, &info, &stripes).into();
+            page["stripes"] = stripes.iter().map(|info| stripe(seen, info)).collect();
+        }
         Content::Target(target) => page["target"] = String::from_utf8_lossy(&target).into(),
         Content::None => {}
     }

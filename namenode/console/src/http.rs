@@ -23,7 +23,7 @@ macro_rules! asset {
 }
 
 /// The path, content type and content of each file.
-const ASSETS: [(&str, &str, &str); 14] = [
+const ASSETS: [(&str, &str, &str); 15] = [
     ("/", "text/html; charset=utf-8", include_str!("../assets/index.html")),
     asset!("icon.svg", "image/svg+xml"),
     asset!("console.css", "text/css"),
@@ -38,6 +38,7 @@ const ASSETS: [(&str, &str, &str); 14] = [
     asset!("lists.js", "text/javascript"),
     asset!("map.js", "text/javascript"),
     asset!("overview.js", "text/javascript"),
+    asset!("stripes.js", "text/javascript"),
 ];
 
 /// Only the namenode's own files run, and with trusted types no script can turn a string into markup.

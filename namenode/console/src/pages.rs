@@ -54,7 +54,10 @@ fn capacity(seen: &Observation, dead_bytes: u64) -> Value {
     let total = sum(|volume| volume.total_bytes);
     let free = sum(|volume| volume.free_bytes).min(total);
     let trash = live().flat_map(|node| &node.report).map(|report| report.trash_bytes).fold(0, u64::saturating_add);
-    let (trash, dead) = (trash.min(free), dead_bytes.saturating_mul(seen.replication.into()).min(total - free));
+    // A deleted member of a stripe has one replica.
+    let coded = seen.lead.as_ref().map_or(0, |lead| lead.stripes.counts.dead_bytes).min(dead_bytes);
+    let dead = (dead_bytes - coded).saturating_mul(seen.replication.into()).saturating_add(coded);
+    let (trash, dead) = (trash.min(free), dead.min(total - free));
     json!({
         "total_bytes": total, "used_bytes": total - free - dead, "reclaimable_bytes": trash + dead,
         "free_bytes": free - trash, "trash_bytes": trash, "dead_bytes": dead, "replication": seen.replication,
@@ -154,6 +157,7 @@ pub fn jobs(seen: &Observation, record: &Record) -> Value {
         "now_ms": seen.at_ms,
         "jobs": seen.lead.is_some().then_some(&record.jobs.running),
         "background": background,
+        "stripes": seen.lead.as_ref().map(|lead| &lead.stripes),
         "finished": finished.collect::<Vec<_>>(),
     })
 }
@@ -163,7 +167,7 @@ mod tests {
     use dfs_proto::msg::admin::Liveness;
 
     use super::*;
-    use crate::testing::cluster;
+    use crate::testing::{cluster, lead_of};
 
     #[test]
     fn used_reclaimable_and_free_add_up_to_the_live_disks() {
@@ -173,5 +177,12 @@ mod tests {
         let capacity = capacity(&seen, 10);
         let parts = ["total_bytes", "used_bytes", "reclaimable_bytes", "free_bytes"].map(|key| capacity[key].as_u64());
         assert_eq!(parts, [2000, 770, 130, 1100].map(Some));
+    }
+
+    #[test]
+    fn deleted_members_of_stripes_are_not_multiplied_by_the_replication() {
+        let mut seen = cluster(3, 10);
+        lead_of(&mut seen).stripes.counts.dead_bytes = 100;
+        assert_eq!(capacity(&seen, 110)["dead_bytes"], 130);
     }
 }

@@ -145,6 +145,8 @@ pub struct HealthInput {
     pub group: GroupStatus,
     pub disks: Vec<NamenodeDisk>,
     pub safe_mode: Option<SafeMode>,
+    /// `None` unless this namenode leads.
+    pub stripes: Option<StripeStatus>,
     /// False while the cluster waits for `dfs upgrade finalize`.
     pub finalized: bool,
 }

@@ -145,7 +145,9 @@ pub fn health_rules(file: &Path, config: &dfs_namenode::Config) -> anyhow::Resul
         };
         let names = NodeNames::new(&config).with_starts(&cluster_file).with_members(group);
         let names = names.with_datanodes(status);
-        let health = judge(status, group, &input.disks, &names).with_safe_mode(input.safe_mode.as_ref(), &names);
+        let health = judge(status, group, &input.disks, &names)
+            .with_stripes(input.stripes.as_ref())
+            .with_safe_mode(input.safe_mode.as_ref(), &names);
         let reasons = health.reasons.into_iter();
         reasons
             .map(|reason| Reason {

@@ -22,6 +22,7 @@ const LONG_TESTS: &[&str] = &[
     "ops::lock::tests::an_inode_has_a_bounded_number_of_locks_and_unlocking_works_at_the_bound",
     "ops::lock::tests::locks_that_programs_have_already_are_taken_over_also_beyond_the_limit",
     "bad_input::without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down",
+    "console::the_console_shows_stripes_that_are_healthy_degraded_and_lost",
     "delegations::a_killed_mount_leaves_a_prefix_of_its_saves_in_an_existing_directory",
     "engine::private::state::tests::grants::a_flat_directory_of_300_000_files_stays_delegated_in_bounded_memory",
     "disks::a_datanode_leaves_although_a_mount_is_idle",

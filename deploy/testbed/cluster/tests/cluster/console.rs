@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use self::browser::Browser;
 use crate::bed::{Bed, DEADLINE};
+use crate::erasure::{data_nodes, encoded};
 
 const RACK: &str = "<img/src=x/onerror=alert(1)>";
 const DIRECTORY: &str = "<script>alert(2)<script> a&b=%2F#?";
@@ -124,6 +125,32 @@ fn the_console_shows_a_repair_and_outlives_the_leader() {
     assert_eq!(secure.request("GET", "/api/overview", "localhost", "").0, 400, "no console without TLS");
     browser.call("Security.setIgnoreCertificateErrors", json!({"ignore": true}));
     secure.show(browser, "events", &[&format!("{} stopped responding", followers[1]), &format!("Served by {leader}")]);
+    assert_eq!(browser.errors, [""; 0]);
+}
+
+#[test]
+fn the_console_shows_stripes_that_are_healthy_degraded_and_lost() {
+    let (bed, mut files) = encoded(4, 0);
+    let cluster = &bed.cluster;
+    let site = Site::of(cluster, "nn1");
+    let browser = &mut Browser::start(&bed.dir.path().join("browser"));
+    browser.call("Emulation.setDeviceMetricsOverride", screen(375));
+    browser.open(&site.link);
+    browser.wait_for_text(&["Log out"]);
+    site.show(browser, "map", &["fully replicated or erasure-coded", "2.2 MiB", "4.5 MiB with parity (2.04x)"]);
+    site.show(browser, "jobs", &["Waiting for a stripe"]);
+    site.show(browser, "files/cold/a", &["erasure-coded", "2+2, coded", "can lose 2 chunks"]);
+
+    // Two datanodes can neither rebuild these stripes nor hold a new one.
+    data_nodes(cluster, "/cold/a").iter().for_each(|name| cluster.kill(name).unwrap());
+    site.show(browser, "map", &["4 chunks are lost, but can be decoded", "At risk from one more loss"]);
+    site.show(browser, "files/cold/a", &["lost, can be decoded", "cannot lose another chunk"]);
+    files.put(cluster, "/cold/new", 1000).unwrap();
+    site.show(browser, "", &["data stays replicated: erasure coding 2+2 needs"]);
+
+    cluster.kill(&cluster.datanodes().into_iter().find(|node| cluster.is_running(node)).unwrap()).unwrap();
+    site.show(browser, "map", &["no live replica and cannot be decoded"]);
+    site.show(browser, "files/cold/a", &["missing", "cannot be decoded"]);
     assert_eq!(browser.errors, [""; 0]);
 }
 
