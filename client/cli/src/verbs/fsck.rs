@@ -10,7 +10,7 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::text::{self, plural};
 use crate::units;
-use crate::verbs::info::Verified;
+use crate::verbs::info::{Stripes, Verified};
 use crate::verbs::status::NodeNames;
 
 /// Check metadata consistency and the replication of every chunk
@@ -75,13 +75,15 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
                 false => None,
             };
             let stripes = match args.locations {
-                true => Some(super::info::Stripes::ask(&remote.dfs, visit.attr.inode, &info).await?),
-                false => None,
+                true => Stripes::ask(&remote.dfs, visit.attr.inode, &info).await?,
+                false => Stripes::default(),
             };
             if context.out.json {
                 let mut object =
                     verified.map_or_else(|| json!({}), |verified| super::info::object(&info, &verified, names));
-                stripes.iter().for_each(|stripes| stripes.add_to(&mut object, names));
+                if args.locations {
+                    stripes.add_to(&mut object, names);
+                }
                 put_bytes(&mut object, "path", &visit.path.to_bytes());
                 object["size_bytes"] = visit.attr.size_bytes.into();
                 return context.out.object(object);
@@ -89,8 +91,8 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
             let (size, chunks) = (visit.attr.size_bytes, plural(info.chunks.len(), "chunk"));
             context.out.say(format!("{} {size} bytes, {chunks}", visit.path))?;
             let shown = if args.locations { &info.chunks[..] } else { &[] };
-            shown.iter().try_for_each(|chunk| context.out.line(super::info::chunk_line(context, chunk, names)))?;
-            stripes.iter().try_for_each(|stripes| stripes.print(context, names))?;
+            shown.iter().try_for_each(|chunk| context.out.line(super::info::chunk_line(context, chunk, &stripes, names)))?;
+            stripes.print(context, names)?;
             let oldest = verified.and_then(|verified| verified.line(names));
             oldest.map_or(Ok(()), |line| context.out.line(line))
         };

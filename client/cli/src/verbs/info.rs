@@ -72,10 +72,10 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
     }
     let out = &context.out;
     out.say(format!(
-        "{path}: inode {}, {}, replication {}, {} in {}",
+        "{path}: inode {}, {}, {}, {} in {}",
         attr.inode,
         plural(attr.size_bytes, "byte"),
-        attr.replication,
+        stripes.protection(&info, attr.replication),
         plural(info.extents.len(), "extent"),
         plural(info.chunks.len(), "chunk")
     ))?;
@@ -90,7 +90,7 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
         ))?;
     }
     for chunk in &info.chunks {
-        out.line(chunk_line(context, chunk, names))?;
+        out.line(chunk_line(context, chunk, &stripes, names))?;
         if let Some(sentence) = reasons.sentence(chunk, names) {
             out.line(text::wrap("    placement: ", &text::escape(&sentence), out.columns()))?;
         }
@@ -147,15 +147,19 @@ impl Verified {
 }
 
 /// One chunk in one line: state, length, replicas; one that is damaged or on a node that is not live says so.
-pub fn chunk_line(context: &Context, chunk: &ChunkInfo, names: &NodeNames) -> String {
+pub fn chunk_line(context: &Context, chunk: &ChunkInfo, stripes: &Stripes, names: &NodeNames) -> String {
     let state = if chunk.sealed { "sealed" } else { "open" };
     let damaged = |node: &NodeId| chunk.damaged.contains(node);
-    let replicas: Vec<_> =
+    let mut replicas: Vec<_> =
         chunk.replicas.iter().map(|(node, liveness)| replica(*node, *liveness, damaged(node), names)).collect();
     let live = chunk.replicas.iter().filter(|(node, liveness)| *liveness == Liveness::Live && !damaged(node)).count();
     let count = format!("{live}/{} good", chunk.target);
+    let stripe = stripes.of(chunk.chunk);
+    let is_decoded = live == 0 && stripe.is_some_and(|stripe| stripe.margin.is_some());
+    let relation = if is_decoded { "decoded from" } else { "in" };
+    replicas.extend(stripe.map(|stripe| format!("{relation} stripe {}", stripe.stripe)));
     let tone = match live {
-        0 => Tone::Bad,
+        0 if !is_decoded => Tone::Bad,
         live if live < usize::from(chunk.target) => Tone::Warn,
         _ => Tone::Good,
     };

@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use dfs_proto::limits::REPLICATION_MAX;
 use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::policy::Coding;
 use dfs_proto::{Attr, FileKind, InodeId, SetAttr};
 
 use crate::context::Context;
@@ -38,9 +39,29 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 (attr.kind == FileKind::File).then_some(set)
             };
             super::chmod::set_attrs(context, remote, &args.paths, true, change).await?;
+            warn_of_erasure_coding(context, &args, remote).await?;
             if args.wait { wait(context, &args, remote).await } else { Ok(()) }
         })
         .await
+}
+
+/// The replication does not apply to encoded chunks. Warns once, for the first operand whose policy encodes them.
+async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote) -> Result {
+    if !remote.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0) {
+        return Ok(());
+    }
+    for path in operands::expand_all(context, remote, &args.paths, &mut Tally::default()).await? {
+        let Ok(attr) = remote.stat(&path).await else { continue };
+        if let Some(Coding::Erasure { scheme, .. }) = remote.dfs.governance(attr.inode).await?.policy.coding {
+            context.out.warning(format!(
+                "the policy of {path} is erasure coding {scheme}, so its encoded data gets no replicas; \
+                 `dfs policy set DIR --replication {}` converts a directory back",
+                args.copies
+            ));
+            break;
+        }
+    }
+    Ok(())
 }
 
 async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {

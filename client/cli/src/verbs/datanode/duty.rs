@@ -62,9 +62,13 @@ pub async fn decommission(context: &Context, args: Decommission) -> Result {
     let ask = Ask::new(context, &args.node).await?;
     let plan = ask.change(change, args.dry_run).await?;
     if !args.cancel && plan.stuck > 0 {
+        let coded = match ask.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0) {
+            true => ". Erasure-coded chunks need another machine instead, or a smaller scheme from `dfs policy set`",
+            false => "",
+        };
         ask.context.out.warning(format!(
-            "too few datanodes would remain for the replicas of {}; {} keeps them until you add a datanode or lower \
-             their replication with `dfs setrep`",
+            "too few datanodes would remain for {}; {} keeps them until you add a datanode or lower their \
+             replication with `dfs setrep`{coded}",
             plural(plan.stuck, "chunk"),
             ask.name
         ));

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::bed::{Bed, DEADLINE, program};
 
 /// Four files in two 2+2 stripes.
-fn encoded(datanodes: usize, mounts: usize) -> (Bed, Files) {
+pub fn encoded(datanodes: usize, mounts: usize) -> (Bed, Files) {
     let bed = Bed::start_with_mounts(1, datanodes, mounts, &[]);
     bed.cluster.configure_namenodes(QUICK_TIMERS).unwrap();
     bed.cluster.run(["mkdir", "/cold"]).unwrap();
@@ -31,7 +31,7 @@ fn json<const N: usize>(cluster: &Cluster, args: [&str; N]) -> Value {
 }
 
 /// The datanodes of the data chunks of the stripe that has this file.
-fn data_nodes(cluster: &Cluster, path: &str) -> Vec<String> {
+pub fn data_nodes(cluster: &Cluster, path: &str) -> Vec<String> {
     let mut stripes = erasure::stripes(cluster).unwrap().0.into_iter();
     let stripe = stripes.find(|stripe| stripe.data.iter().any(|member| member.path.as_deref() == Some(path)));
     stripe.unwrap().data.into_iter().flat_map(|member| member.nodes).collect()
@@ -47,10 +47,16 @@ fn encoded_files_survive_as_many_lost_datanodes_as_they_have_parity_and_convert_
     assert!((4_700_000..4_730_000).contains(&stored), "{stored}");
     let info = cluster.run(["info", "/cold/a"]).unwrap();
     assert!(info.contains("2+2  coded  can lose 2 chunks"), "{info}");
+    assert!(info.contains("bytes, erasure-coded, 1 extent") && info.contains(" in stripe "), "{info}");
     assert!(info.contains("placement: apart from the other chunks of its stripe"), "{info}");
     assert!(cluster.run(["status"]).unwrap().contains("2 stripes"));
     let risk = json(cluster, ["risk", "--json"]);
     assert!(risk["failures"].as_array().unwrap().iter().all(|failure| failure["unavailable"]["chunks"] == 0), "{risk}");
+    let stderr = |output: std::process::Output| String::from_utf8(output.stderr).unwrap();
+    let warning = stderr(cluster.output(["setrep", "3", "/cold/a"]).unwrap());
+    assert!(warning.contains("its encoded data gets no replicas"), "{warning}");
+    let warning = stderr(cluster.output(["datanode", "decommission", "dn1", "--dry-run"]).unwrap());
+    assert!(warning.contains("Erasure-coded chunks need another machine"), "{warning}");
     cluster.run(["cluster", "key", "tenant", "--read-only", "--subtree", "/cold"]).unwrap();
 
     let killed = process::kill(cluster, &data_nodes(cluster, "/cold/a")).unwrap();
@@ -66,6 +72,8 @@ fn encoded_files_survive_as_many_lost_datanodes_as_they_have_parity_and_convert_
         poll_until(DEADLINE, &warning, || Ok(cluster.status()?["reasons"].to_string().contains(&warning))).unwrap();
     };
     expect_stuck("every machine in service already has a chunk of the stripe");
+    let info = cluster.run(["info", "/cold/a"]).unwrap();
+    assert!(info.contains("decoded from stripe") && info.contains("cannot lose another chunk"), "{info}");
 
     let third = cluster.datanodes().into_iter().find(|node| cluster.is_running(node)).unwrap();
     let third = process::kill(cluster, &[third]).unwrap();
