@@ -130,6 +130,18 @@ mod tests {
     }
 
     #[test]
+    fn every_usage_line_fits_80_columns() {
+        fn check(command: &mut Command) {
+            let usage = command.render_usage().to_string();
+            assert!(usage.lines().all(|line| line.len() <= 80), "{usage}");
+            command.get_subcommands_mut().filter(|command| !command.is_hide_set()).for_each(check);
+        }
+        let mut all = command();
+        all.build();
+        check(&mut all);
+    }
+
+    #[test]
     fn dash_h_prints_help_unless_it_means_human_readable() {
         fn check(command: &Command, line: &str) {
             let is_help = |flag| {

@@ -43,6 +43,10 @@ impl Labels {
         self.0.is_empty()
     }
 
+    pub fn datanodes_with(&self, class: &Class) -> usize {
+        self.0.values().filter(|labels| labels.iter().any(|label| label.class == *class)).count()
+    }
+
     pub fn of(&self, node: NodeId, path: &str) -> Option<&Class> {
         self.0.get(&node)?.iter().find(|label| label.path == path).map(|label| &label.class)
     }

@@ -168,9 +168,10 @@ impl Job {
             seconds => format!("{} min", seconds / 60),
         };
         let (level, text) = match missing {
-            1.. if self.title == REPAIR => {
-                (Level::Warn, format!("Repair stopped after {amount} in {took}; chunks that it cannot repair: {missing}"))
-            }
+            1.. if self.title == REPAIR => (
+                Level::Warn,
+                format!("Repair stopped after {amount} in {took}; chunks that it cannot repair: {missing}"),
+            ),
             _ => (Level::Ok, format!("{} finished: {amount} in {took}", self.title)),
         };
         Event { at_ms, kind: Kind::Job, level, text }

@@ -14,8 +14,16 @@ pub fn sample(status: &Status, sample: &Sample) {
         ("dfs_cluster_snapshots", "Snapshots of the file tree.", status.snapshots.into()),
         ("dfs_cluster_chunks", "Chunks.", counts.chunks),
         ("dfs_cluster_open_chunks", "Chunks that clients can append to.", chunks.open),
-        ("dfs_cluster_under_replicated_chunks", "Chunks with too few live replicas, including lost members of stripes that can be decoded.", chunks.under_replicated),
-        ("dfs_cluster_single_replica_chunks", "Under-replicated chunks that cannot survive another loss.", chunks.one_copy),
+        (
+            "dfs_cluster_under_replicated_chunks",
+            "Chunks with too few live replicas, including lost members of stripes that can be decoded.",
+            chunks.under_replicated,
+        ),
+        (
+            "dfs_cluster_single_replica_chunks",
+            "Under-replicated chunks that cannot survive another loss.",
+            chunks.one_copy,
+        ),
         ("dfs_cluster_missing_chunks", "Chunks that have no live replica and cannot be decoded.", chunks.missing),
         ("dfs_cluster_truncated_chunks", "Chunks whose last bytes are on no disk.", chunks.lost_ends),
         ("dfs_cluster_reclaimable_bytes", "Bytes in chunks that no file uses, before replication.", chunks.dead_bytes),

@@ -120,13 +120,21 @@ pub async fn require_class(namenode: &Namenode, class: &Class) -> Result<(), Wir
     let deadline = Instant::now() + LABEL_DEADLINE;
     while !namenode.read(rows::labels)?.values().flatten().any(|label| label.class == *class) {
         if Instant::now() >= deadline {
-            let message =
-                format!("no volume has the class {class}; label one with `dfs volume add NODE DIR --class {class}`");
-            return Err(WireError::new(ErrorKind::InvalidArgument, message));
+            return Err(WireError::new(ErrorKind::InvalidArgument, unknown_class(class)));
         }
         tokio::time::sleep(LABEL_POLL).await;
     }
     Ok(())
+}
+
+/// `any` and `none` have meanings of their own in the commands, so the message does not suggest them as labels.
+fn unknown_class(class: &Class) -> String {
+    let advice = match class.as_str() {
+        "any" => "`--then-class` needs the class of a volume".to_owned(),
+        "none" => "`--class any` allows every disk".to_owned(),
+        _ => format!("label one with `dfs volume add NODE DIR --class {class}`"),
+    };
+    format!("no volume has the class {class}; {advice}")
 }
 
 /// An upper bound for the encoded size, with the datanode's ID.
@@ -247,4 +255,15 @@ pub fn load_chunks(
     }
     namenode.placer.annotate(view, nodes, &mut chunks)?;
     Ok(chunks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserved_words_are_not_suggested_as_labels() {
+        let suggests_label = |class: &str| unknown_class(&class.parse().unwrap()).contains("dfs volume add");
+        assert_eq!(["ssd", "any", "none"].map(suggests_label), [true, false, false]);
+    }
 }

@@ -91,7 +91,9 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
             let (size, chunks) = (visit.attr.size_bytes, plural(info.chunks.len(), "chunk"));
             context.out.say(format!("{} {size} bytes, {chunks}", visit.path))?;
             let shown = if args.locations { &info.chunks[..] } else { &[] };
-            shown.iter().try_for_each(|chunk| context.out.line(super::info::chunk_line(context, chunk, &stripes, names)))?;
+            shown
+                .iter()
+                .try_for_each(|chunk| context.out.line(super::info::chunk_line(context, chunk, &stripes, names)))?;
             stripes.print(context, names)?;
             let oldest = verified.and_then(|verified| verified.line(names));
             oldest.map_or(Ok(()), |line| context.out.line(line))

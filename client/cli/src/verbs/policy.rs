@@ -8,8 +8,10 @@ use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
+use crate::placement::Labels;
 use crate::remote::Remote;
 use crate::table::Table;
+use crate::text::plural;
 use crate::units::{self, TypedDuration};
 use crate::{governed, operands};
 
@@ -59,6 +61,7 @@ enum Task {
 
 #[derive(clap::Args, Debug)]
 #[command(group = clap::ArgGroup::new("part").required(true).multiple(true))]
+#[command(override_usage = "dfs policy set <OPTIONS> <DIR>")]
 struct Set {
     /// The directory
     dir: DfsPath,
@@ -75,7 +78,7 @@ struct Set {
     /// Keep data on disks of this class, or on `any`
     #[arg(long, group = "part")]
     class: Option<Class>,
-    /// Move older data to disks of this class
+    /// Move older data to disks of this class. Without --class, newer data keeps its class
     #[arg(long, group = "part", requires = "class_after", value_name = "CLASS")]
     then_class: Option<Class>,
     /// The age at which data moves to --then-class
@@ -87,13 +90,16 @@ struct Set {
 }
 
 impl Set {
-    /// The parts of a policy that the flags give.
-    fn parts(&self, context: &Context) -> Policy {
+    /// The parts of a policy that the flags give. `current` is the directory's policy with what it inherits.
+    fn parts(&self, context: &Context, current: &Policy) -> Policy {
         let seconds = |typed: &TypedDuration| context.out.checked(typed).as_secs();
         let after_s = self.after.as_ref().map_or(ENCODE_AFTER_S, seconds);
         let erasure = self.ec.map(|scheme| Coding::Erasure { scheme, after_s });
         let storage = (self.class.is_some() || self.then_class.is_some()).then(|| Storage {
-            class: self.class.clone().filter(|class| class.as_str() != ANY_CLASS),
+            class: match &self.class {
+                Some(class) => Some(class.clone()).filter(|class| class.as_str() != ANY_CLASS),
+                None => current.storage.as_ref().and_then(|storage| storage.class.clone()),
+            },
             then: self.then_class.clone().zip(self.class_after.as_ref().map(seconds)),
         });
         Policy {
@@ -116,22 +122,50 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     context
         .with_remote(async |remote| match &task {
-            Task::Set(set) => change(context, remote, &set.dir, Some(set.parts(context)), set.no_wait).await,
-            Task::Clear { dir } => change(context, remote, dir, None, false).await,
+            Task::Set(set) => change(context, remote, &set.dir, Some(&**set)).await,
+            Task::Clear { dir } => change(context, remote, dir, None).await,
             Task::Get { path } => get(context, remote, path).await,
             Task::List => list(context, remote).await,
         })
         .await
 }
 
-/// `parts` is `None` to remove the policy.
-async fn change(context: &Context, remote: &Remote, path: &DfsPath, parts: Option<Policy>, no_wait: bool) -> Result {
+/// `set` is `None` to remove the policy.
+async fn change(context: &Context, remote: &Remote, path: &DfsPath, set: Option<&Set>) -> Result {
     let (inode, own) = governed::directory(remote, path).await?;
     let old = own.map(|own| own.policy).unwrap_or_default();
-    let policy = parts.map(|parts| parts.or(&old)).unwrap_or_default();
+    let current = remote.dfs.governance(inode).await?.policy;
+    let policy = set.map(|set| set.parts(context, &current).or(&old)).unwrap_or_default();
     remote.dfs.set_policy(inode, policy).await.map_err(|error| Failure::from(error).at(path))?;
-    governed::await_tree(context, remote, inode, no_wait).await?;
+    let governance = governed::await_tree(context, remote, inode, set.is_some_and(|set| set.no_wait)).await?;
+    if governance.policy.storage.is_some() {
+        let labels = Labels::ask(&remote.dfs).await;
+        for warning in small_classes(&governance.policy, |class| labels.datanodes_with(class)) {
+            context.out.warning(warning);
+        }
+    }
     get(context, remote, path).await
+}
+
+/// A warning for each class of the policy that too few datanodes have for all replicas or for a whole stripe.
+fn small_classes(policy: &Policy, datanodes_with: impl Fn(&Class) -> usize) -> Vec<String> {
+    let Some(Storage { class, then }) = &policy.storage else { return Vec::new() };
+    let second_from_s = then.as_ref().map_or(u64::MAX, |(_, after_s)| *after_s);
+    let periods = [(class.as_ref(), second_from_s), (then.as_ref().map(|(class, _)| class), u64::MAX)];
+    let warning = |(class, until_s): (Option<&Class>, u64)| {
+        let (needed, what) = match policy.coding {
+            Some(Coding::Erasure { scheme, after_s }) if after_s < until_s => {
+                (scheme.width(), format!("erasure coding {scheme}"))
+            }
+            _ => policy.replication.map(|copies| (usize::from(copies), format!("replication {copies}")))?,
+        };
+        let class = class?;
+        // No datanode at all means that the leader did not answer.
+        let found = Some(datanodes_with(class)).filter(|found| (1..needed).contains(found))?;
+        let found = plural(found, "datanode");
+        Some(format!("the class {class} is on {found}, but {what} needs {needed}, so some data stays on other disks"))
+    };
+    periods.into_iter().filter_map(warning).collect()
 }
 
 async fn get(context: &Context, remote: &Remote, path: &DfsPath) -> Result {
@@ -207,4 +241,28 @@ fn object(path: &[u8], policy: &Policy) -> Value {
     });
     put_bytes(&mut object, "path", path);
     object
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_class_needs_a_datanode_for_each_replica_or_member_that_it_will_hold() {
+        let warnings = |replication, encode_after_s, datanodes: usize| {
+            let policy = Policy {
+                replication,
+                coding: Some(Coding::Erasure { scheme: Scheme { data: 6, parity: 3 }, after_s: encode_after_s }),
+                storage: Some(Storage { class: "ssd".parse().ok(), then: Some(("hdd".parse().unwrap(), 100)) }),
+            };
+            small_classes(&policy, |_| datanodes)
+        };
+        assert!(warnings(Some(3), 0, 9).is_empty());
+        assert_eq!(warnings(None, 0, 8).len(), 2);
+        assert_eq!(
+            warnings(Some(3), 100, 3),
+            ["the class hdd is on 3 datanodes, but erasure coding 6+3 needs 9, so some data stays on other disks"]
+        );
+        assert!(warnings(Some(3), 100, 2)[0].contains("ssd is on 2 datanodes, but replication 3 needs 3"));
+    }
 }

@@ -69,6 +69,11 @@ fn chunks_move_between_classes_although_nodes_are_killed_during_the_moves() {
     add_ssd("dn2");
     let misspelt = cluster.run(["policy", "set", "/hot", "--class", "sdd"]).unwrap_err().to_string();
     assert!(misspelt.contains("no volume has the class sdd"), "{misspelt}");
+    cluster.run(["mkdir", "/empty"]).unwrap();
+    let small = cluster.output(["policy", "set", "/empty", "--class", "ssd", "--replication", "3"]).unwrap().stderr;
+    assert!(String::from_utf8_lossy(&small).contains("but replication 3 needs 3"), "{small:?}");
+    let aged = cluster.run(["policy", "set", "/empty", "--then-class", "ssd", "--class-after", "1d"]).unwrap();
+    assert!(aged.contains("ssd, ssd after 1 day"), "the first class stays: {aged}");
     cluster.run(["policy", "set", "/hot", "--class", "ssd"]).unwrap();
     wait_until("dn1 moves a replica", || cluster.log_since("dn1", 0).contains("replica moved to its storage class"));
     kill_and_restart(cluster, &["dn1"]);
