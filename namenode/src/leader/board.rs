@@ -59,8 +59,8 @@ struct Inner {
     flights: BTreeMap<(ChunkId, NodeId), CopyInFlight>,
     /// The keys of `flights` by target. It may also list copies that have ended since the target's last heartbeat.
     arriving: BTreeMap<NodeId, BTreeSet<ChunkId>>,
-    /// Copies that their target has completed, and that wait for their commit.
-    committing: BTreeSet<(NodeId, ChunkId)>,
+    /// Copies that their target has completed, and that wait for their commit; with any damage reported since.
+    committing: BTreeMap<(NodeId, ChunkId), Option<Bad>>,
     /// Copies that were committed during the survey's current step. Its view of the rows may not show them yet.
     committed: BTreeSet<(ChunkId, NodeId)>,
     bad: BTreeMap<(ChunkId, NodeId), Bad>,
@@ -148,6 +148,29 @@ impl Inner {
         }
     }
 
+    fn found_bad(&mut self, chunk: ChunkId, node: NodeId, bad: Bad) {
+        self.proven.remove(&(chunk, node));
+        self.read.remove(&(chunk, node));
+        let known = self.bad.contains_key(&(chunk, node));
+        if known || self.bad.len() < BAD_MAX {
+            self.bad.insert((chunk, node), bad);
+            if !known {
+                self.damaged_found += 1;
+                self.recent.damaged(chunk, node);
+            }
+        }
+    }
+
+    fn found_good(&mut self, chunk: ChunkId, node: NodeId) {
+        if self.bad.remove(&(chunk, node)).is_some() {
+            self.healed += 1;
+        }
+        match self.has_bad(chunk) {
+            true => drop(self.proven.insert((chunk, node))),
+            false => self.proven.retain(|(proven, _)| *proven != chunk),
+        }
+    }
+
     fn has_bad(&self, chunk: ChunkId) -> bool {
         self.bad.range((chunk, NodeId(0))..=(chunk, NodeId(u64::MAX))).next().is_some()
     }
@@ -168,13 +191,26 @@ impl Board {
     /// A target has completed a copy. Returns false if its commit is under way already, or if too many are.
     pub fn commit_begins(&self, chunk: ChunkId, target: NodeId) -> bool {
         let committing = &mut self.0.lock().committing;
-        committing.len() < COMMITTING_MAX && committing.insert((target, chunk))
+        let begins = committing.len() < COMMITTING_MAX && !committing.contains_key(&(target, chunk));
+        committing.extend(begins.then_some(((target, chunk), None)));
+        begins
     }
 
-    /// The commit of a completed copy has succeeded or failed.
-    pub fn commit_ended(&self, chunk: ChunkId, target: NodeId) {
+    /// A datanode has reported damage. If the replica is a copy that waits for its commit, it will count as bad.
+    pub fn damaged_before_commit(&self, chunk: ChunkId, node: NodeId, epoch: Epoch, short: Option<u32>) {
+        if let Some(damage) = self.0.lock().committing.get_mut(&(node, chunk)) {
+            *damage = Some(Bad { epoch, short });
+        }
+    }
+
+    /// The commit of a completed copy has ended. After a success, the replica `counts`.
+    pub fn commit_ended(&self, chunk: ChunkId, target: NodeId, counts: bool) {
         let mut inner = self.0.lock();
-        inner.committing.remove(&(target, chunk));
+        match inner.committing.remove(&(target, chunk)).flatten() {
+            _ if !counts => {}
+            Some(bad) => inner.found_bad(chunk, target, bad),
+            None => inner.found_good(chunk, target),
+        }
         inner.flights.remove(&(chunk, target));
     }
 
@@ -282,7 +318,7 @@ impl Board {
         let arriving = arriving.entry(target).or_default();
         arriving.retain(|chunk| {
             let Some(copy) = flights.get(&(*chunk, target)) else { return false };
-            let is_known = chunks.contains(chunk) || committing.contains(&(target, *chunk));
+            let is_known = chunks.contains(chunk) || committing.contains_key(&(target, *chunk));
             let is_lost = !is_known && now.saturating_duration_since(copy.since) >= COPY_UNCONFIRMED;
             if is_lost {
                 flights.remove(&(*chunk, target));
@@ -315,17 +351,7 @@ impl Board {
 
     /// A node's replica was found missing or damaged, or short: whole, but with only so many bytes.
     pub fn found_bad(&self, chunk: ChunkId, node: NodeId, epoch: Epoch, short: Option<u32>) {
-        let mut inner = self.0.lock();
-        inner.proven.remove(&(chunk, node));
-        inner.read.remove(&(chunk, node));
-        let known = inner.bad.contains_key(&(chunk, node));
-        if known || inner.bad.len() < BAD_MAX {
-            inner.bad.insert((chunk, node), Bad { epoch, short });
-            if !known {
-                inner.damaged_found += 1;
-                inner.recent.damaged(chunk, node);
-            }
-        }
+        self.0.lock().found_bad(chunk, node, Bad { epoch, short });
     }
 
     /// The chunk ends elsewhere from now on, and what was said of its replicas is said of something else.
@@ -346,14 +372,7 @@ impl Board {
 
     /// A node's replica was read and is whole, or another took its place.
     pub fn found_good(&self, chunk: ChunkId, node: NodeId) {
-        let mut inner = self.0.lock();
-        if inner.bad.remove(&(chunk, node)).is_some() {
-            inner.healed += 1;
-        }
-        match inner.has_bad(chunk) {
-            true => drop(inner.proven.insert((chunk, node))),
-            false => inner.proven.retain(|(proven, _)| *proven != chunk),
-        }
+        self.0.lock().found_good(chunk, node);
     }
 
     /// A node has read its replica, and every frame matched.
@@ -432,10 +451,12 @@ impl Board {
 
     /// Gives up what takes too long, and copies to nodes that `gone` says are dead.
     pub fn sweep(&self, gone: &dyn Fn(NodeId) -> bool, now: Instant) {
-        let mut inner = self.0.lock();
-        inner
-            .flights
-            .retain(|(_, target), copy| now.saturating_duration_since(copy.since) < COPY_DEADLINE && !gone(*target));
+        let inner = &mut *self.0.lock();
+        // Without its flight, a block report could have a replica deleted that is about to count.
+        inner.flights.retain(|(chunk, target), copy| {
+            let is_running = now.saturating_duration_since(copy.since) < COPY_DEADLINE && !gone(*target);
+            is_running || inner.committing.contains_key(&(*target, *chunk))
+        });
         inner.failed.retain(|_, failed| {
             let elapsed = now.saturating_duration_since(failed.last);
             failed.is_avoided = elapsed < failed.pause;
@@ -519,171 +540,4 @@ impl Board {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn flights(board: &Board) -> Vec<(ChunkId, NodeId)> {
-        board.0.lock().flights.keys().copied().collect()
-    }
-
-    #[test]
-    fn balance_is_stuck_when_nothing_can_be_moved_for_a_while() {
-        let (board, start) = (Board::default(), Instant::now());
-        board.balance(Balance { on: true, points: 5 }, 1 << 20);
-        let found = [Found { node: NodeId(1), chunks: vec![ChunkId(7)], next: Cursor::default(), ended: true }];
-        let stuck = |after: Duration| board.balance_status(start + after).stuck;
-        let pass = |after: Duration, moves: bool| board.searched(1, &found, moves, start + after);
-        pass(Duration::ZERO, false);
-        assert!(!stuck(STUCK - Duration::from_millis(1)), "a node may just be coming back");
-        pass(STUCK / 2, false);
-        assert!(stuck(STUCK));
-        pass(STUCK, true);
-        assert!(!stuck(2 * STUCK));
-        pass(STUCK, false);
-        pass(2 * STUCK, false);
-        assert!(stuck(2 * STUCK));
-        board.searched(0, &[], false, start + 2 * STUCK);
-        assert!(!stuck(3 * STUCK), "no node is too full");
-    }
-
-    #[test]
-    fn a_copy_order_that_got_lost_is_given_up_and_one_under_way_is_not() {
-        let (board, start) = (Board::default(), Instant::now());
-        for chunk in [1, 2] {
-            let copy = CopyInFlight { source: Some(NodeId(5)), len: 10, since: start, moves: false };
-            board.copy_ordered(ChunkId(chunk), NodeId(9), copy);
-        }
-        board.copying(NodeId(9), &[ChunkId(2)], start + Duration::from_secs(1));
-        assert_eq!(flights(&board).len(), 2);
-        board.copying(NodeId(9), &[ChunkId(2), ChunkId(3)], start + COPY_UNCONFIRMED);
-        assert_eq!(flights(&board), [(ChunkId(2), NodeId(9)), (ChunkId(3), NodeId(9))]);
-        board.sweep(&|node| node == NodeId(9), start + COPY_UNCONFIRMED);
-        assert!(flights(&board).is_empty());
-    }
-
-    #[test]
-    fn a_completed_copy_stays_in_flight_until_its_commit_ends() {
-        let (board, start, (chunk, target)) = (Board::default(), Instant::now(), (ChunkId(1), NodeId(9)));
-        board.copy_ordered(
-            chunk,
-            target,
-            CopyInFlight { source: Some(NodeId(5)), len: 10, since: start, moves: false },
-        );
-        assert!(board.commit_begins(chunk, target));
-        assert!(!board.commit_begins(chunk, target), "a repeated report was proposed again");
-        board.copying(target, &[], start + COPY_UNCONFIRMED);
-        assert_eq!(flights(&board), [(chunk, target)]);
-        assert!(board.is_committing_for(target) && !board.is_committing_for(NodeId(8)));
-        board.commit_ended(chunk, target);
-        assert!(flights(&board).is_empty() && !board.is_committing_for(target));
-    }
-
-    fn view() -> ChunkView {
-        ChunkView {
-            chunk: ChunkId(1),
-            epoch: Epoch(1),
-            len: 10,
-            target: 2,
-            replicas: Vec::new(),
-            bad: Vec::new(),
-            short: BTreeMap::new(),
-            gone: Vec::new(),
-            leaving: Vec::new(),
-            unproven: Vec::new(),
-            hopeless: false,
-            in_flight: Vec::new(),
-            failed: Vec::new(),
-            busy: Vec::new(),
-            stripe: None,
-            placing: Default::default(),
-        }
-    }
-
-    #[test]
-    fn a_copy_that_is_committed_during_a_step_is_not_ordered_again() {
-        let board = Board::default();
-        let in_flight = |replicas: &[u64]| {
-            let mut view = ChunkView { replicas: replicas.iter().copied().map(NodeId).collect(), ..view() };
-            board.annotate(&mut view);
-            view.in_flight.len()
-        };
-        board.copied(ChunkId(1), NodeId(4), 10);
-        assert_eq!((in_flight(&[2]), in_flight(&[2, 4])), (1, 0));
-        assert_eq!(board.arriving(ChunkId(1)), [NodeId(4)], "no other member of its stripe may go there");
-        board.step_begins();
-        assert_eq!((in_flight(&[2]), board.arriving(ChunkId(1)).len()), (0, 0));
-    }
-
-    #[test]
-    fn only_replicas_that_still_count_are_shown_as_bad() {
-        let board = Board::default();
-        board.found_bad(ChunkId(1), NodeId(2), Epoch(1), None);
-        board.found_bad(ChunkId(1), NodeId(3), Epoch(1), None);
-        let mut view = ChunkView { target: 3, replicas: vec![NodeId(2), NodeId(4)], ..view() };
-        board.annotate(&mut view);
-        assert_eq!((&view.bad[..], &view.unproven[..]), (&[NodeId(2)][..], &[NodeId(4)][..]));
-        board.found_good(ChunkId(1), NodeId(4));
-        board.annotate(&mut view);
-        assert!(view.unproven.is_empty(), "it was read since");
-        board.found_good(ChunkId(1), NodeId(2));
-        board.annotate(&mut view);
-        assert!(view.bad.is_empty() && view.unproven.is_empty());
-        let counts = board.status(Instant::now());
-        assert_eq!((counts.damaged_found, counts.healed, counts.damaged), (2, 1, 1));
-    }
-
-    #[test]
-    fn what_was_said_of_a_chunk_before_it_was_cut_is_not_said_of_what_is_left() {
-        let board = Board::default();
-        let mut view = ChunkView { replicas: vec![NodeId(2), NodeId(4)], ..view() };
-        board.found_bad(ChunkId(1), NodeId(2), Epoch(1), Some(7));
-        board.found_bad(ChunkId(1), NodeId(4), Epoch(1), Some(9));
-        board.found_bad(ChunkId(1), NodeId(4), Epoch(1), None);
-        board.annotate(&mut view);
-        assert_eq!((view.bad.len(), &view.short), (2, &BTreeMap::from([(NodeId(2), 7)])), "the latest word counts");
-        view.epoch = Epoch(2);
-        board.annotate(&mut view);
-        assert!(view.bad.is_empty() && view.short.is_empty() && !board.is_bad(ChunkId(1), NodeId(2)));
-        board.found_bad(ChunkId(1), NodeId(2), Epoch(2), Some(5));
-        board.copy_hopeless(ChunkId(1), Instant::now());
-        board.cut(ChunkId(1));
-        board.annotate(&mut view);
-        assert!(view.bad.is_empty() && !view.hopeless);
-    }
-
-    #[test]
-    fn a_target_is_avoided_briefly_after_one_failed_copy_and_longer_after_each_further_one() {
-        let (board, mut now) = (Board::default(), Instant::now());
-        let is_avoided = |at: Instant| {
-            let mut view = view();
-            board.sweep(&|_| false, at);
-            board.annotate(&mut view);
-            view.failed == [NodeId(9)]
-        };
-        for secs in [10, 20, 40, 80, 160, 320, 600, 600] {
-            board.copy_failed(ChunkId(1), NodeId(9), now);
-            assert!(is_avoided(now + Duration::from_secs(secs - 1)));
-            now += Duration::from_secs(secs);
-            assert!(!is_avoided(now));
-        }
-        assert!(!is_avoided(now + HOPELESS) && board.0.lock().failed.is_empty());
-    }
-
-    #[test]
-    fn what_a_node_wants_to_be_rid_of_and_what_cannot_be_put_together_is_forgotten_in_time() {
-        let (board, start) = (Board::default(), Instant::now());
-        let mut view = ChunkView { target: 2, replicas: vec![NodeId(2), NodeId(4)], ..view() };
-        board.unwanted(ChunkId(1), NodeId(2), start);
-        board.unwanted(ChunkId(1), NodeId(9), start);
-        board.copy_hopeless(ChunkId(1), start);
-        board.annotate(&mut view);
-        assert_eq!((view.leaving.clone(), view.hopeless), (vec![NodeId(2)], true));
-        assert!(board.troubles().contains(&Trouble::Unwanted(ChunkId(1), NodeId(2))));
-        board.sweep(&|_| false, start + UNWANTED_REPEATED);
-        board.annotate(&mut view);
-        assert_eq!((view.leaving.clone(), view.hopeless), (vec![], true));
-        board.sweep(&|_| false, start + HOPELESS);
-        board.annotate(&mut view);
-        assert!(!view.hopeless);
-    }
-}
+mod tests;

@@ -36,10 +36,8 @@ pub async fn copies_came(namenode: &Arc<Namenode>, node: NodeId, copies: Vec<Rep
     let commit = async move {
         let namenode = &namenode;
         let each = |(chunk, epoch, len)| async move {
-            if adopt(namenode, node, (chunk, epoch, len)).await {
-                namenode.board.found_good(chunk, node);
-            }
-            namenode.board.commit_ended(chunk, node);
+            let counts = adopt(namenode, node, (chunk, epoch, len)).await;
+            namenode.board.commit_ended(chunk, node, counts);
             namenode.repair_wanted.notify_one();
         };
         futures::stream::iter(copies).for_each_concurrent(PARALLEL, each).await;

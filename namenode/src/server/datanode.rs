@@ -299,12 +299,14 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome) {
             }
         }
         Outcome::Bad { chunk, epoch, reason } => {
+            namenode.board.damaged_before_commit(chunk, node, epoch, None);
             if counts(namenode, node, chunk, epoch) {
                 warn!(%chunk, %node, reason, "datanode reported a bad replica");
                 namenode.board.found_bad(chunk, node, epoch, None);
             }
         }
         Outcome::Short { chunk, epoch, len } => {
+            namenode.board.damaged_before_commit(chunk, node, epoch, Some(len));
             if counts(namenode, node, chunk, epoch) {
                 // Expected after a client crash. If no replica has the missing bytes, repair logs the loss.
                 info!(%chunk, %node, len, "replica is shorter than the committed length and will be replaced");
