@@ -100,9 +100,11 @@ impl<'a> ClassJudge<'a> {
             planner.nodes.get(node).is_some_and(|view| view.liveness == Liveness::Live && view.writable)
         };
         let used = |node: NodeId| planner.nodes.get(&node).map(|view| Share::used(view));
+        // A move ends with the deletion of the old replica.
+        let is_in_transit = !chunk.in_flight.is_empty() || !chunk.busy.is_empty();
         if !space.keys().any(serves) {
             ClassState::Absent
-        } else if !chunk.in_flight.is_empty() || chunk.replicas.len() > usize::from(chunk.target) {
+        } else if is_in_transit || chunk.replicas.len() > usize::from(chunk.target) {
             ClassState::Moving
         } else if !planner.may_leave(chunk) {
             ClassState::Waiting
@@ -197,6 +199,12 @@ mod tests {
         assert_eq!(settle(chunk(&[3, 4], class(&[(1, 99)], &[])), &nodes), (vec![3, 4], 0, ClassState::Full));
         let one_rack = class(&[(1, 100), (2, 100)], &[]);
         assert_eq!(settle(chunk(&[3, 4], one_rack), &nodes), (vec![1, 4], 1, ClassState::Spread));
+    }
+
+    #[test]
+    fn a_chunk_counts_as_moving_until_its_old_replica_is_deleted() {
+        let moved = ChunkView { busy: vec![NodeId(3)], ..chunk(&[1, 2], class(&[(1, 100), (2, 100)], &[])) };
+        assert_eq!(ClassJudge::new(&nodes(&[1; 3]), &Policy::default()).state(&moved), ClassState::Moving);
     }
 
     #[test]
