@@ -201,7 +201,7 @@ pub enum Reason {
     NoRoomOutsideStripe,
     /// The chunk has no good replica, and its stripe cannot decode it.
     TooFewMembers,
-    /// The next attempt to decode the chunk waits for the pause after a failed one.
+    /// Decoding the chunk has failed on several datanodes, or on all that could take it.
     RebuildFailed,
     /// The node could take a copy once it has deleted its old replica.
     Deleting(NodeId),

@@ -197,6 +197,9 @@ impl<'a> Planner<'a> {
     /// The copies that the chunk needs; where it needs none yet but will, notes why it waits.
     fn jobs<'c>(&mut self, chunk: &'c ChunkView) -> Vec<Job<'c>> {
         if let Some((_, margin)) = chunk.to_rebuild() {
+            if chunk.keeps_failing() {
+                self.wait(chunk, Reason::RebuildFailed);
+            }
             let risk = self.rebuild_risk(chunk, margin).map_err(|reason| self.wait(chunk, reason));
             return risk.into_iter().map(|(risk, have)| Job { chunk, risk, have }).collect();
         }
@@ -288,7 +291,7 @@ impl<'a> Planner<'a> {
             Some(node) => Ok(node),
             None => self.target(job.chunk, urgent),
         }?;
-        // Each attempt reads the whole stripe, so a failed one is not repeated at once.
+        // Each attempt reads the whole stripe, so a failed one is not repeated at once on the same datanode.
         if job.chunk.to_rebuild().is_some() && job.chunk.failed.contains(&target) {
             return Err(Reason::RebuildFailed);
         }

@@ -11,8 +11,8 @@ use super::plan::Planner;
 use super::{ChunkView, NodeView, Reason, Risk};
 use crate::stripes::Siblings;
 
-/// A rebuild that has failed on this many datanodes pauses, because the cause is then probably in the stripe.
-const FAILED_TARGETS_MAX: usize = 3;
+/// A rebuild that has failed on this many datanodes is reported as stuck, although the planner tries others.
+const FAILED_TARGETS_REPORTED: usize = 3;
 
 impl ChunkView {
     pub(super) fn is_in_stripe(&self, state: StripeState) -> bool {
@@ -25,6 +25,10 @@ impl ChunkView {
             true => Reason::NoLiveSource,
             false => Reason::TooFewMembers,
         }
+    }
+
+    pub(super) fn keeps_failing(&self) -> bool {
+        self.failed.len() >= FAILED_TARGETS_REPORTED
     }
 
     /// The losses that the chunk's stripe survives beyond those of its replicas.
@@ -51,9 +55,6 @@ impl Planner<'_> {
     pub(super) fn rebuild_risk(&self, chunk: &ChunkView, margin: u8) -> Result<(Risk, usize), Reason> {
         if !chunk.in_flight.is_empty() {
             return Err(Reason::CopyUnderWay);
-        }
-        if chunk.failed.len() >= FAILED_TARGETS_MAX {
-            return Err(Reason::RebuildFailed);
         }
         if margin == 0 {
             return Ok((Risk::OneCopyLeft, 1));
@@ -213,8 +214,12 @@ mod tests {
         assert_eq!(cause(member(1, &[1]), &five), Reason::NoRoomOutsideStripe);
 
         let eight = nodes(&[1, 2, 3, 4, 5, 6, 7, 8], &[1]);
-        assert_eq!(copies(&planned(&[failed(&[5, 6])], &eight)), [(1, 7, true)]);
-        assert_eq!(cause(failed(&[5, 6, 7]), &eight), Reason::RebuildFailed);
+        let plan = planned(&[failed(&[5, 6])], &eight);
+        assert_eq!((copies(&plan), plan.waits.len()), (vec![(1, 7, true)], 0));
+        // Repeated failures are reported, but do not keep the rebuild from a datanode that may succeed.
+        let plan = planned(&[failed(&[5, 6, 7])], &eight);
+        assert_eq!((copies(&plan), plan.waits[0].reason), (vec![(1, 8, true)], Reason::RebuildFailed));
+        assert_eq!(cause(failed(&[5, 6, 7, 8]), &eight), Reason::RebuildFailed);
     }
 
     /// Member 1 with a spare replica, at home on datanode 1.
