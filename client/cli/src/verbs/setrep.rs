@@ -39,20 +39,22 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 (attr.kind == FileKind::File).then_some(set)
             };
             super::chmod::set_attrs(context, remote, &args.paths, true, change).await?;
-            warn_of_erasure_coding(context, &args, remote).await?;
+            warn_of_erasure_coding(context, &args, remote).await;
             if args.wait { wait(context, &args, remote).await } else { Ok(()) }
         })
         .await
 }
 
-/// The replication does not apply to encoded chunks. Warns once, for the first operand whose policy encodes them.
-async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote) -> Result {
+/// The replication does not apply to encoded chunks. Warns once, for the first operand whose policy encodes them. The
+/// change has been made by now, so a request that fails here is no failure of the command.
+async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote) {
     if !remote.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0) {
-        return Ok(());
+        return;
     }
-    for path in operands::expand_all(context, remote, &args.paths, &mut Tally::default()).await? {
+    for path in operands::expand_all(context, remote, &args.paths, &mut Tally::default()).await.unwrap_or_default() {
         let Ok(attr) = remote.stat(&path).await else { continue };
-        if let Some(Coding::Erasure { scheme, .. }) = remote.dfs.governance(attr.inode).await?.policy.coding {
+        let Ok(governance) = remote.dfs.governance(attr.inode).await else { continue };
+        if let Some(Coding::Erasure { scheme, .. }) = governance.policy.coding {
             context.out.warning(format!(
                 "the policy of {path} is erasure coding {scheme}, so its encoded data gets no replicas; \
                  `dfs policy set DIR --replication {}` converts a directory back",
@@ -61,7 +63,6 @@ async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote)
             break;
         }
     }
-    Ok(())
 }
 
 async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
