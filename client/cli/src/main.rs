@@ -19,6 +19,8 @@ mod output;
 mod path;
 mod pattern;
 mod placement;
+#[cfg(test)]
+mod released_items;
 mod remote;
 mod role;
 mod service;

@@ -9,7 +9,7 @@ mod index;
 mod merge;
 mod source;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,11 +27,11 @@ use crate::repair::Known;
 use crate::rows::{self, ChunkRow, CompactionRow};
 use crate::view::{Change, Fault, Table, View};
 
+#[allow(deprecated)]
+pub use crate::deprecated::compaction_candidates as candidates;
 pub use backlog::Backlog;
 pub use index::Index;
 pub use source::{Form, Purpose, SMALL_BYTES, Source, source};
-#[cfg(test)]
-pub(crate) use testing::candidates;
 
 /// A compaction frees at least so many bytes for each replica: less is not worth a chunk and two log entries.
 const GAIN_BYTES_MIN: u64 = 1 << 20;
@@ -130,7 +130,7 @@ pub(crate) fn events(changes: &[Change]) -> Result<Vec<Event>, Fault> {
 }
 
 /// Leaves the `limit` candidates with the most dead bytes, in any order.
-fn keep_deadest(candidates: &mut Vec<Candidate>, limit: usize) {
+pub(crate) fn keep_deadest(candidates: &mut Vec<Candidate>, limit: usize) {
     if candidates.len() > limit {
         candidates.select_nth_unstable_by_key(limit, |candidate| (Reverse(candidate.dead_bytes()), candidate.chunk));
         candidates.truncate(limit);

@@ -42,6 +42,7 @@ mod apply;
 mod bitmap;
 mod chunks;
 mod dedup;
+mod deprecated;
 mod hashes;
 mod local;
 #[cfg(test)]

@@ -38,6 +38,8 @@ mod survey;
 mod targets;
 mod view;
 
+#[allow(deprecated)]
+pub use crate::deprecated::{Census, census, repair_candidates as candidates};
 pub use census::{NodeChunks, Summary};
 pub use check::check;
 pub use forecast::forecast;
@@ -246,8 +248,13 @@ impl fmt::Display for Reason {
 }
 
 impl Plan {
-    /// Why chunks wait: a sentence and how many chunks, most first. `others` wait outside the plan.
-    pub fn wait_summary(&self, others: &[(Reason, u64)]) -> Vec<(String, u64)> {
+    /// Why chunks wait: a sentence and how many chunks, most first.
+    pub fn wait_summary(&self) -> Vec<(String, u64)> {
+        self.wait_summary_with(&[])
+    }
+
+    /// As `wait_summary`, with `others` that wait outside the plan.
+    pub fn wait_summary_with(&self, others: &[(Reason, u64)]) -> Vec<(String, u64)> {
         let mut counted: BTreeMap<Reason, u64> = others.iter().copied().collect();
         for wait in &self.waits {
             *counted.entry(wait.reason).or_default() += 1;

@@ -85,7 +85,7 @@ fn a_chunk_stays_exactly_as_long_as_a_backup_names_it() {
     assert_eq!(exist(&rig), [true, true, true, false]);
     let listed = list(&rig.state).unwrap();
     assert_eq!((listed.list.len(), listed.retained_chunks, listed.retained_bytes), (2, 3, 300));
-    assert_eq!(compaction::candidates(&rig.state, Known::ALL_WELL, 4, 9).unwrap().len(), 0);
+    assert_eq!(compaction::testing::candidates(&rig.state, Known::ALL_WELL, 4, 9).unwrap().len(), 0);
 
     run(&mut rig, BackupCommand::Release { chunks: vec![first_only, both] });
     assert_eq!(exist(&rig), [true, true, true, false], "a release of needed chunks does nothing");

@@ -95,7 +95,7 @@ impl Source {
     }
 
     /// `None` while a replica is bad or on a silent datanode: repair comes first.
-    pub(super) fn candidate(&self, known: Known<'_>, live_nodes: usize) -> Option<Candidate> {
+    pub(crate) fn candidate(&self, known: Known<'_>, live_nodes: usize) -> Option<Candidate> {
         let Source { chunk, row, form, needed, .. } = self;
         let good = known.good(*chunk, row);
         (good > 0 && good == row.replicas.len()).then(|| Candidate {

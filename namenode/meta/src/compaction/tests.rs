@@ -1,6 +1,7 @@
 use dfs_proto::NodeId;
 use proptest::prelude::*;
 
+use super::testing::candidates;
 use super::*;
 use crate::command::Body;
 use crate::spread::Place;
@@ -81,6 +82,9 @@ fn a_chunk_is_a_candidate_when_it_is_mostly_dead_whole_and_free() {
     let known = Known::ALL_WELL;
     let found = |rig: &Rig, known, nodes| {
         let found = candidates(&rig.state, known, nodes, 99).unwrap();
+        #[allow(deprecated)]
+        let by_scan = crate::compaction::candidates(&rig.state, known, nodes, 99).unwrap();
+        assert_eq!(by_scan, found);
         found.iter().map(|candidate| candidate.chunk).collect::<Vec<_>>()
     };
     let file = rig.write_new(InodeId::ROOT, "a", 100);

@@ -4,7 +4,8 @@ use dfs_proto::{SetAttr, SnapshotId, Timestamp, WireError};
 
 use super::*;
 use crate::command::{Body, Event};
-use crate::compaction::{Candidate, GatherPlan, candidates, left, plan};
+use crate::compaction::testing::candidates;
+use crate::compaction::{Candidate, GatherPlan, left, plan};
 use crate::query::file_info;
 use crate::repair;
 use crate::testing::{NODES, Rig, kind_of, name};
