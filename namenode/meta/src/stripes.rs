@@ -5,11 +5,13 @@
 //! * `health`: what can be decoded, and from where.
 //! * `mains`: which replicas keep the members on different machines.
 
+mod due;
 pub mod form;
 mod health;
 pub mod mains;
 mod steps;
 
+pub use due::DueCursor;
 pub use health::{Siblings, exposure, layout, margin, margin_of, readable, stored_share};
 pub use steps::is_needed;
 pub(crate) use steps::{

@@ -12,9 +12,10 @@ use std::time::Duration;
 use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::placement::{NodeView, Wanted};
 use dfs_meta::repair::{CopyPlan, Known};
-use dfs_meta::stripes::{self, StripeCommand};
+use dfs_meta::stripes::{self, DueCursor, StripeCommand};
 use dfs_meta::{Body, Fault, View, rows};
 use dfs_proto::chunk::digest_shard;
+use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Order;
@@ -72,6 +73,7 @@ struct Memory {
     given_up: BTreeMap<ChunkId, Instant>,
     /// Where the next page of the active stripes begins.
     active_from: ChunkId,
+    due: BTreeMap<Scheme, DueCursor>,
     round: spread::Round,
 }
 

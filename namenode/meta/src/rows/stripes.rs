@@ -193,6 +193,16 @@ pub fn due_chunks(view: &dyn View, scheme: Scheme, limit: usize) -> Result<Vec<(
     page(view, &prefix, &prefix, limit)
 }
 
+/// As [`due_chunks`], from the place of this chunk on.
+pub(crate) fn due_chunks_from(
+    view: &dyn View,
+    chunk: ChunkId,
+    due: DueCodingRow,
+    limit: usize,
+) -> Result<Vec<(ChunkId, DueCodingRow)>, Fault> {
+    page(view, due.key(chunk).bytes(), &[DUE, due.scheme.data, due.scheme.parity], limit)
+}
+
 /// The schemes for which chunks wait.
 pub fn due_schemes(view: &dyn View) -> Result<Vec<Scheme>, Fault> {
     let (mut schemes, mut start) = (Vec::new(), vec![DUE]);

@@ -88,7 +88,8 @@ impl Pass<'_> {
         for (chunk, row) in rows::compactions(self.view)? {
             compacted.extend(row.sources.iter().map(|(source, _)| *source).chain([chunk]));
         }
-        let (mut ready, all) = (Ready::new(), rows::due_chunks(self.view, scheme, DUE_MAX)?);
+        let mut cursor = self.memory.due.remove(&scheme).unwrap_or_default();
+        let (mut ready, all) = (Ready::new(), cursor.page(self.view, scheme, DUE_MAX)?);
         for &(chunk, due) in &all {
             if compacted.contains(&chunk) || self.memory.given_up.contains_key(&chunk) {
                 continue;
@@ -99,6 +100,8 @@ impl Pass<'_> {
                 ready.insert(chunk, (due.len, confirmed));
             }
         }
+        cursor.advance(&all, DUE_MAX, |chunk| ready.contains_key(&chunk));
+        self.memory.due.insert(scheme, cursor);
         let are_all = ready.len() == all.len();
         Ok((ready, are_all))
     }
