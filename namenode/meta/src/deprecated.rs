@@ -58,7 +58,8 @@ pub fn census(
             held.bytes += u64::from(row.len);
             held.open += u64::from(!row.is_sealed());
         }
-        let (copies, actual) = (row.replicas.len(), spread(row.replicas.iter().filter_map(|node| places.get(node).copied())));
+        let (copies, actual) =
+            (row.replicas.len(), spread(row.replicas.iter().filter_map(|node| places.get(node).copied())));
         let is_crowded = actual.into_iter().zip(possible).any(|(actual, possible)| actual < copies.min(possible));
         if row.is_sealed() && copies > 1 && is_crowded {
             census.health.crowded += 1;

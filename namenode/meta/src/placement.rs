@@ -88,9 +88,8 @@ pub(crate) fn score(chunk: ChunkId, node: NodeId, weight: u64) -> f64 {
 /// Chooses by any rule, and keeps what round-robin has to remember.
 #[derive(Default)]
 pub struct Chooser {
-    /// The turn in which each datanode last received a replica.
-    last_turns: BTreeMap<NodeId, u64>,
-    turn: u64,
+    /// The round in which each datanode last received a replica.
+    rounds: BTreeMap<NodeId, u64>,
 }
 
 impl Chooser {
@@ -110,13 +109,24 @@ impl Chooser {
             Rule::Random => {
                 choose_with(nodes, &anywhere, &mut |candidates| (random.next() % candidates.len() as u64) as usize)
             }
-            Rule::RoundRobin => choose_with(nodes, &anywhere, &mut |candidates| {
-                let at = (0..candidates.len()).min_by_key(|at| self.last_turns.get(&candidates[*at].node)).unwrap_or(0);
-                self.turn += 1;
-                self.last_turns.insert(candidates[at].node, self.turn);
-                at
-            }),
+            Rule::RoundRobin => {
+                choose_with(nodes, &anywhere, &mut |candidates| self.next_turn(candidates, &mut random))
+            }
         }
+    }
+
+    /// The order within a round is random. Clients allocate chunks that they never use, and in a fixed order those could
+    /// take the turns of the same datanodes every time.
+    fn next_turn(&mut self, candidates: &[&NodeView], random: &mut SplitMix) -> usize {
+        let rounds: Vec<u64> =
+            candidates.iter().map(|node| self.rounds.get(&node.node).copied().unwrap_or(0)).collect();
+        let (earliest, latest) =
+            rounds.iter().fold((u64::MAX, 0), |(low, high), round| (low.min(*round), high.max(*round)));
+        let waiting: Vec<usize> = (0..rounds.len()).filter(|at| rounds[*at] == earliest).collect();
+        let at = waiting[(random.next() % waiting.len() as u64) as usize];
+        // A datanode that joins or returns does not make up for the rounds that it has missed.
+        self.rounds.insert(candidates[at].node, (earliest + 1).max(latest.saturating_sub(1)));
+        at
     }
 }
 
@@ -259,6 +269,24 @@ mod tests {
 
     fn avoiding(copies: usize, avoid: &[NodeId]) -> Wanted<'_> {
         Wanted { avoid, ..Wanted::chunk(copies) }
+    }
+
+    #[test]
+    fn round_robin_is_even_and_unused_chunks_do_not_always_take_the_same_turns() {
+        let nodes: Vec<NodeView> = (0..7).map(|id| node(id, 50 * GIB, 0)).collect();
+        let mut chooser = Chooser::default();
+        let mut choose = |nodes, seed| chooser.choose(Rule::RoundRobin, nodes, &Wanted::chunk(3), ChunkId(seed), seed);
+        let (mut all, mut used) = ([0; 7], [0; 7]);
+        for seed in 0..200 {
+            for node in choose(&nodes[..6], seed) {
+                all[node.0 as usize] += 1;
+                used[node.0 as usize] += seed % 2;
+            }
+        }
+        assert_eq!(all[..6], [100; 6]);
+        assert!(used[..6].iter().all(|count| (30..70).contains(count)), "{used:?}");
+        let joined = (0..70).filter(|seed| choose(&nodes, *seed).contains(&NodeId(6))).count();
+        assert!((30..=33).contains(&joined), "{joined}");
     }
 
     fn node(n: u64, free_bytes: u64, load: u32) -> NodeView {

@@ -135,11 +135,11 @@ pub use settings::{DefaultsRow, SettingRow, delegations_enabled, min_copies_of, 
 pub use snapshots::{
     KeptRow, PastRow, SnapshotRow, SnapshotsRow, kept, kept_of, snapshot, snapshot_of, snapshots, snapshots_row,
 };
-pub(crate) use stripes::{count_due, due_chunks_from};
 pub use stripes::{
     CodingRow, DueCodingRow, ListedStripeRow, StripeCountsRow, StripeList, StripeMember, StripeRow, coding, due_chunks,
     due_schemes, listed_stripes, stripe, stripe_counts, stripes_from,
 };
+pub(crate) use stripes::{count_due, due_chunks_from};
 pub(crate) use xattrs::xattr_key;
 pub use xattrs::{XattrRow, xattr, xattrs};
 

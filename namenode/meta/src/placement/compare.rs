@@ -130,12 +130,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_robin_is_exactly_even_and_no_rule_moves_much_more_than_the_new_share() {
+    fn round_robin_is_the_most_even_and_no_rule_moves_much_more_than_the_new_share() {
         let results = compare(&Trial { nodes: 12, racks: 4, chunks: 2000, copies: 3, seed: 1 });
         assert_eq!(results.iter().map(|result| result.rule).collect::<Vec<_>>(), Rule::ALL);
         for result in results {
             assert_eq!(result.stored_bytes, 6000 * CHUNK_BYTES);
-            assert_eq!(result.fullest_over_mean == 1.0, result.rule == Rule::RoundRobin, "{result:?}");
+            assert_eq!(result.fullest_over_mean < 1.005, result.rule == Rule::RoundRobin, "{result:?}");
             assert!(result.fullest_over_mean < 1.15 && result.emptiest_over_mean > 0.85, "{result:?}");
             let moved = result.moved_bytes as f64 / result.ideal_moved_bytes as f64;
             assert!((0.7..1.3).contains(&moved), "{result:?}");
