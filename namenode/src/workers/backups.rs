@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_meta::backup::{self, BackupCommand};
 use dfs_meta::rows::{self, BackupsRow};
 use dfs_meta::{Body, View};
-use dfs_proto::{ChunkId, WireError};
+use dfs_proto::WireError;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
