@@ -168,10 +168,9 @@ impl Job {
             seconds => format!("{} min", seconds / 60),
         };
         let (level, text) = match missing {
-            1.. if self.title == REPAIR => (
-                Level::Warn,
-                format!("Repair stopped after {amount} in {took}; chunks that it cannot repair: {missing}"),
-            ),
+            1.. if self.title == REPAIR => {
+                (Level::Warn, format!("Repair ended: {amount} in {took}; chunks that are still missing: {missing}"))
+            }
             _ => (Level::Ok, format!("{} finished: {amount} in {took}", self.title)),
         };
         Event { at_ms, kind: Kind::Job, level, text }
@@ -292,7 +291,7 @@ mod tests {
         count_of(&mut seen).down.insert(dead);
         count_of(&mut seen).health.missing = 20;
         let Event { level, text, .. } = jobs.update(&seen).remove(0);
-        assert_eq!(text, "Repair stopped after 10.0 MiB in 5 s; chunks that it cannot repair: 20");
+        assert_eq!(text, "Repair ended: 10.0 MiB in 5 s; chunks that are still missing: 20");
         assert_eq!(level, Level::Warn);
     }
 

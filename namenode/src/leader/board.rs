@@ -31,6 +31,8 @@ const HOPELESS: Duration = Duration::from_secs(600);
 /// A target is avoided this long after a failed copy of a chunk, and twice as long after each further one, up to
 /// `HOPELESS`. The first pause is short because a move may have no other target, and a source may just be restarting.
 const FAILED_PAUSE: Duration = Duration::from_secs(10);
+/// After failures on this many targets the cause is probably in the chunk, so all attempts are `FAILED_PAUSE` apart.
+const FAILED_TARGETS_UNPAUSED: usize = 3;
 
 /// The failed copies of one chunk to one datanode.
 struct Failed {
@@ -233,6 +235,15 @@ impl Board {
         let failed = &mut self.0.lock().failed;
         let pause = failed.get(&(chunk, target)).map_or(FAILED_PAUSE, |before| HOPELESS.min(before.pause * 2));
         failed.insert((chunk, target), Failed { last: now, pause, is_avoided: true });
+    }
+
+    /// Whether the chunk has failed on several targets, and on one of them a moment ago.
+    pub fn is_paused(&self, chunk: ChunkId, now: Instant) -> bool {
+        let inner = self.0.lock();
+        let avoided = inner.failed.range((chunk, NodeId(0))..=(chunk, NodeId(u64::MAX)));
+        let times: Vec<Instant> =
+            avoided.filter(|(_, failed)| failed.is_avoided).map(|(_, failed)| failed.last).collect();
+        times.len() >= FAILED_TARGETS_UNPAUSED && times.iter().any(|last| now < *last + FAILED_PAUSE)
     }
 
     /// Counts a copy that is in the rows now.

@@ -133,7 +133,9 @@ fn plan_and_order(
     }
     chunks.iter().for_each(|chunk| prove(namenode, chunk));
     namenode.placer.annotate(view, nodes, chunks.iter_mut().chain(&mut movable))?;
-    let plan = repair::plan(&chunks, &movable, nodes, policy);
+    let mut plan = repair::plan(&chunks, &movable, nodes, policy);
+    // Each attempt reads the whole stripe, and a large cluster always has another target.
+    plan.copies.retain(|copy| !copy.rebuild || !board.is_paused(copy.chunk, Instant::now()));
 
     let copying = !plan.copies.is_empty() || chunks.iter().any(|chunk| !chunk.in_flight.is_empty());
     progress.is_busy = copying || !plan.drops.is_empty();

@@ -162,6 +162,17 @@ fn a_target_is_avoided_briefly_after_one_failed_copy_and_longer_after_each_furth
 }
 
 #[test]
+fn a_chunk_that_fails_on_every_target_pauses_after_each_further_failure() {
+    let (board, chunk, start) = (Board::default(), ChunkId(1), Instant::now());
+    let pauses = [5, 6, 7].map(|target| {
+        board.copy_failed(chunk, NodeId(target), start);
+        board.is_paused(chunk, start)
+    });
+    assert_eq!(pauses, [false, false, true]);
+    assert!(!board.is_paused(chunk, start + FAILED_PAUSE) && !board.is_paused(ChunkId(2), start));
+}
+
+#[test]
 fn what_a_node_wants_to_be_rid_of_and_what_cannot_be_put_together_is_forgotten_in_time() {
     let (board, start) = (Board::default(), Instant::now());
     let mut view = ChunkView { target: 2, replicas: vec![NodeId(2), NodeId(4)], ..view() };
