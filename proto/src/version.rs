@@ -24,10 +24,11 @@ pub const PROGRAM: &str = env!("CARGO_PKG_VERSION");
 /// 15: rules 3, with the table of content hashes and the counter of fencing tokens. Rows of 14 are rows of 15.
 /// 16: rules 4. Rows of 15 are rows of 16.
 /// 17: rules 5. Rows of 16 are rows of 17.
-pub const STATE_VERSION: u32 = 17;
+/// 18: rules 6. Rows of 17 are rows of 18.
+pub const STATE_VERSION: u32 = 18;
 
 /// The state version of the previous release. A state and its backups keep it until the upgrade is finalized.
-pub const PREVIOUS_STATE_VERSION: u32 = 16;
+pub const PREVIOUS_STATE_VERSION: u32 = 17;
 
 /// Version of a chunk file, in its header; drawn in `datanode/FORMAT.md`.
 ///

@@ -101,6 +101,7 @@ fn samples() -> Samples {
     add!(add_enum: admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);
     add!(add_enum: admin::Liveness, admin::ProblemKind);
     add!(add_enum: dfs_proto::msg::placement::PlacementRequest, dfs_proto::msg::placement::PlacementReply);
+    add!(add_enum: dfs_proto::msg::stripes::StripeState, dfs_proto::repair_limit::RepairLimit);
     add!(add_enum: backup::BackupRequest, backup::BackupReply);
     add!(add_enum: console::ConsoleRequest, console::ConsoleReply);
     add!(add_enum: upgrade::UpgradeRequest, upgrade::ProcessKind, release::Release);
@@ -190,7 +191,8 @@ fn the_table_of_the_previous_release_matches_the_messages() {
         assert!(is_foreign(name) || release::previous_variants(name).is_some(), "{name} is not in PREVIOUS_ENUMS");
     }
     // These belong to the namenode's crates.
-    let elsewhere = ["BackupCommand", "Body", "RaftReply", "RaftRequest"];
+    let elsewhere =
+        ["BackupCommand", "Body", "ClassCommand", "DomainCommand", "Next", "RaftReply", "RaftRequest", "StripeCommand"];
     for (name, variants, last) in PREVIOUS_ENUMS.iter().filter(|(name, ..)| !elsewhere.contains(name)) {
         let tag = |sample: &Sample| u32::from_le_bytes(*sample.bytes.first_chunk().unwrap());
         assert_eq!(tag(&samples.by_name[&format!("{name}::{last}")]), variants - 1, "{name}::{last} has moved");

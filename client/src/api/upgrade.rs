@@ -5,7 +5,9 @@ use std::time::Duration;
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_proto::msg::upgrade::{UpgradeRequest, UpgradeStatus};
+use dfs_proto::msg::upgrade::{Process, ProcessKind, UpgradeRequest, UpgradeStatus};
+use dfs_proto::release::Release;
+use dfs_rpc::RpcError;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -27,16 +29,22 @@ impl Dfs {
     pub async fn upgrade_status(&self) -> Result<Option<UpgradeStatus>> {
         let (group, request) = (&self.client.group, &MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status)));
         let known = (0..group.len()).filter(|index| !group.is_gone(*index));
-        let mut answers: FuturesUnordered<_> = known.map(|index| group.ask(index, request, STATUS)).collect();
+        let ask = |index| async move {
+            let reply = group.ask(index, request, STATUS).await?;
+            // The previous release reports on the upgrade to itself, and calls itself current.
+            Ok::<_, RpcError>((group.release_of(index, STATUS).await? == Release::Current).then_some(reply))
+        };
+        let mut answers: FuturesUnordered<_> = known.map(ask).collect();
         let mut best = Err(Error::new(ErrorKind::Unavailable, "no namenode is known"));
         while let Some(answer) = answers.next().await {
             match answer {
-                Ok(MetaReply::Admin(reply)) => match *reply {
+                Ok(Some(MetaReply::Admin(reply))) => match *reply {
                     AdminReply::Upgrade(status) if status.leading => return Ok(Some(status)),
                     AdminReply::Upgrade(status) => best = Ok(Some(status)),
                     _ => return Err(unexpected_answer("Upgrade")),
                 },
-                Ok(_) => return Err(unexpected_answer("Upgrade")),
+                Ok(Some(_)) => return Err(unexpected_answer("Upgrade")),
+                Ok(None) => best = Ok(best.unwrap_or_default()),
                 Err(error) if error.kind() == ErrorKind::NotSupported => best = Ok(best.unwrap_or_default()),
                 Err(error) if best.is_err() => best = Err(error.into()),
                 Err(_) => {}
@@ -52,6 +60,13 @@ impl Dfs {
     /// `InvalidArgument` names the nodes and sessions that run the previous release or do not respond. `NotSupported`
     /// means that the namenode which the client asked runs the previous release.
     pub async fn finalize_upgrade(&self) -> Result<()> {
+        // A leader of the previous release would finalize the upgrade to itself, and report success.
+        let is_old = |process: &Process| {
+            process.kind == ProcessKind::Namenode && process.program.release == Some(Release::Previous)
+        };
+        if self.upgrade_status().await?.is_none_or(|status| !status.leading && status.pending.iter().any(is_old)) {
+            return Err(Error::new(ErrorKind::NotSupported, "a namenode runs the previous release; upgrade it first"));
+        }
         self.admin(AdminRequest::Upgrade(UpgradeRequest::Finalize), FINALIZE).await.map(|_| ())
     }
 }

@@ -14,6 +14,7 @@ use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
 use dfs_rpc::{Connection, Pool, RpcError, Target};
 use parking_lot::{Mutex, RwLock};
@@ -355,6 +356,13 @@ impl Group {
             _ => *self.at(index).silent.lock() = None,
         }
         answer
+    }
+
+    /// The release that a namenode runs. After a request, the connection that tells it is open already.
+    pub async fn release_of(&self, index: usize, within: Duration) -> Result<Release, RpcError> {
+        let target = self.at(index).target();
+        let connection = tokio::time::timeout(within, self.pool.get(&target)).await;
+        Ok(connection.unwrap_or(Err(RpcError::Timeout(within.as_millis())))?.release())
     }
 
     async fn attempt(&self, index: usize, request: &MetaRequest, within: Duration) -> Result<MetaReply, RpcError> {

@@ -23,16 +23,14 @@ use crate::view::{Change, Fault, Table, View};
 ///
 /// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
 ///
-/// 4: see CONSISTENCY.md, section 11.4.
-///
-/// 5: see CONSISTENCY.md, section 11.4.
-pub const NEWEST: u32 = 5;
+/// 4 and later: see CONSISTENCY.md, section 11.4.
+pub const NEWEST: u32 = 6;
 
 /// The rules of the previous release. While they are in force, that release can run beside this one.
-pub const PREVIOUS: u32 = 4;
+pub const PREVIOUS: u32 = 5;
 
 /// The previous release has so many of `Table::ALL`.
-const PREVIOUS_TABLES: usize = 36;
+const PREVIOUS_TABLES: usize = 43;
 
 /// The tables that exist under these rules. The others have no rows.
 pub fn tables(rules: u32) -> &'static [Table] {
@@ -91,11 +89,12 @@ mod tests {
 
     #[test]
     fn tables_and_commands_of_the_previous_release_keep_their_positions() {
-        assert_eq!(tables(PREVIOUS).last(), Some(&Table::Retained));
+        assert_eq!(tables(PREVIOUS).last(), Some(&Table::Classes));
         assert_eq!(tables(NEWEST), Table::ALL);
-        let last = codec::encode(&Body::Backup(crate::backup::BackupCommand::LeaveSafeMode)).unwrap();
+        let settle = crate::classes::ClassCommand::Settle { class: "ssd".parse().unwrap(), chunks: Vec::new() };
+        let last = codec::encode(&Body::Classes(settle)).unwrap();
         let tag = |name| (dfs_proto::release::previous_variants(name).unwrap() - 1).to_le_bytes();
-        assert_eq!(last, [tag("Body"), tag("BackupCommand")].concat());
+        assert_eq!(last[..8], [tag("Body"), tag("ClassCommand")].concat());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dfs_meta::{Body, rows};
 use dfs_proto::WireError;
 use dfs_proto::msg::admin::AdminReply;
+use dfs_proto::release;
 use dfs_proto::settings::Setting;
 use tracing::info;
 
@@ -14,9 +15,9 @@ pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
     let values = namenode.read(|view| {
-        // Until the upgrade is finalized, the client may know only this setting.
-        let settings = if rows::rules(view)? >= 5 { Setting::ALL } else { &[Setting::DirectoryDelegations] };
-        settings.iter().map(|setting| Ok((*setting, rows::setting(view, *setting)?))).collect()
+        // Until the upgrade is finalized, the client may know only the settings of the previous release.
+        let is_known = |setting: &&Setting| namenode.is_finalized() || release::new_variant(setting).is_none();
+        Setting::ALL.iter().filter(is_known).map(|setting| Ok((*setting, rows::setting(view, *setting)?))).collect()
     });
     values.map(AdminReply::Settings)
 }

@@ -35,7 +35,14 @@ pub fn admit(namenode: &Namenode, connection: &Connection, request: &MetaRequest
     }
     match (connection.release(), namenode.is_finalized()) {
         (Release::Previous, true) => Err(too_old()),
-        (Release::Current, false) if !matches!(request, MetaRequest::Admin(AdminRequest::Upgrade(_))) => {
+        // The previous program would mean its own upgrade, and could not use the cluster afterwards.
+        (Release::Previous, false)
+            if matches!(request, MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Finalize))) =>
+        {
+            let text = format!("only dfs {} can finalize the upgrade to that version", version::PROGRAM);
+            Err(WireError::new(ErrorKind::NotSupported, text))
+        }
+        (Release::Current, false) => {
             let Some(variant) = release::new_variant(request) else { return Ok(()) };
             // A follower may not have applied the entry that finalized the upgrade.
             namenode.leading()?;

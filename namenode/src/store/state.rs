@@ -48,6 +48,10 @@ const DIVERGED: &str = "DIVERGED";
 /// Hashes kept of earlier moments. One is taken every few seconds, and others lag by less.
 const CHECKS_MAX: usize = 16;
 
+/// The version of a database until the rules of the previous release are in force. That release takes its own version
+/// to mean that its rules are in force, so the version must not rise before they do.
+const LOWEST_VERSION: u32 = PREVIOUS_STATE_VERSION - 1;
+
 const LIVE: &str = "LIVE";
 
 /// Memory for rows not yet in table files, over all tables.
@@ -153,17 +157,17 @@ impl Generation {
         }
     }
 
-    /// Refuses rows written by a newer program; marks a new or older database with the version of the previous
-    /// release, so that programs before that one refuse it from then on.
+    /// Refuses rows written by a newer program. Marks a new or very old database with `LOWEST_VERSION`, so that programs
+    /// that cannot read what this one writes refuse it from then on.
     fn check_version(&self) -> Result<(), StoreError> {
         match self.version()? {
             Some(found) if found > STATE_VERSION => Err(StoreError::Newer { found, known: STATE_VERSION }),
             Some(STATE_VERSION) => self.finalize(),
-            Some(PREVIOUS_STATE_VERSION) => Ok(()),
+            Some(LOWEST_VERSION..) => Ok(()),
             // Older rows are read as they are: see `STATE_VERSION`.
             _ => self
                 .db
-                .put_cf(&self.table(Table::Meta)?, VERSION_KEY, PREVIOUS_STATE_VERSION.to_le_bytes())
+                .put_cf(&self.table(Table::Meta)?, VERSION_KEY, LOWEST_VERSION.to_le_bytes())
                 .map_err(db("cannot write the metadata store")),
         }
     }
@@ -382,9 +386,15 @@ impl Latest {
         let read = read.into_inner();
         let mut batch = WriteBatch::default();
         let meta = &generation.table(Table::Meta)?;
-        if !generation.is_finalized.load(Ordering::Acquire) && rules::set_by(changes) > Some(rules::PREVIOUS) {
-            generation.finalize()?;
-            batch.put_cf(meta, VERSION_KEY, STATE_VERSION.to_le_bytes());
+        if !generation.is_finalized.load(Ordering::Acquire) {
+            match rules::set_by(changes) {
+                Some(rules::PREVIOUS) => batch.put_cf(meta, VERSION_KEY, PREVIOUS_STATE_VERSION.to_le_bytes()),
+                Some(rules) if rules > rules::PREVIOUS => {
+                    generation.finalize()?;
+                    batch.put_cf(meta, VERSION_KEY, STATE_VERSION.to_le_bytes());
+                }
+                _ => {}
+            }
         }
         let mut hashes = generation.hashes.lock().clone();
         if let Some(index) = check {
@@ -713,6 +723,8 @@ mod tests {
             (store.is_finalized(), version, Db::list_cf(&options(), &path).unwrap().len() - 1)
         };
         let store = StateStore::open(&state).unwrap();
+        store.latest().write(&[rules::change_to(rules::PREVIOUS - 1)], b"mark", None).unwrap();
+        assert_eq!(format(&store, "older").1, LOWEST_VERSION);
         store.latest().write(&[rules::change_to(rules::PREVIOUS)], b"mark", None).unwrap();
         let previous = rules::tables(rules::PREVIOUS).len();
         let rows: Vec<_> = Table::ALL[previous..].iter().map(|&table| Change { table, ..put(b"a", b"1") }).collect();

@@ -107,15 +107,17 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     Ok(true)
 }
 
-/// A new cluster, and one that is older than the previous release, has no release to go back to. It gets the newest rules
-/// at once, unless a member runs the previous release. Any other cluster waits for `dfs upgrade finalize`.
+/// A cluster under the rules of the previous release waits for `dfs upgrade finalize`. One that the previous release may
+/// be running gets the rules of that release. A new or older cluster has no release to go back to, and gets the newest.
 async fn raise_old_rules(namenode: &Namenode) -> Result<(), WireError> {
-    if namenode.read(rows::rules)? >= rules::PREVIOUS {
+    let in_force = namenode.read(rows::rules)?;
+    if in_force >= rules::PREVIOUS {
         return Ok(());
     }
     let members = namenode.consensus.standing().members;
     let is_mixed = members.keys().any(|id| namenode.consensus.release_of(*id) == Some(Release::Previous));
-    let rules = if is_mixed { rules::PREVIOUS } else { rules::NEWEST };
+    // The previous release runs under the rules before its own until its upgrade is finalized.
+    let rules = if is_mixed || in_force == rules::PREVIOUS - 1 { rules::PREVIOUS } else { rules::NEWEST };
     namenode.propose(Body::SetRules(rules)).await?;
     info!(rules, "upgraded the metadata rules version");
     Ok(())

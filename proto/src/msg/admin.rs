@@ -79,7 +79,7 @@ pub enum AdminRequest {
     Keys(KeyRequest),
     /// Answer: `Backup`.
     Backup(BackupRequest),
-    /// The only request that is new in this release and is served before the upgrade is finalized.
+    /// Reports on a rolling upgrade, or finalizes it.
     Upgrade(UpgradeRequest),
     /// Answer: `Stripes`.
     Stripes(StripeRequest),

@@ -81,7 +81,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn observe(dfs: &Dfs, under_load: bool) -> Result<Status> {
     let mut status = ask(dfs).await?;
     if under_load {
-        // Namenodes of the previous release do not tell which datanodes are scanning.
+        // Only namenodes of this release are asked which datanodes are scanning.
         let unready = dfs.upgrade_status().await?.map(|upgrade| upgrade.unready).unwrap_or_default();
         status.datanodes.iter_mut().for_each(|node| node.digest_agrees = !unready.contains(&node.node));
     }

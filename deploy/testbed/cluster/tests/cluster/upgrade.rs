@@ -48,12 +48,13 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert!(cluster.run(["status"]).unwrap().contains("not finalized"));
     assert_eq!(backup_version(), PREVIOUS_STATE_VERSION);
 
-    let new_feature = || cluster.run(["config", "set", "repair-copies", "3"]);
-    expect_error(new_feature(), "`dfs upgrade finalize`");
-    let new_request = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status));
-    let refusal = ask_as_previous(&cluster, &new_request).unwrap_err();
+    // The features of the previous release stay on.
+    cluster.run(["config", "set", "repair-copies", "3"]).unwrap();
+    cluster.run(["quota", "set", "/folder", "--bytes", "1G"]).unwrap();
+    let finalize = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Finalize));
+    let refusal = ask_as_previous(&cluster, &finalize).unwrap_err();
     assert_eq!(refusal.kind(), ErrorKind::NotSupported);
-    assert!(refusal.to_string().contains("`dfs upgrade finalize`"), "{refusal}");
+    assert!(refusal.to_string().contains("can finalize the upgrade"), "{refusal}");
 
     let open = MetaRequest::OpenSession { description: "an old mount".into() };
     let Ok(MetaReply::Session(grant)) = ask_as_previous(&cluster, &open) else { panic!("no session") };
@@ -68,7 +69,6 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     }
     assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], true);
     assert_eq!(backup_version(), STATE_VERSION);
-    new_feature().unwrap();
     let refusal = ask_as_previous(&cluster, &open).unwrap_err();
     assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
     cluster.run(["namenode", "hash"]).unwrap();
