@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::{names_in, noise, on_mount, on_two_mounts, set_mode};
 
-const WHOLE: &str = "Before another client sees anything in a private directory, all of it is committed, bytes of closed \
+const WHOLE: &str = "Before another client sees anything in a delegated directory, all of it is committed, bytes of closed \
     files included.";
 
 /// A tree of `directories` with three files in each, one of them renamed, one removed and one changed after it was
