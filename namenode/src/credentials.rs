@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::msg::keys::Expiring;
+use dfs_proto::msg::keys::{EXPIRY_WARNING_S, Expiring};
 use dfs_proto::{NodeId, PeerIdentity};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream, Tls};
 use parking_lot::{Mutex, RwLock};
@@ -16,6 +16,10 @@ use crate::namenode::Namenode;
 /// A holder whose certificate expires soon reports that every few seconds. After this long it no longer runs.
 const REPORT_KEPT: Duration = Duration::from_secs(60);
 
+/// A holder that was sent a renewed certificate and still has the old one may run only daily, as the backup does. Its
+/// report is kept until the old certificate has expired.
+const UNSAVED_KEPT: Duration = Duration::from_secs(EXPIRY_WARNING_S as u64);
+
 /// More warnings than this tell an administrator nothing new.
 const REPORTS_MAX: usize = 4096;
 
@@ -23,6 +27,7 @@ pub struct Credentials {
     pub tls: Tls,
     /// A copy of the row, at most a second old, with its digest.
     revoked: RwLock<(Vec<NodeId>, u64)>,
+    /// With the time until which each report is kept.
     expiring: Mutex<BTreeMap<NodeId, (Expiring, Instant)>>,
 }
 
@@ -55,20 +60,20 @@ impl Credentials {
     }
 
     /// `None`: this holder needs no warning.
-    pub fn reported(&self, id: NodeId, report: Option<Expiring>, now: Instant) {
+    pub fn reported(&self, id: NodeId, report: Option<Expiring>, is_renewed: bool, now: Instant) {
         let mut expiring = self.expiring.lock();
         expiring.remove(&id);
         if expiring.len() >= REPORTS_MAX {
-            expiring.retain(|_, (_, at)| now.saturating_duration_since(*at) < REPORT_KEPT);
+            expiring.retain(|_, (_, until)| now < *until);
         }
         if let Some(report) = report.filter(|_| expiring.len() < REPORTS_MAX) {
-            expiring.insert(id, (report, now));
+            expiring.insert(id, (report, now + if is_renewed { UNSAVED_KEPT } else { REPORT_KEPT }));
         }
     }
 
     pub fn expiring(&self, now: Instant) -> Vec<Expiring> {
         let mut expiring = self.expiring.lock();
-        expiring.retain(|id, (_, at)| now.saturating_duration_since(*at) < REPORT_KEPT && !self.is_revoked(*id));
+        expiring.retain(|id, (_, until)| now < *until && !self.is_revoked(*id));
         expiring.values().map(|(report, _)| *report).collect()
     }
 }

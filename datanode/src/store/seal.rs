@@ -202,13 +202,19 @@ impl Store {
     /// Marks a replica as damaged, in the table and as well as may be in its file, so that it stays so
     /// over a restart. The caller holds the gate.
     fn condemn(&self, chunk: ChunkId, replica: &Replica, whole: u32, reason: &str) {
+        // A replica that cannot be read because its disk was unmounted may be intact.
+        let volume = &self.volume_of(replica);
+        if let Err(reason) = volume.probe() {
+            self.fail_volume(volume, reason);
+            self.open.lock().remove(&chunk);
+            return;
+        }
         warn!(%chunk, epoch = %replica.epoch, intact_bytes = whole, reason, "replica is damaged");
         self.damaged.fetch_add(1, Ordering::Relaxed);
         let Replica { frames, len, .. } = *replica;
         self.chunks.update(chunk, |replica| {
             *replica = Replica { state: State::Damaged, frames, len, whole, short: false, ..*replica };
         });
-        let volume = &self.volume_of(replica);
         let header = Header {
             cluster: self.cluster,
             chunk,

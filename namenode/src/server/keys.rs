@@ -141,15 +141,18 @@ pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest
         KeyRequest::Addresses => Ok(KeyReply::Addresses(namenode.sessions.addresses(CLIENTS_MAX))),
         KeyRequest::Refresh { expires, revoked_digest } => {
             let credentials = &namenode.credentials;
+            let certificate = renewed(namenode, peer.id, expires)?;
             let mut warning = warning(peer, expires);
+            // A temporary key is meant to expire, unless an administrator has renewed it.
             if warning.is_some()
+                && certificate.is_none()
                 && namenode.read(|view| rows::key_info(view, peer.id))?.is_some_and(|key| key.temporary)
             {
                 warning = None;
             }
-            credentials.reported(peer.id, warning, Instant::now());
+            credentials.reported(peer.id, warning, certificate.is_some(), Instant::now());
             let revoked = if peer.role == Role::Datanode { credentials.revoked_unless(revoked_digest) } else { None };
-            Ok(KeyReply::Refreshed { certificate: renewed(namenode, peer.id, expires)?, revoked })
+            Ok(KeyReply::Refreshed { certificate, revoked })
         }
         KeyRequest::Expiring => {
             let (credentials, leads) = (&namenode.credentials, namenode.leading().is_ok());

@@ -102,9 +102,18 @@ fn port_of(text: &str) -> Option<u16> {
     let is_label = |label: &&str| {
         (1..=63).contains(&label.len()) && label.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
     };
-    // A numeric last label is a mistyped IPv4 address.
-    let is_numeric = labels.last()?.chars().all(|c| c.is_ascii_digit());
-    port.parse().ok().filter(|_| host.len() <= 254 && labels.iter().all(is_label) && !is_numeric)
+    port.parse().ok().filter(|_| host.len() <= 254 && labels.iter().all(is_label) && !is_numeric_host(host))
+}
+
+/// Whether the last label is a number, so that this is an IPv4 address or a mistyped one, and not a host name. The
+/// resolver would read `24` as 0.0.0.24, `10.1` as 10.0.0.1, and `010.0.0.0x1` as 8.0.0.1.
+#[doc(hidden)]
+pub fn is_numeric_host(host: &str) -> bool {
+    let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();
+    match last.strip_prefix("0x").or_else(|| last.strip_prefix("0X")) {
+        Some(digits) => digits.chars().all(|c| c.is_ascii_hexdigit()),
+        None => !last.is_empty() && last.chars().all(|c| c.is_ascii_digit()),
+    }
 }
 
 /// A name that does not resolve gets a placeholder: one missing peer must not make a whole file unusable.

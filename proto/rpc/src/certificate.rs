@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -122,21 +122,41 @@ impl ResolvesClientCert for Own {
     }
 }
 
-/// Replaces a file atomically and durably, and keeps its owner and mode. Several processes may share one key.
+/// Replaces a certificate's file durably. Several processes may share one key.
 pub(crate) fn replace_file(path: &Path, text: &str) -> io::Result<()> {
+    use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
     let path = path.canonicalize()?;
-    let old = fs::metadata(&path)?;
+    match rename_over(&path, text) {
+        // The holder may own only the file, or the file may be a mount point in a container.
+        Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | ResourceBusy) => {
+            overwrite(&path, text).map_err(|_| error)
+        }
+        done => done,
+    }
+}
+
+/// One write of less than a page, padded so that the file need not be truncated.
+fn overwrite(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().write(true).open(path)?;
+    let padding = (file.metadata()?.len() as usize).saturating_sub(text.len());
+    file.write_all((text.to_owned() + &"\n".repeat(padding)).as_bytes())?;
+    file.sync_all()
+}
+
+/// Replaces a file atomically, and keeps it readable for those who could read it.
+fn rename_over(path: &Path, text: &str) -> io::Result<()> {
+    let old = fs::metadata(path)?;
     let temporary = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
     let write = || {
         let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
         let new = file.metadata()?;
-        if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
-            fchown(&file, Some(old.uid()), Some(old.gid()))?;
-        }
-        file.set_permissions(old.permissions())?;
+        let keeps_owner =
+            (new.uid(), new.gid()) == (old.uid(), old.gid()) || fchown(&file, Some(old.uid()), Some(old.gid())).is_ok();
+        // A service may not change owners. A certificate holds no secret.
+        file.set_permissions(fs::Permissions::from_mode(if keeps_owner { old.mode() } else { old.mode() | 0o444 }))?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        fs::rename(&temporary, &path)
+        fs::rename(&temporary, path)
     };
     write().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     path.parent().map_or(Ok(()), |directory| fs::File::open(directory)?.sync_all())

@@ -18,6 +18,8 @@ mod error;
 pub mod fuzz;
 mod home;
 mod https;
+#[doc(hidden)]
+pub mod internal;
 mod local;
 mod memory;
 mod moment;

@@ -107,7 +107,14 @@ impl Tls {
                 info!(%path, expires = expires.map(certificate::date), "installed a renewed certificate");
             }
             Err(error) if expires == before => debug!(%path, %error, "still cannot save the renewed certificate"),
-            Err(error) => warn!(%path, %error, "cannot save the renewed certificate; it is used until a restart"),
+            Err(error) => {
+                warn!(%path, %error, "cannot save the renewed certificate; it is used until a restart");
+                let end = self.stored_expiry().map(certificate::date).unwrap_or_default();
+                crate::internal::note_unsaved(format!(
+                    "cannot save the renewed certificate in {path} ({error}); the old one expires at {end}, so make \
+                     its directory writable or copy the new file there"
+                ));
+            }
         }
     }
 

@@ -87,8 +87,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
             let damaged = status.repair.damaged;
             return match damaged {
                 0 => Ok(()),
-                damaged => Err(Failure::failed(format!("{} not yet repaired", plural(damaged, "damaged replica")))
-                    .hint("`dfs wait-healthy` waits for the repair; `dfs fsck` lists unreadable files")),
+                damaged => {
+                    Err(Failure::failed(format!("{} not yet repaired", super::status::bad_replicas(damaged, &status)))
+                        .hint("`dfs wait-healthy` waits for the repair; `dfs fsck` lists unreadable files"))
+                }
             };
         }
         if !untold.is_empty() && repeated.elapsed() >= REPEAT {

@@ -1,3 +1,5 @@
+mod certificates;
+mod damage;
 mod health;
 mod report;
 mod stripes;
@@ -10,11 +12,12 @@ use dfs_proto::Timestamp;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::GroupStatus;
-use dfs_proto::msg::keys::Expiring;
 use dfs_proto::msg::stripes::StripeStatus;
 use dfs_proto::msg::upgrade::UpgradeStatus;
 use serde_json::{Value, json};
 
+use self::certificates::Certificates;
+pub use self::damage::bad_replicas;
 use self::health::{Health, Word};
 pub use self::health::{Settling, left_to_do};
 use crate::cluster_status::DEADLINE;
@@ -48,12 +51,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Ok(status) => {
                 // Members that the cluster file does not name yet have names all the same.
                 let group = tokio::time::timeout(DEADLINE, dfs.group_members());
-                let (group, disks, trash, safe_mode, expiring, upgrade) = tokio::join!(
+                let (group, disks, trash, safe_mode, certificates, upgrade) = tokio::join!(
                     group,
                     dfs.namenode_disks(),
                     DatanodeTrash::ask(&dfs),
                     ask_safe_mode(&dfs, &status),
-                    dfs.expiring_certificates(),
+                    Certificates::ask(&dfs),
                     dfs.upgrade_status()
                 );
                 let stripes = stripes::ask(&dfs, &status).await;
@@ -70,7 +73,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     &args,
                     &names,
                     &status,
-                    &Details { stripes, group, disks, trash, safe_mode, expiring, upgrade, classes },
+                    &Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes },
                 )
             }
             Err(failure) => Err(unreachable(&config, failure)),
@@ -129,20 +132,21 @@ struct Details {
     disks: Vec<NamenodeDisk>,
     trash: DatanodeTrash,
     safe_mode: Option<SafeMode>,
-    expiring: Vec<Expiring>,
+    certificates: Certificates,
     classes: Vec<dfs_client::admin::ClassStatus>,
     /// The result of `Dfs::upgrade_status`, if it succeeded.
     upgrade: Option<Option<UpgradeStatus>>,
 }
 
 fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, details: &Details) -> Result {
-    let Details { stripes, group, disks, trash, safe_mode, expiring, upgrade, classes } = details;
+    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes } = details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
     let now_s = dfs_rpc::since_1970().as_secs() as i64;
-    let health = judge(status, group, disks, names)
+    let mut health = judge(status, group, disks, names)
         .with_stripes(stripes.as_ref())
-        .with_expiring(expiring, now_s, names)
+        .with_expiring(&certificates.expiring, now_s, names)
         .with_safe_mode(safe_mode, names);
+    health.reasons.extend(certificates.unsaved_warning());
     if context.out.json {
         let mut object = object(status, &health, names);
         object["group"] = group.map_or(Value::Null, group_object);

@@ -141,7 +141,10 @@ fn report(context: &Context, renewed: &[(&Stored, Timestamp)], is_published: boo
     context.out.table(&table)?;
     if is_published {
         let count = plural(renewed.len(), "certificate");
-        context.out.say(format!("Renewed {count}. Running nodes and mounts install theirs within a minute."))?;
+        context.out.say(format!(
+            "Renewed {count}. Running nodes, mounts and gateways install theirs within a minute. Any other holder must \
+             connect once before its old certificate expires."
+        ))?;
     }
     for (stored, _) in renewed.iter().filter(|(stored, _)| has_expired(stored)) {
         let (name, file) = (escape(&stored.name), stored.path.display());

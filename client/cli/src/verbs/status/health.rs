@@ -298,7 +298,7 @@ impl Health {
             self.warn(format!("a power failure truncated {truncated}"), "dfs fsck");
         }
         if status.repair.damaged > 0 {
-            let damaged = plural(status.repair.damaged, "damaged replica");
+            let damaged = super::bad_replicas(status.repair.damaged, status);
             self.warn(format!("{damaged} not yet repaired"), "dfs watch");
         }
         if chunks.under_replicated > 0 {

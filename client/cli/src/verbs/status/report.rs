@@ -5,7 +5,7 @@ use std::time::Duration;
 use dfs_proto::msg::admin::{Liveness, Status};
 
 use super::health::{Health, Reason, Word};
-use super::{ago_s, capacity, liveness_name};
+use super::{ago_s, bad_replicas, capacity, liveness_name};
 use crate::datanode_trash::DatanodeTrash;
 use crate::node_names::NodeNames;
 use crate::output::{Output, Tone};
@@ -83,7 +83,7 @@ fn leader_rows(status: &Status, names: &NodeNames) -> Vec<(&'static str, String)
         format!("disk usage differs by {:.1}%, {} moving", balance::apart(status), status.balance.moving.len());
     let damage = match (repair.damaged_found, repair.damaged) {
         (0, 0) => "no damage found".to_owned(),
-        (found, now) => format!("{} found, {} repaired, {now} left", plural(found, "damaged replica"), repair.healed),
+        (found, now) => format!("{} found, {} repaired, {now} left", bad_replicas(found, status), repair.healed),
     };
     let replicas = plural(status.default_replication, "replica");
     vec![

@@ -235,7 +235,7 @@ fn clocks_scrubs_and_damage_that_nobody_sees_to_warn() {
     let (_, reasons, _) = scrub(super::super::ago_s(1200));
     assert!(reasons.contains("scrub of dn3 is overdue"), "{reasons}");
     let (_, reasons, _) = judged(|status| status.repair.damaged = 2);
-    assert!(reasons.contains("2 damaged replicas not yet repaired"), "{reasons}");
+    assert!(reasons.contains("2 missing or damaged replicas not yet repaired"), "{reasons}");
 }
 
 #[test]
