@@ -11,16 +11,15 @@
 //! DIR/laptop/          for a machine that mounts the cluster: cluster.toml and a key of its own
 //! ```
 
+mod machine;
 mod setup;
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 use dfs_client::{ClusterConfig, NodeAddr, TlsFiles};
 use dfs_proto::NodeId;
-use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::msg::group::{GroupStatus, NamenodeAddr};
 use dfs_proto::msg::keys::{RESTRICTED_IDS, Scope};
 use dfs_rpc::pki::{Authority, DEFAULT_LIFETIME, Issued};
@@ -31,8 +30,9 @@ use crate::local::layout::{ADMIN_ID, Kind, Layout, Member, PKI};
 use crate::local::namenodes;
 use crate::local::ports::{self, Ports};
 use crate::local::scaffold::{self, Founded, make_private_dir};
-use crate::text;
+use crate::{certificates, text};
 
+pub use machine::{Machine, check_name};
 pub use setup::{Setup, Wishes};
 
 const UNIT: &str = include_str!("../../../deploy/systemd/node.service.in");
@@ -49,57 +49,6 @@ pub const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED
 
 /// Keys of clients have numbers from here on, drawn at random: nobody has to remember which were given out.
 const KEYS_FROM: u64 = 1 << 32;
-
-/// A machine that has nodes, typed as `MACHINE` or `RACK/MACHINE`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Machine {
-    /// As it was typed; also names its folder.
-    pub name: String,
-    pub ip: IpAddr,
-    /// What fails together with it; empty if nothing was said.
-    pub rack: String,
-}
-
-impl FromStr for Machine {
-    type Err = String;
-
-    fn from_str(text: &str) -> std::result::Result<Machine, String> {
-        let (rack, text) = match text.split_once('/') {
-            Some((rack, machine)) => (check_rack(rack)?, machine),
-            None => ("", text),
-        };
-        let (name, rack) = (text.to_owned(), rack.to_owned());
-        if let Ok(ip) = text.parse::<IpAddr>() {
-            return match ip.is_unspecified() || ip.is_multicast() {
-                true => Err("this is not the address of a single machine".to_owned()),
-                false => Ok(Machine { name, ip, rack }),
-            };
-        }
-        check_name(text)?;
-        let found = (text, 0).to_socket_addrs().map_err(|error| format!("cannot resolve the host name: {error}"))?;
-        // Debian has a machine's own name mean 127.0.1.1.
-        let ip = found.map(|addr| addr.ip()).find(|ip| !ip.is_loopback());
-        let ip =
-            ip.ok_or("this name resolves to a loopback address, which other machines cannot reach: give its address")?;
-        Ok(Machine { name, ip, rack })
-    }
-}
-
-fn check_rack(name: &str) -> std::result::Result<&str, String> {
-    match check_name(name).is_ok() && name.len() <= NODE_NAME_MAX {
-        true => Ok(name),
-        false => Err(format!("`{name}` is not a valid rack name: use letters, digits and -_.")),
-    }
-}
-
-/// Whether it may be the name of a folder for a machine.
-pub fn check_name(name: &str) -> std::result::Result<(), String> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    match name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(plain) && name != "pki" {
-        true => Ok(()),
-        false => Err("use letters, digits and -_., starting with a letter or digit; `pki` is reserved".to_owned()),
-    }
-}
 
 /// Makes a new cluster: a datanode for each machine, and a namenode for each of the first.
 pub fn create(
@@ -232,6 +181,18 @@ pub fn save_key(folder: &Path, config: &ClusterConfig, authority: &Authority, ke
     Ok(ClusterConfig { tls, datanodes, mounts: Vec::new(), ..config.clone() }.save(&folder.join("cluster.toml"))?)
 }
 
+/// Writes the namenodes into the cluster files of the keys in the cluster's directory, so that a copy of a key is current.
+pub fn update_keys(layout: &Layout, config: &ClusterConfig) -> Result {
+    let stored = certificates::find(&layout.dir, config.cluster);
+    for key in stored.iter().filter(|stored| stored.path.ends_with("client.pem")) {
+        let path = key.path.with_file_name("cluster.toml");
+        // The administrator may have moved the file to the key's machine.
+        let Ok(own) = ClusterConfig::load(&path) else { continue };
+        ClusterConfig { namenodes: config.namenodes.clone(), ..own }.save(&path)?;
+    }
+    Ok(())
+}
+
 /// Each machine has one folder and one address, and has not been given any yet.
 fn check_new(layout: &Layout, machines: &[Machine]) -> Result {
     for (at, machine) in machines.iter().enumerate() {
@@ -263,6 +224,7 @@ pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program
     let host = if machines.iter().any(|machine| machine.name.contains(':')) { "[$m]" } else { "$m" };
     let (dir, program) = (text::quote_path(&layout.dir), text::quote_path(program));
     let (home, place) = (setup.home.display(), setup.program.display());
+    // A running program can be replaced by a rename, but not written to.
     // Nodes of one cluster have the same ca.pem. The local shell expands `$ca` and `$units`; the rest runs remotely.
     format!(
         r#"  dir={dir}
@@ -270,7 +232,7 @@ pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program
   ca=$(cksum <"$dir/{PKI}/ca.pem")
 {each}
     units=$(cd "$dir/$m{suffix}" && echo *.service)
-    scp "$program" "root@{host}:{place}"
+    scp "$program" "root@{host}:{place}.new" &&
     (cd "$dir/$m{suffix}" && tar -c .) | ssh "root@$m" "
       mkdir -p {home} && cd {home} || exit
       if cksum */ca.pem 2>/dev/null | grep -v '^$ca '; then
@@ -278,6 +240,7 @@ pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program
         echo 'stop its services and move its files away' >&2; exit 1
       fi
       tar --no-same-owner --skip-old-files -x || exit
+      mv {place}.new {place} || exit
       cp 60-dfs.conf /etc/sysctl.d/ && sysctl -q -p ./60-dfs.conf
       systemd-sysusers --inline 'u dfs' &&
       cp $units /etc/systemd/system/ && systemctl enable --now $units"
@@ -392,7 +355,7 @@ mod tests {
     fn install(dir: &Path, layout: &Layout, machine: &Machine, setup: &Setup) -> (bool, String) {
         let (stubs, log) = (dir.join("stubs"), dir.join("log"));
         fs::create_dir_all(&stubs).unwrap();
-        for name in ["ssh", "scp", "cp", "sysctl", "systemd-sysusers", "systemctl"] {
+        for name in ["ssh", "scp", "mv", "cp", "sysctl", "systemd-sysusers", "systemctl"] {
             let does = if name == "ssh" { "shift; exec sh -c \"$*\"" } else { "echo ${0##*/} \"$@\" >>$LOG" };
             fs::write(stubs.join(name), format!("#!/bin/sh\n{does}\n")).unwrap();
             fs::set_permissions(stubs.join(name), std::os::unix::fs::PermissionsExt::from_mode(0o700)).unwrap();
@@ -420,7 +383,8 @@ mod tests {
             layout
         });
         let install = |layout: &Layout| install(dir.path(), layout, &machine, &setup);
-        let done = "scp /my $(programs)/dfs root@[::1]:/opt/dfs\n\
+        let done = "scp /my $(programs)/dfs root@[::1]:/opt/dfs.new\n\
+                    mv /opt/dfs.new /opt/dfs\n\
                     cp 60-dfs.conf /etc/sysctl.d/\n\
                     sysctl -q -p ./60-dfs.conf\n\
                     systemd-sysusers --inline u dfs\n\
@@ -464,7 +428,7 @@ mod tests {
         let own = ClusterConfig::load(&folder.join("cluster.toml")).unwrap();
         assert_eq!(dfs_rpc::Tls::load(&own.tls).unwrap().identity().role, Role::Admin);
         assert!(make_key(&layout, &config, "laptop", Role::Client).is_err());
-        let found = crate::certificates::find(&layout.dir, config.cluster);
+        let found = certificates::find(&layout.dir, config.cluster);
         let mut names: Vec<_> = found.iter().map(|stored| stored.name.as_str()).collect();
         names.sort_unstable();
         assert_eq!(names, ["admin", "deputy", "dn1", "laptop", "nn1"]);
@@ -477,17 +441,8 @@ mod tests {
     }
 
     #[test]
-    fn machines_are_named_by_what_others_reach() {
-        assert_eq!("::1".parse::<Machine>().unwrap().ip, IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1]));
-        assert!("localhost".parse::<Machine>().unwrap_err().contains("give its address"));
-        assert!("0.0.0.0".parse::<Machine>().is_err() && "224.0.0.1".parse::<Machine>().is_err());
-        for name in ["", "../x", "-r", "a b", "pki", ".hidden"] {
-            assert!(name.parse::<Machine>().is_err() && check_name(name).is_err(), "{name}");
-        }
-        for name in ["/10.0.0.1", "a b/10.0.0.1", "a/", "a/b/10.0.0.1"] {
-            assert!(name.parse::<Machine>().is_err(), "{name}");
-        }
-        let twice = ["10.0.0.1", "10.0.0.1"].map(|machine| machine.parse().unwrap());
+    fn an_address_cannot_be_given_twice() {
+        let twice = ["10.0.0.1", "::ffff:10.0.0.1"].map(|machine| machine.parse().unwrap());
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::of(Some(dir.path()), Path::new("")).unwrap();
         assert!(create(&layout, &twice, 1, 1, &setup()).is_err());

@@ -8,10 +8,11 @@ use dfs_client::ClusterConfig;
 use dfs_proto::msg::admin::Status;
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::{ErrorKind, NodeId};
+use dfs_rpc::internal::is_numeric_host;
 
 use crate::error::{Failure, Result};
 use crate::local::layout::Member;
-use crate::text;
+use crate::{machines, text};
 
 /// The names and addresses of nodes, from the cluster file and from what the cluster reports.
 #[derive(Clone, Default)]
@@ -129,10 +130,7 @@ impl NodeNames {
         let script = self.starts.as_ref().map(|dir| Path::new(".").join(dir).join(format!("{name}.start")));
         match (script.filter(|script| script.exists()), self.addrs.get(&node)) {
             (Some(script), _) => text::quote_path(&script.components().collect::<PathBuf>()),
-            // As `dfs cluster` sets them up. The remote shell reads the command a second time.
-            (None, Some(addr)) if !self.are_local() => {
-                format!("ssh {} systemctl restart {}", addr.ip(), text::quote(text::quote(format!("dfs-{name}"))))
-            }
+            (None, Some(addr)) if !self.are_local() => restart_service(addr.ip(), &name),
             _ => format!("start {name} again"),
         }
     }
@@ -143,38 +141,64 @@ impl NodeNames {
     }
 }
 
-/// The node with this name in any case, this ID, or this host name or address with or without a port. Fails if several
-/// nodes match.
-pub fn find(typed: &str, nodes: &[(NodeId, String, Option<SocketAddr>)]) -> Result<Option<NodeId>> {
-    let typed = typed.trim();
-    if let Some((node, ..)) = nodes.iter().find(|(_, name, _)| name == typed) {
-        return Ok(Some(*node));
+/// The service is `dfs-dn1` if `dfs cluster` installed it, and `dfs-datanode@dn1` if the package did. Without `--all`, a
+/// pattern does not match a stopped service.
+fn restart_service(machine: IpAddr, name: &str) -> String {
+    if machines::check_name(name).is_ok() {
+        return format!("ssh {machine} \"systemctl restart --all 'dfs-*{name}.service'\"");
     }
-    let id = typed.parse().ok().map(NodeId);
-    let mut matches: Vec<_> =
-        nodes.iter().filter(|(node, name, _)| Some(*node) == id || name.eq_ignore_ascii_case(typed)).collect();
-    // The resolver would read a plain number as an IPv4 address.
-    if matches.is_empty() && id.is_none() {
-        let found = resolve(typed);
-        let is_at =
-            |addr: SocketAddr| found.iter().any(|at| at.ip() == addr.ip() && [0, addr.port()].contains(&at.port()));
-        matches = nodes.iter().filter(|(.., addr)| addr.is_some_and(is_at)).collect();
-    }
+    // The remote shell reads the command a second time.
+    format!("ssh {machine} systemctl restart {}", text::quote(text::quote(format!("dfs-{name}"))))
+}
+
+/// A node's ID, name and address.
+pub type Candidate = (NodeId, String, Option<SocketAddr>);
+
+/// The one node that `find_all` finds. Fails if several nodes match.
+pub fn find(typed: &str, nodes: &[Candidate]) -> Result<Option<NodeId>> {
+    let matches = find_all(typed, nodes);
     match matches[..] {
         [] => Ok(None),
         [(node, ..)] => Ok(Some(*node)),
         _ => {
             let names: Vec<_> = matches.iter().map(|(_, name, _)| name.as_str()).collect();
-            Err(Failure::usage(format!("`{typed}` is ambiguous: it matches {}", names.join(", ")))
+            Err(Failure::usage(format!("`{}` is ambiguous: it matches {}", typed.trim(), names.join(", ")))
                 .hint("give the node's name, or its address with the port"))
         }
     }
+}
+
+/// The nodes with this name in any case, this ID, or this host name or address with or without a port.
+pub fn find_all<'a>(typed: &str, nodes: &'a [Candidate]) -> Vec<&'a Candidate> {
+    let typed = typed.trim();
+    if let Some(exact) = nodes.iter().find(|(_, name, _)| name == typed) {
+        return vec![exact];
+    }
+    let id = typed.parse().ok().map(NodeId);
+    let named: Vec<_> =
+        nodes.iter().filter(|(node, name, _)| Some(*node) == id || name.eq_ignore_ascii_case(typed)).collect();
+    if !named.is_empty() {
+        return named;
+    }
+    let found = resolve(typed);
+    let is_at = |addr: SocketAddr| {
+        found
+            .iter()
+            .any(|at| at.ip().to_canonical() == addr.ip().to_canonical() && [0, addr.port()].contains(&at.port()))
+    };
+    nodes.iter().filter(|(.., addr)| addr.is_some_and(is_at)).collect()
 }
 
 /// The addresses of `HOST` or `HOST:PORT`. Port 0 stands for any port.
 fn resolve(typed: &str) -> Vec<SocketAddr> {
     if let Ok(ip) = typed.trim_matches(['[', ']']).parse::<IpAddr>() {
         return vec![SocketAddr::new(ip, 0)];
+    }
+    if let Ok(addr) = typed.parse() {
+        return vec![addr];
+    }
+    if is_numeric_host(typed.rsplit_once(':').map_or(typed, |(host, _)| host)) {
+        return Vec::new();
     }
     let found = if typed.contains(':') { typed.to_socket_addrs() } else { (typed, 0).to_socket_addrs() };
     found.map(Iterator::collect).unwrap_or_default()
@@ -203,7 +227,9 @@ mod tests {
             assert_eq!(names.datanode(typed), Ok(NodeId(id)), "{typed}");
         }
         assert!(names.datanode("10.0.0.2").unwrap_err().message().ends_with("it matches dn2, dn3"));
-        assert_eq!(names.datanode("10.0.0.9").unwrap_err().wire_kind(), Some(ErrorKind::NotFound));
+        for unknown in ["10.0.0.9", "127.1", "127.1:1", "0x7f000001", "0177.0.0.1"] {
+            assert_eq!(names.datanode(unknown).unwrap_err().wire_kind(), Some(ErrorKind::NotFound), "{unknown}");
+        }
     }
 
     #[test]

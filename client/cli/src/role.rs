@@ -1,7 +1,11 @@
 //! How processes are told to stop, and how failures of namenode, datanode and mount are told.
 
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
+use dfs_proto::PeerIdentity;
+use dfs_rpc::{HomeError, Tls, TlsFiles};
 use futures::future::select_all;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -80,7 +84,30 @@ fn ignores_hangup(status: &str) -> bool {
 
 /// A role could not start or had to end; each layer of the error is a cause.
 pub fn failed(what: &str, error: &anyhow::Error) -> Failure {
-    error.chain().fold(Failure::failed(what), |failure, cause| failure.cause(cause.to_string()))
+    let is_wrong_directory = |cause: &(dyn std::error::Error + 'static)| {
+        matches!(cause.downcast_ref(), Some(HomeError::Foreign { .. } | HomeError::NotOurs(_)))
+    };
+    let failure = if error.chain().any(is_wrong_directory) { Failure::usage(what) } else { Failure::failed(what) };
+    error.chain().fold(failure, |failure, cause| failure.cause(cause.to_string()))
+}
+
+/// Refuses a node's configuration that contradicts its certificate or its machine.
+pub fn check_node(path: &Path, tls: &TlsFiles, me: PeerIdentity, listen: &[SocketAddr]) -> Result {
+    let invalid = |cause: String| bad_config(path, &anyhow::Error::msg(cause));
+    let holder = Tls::load(tls).map_err(|error| invalid(format!("cannot load the certificate: {error}")))?.identity();
+    if holder != me {
+        return Err(invalid(format!("the certificate was issued to {holder}, but this node is {me}"))
+            .hint("check `cluster`, `node` and `tls` in the configuration"));
+    }
+    let is_foreign = |addr: &&SocketAddr| {
+        let mut any_port = **addr;
+        any_port.set_port(0);
+        UdpSocket::bind(any_port).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+    };
+    match listen.iter().find(is_foreign) {
+        Some(addr) => Err(invalid(format!("cannot listen on {addr}: this machine does not have that address"))),
+        None => Ok(()),
+    }
 }
 
 /// A configuration file that cannot be used.

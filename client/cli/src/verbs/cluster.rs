@@ -198,7 +198,7 @@ async fn add(context: &Context, args: &Add) -> Result {
     context.out.say("When it is running, add it to the Raft group:")?;
     context.out.command(format!("dfs namenode add {name} {addr} {raft_addr} --id {node}"))?;
     context.out.say(
-        "Or replace the lost namenode OLD. If both share a machine, first run `systemctl disable --now dfs-OLD` there:",
+        "Or replace the lost namenode OLD. If both share a machine, first disable and stop the service of OLD there:",
     )?;
     context.out.command(format!("dfs namenode replace OLD {name} {addr} {raft_addr} --id {node}"))
 }
@@ -259,9 +259,7 @@ impl Made<'_> {
         let mut table = Table::default();
         self.machines.iter().for_each(|machine| table.row([machine.name.clone(), self.nodes(machine).join(" ")]));
         out.table(&table)?;
-        // A program that runs cannot be written over.
-        let unless = if self.later.is_some() { " (unless it is installed)" } else { "" };
-        out.say(format!("Copy each directory and this program{unless} to its machine, and start the services:"))?;
+        out.say("Copy each directory and this program to its machine, and start the services:")?;
         out.line(machines::installation(self.layout, self.machines, &self.suffix(), &this_program()?, self.setup))?;
         out.note("firewalls must allow UDP ports 8020 and 8030 (namenodes) and 9866 (datanodes)");
         if self.setup.bulk_tcp {
@@ -296,7 +294,7 @@ async fn form(context: &Context) -> Result {
     let late = |what: String| {
         Failure::temporary(what)
             .cause("a node may not be running, or a firewall may block its UDP ports")
-            .hint("check `journalctl -u dfs-NODE` on the node's machine, then run this command again")
+            .hint("check `journalctl -u 'dfs-*'` on the node's machine, then run this command again")
     };
     let names = status::NodeNames::new(&config);
     let mut progress = Progress { context, start, shown: String::new() };

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_client::{ClusterConfig, NodeAddr};
+use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_console::{HealthInput, HealthRules, Reason};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
@@ -18,7 +18,7 @@ use serde_json::json;
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::local::layout::Layout;
-use crate::local::scaffold;
+use crate::local::{namenodes, scaffold};
 use crate::node_names::{self, NodeNames};
 use crate::verbs::status::judge;
 
@@ -40,7 +40,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         return Err(Failure::of(ErrorKind::Forbidden, "a login to the console needs the administrator's certificate")
             .hint("use the cluster file that `dfs up` or `dfs cluster new` wrote"));
     }
-    let mut candidates: Vec<_> = config.namenodes.iter().collect();
+    let namenodes = current_namenodes(&config).await?;
+    let mut candidates: Vec<_> = namenodes.iter().collect();
     if let Some(typed) = &args.namenode {
         let known: Vec<_> = candidates.iter().map(|node| (node.id, node.name.clone(), Some(node.addr))).collect();
         let Some(chosen) = node_names::find(typed, &known)? else {
@@ -81,6 +82,15 @@ pub async fn run(context: &Context, args: Args) -> Result {
         ErrorKind::Malformed => failure.cause(format!("{}: its version has no console", node.name)),
         _ => failure.cause(format!("{}: {error}", node.name)),
     }))
+}
+
+/// The members of the group, at their configured addresses where the cluster file has them.
+async fn current_namenodes(config: &ClusterConfig) -> Result<Vec<NodeAddr>> {
+    let group = Dfs::connect(config, Options::default()).await?.group_members().await;
+    let members = group.map(|group| namenodes::addresses(&group)).unwrap_or_default();
+    let as_configured =
+        |member: NodeAddr| config.namenodes.iter().find(|node| node.id == member.id).cloned().unwrap_or(member);
+    Ok(if members.is_empty() { config.namenodes.clone() } else { members.into_iter().map(as_configured).collect() })
 }
 
 fn unexpected() -> RpcError {

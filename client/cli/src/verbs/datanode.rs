@@ -94,6 +94,7 @@ async fn serve(path: PathBuf) -> Result {
     let (config, settings) =
         dfs_datanode::Config::load_monitored(&path).map_err(|error| role::bad_config(&path, &error))?;
     let classes = dfs_datanode::VolumeClasses::load(&path).map_err(|error| role::bad_config(&path, &error))?;
+    role::check_node(&path, &config.tls, config.identity(), &[config.listen])?;
     let name = config.name.clone();
     let stop = role::stop_signal()?;
     dfs_datanode::run_monitored(config, settings, classes, service::supervise(&stop), stop)

@@ -5,6 +5,7 @@ mod recover;
 use std::path::PathBuf;
 
 use dfs_client::{Dfs, Options};
+use dfs_proto::{NodeId, PeerIdentity, Role};
 use serde_json::json;
 
 use crate::context::Context;
@@ -111,6 +112,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn serve(path: PathBuf) -> Result {
     let (config, settings) =
         dfs_namenode::Config::load_monitored(&path).map_err(|error| role::bad_config(&path, &error))?;
+    let cluster = config.cluster_id().map_err(|error| role::bad_config(&path, &error))?;
+    let me = PeerIdentity { cluster, role: Role::Namenode, id: NodeId(config.node) };
+    role::check_node(&path, &config.tls, me, &[config.listen, config.raft_listen])?;
     let name = config.name.clone();
     let rules = super::console::health_rules(&path, &config).map_err(|error| role::bad_config(&path, &error))?;
     let stop = role::stop_signal()?;

@@ -11,7 +11,7 @@ use crate::units;
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
-  dfs snapshot                            list snapshots and the space they hold
+  dfs snapshot list                       list snapshots and the space they hold
   dfs snapshot create before-upgrade      take a snapshot; no data is copied
   ls /mnt/dfs/.snapshots/before-upgrade   browse it (listings hide .snapshots)
   dfs cp -r /.snapshots/before-upgrade/doc /doc-restored
@@ -24,6 +24,8 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Task {
+    /// List the snapshots and the space that they hold; the default
+    List,
     /// Create a snapshot that includes the changes made so far by all clients
     Create {
         /// Snapshot name; default: the current time in UTC
@@ -48,7 +50,7 @@ fn parse_name(text: &str) -> std::result::Result<Name, String> {
 pub async fn run(context: &Context, args: Args) -> Result {
     let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
     match args.task {
-        None => list(context, &dfs).await,
+        None | Some(Task::List) => list(context, &dfs).await,
         Some(Task::Create { name, keep }) => create(context, &dfs, name, keep).await,
         Some(Task::Remove { names }) => {
             for name in &names {

@@ -11,16 +11,17 @@ use super::risk::loss::{self, Listing, Loss};
 use super::risk::topology::Domain;
 use crate::context::Context;
 use crate::error::{Failure, Result};
-use crate::{text, units};
+use crate::{node_names, text, units};
 
 /// Predict the effect of a failure: unavailable files, bytes to copy and repair time
 #[derive(clap::Args, Debug)]
 #[command(
-    before_help = "Examples:\n  dfs what-if --kill dn2,dn5\n  dfs what-if --kill nn1,dn1 --rate 1G\n  dfs what-if --rack r2"
+    before_help = "Examples:\n  dfs what-if --kill dn2,dn5\n  dfs what-if --kill nn1,dn1 --rate 1G\n  dfs what-if --kill 10.0.0.1\n  dfs what-if --rack r2"
 )]
 #[command(after_help = "This is a simulation: no node is stopped and nothing is copied.")]
 pub struct Args {
-    /// Datanodes and namenodes that fail, by name or ID, separated by commas
+    /// Datanodes and namenodes that fail, separated by commas; a host name or address stands for every node of
+    /// that machine
     #[arg(long, value_name = "NODES", value_delimiter = ',', required_unless_present = "rack")]
     kill: Vec<String>,
     /// A rack that fails; can be repeated
@@ -105,20 +106,18 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 fn failed_nodes(cluster: &Cluster, args: &Args) -> Result<BTreeSet<NodeId>> {
+    let namenodes = cluster.group.members.iter().map(|member| (member.node, member.addr));
+    let datanodes = cluster.status.datanodes.iter().map(|node| (node.node, node.addr));
+    let nodes: Vec<_> =
+        namenodes.chain(datanodes).map(|(node, addr)| (node, cluster.names.of(node), Some(addr))).collect();
     let mut failed = BTreeSet::new();
     for typed in args.kill.iter().map(|typed| typed.trim()).filter(|typed| !typed.is_empty()) {
-        let is_typed = |node: &NodeId| cluster.names.of(*node).eq_ignore_ascii_case(typed) || node.to_string() == typed;
-        let namenode = cluster.group.members.iter().map(|member| member.node).find(is_typed);
-        let is_datanode = |node: &NodeId| cluster.status.datanodes.iter().any(|known| known.node == *node);
-        let node = match namenode.map_or_else(|| cluster.names.datanode(typed), Ok) {
-            Ok(node) if namenode.is_some() || is_datanode(&node) => node,
-            Err(failure) if failure.wire_kind() != Some(ErrorKind::NotFound) => return Err(failure),
-            _ => {
-                return Err(Failure::of(ErrorKind::NotFound, format!("the cluster has no node `{typed}`"))
-                    .hint("`dfs datanode list` and `dfs namenode list` show the nodes"));
-            }
-        };
-        failed.insert(node);
+        let found = node_names::find_all(typed, &nodes);
+        if found.is_empty() {
+            return Err(Failure::of(ErrorKind::NotFound, format!("the cluster has no node `{typed}`"))
+                .hint("`dfs datanode list` and `dfs namenode list` show the nodes"));
+        }
+        failed.extend(found.into_iter().map(|(node, ..)| *node));
     }
     for rack in &args.rack {
         let nodes = cluster.topology.nodes_in(&Domain::Rack(rack.clone()));

@@ -179,7 +179,9 @@ fn explain(context: &Context, layout: &Layout, info: &KeyInfo, folder: &Path) ->
         out.command(format!("dfs --cluster {} ls /", quote_path(&folder.join("cluster.toml"))))?;
     } else {
         out.say("Install the key and this program on the machine, and mount the cluster:")?;
-        out.command(format!("scp {} root@{name}:/usr/local/bin/dfs", quote_path(&this_program()?)))?;
+        out.command(format!("scp {} root@{name}:/usr/local/bin/dfs.new", quote_path(&this_program()?)))?;
+        // The machine may be running the program, which can then be replaced but not written to.
+        out.command(format!("ssh root@{name} mv /usr/local/bin/dfs.new /usr/local/bin/dfs"))?;
         out.command(format!("ssh root@{name} mkdir -p -m 700 /etc/dfs"))?;
         out.command(format!("scp -p {}/* root@{name}:/etc/dfs/", quote_path(folder)))?;
         out.command(format!("ssh root@{name} dfs mount /mnt"))?;

@@ -14,7 +14,7 @@ use crate::local::layout::Layout;
 use crate::local::namenodes;
 use crate::node_names::{self, NodeNames};
 use crate::table::Table;
-use crate::units;
+use crate::{machines, units};
 
 /// The namenode that is to come. Without addresses it is made and started on this machine, in the folder of `dfs up`.
 #[derive(clap::Args, Debug)]
@@ -209,17 +209,18 @@ impl Change {
         if let Some((layout, _lock)) = &self.local {
             let mut config = load_config(&layout.cluster_toml())?;
             namenodes::settle(layout, &mut config, &group, touched).await?;
+            machines::update_keys(layout, &config)?;
         }
         done?;
         if self.local.is_none() {
             // It is done, whether or not it can be noted.
             if let Err(failure) = note_members(context, &group) {
-                let file = context.global.cluster.display();
-                context.out.warning(format!("{file} still lists the old namenodes: {}", failure.message()));
+                context.out.warning(format!("a cluster file still lists the old namenodes: {}", failure.message()));
             }
-            context
-                .out
-                .note("configuration files on other machines still list the old namenodes; they work as long as one of those remains");
+            context.out.note(
+                "running nodes and clients save the new members within seconds; a client that next connects after all \
+                 the namenodes that it knows are gone needs a new copy of its cluster file",
+            );
         }
         if context.out.json {
             return context.out.object(object(&group));
@@ -236,12 +237,15 @@ impl Change {
     }
 }
 
-/// Has the cluster file say who the namenodes are by now. `dfs cluster add` may be at work on the same file.
+/// Writes the members into the cluster file and into those of the keys beside it.
+/// `dfs cluster add` may be at work on the same file.
 fn note_members(context: &Context, group: &GroupStatus) -> Result {
-    let _lock = Layout::of(None, &context.global.cluster)?.lock_folder()?;
+    let layout = Layout::of(None, &context.global.cluster)?;
+    let _lock = layout.lock_folder()?;
     let mut config = context.config()?;
     config.namenodes = namenodes::addresses(group);
-    Ok(config.save(&context.global.cluster)?)
+    config.save(&context.global.cluster)?;
+    machines::update_keys(&layout, &config)
 }
 
 /// What to do about a refused change.

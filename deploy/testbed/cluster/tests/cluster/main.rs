@@ -32,6 +32,7 @@ mod memory;
 mod monitoring;
 mod mounting;
 mod operator;
+mod operator_input;
 mod procedures;
 mod quotas;
 mod racks;
