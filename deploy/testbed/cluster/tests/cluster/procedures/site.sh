@@ -48,15 +48,17 @@ dfs_and_install() {
 }
 
 # follow HEADING [FIRST [LAST]]: runs the `sh` blocks of a section, or of some of its numbered steps.
+# PAGE names another page than operations.md.
 follow() {
+    local page=docs/${PAGE:-operations.md}
     awk -v heading="$1" -v first="${2:-0}" -v last="${3:-99}" '
         /^ *```/ { fenced = !fenced; shell = fenced && /```sh$/; next }
         !fenced && /^#+ / { title = $0; sub(/^#+ /, "", title); inside = title == heading; step = 0 }
         !fenced && /^[0-9]+\. / { step = $1 + 0 }
         inside && shell && step >= first && step <= last
-    ' "$CHECKOUT/docs/operations.md" >"$SITE/steps.sh"
+    ' "$CHECKOUT/$page" >"$SITE/steps.sh"
     if [ ! -s "$SITE/steps.sh" ]; then
-        echo "docs/operations.md has no commands under '$*'" >&2
+        echo "$page has no commands under '$*'" >&2
         return 1
     fi
     echo "== $* (at $SECONDS s)"
@@ -70,7 +72,7 @@ follow() {
 }
 
 install_cluster() {
-    follow "Install a cluster"
+    PAGE=install.md follow "A cluster of several machines"
 }
 
 # crash NODE...: kills nodes, such as nn2.
