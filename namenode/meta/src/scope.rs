@@ -1,15 +1,16 @@
 //! Enforces the restrictions of a key. `apply` and `query::answer` ask here before every operation, every step of a
-//! batch and every query of a restricted key. `needs` says what each request needs, and `reach` which inodes a key can
-//! name. See CONSISTENCY.md, "Restricted keys".
+//! batch and every query of a restricted key. `needs` says what each request needs, `reach` which inodes a key can
+//! name, and `screen` what the leader refuses before it proposes an operation. See CONSISTENCY.md, section 12.
 
 mod needs;
 mod reach;
+pub(crate) mod screen;
 
 use std::borrow::Cow;
 
 use dfs_proto::msg::keys::{Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{Answer, FileCommit, Op, Query};
-use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, SessionId, WireError};
+use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, SessionId, WireError, XattrName};
 
 use self::needs::Needs;
 use crate::parents;
@@ -47,6 +48,11 @@ pub fn require_supported(op: &Op) -> Result<(), WireError> {
         }
         _ => Ok(()),
     }
+}
+
+/// Whether an extended attribute does not exist for this key, whichever user it acts as.
+pub(crate) fn hides(key: NodeId, name: &XattrName) -> bool {
+    is_restricted(key) && screen::is_secret(name)
 }
 
 /// Whether a key may name this inode in a request that is neither an operation nor a query.
@@ -162,7 +168,15 @@ impl Guard {
         query: &Query,
         answer: impl FnOnce(&Query) -> Result<Answer, Failure>,
     ) -> Result<Answer, Failure> {
-        self.require(view, &Needs::of_query(query))?;
+        let needs = Needs::of_query(query);
+        self.require(view, &needs)?;
+        // `/.snapshots` is a directory of the present tree, but its entries are not. A lookup in `/` shows its attributes.
+        if self.scope.is_confined()
+            && !matches!(query, Query::GetAttr { .. })
+            && rows::snapshots_row(view)?.is_some_and(|row| needs.inodes.contains(&row.directory))
+        {
+            return Err(reach::no_snapshots());
+        }
         let mut answered = match query {
             Query::OpenAhead { inode, others } => {
                 let mut allowed = Vec::with_capacity(others.len());
@@ -175,6 +189,12 @@ impl Guard {
             }
             _ => answer(query)?,
         };
+        if let Answer::Resolved { resolved, .. } = &answered
+            && self.scope.is_confined()
+            && resolved.last().inode.snapshot().is_some()
+        {
+            return Err(reach::no_snapshots());
+        }
         if let Answer::Page(page) = &mut answered
             && query.inode() == Some(self.scope.root())
         {

@@ -95,8 +95,13 @@ fn rule(request: &MetaRequest) -> Rule {
 
 /// Refuses what a restricted key may not ask for.
 pub fn check_restricted(namenode: &Namenode, key: NodeId, request: &MetaRequest) -> Result<(), WireError> {
-    if let MetaRequest::Mutate { op, .. } | MetaRequest::WatchedMutate { op, .. } = request {
-        scope::require_supported(op)?;
+    if let MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } = request {
+        namenode.leading()?;
+        let screened = namenode.read(|view| dfs_meta::internal::screen(view, key, op))?;
+        // A repeated request gets its first reply, even if the file has changed since.
+        if screened.is_err() && !namenode.read(|view| rows::has_reply(view, *id))? {
+            return screened;
+        }
     }
     match rule(request) {
         Rule::Allowed => Ok(()),

@@ -24,8 +24,7 @@ enum Found {
 /// An inode that does not exist passes: the request then fails, or skips it, as it does for any key.
 pub(super) fn require(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<(), Failure> {
     if inode.snapshot().is_some() {
-        // The parent index does not say where a file was when the snapshot was taken.
-        return Err(refuse(ErrorKind::AccessDenied, "a key that is limited to a subtree or user cannot use snapshots"));
+        return Err(no_snapshots());
     }
     let Some(row) = rows::inode(view, inode)?.filter(|row| row.orphan != Some(RECLAIM_QUEUE)) else { return Ok(()) };
     let found = match row.content {
@@ -44,6 +43,11 @@ pub(super) fn require(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<
         Found::InTrash => Err(refuse(ErrorKind::Stale, format!("inode {inode} was removed"))),
         Found::Outside => Err(refuse(ErrorKind::AccessDenied, format!("this key has no access to inode {inode}"))),
     }
+}
+
+/// The parent index does not say where a file was when a snapshot was taken.
+pub(super) fn no_snapshots() -> Failure {
+    refuse(ErrorKind::AccessDenied, "a key that is limited to a subtree or user cannot use snapshots")
 }
 
 fn file(view: &dyn View, guard: &Guard, inode: InodeId, row: &InodeRow) -> Result<Found, Fault> {

@@ -41,7 +41,10 @@ fn user(_: InodeId) -> Scope {
 
 impl Tenants {
     fn new(scope: impl FnOnce(InodeId) -> Scope) -> Tenants {
-        let mut rig = Rig::new();
+        Tenants::in_rig(Rig::new(), scope)
+    }
+
+    fn in_rig(mut rig: Rig, scope: impl FnOnce(InodeId) -> Scope) -> Tenants {
         let (ours, theirs) = (rig.mkdir(ROOT, "ours").inode, rig.mkdir(ROOT, "theirs").inode);
         rig.chmod(ours, 0o777).unwrap();
         let (file, secret) = (rig.create(ours, "file").inode, rig.create(theirs, "secret").inode);
@@ -467,4 +470,25 @@ fn the_rest_of_a_removed_tree_stays_in_the_subtree_when_its_parent_is_gone() {
     let entries = vec![crate::command::Pruned { parent: top, name: name("kept"), inode: file, open: false }];
     t.rig.apply(Body::Prune { top, entries, last: true }).unwrap();
     assert_eq!(t.rig.parent_of(top), t.ours);
+}
+
+#[test]
+fn secrets_are_out_of_reach_before_and_after_an_upgrade_is_finalized() {
+    for rules in [crate::rules::PREVIOUS, crate::rules::NEWEST] {
+        let mut t = Tenants::in_rig(Rig::under_rules(rules), |_| subtree(ROOT));
+        let name = xattr_name("trusted.dfs.block-token-key");
+        t.rig.set_xattr(ROOT, "trusted.dfs.block-token-key", b"secret").unwrap();
+        t.rig.set_xattr(ROOT, "trusted.other", b"plain").unwrap();
+        let read = t.query(Query::GetXattr { inode: ROOT, name: name.clone() });
+        assert_eq!(kind_of(read), Some(ErrorKind::NoAttribute));
+        let listed = t.query(Query::ListXattrs { inode: ROOT });
+        assert_eq!(listed, Ok(Answer::XattrNames(vec![xattr_name("trusted.other")])));
+
+        let screened = |op: &Op| kind_of(screen::screen(&t.rig.state, KEY, op).unwrap());
+        let remove = |inode| Op::RemoveXattr { inode, name: name.clone() };
+        let batch = |op| Op::Sequence { steps: vec![Step { at: t.rig.now(), caller: Caller::ROOT, inode: None, op }] };
+        assert_eq!(screened(&remove(ROOT)), Some(ErrorKind::NotPermitted));
+        assert_eq!(screened(&batch(remove(ROOT))), Some(ErrorKind::NotPermitted));
+        assert_eq!(screened(&batch(remove(t.ours))), None, "a client of version 0.2 may have acknowledged it");
+    }
 }

@@ -1,5 +1,7 @@
 //! Restricted keys, revocation, renewal and the audit log, through commands, mounts and the protocol.
 
+mod requests;
+mod restrictions;
 mod wire;
 
 use std::fs;

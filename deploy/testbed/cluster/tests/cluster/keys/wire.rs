@@ -7,7 +7,8 @@ use std::time::Duration;
 use dfs_client::ClusterConfig;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::data::{
-    DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse, Manage, ManageReply, ReadReply,
+    AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalDoor, LocalOpen, LocalUse, Manage, ManageReply,
+    ReadReply,
 };
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
 use dfs_proto::msg::meta::{Answer, ChunkLocation, MetaReply, MetaRequest, Query};
@@ -48,9 +49,48 @@ impl Peer {
     pub fn raft_port_answers(&self, addr: SocketAddr) -> bool {
         let target = Target { plane: Plane::Raft, role: Role::Namenode, node: self.config.namenodes[0].id, addr };
         self.runtime.block_on(async {
-            let connection = self.pool.get(&target).await.unwrap();
+            let Ok(connection) = self.pool.get(&target).await else { return false };
             matches!(call::<_, ()>(&connection, &u32::MAX, DEADLINE).await, Err(RpcError::Refused(_)))
         })
+    }
+
+    /// The first reply of the first namenode. A watched query is answered like a plain one.
+    pub fn meta(&self, request: &MetaRequest) -> Result<MetaReply, WireError> {
+        let node = &self.config.namenodes[0];
+        let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
+        self.within_deadline(async {
+            let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
+            send.send_request(request).await?;
+            Ok(match recv.recv::<Result<MetaReply, WireError>>().await? {
+                Ok(MetaReply::Watched { answer, .. }) => answer.map(MetaReply::Answer),
+                reply => reply,
+            })
+        })
+    }
+
+    /// Whether the first datanode accepts a request.
+    pub fn data(&self, request: &DataRequest) -> Result<(), WireError> {
+        let node = &self.config.datanodes[0];
+        self.within_deadline(async {
+            let (mut send, mut recv) = self.datanode(node.id, node.addr).await.open().await?;
+            send.send_request(request).await?;
+            Ok(match request {
+                DataRequest::Read { .. } | DataRequest::ReadRanges(_) | DataRequest::ReadDecoded { .. } => {
+                    recv.recv::<Result<ReadReply, _>>().await?.map(drop)
+                }
+                DataRequest::Append { .. } => match recv.recv::<AppendEvent>().await? {
+                    AppendEvent::Failed { error, .. } => Err(error),
+                    _ => Ok(()),
+                },
+                DataRequest::Local => recv.recv::<Result<LocalDoor, _>>().await?.map(drop),
+                DataRequest::Manage(_) => recv.recv::<Result<ManageReply, _>>().await?.map(drop),
+                DataRequest::Bulk => recv.recv::<Result<[u8; 32], _>>().await?.map(drop),
+            })
+        })
+    }
+
+    fn within_deadline<T>(&self, work: impl Future<Output = Result<T, RpcError>>) -> T {
+        self.runtime.block_on(async { tokio::time::timeout(DEADLINE, work).await }).unwrap().unwrap()
     }
 
     pub fn capability_of(&self, path: &[&str]) -> Capability {

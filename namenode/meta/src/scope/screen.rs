@@ -1,0 +1,65 @@
+//! What the leader refuses to a restricted key before it proposes an operation. `apply` does not repeat these checks,
+//! so they hold under every rules version, and also while an upgrade is not finalized.
+
+use dfs_proto::msg::keys::Users;
+use dfs_proto::msg::meta::Op;
+use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId, WireError, XattrName};
+
+use super::{of_key, require_supported};
+use crate::permission::without_set_id;
+use crate::query::settle;
+use crate::rows;
+use crate::tx::{Failure, refuse};
+use crate::view::{Fault, View};
+
+/// Gateways keep their secrets in attributes of `/` with this prefix. It is reserved on every inode, because a copy of
+/// the tree by root has these attributes too.
+const SECRET_PREFIX: &[u8] = b"trusted.dfs.";
+
+pub(super) fn is_secret(name: &XattrName) -> bool {
+    name.as_bytes().starts_with(SECRET_PREFIX)
+}
+
+/// Refuses a restricted key's change of an attribute that is reserved for secrets.
+pub fn require_unreserved(name: &XattrName) -> Result<(), WireError> {
+    match is_secret(name) {
+        true => Err(WireError::new(ErrorKind::NotPermitted, "a restricted key cannot change `trusted.dfs` attributes")),
+        false => Ok(()),
+    }
+}
+
+/// Whether the leader may propose this operation of the restricted key.
+pub fn screen(view: &dyn View, key: NodeId, op: &Op) -> Result<Result<(), WireError>, Fault> {
+    settle(check(view, key, op))
+}
+
+fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
+    require_supported(op)?;
+    match op {
+        Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => Ok(require_unreserved(name)?),
+        Op::Publish { xattrs, .. } => Ok(xattrs.iter().try_for_each(|(name, _)| require_unreserved(name))?),
+        // A client of version 0.2 may have acknowledged such a step in a delegated directory, and a refusal would lose
+        // its whole batch. Gateways read only the attributes of `/`, which is never delegated to a restricted key.
+        Op::Sequence { steps } => steps.iter().try_for_each(|step| match step.op {
+            Op::SetXattr { inode: InodeId::ROOT, .. } | Op::RemoveXattr { inode: InodeId::ROOT, .. } => {
+                check(view, key, &step.op)
+            }
+            _ => Ok(()),
+        }),
+        Op::MakeDelegated { earlier, .. } => {
+            earlier.files.iter().try_for_each(|file| require_no_set_id(view, key, file.inode))
+        }
+        Op::BeginJournal { inode, chunk, .. } if *chunk != ChunkId::NONE => require_no_set_id(view, key, *inode),
+        _ => Ok(()),
+    }
+}
+
+/// `apply` commits journals and the earlier files of a `MakeDelegated` as root, which keeps their set-ID bits. After
+/// this refusal the client sends an ordinary commit, which clears them.
+fn require_no_set_id(view: &dyn View, key: NodeId, inode: InodeId) -> Result<(), Failure> {
+    let has_set_id = rows::inode(view, inode)?.is_some_and(|row| without_set_id(row.mode) != row.mode);
+    match has_set_id && of_key(view, key)??.users != Users::Any {
+        true => Err(refuse(ErrorKind::NotPermitted, "this key must write a set-ID file with an ordinary commit")),
+        false => Ok(()),
+    }
+}
