@@ -97,7 +97,7 @@ fn step(view: &dyn View, guard: &Guard, directory: InodeId, row: Option<&InodeRo
         if row.private() == Some(guard.session) {
             return Ok(Some(Found::Inside));
         }
-        if !may_search(view, guard.scope.users, directory, row)? {
+        if !any_user_may(view, guard.scope.users, directory, row, EXECUTE)? {
             return Ok(Some(Found::Outside));
         }
     }
@@ -108,17 +108,24 @@ pub(super) fn may_act_as(users: Users, uid: u32) -> bool {
     users.map_uid(uid) == uid || users.map_uid(0) == 0
 }
 
-/// Whether any of the key's users may search the directory, or owns it and could allow that.
-fn may_search(view: &dyn View, users: Users, directory: InodeId, row: &InodeRow) -> Result<bool, Fault> {
+/// Whether any of the key's users has this one kind of access, or owns the inode and could allow that.
+pub(super) fn any_user_may(
+    view: &dyn View,
+    users: Users,
+    inode: InodeId,
+    row: &InodeRow,
+    access: u8,
+) -> Result<bool, Fault> {
     match users {
         _ if may_act_as(users, row.uid) => Ok(true),
         Users::Only { uid, gid } => {
-            permission::allows(view, directory, row, &Caller { uid, gid, groups: Vec::new() }, EXECUTE)
+            permission::allows(view, inode, row, &Caller { uid, gid, groups: Vec::new() }, access)
         }
         Users::Any | Users::RootSquash => {
             // With an ACL the group bits are its mask, which limits every named user and group.
             let has_other_group = row.gid != 0 || row.xattrs.contains(XattrKinds::ACCESS_ACL);
-            Ok(row.mode & 0o001 != 0 || (has_other_group && row.mode & 0o010 != 0))
+            let bit = u16::from(access);
+            Ok(row.mode & bit != 0 || (has_other_group && row.mode & (bit << 3) != 0))
         }
     }
 }

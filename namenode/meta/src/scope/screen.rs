@@ -5,8 +5,9 @@ use dfs_proto::msg::keys::Users;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId, WireError, XattrName};
 
+use super::reach::any_user_may;
 use super::{of_key, require_supported};
-use crate::permission::without_set_id;
+use crate::permission::{READ, WRITE, without_set_id};
 use crate::query::settle;
 use crate::rows;
 use crate::tx::{Failure, refuse};
@@ -50,8 +51,24 @@ fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
             earlier.files.iter().try_for_each(|file| require_no_set_id(view, key, file.inode))
         }
         Op::BeginJournal { inode, chunk, .. } if *chunk != ChunkId::NONE => require_no_set_id(view, key, *inode),
+        Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => require_openable(view, key, *inode),
         _ => Ok(()),
     }
+}
+
+/// A lock needs an open file, but its request brings no grant.
+fn require_openable(view: &dyn View, key: NodeId, inode: InodeId) -> Result<(), Failure> {
+    let (users, Some(row)) = (of_key(view, key)??.users, rows::inode(view, inode)?) else { return Ok(()) };
+    if any_user_may(view, users, inode, &row, READ)? || any_user_may(view, users, inode, &row, WRITE)? {
+        return Ok(());
+    }
+    // A client that returns the delegation of a file's locks must be able to record those that it has granted.
+    for lock in rows::locks(view, inode)?.iter().filter(|lock| lock.is_delegation()) {
+        if rows::session(view, lock.session)?.is_some_and(|session| session.holder == key) {
+            return Ok(());
+        }
+    }
+    Err(refuse(ErrorKind::AccessDenied, format!("no user of this key may open inode {inode}, so it cannot lock it")))
 }
 
 /// `apply` commits journals and the earlier files of a `MakeDelegated` as root, which keeps their set-ID bits. After

@@ -492,3 +492,16 @@ fn secrets_are_out_of_reach_before_and_after_an_upgrade_is_finalized() {
         assert_eq!(screened(&batch(remove(t.ours))), None, "a client of version 0.2 may have acknowledged it");
     }
 }
+
+#[test]
+fn a_mapped_key_locks_only_what_it_may_open_but_keeps_the_locks_that_it_has_granted() {
+    let mut t = Tenants::new(user);
+    let (file, secret) = (t.lookup(t.ours, "file").inode, t.lookup(t.theirs, "secret").inode);
+    let lock = |inode| Op::Lock { inode, claim: LockClaim::DELEGATION };
+    t.op(lock(file)).unwrap();
+    for (inode, refusal) in [(file, None), (secret, DENIED)] {
+        screen::screen(&t.rig.state, KEY, &lock(inode)).unwrap().unwrap();
+        t.rig.chmod(inode, 0o600).unwrap();
+        assert_eq!(kind_of(screen::screen(&t.rig.state, KEY, &lock(inode)).unwrap()), refusal);
+    }
+}

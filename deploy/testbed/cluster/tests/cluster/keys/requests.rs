@@ -26,7 +26,7 @@ use dfs_proto::{
     SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue,
 };
 
-use self::Rule::{Allocates, Any, KeepsSetId, Never, Reads, Secret, Snapshots, Writes};
+use self::Rule::{Allocates, Any, KeepsSetId, Never, OpensAsRoot, Reads, Secret, Snapshots, Writes};
 
 /// The attribute that the root directory, and each directory and file of the test, has a secret in.
 pub const SECRET_NAME: &str = "trusted.dfs.s3-key.TEST";
@@ -44,6 +44,8 @@ pub enum Rule {
     Allocates,
     /// Only keys that may write as root.
     KeepsSetId,
+    /// Only keys that may read as root.
+    OpensAsRoot,
     /// Only keys that are not confined.
     Snapshots,
     /// The reply shows the secret or its name to an unrestricted key, and to no other.
@@ -72,6 +74,8 @@ pub struct Scene {
     pub home: Target,
     /// Within reach: a set-user-ID program of root that every user may write.
     pub program: Target,
+    /// Within reach: a file that only root may open.
+    pub closed: InodeId,
     /// `/.snapshots`, and the root directory in `SNAPSHOT`.
     pub snapshots: InodeId,
     pub past_root: InodeId,
@@ -156,7 +160,7 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
 
 /// Most of these create a name that exists or remove one that does not, so a key that is admitted leaves the tree as it
 /// was. The cluster checks the key first.
-fn ops(Scene { at, home, program, .. }: &Scene) -> Rows<Op> {
+fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
     let (parent, inode, grant) = (at.directory, at.file, || at.grant.clone());
     let (file, absent, new) = (|| name("file"), || name("absent"), NewFile::default());
     let (value, mode, condition) = (|| XattrValue::new(&b"x"[..]).unwrap(), XattrMode::Set, Condition::Any);
@@ -229,6 +233,8 @@ fn ops(Scene { at, home, program, .. }: &Scene) -> Rows<Op> {
         Never: Sequence { steps: steps(Op::SetXattr { inode: ROOT, name: secret(), value: value(), mode }) },
         Reads: Lock { inode, claim: CLAIM },
         Reads: LockFenced { inode, claim: CLAIM },
+        OpensAsRoot: Lock { inode: *closed, claim: CLAIM },
+        OpensAsRoot: LockFenced { inode: *closed, claim: CLAIM },
         Allocates: AllocateChunks { count: 1, replication: 3, avoid: Vec::new() },
         Allocates: Reserve { count: 1 },
         Allocates: RenewLeases { holder: "test".into() },

@@ -34,6 +34,7 @@ fn is_served(rule: Rule, options: &[&str], within_reach: bool) -> Option<bool> {
         Rule::Writes => writes && (within_reach || !is_confined),
         Rule::Allocates => writes,
         Rule::KeepsSetId => writes && !is_mapped,
+        Rule::OpensAsRoot => !is_mapped,
         Rule::Snapshots => !is_confined,
         Rule::Secret => return None,
         Rule::Never => false,
@@ -109,13 +110,14 @@ impl Session<'_> {
 fn start() -> (Bed, Key) {
     let bed = Bed::start_with_default_mounts(1, 3, 0, &[]);
     let (admin, source) = (Key(bed.cluster.config()), bed.dir.path().join("source"));
-    for directory in ["ours/plain", "ours/program", "theirs/plain"] {
+    for directory in ["ours/plain", "ours/program", "ours/closed", "theirs/plain"] {
         fs::create_dir_all(source.join(directory)).unwrap();
         fs::write(source.join(directory).join("file"), directory).unwrap();
     }
     admin.run(&["put", source.to_str().unwrap(), "/data"]);
     admin.run(&["chmod", "-R", "777", "/data"]);
     admin.run(&["chmod", "4777", "/data/ours/program/file"]);
+    admin.run(&["chmod", "600", "/data/ours/closed/file"]);
     admin.run(&["chmod", "700", "/data/theirs"]);
     let holders = ["/", "/data/ours", "/data/ours/plain/file", "/data/theirs/plain/file"];
     admin.run(&[&["setfattr", "-n", SECRET_NAME, "-v", SECRET][..], &holders].concat());
@@ -130,7 +132,8 @@ fn every_request_is_checked_against_every_restriction() {
     let keys: Vec<_> =
         (0..).zip(RESTRICTIONS).map(|(at, options)| Key::new(&bed, &format!("k{at}"), options)).collect();
     let (neighbour, admin) = (Key::new(&bed, "neighbour", &["--subtree", "/data/theirs"]), Peer::new(&admin.0));
-    // This puts the file into the parent index, without which no confined key could name it anyway.
+    // This puts the files into the parent index, without which no confined key could name them anyway.
+    keys[1].run(&["cat", "/closed/file"]);
     neighbour.run(&["cat", "/plain/file"]);
 
     let session = Session::open(&admin);
@@ -138,7 +141,8 @@ fn every_request_is_checked_against_every_restriction() {
     let [home, program, theirs] =
         ["data/ours/plain", "data/ours/program", "data/theirs/plain"].map(|path| session.target(inode(path)).unwrap());
     let (snapshots, past_root) = (inode(".snapshots"), inode(&format!(".snapshots/{SNAPSHOT}")));
-    let known = Scene { session: session.id, at: home.clone(), home, program, snapshots, past_root };
+    let closed = inode("data/ours/closed/file");
+    let known = Scene { session: session.id, at: home.clone(), home, program, closed, snapshots, past_root };
     for (_, request) in requests::meta(&known).into_iter().filter(|(rule, _)| *rule == Rule::Secret) {
         assert!(shows_secret(&admin.meta(&request)), "{request:?}");
     }
