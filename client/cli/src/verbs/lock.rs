@@ -1,4 +1,5 @@
 mod child;
+mod witness;
 
 use std::ffi::OsString;
 use std::time::Duration;

@@ -11,6 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{self, Pid, PidfdFlags, Signal};
 use tokio::signal::unix::{self, SignalKind};
 
+use super::witness::Witness;
 use crate::error::{Exit, Failure, Result};
 use crate::role;
 
@@ -19,7 +20,7 @@ const FORWARDED: [Signal; 6] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::
 /// How often `terminate` checks whether the processes have ended.
 const POLL: Duration = Duration::from_millis(20);
 
-pub struct Signals(Vec<(Signal, unix::Signal)>);
+pub struct Signals(Vec<(Signal, unix::Signal)>, Witness);
 
 impl Signals {
     pub fn listen() -> Result<Signals> {
@@ -28,7 +29,7 @@ impl Signals {
         let listeners = wanted.map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)));
         listeners
             .collect::<io::Result<_>>()
-            .map(Signals)
+            .map(|listeners| Signals(listeners, Witness::start()))
             .map_err(|error| Failure::io("cannot listen for signals", &error))
     }
 
@@ -66,7 +67,13 @@ impl Child {
                     let status = status.map_err(|error| Failure::io("cannot wait for the command", &error))?;
                     return Ok(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1) as u8);
                 }
-                signal = signals.next() => self.signal(signal),
+                signal = signals.next() => {
+                    let is_in_group = || self.pid().is_some_and(|pid| process::getpgid(Some(pid)) == Ok(process::getpgrp()));
+                    // A signal to the process group has reached the command already.
+                    if !(signals.1.has_received(signal) && is_in_group()) {
+                        self.signal(signal);
+                    }
+                }
             }
         }
     }

@@ -98,6 +98,40 @@ fn token(cluster: &Cluster) -> u64 {
 }
 
 #[test]
+fn a_signal_reaches_a_locked_command_once() {
+    use std::os::unix::process::CommandExt;
+
+    // The first line of output shows that the traps are set. SIGUSR2 marks the end of a round.
+    const COUNT: &str = "trap 'echo int' INT; trap 'echo term' TERM; trap 'echo end' USR2; echo ready
+        while :; do read -rt 0.02 || [ $? -gt 128 ] || break; done";
+    let bed = crate::bed::Bed::start_with_mounts(1, 3, 0, &[]);
+    let mut command = bed.cluster.dfs(["lock", "/lock", "--", "bash", "-c", COUNT]);
+    let mut child = command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "ready");
+    let pid = Pid::from_child(&child);
+    for (signal, line) in [(Signal::INT, "int"), (Signal::TERM, "term")] {
+        for to_group in [true, false, true] {
+            // While `dfs lock` is stopped, the command handles its own copy, so that two copies cannot merge.
+            if to_group {
+                kill_process(pid, Signal::STOP).unwrap();
+                rustix::process::kill_process_group(pid, signal).unwrap();
+            } else {
+                kill_process(pid, signal).unwrap();
+            }
+            assert_eq!(lines.next().unwrap(), line);
+            kill_process(pid, Signal::CONT).unwrap();
+            // Two signals may overtake each other, but a second round trip comes after both.
+            for _ in 0..2 {
+                kill_process(pid, Signal::USR2).unwrap();
+                assert_eq!(lines.next().unwrap(), "end", "{signal:?} arrived twice");
+            }
+        }
+    }
+    assert!(child.wait().unwrap().success());
+}
+
+#[test]
 fn a_lock_excludes_others_and_its_token_grows_through_failures() {
     let bed = Bed::start_with_default_mounts(3, 3, 1, &[]);
     let cluster = &bed.cluster;
