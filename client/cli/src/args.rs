@@ -44,7 +44,7 @@ pub fn command() -> Command {
 const SYSTEM_CLUSTER_FILE: &str = "/etc/dfs/cluster.toml";
 
 pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
-    let typed = with_no_dereference(with_long_names(typed));
+    let typed = with_rules_joined(with_no_dereference(with_long_names(typed)));
     let mut command = command();
     let mut matches = command.try_get_matches_from_mut(&typed).or_else(|error| match with_units_joined(&typed) {
         joined if joined.len() < typed.len() => self::command().try_get_matches_from(joined),
@@ -94,6 +94,20 @@ fn with_no_dereference(mut typed: Vec<OsString>) -> Vec<OsString> {
     for at in verb + 1..options {
         if typed[at] == "-h" && typed[at - 1] != "-v" {
             typed[at] = "--no-dereference".into();
+        }
+    }
+    typed
+}
+
+/// rsync's rule `--exclude '- a'` has a value that clap would take for flags.
+fn with_rules_joined(mut typed: Vec<OsString>) -> Vec<OsString> {
+    let options = typed.iter().position(|arg| arg == "--").unwrap_or(typed.len());
+    for at in (1..options).rev() {
+        let is_filter = typed[at - 1] == "--exclude" || typed[at - 1] == "--include";
+        if is_filter && typed[at].as_encoded_bytes().starts_with(b"- ") {
+            let rule = typed.remove(at);
+            typed[at - 1].push("=");
+            typed[at - 1].push(rule);
         }
     }
     typed

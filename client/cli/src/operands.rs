@@ -1,8 +1,16 @@
 //! From the paths that a user typed to the paths that a command works on. A verb first calls `locate`, which translates
 //! paths below a mount point and may choose the cluster, and then expands globs once it is connected.
 
+mod ambiguity;
 mod glob;
+pub mod kernel;
+mod locate;
 pub mod mounts;
+mod view;
 
-pub use self::glob::{destination, expand, expand_all, expand_one, matches};
-pub use self::mounts::{locate, locate_optional};
+pub use self::ambiguity::require_cluster_path;
+pub use self::glob::{
+    destination, expand, expand_all, expand_completely, expand_one, matches, matches_unambiguously, new_name,
+};
+pub use self::locate::{locate, locate_optional};
+pub use self::view::View;

@@ -1,68 +1,90 @@
 //! A path in the cluster: absolute and normalised by construction, bytes of any kind in its names.
 
+use std::cmp::Ordering;
 use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use dfs_proto::{Name, limits};
 
 use crate::error::{Failure, Result};
-use crate::operands::mounts;
+use crate::operands::{View, kernel};
 
-/// `/`, or names each led by a `/`. `.` and empty names are dropped and `..` is resolved by the text
-/// alone, as Hadoop does it.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+/// `/`, or names each led by a `/`. `.` and empty names are dropped, and `..` removes the name before it.
+///
+/// The names of an operand are provisional until `operands::locate` has interpreted what the user typed.
+#[derive(Clone, Debug)]
 pub struct DfsPath {
     names: Vec<Name>,
     /// Typed with a trailing `/`: must be a directory.
     trailing_slash: bool,
     /// Typed with `.` or `..` as the last name.
     ends_in_dots: bool,
-    form: Form,
+    typed: Option<Arc<Typed>>,
+    /// The mount through which the user named the path. Symbolic links in the path mean what they mean there.
+    view: Option<Arc<View>>,
+    /// The last name that the user typed, if that is a mount point or a local symbolic link.
+    alias: Option<Name>,
+}
+
+/// An operand as the user typed it.
+#[derive(Debug)]
+pub struct Typed {
+    pub form: Form,
+    /// `WORD` of `dfs://WORD/a`.
+    pub authority: Option<String>,
+    /// The path without `dfs:` and the authority.
+    pub text: Vec<u8>,
 }
 
 /// How a path was typed, which decides whether `operands::locate` may translate it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Form {
     /// `/a`: in the cluster, or below a mount point.
     Absolute,
     /// `dfs:/a`: always in the cluster.
     Cluster,
-    /// `a`: below a mount point. The names are those of the absolute local path.
+    /// `a`: below a mount point.
     Local,
 }
 
 impl DfsPath {
-    /// Reads `/a/b`, `dfs:/a/b`, `dfs://anything/a/b`, or a relative path that leads into a mount.
+    /// Reads `/a/b`, `dfs:/a/b`, `dfs://CLUSTER/a/b`, or a relative path that leads into a mount.
     pub fn parse(text: &OsStr) -> Result<DfsPath> {
         let bytes = text.as_bytes();
         if let Some(rest) = bytes.strip_prefix(b"dfs://") {
-            let rest = rest.iter().position(|b| *b == b'/').map_or(&b"/"[..], |at| &rest[at..]);
-            return DfsPath::normalise(rest, Form::Cluster);
+            let (authority, path) = rest.split_at(rest.iter().position(|b| *b == b'/').unwrap_or(rest.len()));
+            let authority = (!authority.is_empty()).then(|| String::from_utf8_lossy(authority).into_owned());
+            return DfsPath::operand(Form::Cluster, authority, path);
         }
         if bytes.starts_with(b"dfs:/") {
-            return DfsPath::normalise(&bytes[b"dfs:".len()..], Form::Cluster);
+            return DfsPath::operand(Form::Cluster, None, &bytes[b"dfs:".len()..]);
         }
         if bytes.starts_with(b"/") {
-            return DfsPath::normalise(bytes, Form::Absolute);
+            return DfsPath::operand(Form::Absolute, None, bytes);
         }
-        DfsPath::in_mount(text).ok_or_else(|| {
+        if bytes.is_empty() || kernel::entrance(&kernel::Table::read(), bytes).is_none() {
             let shown = text.to_string_lossy();
-            Failure::usage(format!("`{}` is not a path in the cluster", crate::text::escape(&shown)))
-                .hint("paths in the cluster start with `/`; a relative path must lead into a dfs mount")
-        })
+            return Err(Failure::usage(format!("`{}` is not a path in the cluster", crate::text::escape(&shown)))
+                .hint("paths in the cluster start with `/`; a relative path must lead into a dfs mount"));
+        }
+        DfsPath::in_mount(text)
     }
 
-    /// Reads a local path; `None` unless it leads into a mount.
-    pub fn in_mount(text: &OsStr) -> Option<DfsPath> {
-        let base = if text.as_bytes().first()? == &b'/' { PathBuf::new() } else { std::env::current_dir().ok()? };
-        let path = DfsPath::normalise(base.join(text).as_os_str().as_bytes(), Form::Local).ok()?;
-        mounts::is_mounted(&path.to_local()).then_some(path)
+    /// Reads a local path that is known to lead into a mount.
+    pub fn in_mount(text: &OsStr) -> Result<DfsPath> {
+        DfsPath::operand(Form::Local, None, text.as_bytes())
     }
 
-    fn normalise(bytes: &[u8], form: Form) -> Result<DfsPath> {
+    fn operand(form: Form, authority: Option<String>, text: &[u8]) -> Result<DfsPath> {
+        let typed = Some(Arc::new(Typed { form, authority, text: text.to_vec() }));
+        Ok(DfsPath { typed, ..DfsPath::from_bytes(text)? })
+    }
+
+    /// Reads a path from the cluster's root.
+    pub fn from_bytes(bytes: &[u8]) -> Result<DfsPath> {
         let shown = String::from_utf8_lossy(bytes);
         if bytes.len() > limits::PATH_MAX {
             let message = format!("path is longer than {} bytes", limits::PATH_MAX);
@@ -80,24 +102,31 @@ impl DfsPath {
         }
         let last = bytes.split(|b| *b == b'/').rfind(|part| !part.is_empty());
         Ok(DfsPath {
-            names,
             trailing_slash: bytes.len() > 1 && bytes.ends_with(b"/"),
             ends_in_dots: last.is_some_and(|last| last == b"." || last == b".."),
-            form,
+            ..DfsPath::of(names, None)
         })
     }
 
-    fn of(names: Vec<Name>) -> DfsPath {
-        DfsPath { names, trailing_slash: false, ends_in_dots: false, form: Form::Absolute }
+    fn of(names: Vec<Name>, view: Option<Arc<View>>) -> DfsPath {
+        DfsPath { names, trailing_slash: false, ends_in_dots: false, typed: None, view, alias: None }
     }
 
-    pub fn form(&self) -> Form {
-        self.form
+    /// `None` unless this is an operand as it was parsed.
+    pub fn typed(&self) -> Option<&Typed> {
+        self.typed.as_deref()
     }
 
-    /// The same names as a path of this machine.
-    pub fn to_local(&self) -> PathBuf {
-        OsStr::from_bytes(&self.to_bytes()).into()
+    pub fn view(&self) -> Option<&Arc<View>> {
+        self.view.as_ref()
+    }
+
+    pub fn seen_through(self, view: Option<Arc<View>>) -> DfsPath {
+        DfsPath { view, ..self }
+    }
+
+    pub fn known_as(self, alias: Option<Name>) -> DfsPath {
+        DfsPath { alias, ..self }
     }
 
     /// This path with the trailing `/` or `.` that `typed` has.
@@ -105,8 +134,26 @@ impl DfsPath {
         DfsPath { trailing_slash: typed.trailing_slash, ends_in_dots: typed.ends_in_dots, ..self }
     }
 
+    /// The name that a copy gets.
+    pub fn last_name(&self) -> Option<&Name> {
+        self.alias.as_ref().or(self.names.last())
+    }
+
+    /// Refuses a path whose last name, as typed, is not the entry that the command would `verb`.
+    pub fn require_entry(&self, verb: &str) -> Result {
+        if let Some(alias) = &self.alias {
+            return Err(Failure::usage(format!("refusing to {verb} a mount point or a local symbolic link")).at(alias));
+        }
+        // A shell expands `.*` to them.
+        if self.ends_in_dots {
+            let hint = format!("name the directory itself: {}", crate::text::quote(self.to_bytes()));
+            return Err(Failure::usage(format!("refusing to {verb} `.` or `..`")).hint(hint));
+        }
+        Ok(())
+    }
+
     pub fn root() -> DfsPath {
-        DfsPath::of(Vec::new())
+        DfsPath::of(Vec::new(), None)
     }
 
     pub fn is_root(&self) -> bool {
@@ -129,13 +176,13 @@ impl DfsPath {
     /// The directory and the name in it; `None` for the root.
     pub fn split(&self) -> Option<(DfsPath, &Name)> {
         let (name, above) = self.names.split_last()?;
-        Some((DfsPath::of(above.to_vec()), name))
+        Some((DfsPath::of(above.to_vec(), self.view.clone()), name))
     }
 
     pub fn join(&self, name: &Name) -> DfsPath {
         let mut names = self.names.clone();
         names.push(name.clone());
-        DfsPath::of(names)
+        DfsPath::of(names, self.view.clone())
     }
 
     /// The bytes as typed, normalised.
@@ -151,6 +198,27 @@ impl DfsPath {
         bytes
     }
 }
+
+/// Paths are compared by their names alone.
+impl Ord for DfsPath {
+    fn cmp(&self, other: &DfsPath) -> Ordering {
+        self.names.cmp(&other.names)
+    }
+}
+
+impl PartialOrd for DfsPath {
+    fn partial_cmp(&self, other: &DfsPath) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for DfsPath {
+    fn eq(&self, other: &DfsPath) -> bool {
+        self.names == other.names
+    }
+}
+
+impl Eq for DfsPath {}
 
 /// A single name; `Failure` says what is wrong with it.
 pub fn parse_name(bytes: &[u8]) -> Result<Name> {
@@ -231,10 +299,11 @@ mod tests {
             ("dfs://nn:8020/a/b", "/a/b"),
             ("dfs:///a", "/a"),
             ("dfs:/a", "/a"),
-            ("dfs://prod", "/"),
         ] {
             assert_eq!(parse(typed.as_bytes()).unwrap().to_bytes(), normal.as_bytes(), "{typed}");
         }
+        let authority = |text| parse(text).unwrap().typed().unwrap().authority.clone();
+        assert_eq!([authority(b"dfs://prod"), authority(b"dfs:///prod")], [Some("prod".into()), None]);
         assert!(parse(b"/a/").unwrap().wants_directory());
         let dots = [&b"/a/.."[..], b"/a/./", b"/a/...", b"/.a/b"].map(|path| parse(path).unwrap().ends_in_dots());
         assert_eq!(dots, [true, true, false, false]);

@@ -40,9 +40,58 @@ enum Part {
 /// Bytes that are not part of a UTF-8 character are numbered from here, above all characters.
 const STRAY_BYTES: u32 = char::MAX as u32 + 1;
 
-/// Whether a name in a cluster path may be a pattern.
-pub fn has_wildcards(name: &[u8]) -> bool {
-    name.iter().any(|byte| b"*?[{\\".contains(byte))
+/// How clearly a name in a cluster path is meant as a pattern.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Wildcards {
+    /// Also for `a[1]`, `photos [2024]` and `{a}`, which would be pointless as patterns.
+    None,
+    /// Only `?` and plain sets, which are also common in names: `Why?`, `film [HD]`.
+    Doubtful,
+    Clear,
+}
+
+pub fn wildcards(name: &[u8]) -> Wildcards {
+    let is_special = |unit: u32| u8::try_from(unit).is_ok_and(|byte| b"*?[]{}\\".contains(&byte));
+    let units = units(name, Syntax::Hadoop);
+    let (mut found, mut rest) = (Wildcards::None, &units[..]);
+    while let Some((&unit, tail)) = rest.split_first() {
+        rest = tail;
+        let has = |units: &[u32], c: char| units.contains(&u32::from(c));
+        let inside = || &tail[..tail.iter().rposition(|unit| *unit == u32::from('}')).unwrap_or(0)];
+        found = found.max(match char::from_u32(unit) {
+            Some('*') => Wildcards::Clear,
+            Some('?') => Wildcards::Doubtful,
+            Some('\\') if tail.first().copied().is_some_and(is_special) => Wildcards::Clear,
+            // An open brace may be closed in a later name.
+            Some('{') if has(inside(), ',') || !has(tail, '}') => Wildcards::Clear,
+            Some('[') => match class(tail, true) {
+                Some((Part::Set { negated, ranges }, after)) => {
+                    rest = after;
+                    let meet =
+                        |a: &RangeInclusive<u32>, b: &RangeInclusive<u32>| a.start() <= b.end() && b.start() <= a.end();
+                    let repeats = ranges.iter().enumerate().any(|(at, a)| ranges[..at].iter().any(|b| meet(a, b)));
+                    let is_digit = |range: &RangeInclusive<u32>| {
+                        range.start() == range.end() && (0x30..=0x39).contains(range.start())
+                    };
+                    let is_number = ranges.iter().all(is_digit) && !ranges.is_sorted_by_key(|range| *range.start());
+                    if negated || ranges.iter().any(|range| is_special(*range.start())) {
+                        Wildcards::Clear
+                    } else if repeats || is_number || ranges.iter().any(RangeInclusive::is_empty) {
+                        Wildcards::None
+                    } else if ranges.iter().any(|range| range.start() < range.end()) {
+                        Wildcards::Clear
+                    } else if ranges.len() > 1 {
+                        Wildcards::Doubtful
+                    } else {
+                        Wildcards::None
+                    }
+                }
+                _ => Wildcards::None,
+            },
+            _ => Wildcards::None,
+        });
+    }
+    found
 }
 
 impl Pattern {
@@ -232,6 +281,17 @@ mod tests {
         check(Syntax::Hadoop, &[("?", "é", true), ("[^é]", "è", true), ("[α-ω]", "λ", true), ("[\\]]", "]", true)]);
         check(Syntax::Name, &[("{a,b}", "{a,b}", true), ("??", "é", true), ("[\\]", "\\", true), ("a", "A", false)]);
         check(Syntax::CaselessName, &[("É*.[a-z]D", "été.Md", true)]);
+    }
+
+    #[test]
+    fn common_names_with_brackets_are_not_patterns() {
+        for (expected, names) in [
+            (Wildcards::None, &["a", "a[1]", "photos [2024]", "[2019]", "[2019-2024]", "{id}", "a\\b", "[x", "a]"][..]),
+            (Wildcards::Doubtful, &["Why?", "film [HD]", "a[12]", "[1]?"]),
+            (Wildcards::Clear, &["*", "a[1]*", "[0-9]", "[^a]", "[[]1]", "{a,b}", "{a", "a\\?", "{{a},b}"]),
+        ] {
+            names.iter().for_each(|name| assert_eq!(wildcards(name.as_bytes()), expected, "{name}"));
+        }
     }
 
     #[test]

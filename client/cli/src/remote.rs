@@ -68,6 +68,33 @@ impl Remote {
         Ok((parent.inode, name.clone()))
     }
 
+    /// Whether a symbolic link at `link` with this text would lead to `inode`, in the cluster or as a mount shows it.
+    pub async fn link_leads_to(&self, link: &DfsPath, text: &[u8], inode: InodeId) -> bool {
+        let Some((above, _)) = link.split() else { return false };
+        let Ok(above) = self.real(&above, true).await else { return false };
+        let path = if text.starts_with(b"/") { text.to_vec() } else { [&above.to_bytes()[..], b"/", text].concat() };
+        let mut found = vec![self.dfs.resolve(&self.caller, path).await.ok()];
+        if let Some(view) = link.view().filter(|_| text.starts_with(b"/"))
+            && let Ok(path) = view.resolve_local(self, text.to_vec(), true).await
+        {
+            found.push(self.stat(&path).await.ok());
+        }
+        found.iter().flatten().any(|attr| attr.inode == inode)
+    }
+
+    /// As `place`, for an entry that the command removes or renames: a trailing `/` asks for a directory, and not for a
+    /// symbolic link to one.
+    pub async fn entry(&self, path: &DfsPath) -> Result<(InodeId, Name, Attr)> {
+        let (parent, name) = self.place(path).await?;
+        match self.lookup(parent, &name).await.map_err(|failure| failure.at(path))? {
+            None => Err(Failure::of(ErrorKind::NotFound, "no such file or directory").at(path)),
+            Some(attr) if path.wants_directory() && attr.kind != FileKind::Directory => {
+                Err(Failure::of(ErrorKind::NotADirectory, "not a directory").at(path))
+            }
+            Some(attr) => Ok((parent, name, attr)),
+        }
+    }
+
     pub async fn lookup(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
         match self.dfs.lookup(&self.caller, parent, name).await {
             Ok(attr) => Ok(Some(attr)),
@@ -109,8 +136,16 @@ impl Remote {
         Ok(Walk { remote: self, start: Some((path.clone(), attr)), stack: Vec::new() })
     }
 
+    /// The path in the cluster that `path` leads to. It differs if symbolic links are followed as a mount shows them.
+    pub async fn real(&self, path: &DfsPath, follow: bool) -> Result<DfsPath> {
+        match path.view() {
+            Some(view) => view.resolve(self, path, follow || path.wants_directory()).await,
+            None => Ok(path.clone()),
+        }
+    }
+
     async fn resolve(&self, path: &DfsPath, follow: bool) -> Result<Attr> {
-        let bytes = path.to_bytes();
+        let bytes = self.real(path, follow).await?.to_bytes();
         let attr = match follow || path.wants_directory() {
             true => self.dfs.resolve(&self.caller, bytes).await?,
             false => self.dfs.resolve_nofollow(&self.caller, bytes).await?,

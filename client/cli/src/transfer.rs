@@ -1,10 +1,13 @@
 //! The copy engine under `put`, `get`, `cp` and `sync`. The source and the target are each a `Tree`: local or cluster.
 //!
 //! `plan` maps the operands to target names. `walk` compares directories and queues what differs, by the rules in
-//! `decide`. `work` copies each file under a temporary name and renames it once it is complete and stored. The walkers
-//! and workers are threads, because local I/O blocks; they send their messages to `copy`, which prints them.
+//! `decide`. `work` copies each file under a temporary name and renames it once it is complete and stored. `overlap`
+//! keeps a copy away from its own source. What `--delete` should remove waits in `pending` until `census` has confirmed
+//! the source. The walkers and workers are threads, because local I/O blocks; they send their messages to `copy`, which
+//! prints them.
 
 mod attrs;
+mod census;
 mod cluster;
 mod content;
 mod decide;
@@ -16,7 +19,9 @@ mod flags;
 mod index;
 mod links;
 mod local;
+mod overlap;
 mod pace;
+mod pending;
 mod pieces;
 mod plan;
 mod progress;
@@ -25,6 +30,7 @@ mod session;
 mod temporary;
 mod tree;
 mod walk;
+mod wildcard;
 mod work;
 
 use std::path::PathBuf;
@@ -34,11 +40,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use self::cluster::ClusterTree;
-pub use self::decide::{Existing, Keep, Options};
+pub use self::decide::{Delete, Existing, Keep, Options};
 use self::engine::{Bridge, Engine};
 pub use self::filter::Filter;
 pub use self::flags::{CommonFlags, CopyFlags, split_operands};
 use self::local::LocalTree;
+use self::overlap::Overlap;
 pub use self::pieces::{READ_BYTES, read_ahead};
 pub use self::plan::{Destination, Sources};
 use self::progress::{Counts, Progress};
@@ -47,6 +54,7 @@ pub use self::temporary::random_name as temporary_name;
 use self::tree::Tree;
 use crate::context::Context;
 use crate::error::{Failure, Result};
+use crate::operands::mounts::Devices;
 use crate::remote::Remote;
 
 /// Messages that may wait to be printed.
@@ -71,15 +79,20 @@ pub async fn copy(
     // Reading the mask changes it for a moment, so no worker may be the first to read it.
     crate::users::umask();
     let bridge = Bridge::new(context.interrupt.child_token());
-    let tree = |in_cluster: bool| -> Box<dyn Tree> {
-        if in_cluster { Box::new(ClusterTree::new(remote, &bridge)) } else { Box::new(LocalTree::new(&bridge)) }
+    let devices = Arc::new(Devices::read(context.config()?.cluster.to_string()));
+    let tree = |in_cluster: bool, view| -> Box<dyn Tree> {
+        if in_cluster {
+            Box::new(ClusterTree::new(remote, view, &bridge))
+        } else {
+            Box::new(LocalTree::new(&devices, &bridge))
+        }
     };
     let counts = Arc::new(Counts::default());
     let mut progress = Progress::new(&context.out, verb, &options, Arc::clone(&counts), tally);
     let (events, mut received) = mpsc::channel(EVENTS_MAX);
-    let stores = destination.in_cluster && !options.dry_run;
-    let (source, target) = (tree(in_cluster), tree(destination.in_cluster));
-    let engine = Engine::new(source, target, options, bridge.clone(), counts, events, context.out.verbose);
+    let trees = (tree(in_cluster, None), tree(destination.in_cluster, destination.view.clone()));
+    let overlap = Overlap::new(remote, remote.dfs.root().await?, devices);
+    let engine = Engine::new(trees, overlap, options, bridge.clone(), counts, events, context.out.verbose);
     let running = tokio::task::spawn_blocking(move || engine.run(found, operands, &destination));
     let timer = bridge.clone();
     let timer = tokio::spawn(async move {
@@ -106,14 +119,12 @@ pub async fn copy(
     if context.interrupt.is_cancelled() {
         return Err(Failure::interrupted());
     }
-    ran.and(printed)?;
+    printed?;
     if bridge.stop.is_cancelled() {
         return Err(Failure::temporary("the copy stopped because the cluster does not accept writes")
             .hint("`dfs status` shows which nodes respond; `dfs sync` copies only what is missing"));
     }
-    if stores {
-        remote.dfs.store_all().await?;
-    }
+    ran?;
     progress.end()
 }
 

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, trash};
 
 use crate::context::Context;
-use crate::error::{Failure, Result, Tally};
+use crate::error::{Exit, Failure, Result, Tally};
 use crate::path::{DfsPath, parse_name};
-use crate::pattern::{Pattern, Syntax, has_wildcards, split_alternatives};
+use crate::pattern::{Pattern, Syntax, Wildcards, split_alternatives, wildcards};
 use crate::remote::Remote;
-use crate::text::plural;
+use crate::text::{plural, quote};
 
 /// Paths that one pattern may match, at any of its levels.
 const MATCHES_MAX: usize = 250_000;
@@ -20,8 +20,34 @@ const ALTERNATIVES_MAX: usize = 1000;
 /// The paths that an operand stands for, sorted by name; empty if it is a pattern that matches nothing. An operand that
 /// is not a pattern is returned whether or not it exists.
 pub async fn matches(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
-    let is_pattern = |names: &[Name]| names.iter().any(|name| has_wildcards(name.as_bytes()));
-    let (mut base, mut rest) = (DfsPath::root(), path.names());
+    let warn = |failure: Failure| {
+        context.out.warning(format!("{failure}; the pattern skips this directory"));
+        Ok(())
+    };
+    find(remote, path, &warn).await
+}
+
+/// As `matches`, for a command to which a missing name is no error. It cannot take `Why?` for a pattern on the
+/// evidence of one match, because the user may have meant a file that is gone or that the command should create.
+pub async fn matches_unambiguously(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
+    require_unambiguous(path, matches(context, remote, path).await?)
+}
+
+/// As `expand`, for the sources of a command that deletes what they lack: the pattern may not skip a directory.
+pub async fn expand_completely(remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
+    require_any(path, require_unambiguous(path, find(remote, path, &Err).await?)?)
+}
+
+/// Decides whether a pattern goes on after a directory that it cannot search.
+type OnSkip<'a> = &'a dyn Fn(Failure) -> Result;
+
+fn wildcards_in(names: &[Name]) -> Wildcards {
+    names.iter().map(|name| wildcards(name.as_bytes())).max().unwrap_or(Wildcards::None)
+}
+
+async fn find(remote: &Remote, path: &DfsPath, on_skip: OnSkip<'_>) -> Result<Vec<DfsPath>> {
+    let is_pattern = |names: &[Name]| wildcards_in(names) != Wildcards::None;
+    let (mut base, mut rest) = (DfsPath::root().seen_through(path.view().cloned()), path.names());
     while is_pattern(rest) && existing(remote.lstat(&base.join(&rest[0])).await)?.is_some() {
         (base, rest) = (base.join(&rest[0]), &rest[1..]);
     }
@@ -31,14 +57,17 @@ pub async fn matches(context: &Context, remote: &Remote, path: &DfsPath) -> Resu
     let rest = rest.iter().map(Name::as_bytes).collect::<Vec<_>>().join(&b'/');
     let mut found = BTreeSet::new();
     for alternative in alternatives(rest).map_err(|failure| failure.at(path))? {
-        found.extend(search(context, remote, &base, &alternative).await.map_err(|failure| failure.at(path))?);
+        found.extend(search(remote, &base, &alternative, on_skip).await.map_err(|failure| failure.at(path))?);
         check_limit(found.len()).map_err(|failure| failure.at(path))?;
     }
     let mut paths = Vec::new();
     for one in found {
         let needs_directory = path.wants_directory() || path.ends_in_dots();
-        if !needs_directory || directory(remote, &one).await?.is_some() {
-            paths.push(one.ending_like(path));
+        match if needs_directory { directory(remote, &one).await.map(|found| found.is_some()) } else { Ok(true) } {
+            Ok(true) => paths.push(one.ending_like(path)),
+            Ok(false) => {}
+            Err(failure) if leaves_cluster(&failure) => on_skip(failure)?,
+            Err(failure) => return Err(failure),
         }
     }
     Ok(paths)
@@ -46,7 +75,23 @@ pub async fn matches(context: &Context, remote: &Remote, path: &DfsPath) -> Resu
 
 /// As `matches`, but a pattern that matches nothing is an error.
 pub async fn expand(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
-    let paths = matches(context, remote, path).await?;
+    require_any(path, matches(context, remote, path).await?)
+}
+
+fn require_unambiguous(path: &DfsPath, paths: Vec<DfsPath>) -> Result<Vec<DfsPath>> {
+    match &paths[..] {
+        [only] if only != path && wildcards_in(path.names()) == Wildcards::Doubtful => Err(ambiguous(path, only)),
+        _ => Ok(paths),
+    }
+}
+
+fn ambiguous(path: &DfsPath, found: &DfsPath) -> Failure {
+    Failure::usage(format!("ambiguous: nothing has this name, but as a pattern it matches {found}"))
+        .at(path)
+        .hint(format!("if you mean that path, write {}", quote(found.to_bytes())))
+}
+
+fn require_any(path: &DfsPath, paths: Vec<DfsPath>) -> Result<Vec<DfsPath>> {
     if paths.is_empty() {
         let message = "no such file or directory, and nothing matches it as a pattern";
         return Err(Failure::of(ErrorKind::NotFound, message).at(path));
@@ -74,23 +119,32 @@ pub async fn expand_one(context: &Context, remote: &Remote, path: &DfsPath) -> R
     only(path, expand(context, remote, path).await?)
 }
 
-/// A path that the command may create. Its last name is literal, unless it has `*` or `?` and matches a directory.
-/// Brackets and braces are too common in new names. A pattern must match only one directory.
-pub async fn destination(context: &Context, remote: &Remote, path: &DfsPath) -> Result<DfsPath> {
-    let Some((above, name)) = path.split() else { return Ok(path.clone()) };
-    if name.as_bytes().iter().any(|byte| b"*?".contains(byte)) {
+/// Where a command puts `sources` files. The last name is literal, unless it has `*` or `?` and matches a directory.
+/// Brackets and braces are too common in new names. So is `?`, if the command could also create the name.
+pub async fn destination(context: &Context, remote: &Remote, path: &DfsPath, sources: usize) -> Result<DfsPath> {
+    let name = path.names().last().map_or(&[][..], Name::as_bytes);
+    if name.iter().any(|byte| b"*?".contains(byte)) {
         let mut directories = Vec::new();
         for found in matches(context, remote, path).await? {
             if directory(remote, &found).await?.is_some() {
                 directories.push(found);
             }
         }
-        if !directories.is_empty() {
+        if let Some(found) = directories.first() {
+            if sources < 2 && !name.contains(&b'*') && found.names().last() != path.names().last() {
+                return Err(ambiguous(path, found));
+            }
             return only(path, directories);
         }
     }
+    new_name(context, remote, path).await
+}
+
+/// A path that the command creates. Its last name is literal, and a pattern before it must match only one directory.
+pub async fn new_name(context: &Context, remote: &Remote, path: &DfsPath) -> Result<DfsPath> {
+    let Some((above, name)) = path.split() else { return Ok(path.clone()) };
     let parents = matches(context, remote, &above).await?;
-    if parents.is_empty() {
+    if parents.iter().all(|parent| *parent == above) {
         return Ok(path.clone());
     }
     Ok(only(&above, parents)?.join(name).ending_like(path))
@@ -119,17 +173,18 @@ fn alternatives(pattern: Vec<u8>) -> Result<Vec<Vec<u8>>> {
 }
 
 /// Matches `pattern` below `base`, one level at a time.
-async fn search(context: &Context, remote: &Remote, base: &DfsPath, pattern: &[u8]) -> Result<Vec<DfsPath>> {
+async fn search(remote: &Remote, base: &DfsPath, pattern: &[u8], on_skip: OnSkip<'_>) -> Result<Vec<DfsPath>> {
     let mut level = vec![base.clone()];
     for part in pattern.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")) {
         let name = parse_name(part)?;
-        let pattern = has_wildcards(part).then(|| Pattern::new(part, Syntax::Hadoop)).transpose()?;
+        let pattern = (wildcards(part) != Wildcards::None).then(|| Pattern::new(part, Syntax::Hadoop)).transpose()?;
         let mut below = Vec::new();
         for parent in &level {
             match children(remote, parent, &name, pattern.as_ref(), &mut below).await {
                 Err(failure) if failure.wire_kind() == Some(ErrorKind::AccessDenied) && parent != base => {
-                    context.out.warning(format!("{parent}: permission denied; the pattern skips this directory"));
+                    on_skip(Failure::of(ErrorKind::AccessDenied, "permission denied").at(parent))?;
                 }
+                Err(failure) if leaves_cluster(&failure) && parent != base => on_skip(failure)?,
                 done => done?,
             }
         }
@@ -164,6 +219,11 @@ async fn children(
 
 async fn directory(remote: &Remote, path: &DfsPath) -> Result<Option<Attr>> {
     Ok(existing(remote.stat(path).await)?.filter(|attr| attr.kind == FileKind::Directory))
+}
+
+/// Resolving a path is a usage error only if a symbolic link leads out of the mount.
+fn leaves_cluster(failure: &Failure) -> bool {
+    failure.exit == Exit::Usage
 }
 
 fn existing(attr: Result<Attr>) -> Result<Option<Attr>> {

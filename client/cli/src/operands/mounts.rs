@@ -1,26 +1,19 @@
-//! Translates local paths below a dfs mount point into cluster paths, and finds the cluster of the mount.
+//! The dfs mounts of this machine: which cluster and directory each one shows.
 
+use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
-use std::time::Duration;
+use std::sync::OnceLock;
 
-use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_fuse::mountinfo::{self, Mounted};
-use dfs_proto::ErrorKind;
+use dfs_client::ClusterConfig;
+use dfs_fuse::mountinfo::Mounted;
 
-use crate::context::{Context, load_config};
+use super::kernel::{Table, unless_stuck};
 use crate::error::{Failure, Result};
-use crate::local::mounts::FUSE_TYPE;
-use crate::path::{DfsPath, Form};
-use crate::users;
-
-/// The mount process answers without asking the cluster, so only a stopped process takes this long.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
 /// What a mount shows. The mount process publishes it as the attribute `dfs_fuse::origin::NAME`.
-#[derive(PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Origin {
     pub cluster: String,
     pub cluster_file: PathBuf,
@@ -39,16 +32,14 @@ impl Origin {
         Some(Origin { cluster, cluster_file: fields.next()?.into(), subdir: fields.next()?.into() })
     }
 
-    fn of(mount: &Mounted) -> Result<Origin> {
-        let (done, answer) = mpsc::channel();
+    pub(super) fn of(mount: &Mounted) -> Result<Origin> {
         let mountpoint = mount.mountpoint.clone();
-        // A detached thread, because the call cannot be cancelled.
-        std::thread::spawn(move || {
+        let read = move || {
             let mut value = vec![0; 3 * dfs_proto::limits::PATH_MAX];
-            let len = rustix::fs::getxattr(&mountpoint, dfs_fuse::origin::NAME, &mut value[..]);
-            let _ = done.send(len.ok().and_then(|len| Origin::decode(&value[..len])));
-        });
-        answer.recv_timeout(ANSWER_WAIT).ok().flatten().ok_or_else(|| {
+            let len = rustix::fs::getxattr(&mountpoint, dfs_fuse::origin::NAME, &mut value[..]).ok()?;
+            Origin::decode(&value[..len])
+        };
+        unless_stuck(read).flatten().ok_or_else(|| {
             Failure::usage(format!("cannot find the cluster of the mount on {}", mount.mountpoint.display()))
                 .cause("the mount does not answer, belongs to another user, or was made by an older version")
                 .hint("give the path in the cluster, starting with `/`")
@@ -56,7 +47,7 @@ impl Origin {
     }
 
     /// A mount of `dfs up` has its own key. Commands use the cluster file that lists the mount, if they can read it.
-    fn file_for_commands(&self) -> PathBuf {
+    pub(super) fn file_for_commands(&self) -> PathBuf {
         let lists_mounts = |file: &PathBuf| {
             ClusterConfig::load(file).is_ok_and(|it| it.cluster.to_string() == self.cluster && !it.mounts.is_empty())
         };
@@ -67,110 +58,50 @@ impl Origin {
 
 /// The cluster file of the mount that holds the working directory.
 pub fn cluster_file_here() -> Option<PathBuf> {
-    let table = mountinfo::all().ok()?;
-    let mount = covering(&table, &std::env::current_dir().ok()?)?;
+    let table = Table::read();
+    let mount = table.covering(&std::env::current_dir().ok()?)?;
     Some(Origin::of(mount).ok()?.file_for_commands())
 }
 
-/// Whether an absolute local path is in a dfs mount.
+/// Whether an absolute local path without symbolic links is in a dfs mount.
 pub fn is_mounted(path: &Path) -> bool {
-    covering(&mountinfo::all().unwrap_or_default(), path).is_some()
+    Table::read().covering(path).is_some()
 }
 
-/// Later mounts hide earlier ones.
-fn covering<'a>(table: &'a [Mounted], path: &Path) -> Option<&'a Mounted> {
-    let top = table.iter().rfind(|mount| mount.mountpoint.parent().is_some() && path.starts_with(&mount.mountpoint));
-    top.filter(|mount| mount.fs_type == FUSE_TYPE)
+/// Tells from the device number of a local file whether it is a file of a cluster.
+pub struct Devices {
+    cluster: String,
+    /// A mount is asked for its cluster only when the command meets one of its files.
+    mounts: HashMap<u64, (Mounted, OnceLock<bool>)>,
 }
 
-/// Replaces paths below a mount point by their cluster paths, and selects the mount's cluster if the user named none.
-/// An absolute path stays as it is if the cluster itself has an entry at the path of the mount point.
-pub async fn locate<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>) -> Result {
-    translate(context, paths.into_iter().collect(), false).await
-}
-
-/// As `locate`, for a command that succeeds on a missing path. It would also have worked on the untranslated path, so
-/// the user is told which one is used.
-pub async fn locate_optional<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>) -> Result {
-    translate(context, paths.into_iter().collect(), true).await
-}
-
-async fn translate(context: &Context, mut paths: Vec<&mut DfsPath>, may_be_missing: bool) -> Result {
-    let table = mountinfo::all().unwrap_or_default();
-    let mount_of = |path: &DfsPath| covering(&table, &path.to_local()).filter(|_| path.form() != Form::Cluster);
-    let mounts: Vec<_> = paths.iter().map(|path| mount_of(path)).collect();
-    if mounts.iter().all(Option::is_none) {
-        return Ok(());
-    }
-    let global = &context.global;
-    let selected = (!global.cluster_is_default || global.cluster.exists()).then(|| load_config(&global.cluster));
-    let selected = selected.transpose()?;
-    let selected_id = selected.as_ref().map(|config| config.cluster.to_string());
-    // For each operand, the ID of its cluster; `None` if it belongs to whichever cluster the others select.
-    let mut clusters = vec![selected_id.clone(); paths.len()];
-    for mount in table.iter().filter(|mount| mounts.contains(&Some(*mount))) {
-        let members: Vec<_> = (0..paths.len()).filter(|at| mounts[*at] == Some(mount)).collect();
-        let has = |form: Form| members.iter().any(|at| paths[*at].form() == form);
-        let (has_local, has_absolute) = (has(Form::Local), has(Form::Absolute));
-        let origin = match Origin::of(mount) {
-            Err(_) if !has_local => continue,
-            origin => origin?,
+impl Devices {
+    pub fn read(cluster: String) -> Devices {
+        let with_device = |mount: &Mounted| {
+            let (major, minor) = mount.device.split_once(':')?;
+            Some((rustix::fs::makedev(major.parse().ok()?, minor.parse().ok()?), (mount.clone(), OnceLock::new())))
         };
-        let is_selected = selected_id.as_ref() == Some(&origin.cluster);
-        if !is_selected && !global.cluster_is_default {
-            if has_local {
-                return Err(Failure::usage(format!("{} is a mount of another cluster", mount.mountpoint.display()))
-                    .hint("leave out `--cluster` and unset DFS_CLUSTER to use the cluster of the mount"));
-            }
-            continue;
-        }
-        let file = if is_selected { global.cluster.clone() } else { origin.file_for_commands() };
-        let mountpoint = DfsPath::parse(mount.mountpoint.as_os_str())?;
-        let keeps_absolute = has_absolute
-            && match &selected {
-                Some(other) if !is_selected => exists(other, &mountpoint).await?,
-                _ => exists(&context.config_at(&file)?, &mountpoint).await?,
-            };
-        if !is_selected && (has_local || !keeps_absolute || selected.is_none()) {
-            context.select_cluster(file);
-        }
-        let top = DfsPath::parse(origin.subdir.join(mount.root.strip_prefix("/").unwrap_or(&mount.root)).as_os_str())?;
-        let mut is_ambiguous = false;
-        for at in members {
-            let (path, is_absolute) = (&*paths[at], paths[at].form() == Form::Absolute);
-            if is_absolute && keeps_absolute {
-                continue;
-            }
-            let below = &path.names()[mountpoint.names().len()..];
-            is_ambiguous |= is_absolute && (may_be_missing || below.is_empty());
-            let translated = below.iter().fold(top.clone(), |path, name| path.join(name)).ending_like(path);
-            *paths[at] = translated;
-            clusters[at] = Some(origin.cluster.clone());
-        }
-        if is_ambiguous && selected.is_some() {
-            context.out.note(format!("{mountpoint} is a mount point, so it stands for {top} in its cluster"));
-        }
+        let table = Table::read();
+        let mut mounts: Vec<_> = table.dfs_mounts().collect();
+        // The last one of each device is kept, and it should not be a bind mount of a subdirectory.
+        mounts.sort_by_key(|mount| mount.root.parent().is_none());
+        Devices { cluster, mounts: mounts.into_iter().filter_map(with_device).collect() }
     }
-    let mut clusters = clusters.iter().flatten();
-    if clusters.next().is_some_and(|first| clusters.any(|other| other != first)) {
-        return Err(Failure::usage("the paths are in different clusters")
-            .hint("copy between clusters through a mount, with `dfs put` or `dfs get`"));
-    }
-    Ok(())
-}
 
-async fn exists(config: &ClusterConfig, path: &DfsPath) -> Result<bool> {
-    let dfs = Dfs::connect(config, Options::default()).await?;
-    let found = dfs.resolve_nofollow(&users::caller(), path.to_bytes()).await;
-    let closed = dfs.shutdown().await;
-    let exists = match found {
-        Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => false,
-        // The entry may exist, so the path keeps its meaning.
-        Err(error) if error.kind == ErrorKind::AccessDenied => true,
-        found => found.map(|_| true)?,
-    };
-    closed?;
-    Ok(exists)
+    pub fn mountpoint(&self, device: u64) -> Option<&Path> {
+        self.mounts.get(&device).map(|(mount, _)| mount.mountpoint.as_path())
+    }
+
+    pub fn is_dfs(&self, device: u64) -> bool {
+        self.mounts.contains_key(&device)
+    }
+
+    /// Whether the device shows the command's cluster. A mount that does not name its cluster may do so.
+    pub fn is_own_cluster(&self, device: u64) -> bool {
+        self.mounts.get(&device).is_some_and(|(mount, is_own)| {
+            *is_own.get_or_init(|| Origin::of(mount).ok().is_none_or(|origin| origin.cluster == self.cluster))
+        })
+    }
 }
 
 #[cfg(test)]

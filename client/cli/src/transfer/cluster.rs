@@ -12,8 +12,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dfs_client::{File, MakeOptions, OpenMode};
-use dfs_proto::limits::READDIR_PAGE_MAX;
-use dfs_proto::msg::keys::Users;
 use dfs_proto::msg::meta::{DirEntry, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode};
 use dfs_proto::{
     Attr, ErrorKind, FileKind, InodeId, Name, SessionId, SetAttr, SetTime, XattrMode, XattrName, XattrValue,
@@ -23,10 +21,12 @@ use parking_lot::Mutex;
 
 use self::file::{ClusterReader, ClusterWriter};
 use super::engine::Bridge;
+use super::path_of;
 use super::temporary::{self, RESUME_XATTR};
 use super::tree::{Access, Change, Entries, FileId, Meta, NewFile, Node, Reader, Readers, Tree, Writer};
 use crate::error::{Failure, Result};
-use crate::path::parse_name;
+use crate::operands::View;
+use crate::path::{DfsPath, parse_name};
 use crate::remote::Remote;
 use crate::users;
 
@@ -35,6 +35,8 @@ const TOKEN_ATTEMPTS: usize = 4;
 
 pub struct ClusterTree {
     remote: Remote,
+    /// The mount through which the user named this side.
+    view: Option<Arc<View>>,
     bridge: Bridge,
     /// The token, and the session that has locked it.
     claim: Mutex<Option<(SessionId, u32)>>,
@@ -66,6 +68,7 @@ pub fn meta_of(attr: &Attr) -> Meta {
         data_bytes: attr.mapped_bytes.min(attr.size_bytes),
         atime: attr.atime,
         mtime: attr.mtime,
+        born: Some(attr.crtime),
         replication: (attr.kind == FileKind::File).then_some(attr.replication),
         may_have_xattrs: !attr.xattrs.is_empty(),
         access: Access::Direct,
@@ -100,9 +103,10 @@ fn claim_of(token: u32) -> LockClaim {
 }
 
 impl ClusterTree {
-    pub fn new(remote: &Remote, bridge: &Bridge) -> ClusterTree {
+    pub fn new(remote: &Remote, view: Option<Arc<View>>, bridge: &Bridge) -> ClusterTree {
         ClusterTree {
             remote: remote.clone(),
+            view,
             bridge: bridge.clone(),
             claim: Mutex::new(None),
             in_use: InUse::default(),
@@ -116,6 +120,13 @@ impl ClusterTree {
         request: impl Future<Output = std::result::Result<T, E>>,
     ) -> Result<T> {
         self.bridge.wait(request)?.map_err(|error| failure(path, error))
+    }
+
+    /// Where the path leads if this side was named through a mount.
+    fn through_mount(&self, path: &Path) -> Result<Option<DfsPath>> {
+        let Some(view) = &self.view else { return Ok(None) };
+        let named = DfsPath::from_bytes(path.as_os_str().as_bytes())?;
+        self.ask(path, view.resolve(&self.remote, &named, true)).map(Some)
     }
 
     fn reserve(&self, dir: &Node, name: &OsStr) -> Option<Reservation> {
@@ -146,7 +157,9 @@ impl Tree for ClusterTree {
     }
 
     fn resolve(&self, path: &Path) -> Result<Option<Node>> {
-        match self.bridge.wait(self.remote.dfs.resolve(&self.remote.caller, path.as_os_str().as_bytes()))? {
+        let real =
+            self.through_mount(path)?.map_or_else(|| path.as_os_str().as_bytes().to_vec(), |real| real.to_bytes());
+        match self.bridge.wait(self.remote.dfs.resolve(&self.remote.caller, real))? {
             Ok(attr) => Ok(Some(Node { path: path.to_owned(), meta: meta_of(&attr) })),
             Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(failure(path, error)),
@@ -187,21 +200,11 @@ impl Tree for ClusterTree {
         page.into_iter().flat_map(|page| page.entries).map(|entry| OsString::from_vec(entry.name.into())).collect()
     }
 
-    fn contains(&self, outer: &Node, inner: &Node) -> Result<bool> {
-        let (mut at, scope) = (inode(inner), self.ask(&inner.path, self.remote.dfs.scope())?);
-        for _ in 0..READDIR_PAGE_MAX {
-            if at == inode(outer) || at == scope.root() {
-                break;
-            }
-            // Only the parent is used, so the caller needs no permission to read the directory, unless the key maps root.
-            let caller = if scope.users == Users::Any { &dfs_proto::Caller::ROOT } else { &self.remote.caller };
-            match self.bridge.wait(self.remote.dfs.read_dir(caller, at, 0, 1, false))? {
-                // A copy cannot descend through a directory that it cannot list.
-                Err(error) if error.kind == ErrorKind::AccessDenied => break,
-                page => at = self.ask(&inner.path, std::future::ready(page))?.parent,
-            }
-        }
-        Ok(at == inode(outer))
+    fn link_end(&self, path: &Path) -> Result<Option<(Node, OsString)>> {
+        let real = self.through_mount(path)?;
+        let Some((above, name)) = real.as_ref().and_then(DfsPath::split) else { return Ok(None) };
+        let meta = meta_of(&self.ask(path, self.remote.stat(&above))?);
+        Ok(Some((Node { path: path_of(above.to_bytes()), meta }, OsStr::from_bytes(name.as_bytes()).to_owned())))
     }
 
     fn read_link(&self, node: &Node) -> Result<Vec<u8>> {
@@ -261,6 +264,10 @@ impl Tree for ClusterTree {
             removed.map_err(|error| failure(&dir.path.join(name), error))
         });
         self.bridge.wait(join_all(removals)).unwrap_or_else(|failure| vec![Err(failure); entries.len()])
+    }
+
+    fn store(&self, _dir: &Node) -> Result {
+        Ok(self.bridge.transfer(self.remote.dfs.store_all())??)
     }
 
     fn change(&self, node: &Node, change: Change) -> Result {

@@ -106,6 +106,9 @@ fn write(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Resul
 
 /// The directory and name that a chain of symbolic links ends at.
 fn behind_links(engine: &Engine, mut dir: Node, mut name: OsString) -> Result<(Node, OsString)> {
+    if let Some(end) = engine.target.link_end(&dir.path.join(&name))? {
+        return Ok(end);
+    }
     for _ in 0..SYMLINKS_MAX {
         let link = engine.target.child(&dir, &name)?.filter(|found| found.meta.kind == FileKind::Symlink);
         let Some(link) = link else { return Ok((dir, name)) };

@@ -27,6 +27,17 @@ pub enum Keep {
     Everything,
 }
 
+/// How `sync` removes what the source does not have.
+#[derive(Clone, Copy, Debug)]
+pub struct Delete {
+    /// Before copying instead of afterwards.
+    pub before: bool,
+    /// Nothing is removed if there are more entries than this.
+    pub max: Option<u64>,
+    /// Also from a root directory.
+    pub in_root: bool,
+}
+
 #[derive(Debug)]
 pub struct Options {
     pub existing: Existing,
@@ -34,7 +45,7 @@ pub struct Options {
     /// Follow rsync instead of cp: skip what is unchanged, and replace an entry of another type.
     pub sync: bool,
     pub checksum: bool,
-    pub delete: bool,
+    pub delete: Option<Delete>,
     pub dry_run: bool,
     pub recursive: bool,
     pub filter: Filter,
@@ -59,14 +70,16 @@ pub enum Step {
 /// The step for a source that is not a directory.
 pub fn step(options: &Options, source: &Meta, target: Option<&Meta>) -> Step {
     let Some(target) = target else { return Step::Copy };
+    let is_file = source.kind == FileKind::File;
     match options.existing {
         Existing::Refuse => return Step::Refuse,
         Existing::Skip => return Step::Skip,
+        // rsync compares the times only of two regular files.
+        Existing::ReplaceOlder if options.sync && !(is_file && target.kind == FileKind::File) => {}
         Existing::ReplaceOlder if target.mtime > source.mtime => return Step::Skip,
         Existing::ReplaceOlder if target.mtime == source.mtime && !options.sync => return Step::Skip,
         Existing::ReplaceOlder | Existing::Replace => {}
     }
-    let is_file = source.kind == FileKind::File;
     if !options.sync
         || source.kind != target.kind
         || is_file && source.size_bytes != target.size_bytes
@@ -112,7 +125,7 @@ mod tests {
             keep: Keep::Everything,
             sync,
             checksum,
-            delete: false,
+            delete: None,
             dry_run: false,
             recursive: true,
             filter: Filter::default(),
@@ -147,5 +160,9 @@ mod tests {
             assert_eq!(targets.each_ref().map(|target| step(&options, &source, Some(target))), expected, "{options:?}");
             assert_eq!(step(&options, &source, None), Copy);
         }
+        let newer_link = test_meta(FileKind::Symlink, 1, 6);
+        let steps =
+            [true, false].map(|sync| step(&options(Existing::ReplaceOlder, sync, false), &source, Some(&newer_link)));
+        assert_eq!(steps, [Copy, Skip]);
     }
 }

@@ -1,9 +1,9 @@
-//! What `sync` removes from the target. Excluded entries stay, and so do the directories that hold them.
+//! Removes entries from the target of `sync`. Excluded entries stay, and so do the directories that hold them.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use dfs_proto::{ErrorKind, FileKind, InodeId, trash};
+use dfs_proto::{ErrorKind, FileKind};
 
 use super::dir::{self, DEPTH_MAX, Dir};
 use super::engine::Engine;
@@ -15,34 +15,18 @@ use crate::error::{Failure, Result};
 /// Files that are removed at once.
 const BATCH: usize = 128;
 
-/// Removes entries that the source does not have.
-pub fn extraneous(engine: &Engine, dir: &Dir<'_>, entries: impl IntoIterator<Item = (OsString, Meta)>) {
-    let Some(existing) = &dir.existing else { return };
-    let is_root = engine.target.is_cluster() && existing.meta.id.1 == InodeId::ROOT.0;
-    let mut entries: Vec<_> = entries.into_iter().collect();
-    entries.retain(|(name, meta)| {
-        !(is_root && name == trash::DIRECTORY
-            || engine.options.filter.excludes(&dir.relative.join(name), meta.is_dir()))
-    });
-    entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-    if !entries.is_empty() {
-        dir.target();
-        remove_all(engine, existing, &dir.relative, entries.into_iter().map(Ok), dir.depth);
-    }
+pub fn not_empty(path: &Path) -> Failure {
+    Failure::of(ErrorKind::NotEmpty, "is a directory that is not empty").at(path.display())
 }
 
-/// Removes an entry whose name the source uses for another type. A directory with contents needs `--delete`.
+/// Removes a file or an empty directory whose name the source uses for another type.
 pub fn obstacle(engine: &Engine, dir: &Dir<'_>, name: &OsStr, meta: Meta) -> Result {
     let Some(existing) = &dir.existing else { return Ok(()) };
     let node = Node { path: dir.path.join(name), meta };
-    let not_empty = || Failure::of(ErrorKind::NotEmpty, "is a directory that is not empty").at(node.path.display());
-    if node.meta.is_dir() && !engine.options.delete && !engine.target.first_names(&node).is_empty() {
-        return Err(not_empty().hint("--delete replaces it"));
+    if node.meta.is_dir() && engine.options.delete.is_none() && !engine.target.first_names(&node).is_empty() {
+        return Err(not_empty(&node.path).hint("--delete replaces it"));
     }
     dir.target();
-    if node.meta.is_dir() && !empty(engine, &node, &dir.relative.join(name), dir.depth) {
-        return Err(not_empty());
-    }
     if !engine.options.dry_run {
         engine.target.remove(existing, &[(name.to_owned(), node.meta.kind)]).remove(0)?;
     }
@@ -50,58 +34,104 @@ pub fn obstacle(engine: &Engine, dir: &Dir<'_>, name: &OsStr, meta: Meta) -> Res
     Ok(())
 }
 
-/// Returns whether the directory is empty now.
-fn empty(engine: &Engine, dir: &Node, relative: &Path, depth: usize) -> bool {
-    if depth >= DEPTH_MAX {
-        engine.fail(Failure::failed(format!("is more than {DEPTH_MAX} levels deep")).at(dir.path.display()));
-        return false;
-    }
-    if !engine.options.dry_run {
-        dir::open_up(engine, dir);
-    }
-    remove_all(engine, dir, relative, engine.target.list(dir, &|_| true), depth + 1)
+/// Goes through trees of the target, and either removes their entries or only counts them.
+pub struct Sweep<'a> {
+    engine: &'a Engine,
+    removes: bool,
+    count: u64,
 }
 
-/// Returns whether all the entries are gone.
-fn remove_all(
-    engine: &Engine,
-    dir: &Node,
-    relative: &Path,
-    entries: impl Iterator<Item = Result<(OsString, Meta)>>,
-    depth: usize,
-) -> bool {
-    let (mut all_gone, mut batch) = (true, Vec::new());
-    for entry in entries {
-        if engine.bridge.check().is_err() {
+impl<'a> Sweep<'a> {
+    pub fn counting(engine: &'a Engine) -> Sweep<'a> {
+        Sweep { engine, removes: false, count: 0 }
+    }
+
+    pub fn removing(engine: &'a Engine) -> Sweep<'a> {
+        Sweep { engine, removes: true, count: 0 }
+    }
+
+    pub fn removes(&self) -> bool {
+        self.removes
+    }
+
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Returns whether `dir`, an entry of `parent`, is empty now.
+    pub fn empty(&mut self, parent: &Node, dir: &Node, relative: &Path, depth: usize) -> bool {
+        let engine = self.engine;
+        let allowed = if depth >= DEPTH_MAX {
+            Err(Failure::failed(format!("is more than {DEPTH_MAX} levels deep")).at(dir.path.display()))
+        } else if engine.target.is_mount_point(parent, dir) {
+            let failure = Failure::failed("is a mount point, which --delete does not empty").at(dir.path.display());
+            Err(failure.hint("protect it with --exclude"))
+        } else {
+            engine.overlap.require_spared(engine, dir)
+        };
+        if engine.ok(allowed).is_none() {
             return false;
         }
-        let Some((name, meta)) = engine.ok(entry) else {
-            all_gone = false;
-            continue;
-        };
-        let (relative, node) = (relative.join(&name), Node { path: dir.path.join(&name), meta });
-        let is_excluded =
-            temporary::parse(&name).is_none() && engine.options.filter.excludes(&relative, node.meta.is_dir());
-        if is_excluded || node.meta.is_dir() && !empty(engine, &node, &relative, depth) {
-            all_gone = false;
-            continue;
+        if self.removes && !engine.options.dry_run {
+            dir::open_up(engine, dir);
         }
-        batch.push((name, node.meta.kind));
-        if batch.len() == BATCH {
-            all_gone &= remove_batch(engine, dir, &std::mem::take(&mut batch));
-        }
+        // A directory of the user's may be unreadable until it is opened up, which matters only to an exact count.
+        let reports = self.removes || engine.options.delete.is_some_and(|delete| delete.max.is_some());
+        let entries = engine.target.list(dir, &|_| true).filter(|entry| reports || entry.is_ok());
+        self.entries(dir, relative, entries, depth + 1)
     }
-    remove_batch(engine, dir, &batch) && all_gone
-}
 
-fn remove_batch(engine: &Engine, dir: &Node, batch: &[(OsString, FileKind)]) -> bool {
-    let results = if engine.options.dry_run { vec![Ok(()); batch.len()] } else { engine.target.remove(dir, batch) };
-    let mut all_gone = true;
-    for ((name, _), result) in batch.iter().zip(results) {
-        match engine.ok(result) {
-            Some(()) => engine.did(Action::Delete, &dir.path.join(name)),
-            None => all_gone = false,
+    /// Returns whether all the entries are gone.
+    pub fn entries(
+        &mut self,
+        dir: &Node,
+        relative: &Path,
+        entries: impl Iterator<Item = Result<(OsString, Meta)>>,
+        depth: usize,
+    ) -> bool {
+        let (engine, mut all_gone, mut batch) = (self.engine, true, Vec::new());
+        for entry in entries {
+            if engine.bridge.check().is_err() {
+                return false;
+            }
+            let Some((name, meta)) = engine.ok(entry) else {
+                all_gone = false;
+                continue;
+            };
+            let node = Node { path: dir.path.join(&name), meta };
+            let is_excluded = temporary::parse(&name).is_none()
+                && engine.options.filter.excludes_in(relative, &name, node.meta.is_dir());
+            let may_go = !is_excluded
+                && match node.meta.is_dir() {
+                    true => self.empty(dir, &node, &relative.join(&name), depth),
+                    false => engine.ok(engine.overlap.require_spared(engine, &node)).is_some(),
+                };
+            if !may_go {
+                all_gone = false;
+                continue;
+            }
+            batch.push((name, node.meta.kind));
+            if batch.len() == BATCH {
+                all_gone &= self.batch(dir, &std::mem::take(&mut batch));
+            }
         }
+        self.batch(dir, &batch) && all_gone
     }
-    all_gone
+
+    fn batch(&mut self, dir: &Node, batch: &[(OsString, FileKind)]) -> bool {
+        let engine = self.engine;
+        self.count += batch.len() as u64;
+        if !self.removes {
+            return true;
+        }
+        let results = if engine.options.dry_run { vec![Ok(()); batch.len()] } else { engine.target.remove(dir, batch) };
+        let mut all_gone = true;
+        for ((name, _), result) in batch.iter().zip(results) {
+            match engine.ok(result) {
+                Some(()) => engine.did(Action::Delete, &dir.path.join(name)),
+                None => all_gone = false,
+            }
+        }
+        all_gone
+    }
 }

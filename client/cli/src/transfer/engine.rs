@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Instant;
@@ -13,17 +13,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::decide::Options;
 use super::links::Links;
+use super::overlap::Overlap;
 use super::pace::Pace;
-use super::plan::{self, Destination, Source};
+use super::pending::Pending;
+use super::plan::{self, Destination, Plan, Source};
 use super::progress::{Action, Counts, Event};
 use super::queue::{Queue, Stack};
 use super::tree::{Node, Tree};
 use super::walk::Walk;
-use super::work;
+use super::work::{self, Item};
 use crate::error::{Exit, Failure, Result};
 
 /// Directories that are compared at once.
-const WALKERS: usize = 4;
+pub const WALKERS: usize = 4;
 
 /// Enough for the recursion into the deepest tree.
 const STACK_BYTES: usize = 16 << 20;
@@ -68,6 +70,7 @@ impl Bridge {
 pub struct Engine {
     pub source: Box<dyn Tree>,
     pub target: Box<dyn Tree>,
+    pub overlap: Overlap,
     pub options: Options,
     pub bridge: Bridge,
     pub counts: Arc<Counts>,
@@ -77,12 +80,26 @@ pub struct Engine {
     /// Derived from the destination, so that a repeated command finds its temporary files without a listing.
     preferred_token: OnceLock<u32>,
     failures_in_a_row: AtomicUsize,
+    has_failed: AtomicBool,
+}
+
+/// One walk over the sources.
+#[derive(Clone, Copy)]
+pub struct Pass<'a, 'r> {
+    pub links: &'r Links<Item<'a>>,
+    /// Collects what `--delete` should remove.
+    pub pending: Option<&'r Pending<'a>>,
+    /// `false` if the pass only collects.
+    pub copies: bool,
+    /// Later rounds do not write through symbolic links, which an earlier round may have created.
+    pub is_first: bool,
+    pub is_last: bool,
 }
 
 impl Engine {
     pub fn new(
-        source: Box<dyn Tree>,
-        target: Box<dyn Tree>,
+        (source, target): (Box<dyn Tree>, Box<dyn Tree>),
+        overlap: Overlap,
         options: Options,
         bridge: Bridge,
         counts: Arc<Counts>,
@@ -90,35 +107,81 @@ impl Engine {
         verbose: bool,
     ) -> Engine {
         let pace = options.bytes_per_s.map(|rate| Pace::new(rate, Instant::now()));
-        let (preferred_token, failures_in_a_row) = Default::default();
-        Engine { source, target, options, bridge, counts, pace, events, verbose, preferred_token, failures_in_a_row }
+        let (preferred_token, failures_in_a_row, has_failed) = Default::default();
+        Engine {
+            source,
+            target,
+            overlap,
+            options,
+            bridge,
+            counts,
+            pace,
+            events,
+            verbose,
+            preferred_token,
+            failures_in_a_row,
+            has_failed,
+        }
     }
 
     pub fn run(&self, sources: Vec<Source>, operands: usize, destination: &Destination) -> Result {
+        // The missing sources have been reported.
+        self.has_failed.store(sources.len() < operands, Ordering::Relaxed);
         let plan = plan::plan(self, sources, operands, destination)?;
         self.preferred_token.get_or_init(|| plan.token());
         let links = Links::new();
+        for (number, round) in plan.rounds.iter().enumerate() {
+            let (is_first, is_last) = (number == 0, number + 1 == plan.rounds.len());
+            let copy = Pass { links: &links, pending: None, copies: true, is_first, is_last };
+            let Some(delete) = self.options.delete else {
+                self.pass(round, copy, |walk| walk.start(&plan, round))?;
+                continue;
+            };
+            // A dry run would find the entries again that it has reported as deleted.
+            let copies = !delete.before || self.options.dry_run;
+            let pending = Pending::new(self);
+            let first = Pass { pending: Some(&pending), copies, is_last: copies, ..copy };
+            self.pass(round, first, |walk| walk.start(&plan, round))?;
+            let unblocked = pending.settle(&plan, round)?;
+            if !copies {
+                drop(unblocked);
+                self.pass(round, copy, |walk| walk.start(&plan, round))?;
+            } else if !unblocked.is_empty() {
+                self.pass(round, copy, |walk| walk.resume(unblocked))?;
+            }
+        }
+        self.store(&plan)
+    }
+
+    /// Waits until the changes so far are stored.
+    pub fn store(&self, plan: &Plan) -> Result {
+        plan.dir.iter().filter(|_| !self.options.dry_run).try_for_each(|dir| self.target.store(dir))
+    }
+
+    fn pass<'a>(&'a self, round: &[Source], pass: Pass<'a, '_>, start: impl FnOnce(&Walk<'a, '_>)) -> Result {
         // A dry run prints in a stable order.
         let serial = self.options.dry_run && !self.options.checksum;
-        for (number, round) in plan.rounds.iter().enumerate() {
-            let has_trees = round.iter().any(|operand| operand.node.meta.is_dir());
-            let workers = if has_trees { self.options.threads } else { self.options.threads.min(round.len()) };
-            let (workers, walkers) = if serial { (1, 1) } else { (workers, if has_trees { WALKERS } else { 0 }) };
-            // Under a rate limit, a finished file would wait long for the rest of its batch.
-            let queue = Queue::new(workers, self.pace.is_none());
-            let walk = Walk { engine: self, queue: &queue, dirs: Stack::new(), links: &links, is_first: number == 0 };
-            thread::scope(|scope| -> Result {
-                let _close = OnDrop(|| queue.close());
-                for _ in 0..workers {
-                    self.spawn(scope, || work::work(self, &queue))?;
-                }
-                walk.start(&plan, round);
-                thread::scope(|scope| (0..walkers).try_for_each(|_| self.spawn(scope, || walk.drain())))?;
-                self.counts.scanned.store(number + 1 == plan.rounds.len(), Ordering::Relaxed);
-                Ok(())
-            })?;
-        }
-        Ok(())
+        let has_trees = round.iter().any(|operand| operand.node.meta.is_dir());
+        let workers = if has_trees { self.options.threads } else { self.options.threads.min(round.len()) };
+        let (workers, walkers) = if serial { (1, 1) } else { (workers, if has_trees { WALKERS } else { 0 }) };
+        // Under a rate limit, a finished file would wait long for the rest of its batch.
+        let queue = Queue::new(workers, self.pace.is_none());
+        let walk = Walk { engine: self, queue: &queue, dirs: Stack::new(), pass };
+        thread::scope(|scope| -> Result {
+            let _close = OnDrop(|| queue.close());
+            for _ in 0..workers {
+                self.spawn(scope, || work::work(self, &queue))?;
+            }
+            start(&walk);
+            self.in_threads(walkers, || walk.drain())?;
+            self.counts.scanned.store(pass.is_last, Ordering::Relaxed);
+            Ok(())
+        })
+    }
+
+    /// Runs `body` in each of `count` threads, and waits for them.
+    pub fn in_threads(&self, count: usize, body: impl Fn() + Sync) -> Result {
+        thread::scope(|scope| (0..count).try_for_each(|_| self.spawn(scope, &body)))
     }
 
     fn spawn<'scope>(&self, scope: &'scope thread::Scope<'scope, '_>, body: impl FnOnce() + Send + 'scope) -> Result {
@@ -144,7 +207,13 @@ impl Engine {
         }
     }
 
+    /// Whether a source was missing or anything has failed since.
+    pub fn has_failed(&self) -> bool {
+        self.has_failed.load(Ordering::Relaxed)
+    }
+
     pub fn fail(&self, failure: Failure) {
+        self.has_failed.store(true, Ordering::Relaxed);
         if failure.exit == Exit::Temporary
             && self.target.is_cluster()
             && self.failures_in_a_row.fetch_add(1, Ordering::Relaxed) + 1 >= OUTAGE_FAILURES

@@ -1,122 +1,111 @@
 //! `--include` and `--exclude`, by rsync's rules: the first pattern that matches decides.
 
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
 
-/// Each `**` doubles the number of globs that a pattern needs.
-const DOUBLE_STARS_MAX: usize = 6;
-
-const CLASSES: [(&str, &str); 8] = [
-    ("[:alnum:]", "a-zA-Z0-9"),
-    ("[:alpha:]", "a-zA-Z"),
-    ("[:blank:]", " \t"),
-    ("[:digit:]", "0-9"),
-    ("[:lower:]", "a-z"),
-    ("[:space:]", " \t-\r"),
-    ("[:upper:]", "A-Z"),
-    ("[:xdigit:]", "0-9a-fA-F"),
-];
+use super::wildcard::Wildcard;
 
 /// The rules in command-line order; `true` includes.
 #[derive(Clone, Default, Debug)]
 pub struct Filter(Vec<(bool, Pattern)>);
 
+/// The value of one `--include` or `--exclude`.
+#[derive(Clone, Debug)]
+enum Rule {
+    /// `!` drops the rules before it.
+    Clear,
+    /// A leading `+ ` or `- ` decides whether the pattern includes, whichever flag it came with.
+    Pattern(Option<bool>, Pattern),
+}
+
 #[derive(Clone, Debug)]
 struct Pattern {
-    any: GlobSet,
-    directories: GlobSet,
+    wildcard: Wildcard,
+    start: Start,
+    /// It ends in `/`.
+    only_directories: bool,
+    /// It ends in `***`, so a directory is matched with a slash after its name.
+    closes_directories: bool,
+}
+
+/// Where in a path a match may start.
+#[derive(Clone, Copy, Debug)]
+enum Start {
+    Top,
+    /// At a slash before the first name, so that `**/a` matches `a`.
+    AboveTop,
+    AnyName,
+    /// So many names before the end.
+    Last(usize),
 }
 
 impl Filter {
-    /// `path` is relative to the top of the transfer.
-    pub fn excludes(&self, path: &Path, is_dir: bool) -> bool {
-        let matches = |pattern: &Pattern| pattern.any.is_match(path) || is_dir && pattern.directories.is_match(path);
-        self.0.iter().find(|(_, pattern)| matches(pattern)).is_some_and(|(includes, _)| !includes)
+    /// Whether the entry `name` of `dir`, which is relative to the top of the transfer, is excluded.
+    pub fn excludes_in(&self, dir: &Path, name: &OsStr, is_dir: bool) -> bool {
+        if self.is_empty() {
+            return false;
+        }
+        let path = [&b"/"[..], dir.join(name).as_os_str().as_bytes(), b"/"].concat();
+        self.0.iter().find(|(_, pattern)| pattern.matches(&path, is_dir)).is_some_and(|(includes, _)| !includes)
     }
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-}
 
-fn parse(text: &str) -> Result<Pattern, String> {
-    let (any, directories) = match (text.strip_suffix("/***"), text.strip_suffix('/')) {
-        (Some(dir), _) => (globs(&format!("{dir}/**"))?, globs(dir)?),
-        (None, Some(dir)) => (Vec::new(), globs(dir)?),
-        (None, None) => (globs(text)?, Vec::new()),
-    };
-    let set = |globs: Vec<String>| {
-        let mut set = GlobSetBuilder::new();
-        for glob in globs {
-            set.add(GlobBuilder::new(&glob).literal_separator(true).backslash_escape(true).build()?);
+    fn push(&mut self, includes: bool, rule: Rule) {
+        match rule {
+            Rule::Clear => self.0.clear(),
+            Rule::Pattern(sign, pattern) => self.0.push((sign.unwrap_or(includes), pattern)),
         }
-        set.build()
-    };
-    let explain = |error: globset::Error| error.kind().to_string();
-    Ok(Pattern { any: set(any).map_err(explain)?, directories: set(directories).map_err(explain)? })
+    }
 }
 
-/// Translates a pattern for globset, where braces are special and `**` works only as a whole component.
-fn globs(pattern: &str) -> Result<Vec<String>, String> {
-    let (start, mut rest) = match pattern.strip_prefix('/') {
-        Some(anchored) => ("", anchored),
-        None => ("**/", pattern.trim_start_matches("**/")),
-    };
-    if rest.is_empty() {
-        return Ok(Vec::new());
-    }
-    let has_wildcards = pattern.contains(['*', '?', '[']);
-    let mut globs = vec![start.to_owned()];
-    while let Some(c) = rest.chars().next() {
-        let (piece, len) = match c {
-            '*' if rest.starts_with("**") => {
-                if globs.len() >= 1 << DOUBLE_STARS_MAX {
-                    return Err(format!("a pattern may contain `**` at most {DOUBLE_STARS_MAX} times"));
-                }
-                globs = globs.iter().flat_map(|glob| [format!("{glob}*"), format!("{glob}*/**/*")]).collect();
-                (String::new(), rest.len() - rest.trim_start_matches('*').len())
+impl Pattern {
+    /// `path` starts and ends with a slash.
+    fn matches(&self, path: &[u8], is_dir: bool) -> bool {
+        let path = if is_dir && self.closes_directories { path } else { &path[..path.len() - 1] };
+        let mut names = (0..path.len()).filter(|at| path[*at] == b'/').map(|at| &path[at + 1..]);
+        (is_dir || !self.only_directories)
+            && match self.start {
+                Start::Top => self.wildcard.matches(&path[1..]),
+                Start::AboveTop => self.wildcard.matches(path),
+                Start::AnyName => names.any(|rest| self.wildcard.matches(rest)),
+                Start::Last(count) => names.nth_back(count - 1).is_some_and(|rest| self.wildcard.matches(rest)),
             }
-            '[' => class(rest)?,
-            '\\' if has_wildcards && rest.len() > 1 => {
-                let escaped: String = rest.chars().take(2).collect();
-                let len = escaped.len();
-                (escaped, len)
-            }
-            '\\' | '{' | '}' => (format!("\\{c}"), 1),
-            _ => (c.to_string(), c.len_utf8()),
-        };
-        globs.iter_mut().for_each(|glob| glob.push_str(&piece));
-        rest = &rest[len..];
     }
-    Ok(globs)
 }
 
-/// The character class at the start of `text` with named classes spelled out, and its length in `text`.
-fn class(text: &str) -> Result<(String, usize), String> {
-    let (mut class, mut rest) = (String::from("["), &text[1..]);
-    while let Some(c) = rest.chars().next() {
-        if let Some((name, members)) = CLASSES.iter().find(|(name, _)| rest.starts_with(name)) {
-            class.push_str(members);
-            rest = &rest[name.len()..];
-            continue;
-        }
-        let closes = c == ']' && !matches!(class.as_str(), "[" | "[!" | "[^");
-        class.push(c);
-        rest = &rest[c.len_utf8()..];
-        if closes {
-            return Ok((class, text.len() - rest.len()));
-        }
-    }
-    Err("a `[` is not closed; write `\\[` for the character itself".into())
+fn parse(text: OsString) -> Result<Rule, String> {
+    let (sign, text) = match text.as_bytes() {
+        b"!" => return Ok(Rule::Clear),
+        b"+ " | b"- " => return Err("a pattern must follow `+ ` or `- `".into()),
+        [sign @ (b'+' | b'-'), b' ', rest @ ..] => (Some(*sign == b'+'), rest),
+        text => (None, text),
+    };
+    let directory = text.strip_suffix(b"/").filter(|rest| !rest.is_empty());
+    let text = directory.unwrap_or(text);
+    let start = match text {
+        [b'/', ..] => Start::Top,
+        [b'*', b'*', ..] => Start::AboveTop,
+        _ if text.windows(2).any(|pair| pair == b"**") => Start::AnyName,
+        _ => Start::Last(text.split(|byte| *byte == b'/').count()),
+    };
+    let wildcard = Wildcard::new(text.strip_prefix(b"/").unwrap_or(text))?;
+    let (only_directories, closes_directories) = (directory.is_some(), text.ends_with(b"***"));
+    Ok(Rule::Pattern(sign, Pattern { wildcard, start, only_directories, closes_directories }))
 }
 
 /// Written by hand, because the derived parser loses the order between two flags.
 impl clap::Args for Filter {
     fn augment_args(command: Command) -> Command {
         let rule = |name: &'static str, help: &'static str| {
-            Arg::new(name).long(name).value_name("PATTERN").action(ArgAction::Append).value_parser(parse).help(help)
+            let parser = OsStringValueParser::new().try_map(parse);
+            Arg::new(name).long(name).value_name("PATTERN").action(ArgAction::Append).value_parser(parser).help(help)
         };
         command
             .arg(rule(
@@ -135,12 +124,14 @@ impl clap::FromArgMatches for Filter {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Filter, clap::Error> {
         let mut rules = Vec::new();
         for (name, includes) in [("include", true), ("exclude", false)] {
-            let patterns = matches.get_many::<Pattern>(name).into_iter().flatten();
+            let patterns = matches.get_many::<Rule>(name).into_iter().flatten();
             let positions = matches.indices_of(name).into_iter().flatten();
             rules.extend(positions.zip(patterns).map(|(at, pattern)| (at, (includes, pattern.clone()))));
         }
         rules.sort_by_key(|(at, _)| *at);
-        Ok(Filter(rules.into_iter().map(|(_, rule)| rule).collect()))
+        let mut filter = Filter::default();
+        rules.into_iter().for_each(|(_, (includes, rule))| filter.push(includes, rule));
+        Ok(filter)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -170,12 +161,21 @@ mod tests {
             ("[[:digit:]x]?", &["1a", "xa"], &["aa"]),
             ("a\\b", &["a\\b"], &["ab"]),
             ("\\**", &["*a"], &["a"]),
+            ("- a", &["a"], &["- a"]),
+            ("+ a", &[], &["a", "+ a"]),
+            ("[a\\]]", &["a", "]"], &["a]", "\\]"]),
+            ("***/***", &["a", "a/", "a/b"], &[]),
+            ("a[!x]b", &["a-b"], &["a/b"]),
+            ("[[:punct:]]", &["%"], &["a", "p]"]),
         ] {
-            let filter = Filter(vec![(false, parse(pattern).unwrap())]);
-            let excludes = |path: &str| filter.excludes(Path::new(path.trim_end_matches('/')), path.ends_with('/'));
+            let mut filter = Filter::default();
+            filter.push(false, parse(pattern.into()).unwrap());
+            let excludes = |path: &str| {
+                filter.excludes_in(Path::new(""), path.trim_end_matches('/').as_ref(), path.ends_with('/'))
+            };
             matching.iter().for_each(|path| assert!(excludes(path), "{pattern} misses {path}"));
             others.iter().for_each(|path| assert!(!excludes(path), "{pattern} matches {path}"));
         }
-        assert!(parse("[a").is_err());
+        assert!(["[a", "[[:word:]]", "*\\", "- "].iter().all(|bad| parse((*bad).into()).is_err()));
     }
 }

@@ -47,7 +47,7 @@ impl CommonFlags {
             },
             sync: false,
             checksum: false,
-            delete: false,
+            delete: None,
             dry_run: false,
             recursive: true,
             filter: Filter::default(),

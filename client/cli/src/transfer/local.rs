@@ -9,26 +9,33 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+use std::sync::Arc;
 
 use dfs_proto::limits::{READDIR_PAGE_MAX, XATTR_LIST_MAX, XATTR_VALUE_MAX};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, FileKind, Timestamp};
-use rustix::fs::{AtFlags, CWD, FileType, Mode, RenameFlags, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{
+    AtFlags, CWD, FileType, Mode, RenameFlags, StatxAttributes, StatxFlags, Timespec, Timestamps, XattrFlags,
+};
 use rustix::io::Errno;
 
 use self::file::{LocalReader, LocalWriter};
 use super::engine::Bridge;
 use super::temporary::{self, RESUME_XATTR};
-use super::tree::{Access, Change, Entries, FileId, Fingerprint, Meta, NewFile, Node, Reader, Readers, Tree, Writer};
+use super::tree::{
+    Access, Change, Entries, FileId, Fingerprint, Meta, NewFile, Node, Reader, Readers, Tree, Writer, timestamp,
+};
 use crate::error::{Failure, Result};
+use crate::operands::mounts::Devices;
 
 pub struct LocalTree {
     bridge: Bridge,
+    devices: Arc<Devices>,
 }
 
 impl LocalTree {
-    pub fn new(bridge: &Bridge) -> LocalTree {
-        LocalTree { bridge: bridge.clone() }
+    pub fn new(devices: &Arc<Devices>, bridge: &Bridge) -> LocalTree {
+        LocalTree { bridge: bridge.clone(), devices: Arc::clone(devices) }
     }
 }
 
@@ -60,6 +67,7 @@ fn meta_of(meta: &fs::Metadata) -> Meta {
         data_bytes: meta.size().min(meta.blocks().saturating_mul(512)),
         atime: Timestamp { secs: meta.atime(), nanos: meta.atime_nsec() as u32 },
         mtime: Timestamp { secs: meta.mtime(), nanos: meta.mtime_nsec() as u32 },
+        born: meta.created().ok().and_then(timestamp),
         replication: None,
         may_have_xattrs: true,
         access: Access::Direct,
@@ -128,6 +136,16 @@ impl Tree for LocalTree {
     fn first_names(&self, dir: &Node) -> Vec<OsString> {
         let entries = fs::read_dir(&dir.path).into_iter().flatten().take(READDIR_PAGE_MAX as usize);
         entries.flatten().map(|entry| entry.file_name()).collect()
+    }
+
+    fn is_mount_point(&self, dir: &Node, node: &Node) -> bool {
+        match rustix::fs::statx(CWD, &node.path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
+            Ok(stat) if stat.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
+                stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+            }
+            // Linux before 5.8.
+            _ => dir.meta.id.0 != node.meta.id.0,
+        }
     }
 
     fn read_link(&self, node: &Node) -> Result<Vec<u8>> {
@@ -215,6 +233,15 @@ impl Tree for LocalTree {
             }
         };
         entries.iter().map(remove).collect()
+    }
+
+    fn store(&self, dir: &Node) -> Result {
+        // A dfs mount stores all of its pending changes when its top directory is synced.
+        match self.devices.mountpoint(dir.meta.id.0).map(fs::File::open) {
+            Some(Ok(top)) => top.sync_all().map_err(|error| failure(&dir.path, error)),
+            // A user who may not read that directory gets the guarantees of `close`.
+            Some(Err(_)) | None => Ok(()),
+        }
     }
 
     fn change(&self, node: &Node, change: Change) -> Result {

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use dfs_proto::{ErrorKind, FileKind, Timestamp};
 use futures::{StreamExt, stream};
@@ -15,7 +16,7 @@ use super::tree::{Access, Meta, Node};
 use super::{cluster, local, path_of};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
-use crate::operands;
+use crate::operands::{self, View};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::users;
@@ -29,6 +30,8 @@ pub struct Source {
     pub(super) name: Option<OsString>,
     /// The user typed the name of the copy.
     pub(super) named: bool,
+    /// What the source points to, if it is a symbolic link.
+    pub(super) referent: Option<Meta>,
 }
 
 /// The sources that exist. The others have been reported.
@@ -53,7 +56,8 @@ impl Sources {
                 node.meta = Meta { kind: FileKind::File, access: Access::Stream, nlink: 1, ..node.meta };
             }
             let name = last.filter(|_| !contents).map(|name| OsStr::from_bytes(name).to_owned());
-            Ok(Source { node, name, named: false })
+            let referent = (node.meta.kind == FileKind::Symlink).then(|| local::stat(path, true).ok()).flatten();
+            Ok(Source { node, name, named: false, referent: referent.map(|referent| referent.meta) })
         };
         Sources::of(context, paths.iter().map(|path| source(path.as_ref())).collect(), false)
     }
@@ -71,14 +75,19 @@ impl Sources {
                 false if contents => return Err(not_a_directory().at(path)),
                 _ => {}
             }
-            let name =
-                path.split().filter(|_| !contents).map(|(_, name)| OsStr::from_bytes(name.as_bytes()).to_owned());
-            let node = Node { path: path_of(path.to_bytes()), meta: cluster::meta_of(&attr) };
-            Ok(Source { node, name, named: false })
+            let name = path.last_name().filter(|_| !contents).map(|name| OsStr::from_bytes(name.as_bytes()).to_owned());
+            let real = remote.real(path, follow).await?;
+            let node = Node { path: path_of(real.to_bytes()), meta: cluster::meta_of(&attr) };
+            let referent = if attr.kind == FileKind::Symlink { remote.stat(path).await.ok() } else { None };
+            Ok(Source { node, name, named: false, referent: referent.as_ref().map(cluster::meta_of) })
         };
         let (mut expanded, mut results) = (Vec::new(), Vec::new());
         for path in paths {
-            match operands::expand(context, remote, path).await {
+            let matches = match options.delete {
+                Some(_) => operands::expand_completely(remote, path).await,
+                None => operands::expand(context, remote, path).await,
+            };
+            match matches {
                 Ok(paths) => expanded.extend(paths),
                 Err(failure) => results.push(Err(failure)),
             }
@@ -102,11 +111,13 @@ impl Sources {
             data_bytes: 0,
             atime: now,
             mtime: now,
+            born: None,
             replication: None,
             may_have_xattrs: false,
             access: Access::Stdin,
         };
-        let source = Source { node: Node { path: "standard input".into(), meta }, name: None, named: false };
+        let source =
+            Source { node: Node { path: "standard input".into(), meta }, name: None, named: false, referent: None };
         Sources { found: vec![source], in_cluster: false, operands: 1, tally: Tally::default() }
     }
 
@@ -117,6 +128,11 @@ impl Sources {
             context.out.keep_going(&mut sources.tally, added)?;
         }
         Ok(sources)
+    }
+
+    /// The number of sources, including those that do not exist.
+    pub fn count(&self) -> usize {
+        self.operands
     }
 
     /// Ends the command if no source exists, so that it does not wait for the cluster first.
@@ -131,6 +147,7 @@ impl Sources {
 pub struct Destination {
     path: PathBuf,
     pub(super) in_cluster: bool,
+    pub(super) view: Option<Arc<View>>,
     wants_directory: bool,
 }
 
@@ -138,12 +155,12 @@ impl Destination {
     pub fn local(path: &Path) -> Destination {
         let bytes = path.as_os_str().as_bytes();
         let wants_directory = bytes.ends_with(b"/") || bytes.ends_with(b"/.");
-        Destination { path: path.components().collect(), in_cluster: false, wants_directory }
+        Destination { path: path.components().collect(), in_cluster: false, view: None, wants_directory }
     }
 
     pub fn cluster(path: &DfsPath) -> Destination {
         let wants_directory = path.wants_directory() || path.ends_in_dots();
-        Destination { path: path_of(path.to_bytes()), in_cluster: true, wants_directory }
+        Destination { path: path_of(path.to_bytes()), in_cluster: true, view: path.view().cloned(), wants_directory }
     }
 }
 
@@ -190,8 +207,9 @@ pub fn plan(engine: &Engine, mut sources: Vec<Source>, operands: usize, destinat
         None if needs_directory && engine.options.sync => {
             let (parent, name) = parent_and_name()?;
             let mode = if sources[0].name.is_none() { sources[0].node.meta.mode & 0o777 | 0o700 } else { 0o777 };
+            engine.overlap.add_above_destination(&parent);
             for source in &sources {
-                require_outside(engine, source, &parent)?;
+                engine.overlap.require_outside(engine, &source.node)?;
             }
             let made = (!engine.options.dry_run).then(|| super::dir::make(engine, &parent, name, mode)).transpose()?;
             engine.did(Action::MakeDirectory, path);
@@ -206,20 +224,15 @@ pub fn plan(engine: &Engine, mut sources: Vec<Source>, operands: usize, destinat
         }
     };
     if let Some(dir) = &dir {
-        sources.retain(|source| engine.ok(require_outside(engine, source, dir)).is_some());
+        engine.overlap.add_destination(engine, dir);
     }
+    engine.overlap.add_sources(engine, sources.iter().map(|source| &source.node))?;
+    sources.retain(|source| engine.ok(engine.overlap.require_outside(engine, &source.node)).is_some());
     let rounds = rounds(sources, |failure| engine.fail(failure));
-    if rounds.len() > 1 && engine.options.delete {
+    if rounds.len() > 1 && engine.options.delete.is_some() {
         return Err(Failure::usage("--delete cannot be used when several sources are merged into one directory"));
     }
     Ok(Plan { path: dir.as_ref().map_or(path, |dir| &dir.path).clone(), dir, rounds })
-}
-
-fn require_outside(engine: &Engine, source: &Source, dir: &Node) -> Result {
-    if engine.source.is_cluster() && source.node.meta.is_dir() && engine.target.contains(&source.node, dir)? {
-        return Err(Failure::usage(format!("{} cannot be copied into itself", source.node.path.display())));
-    }
-    Ok(())
 }
 
 fn rounds(sources: Vec<Source>, fail: impl Fn(Failure)) -> Vec<Vec<Source>> {

@@ -3,6 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use dfs_client::File;
@@ -32,6 +33,8 @@ pub struct Meta {
     pub data_bytes: u64,
     pub atime: Timestamp,
     pub mtime: Timestamp,
+    /// The time of creation, if the file system records it.
+    pub born: Option<Timestamp>,
     pub replication: Option<u8>,
     /// `false` if the file certainly has no extended attributes.
     pub may_have_xattrs: bool,
@@ -101,9 +104,13 @@ pub trait Tree: Send + Sync {
     fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a>;
     /// The names in a directory, as far as one page of its listing goes.
     fn first_names(&self, dir: &Node) -> Vec<OsString>;
-    /// Whether the directory `inner` is `outer` or lies below it. Asked only for copies within one tree.
-    fn contains(&self, _outer: &Node, _inner: &Node) -> Result<bool> {
-        Ok(false)
+    /// The directory and name at which the symbolic link `path` ends, if its text alone does not tell.
+    fn link_end(&self, _path: &Path) -> Result<Option<(Node, OsString)>> {
+        Ok(None)
+    }
+    /// Whether another file system is mounted on the entry `node` of `dir`.
+    fn is_mount_point(&self, _dir: &Node, _node: &Node) -> bool {
+        false
     }
     fn read_link(&self, node: &Node) -> Result<Vec<u8>>;
     fn xattr_names(&self, node: &Node) -> Result<Vec<Vec<u8>>>;
@@ -119,6 +126,8 @@ pub trait Tree: Send + Sync {
     fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr, replace: bool) -> Result;
     /// Removes files and empty directories of `dir`. A name that is already gone counts as removed.
     fn remove(&self, dir: &Node, entries: &[(OsString, FileKind)]) -> Vec<Result>;
+    /// Waits until the changes so far in and below `dir` are stored, if that directory is in a cluster.
+    fn store(&self, dir: &Node) -> Result;
     fn change(&self, node: &Node, change: Change) -> Result;
     /// `None` removes the attribute.
     fn set_xattr(&self, node: &Node, name: &[u8], value: Option<&[u8]>) -> Result;
@@ -165,6 +174,11 @@ pub trait Writer {
     fn flush(&self) -> BoxFuture<'static, Result>;
 }
 
+pub fn timestamp(time: SystemTime) -> Option<Timestamp> {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    Some(Timestamp { secs: since.as_secs().try_into().ok()?, nanos: since.subsec_nanos() })
+}
+
 #[cfg(test)]
 pub fn test_meta(kind: FileKind, size_bytes: u64, secs: i64) -> Meta {
     let time = Timestamp { secs, nanos: 0 };
@@ -180,6 +194,7 @@ pub fn test_meta(kind: FileKind, size_bytes: u64, secs: i64) -> Meta {
         data_bytes: size_bytes,
         atime: time,
         mtime: time,
+        born: None,
         replication: None,
         may_have_xattrs: false,
         access: Access::Direct,

@@ -5,19 +5,21 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use dfs_proto::limits::PATH_MAX;
 use dfs_proto::{ErrorKind, FileKind};
 
 use super::decide::{self, Existing, Keep, Step};
 use super::dir::{self, DEPTH_MAX, Dir};
-use super::engine::Engine;
+use super::engine::{Engine, Pass};
 use super::index::{Index, Part};
-use super::links::{GROUPS_MAX, Links, Role};
+use super::links::{GROUPS_MAX, Role};
+use super::pending::Blocked;
 use super::plan::{Plan, Source};
 use super::progress::{Action, add};
 use super::queue::{Queue, Stack};
 use super::tree::{Access, Meta, Node};
 use super::work::{Entry, Item, Job, exists};
-use super::{attrs, delete, temporary};
+use super::{attrs, census, delete, temporary};
 use crate::error::{Failure, Result};
 
 /// With more operands than this, listing the destination is cheaper than one lookup for each.
@@ -27,9 +29,7 @@ pub struct Walk<'a, 'r> {
     pub engine: &'a Engine,
     pub queue: &'r Queue<Job<'a>>,
     pub dirs: Stack<Arc<Dir<'a>>>,
-    pub links: &'r Links<Item<'a>>,
-    /// Later rounds do not write through symbolic links, which an earlier round may have created.
-    pub is_first: bool,
+    pub pass: Pass<'a, 'r>,
 }
 
 impl<'a> Walk<'a, '_> {
@@ -37,7 +37,7 @@ impl<'a> Walk<'a, '_> {
     pub fn start(&self, plan: &Plan, sources: &[Source]) {
         let engine = self.engine;
         if let [Source { node, name: None, .. }] = sources {
-            if engine.ok(self.require_distinct(&node.meta, &node.path, plan.dir.as_ref())).is_some() {
+            if engine.ok(engine.overlap.require_distinct(engine, node, plan.dir.as_ref())).is_some() {
                 self.enter(Dir::top(engine, Some(node.clone()), plan.path.clone(), plan.dir.clone()));
             }
             return;
@@ -57,7 +57,7 @@ impl<'a> Walk<'a, '_> {
                     index.add_temporary(&name);
                 });
             }
-            for Source { node, name, named } in sources {
+            for Source { node, name, named, referent } in sources {
                 let Some(name) = name.as_ref().filter(|name| part.holds(name)) else { continue };
                 let found = engine.bridge.check().and_then(|()| match &plan.dir {
                     Some(dir) if !is_listed => engine.target.child(dir, name),
@@ -66,7 +66,13 @@ impl<'a> Walk<'a, '_> {
                 let (source, rename) = (node.path.clone().into(), Some(name.clone()));
                 let entry = Entry { source, rename, meta: node.meta.clone(), named: *named };
                 engine.ok(found.and_then(|found| {
-                    self.require_distinct(&node.meta, &node.path, found.as_ref())?;
+                    if !node.meta.is_dir() {
+                        // A symbolic link must not replace the file that it points to.
+                        for meta in referent.iter().chain([&node.meta]) {
+                            let source = Node { path: node.path.clone(), meta: meta.clone() };
+                            engine.overlap.require_other_file(engine, &source, found.as_ref())?;
+                        }
+                    }
                     self.entry(&top, entry, found.map(|found| found.meta), index.take_temporaries(name))
                 }));
             }
@@ -78,32 +84,16 @@ impl<'a> Walk<'a, '_> {
         self.dirs.drain(|dir| self.visit(&dir));
     }
 
-    /// Refuses a copy within the cluster that would overwrite or delete its own source.
-    fn require_distinct(&self, source: &Meta, path: &Path, target: Option<&Node>) -> Result {
-        let Engine { source: from, target: to, options, .. } = self.engine;
-        let Some(target) = target.filter(|_| from.is_cluster() && to.is_cluster()) else { return Ok(()) };
-        if source.id == target.meta.id {
-            return Err(Failure::usage(format!("{} cannot be copied onto itself", path.display())));
-        }
-        if !options.delete || !target.meta.is_dir() {
-            return Ok(());
-        }
-        let inner = match source.is_dir() {
-            true => Some(Node { path: path.to_owned(), meta: source.clone() }),
-            false => from.resolve(path.parent().unwrap_or(path))?,
-        };
-        match inner {
-            Some(inner) if to.contains(target, &inner)? => {
-                let (source, target) = (path.display(), target.path.display());
-                Err(Failure::usage(format!("--delete would remove {source}, because it is inside {target}")))
-            }
-            _ => Ok(()),
+    /// Copies the entries whose names `--delete` has freed.
+    pub fn resume(&self, unblocked: Vec<Blocked<'a>>) {
+        for Blocked { dir, entry, there } in unblocked {
+            self.engine.ok(self.entry(&dir, entry, Some(there), Vec::new()));
         }
     }
 
     fn enter(&self, dir: Arc<Dir<'a>>) {
-        add(&self.engine.counts.directories, 1);
-        if dir.existing.is_none() {
+        add(&self.engine.counts.directories, self.pass.copies.into());
+        if dir.existing.is_none() && self.pass.copies {
             self.queue.push(Job::Directory(Arc::clone(&dir)), 0);
         }
         if let Some(dir) = self.dirs.offer(dir) {
@@ -116,7 +106,7 @@ impl<'a> Walk<'a, '_> {
         if engine.bridge.check().is_err() {
             return;
         }
-        if let Some(existing) = &dir.existing
+        if let Some(existing) = dir.existing.as_ref().filter(|_| self.pass.copies)
             && engine.ok(attrs::differ(engine, source, existing)) == Some(true)
         {
             // The attributes are set when the directory is finished.
@@ -134,35 +124,42 @@ impl<'a> Walk<'a, '_> {
 
     fn compare(&self, dir: &Arc<Dir<'a>>, source: &Node, part: Part, mut index: Index) {
         let engine = self.engine;
-        let mut is_complete = true;
+        let (mut is_empty, mut sum) = (true, 0_u64);
         for listed in engine.source.list(source, &|name| part.holds(name)) {
             if engine.bridge.check().is_err() || dir.has_failed() {
                 return;
             }
-            let Some((name, meta)) = engine.ok(listed) else {
-                is_complete = false;
-                continue;
-            };
+            is_empty = false;
+            let Some((name, meta)) = engine.ok(listed) else { continue };
             if !meta.is_dir() && temporary::parse(&name).is_some() {
-                engine.warn(format!("{}: skipped an unfinished copy", source.path.join(name).display()));
+                if self.pass.copies {
+                    engine.warn(format!("{}: skipped an unfinished copy", source.path.join(name).display()));
+                }
                 continue;
+            }
+            if engine.options.filter.excludes_in(&dir.relative, &name, meta.is_dir()) {
+                continue;
+            }
+            if let Some(pending) = self.pass.pending {
+                sum = sum.wrapping_add(pending.census.weight(&name, &meta));
             }
             let (there, leftovers) = (index.entries.remove(&name), index.take_temporaries(&name));
             engine.ok(self.entry(dir, Entry { source: name, rename: None, meta, named: false }, there, leftovers));
         }
-        self.clean(dir, &index.temporaries.into_values().flatten().collect::<Vec<_>>());
-        if !engine.options.delete || index.entries.is_empty() {
-            return;
+        // The cluster lists directories by inode, and one that has gone to the trash is empty.
+        if is_empty && part == Part::ALL && engine.source.is_cluster() && source.path.as_os_str().len() <= PATH_MAX {
+            engine.ok(census::require_in_place(&*engine.source, source));
         }
-        if is_complete {
-            delete::extraneous(engine, dir, index.entries);
-        } else {
-            engine.warn(format!("{}: nothing was deleted, because the source could not be read", dir.path.display()));
+        self.clean(dir, &index.temporaries.into_values().flatten().collect::<Vec<_>>());
+        if let Some(pending) = self.pass.pending {
+            pending.census.add(&source.path, sum);
+            pending.add(dir, index.entries);
         }
     }
 
     fn clean(&self, dir: &Dir<'_>, temporaries: &[OsString]) {
         if !temporaries.is_empty()
+            && self.pass.copies
             && let Some(target) = dir.target()
         {
             self.engine.remove_abandoned(target, temporaries);
@@ -170,15 +167,28 @@ impl<'a> Walk<'a, '_> {
     }
 
     fn entry(&self, dir: &Arc<Dir<'a>>, entry: Entry, there: Option<Meta>, leftovers: Vec<OsString>) -> Result {
-        let filter = &self.engine.options.filter;
-        let own_name = || Path::new(&entry.source).file_name().unwrap_or(entry.name());
-        if !filter.is_empty() && filter.excludes(&dir.relative.join(own_name()), entry.meta.is_dir()) {
+        let options = &self.engine.options;
+        let own_name = || Path::new(&entry.source).file_name().filter(|_| entry.named).unwrap_or(entry.name());
+        // `compare` has filtered the entries of directories.
+        if entry.rename.is_some() && options.filter.excludes_in(&dir.relative, own_name(), entry.meta.is_dir()) {
             self.clean(dir, &leftovers);
             return Ok(());
         }
         if entry.meta.is_dir() {
             self.clean(dir, &leftovers);
             return self.directory(dir, &entry, there);
+        }
+        let replaces =
+            options.existing != Existing::Skip && (options.keep == Keep::Everything || !entry.meta.is_special());
+        if let Some(pending) = self.pass.pending.filter(|_| replaces)
+            && let Some(there) = there.clone().filter(Meta::is_dir)
+        {
+            self.clean(dir, &leftovers);
+            pending.block(Blocked { dir: Arc::clone(dir), entry, there });
+            return Ok(());
+        }
+        if !self.pass.copies {
+            return Ok(());
         }
         let there = there.map(Box::new);
         let mut item = Item { dir: Arc::clone(dir), entry, there, step: Step::Copy, leftovers, role: None, left: 0 };
@@ -208,7 +218,9 @@ impl<'a> Walk<'a, '_> {
         if dir.depth >= DEPTH_MAX {
             return Err(Failure::failed(format!("is more than {DEPTH_MAX} levels deep")).at(source.path.display()));
         }
-        if let Some(other) = there.take_if(|there| !there.is_dir()) {
+        let target = there.clone().map(|meta| Node { path: dir.path.join(name), meta });
+        self.engine.overlap.enter(self.engine, dir, &source, target.as_ref())?;
+        if let Some(other) = there.take_if(|there| !there.is_dir()).filter(|_| self.pass.copies) {
             if !options.sync {
                 return Err(dir::in_the_way().at(dir.path.join(name).display()));
             }
@@ -266,7 +278,8 @@ impl<'a> Walk<'a, '_> {
     /// Follows a symbolic link at the target as cp does, or removes a directory there as rsync does.
     fn clear_the_way(&self, item: &mut Item<'a>) -> Result {
         let (engine, options) = (self.engine, &self.engine.options);
-        let follows = item.entry.meta.kind == FileKind::File && (item.entry.named || !options.sync && self.is_first);
+        let follows =
+            item.entry.meta.kind == FileKind::File && (item.entry.named || !options.sync && self.pass.is_first);
         if follows && item.there.as_ref().is_some_and(|there| there.kind == FileKind::Symlink) {
             let path = item.target_path();
             let dangling = || Failure::failed("is a dangling symbolic link, and was not replaced").at(path.display());
@@ -288,7 +301,7 @@ impl<'a> Walk<'a, '_> {
         if source.nlink < 2 || engine.options.keep < Keep::Everything || is_foreign || is_indirect {
             return false;
         }
-        match (self.links.register(source), there) {
+        match (self.pass.links.register(source), there) {
             (None, _) => {
                 let path = item.source().path;
                 engine.not_kept(format!("{}: hard links not kept: the limit is {GROUPS_MAX} files", path.display()));

@@ -42,8 +42,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     operands::locate(context, [&mut path]).await?;
     context
         .with_remote(async |remote| {
-            let path = match operands::matches(context, remote, &path).await?.is_empty() {
-                true => operands::destination(context, remote, &path).await?,
+            let path = match operands::matches_unambiguously(context, remote, &path).await?.is_empty() {
+                true => operands::new_name(context, remote, &path).await?,
                 false => operands::expand_one(context, remote, &path).await?,
             };
             let appended = async {

@@ -47,6 +47,7 @@ pub fn parse_listen(text: &str) -> std::result::Result<SocketAddr, String> {
 pub async fn run(context: &Context, args: Args) -> Result {
     let stop = role::stop_signal()?;
     let config = context.config()?;
+    crate::operands::require_cluster_path(context, &args.s3.s3_root).await?;
     let endpoints = args.http.map(Endpoints::of_gateway).transpose()?;
     let options = Options {
         description: format!("gateway on {}, process {}", host_name(), std::process::id()),

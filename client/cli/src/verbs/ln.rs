@@ -34,7 +34,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 *target = operands::expand_one(context, remote, target).await?;
                 args.target = OsString::from_vec(target.to_bytes());
             }
-            args.link = operands::destination(context, remote, &args.link).await?;
+            args.link = operands::destination(context, remote, &args.link, 1).await?;
             // A link made in a directory takes the target's last name.
             let link = match remote.find(&args.link).await? {
                 Some(attr) if attr.kind == FileKind::Directory => {
@@ -58,6 +58,20 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             let there = there.filter(|there| there.kind != FileKind::Directory);
             if there.as_ref().zip(target.as_ref()).is_some_and(|(there, target)| there.inode == target.inode) {
                 return Err(Failure::failed("already a link to the same file").at(&link));
+            }
+            if let Some(there) = there.as_ref().filter(|there| there.kind != FileKind::Symlink) {
+                let text = match &target {
+                    None => Some(args.target.as_encoded_bytes().to_vec()),
+                    Some(target) if target.kind == FileKind::Symlink => {
+                        Some(remote.dfs.readlink(&remote.caller, target.inode).await?)
+                    }
+                    Some(_) => None,
+                };
+                if let Some(text) = text
+                    && remote.link_leads_to(&link, &text, there.inode).await
+                {
+                    return Err(Failure::failed("the link would replace the file that it points to").at(&link));
+                }
             }
             // What is there goes when the new one is complete.
             let new = match there {

@@ -32,7 +32,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 let done = match args.parents {
                     true => make_all(remote, path).await,
                     false => {
-                        async { make(remote, &operands::destination(context, remote, path).await?, false).await }.await
+                        async { make(remote, &operands::new_name(context, remote, path).await?, false).await }.await
                     }
                 };
                 context.out.keep_going(&mut tally, done)?;
@@ -44,7 +44,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 
 /// Makes the directory and all above it that are missing.
 pub async fn make_all(remote: &Remote, path: &DfsPath) -> Result {
-    let mut at = DfsPath::root();
+    let mut at = DfsPath::root().seen_through(path.view().cloned());
     for name in path.names() {
         at = at.join(name);
         make(remote, &at, true).await?;

@@ -33,7 +33,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             let mut tally = Tally::default();
             let operand_count = sources.len();
             let sources = &operands::expand_all(context, remote, sources, &mut tally).await?;
-            let destination = &operands::destination(context, remote, destination).await?;
+            let destination = &operands::destination(context, remote, destination, sources.len()).await?;
             let into = remote.find(destination).await?.is_some_and(|attr| attr.kind == FileKind::Directory);
             if sources.len().max(operand_count) > 1 && !into {
                 return Err(Failure::of(ErrorKind::NotADirectory, "not a directory").at(destination));
@@ -57,11 +57,26 @@ async fn rename(
     into: bool,
     moved: &mut HashSet<(InodeId, Name)>,
 ) -> Result {
-    let (from_parent, from_name) = remote.place(source).await?;
+    source.require_entry("move")?;
+    let (from_parent, from_name, attr) = remote.entry(source).await?;
+    if !into {
+        destination.require_entry("replace")?;
+        if destination.wants_directory() && attr.kind != FileKind::Directory {
+            return Err(Failure::of(ErrorKind::NotADirectory, "not a directory").at(destination));
+        }
+    }
     let to = if into { destination.join(&from_name) } else { destination.clone() };
     let (to_parent, to_name) = remote.place(&to).await?;
     if moved.contains(&(to_parent, to_name.clone())) {
         return Err(Failure::failed(format!("not moved, because this command just moved another file to {to}")));
+    }
+    if let Some(there) = remote.lookup(to_parent, &to_name).await?.filter(|_| !args.no_clobber) {
+        // A rename between two names of one file does nothing, and a link would replace the file that it points to.
+        let is_link = attr.kind == FileKind::Symlink;
+        let referent = if is_link { remote.stat(source).await.ok() } else { None };
+        if there.inode == attr.inode || referent.is_some_and(|referent| referent.inode == there.inode) {
+            return Err(Failure::failed(format!("not moved, because {to} is the same file")));
+        }
     }
     let mode = if args.no_clobber { RenameMode::NoReplace } else { RenameMode::Replace };
     remote.dfs.rename(&remote.caller, from_parent, &from_name, to_parent, &to_name, mode).await?;

@@ -39,7 +39,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     };
     operands::locate(context, [&mut destination]).await?;
     transfer::with_session(context, true, async |remote| {
-        let destination = Destination::cluster(&operands::destination(context, remote, &destination).await?);
+        let destination = operands::destination(context, remote, &destination, sources.count()).await?;
+        let destination = Destination::cluster(&destination);
         transfer::copy(context, remote, "put", sources, destination, options).await
     })
     .await

@@ -40,23 +40,13 @@ const REQUESTS: usize = 224;
 const DIRECTORIES: usize = 24;
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    let typed = args.paths.clone();
     match args.force {
         true => operands::locate_optional(context, &mut args.paths).await?,
         false => operands::locate(context, &mut args.paths).await?,
     }
-    let is_outside = |(above, _): (DfsPath, &Name)| !operands::mounts::is_mounted(&above.to_local());
-    let mut translated = typed.iter().zip(&args.paths).filter(|(typed, path)| typed != path);
-    if let Some((typed, _)) = translated.find(|(typed, _)| typed.split().is_some_and(is_outside)) {
-        return Err(Failure::usage("refusing to remove a mount point").at(typed));
-    }
+    args.paths.iter().try_for_each(|path| path.require_entry("remove"))?;
     if args.paths.iter().any(DfsPath::is_root) {
         return Err(Failure::usage("refusing to remove `/`").hint("name its entries instead; `dfs ls /` lists them"));
-    }
-    // A shell expands `.*` to them.
-    if let Some(path) = args.paths.iter().find(|path| path.ends_in_dots()) {
-        let hint = format!("name the directory itself: {}", quote(path.to_bytes()));
-        return Err(Failure::usage("refusing to remove `.` or `..`").hint(hint));
     }
     context.with_remote(async |remote| remove_all(context, &args, remote, &args.paths).await).await
 }
@@ -69,7 +59,7 @@ async fn remove_all(context: &Context, args: &Args, remote: &Remote, paths: &[Df
         let mut expanded = Vec::new();
         for path in paths {
             let found = match args.force {
-                true => operands::matches(context, remote, path).await,
+                true => operands::matches_unambiguously(context, remote, path).await,
                 false => operands::expand(context, remote, path).await,
             };
             removal.report(found.map(|paths| expanded.extend(paths))).await;
@@ -97,14 +87,9 @@ async fn remove_all(context: &Context, args: &Args, remote: &Remote, paths: &[Df
 
 async fn remove_operand(context: &Context, args: &Args, removal: &Arc<Removal>, path: &DfsPath) -> Result {
     let remote = &removal.remote;
-    let (parent, name) = match remote.place(path).await {
+    let (parent, name, attr) = match remote.entry(path).await {
         Err(failure) if args.force && failure.wire_kind() == Some(ErrorKind::NotFound) => return Ok(()),
-        place => place?,
-    };
-    let attr = match remote.lookup(parent, &name).await.map_err(|failure| failure.at(path))? {
-        Some(attr) => attr,
-        None if args.force => return Ok(()),
-        None => return Err(Failure::of(ErrorKind::NotFound, "no such file or directory").at(path)),
+        entry => entry?,
     };
     if attr.kind == FileKind::Directory && !args.recursive {
         let hint = format!("dfs rm -r {}", quote(path.to_bytes()));

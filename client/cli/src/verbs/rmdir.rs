@@ -28,6 +28,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 }
 
 async fn remove(remote: &Remote, path: &DfsPath) -> Result {
+    path.require_entry("remove")?;
     let (parent, name) = remote.place(path).await?;
     remote.dfs.rmdir(&remote.caller, parent, &name).await.map_err(|error| Failure::from(error).at(path))
 }

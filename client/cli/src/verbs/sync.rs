@@ -4,9 +4,9 @@ use std::path::Path;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
-use crate::operands;
+use crate::operands::{self, kernel};
 use crate::path::DfsPath;
-use crate::transfer::{self, CommonFlags, Destination, Existing, Filter, Keep, Options, Sources};
+use crate::transfer::{self, CommonFlags, Delete, Destination, Existing, Filter, Keep, Options, Sources};
 
 /// Copy only what has changed: into, out of, or within the cluster
 #[derive(clap::Args, Debug)]
@@ -25,9 +25,19 @@ pub struct Args {
     /// Compare files by content (BLAKE3) instead of modification time
     #[arg(short = 'c', long)]
     checksum: bool,
-    /// Remove what the source does not have from the copied directories
+    /// After copying, remove what the source does not have from the copied directories; nothing is removed if anything
+    /// failed or the source lost an entry meanwhile
     #[arg(long)]
     delete: bool,
+    /// Like --delete, but remove before copying, to free space
+    #[arg(long)]
+    delete_before: bool,
+    /// Remove nothing, and fail, if more than N entries would be removed
+    #[arg(long, value_name = "N")]
+    max_delete: Option<u64>,
+    /// Let --delete remove entries of the cluster's or this machine's root directory
+    #[arg(long)]
+    no_preserve_root: bool,
     /// Print what would change, and change nothing
     #[arg(short = 'n', long)]
     dry_run: bool,
@@ -57,7 +67,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
         (false, true) => Existing::ReplaceOlder,
         (false, false) => Existing::Replace,
     });
-    let Args { checksum, delete, dry_run, filter, .. } = args;
+    let Args { checksum, dry_run, filter, .. } = args;
+    let delete = (args.delete || args.delete_before).then_some(Delete {
+        before: args.delete_before,
+        max: args.max_delete,
+        in_root: args.no_preserve_root,
+    });
     let keep = common.keep.max(Keep::FileTimes);
     let options = Options { keep, sync: true, checksum, delete, dry_run, filter, ..common };
 
@@ -67,14 +82,22 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     let mut target = cluster_path(destination)?;
     if paths.is_empty() && target.is_none() {
-        target = DfsPath::in_mount(destination);
-        paths = sources.iter().map(|source| DfsPath::in_mount(source)).collect::<Option<_>>().unwrap_or_default();
+        target = mount_path(destination, true).await?;
+        for source in sources {
+            let follow = keep < Keep::Everything || source.as_bytes().ends_with(b"/");
+            // The local file system reports why a source cannot be resolved.
+            paths.extend(mount_path(source, follow).await.ok().flatten());
+        }
+        if paths.len() < sources.len() {
+            paths.clear();
+        }
     }
-    operands::locate(context, paths.iter_mut().chain(&mut target)).await?;
     if paths.is_empty() && target.is_none() {
         return Err(Failure::usage("neither the source nor the destination is in the cluster")
+            .cause("no path starts with `dfs:`, or ends in a dfs mount when its symbolic links are followed")
             .hint("write a cluster path as dfs:/PATH, for example `dfs sync src/ dfs:/backup`"));
     }
+    operands::locate(context, paths.iter_mut().chain(&mut target)).await?;
     let local = paths.is_empty().then(|| Sources::local(context, sources, &options)?.require_any()).transpose()?;
     transfer::with_session(context, target.is_some() && !dry_run, async |remote| {
         let sources = match local {
@@ -82,12 +105,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
             None => Sources::cluster(context, remote, &paths, &options).await?,
         };
         let destination = match &target {
-            Some(path) => Destination::cluster(&operands::destination(context, remote, path).await?),
+            Some(path) if delete.is_some() => Destination::cluster(path),
+            // `sync` creates a missing destination for any number of sources.
+            Some(path) => Destination::cluster(&operands::destination(context, remote, path, 1).await?),
             None => Destination::local(Path::new(destination)),
         };
         transfer::copy(context, remote, "sync", sources, destination, options).await
     })
     .await
+}
+
+/// `None` unless the kernel resolves the operand to a place in a dfs mount.
+async fn mount_path(operand: &OsStr, follow: bool) -> Result<Option<DfsPath>> {
+    let resolved = kernel::resolve(operand.as_bytes().to_vec(), follow).await;
+    let resolved = resolved.map_err(|failure| failure.at(operand.display()))?;
+    operands::mounts::is_mounted(&resolved.path).then(|| DfsPath::in_mount(operand)).transpose()
 }
 
 /// `None` for a local path.

@@ -32,7 +32,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             for path in &args.paths {
                 let expanded = async {
                     match operands::matches(context, remote, path).await? {
-                        found if found.is_empty() => paths.push(operands::destination(context, remote, path).await?),
+                        found if found.is_empty() => paths.push(operands::new_name(context, remote, path).await?),
                         found => paths.extend(found),
                     }
                     Ok(())

@@ -111,6 +111,9 @@ pub async fn create(context: &Context, args: Key) -> Result {
     let _lock = layout.lock_folder()?;
     let folder = machines::key_folder(&layout, &args.name)?;
     let authority = authority(context, &layout, args.expires.as_ref())?;
+    if let Some(path) = &args.subtree {
+        crate::operands::require_cluster_path(context, path).await?;
+    }
     let scope = scope(&config, &args).await?;
     let (role, id) = (if args.admin { Role::Admin } else { Role::Client }, machines::new_key_id(&scope));
     let issued = authority.issue(role, id)?;

@@ -25,7 +25,7 @@ pub struct Args {
     s3: Option<SocketAddr>,
     /// Directory in the cluster whose subdirectories are the buckets
     #[arg(long, value_name = "PATH", default_value = "/buckets")]
-    s3_root: DfsPath,
+    pub(super) s3_root: DfsPath,
     /// Region that clients must sign their requests for
     #[arg(long, value_name = "NAME", default_value = DEFAULT_REGION, value_parser = parse_region)]
     s3_region: String,

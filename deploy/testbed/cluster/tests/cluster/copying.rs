@@ -1,5 +1,8 @@
 //! `put`, `get`, `cp` and `sync`, compared with `cp` and `rsync`.
 
+mod against_rsync;
+mod deleting;
+mod operands;
 mod trees;
 
 use std::fs;
@@ -80,6 +83,34 @@ impl Shell {
         }
         child
     }
+}
+
+/// Functions for the scripts of `run_cases`.
+const HELPERS: &str = r#"
+is() { diff <(printf '%s\n' "$1") <("${@:2}") >&2 || { echo "in: ${*:2}" >&2; false; }; }
+# says CODE TEXT COMMAND...: the command ends with CODE and prints TEXT on stderr.
+says() {
+  local code=0 text; text=$(timeout 60 "${@:3}" 2>&1 >/dev/null) || code=$?
+  [[ $code = $1 && $text = *"$2"* ]] || { echo "exit $code in: ${*:3}: ${text:0:2000}" >&2; false; }
+}
+# Creates files that contain their own names, and their directories.
+files() { local path; for path; do mkdir -p "$(dirname "$path")"; echo "${path##*/}" >"$path"; done; }
+names() { (cd "$1"; find . -mindepth 1 -printf '%P\n' | LC_ALL=C sort | paste -sd ' '); }
+"#;
+
+/// Runs each script in a local directory of its own, with `$M` and `$N` for the mounts, and reports all that fail.
+fn run_cases(bed: &Bed, cases: &[(&str, &str)]) {
+    let (mounts, config) = (bed.cluster.mounts(), bed.cluster.config());
+    let (first, last) = (mounts[0].display(), mounts[mounts.len() - 1].display());
+    let setup = format!("M={first} N={last}; export DFS_CLUSTER={}{HELPERS}", config.display());
+    let fails = |(name, script): &&(&str, &str)| {
+        let dir = bed.dir.path().join(name);
+        fs::create_dir(&dir).unwrap();
+        let run = || crate::manual::shell(bed, &dir, &format!("{setup}{script}"));
+        std::thread::scope(|scope| scope.spawn(run).join().is_err())
+    };
+    let failed: Vec<_> = cases.iter().filter(fails).map(|(name, _)| name).collect();
+    assert!(failed.is_empty(), "these cases failed: {failed:?}");
 }
 
 fn stop(mut child: Child, signal: Signal) {

@@ -1,0 +1,115 @@
+//! The part of a cluster that one mount shows, and the translation between its local paths and cluster paths.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use dfs_fuse::mountinfo::Mounted;
+use dfs_proto::limits::PATH_MAX;
+use dfs_proto::{ErrorKind, InodeId};
+
+use super::kernel::{self, Table};
+use super::mounts::Origin;
+use crate::error::{Exit, Failure, Result};
+use crate::path::{DfsPath, parse_name};
+use crate::remote::Remote;
+
+#[derive(Debug)]
+pub struct View {
+    table: Table,
+    mount: Mounted,
+    cluster: String,
+    /// The path of the mounted directory, as the command's key sees the cluster.
+    top: DfsPath,
+}
+
+impl View {
+    /// Finds the mounted directory by its inode. Its path can differ from the mount's `subdir`: the directory may have
+    /// been renamed, and the mount's key and the command's key may be restricted to different subtrees.
+    pub async fn open(remote: &Remote, table: &Table, mount: &Mounted, origin: &Origin) -> Result<View> {
+        let mountpoint = mount.mountpoint.clone();
+        let inode = kernel::blocking(move || std::fs::metadata(mountpoint)).await;
+        let inode = InodeId(inode.map_err(|failure| failure.at(mount.mountpoint.display()))?.ino());
+        let named = origin.subdir.join(mount.root.strip_prefix("/").unwrap_or(&mount.root));
+        let named = DfsPath::from_bytes(named.as_os_str().as_bytes())?;
+        let top = match remote.dfs.resolve_nofollow(&remote.caller, named.to_bytes()).await {
+            Ok(attr) if attr.inode == inode => named,
+            Err(error) if error.kind.retryable() => return Err(error.into()),
+            _ => path_of(remote, inode).await.map_err(|failure| match failure.exit {
+                Exit::Temporary => failure,
+                _ => {
+                    Failure::of(ErrorKind::AccessDenied, "the command cannot reach the directory that is mounted here")
+                        .at(mount.mountpoint.display())
+                        .cause(failure.message())
+                        .hint("pass the mount's cluster file with `--cluster`, or write the path as dfs:/PATH")
+                }
+            })?,
+        };
+        Ok(View { table: table.clone(), mount: mount.clone(), cluster: origin.cluster.clone(), top })
+    }
+
+    pub fn top(&self) -> &DfsPath {
+        &self.top
+    }
+
+    /// The cluster path of a resolved local path in this mount.
+    pub fn cluster_path(&self, local: &Path) -> Result<DfsPath> {
+        let mut below = local.iter().skip(self.mount.mountpoint.iter().count());
+        below.try_fold(self.top.clone(), |path, name| Ok(path.join(&parse_name(name.as_bytes())?)))
+    }
+
+    /// Follows the symbolic links in a cluster path as the kernel does in this mount.
+    pub async fn resolve(&self, remote: &Remote, path: &DfsPath, follow_last: bool) -> Result<DfsPath> {
+        let Some(below) = path.names().strip_prefix(self.top.names()) else {
+            return Ok(path.clone().seen_through(None));
+        };
+        let mut local = self.mount.mountpoint.clone();
+        local.extend(below.iter().map(|name| OsStr::from_bytes(name.as_bytes())));
+        self.resolve_local(remote, local.into_os_string().into_vec(), follow_last).await
+    }
+
+    /// The path in this mount's cluster that a local path leads to.
+    pub async fn resolve_local(&self, remote: &Remote, local: Vec<u8>, follow_last: bool) -> Result<DfsPath> {
+        let resolved = kernel::resolve(local, follow_last).await?;
+        match self.table.covering(&resolved.path) {
+            Some(mount) if *mount == self.mount => return self.cluster_path(&resolved.path),
+            Some(mount) => {
+                let origin = Origin::of(mount)?;
+                if origin.cluster == self.cluster {
+                    return View::open(remote, &self.table, mount, &origin).await?.cluster_path(&resolved.path);
+                }
+            }
+            None => {}
+        }
+        if resolved.is_missing {
+            return Err(Failure::of(ErrorKind::NotFound, "no such file or directory"));
+        }
+        Err(outside(&resolved.path))
+    }
+}
+
+pub fn outside(resolved: &Path) -> Failure {
+    Failure::usage(format!("leads out of the mount, to {}", resolved.display()))
+        .hint("write dfs:/PATH for a path in the cluster")
+}
+
+/// The path of a directory, found by listing the directories above it.
+async fn path_of(remote: &Remote, mut inode: InodeId) -> Result<DfsPath> {
+    let (root, mut names) = (remote.dfs.root().await?, Vec::new());
+    while inode != root {
+        let parent = remote.dfs.read_dir(&remote.caller, inode, 0, 1, false).await?.parent;
+        if parent == inode || names.len() > PATH_MAX / 2 {
+            return Err(Failure::failed("it is outside the subtree of the command's key"));
+        }
+        let mut listing = remote.list(parent, false);
+        names.push(loop {
+            let page = listing.next().await?.ok_or_else(|| Failure::failed("it has been moved or removed"))?;
+            if let Some(entry) = page.into_iter().find(|entry| entry.inode == inode) {
+                break entry.name;
+            }
+        });
+        inode = parent;
+    }
+    Ok(names.iter().rev().fold(DfsPath::root(), |path, name| path.join(name)))
+}
