@@ -87,19 +87,25 @@ impl Store {
     }
 
     /// Writes the frames that follow what is there and match their digests, up to the first that does
-    /// not, which is the error.
+    /// not, which is the error. Replicas of one chunk can have different frame boundaries, so a frame that overlaps the
+    /// bytes already copied, or the end of the chunk, is verified and then trimmed.
     pub fn copy_frames(&self, incoming: &mut Incoming, frames: &[(FrameHeader, Bytes)]) -> Result<(), StoreError> {
         let mut end = incoming.have;
-        let (mut good, mut fault) = (0, None);
+        let (mut good, mut fault) = (Vec::with_capacity(frames.len()), None);
         for (frame, bytes) in frames {
-            fault = incoming.judge(end, good, frame, bytes).err();
+            fault = incoming.judge(end, good.len(), frame, bytes).err();
             if fault.is_some() {
                 break;
             }
-            (good, end) = (good + 1, frame.end());
+            let bytes =
+                bytes.slice((end - frame.offset) as usize..(frame.end().min(incoming.len) - frame.offset) as usize);
+            let is_whole = bytes.len() == frame.len as usize;
+            let frame = if is_whole { *frame } else { FrameHeader::new(incoming.chunk, end, &bytes) };
+            end = frame.end();
+            good.push((frame, bytes));
         }
-        self.write(&incoming.volume, || incoming.file.write_frames(incoming.frames, &frames[..good], 0))?;
-        (incoming.frames, incoming.have) = (incoming.frames + good as u32, end);
+        self.write(&incoming.volume, || incoming.file.write_frames(incoming.frames, &good, 0))?;
+        (incoming.frames, incoming.have) = (incoming.frames + good.len() as u32, end);
         fault.map_or(Ok(()), Err)
     }
 
@@ -123,7 +129,7 @@ impl Store {
         self.install(&incoming)
     }
 
-    /// Makes a complete copy of a replica of this very node take its place, on another volume.
+    /// Replaces a replica of this datanode with a complete copy of it. A crash leaves at least one of the two.
     pub(super) fn publish_moved(&self, incoming: Incoming, old: &Replica) -> Result<Moved, StoreError> {
         let chunk = incoming.chunk;
         self.finish(&incoming)?;
@@ -131,6 +137,11 @@ impl Store {
         let same = |now: Replica| (now.volume, now.epoch, now.state) == (old.volume, old.epoch, old.state);
         if !self.chunks.get(chunk).is_some_and(same) {
             return Ok(Moved::NotNow);
+        }
+        if incoming.volume.number == old.volume {
+            // The rename replaces the old file, so the index must stop describing it.
+            self.unindex(chunk)?;
+            return self.install(&incoming).map(|()| Moved::Yes);
         }
         // The new file first: unlike a repair's copy it replaces nothing that is superseded.
         self.install(&incoming)?;
@@ -186,7 +197,7 @@ impl Incoming {
 
     fn judge(&self, end: u32, ahead: usize, frame: &FrameHeader, bytes: &Bytes) -> Result<(), StoreError> {
         let chunk = self.chunk;
-        if frame.offset != end || frame.end() > self.len {
+        if !(frame.offset..frame.end().min(self.len)).contains(&end) {
             return Err(StoreError::NotContiguous { chunk, end, found: frame.offset });
         }
         if self.frames as usize + ahead >= CHUNK_FRAMES_MAX as usize {

@@ -9,12 +9,14 @@ use dfs_proto::{ChunkId, Epoch};
 use tracing::{info, warn};
 
 use super::append::OpenChunk;
-use super::chunk_file::{ChunkFile, ReadFault};
+use super::choice::Target;
+use super::chunk_file::{BATCH_BYTES, ChunkFile, ReadFault};
 use super::chunks::Replica;
 use super::error::{self, StoreError};
 use super::format::{Header, State};
 use super::recover::{Tail, Walk};
-use super::volume::Volume;
+use super::volume::{Purpose, Volume};
+use super::volumes::Moved;
 use super::{Access, Store};
 use crate::clock;
 
@@ -43,6 +45,60 @@ impl Store {
     /// `NotHere` or `Damaged` if this replica cannot be what the order says; `Short` if all that is wrong with it is
     /// that it has less: then it stays open, and an order that says less seals it.
     pub fn seal(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Sealed, StoreError> {
+        let longer = self.check(chunk)?.filter(|old| old.state == State::Sealed && old.epoch <= epoch && old.len > len);
+        if let Some(old) = longer
+            && let Ok(file) = self.open_to_read(chunk, &old)
+            && boundary(&file, &old, len).is_err()
+        {
+            return self.seal_by_copy(chunk, &old, &file, epoch, len);
+        }
+        self.seal_in_place(chunk, epoch, len)
+    }
+
+    /// Shortens a sealed replica to a length inside one of its frames. A restore asks for that if the replica was rebuilt
+    /// from its stripe, with other frames than the writer's. The last frame needs a new index entry, which cannot be
+    /// written atomically with the header, so a verified copy replaces the file.
+    fn seal_by_copy(
+        &self,
+        chunk: ChunkId,
+        old: &Replica,
+        file: &ChunkFile,
+        epoch: Epoch,
+        len: u32,
+    ) -> Result<Sealed, StoreError> {
+        let class = self.class_of(&self.volume_of(old));
+        let target = Target { class: class.as_ref(), ..Target::ANY };
+        let mut incoming = self.begin(chunk, epoch, len, Purpose::Compaction, target)?;
+        let mut next = 0;
+        while incoming.have() < len {
+            let copied = match file.load(next, old.frames, len, BATCH_BYTES) {
+                Ok(batch) if batch.frames.is_empty() => Err(StoreError::damaged(chunk, &ReadFault::Short(next))),
+                Ok(batch) => {
+                    next = batch.next();
+                    let frames: Vec<_> = batch.iter().map(|(frame, bytes)| (*frame, bytes)).collect();
+                    self.copy_frames(&mut incoming, &frames)
+                }
+                Err(ReadFault::Io(source)) if error::is_shortage(&source) => {
+                    Err(StoreError::Io { what: "reading", source })
+                }
+                Err(fault) => Err(StoreError::damaged(chunk, &fault)),
+            };
+            if let Err(
+                error
+                @ (StoreError::Damaged { .. } | StoreError::WrongDigest { .. } | StoreError::NotContiguous { .. }),
+            ) = &copied
+            {
+                let reason = error.to_string();
+                self.found_damaged(chunk, old, incoming.have(), &reason);
+                return Err(StoreError::Damaged { chunk, reason });
+            }
+            copied?;
+        }
+        // If the replica has changed meanwhile, the leader judges it again by its digest.
+        Ok(if self.publish_moved(incoming, old)? == Moved::Yes { Sealed::Now } else { Sealed::Outdated })
+    }
+
+    fn seal_in_place(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Sealed, StoreError> {
         let _gate = self.gate(chunk);
         if self.check_locked(chunk)?.is_some_and(|replica| replica.epoch > epoch) {
             return Ok(Sealed::Outdated);

@@ -3,6 +3,7 @@
 mod classes;
 mod crashes;
 mod journal;
+mod reframing;
 mod start;
 mod volumes;
 
