@@ -1,6 +1,8 @@
 //! Backups: the pins that keep their chunks, the restore, and safe mode. `CONSISTENCY.md`, section 13.
 
 mod restore;
+#[doc(hidden)]
+pub mod retention;
 
 use dfs_proto::msg::backup::{BACKUP_TEXT_MAX, BACKUPS_MAX, BackupInfo, Backups};
 use dfs_proto::msg::node::ReplicaReport;
@@ -12,6 +14,8 @@ use crate::rows::{self, BackupsRow, ChunkRow, CompactionRow, Pin, RetainedRow, S
 use crate::tx::{Failure, Tx, refuse};
 use crate::view::{Fault, View};
 use crate::{chunks, stripes};
+
+use retention::Pins;
 
 pub use restore::{Restore, restore, time_floor};
 
@@ -67,8 +71,9 @@ pub(crate) fn apply(tx: &mut Tx<'_>, now: Timestamp, command: &BackupCommand) ->
             return Err(refuse(ErrorKind::Malformed, "too many chunks in one command"));
         }
         BackupCommand::Release { chunks } => {
+            let pins = Pins::read(tx.view())?;
             for chunk in chunks {
-                if tx.get(&RetainedRow::key(*chunk))?.is_some_and(|row| !backups.needs(*chunk, row)) {
+                if tx.get(&RetainedRow::key(*chunk))?.is_some() && is_releasable(tx.view(), &pins, *chunk)? {
                     release(tx, *chunk)?;
                 }
             }
@@ -99,6 +104,7 @@ fn pin(tx: &mut Tx<'_>, mut backups: BackupsRow, name: &str, location: &str, now
         }
         None => {}
     }
+    retention::record_old_pins(tx)?;
     backups.last += 1;
     let (name, location) = (name.to_owned(), location.to_owned());
     backups.pins.push(Pin { number: backups.last, name, location, taken: now, next_chunk: None });
@@ -111,7 +117,7 @@ pub(crate) fn retain(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<
         return Ok(false);
     }
     let backups = rows::backups(tx.view())?;
-    if !backups.covers(chunk) {
+    if !retention::outlives_its_files(&backups, chunk) {
         return Ok(false);
     }
     // Without this row, no compaction can point an extent to the chunk again.
@@ -124,7 +130,7 @@ pub(crate) fn retain(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<
 /// can decode it, so it needs a spare replica until those backups are removed.
 pub(crate) fn retain_spare(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<bool, Fault> {
     let backups = rows::backups(tx.view())?;
-    let is_covered = backups.covers(chunk);
+    let is_covered = retention::outlives_its_files(&backups, chunk);
     // An unused chunk has its row already, and later backups do not name it.
     if is_covered && row.live_bytes > 0 {
         tx.put(RetainedRow::key(chunk), &RetainedRow { last_pin: backups.last })?;
@@ -132,8 +138,13 @@ pub(crate) fn retain_spare(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> R
     Ok(is_covered)
 }
 
+/// Whether no backup needs the chunk's row in `Retained`.
+fn is_releasable(view: &dyn View, pins: &Pins, chunk: ChunkId) -> Result<bool, Fault> {
+    rows::chunk(view, chunk)?.map_or(Ok(true), |row| Ok(!pins.need(view, chunk, &row)?.is_retained))
+}
+
 fn release(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
-    tx.delete(RetainedRow::key(chunk));
+    retention::forget(tx, chunk)?;
     stripes::release_spare(tx, chunk)?;
     match rows::chunk(tx.view(), chunk)? {
         Some(row) if row.live_bytes == 0 => chunks::delete(tx, chunk, &row),
@@ -153,9 +164,12 @@ pub fn first_releasable(before: &BackupsRow, now: &BackupsRow) -> Option<ChunkId
 
 /// The chunks that no backup needs in one page of the retained chunks, and the start of the next page.
 pub fn releasable(view: &dyn View, first: ChunkId) -> Result<(Vec<ChunkId>, Option<ChunkId>), Fault> {
-    let (backups, page) = (rows::backups(view)?, rows::retained_from(view, first, PAGE)?);
-    let unneeded = page.iter().filter(|(chunk, row)| !backups.needs(*chunk, *row));
-    Ok((unneeded.map(|(chunk, _)| *chunk).collect(), after(&page)))
+    let (pins, page) = (Pins::read(view)?, rows::retained_from(view, first, PAGE)?);
+    let mut unneeded = Vec::new();
+    for (chunk, _) in &page {
+        unneeded.extend(is_releasable(view, &pins, *chunk)?.then_some(*chunk));
+    }
+    Ok((unneeded, after(&page)))
 }
 
 fn after(page: &[(ChunkId, RetainedRow)]) -> Option<ChunkId> {

@@ -148,8 +148,14 @@ fn count_chunk(
     known: Known<'_>,
     live_nodes: usize,
 ) -> Result<(), Fault> {
-    let margin = if known.good(chunk, row) == 0 { crate::stripes::margin(view, chunk, known)? } else { None };
+    let is_lost = known.good(chunk, row) == 0;
+    let margin = if is_lost { crate::stripes::margin(view, chunk, known)? } else { None };
+    let missing = report.chunks.missing;
     repair::count(&mut report.chunks, chunk, row, known, live_nodes, margin);
+    if report.chunks.missing > missing && crate::backup::retention::need(view, chunk, row)?.only_decodes() {
+        report.chunks.missing = missing;
+        report.chunks.under_replicated += 1;
+    }
     report.chunks.lost_ends += u64::from(rows::lost_end(view, chunk)? > 0);
     report.counts.chunks += 1;
     Ok(())

@@ -90,6 +90,7 @@ use serde::de::DeserializeOwned;
 use crate::view::{Fault, Table, View};
 
 pub use backups::{BackupsRow, Pin, RetainedRow, SafeModeRow, backups, retained_from, safe_mode};
+pub(crate) use backups::{DecodingRow, OldPinsRow};
 pub use chunks::{
     AttentionRow, ChunkFileRow, ChunkRow, ChunkState, DatanodeRow, LostEndRow, NodeChunkRow, NodeDigestRow, attention,
     attention_from, chunk, chunk_files, chunk_files_from, chunks, chunks_from, datanode, datanodes, lost_end,

@@ -6,8 +6,9 @@ use dfs_proto::{ChunkId, InodeId, NodeId};
 
 use super::nodes::list;
 use super::{Findings, each_chunk};
+use crate::backup::retention::{self, Reason};
 use crate::repair::Known;
-use crate::rows::{self, ChunkFileRow, ChunkRow, RetainedRow};
+use crate::rows::{self, ChunkFileRow, ChunkRow};
 use crate::stripes;
 use crate::view::{Fault, View};
 
@@ -79,7 +80,8 @@ fn report_missing(
     known: Known<'_>,
     found: &mut Findings,
 ) -> Result<(), Fault> {
-    if row.live_bytes == 0 && rows::get(view, &RetainedRow::key(chunk))?.is_some() {
+    let need = retention::need(view, chunk, row)?;
+    if need.reason == Reason::Backup {
         let text = format!("chunk {chunk}, which only backups need, has no healthy replica");
         found.chunk(ProblemKind::Missing, chunk, None, text);
     }
@@ -95,10 +97,13 @@ fn report_missing(
     };
     if let Some((id, _)) = stripes::of_chunk(view, chunk)?.filter(|(_, stripe)| stripe.state != StripeState::Encoding) {
         why += &format!("; stripe {id} has lost too many chunks to decode it");
-        if !stripes::is_needed(view, chunk)? {
+        if need.only_decodes() {
             let kind = if is_parity(view, chunk)? { "parity" } else { "deleted" };
-            found.chunk(ProblemKind::Missing, chunk, None, format!("{kind} chunk {chunk}: {why}"));
+            found.chunk(ProblemKind::UnderReplicated, chunk, None, format!("{kind} chunk {chunk}: {why}"));
         }
+    } else if need.only_decodes() {
+        let text = format!("chunk {chunk} holds no data, but adds redundancy to a stripe of a backup; {why}");
+        found.chunk(ProblemKind::UnderReplicated, chunk, None, text);
     }
     rows::chunk_files(view, chunk, &mut |inode, bytes| {
         let text = format!("{bytes} bytes of inode {inode} are in chunk {chunk}, and {why}");

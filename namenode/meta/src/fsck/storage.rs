@@ -12,8 +12,8 @@ use super::tree::number_at;
 use super::{Findings, each_chunk, each_inode};
 use crate::extents;
 use crate::rows::{
-    self, ChunkFileRow, ChunkRow, ChunkState, CompactionRow, Content, ExtentRow, KeptRow, LostEndRow, PastRow,
-    RetainedRow,
+    self, ChunkFileRow, ChunkRow, ChunkState, CompactionRow, Content, DecodingRow, ExtentRow, KeptRow, LostEndRow,
+    PastRow, RetainedRow,
 };
 use crate::stripes;
 use crate::view::{Fault, Table, View};
@@ -232,6 +232,15 @@ fn check_marks(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
         }
         Ok(())
     })?;
+    if !found.is_partial() {
+        rows::try_scan_prefix::<DecodingRow>(view, &DecodingRow::PREFIX, &mut |key, _| {
+            let chunk = ChunkId(rows::key_number::<DecodingRow>(key, 1)?);
+            if rows::get(view, &RetainedRow::key(chunk))?.is_none() {
+                found.broken_chunk(chunk, format!("chunk {chunk} serves the stripe of a backup, but is not retained"));
+            }
+            Ok(())
+        })?;
+    }
     rows::try_scan_all::<LostEndRow>(view, &mut |key, LostEndRow { lost }| {
         let chunk = ChunkId(rows::key_number::<LostEndRow>(key, 0)?);
         let row = rows::chunk(view, chunk)?.filter(ChunkRow::is_sealed);

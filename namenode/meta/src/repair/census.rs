@@ -53,12 +53,14 @@ pub(super) struct Note {
     pub bad: Vec<NodeId>,
     /// For a chunk that lacks replicas and can be decoded from its stripe: how many more members may be lost.
     pub spare: Option<u8>,
+    /// The chunk lacks replicas, and serves only to decode others. It is never missing, because it holds no data.
+    pub only_decodes: bool,
 }
 
 impl Note {
-    pub fn of(chunk: &ChunkView) -> Note {
+    pub fn of(chunk: &ChunkView, only_decodes: bool) -> Note {
         let is_short = chunk.rebuildable().is_some() || chunk.replicas.len() < usize::from(chunk.target);
-        Note { bad: chunk.bad.clone(), spare: chunk.margin().filter(|_| is_short) }
+        Note { bad: chunk.bad.clone(), spare: chunk.margin().filter(|_| is_short), only_decodes }
     }
 }
 
@@ -204,7 +206,8 @@ impl Census {
             row.replicas.iter().zip(&sites).filter(is_good).map(|(_, site)| *site).collect();
         let spare = note.and_then(|note| note.spare);
         let (target, len, health) = (usize::from(row.target), u64::from(row.len), &mut self.health);
-        let is_missing = good.is_empty() && spare.is_none();
+        let is_unreadable = good.is_empty() && spare.is_none();
+        let is_missing = is_unreadable && !note.is_some_and(|note| note.only_decodes);
         let lacking = if row.is_sealed() && !is_missing { target.saturating_sub(good.len()) as u64 } else { 0 };
         let is_last = spare.map_or(good.len() == 1, |spare| spare == 0 && good.len() <= 1);
 
@@ -227,7 +230,7 @@ impl Census {
             shift(&mut health.under_replicated, 1);
             shift(&mut health.one_copy, u64::from(is_last));
             shift(self.short.entry(row.target).or_default(), 1);
-            shift(&mut self.rebuildable, u64::from(good.is_empty()));
+            shift(&mut self.rebuildable, u64::from(good.is_empty() && !is_unreadable));
             shift(&mut self.needed_copies, lacking);
             shift(&mut self.needed_bytes, lacking * len);
             if is_last { |chunks| &mut chunks.one_copy } else { |chunks| &mut chunks.under_replicated }

@@ -16,6 +16,7 @@ use super::backlog::{Backlog, Queue};
 use super::census::{Census, EXPOSED_MAX, Note, Site, Summary};
 use super::plan::{Need, Triage, reason_to_wait_for, used};
 use super::{ChunkView, NodeView, Policy, Reason};
+use crate::backup::retention;
 use crate::rows::{self, ChunkRow};
 use crate::view::{Fault, Table, View};
 use crate::{compaction, duty};
@@ -395,7 +396,10 @@ impl Survey {
         };
         let mut chunk = ChunkView::of(id, row.clone());
         (at.annotate)(&mut chunk)?;
-        self.census.note(id, self.is_counted(id).then_some(&row), Note::of(&chunk));
+        let is_down = |node: NodeId| self.datanodes.get(&node).is_none_or(|node| node.condition.down);
+        let only_decodes =
+            row.live_bytes == 0 && chunk.unharmed().all(is_down) && retention::need(at.view, id, &row)?.only_decodes();
+        self.census.note(id, self.is_counted(id).then_some(&row), Note::of(&chunk, only_decodes));
         match at.triage.need(&chunk) {
             Need::Nothing if chunk.is_undisturbed() && chunk.leaving.is_empty() => self.backlog.remove(id),
             need => self.backlog.file(id, need),

@@ -101,3 +101,37 @@ pub fn retained_from(view: &dyn View, first: ChunkId, limit: usize) -> Result<Ve
     })?;
     found.into_iter().collect()
 }
+
+/// Marks a retained chunk that was in a stripe which backups may have. Its `RetainedRow` then covers those backups too.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct DecodingRow {
+    /// The newest pin whose backup may have files with bytes in the chunk. `None` for parity.
+    pub bytes_pin: Option<u64>,
+}
+
+impl Row for DecodingRow {
+    const TABLE: Table = Table::Stripes;
+}
+
+impl DecodingRow {
+    /// Above the first bytes of the keys in `rows/stripes.rs`.
+    pub const PREFIX: [u8; 1] = [16];
+
+    pub fn key(chunk: ChunkId) -> Key<DecodingRow> {
+        Key::new([&Self::PREFIX[..], &chunk.0.to_be_bytes()[..]].concat())
+    }
+}
+
+/// The newest pin that was taken under rules 5 in a cluster with stripes, or 0. The first `Pin` under rules 6 writes it.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub(crate) struct OldPinsRow(pub u64);
+
+impl Row for OldPinsRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl OldPinsRow {
+    pub fn key() -> Key<OldPinsRow> {
+        Key::new(b"old_pins".to_vec())
+    }
+}

@@ -7,6 +7,7 @@ use dfs_proto::msg::stripes::{StripeCounts, StripeState};
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
 use super::{SET_CODING_MAX, StripeCommand, form, replicas_to_leave};
+use crate::backup::retention::{self, Need, Pins, RETAINED_TARGET};
 use crate::command::{Event, Reply};
 use crate::compaction::Purpose;
 use crate::rows::{
@@ -19,10 +20,6 @@ use crate::{backup, chunks, rules};
 
 /// A stripe is dissolved once this part of its data is in deleted chunks. Less is not worth copying the rest.
 const DEAD_SHARE: u64 = 4;
-
-/// The replicas of a chunk whose protection a backup does not know: a parity or deleted chunk that outlives its stripe,
-/// or a data chunk that was coded after the backup. A restore then survives the loss of one machine.
-const RETAINED_TARGET: u8 = 2;
 
 /// `Body::SetCoding`.
 pub(crate) fn set_coding(tx: &mut Tx<'_>, list: &[ChunkId], scheme: Option<Scheme>) -> Result<Reply, Failure> {
@@ -167,26 +164,35 @@ fn end(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
     Ok(remove(tx, id, &stripe)?)
 }
 
+/// The need of each member, in order.
+fn needs(view: &dyn View, stripe: &StripeRow) -> Result<Vec<(ChunkId, Need)>, Fault> {
+    let pins = Pins::read(view)?;
+    let need =
+        |member: &StripeMember| Ok((member.chunk, pins.need(view, member.chunk, &existing(view, member.chunk)?)?));
+    stripe.members.iter().map(need).collect()
+}
+
 /// Deletes a stripe with the chunks that only it needs. The others get their replication back, and are due again if
-/// they want a scheme.
+/// they want a scheme. Parity and deleted chunks stay if a backup may have the stripe.
 fn remove(tx: &mut Tx<'_>, id: ChunkId, stripe: &StripeRow) -> Result<(), Fault> {
     let mut unneeded = Vec::new();
-    for chunk in stripe.members.iter().map(|member| member.chunk) {
+    for (chunk, need) in needs(tx.view(), stripe)? {
         let coding = member_coding(tx.view(), chunk)?;
         let needed = is_needed(tx.view(), chunk)?;
         let wanted = coding.wanted.filter(|_| needed);
-        let floor = if coding.coded { floor_for(wanted) } else { coding.floor };
+        let mut floor = if coding.coded { floor_for(wanted) } else { coding.floor };
+        if needed && retention::retain_member(tx, chunk, &need)? {
+            floor = floor.max(need.replicas);
+        }
         put_coding(tx, chunk, CodingRow { wanted, stripe: None, coded: !needed, floor, ..coding })?;
-        unneeded.extend((!needed).then_some(chunk));
+        unneeded.extend((!needed).then_some((chunk, need)));
     }
-    // A backup may have this stripe, with a single replica of each chunk that is still needed.
-    let may_be_restored = stripe.state != StripeState::Encoding && unneeded.len() < stripe.members.len();
-    for chunk in unneeded {
+    for (chunk, need) in unneeded {
         let row = existing(tx.view(), chunk)?;
         if row.state == ChunkState::Gathering {
             chunks::forget_gathering(tx, chunk, &row)?;
-        } else if may_be_restored && backup::retain(tx, chunk, &row)? {
-            put_target(tx, chunk, row, RETAINED_TARGET)?;
+        } else if retention::retain_member(tx, chunk, &need)? {
+            put_target(tx, chunk, row, need.replicas)?;
         } else {
             chunks::delete(tx, chunk, &row)?;
         }
@@ -268,7 +274,7 @@ pub(crate) fn raise_replication(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow,
     }
 }
 
-/// Whether a file, a snapshot or a backup has bytes in the chunk.
+/// Whether a chunk is in use or is recorded as retained for backups. The other members of a stripe are its dead bytes.
 pub fn is_needed(view: &dyn View, chunk: ChunkId) -> Result<bool, Fault> {
     let is_live = rows::chunk(view, chunk)?.is_some_and(|row| row.live_bytes > 0);
     Ok(is_live || rows::get(view, &RetainedRow::key(chunk))?.is_some())

@@ -369,7 +369,7 @@ fn fsck_names_a_file_only_when_its_chunk_cannot_be_decoded() {
         (problems.filter_map(|problem| problem.path).collect::<Vec<_>>(), report.chunks.under_replicated)
     };
     assert_eq!(missing(2), (vec![], 2));
-    assert_eq!(missing(3), (vec!["/a".to_owned(), "/b".to_owned()], 0));
+    assert_eq!(missing(3), (vec!["/a".to_owned(), "/b".to_owned()], 1));
 }
 
 /// The texts of the problems below `root` while only the datanodes at these positions of the stripe are down.

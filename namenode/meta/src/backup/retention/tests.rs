@@ -1,0 +1,179 @@
+//! Stripes, backups, snapshots and the trash together.
+
+use dfs_proto::erasure::Scheme;
+use dfs_proto::msg::admin::{FsckReport, ProblemKind};
+use dfs_proto::{InodeId, NodeId, SetAttr, Timestamp};
+
+use super::*;
+use crate::backup::{self, BackupCommand, Restore};
+use crate::command::Body;
+use crate::fsck;
+use crate::repair::Known;
+use crate::stripes::StripeCommand;
+use crate::testing::{NODES, Rig};
+use crate::view::MemoryView;
+
+const ROOT: InodeId = InodeId::ROOT;
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// Three files in a 3+1 stripe. Member `n` is on `NODES[n]`, and the parity is the last.
+struct World {
+    rig: Rig,
+    files: [InodeId; 3],
+    members: [ChunkId; 4],
+}
+
+impl World {
+    fn coded(rules: u32) -> World {
+        let (mut rig, scheme) = (Rig::under_rules(rules), Scheme { data: 3, parity: 1 });
+        let files = NAMES.map(|name| rig.write_new(ROOT, name, 1000));
+        let data = files.map(|file| rig.extents(file)[0].chunk);
+        let stripe = rig.totals().next_chunk;
+        rig.apply(Body::SetCoding { chunks: data.to_vec(), scheme: Some(scheme) }).unwrap();
+        rig.apply(Body::Stripe(StripeCommand::Begin { scheme, data: data.to_vec(), homes: NODES.to_vec() })).unwrap();
+        rig.apply(Body::Stripe(StripeCommand::Finish { stripe, hashes: vec![7; 4] })).unwrap();
+        World { rig, files, members: [data[0], data[1], data[2], stripe] }
+    }
+
+    fn row(&self, member: usize) -> Option<ChunkRow> {
+        rows::chunk(&self.rig.state, self.members[member]).unwrap()
+    }
+
+    fn reasons(&self) -> [Option<Reason>; 4] {
+        let reason = |at: usize| Some(need(&self.rig.state, self.members[at], &self.row(at)?).unwrap().reason);
+        [0, 1, 2, 3].map(reason)
+    }
+
+    fn delete(&mut self, file: usize) {
+        self.rig.unlink(ROOT, NAMES[file], None).unwrap();
+    }
+
+    /// Returns the rows of the backup.
+    fn back_up(&mut self, name: &str) -> MemoryView {
+        self.rig.apply(Body::Backup(BackupCommand::Pin { name: name.into(), location: "here".into() })).unwrap();
+        let (rows, next_chunk) = (self.rig.state.clone(), self.rig.totals().next_chunk);
+        self.rig.apply(Body::Backup(BackupCommand::Complete { name: name.into(), next_chunk })).unwrap();
+        rows
+    }
+
+    fn remove_backup(&mut self, name: &str) {
+        self.rig.apply(Body::Backup(BackupCommand::Unpin { name: name.into(), only_incomplete: false })).unwrap();
+        let mut next = Some(ChunkId(0));
+        while let Some(first) = next {
+            let chunks;
+            (chunks, next) = backup::releasable(&self.rig.state, first).unwrap();
+            self.rig.apply(Body::Backup(BackupCommand::Release { chunks })).unwrap();
+        }
+        self.rig.recount();
+    }
+
+    /// Gives every member the replicas of its target.
+    fn repair(&mut self) {
+        for at in 0..4 {
+            let Some(ChunkRow { epoch, len, target, replicas, .. }) = self.row(at) else { continue };
+            let free = (1..4).map(|step| NODES[(at + step) % 4]).filter(|node| !replicas.contains(node));
+            for node in free.take(usize::from(target).saturating_sub(replicas.len())) {
+                self.rig.apply(Body::AddReplica { chunk: self.members[at], epoch, len, node }).unwrap();
+            }
+        }
+    }
+
+    fn want_replicas(&mut self) {
+        self.rig.apply(Body::SetCoding { chunks: self.members[..3].to_vec(), scheme: None }).unwrap();
+    }
+
+    fn dissolve(&mut self) {
+        self.rig.apply(Body::Stripe(StripeCommand::Dissolve { stripe: self.members[3] })).unwrap();
+        self.rig.recount();
+    }
+
+    fn convert(&mut self) {
+        self.want_replicas();
+        self.dissolve();
+        self.repair();
+        self.rig.apply(Body::Stripe(StripeCommand::End { stripe: self.members[3] })).unwrap();
+        self.repair();
+        self.rig.recount();
+    }
+
+    /// Checks a restored backup against the replicas that exist now, without one datanode.
+    fn restore(&self, rows: &MemoryView, name: &str, down: Option<NodeId>) -> FsckReport {
+        let now = Timestamp { secs: 1_800_000_000, nanos: 0 };
+        let wanted = Restore { name, taken: now, now, namenodes: &[NodeId(1)], secret: [1; 32] };
+        let mut restored = rows.clone();
+        restored.write(backup::restore(rows, &wanted).unwrap());
+        // Safe mode finds a chunk wherever it is now.
+        let is_gone = |chunk, _| {
+            rows::chunk(&self.rig.state, chunk)
+                .unwrap()
+                .is_none_or(|row| row.replicas.iter().all(|at| Some(*at) == down))
+        };
+        fsck::check(&restored, ROOT, Known { live: &|_| true, bad: &is_gone }).unwrap()
+    }
+
+    /// Two backups, of which only the first has the files b and c. Then the data is converted to one replica.
+    fn converted_after_two_backups(rules: u32) -> (World, MemoryView) {
+        let mut world = World::coded(rules);
+        for file in world.files {
+            world.rig.set_attr(file, SetAttr { replication: Some(1), ..SetAttr::default() }).unwrap();
+        }
+        world.back_up("first");
+        (1..3).for_each(|file| world.delete(file));
+        let second = world.back_up("second");
+        world.convert();
+        (world, second)
+    }
+}
+
+fn is_corrupt(report: &FsckReport) -> bool {
+    report.chunks.missing > 0 || report.problems.iter().any(|problem| problem.kind != ProblemKind::UnderReplicated)
+}
+
+#[test]
+fn removing_an_older_backup_leaves_the_stripe_of_a_newer_one_whole() {
+    let (mut world, second) = World::converted_after_two_backups(rules::NEWEST);
+    let (used, backup, stripe) = (Some(Reason::Used), Some(Reason::Backup), Some(Reason::BackupStripe));
+    assert_eq!(world.reasons(), [used, backup, backup, stripe]);
+    world.remove_backup("first");
+    assert_eq!(world.reasons(), [used, stripe, stripe, stripe]);
+    assert_eq!([0, 1, 2, 3].map(|at| world.row(at).unwrap().replicas.len()), [1, 2, 2, 2]);
+    for down in NODES {
+        assert!(!is_corrupt(&world.restore(&second, "second", Some(down))), "without {down}");
+    }
+    world.back_up("third");
+    world.remove_backup("second");
+    assert_eq!(world.reasons(), [used, None, None, None]);
+}
+
+#[test]
+fn a_backup_without_data_in_a_stripe_does_not_retain_it() {
+    let mut world = World::coded(rules::NEWEST);
+    world.back_up("first");
+    world.want_replicas();
+    (0..3).for_each(|file| world.delete(file));
+    world.back_up("second");
+    world.convert();
+    world.remove_backup("first");
+    assert_eq!(world.reasons(), [None; 4]);
+}
+
+#[test]
+fn finalizing_protects_the_backups_whose_stripes_the_previous_release_dissolved() {
+    let (mut world, second) = World::converted_after_two_backups(rules::PREVIOUS);
+    world.rig.apply(Body::SetRules(rules::NEWEST)).unwrap();
+    world.back_up("third");
+    world.remove_backup("first");
+    assert!(!is_corrupt(&world.restore(&second, "second", Some(NODES[0]))));
+    world.remove_backup("second");
+    assert_eq!(world.reasons(), [Some(Reason::Used), None, None, None]);
+}
+
+#[test]
+fn a_restore_that_lacks_only_deleted_members_is_degraded_and_not_corrupt() {
+    let (mut world, second) = World::converted_after_two_backups(rules::PREVIOUS);
+    world.remove_backup("first");
+    assert_eq!((world.row(1), world.row(2)), (None, None), "the previous rules delete them");
+    let report = world.restore(&second, "second", None);
+    assert!(!is_corrupt(&report) && report.chunks.under_replicated == 2, "{report:?}");
+    assert!(is_corrupt(&world.restore(&second, "second", Some(NODES[0]))));
+}
