@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dfs_proto::msg::admin::{Drain, Duty, DutyChange, DutyPlan, Liveness};
 use dfs_proto::{ChunkId, ErrorKind, NodeId, Timestamp, WireError};
 
+use crate::backup::retention::Pins;
 use crate::command::Body;
 use crate::fsck;
 use crate::repair::{Known, NodeView};
@@ -220,7 +221,7 @@ fn weigh(
     nodes: &[NodeView],
     bad: &dyn Fn(ChunkId, NodeId) -> bool,
 ) -> Result<Weighed, Fault> {
-    let duties = rows::duties(view)?;
+    let (duties, pins) = (rows::duties(view)?, Pins::read(view)?);
     let stays = |other: NodeId| other != node && !duties.get(&other).is_some_and(leaves);
     let live: BTreeSet<NodeId> =
         nodes.iter().filter(|view| view.liveness == Liveness::Live && stays(view.node)).map(|view| view.node).collect();
@@ -238,14 +239,22 @@ fn weigh(
         let stripe = Siblings::load(view, chunk, known, &|_| Vec::new())?;
         let has_machine = stripe.as_ref().is_none_or(|stripe| stripe.leaves_machine(node, nodes));
         weighed.stuck += u64::from(possible < usize::from(row.target) || !has_machine);
-        let margin = stripe.and_then(|stripe| stripe.margin);
+        let margin = stripe.as_ref().and_then(|stripe| stripe.margin);
         match others {
             0 if margin.is_some() => weighed.one_copy += u64::from(margin == Some(0)),
             0 if row.len > 0 => {
-                weighed.lost += 1;
+                // A member without data of its own may be the last chance of decoding the lost ones.
+                let mut with_data = Vec::new();
+                for chunk in stripe.map_or(vec![chunk], |stripe| stripe.lost) {
+                    let Some(row) = rows::chunk(view, chunk)? else { continue };
+                    with_data.extend(pins.need(view, chunk, &row)?.holds_data().then_some(chunk));
+                }
+                weighed.lost += u64::from(!with_data.is_empty());
                 // A chunk that only backups need belongs to no file.
-                if row.live_bytes > 0 && lost.len() < LOST_CHUNKS_MAX {
-                    lost.push(chunk);
+                for chunk in with_data {
+                    if lost.len() < LOST_CHUNKS_MAX && rows::chunk(view, chunk)?.is_some_and(|row| row.live_bytes > 0) {
+                        lost.push(chunk);
+                    }
                 }
             }
             1 => weighed.one_copy += u64::from(row.target > 1),

@@ -40,7 +40,8 @@ pub enum StripeCommand {
     Finish { stripe: ChunkId, hashes: Vec<u64> },
     /// Gives up a stripe that is still encoding. Does nothing to any other.
     Abort { stripe: ChunkId },
-    /// Gives the data chunks of a coded stripe their replication back.
+    /// Gives the data chunks of a coded stripe their replication back, and a second replica to the other members if
+    /// backups need them.
     Dissolve { stripe: ChunkId },
     /// Deletes a dissolving stripe with its parity. The proposer knows that the replicas of its data chunks are good.
     End { stripe: ChunkId },

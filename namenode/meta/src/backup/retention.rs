@@ -3,6 +3,9 @@
 //! [`decide`] is the only rule. Deletion, the end of a stripe, the removal and the restore of a backup, the health counts,
 //! `fsck` and the removal of a datanode all ask it, through [`Pins::need`].
 
+pub mod dissolving;
+pub mod loss;
+
 use dfs_proto::ChunkId;
 use dfs_proto::msg::stripes::StripeState;
 

@@ -161,5 +161,5 @@ fn the_search_for_the_paths_of_lost_files_is_bounded() {
     let view = Watched::new(&rig.state);
     let plan = plan(&view, NODES[0], DutyChange::Remove, &nodes(&rig, &NODES[..3]), &|_, _| false, NOW);
     assert_eq!(plan.unwrap().unwrap().lost_files, [format!("inode {file}")]);
-    assert!(view.rows.get() <= NAMES_MAX + 10, "{} rows", view.rows.get());
+    assert!(view.rows.get() <= NAMES_MAX + 15, "{} rows", view.rows.get());
 }

@@ -6,8 +6,8 @@ use dfs_proto::erasure::{BLOCK, Scheme};
 use dfs_proto::msg::stripes::{StripeCounts, StripeState};
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
-use super::{SET_CODING_MAX, StripeCommand, form, replicas_to_leave};
-use crate::backup::retention::{self, Need, Pins, RETAINED_TARGET};
+use super::{SET_CODING_MAX, StripeCommand, form};
+use crate::backup::retention::{self, Need, Pins, RETAINED_TARGET, dissolving};
 use crate::command::{Event, Reply};
 use crate::compaction::Purpose;
 use crate::rows::{
@@ -142,7 +142,12 @@ fn finish(tx: &mut Tx<'_>, id: ChunkId, hashes: &[u64]) -> Result<(), Failure> {
     Ok(put_reviewed(tx, id, StripeRow { state: StripeState::Coded, ..stripe })?)
 }
 
+/// Under rules 6 it can be repeated, and then only raises targets.
 fn dissolve(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
+    let has_rules_6 = rules::hold(tx.view(), 6)?;
+    if has_rules_6 && let Ok(stripe) = in_state(tx, id, StripeState::Dissolving) {
+        return Ok(raise_targets(tx, &stripe)?);
+    }
     let stripe = in_state(tx, id, StripeState::Coded)?;
     for chunk in stripe.data().iter().map(|member| member.chunk) {
         if is_needed(tx.view(), chunk)? {
@@ -150,14 +155,30 @@ fn dissolve(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
             put_coding(tx, chunk, CodingRow { coded: false, floor: floor_for(coding.wanted), ..coding })?;
         }
     }
+    if has_rules_6 {
+        raise_targets(tx, &stripe)?;
+    }
     Ok(put_reviewed(tx, id, StripeRow { state: StripeState::Dissolving, ..stripe })?)
 }
 
+/// Gives the members the targets that they will need without the stripe.
+fn raise_targets(tx: &mut Tx<'_>, stripe: &StripeRow) -> Result<(), Fault> {
+    for (chunk, need) in needs(tx.view(), stripe)? {
+        let coding = member_coding(tx.view(), chunk)?;
+        if coding.target() < need.replicas {
+            put_coding(tx, chunk, CodingRow { floor: need.replicas, ..coding })?;
+        }
+    }
+    Ok(())
+}
+
 fn end(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
-    let stripe = in_state(tx, id, StripeState::Dissolving)?;
-    for chunk in stripe.data().iter().map(|member| member.chunk) {
+    let (stripe, has_rules_6) = (in_state(tx, id, StripeState::Dissolving)?, rules::hold(tx.view(), 6)?);
+    for (chunk, need) in needs(tx.view(), &stripe)? {
         let row = existing(tx.view(), chunk)?;
-        if is_needed(tx.view(), chunk)? && row.replicas.len() < replicas_to_leave(&stripe, &row) {
+        // A low target means that the backup is newer than the leader's decision.
+        let is_overtaken = has_rules_6 && row.target < need.replicas;
+        if is_overtaken || row.replicas.len() < dissolving::data_replicas(tx.view(), &stripe, (chunk, &row), &need)? {
             return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} is not replicated yet")));
         }
     }

@@ -5,6 +5,8 @@ use dfs_proto::{ErrorKind, InodeId, SetAttr};
 
 use super::*;
 use crate::backup::BackupCommand;
+use crate::backup::retention::dissolving;
+use crate::backup::retention::loss::Losses;
 use crate::command::Body;
 use crate::repair::Known;
 use crate::rows::{CodingRow, StripeList};
@@ -83,6 +85,11 @@ impl World {
         rows::stripe_counts(&self.rig.state).unwrap()
     }
 
+    fn needs_targets(&self, stripe: &StripeRow) -> bool {
+        let losses = Losses::new(&self.rig.state, Known::ALL_WELL).unwrap();
+        dissolving::progress(&losses, stripe, &mut |_, row| Ok(row.replicas.len())).unwrap().needs_targets
+    }
+
     /// What the leader's workers would propose next.
     fn next(&self) -> Option<Body> {
         let add = |chunk, row: &ChunkRow, node| Body::AddReplica { chunk, epoch: row.epoch, len: row.len, node };
@@ -105,6 +112,9 @@ impl World {
         }
         for (id, stripe) in stripes {
             match (stripe.state, stripe.list) {
+                (StripeState::Dissolving, _) if self.needs_targets(&stripe) => {
+                    return Some(Body::Stripe(StripeCommand::Dissolve { stripe: id }));
+                }
                 (StripeState::Dissolving, _) => return Some(Body::Stripe(StripeCommand::End { stripe: id })),
                 (_, Some(StripeList::Outdated)) => return Some(Body::Stripe(StripeCommand::Dissolve { stripe: id })),
                 _ => {}

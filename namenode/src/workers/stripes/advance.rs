@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use dfs_meta::backup::retention::dissolving;
+use dfs_meta::backup::retention::loss::Losses;
 use dfs_meta::rows::{self, StripeList, StripeMember, StripeRow};
 use dfs_meta::stripes::{self, StripeCommand};
 use dfs_meta::{Fault, duty};
@@ -99,20 +101,17 @@ impl Pass<'_> {
     }
 
     fn end_if_replicated(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<(), Fault> {
-        let (mut is_done, mut has_lost) = (true, false);
-        for chunk in stripe.data().iter().map(|member| member.chunk) {
-            let Some(row) = rows::chunk(self.view, chunk)? else { continue };
-            if stripes::is_needed(self.view, chunk)? {
-                is_done &= self.confirmed(chunk, &row.replicas)?.len() >= stripes::replicas_to_leave(stripe, &row);
-                has_lost |= !row.replicas.iter().any(|node| self.is_good(chunk, *node));
-            }
-        }
-        if is_done {
+        let losses = Losses::new(self.view, self.known)?;
+        let progress =
+            dissolving::progress(&losses, stripe, &mut |chunk, row| Ok(self.confirmed(chunk, &row.replicas)?.len()))?;
+        if progress.needs_targets {
+            self.commands.push(StripeCommand::Dissolve { stripe: id });
+        } else if progress.awaited + progress.lost == 0 {
             self.commands.push(StripeCommand::End { stripe: id });
         }
         // A stripe that waits for datanodes to return must not hold up the others.
-        let is_stuck = has_lost && stripes::margin_of(self.view, stripe, self.known)?.is_none();
-        self.dissolving += usize::from(!is_stuck);
+        let is_copying = progress.awaited > 0 && stripes::margin_of(self.view, stripe, self.known)?.is_some();
+        self.dissolving += usize::from(progress.lost == 0 || is_copying);
         Ok(())
     }
 

@@ -2,15 +2,17 @@
 
 use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::{FsckReport, ProblemKind};
-use dfs_proto::{InodeId, NodeId, SetAttr, Timestamp};
+use dfs_proto::{ErrorKind, InodeId, NodeId, SetAttr, Timestamp};
 
+use super::dissolving::{self, Progress};
+use super::loss::Losses;
 use super::*;
 use crate::backup::{self, BackupCommand, Restore};
 use crate::command::Body;
 use crate::fsck;
 use crate::repair::Known;
 use crate::stripes::StripeCommand;
-use crate::testing::{NODES, Rig};
+use crate::testing::{NODES, Rig, kind_of};
 use crate::view::MemoryView;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -85,6 +87,15 @@ impl World {
     fn dissolve(&mut self) {
         self.rig.apply(Body::Stripe(StripeCommand::Dissolve { stripe: self.members[3] })).unwrap();
         self.rig.recount();
+    }
+
+    fn stripe(&self) -> Option<StripeRow> {
+        rows::stripe(&self.rig.state, self.members[3]).unwrap()
+    }
+
+    fn progress(&self, known: Known<'_>) -> Progress {
+        let losses = Losses::new(&self.rig.state, known).unwrap();
+        dissolving::progress(&losses, &self.stripe().unwrap(), &mut |chunk, row| Ok(known.good(chunk, row))).unwrap()
     }
 
     fn convert(&mut self) {
@@ -176,4 +187,54 @@ fn a_restore_that_lacks_only_deleted_members_is_degraded_and_not_corrupt() {
     let report = world.restore(&second, "second", None);
     assert!(!is_corrupt(&report) && report.chunks.under_replicated == 2, "{report:?}");
     assert!(is_corrupt(&world.restore(&second, "second", Some(NODES[0]))));
+}
+
+#[test]
+fn parity_that_outlives_its_stripe_is_rebuilt_and_copied_before_the_stripe_ends() {
+    let mut world = World::coded(rules::NEWEST);
+    let parity = world.members[3];
+    world.want_replicas();
+    world.dissolve();
+    world.repair();
+    let damaged = Known { live: &|_| true, bad: &|chunk, _| chunk == parity };
+    assert_eq!(world.progress(damaged), Progress::default(), "without a backup the parity is deleted");
+
+    world.back_up("late");
+    assert_eq!(kind_of(world.rig.apply(Body::Stripe(StripeCommand::End { stripe: parity }))), Some(ErrorKind::Stale));
+    assert!(world.progress(Known::ALL_WELL).needs_targets);
+    world.dissolve();
+    let in_maintenance = Known { live: &|node| node != NODES[3], bad: &|_, _| false };
+    assert_eq!((world.progress(damaged).lost, world.progress(in_maintenance).lost), (1, 1));
+    assert_eq!(world.progress(Known::ALL_WELL), Progress { awaited: 1, ..Progress::default() });
+    world.repair();
+    assert_eq!(world.progress(Known::ALL_WELL), Progress::default());
+}
+
+#[test]
+fn a_stripe_does_not_wait_for_deleted_members_that_nothing_can_rebuild() {
+    let mut world = World::coded(rules::NEWEST);
+    world.delete(1);
+    world.back_up("backup");
+    world.dissolve();
+    let lost = [1, 3].map(|at| world.members[at]);
+    for at in [0, 2] {
+        for node in [NODES[1], NODES[3]] {
+            let ChunkRow { epoch, len, .. } = world.row(at).unwrap();
+            world.rig.apply(Body::AddReplica { chunk: world.members[at], epoch, len, node }).unwrap();
+        }
+    }
+    assert_eq!(world.progress(Known { live: &|_| true, bad: &|chunk, _| lost.contains(&chunk) }), Progress::default());
+    world.rig.apply(Body::Stripe(StripeCommand::End { stripe: world.members[3] })).unwrap();
+    world.rig.recount();
+}
+
+#[test]
+fn the_loss_of_parity_that_only_a_backup_has_is_no_loss_of_data() {
+    let mut world = World::coded(rules::NEWEST);
+    world.back_up("backup");
+    world.convert();
+    let parity = world.members[3];
+    let report =
+        fsck::check(&world.rig.state, ROOT, Known { live: &|_| true, bad: &|chunk, _| chunk == parity }).unwrap();
+    assert!(!is_corrupt(&report) && report.chunks.under_replicated == 1, "{report:?}");
 }

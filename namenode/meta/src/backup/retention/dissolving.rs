@@ -1,0 +1,57 @@
+//! When a stripe may be dissolved, and what its members need before it ends.
+
+use dfs_proto::ChunkId;
+
+use super::loss::Losses;
+use super::{Need, Pins};
+use crate::rows::{self, ChunkRow, StripeRow};
+use crate::view::{Fault, View};
+use crate::{rules, stripes};
+
+/// The replicas that `End` demands of a member.
+pub(crate) fn data_replicas(
+    view: &dyn View,
+    stripe: &StripeRow,
+    (chunk, row): (ChunkId, &ChunkRow),
+    need: &Need,
+) -> Result<usize, Fault> {
+    let has_data = if rules::hold(view, 6)? { need.holds_data() } else { stripes::is_needed(view, chunk)? };
+    Ok(if has_data { stripes::replicas_to_leave(stripe, row) } else { 0 })
+}
+
+/// What a dissolving stripe waits for. The default is nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Progress {
+    /// A backup has made a member's target too low. Another `Dissolve` raises it.
+    pub needs_targets: bool,
+    /// Replicas of readable members that do not exist yet, or that their datanodes have not confirmed.
+    pub awaited: usize,
+    /// The awaited members that have no good replica.
+    pub lost: usize,
+}
+
+/// Counts those of a chunk's replicas that are good and that their datanodes have reported.
+pub type Confirmed<'c> = &'c mut dyn FnMut(ChunkId, &ChunkRow) -> Result<usize, Fault>;
+
+/// Parity and deleted members can be rebuilt only while the stripe exists. If they outlive it, they get their second
+/// replica first. That copy verifies them.
+pub fn progress(losses: &Losses<'_>, stripe: &StripeRow, confirmed: Confirmed<'_>) -> Result<Progress, Fault> {
+    let (view, mut progress) = (losses.view, Progress::default());
+    let pins = Pins::read(view)?;
+    for chunk in stripe.members.iter().map(|member| member.chunk) {
+        let Some(row) = rows::chunk(view, chunk)? else { continue };
+        let need = pins.need(view, chunk, &row)?;
+        progress.needs_targets |= pins.has_rules_6 && row.target < need.replicas;
+        let for_data = data_replicas(view, stripe, (chunk, &row), &need)?;
+        let wanted = for_data.max(need.replicas.min(row.target).into());
+        if wanted == 0 {
+            continue;
+        }
+        if losses.known.good(chunk, &row) > 0 {
+            progress.awaited += wanted.saturating_sub(confirmed(chunk, &row)?);
+        } else if for_data > 0 || !losses.is_permanent(chunk)? {
+            progress.lost += 1;
+        }
+    }
+    Ok(progress)
+}
