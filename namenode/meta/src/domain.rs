@@ -57,6 +57,7 @@ pub(crate) enum Pending {
     Inode(InodeId),
     ChunkUsed(ChunkId, InodeId),
     ChunkLeft(ChunkId),
+    SnapshotsLeft(ChunkId),
 }
 
 impl Pending {
@@ -70,6 +71,7 @@ impl Pending {
             }
             (Table::ChunkFiles, false) => Some(Pending::ChunkUsed(ChunkId(number(0)?), InodeId(number(8)?))),
             (Table::ChunkFiles | Table::Chunks, true) => Some(Pending::ChunkLeft(ChunkId(number(0)?))),
+            (Table::Kept, true) => Some(Pending::SnapshotsLeft(ChunkId(number(0)?))),
             _ => None,
         }
     }

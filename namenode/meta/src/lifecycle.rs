@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::ops::set_attr;
 use crate::rows::{self, ChunkState, DueRow, LifecycleRow};
-use crate::stripes;
 use crate::tx::{Failure, Tx};
 use crate::view::{Fault, View};
+use crate::{rules, stripes};
 
 /// Chunks in one command.
 pub const REVIEWS_MAX: usize = 256;
@@ -117,7 +117,13 @@ fn review_chunk(view: &dyn View, chunk: ChunkId, now_s: u64, batch: &mut Batch) 
             replication = replication.max(rows::inode(view, *inode)?.map_or(0, |row| row.attr(*inode).replication));
         }
         let current = current_form(view, chunk)?;
-        let (wanted, changes_at_s) = wanted_form(&users, age_s, &current);
+        let (mut wanted, changes_at_s) = wanted_form(&users, age_s, &current);
+        // The policies of the files in snapshots are not known, so their bytes must not lose protection.
+        let is_weaker = |new: Scheme| current.scheme.is_none_or(|old| new.parity < old.parity);
+        let waits_for_snapshots = wanted.scheme.is_some_and(is_weaker) && rows::kept_of(view, chunk)?.is_some();
+        if waits_for_snapshots {
+            wanted.scheme = current.scheme;
+        }
         if wanted.scheme != current.scheme {
             batch.schemes.entry(wanted.scheme).or_default().push(chunk);
         }
@@ -127,6 +133,8 @@ fn review_chunk(view: &dyn View, chunk: ChunkId, now_s: u64, batch: &mut Batch) 
         let sets_replication = users.iter().any(|(policy, _)| policy.replication.is_some());
         reviewed.replication = Some(replication).filter(|copies| sets_replication && *copies > 0);
         reviewed.next = match changes_at_s {
+            // Under rules 5, the removal of a snapshot schedules no review.
+            _ if waits_for_snapshots && !rules::hold(view, 6)? => Next::At(now_s + OPEN_WAIT_MAX_S),
             Some(age_s) => Next::At(row.written_s.saturating_add(age_s)),
             None if users.iter().any(|(policy, _)| policy.is_set()) => Next::OnChange,
             None => Next::Never,
@@ -219,6 +227,11 @@ pub(crate) fn left(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
     let new = due_by(Some(old), old.written_s, seconds(tx.now) + AFTER_REMOVAL_S);
     let exists = rows::chunk(tx.view(), chunk)?.is_some();
     store(tx, chunk, Some(old), exists.then_some(new))
+}
+
+/// Snapshots no longer have bytes of their own in the chunk.
+pub(crate) fn snapshots_left(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
+    if rules::hold(tx.view(), 6)? { left(tx, chunk) } else { Ok(()) }
 }
 
 fn due_by(old: Option<LifecycleRow>, written_s: u64, latest_s: u64) -> LifecycleRow {

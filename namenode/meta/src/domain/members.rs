@@ -76,6 +76,7 @@ impl Update {
                     Pending::Inode(inode) => self.recharge(tx, inode)?,
                     Pending::ChunkUsed(chunk, inode) => lifecycle::used(tx, chunk, inode)?,
                     Pending::ChunkLeft(chunk) => lifecycle::left(tx, chunk)?,
+                    Pending::SnapshotsLeft(chunk) => lifecycle::snapshots_left(tx, chunk)?,
                 }
             }
         }

@@ -99,3 +99,23 @@ fn an_open_chunk_waits_until_it_is_sealed() {
     rig.commit(file, Vec::new(), chunk, 10, true).unwrap();
     assert_eq!(work(&mut rig, 1).schemes[&Some(SCHEME)], [chunk]);
 }
+
+#[test]
+fn a_chunk_keeps_its_replicas_while_a_snapshot_has_a_replicated_file_in_it() {
+    let mut rig = Rig::new();
+    let cold = rig.mkdir(InodeId::ROOT, "cold").inode;
+    set(&mut rig, cold, coded(SCHEME, 0));
+    let (hot, archived) = (rig.create(InodeId::ROOT, "hot").inode, rig.create(cold, "archived").inode);
+    let chunk = rig.allocate(1)[0];
+    rig.commit_at(hot, chunk, 0, 10, false).unwrap();
+    rig.commit_at(archived, chunk, 10, 10, true).unwrap();
+    rig.snapshot_root("before");
+    rig.unlink(InodeId::ROOT, "hot", None).unwrap();
+    let held = work(&mut rig, 100);
+    assert_eq!((held.reviewed.len(), held.schemes.len()), (1, 0));
+
+    rig.apply(Body::RemoveSnapshot { name: crate::testing::name("before") }).unwrap();
+    let (keys, _) = crate::past::needless(&rig.state, 99, &mut Default::default()).unwrap();
+    rig.apply(Body::ForgetPast { keys, swept: None }).unwrap();
+    assert_eq!(work(&mut rig, 100).schemes[&Some(SCHEME)], [chunk]);
+}
