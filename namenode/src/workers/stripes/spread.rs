@@ -5,12 +5,14 @@
 use std::time::Duration;
 
 use dfs_meta::Fault;
+use dfs_meta::backup::retention::dissolving::{self, Broken};
+use dfs_meta::backup::retention::loss::Losses;
 use dfs_meta::placement::NodeView;
 use dfs_meta::repair::ChunkView;
 use dfs_meta::rows::{self, StripeRow};
 use dfs_meta::spread::Place;
 use dfs_meta::stripes::{self, Siblings, form};
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
 use tokio::time::Instant;
@@ -66,38 +68,24 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Whether an unreadable member has a replica on a datanode that is down and has not been given up.
-    fn may_return(&self, chunk: ChunkId) -> Result<bool, Fault> {
-        for node in rows::chunk(self.view, chunk)?.map(|row| row.replicas).unwrap_or_default() {
-            if !(self.known.live)(node) && !matches!(rows::duty(self.view, node)?, Duty::Removing { .. }) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
     /// Returns the member for which it has ordered a copy.
     fn review(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<Option<ChunkId>, Fault> {
-        let (mut at, mut lost, mut may_return, mut is_data_lost) = (Vec::new(), 0, 0, false);
-        let mut with_spare = 0;
+        let (mut at, mut with_spare, mut has_lost) = (Vec::new(), 0, false);
         for (member, holders) in stripe.members.iter().zip(stripes::readable(self.view, stripe, self.known)?) {
             match holders[..] {
-                [] => {
-                    lost += 1;
-                    may_return += usize::from(self.may_return(member.chunk)?);
-                    is_data_lost |= stripes::is_needed(self.view, member.chunk)?;
-                }
+                [] => has_lost = true,
                 [node] => at.push(node),
                 // A target of 1 means that the spare replica is released and about to be dropped.
                 _ if rows::chunk(self.view, member.chunk)?.is_some_and(|row| row.target > 1) => with_spare += 1,
                 _ => self.memory.round.is_unsettled = true,
             }
         }
-        // The parity protects nothing any more, so the surviving data gets replicas. If the datanodes of lost data may
-        // return, an outage must not fill the disks with those.
-        let parity = stripe.parity().len();
-        if lost > parity && (!is_data_lost || lost - may_return > parity) && self.dissolving < self.limit {
-            self.dissolve(id);
+        if has_lost && let Some(broken) = dissolving::broken(&Losses::new(self.view, self.known)?, stripe)? {
+            // The deletion of a file or the removal of a datanode can change the verdict at any time.
+            self.memory.round.is_unsettled = true;
+            if broken == Broken::ForGood && self.dissolving < self.limit {
+                self.dissolve(id);
+            }
         }
         if at.len() + with_spare < stripe.members.len() {
             return Ok(None);

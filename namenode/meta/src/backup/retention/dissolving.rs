@@ -1,8 +1,8 @@
 //! When a stripe may be dissolved, and what its members need before it ends.
 
-use dfs_proto::ChunkId;
+use dfs_proto::{ChunkId, InodeId};
 
-use super::loss::Losses;
+use super::loss::{Fate, Losses};
 use super::{Need, Pins};
 use crate::rows::{self, ChunkRow, StripeRow};
 use crate::view::{Fault, View};
@@ -54,4 +54,36 @@ pub fn progress(losses: &Losses<'_>, stripe: &StripeRow, confirmed: Confirmed<'_
         }
     }
     Ok(progress)
+}
+
+/// The state of a coded stripe that has lost more members than it has parity.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Broken {
+    /// The parity protects nothing any more, so the surviving data is to get replicas.
+    ForGood,
+    /// Files wait for datanodes that may return. An outage must not fill the disks with replicas.
+    ForNow,
+}
+
+/// `None` if the stripe can be decoded. The users have given up on a member that only the trash, snapshots or backups
+/// have.
+pub fn broken(losses: &Losses<'_>, stripe: &StripeRow) -> Result<Option<Broken>, Fault> {
+    let (view, mut lost) = (losses.view, Vec::new());
+    for chunk in stripe.members.iter().map(|member| member.chunk) {
+        lost.extend(Some((chunk, losses.fate(chunk)?)).filter(|(_, fate)| *fate != Fate::Good));
+    }
+    let parity = stripe.parity().len();
+    if lost.len() <= parity {
+        return Ok(None);
+    }
+    if lost.iter().filter(|(_, fate)| *fate != Fate::MayReturn).count() <= parity {
+        for (chunk, _) in lost {
+            for inode in rows::chunk_files_from(view, chunk, InodeId(0), usize::MAX)? {
+                if rows::member(view, inode)?.trashed_bytes.is_none() {
+                    return Ok(Some(Broken::ForNow));
+                }
+            }
+        }
+    }
+    Ok(Some(Broken::ForGood))
 }

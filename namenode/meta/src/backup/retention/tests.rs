@@ -1,14 +1,16 @@
 //! Stripes, backups, snapshots and the trash together.
 
 use dfs_proto::erasure::Scheme;
-use dfs_proto::msg::admin::{FsckReport, ProblemKind};
+use dfs_proto::msg::admin::{FsckReport, ProblemKind, Trash};
+use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SetAttr, Timestamp};
 
-use super::dissolving::{self, Progress};
+use super::dissolving::{self, Broken, Progress};
 use super::loss::Losses;
 use super::*;
 use crate::backup::{self, BackupCommand, Restore};
 use crate::command::Body;
+use crate::domain::DomainCommand;
 use crate::fsck;
 use crate::repair::Known;
 use crate::stripes::StripeCommand;
@@ -237,4 +239,33 @@ fn the_loss_of_parity_that_only_a_backup_has_is_no_loss_of_data() {
     let report =
         fsck::check(&world.rig.state, ROOT, Known { live: &|_| true, bad: &|chunk, _| chunk == parity }).unwrap();
     assert!(!is_corrupt(&report) && report.chunks.under_replicated == 1, "{report:?}");
+}
+
+/// Ways to keep the bytes of a file after its deletion.
+const KEEPERS: [fn(&mut World); 3] = [
+    |world| _ = world.back_up("backup"),
+    |world| _ = world.rig.snapshot_root("before"),
+    |world| {
+        let policy = Policy { replication: Some(3), ..Policy::default() };
+        world.rig.apply(Body::Domain(DomainCommand::SetPolicy { directory: ROOT, policy })).unwrap();
+        world.rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    },
+];
+
+/// The datanodes of the file a and of the parity are down.
+const TWO_DOWN: Known<'static> = Known { live: &|node| node != NODES[0] && node != NODES[3], bad: &|_, _| false };
+
+#[test]
+fn deleting_the_lost_files_of_a_broken_stripe_gets_the_survivors_replicated() {
+    for keep in KEEPERS {
+        let mut world = World::coded(rules::NEWEST);
+        keep(&mut world);
+        let broken = |world: &World, known| {
+            dissolving::broken(&Losses::new(&world.rig.state, known).unwrap(), &world.stripe().unwrap()).unwrap()
+        };
+        assert_eq!((broken(&world, Known::ALL_WELL), broken(&world, TWO_DOWN)), (None, Some(Broken::ForNow)));
+        world.delete(0);
+        assert!(stripes::is_needed(&world.rig.state, world.members[0]).unwrap());
+        assert_eq!(broken(&world, TWO_DOWN), Some(Broken::ForGood));
+    }
 }
