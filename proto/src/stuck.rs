@@ -43,3 +43,7 @@ impl Stuck {
         }
     }
 }
+
+/// Begins the wait reason of any other background job that needs an operator. The cause and the remedy follow.
+#[doc(hidden)]
+pub const JOB_IS_STUCK: &str = "background work is stuck: ";

@@ -9,6 +9,7 @@ use std::time::Duration;
 use dfs_meta::repair::balance::{Cursor, Found};
 use dfs_meta::repair::{ChunkView, Flight, Summary, Trouble};
 use dfs_proto::msg::admin::{Balance, BalanceStatus, ChunkHealth, CopyStatus, Drain, RepairStatus};
+use dfs_proto::stuck::JOB_IS_STUCK;
 use dfs_proto::{ChunkId, Epoch, NodeId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -82,6 +83,8 @@ struct Inner {
     /// The health counts, and the last moment at which they were complete.
     counts: Option<(Summary, Instant)>,
     waits: Vec<(String, u64)>,
+    /// Why other background jobs cannot proceed, with the number of chunks, by job.
+    stuck: BTreeMap<&'static str, Vec<(&'static str, u64)>>,
     queued: u64,
     copied_chunks: u64,
     copied_bytes: u64,
@@ -524,6 +527,11 @@ impl Board {
         inner.queued = queued;
     }
 
+    /// Replaces the reasons why a job cannot proceed. Each names the cause and the remedy, and counts the chunks that wait.
+    pub fn job_is_stuck(&self, job: &'static str, reasons: impl IntoIterator<Item = (&'static str, u64)>) {
+        self.0.lock().stuck.insert(job, reasons.into_iter().filter(|(_, chunks)| *chunks > 0).collect());
+    }
+
     pub fn health(&self, now: Instant) -> ChunkHealth {
         self.0.lock().health(now)
     }
@@ -535,12 +543,13 @@ impl Board {
 
     pub fn status(&self, now: Instant) -> RepairStatus {
         let inner = self.0.lock();
+        let stuck = inner.stuck.values().flatten().map(|(reason, chunks)| (format!("{JOB_IS_STUCK}{reason}"), *chunks));
         RepairStatus {
             queued: inner.queued,
             copying: inner.copies(false, now),
             copied_chunks: inner.copied_chunks,
             copied_bytes: inner.copied_bytes,
-            waits: inner.waits.clone(),
+            waits: inner.waits.iter().cloned().chain(stuck).collect(),
             // Not known here.
             unattended: 0,
             damaged: inner.bad.len() as u64,

@@ -38,6 +38,7 @@ const NODES_PER_STRIPE: usize = 3;
 const STRIPES_AT_ONCE_MAX: usize = 128;
 /// Longer than a copy may take.
 const CAPABILITY_SECS: i64 = 600;
+const JOB: &str = "stripes";
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut memory = Memory::default();
@@ -69,6 +70,8 @@ struct Memory {
     encoding: FirstSeen,
     outdated: FirstSeen,
     leftover: FirstSeen,
+    /// For each dissolving stripe: the replicas and lost members that it awaits, and since when nothing has happened.
+    awaiting: BTreeMap<ChunkId, (usize, Instant)>,
     /// The data chunks of stripes that were given up, and when.
     given_up: BTreeMap<ChunkId, Instant>,
     /// Where the next page of the active stripes begins.
@@ -95,6 +98,7 @@ async fn step(namenode: &Arc<Namenode>, memory: &mut Memory) -> Result<(), WireE
     // Also true until an upgrade is finalized.
     if namenode.read(rows::stripe_counts)? == StripeCounts::default() {
         *namenode.encodings.blocked.lock() = None;
+        namenode.board.job_is_stuck(JOB, []);
         return Ok(());
     }
     let (me, mut taken) = (namenode.clone(), std::mem::take(memory));
@@ -145,6 +149,8 @@ struct Pass<'a> {
     encoding: usize,
     dissolving: usize,
     commands: Vec<StripeCommand>,
+    /// Why stripes cannot proceed, with the number of their data chunks.
+    stuck: BTreeMap<&'static str, u64>,
 }
 
 fn pass(namenode: &Namenode, view: &dyn View, memory: &mut Memory) -> Result<Vec<StripeCommand>, Fault> {
@@ -169,11 +175,13 @@ fn pass(namenode: &Namenode, view: &dyn View, memory: &mut Memory) -> Result<Vec
         encoding: rows::stripe_counts(view)?.encoding as usize,
         dissolving: 0,
         commands: Vec::new(),
+        stuck: BTreeMap::new(),
     };
     pass.advance()?;
     pass.dissolve_outdated()?;
     pass.begin()?;
     pass.spread()?;
+    namenode.board.job_is_stuck(JOB, pass.stuck);
     Ok(pass.commands)
 }
 

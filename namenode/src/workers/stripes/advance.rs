@@ -22,6 +22,13 @@ const ACTIVE_MAX: usize = 1024;
 const OUTDATED_MAX: usize = 1024;
 /// Enough to read the widest stripe twice at 4 MB/s.
 const ENCODING_DEADLINE: Duration = Duration::from_secs(600);
+/// A dissolving stripe is reported after this long without a copy. Heartbeats and verifications take less.
+const STALLED: Duration = Duration::from_secs(15);
+
+const AWAITS_LOST: &str = "stripes cannot be dissolved while some of their chunks are unreadable; start the datanodes \
+                           that are down, or remove them with `dfs datanode remove`";
+const AWAITS_REPLICAS: &str = "stripes cannot be dissolved because their chunks get no further replicas; check that \
+                               enough datanodes are in service and have free space";
 
 impl Pass<'_> {
     pub(super) fn advance(&mut self) -> Result<(), Fault> {
@@ -35,6 +42,9 @@ impl Pass<'_> {
             // This page does not show how many are dissolving.
             self.dissolving = self.limit;
         }
+        let end = Some(self.memory.active_from).filter(|next| *next != ChunkId(0));
+        let is_elsewhere = |id: ChunkId| id < first || end.is_some_and(|end| id >= end);
+        self.memory.awaiting.retain(|id, _| is_elsewhere(*id) || active.binary_search(id).is_ok());
         for id in active {
             match rows::stripe(self.view, id)? {
                 Some(stripe) if stripe.state == StripeState::Encoding => {
@@ -112,7 +122,23 @@ impl Pass<'_> {
         // A stripe that waits for datanodes to return must not hold up the others.
         let is_copying = progress.awaited > 0 && stripes::margin_of(self.view, stripe, self.known)?.is_some();
         self.dissolving += usize::from(progress.lost == 0 || is_copying);
+        if self.is_stalled(id, stripe, progress.awaited + progress.lost) {
+            self.report(if progress.lost > 0 { AWAITS_LOST } else { AWAITS_REPLICAS }, stripe);
+        }
         Ok(())
+    }
+
+    fn is_stalled(&mut self, id: ChunkId, stripe: &StripeRow, awaited: usize) -> bool {
+        let has_copies = stripe.members.iter().any(|member| !self.namenode.board.arriving(member.chunk).is_empty());
+        let seen = self.memory.awaiting.entry(id).or_insert((awaited, self.now));
+        if has_copies || awaited == 0 || seen.0 != awaited {
+            *seen = (awaited, self.now);
+        }
+        self.now >= seen.1 + STALLED
+    }
+
+    fn report(&mut self, reason: &'static str, stripe: &StripeRow) {
+        *self.stuck.entry(reason).or_default() += stripe.data().len() as u64;
     }
 
     pub(super) fn dissolve_outdated(&mut self) -> Result<(), Fault> {

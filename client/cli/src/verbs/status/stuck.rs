@@ -1,12 +1,14 @@
-//! Health warnings for repairs that need an operator.
+//! Health warnings for repairs and other background jobs that need an operator.
 
-use dfs_proto::stuck::Stuck;
+use dfs_proto::stuck::{JOB_IS_STUCK, Stuck};
 
 /// The text and the suggested command for each such cause among the leader's wait reasons. There is no count, because
 /// the leader judges only a page of the waiting chunks in each pass.
 pub fn warnings(waits: &[(String, u64)]) -> impl Iterator<Item = (String, &'static str)> {
     let found = Stuck::ALL.into_iter().filter(move |stuck| waits.iter().any(|(reason, _)| reason == stuck.text()));
-    found.map(|stuck| (format!("repair is stuck: {}", stuck.text()), command(stuck)))
+    let jobs = waits.iter().filter(|(reason, _)| reason.starts_with(JOB_IS_STUCK));
+    let repairs = found.map(|stuck| (format!("repair is stuck: {}", stuck.text()), command(stuck)));
+    repairs.chain(jobs.map(|(reason, _)| (reason.clone(), "dfs datanode list")))
 }
 
 fn command(stuck: Stuck) -> &'static str {
