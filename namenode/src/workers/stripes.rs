@@ -12,6 +12,7 @@ use std::time::Duration;
 use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::placement::{NodeView, Wanted};
 use dfs_meta::repair::{CopyPlan, Known};
+use dfs_meta::rows::ChunkRow;
 use dfs_meta::stripes::{self, DueCursor, StripeCommand};
 use dfs_meta::{Body, Fault, View, rows};
 use dfs_proto::chunk::digest_shard;
@@ -196,12 +197,19 @@ impl Pass<'_> {
         self.namenode.placer.chooser.lock().choose(self.rule, nodes, &wanted, chunk, rand::random()).pop()
     }
 
-    /// The good replicas that their datanodes have reported as sealed on their disks.
-    fn confirmed(&mut self, chunk: ChunkId, replicas: &[NodeId]) -> Result<Vec<NodeId>, Fault> {
-        let mut confirmed = Vec::new();
-        for node in replicas.iter().copied() {
-            if self.is_good(chunk, node) && self.agreement.holds(node, digest_shard(chunk))? {
+    /// The good replicas that their datanodes have reported as sealed on their disks, or have read lately. The loss of any
+    /// chunk makes its whole digest shard differ, so the datanode is then asked to read this one.
+    fn confirmed(&mut self, chunk: ChunkId, row: &ChunkRow) -> Result<Vec<NodeId>, Fault> {
+        let Namenode { board, orders, reports, .. } = self.namenode;
+        let (mut confirmed, shard) = (Vec::new(), digest_shard(chunk));
+        for node in row.replicas.iter().copied() {
+            if !self.is_good(chunk, node) {
+                continue;
+            }
+            if self.agreement.holds(node, shard)? || board.was_read_lately(chunk, node) {
                 confirmed.push(node);
+            } else if reports.goes_on_differing(node, shard, self.now) && board.may_ask(chunk, node, self.now) {
+                orders.push(node, Order::Verify { chunk, epoch: row.epoch, len: row.len });
             }
         }
         Ok(confirmed)

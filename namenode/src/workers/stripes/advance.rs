@@ -112,8 +112,7 @@ impl Pass<'_> {
 
     fn end_if_replicated(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<(), Fault> {
         let losses = Losses::new(self.view, self.known)?;
-        let progress =
-            dissolving::progress(&losses, stripe, &mut |chunk, row| Ok(self.confirmed(chunk, &row.replicas)?.len()))?;
+        let progress = dissolving::progress(&losses, stripe, &mut |chunk, row| Ok(self.confirmed(chunk, row)?.len()))?;
         if progress.needs_targets {
             self.commands.push(StripeCommand::Dissolve { stripe: id });
         } else if progress.awaited + progress.lost == 0 {

@@ -94,8 +94,8 @@ impl Pass<'_> {
             if compacted.contains(&chunk) || self.memory.given_up.contains_key(&chunk) {
                 continue;
             }
-            let replicas = rows::chunk(self.view, chunk)?.map(|row| row.replicas).unwrap_or_default();
-            let confirmed = self.confirmed(chunk, &replicas)?;
+            let Some(row) = rows::chunk(self.view, chunk)? else { continue };
+            let confirmed = self.confirmed(chunk, &row)?;
             if !confirmed.is_empty() {
                 ready.insert(chunk, (due.len, confirmed));
             }
