@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dfs_meta::backup::retention::purging::EarlyPurge;
 use dfs_meta::trash::{self, Reached};
 use dfs_meta::{Body, rows};
 use dfs_proto::{Timestamp, WireError};
@@ -20,6 +21,9 @@ const TICK: Duration = Duration::from_secs(30);
 const JUMP_S: i64 = 60;
 /// A jump ahead that lasts this long was a correction.
 const JUMP_ACCEPTED: Duration = Duration::from_secs(24 * 3600);
+
+const HELD: &str = "the datanodes are short of space, but backups or snapshots hold the data of files in the trash; \
+                    remove some of those, or add disks";
 
 /// The time by which the trash expires. Removal is final, so it ignores a jump ahead even if all clocks make it.
 struct Expiry {
@@ -81,22 +85,32 @@ async fn pass(
     halved: u32,
     shutdown: &CancellationToken,
 ) -> Result<(), WireError> {
-    let Some(row) = namenode.read(rows::trash)?.filter(|row| row.directory.is_some()) else { return Ok(()) };
-    let kept_s = row.wanted.keep_s >> halved;
-    let (mut reached, mut last) = (Reached::default(), Vec::new());
-    while !shutdown.is_cancelled() {
-        let mut from = reached;
-        let due = namenode.read_long(move |view| Ok((trash::due(view, now, kept_s, &mut from)?, from))).await?;
-        let entries;
-        (entries, reached) = due;
-        // What a session has for itself stays until a later pass.
-        if entries.is_empty() || entries == last {
-            return Ok(());
+    let mut early = EarlyPurge::default();
+    if let Some(row) = namenode.read(rows::trash)?.filter(|row| row.directory.is_some()) {
+        let (keep_s, kept_s) = (row.wanted.keep_s, row.wanted.keep_s >> halved);
+        // Every entry has rows, so any purge helps a namenode that is short of space.
+        let takes_all = halved == 0 || namenode.reserve.is_short();
+        let (mut reached, mut last) = (Reached::default(), Vec::new());
+        while !shutdown.is_cancelled() {
+            let (due, entries);
+            let page = namenode.read_long(move |view| {
+                let due = trash::due(view, now, kept_s, &mut reached)?;
+                let entries = if takes_all { due.clone() } else { early.select(view, now, keep_s, due.clone())? };
+                Ok((due, entries, reached, early))
+            });
+            (due, entries, reached, early) = page.await?;
+            // What a session has for itself stays until a later pass.
+            if due.is_empty() || due == last {
+                break;
+            }
+            if !entries.is_empty() {
+                info!(target: "audit", entries = entries.len(), kept_s, "purging trash entries");
+                namenode.propose(Body::EmptyTrash { entries }).await?;
+            }
+            last = due;
         }
-        info!(target: "audit", entries = entries.len(), kept_s, "purging trash entries");
-        namenode.propose(Body::EmptyTrash { entries: entries.clone() }).await?;
-        last = entries;
     }
+    namenode.board.job_is_stuck("trash", [(HELD, early.held)]);
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 
 pub mod dissolving;
 pub mod loss;
+pub mod purging;
 
 use dfs_proto::ChunkId;
 use dfs_proto::msg::stripes::StripeState;

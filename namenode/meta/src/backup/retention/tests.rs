@@ -2,11 +2,13 @@
 
 use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::{FsckReport, ProblemKind, Trash};
+use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SetAttr, Timestamp};
 
 use super::dissolving::{self, Broken, Progress};
 use super::loss::Losses;
+use super::purging::EarlyPurge;
 use super::*;
 use crate::backup::{self, BackupCommand, Restore};
 use crate::command::Body;
@@ -268,4 +270,42 @@ fn deleting_the_lost_files_of_a_broken_stripe_gets_the_survivors_replicated() {
         assert!(stripes::is_needed(&world.rig.state, world.members[0]).unwrap());
         assert_eq!(broken(&world, TWO_DOWN), Some(Broken::ForGood));
     }
+}
+
+/// The original names of the trash entries that a shortage of space would purge if they were to be kept for `keep_s`.
+fn purged_early(rig: &Rig, keep_s: u64) -> (Vec<String>, u64) {
+    let (now, mut early) = (rig.now(), EarlyPurge::default());
+    let due = crate::trash::due(&rig.state, now, 0, &mut Default::default()).unwrap();
+    let selected = early.select(&rig.state, now, keep_s, due).unwrap();
+    let name = |(_, name)| dfs_proto::trash::Removed::parse(&name).unwrap().name.to_string();
+    (selected.into_iter().map(name).collect(), early.held)
+}
+
+#[test]
+fn a_shortage_of_space_purges_only_the_trash_that_frees_some() {
+    for keep in &KEEPERS[..2] {
+        let mut world = World::coded(rules::NEWEST);
+        world.rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+        keep(&mut world);
+        world.rig.write_new(ROOT, "later", 1000);
+        world.rig.mkdir(ROOT, "directory");
+        world.delete(0);
+        world.rig.unlink(ROOT, "later", None).unwrap();
+        world.rig.rmdir(ROOT, "directory").unwrap();
+        assert_eq!(purged_early(&world.rig, 1000), (vec!["later".to_owned()], 1));
+        assert_eq!(purged_early(&world.rig, 0).0, ["a", "later", "directory"]);
+    }
+}
+
+#[test]
+fn a_clone_in_the_trash_is_purged_early_only_if_its_original_is_there_too() {
+    let mut rig = Rig::new();
+    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    let (source, inode) = (rig.write_new(ROOT, "original", 1000), rig.create(ROOT, "clone").inode);
+    let (source_grant, grant) = (rig.grant(source), rig.grant(inode));
+    rig.op(Op::CloneRange { source, source_grant, source_offset: 0, inode, grant, offset: 0, len: 1000 }).unwrap();
+    rig.unlink(ROOT, "clone", None).unwrap();
+    assert_eq!(purged_early(&rig, 1000), (Vec::new(), 0));
+    rig.unlink(ROOT, "original", None).unwrap();
+    assert_eq!(purged_early(&rig, 1000).0, ["original"]);
 }
