@@ -45,6 +45,8 @@ pub enum StripeCommand {
     Dissolve { stripe: ChunkId },
     /// Deletes a dissolving stripe with its parity. The proposer knows that the replicas of its data chunks are good.
     End { stripe: ChunkId },
+    /// Makes a dissolving stripe coded again, if its data wants that. Needs rules 6.
+    Resume { stripe: ChunkId },
 }
 
 /// The scheme that a chunk is to have.

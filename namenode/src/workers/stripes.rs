@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::backup::retention::space::Space;
 use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::placement::{NodeView, Wanted};
 use dfs_meta::repair::{CopyPlan, Known};
@@ -129,6 +130,7 @@ fn log(command: &StripeCommand) {
         StripeCommand::Abort { .. } => {}
         StripeCommand::Dissolve { stripe } => info!(%stripe, "replicating the chunks of a stripe"),
         StripeCommand::End { stripe } => info!(%stripe, "stripe dissolved"),
+        StripeCommand::Resume { stripe } => info!(%stripe, "a stripe that could not be dissolved stays encoded"),
     }
 }
 
@@ -140,6 +142,7 @@ struct Pass<'a> {
     agreement: Agreement<'a>,
     memory: &'a mut Memory,
     nodes: Vec<NodeView>,
+    space: Space,
     rule: Rule,
     /// The ID of the next parity chunk, unless another command creates a chunk first.
     next_chunk: ChunkId,
@@ -168,6 +171,7 @@ fn pass(namenode: &Namenode, view: &dyn View, memory: &mut Memory) -> Result<Vec
         agreement: namenode.agreement(view),
         memory,
         limit: (ids.iter().filter(|node| live(**node)).count() / NODES_PER_STRIPE).clamp(1, STRIPES_AT_ONCE_MAX),
+        space: Space::of(&nodes),
         nodes,
         rule: rows::placement_rule(view)?,
         next_chunk: rows::totals(view)?.next_chunk,

@@ -6,6 +6,7 @@
 pub mod dissolving;
 pub mod loss;
 pub mod purging;
+pub mod space;
 
 use dfs_proto::ChunkId;
 use dfs_proto::msg::stripes::StripeState;

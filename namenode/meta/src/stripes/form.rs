@@ -74,12 +74,19 @@ pub fn share_machine(a: (NodeId, &Place), b: (NodeId, &Place)) -> bool {
     a.0 == b.0 || (a.1.machine.is_some() && a.1.machine == b.1.machine)
 }
 
-/// The least crowded of the datanodes in service on machines that have none of `beside`, with their crowd.
-fn farthest<'a>(nodes: &'a [NodeView], beside: &[&NodeView], len: u32) -> Option<(Crowd, Vec<&'a NodeView>)> {
+fn has_space(node: &NodeView, len: u32) -> bool {
+    node.free_bytes.min(node.roomiest_bytes) >= u64::from(len)
+}
+
+/// The least crowded of the datanodes in service that `fit` and are on machines with none of `beside`, with their crowd.
+fn farthest<'a>(
+    nodes: &'a [NodeView],
+    beside: &[&NodeView],
+    fits: &dyn Fn(&NodeView) -> bool,
+) -> Option<(Crowd, Vec<&'a NodeView>)> {
     let is_free = |node: &&NodeView| {
         let shares = |other: &&NodeView| share_machine((node.node, &node.place), (other.node, &other.place));
-        let has_space = node.free_bytes.min(node.roomiest_bytes) >= u64::from(len);
-        node.liveness == Liveness::Live && node.writable && has_space && !beside.iter().any(shares)
+        node.liveness == Liveness::Live && node.writable && fits(node) && !beside.iter().any(shares)
     };
     let crowd = |node: &NodeView| node.place.crowd(beside.iter().map(|other| &other.place));
     let free: Vec<(Crowd, &NodeView)> = nodes.iter().filter(is_free).map(|node| (crowd(node), node)).collect();
@@ -97,8 +104,8 @@ fn draw<'a>(nodes: &[&'a NodeView], member: usize, pick: Pick<'_>) -> Option<&'a
 }
 
 /// A datanode for each data chunk and then each parity chunk: all on different machines, and spread evenly over the
-/// racks. `holders` are the good replicas of each data chunk, which are preferred because they need no copy. `None` if
-/// too few machines have space for `len` bytes.
+/// racks. `holders` are the good replicas of each data chunk, which are preferred because they need neither a copy
+/// nor free space. `None` if too few machines have space for `len` bytes.
 pub fn homes(
     holders: &[Vec<NodeId>],
     parity: usize,
@@ -109,7 +116,13 @@ pub fn homes(
     let mut homes: Vec<Option<&NodeView>> = vec![None; holders.len() + parity];
     for _ in 0..homes.len() {
         let chosen: Vec<&NodeView> = homes.iter().flatten().copied().collect();
-        let (_, best) = farthest(nodes, &chosen, len)?;
+        let holds =
+            |node: &NodeView| holders.iter().zip(&homes).any(|(of, home)| home.is_none() && of.contains(&node.node));
+        let (_, mut best) = farthest(nodes, &chosen, &|node| has_space(node, len) || holds(node))?;
+        // The full datanodes come first, so that those with space remain for the parity.
+        if best.iter().any(|node| !has_space(node, len)) {
+            best.retain(|node| !has_space(node, len));
+        }
         let held = |at: usize| (at, best.iter().copied().filter(|node| holders[at].contains(&node.node)).collect());
         let options = (0..holders.len()).filter(|at| homes[*at].is_none()).map(held);
         let scarcest: Option<(usize, Vec<&NodeView>)> =
@@ -119,7 +132,8 @@ pub fn homes(
             Some(found) => found,
             None => (homes.iter().rposition(Option::is_none)?, best),
         };
-        homes[at] = Some(draw(&choice, at, pick)?);
+        // The placement rule selects no full datanode.
+        homes[at] = Some(if has_space(choice[0], len) { draw(&choice, at, pick)? } else { choice[0] });
     }
     homes.into_iter().map(|home| home.map(|node| node.node)).collect()
 }
@@ -139,7 +153,7 @@ pub fn better_home(at: &[NodeId], len: u32, nodes: &[NodeView], pick: Pick<'_>) 
     if !shares && crowd == Crowd::default() {
         return None;
     }
-    let (least, best) = farthest(nodes, &others(worst), len)?;
+    let (least, best) = farthest(nodes, &others(worst), &|node| has_space(node, len))?;
     if !shares && least >= crowd {
         return None;
     }
@@ -245,6 +259,18 @@ mod tests {
             [NodeId(2), NodeId(1)]
         );
         assert_eq!(homes(&holders, 1, 100, &cluster(1, 2), &mut by(Rule::Weighted, 1)), None);
+    }
+
+    #[test]
+    fn a_full_datanode_can_be_the_home_of_a_chunk_that_it_has() {
+        let mut nodes: Vec<NodeView> = cluster(1, 3).into_iter().step_by(2).collect();
+        nodes[..2].iter_mut().for_each(|node| node.free_bytes = 0);
+        let all = vec![NodeId(0), NodeId(2), NodeId(4)];
+        for seed in 0..20 {
+            let homes = homes(&[all.clone(), all.clone()], 1, 100, &nodes, &mut by(Rule::Weighted, seed));
+            assert_eq!(homes.map(|homes| homes[2]), Some(NodeId(4)));
+        }
+        assert_eq!(homes(&[all], 2, 100, &nodes, &mut by(Rule::Weighted, 1)), None);
     }
 
     #[test]

@@ -60,6 +60,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &StripeCommand) -> Result<Reply, F
         }
         StripeCommand::Dissolve { stripe } => dissolve(tx, *stripe)?,
         StripeCommand::End { stripe } => end(tx, *stripe)?,
+        StripeCommand::Resume { stripe } => resume(tx, *stripe)?,
     }
     Ok(Reply::Done)
 }
@@ -183,6 +184,22 @@ fn end(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
         }
     }
     Ok(remove(tx, id, &stripe)?)
+}
+
+/// The parity of a dissolving stripe is still valid, so nothing is encoded. The repair planner drops the surplus replicas.
+fn resume(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
+    let stripe = in_state(tx, id, StripeState::Dissolving)?;
+    if !dissolving::may_resume(tx.view(), &stripe)? {
+        return Err(refuse(ErrorKind::Stale, format!("stripe {id} is not to be coded again")));
+    }
+    for chunk in stripe.members.iter().map(|member| member.chunk) {
+        let (row, coding) = (existing(tx.view(), chunk)?, member_coding(tx.view(), chunk)?);
+        let is_replicated = coding.replication >= RETAINED_TARGET && is_needed(tx.view(), chunk)?;
+        let has_spare = is_replicated && backup::retain_spare(tx, chunk, &row)?;
+        let floor = if has_spare { RETAINED_TARGET } else { u8::from(row.replicas.len() > 1) };
+        put_coding(tx, chunk, CodingRow { coded: true, floor, ..coding })?;
+    }
+    Ok(put_reviewed(tx, id, StripeRow { state: StripeState::Coded, ..stripe })?)
 }
 
 /// The need of each member, in order.

@@ -5,12 +5,12 @@ use std::time::Duration;
 use dfs_meta::backup::retention::dissolving;
 use dfs_meta::backup::retention::loss::Losses;
 use dfs_meta::rows::{self, StripeList, StripeMember, StripeRow};
-use dfs_meta::stripes::{self, StripeCommand};
+use dfs_meta::stripes::{self, Siblings, StripeCommand};
 use dfs_meta::{Fault, duty};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::stripes::{StripeState, StripeTicket};
-use dfs_proto::{ChunkId, Epoch};
+use dfs_proto::{ChunkId, Epoch, NodeId};
 use tracing::info;
 
 use super::Pass;
@@ -22,13 +22,15 @@ const ACTIVE_MAX: usize = 1024;
 const OUTDATED_MAX: usize = 1024;
 /// Enough to read the widest stripe twice at 4 MB/s.
 const ENCODING_DEADLINE: Duration = Duration::from_secs(600);
-/// A dissolving stripe is reported after this long without a copy. Heartbeats and verifications take less.
-const STALLED: Duration = Duration::from_secs(15);
+/// A dissolving stripe has stalled after this long without a copy. The leader asks for a verification after 30 s.
+const STALLED: Duration = Duration::from_secs(45);
 
 const AWAITS_LOST: &str = "stripes cannot be dissolved while some of their chunks are unreadable; start the datanodes \
                            that are down, or remove them with `dfs datanode remove`";
 const AWAITS_REPLICAS: &str = "stripes cannot be dissolved because their chunks get no further replicas; check that \
                                enough datanodes are in service and have free space";
+const NO_SPACE: &str = "stripes stay encoded because there is too little free space for their replicas; add disks, \
+                        delete data, or set their scheme again with `dfs policy set`";
 
 impl Pass<'_> {
     pub(super) fn advance(&mut self) -> Result<(), Fault> {
@@ -121,10 +123,23 @@ impl Pass<'_> {
         // A stripe that waits for datanodes to return must not hold up the others.
         let is_copying = progress.awaited > 0 && stripes::margin_of(self.view, stripe, self.known)?.is_some();
         self.dissolving += usize::from(progress.lost == 0 || is_copying);
-        if self.is_stalled(id, stripe, progress.awaited + progress.lost) {
+        self.space.promise(self.view, stripe)?;
+        if !self.is_stalled(id, stripe, progress.awaited + progress.lost) {
+            return Ok(());
+        }
+        if dissolving::may_resume(self.view, stripe)? && self.is_whole_and_apart(id)? {
+            self.commands.push(StripeCommand::Resume { stripe: id });
+        } else {
             self.report(if progress.lost > 0 { AWAITS_LOST } else { AWAITS_REPLICAS }, stripe);
         }
         Ok(())
+    }
+
+    /// Whether every member has a good replica on a machine of its own.
+    fn is_whole_and_apart(&self, id: ChunkId) -> Result<bool, Fault> {
+        let place = |node: NodeId| self.nodes.iter().find(|view| view.node == node).map(|view| &view.place);
+        let siblings = Siblings::load(self.view, id, self.known, &|_| Vec::new())?;
+        Ok(siblings.is_some_and(|siblings| siblings.lost.is_empty() && siblings.shared(&place).is_none()))
     }
 
     fn is_stalled(&mut self, id: ChunkId, stripe: &StripeRow, awaited: usize) -> bool {
@@ -145,9 +160,15 @@ impl Pass<'_> {
         self.memory.outdated.update(outdated.iter().copied(), self.now);
         // The rest of the stripe is often deleted soon after, and then nothing has to be copied.
         let wait = Duration::from_millis(self.namenode.config.timers.compaction_after_ms);
-        for stripe in outdated {
-            if self.dissolving < self.limit && self.memory.outdated.age(stripe, self.now) >= wait {
-                self.dissolve(stripe);
+        for id in outdated {
+            if self.dissolving < self.limit
+                && self.memory.outdated.age(id, self.now) >= wait
+                && let Some(stripe) = rows::stripe(self.view, id)?
+            {
+                match self.space.admit(self.view, &stripe)? {
+                    true => self.dissolve(id),
+                    false => self.report(NO_SPACE, &stripe),
+                }
             }
         }
         Ok(())

@@ -60,7 +60,7 @@ impl Pass<'_> {
         let wait = Duration::from_millis(self.namenode.config.timers.stripe_wait_ms) * factor;
         loose.retain(|group| group.iter().any(|chunk| self.memory.leftover.age(*chunk, self.now) >= wait));
         if groups.is_empty() && !loose.is_empty() {
-            match regroup.is_empty() || self.dissolving > 0 {
+            match regroup.is_empty() || self.dissolving > 0 || !self.has_space_to_dissolve(&regroup)? {
                 true => groups = loose,
                 false => regroup.into_iter().for_each(|stripe| self.dissolve(stripe)),
             }
@@ -80,6 +80,15 @@ impl Pass<'_> {
             self.commands.push(StripeCommand::Begin { scheme, data, homes });
         }
         Ok(None)
+    }
+
+    fn has_space_to_dissolve(&mut self, stripes: &[ChunkId]) -> Result<bool, Fault> {
+        for id in stripes {
+            if !rows::stripe(self.view, *id)?.map_or(Ok(false), |stripe| self.space.admit(self.view, &stripe))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Also returns whether these are all the due chunks that it has looked at.

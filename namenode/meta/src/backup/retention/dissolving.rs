@@ -1,10 +1,11 @@
 //! When a stripe may be dissolved, and what its members need before it ends.
 
+use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, InodeId};
 
 use super::loss::{Fate, Losses};
 use super::{Need, Pins};
-use crate::rows::{self, ChunkRow, StripeRow};
+use crate::rows::{self, ChunkRow, StripeList, StripeRow};
 use crate::view::{Fault, View};
 use crate::{rules, stripes};
 
@@ -54,6 +55,12 @@ pub fn progress(losses: &Losses<'_>, stripe: &StripeRow, confirmed: Confirmed<'_
         }
     }
     Ok(progress)
+}
+
+/// Whether a dissolving stripe would not be outdated if it were coded.
+pub fn may_resume(view: &dyn View, stripe: &StripeRow) -> Result<bool, Fault> {
+    let (_, list) = stripes::list_of(view, &StripeRow { state: StripeState::Coded, ..stripe.clone() })?;
+    Ok(rules::hold(view, 6)? && list.is_ok_and(|list| list != Some(StripeList::Outdated)))
 }
 
 /// The state of a coded stripe that has lost more members than it has parity.

@@ -1,7 +1,7 @@
 //! Stripes, backups, snapshots and the trash together.
 
 use dfs_proto::erasure::Scheme;
-use dfs_proto::msg::admin::{FsckReport, ProblemKind, Trash};
+use dfs_proto::msg::admin::{FsckReport, Liveness, ProblemKind, Trash};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SetAttr, Timestamp};
@@ -9,6 +9,7 @@ use dfs_proto::{ErrorKind, InodeId, NodeId, SetAttr, Timestamp};
 use super::dissolving::{self, Broken, Progress};
 use super::loss::Losses;
 use super::purging::EarlyPurge;
+use super::space::Space;
 use super::*;
 use crate::backup::{self, BackupCommand, Restore};
 use crate::command::Body;
@@ -308,4 +309,60 @@ fn a_clone_in_the_trash_is_purged_early_only_if_its_original_is_there_too() {
     assert_eq!(purged_early(&rig, 1000), (Vec::new(), 0));
     rig.unlink(ROOT, "original", None).unwrap();
     assert_eq!(purged_early(&rig, 1000).0, ["original"]);
+}
+
+/// Whether the stripe may be dissolved if each datanode has so many of 100,000 bytes free.
+fn fits(world: &World, free_bytes: u64) -> bool {
+    let view = |node| crate::placement::NodeView {
+        node,
+        liveness: Liveness::Live,
+        free_bytes,
+        total_bytes: 100_000,
+        roomiest_bytes: free_bytes,
+        writable: true,
+        load: 0,
+        place: Default::default(),
+    };
+    Space::of(&NODES.map(view)).admit(&world.rig.state, &world.stripe().unwrap()).unwrap()
+}
+
+#[test]
+fn a_conversion_leaves_free_space_but_reclaiming_a_stripe_may_use_it() {
+    let mut world = World::coded(rules::NEWEST);
+    world.want_replicas();
+    assert_eq!([12_000, 11_000].map(|free| fits(&world, free)), [true, false]);
+
+    let mut world = World::coded(rules::NEWEST);
+    world.delete(0);
+    assert_eq!([1000, 999].map(|free| fits(&world, free)), [true, false]);
+
+    let mut world = World::coded(rules::NEWEST);
+    for file in world.files {
+        world.rig.set_attr(file, SetAttr { replication: Some(1), ..SetAttr::default() }).unwrap();
+    }
+    world.want_replicas();
+    assert!(fits(&world, 0));
+}
+
+#[test]
+fn a_dissolving_stripe_becomes_coded_again_when_its_scheme_is_set_again() {
+    for has_backup in [false, true] {
+        let mut world = World::coded(rules::NEWEST);
+        if has_backup {
+            world.back_up("backup");
+        }
+        world.want_replicas();
+        world.dissolve();
+        world.repair();
+        let resume = Body::Stripe(StripeCommand::Resume { stripe: world.members[3] });
+        assert_eq!(kind_of(world.rig.apply(resume.clone())), Some(ErrorKind::Stale));
+        let scheme = Some(world.stripe().unwrap().scheme);
+        world.rig.apply(Body::SetCoding { chunks: world.members[..3].to_vec(), scheme }).unwrap();
+        world.rig.apply(resume).unwrap();
+        world.rig.recount();
+        let targets = |world: &World| [0, 1, 2, 3].map(|at| world.row(at).unwrap().target);
+        assert_eq!(targets(&world), if has_backup { [2, 2, 2, 1] } else { [1; 4] });
+        world.remove_backup("backup");
+        assert_eq!((targets(&world), world.stripe().unwrap().state), ([1; 4], StripeState::Coded));
+    }
 }
