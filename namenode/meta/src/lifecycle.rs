@@ -202,7 +202,10 @@ pub(crate) fn record(tx: &mut Tx<'_>, reviews: &[Reviewed]) -> Result<(), Failur
 
 /// The part of a chunk that a file uses has changed.
 pub(crate) fn used(tx: &mut Tx<'_>, chunk: ChunkId, inode: InodeId) -> Result<(), Fault> {
-    if !rows::member(tx.view(), inode)?.policy.is_set() && tx.get(&LifecycleRow::key(chunk))?.is_none() {
+    // The new chunk of a compaction inherits a form, and its files may have lost their policy meanwhile.
+    let has_form = || Ok::<_, Fault>(current_form(tx.view(), chunk)? != Form::default() && rules::hold(tx.view(), 6)?);
+    if !rows::member(tx.view(), inode)?.policy.is_set() && tx.get(&LifecycleRow::key(chunk))?.is_none() && !has_form()?
+    {
         return Ok(());
     }
     let mtime = rows::inode(tx.view(), inode)?.map_or(tx.now, |row| row.mtime);

@@ -104,8 +104,12 @@ async fn step(namenode: &Arc<Namenode>, memory: &mut Memory) -> Result<(), WireE
         return Ok(());
     }
     let (me, mut taken) = (namenode.clone(), std::mem::take(memory));
-    let commands;
-    (commands, *memory) = namenode.read_long(move |view| Ok((pass(&me, view, &mut taken)?, taken))).await?;
+    let (commands, to_replicate);
+    ((commands, to_replicate), *memory) =
+        namenode.read_long(move |view| Ok((pass(&me, view, &mut taken)?, taken))).await?;
+    for chunks in to_replicate.chunks(stripes::SET_CODING_MAX) {
+        namenode.propose(Body::SetCoding { chunks: chunks.to_vec(), scheme: None }).await?;
+    }
     let creates_parity = commands.iter().any(|command| matches!(command, StripeCommand::Begin { .. }));
     let _turn = if creates_parity { crate::server::placement::chunk_id_turn(namenode).await } else { None };
     // Together, so that they share log entries.
@@ -153,14 +157,20 @@ struct Pass<'a> {
     encoding: usize,
     dissolving: usize,
     commands: Vec<StripeCommand>,
+    /// Chunks that are encoded although no policy asks for it.
+    to_replicate: Vec<ChunkId>,
     /// Why stripes cannot proceed, with the number of their data chunks.
     stuck: BTreeMap<&'static str, u64>,
 }
 
-fn pass(namenode: &Namenode, view: &dyn View, memory: &mut Memory) -> Result<Vec<StripeCommand>, Fault> {
+fn pass(
+    namenode: &Namenode,
+    view: &dyn View,
+    memory: &mut Memory,
+) -> Result<(Vec<StripeCommand>, Vec<ChunkId>), Fault> {
     let (ids, now) = (namenode.datanodes(view)?, Instant::now());
     let key = signing_key(namenode, view)?.filter(|_| namenode.nodes.have_had_their_say(&ids, now));
-    let Some(key) = key else { return Ok(Vec::new()) };
+    let Some(key) = key else { return Ok(Default::default()) };
     let nodes = namenode.nodes.for_placement(&ids, &rows::duties(view)?, now);
     let live = |node| namenode.liveness(node) == Liveness::Live;
     let bad = |chunk, node| namenode.board.is_bad(chunk, node);
@@ -180,6 +190,7 @@ fn pass(namenode: &Namenode, view: &dyn View, memory: &mut Memory) -> Result<Vec
         encoding: rows::stripe_counts(view)?.encoding as usize,
         dissolving: 0,
         commands: Vec::new(),
+        to_replicate: Vec::new(),
         stuck: BTreeMap::new(),
     };
     pass.advance()?;
@@ -187,7 +198,7 @@ fn pass(namenode: &Namenode, view: &dyn View, memory: &mut Memory) -> Result<Vec
     pass.begin()?;
     pass.spread()?;
     namenode.board.job_is_stuck(JOB, pass.stuck);
-    Ok(pass.commands)
+    Ok((pass.commands, pass.to_replicate))
 }
 
 impl Pass<'_> {

@@ -119,3 +119,26 @@ fn a_chunk_keeps_its_replicas_while_a_snapshot_has_a_replicated_file_in_it() {
     rig.apply(Body::ForgetPast { keys, swept: None }).unwrap();
     assert_eq!(work(&mut rig, 100).schemes[&Some(SCHEME)], [chunk]);
 }
+
+#[test]
+fn a_file_that_leaves_its_policy_during_a_compaction_gets_replicas() {
+    use crate::backup::retention::dissolving::is_encoded_without_policy;
+    for rules in [rules::PREVIOUS, rules::NEWEST] {
+        let mut rig = Rig::under_rules(rules);
+        let cold = rig.mkdir(InodeId::ROOT, "cold").inode;
+        set(&mut rig, cold, coded(SCHEME, 0));
+        let file = rig.write_new(cold, "f", 10);
+        let (source, chunk) = (rig.extents(file)[0].chunk, rig.totals().next_chunk);
+        rig.apply(Body::SetCoding { chunks: vec![source], scheme: Some(SCHEME) }).unwrap();
+        let sources = vec![(source, rows::chunk(&rig.state, source).unwrap().unwrap().epoch)];
+        let pieces = vec![dfs_proto::msg::node::Piece { source: 0, offset: 0, len: 10 }];
+        rig.apply(Body::BeginCompaction { sources, pieces, nodes: crate::testing::NODES[..3].to_vec() }).unwrap();
+        set(&mut rig, cold, Policy::default());
+        rig.apply(Body::Relocate { chunk, extents: vec![(file, 10)] }).unwrap();
+
+        // Without a review, the walk over the stripes finds the chunk.
+        let is_reviewed = work(&mut rig, 100).schemes.get(&None).is_some_and(|chunks| chunks.contains(&chunk));
+        assert_eq!(is_reviewed, rules == rules::NEWEST);
+        assert!(is_reviewed || is_encoded_without_policy(&rig.state, chunk).unwrap());
+    }
+}

@@ -70,6 +70,9 @@ impl Pass<'_> {
 
     /// Returns the member for which it has ordered a copy.
     fn review(&mut self, id: ChunkId, stripe: &StripeRow) -> Result<Option<ChunkId>, Fault> {
+        for chunk in stripe.data().iter().map(|member| member.chunk) {
+            self.to_replicate.extend(dissolving::is_encoded_without_policy(self.view, chunk)?.then_some(chunk));
+        }
         let (mut at, mut with_spare, mut has_lost) = (Vec::new(), 0, false);
         for (member, holders) in stripe.members.iter().zip(stripes::readable(self.view, stripe, self.known)?) {
             match holders[..] {
