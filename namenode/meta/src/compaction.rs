@@ -7,6 +7,7 @@ mod backlog;
 pub mod defragment;
 mod index;
 mod merge;
+mod shared;
 mod source;
 #[cfg(test)]
 pub(crate) mod testing;

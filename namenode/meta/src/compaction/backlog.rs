@@ -9,7 +9,8 @@ use std::time::Duration;
 use dfs_proto::ChunkId;
 
 use super::source::{Form, Purpose, Source, source};
-use super::{Candidate, Conditions, GatherPlan, Index, choose, merge, plan};
+use super::{Candidate, Conditions, GatherPlan, Index, choose, merge, plan, shared};
+use crate::rows;
 use crate::view::{Fault, View};
 
 /// Chunks that a backlog holds, at some 500 bytes each.
@@ -21,6 +22,10 @@ const PAGE: usize = if cfg!(test) { 10 } else { 4096 };
 /// How often one search starts again because its choice was out of date.
 const ATTEMPTS_MAX: usize = 8;
 
+/// The search for chunks that clones share reads about this many rows at a time, and then pauses.
+const SHARED_ROWS: usize = 2048;
+const SHARED_PAUSE: Duration = Duration::from_secs(2);
+
 /// All times are durations since a moment of the caller's choice.
 pub struct Backlog {
     purpose: Purpose,
@@ -30,12 +35,20 @@ pub struct Backlog {
     cursor: Option<ChunkId>,
     /// Where another scan must start after it.
     missed: Option<ChunkId>,
+    /// Where and when the search for chunks that clones share continues.
+    shared: (ChunkId, Duration),
 }
 
 impl Backlog {
     /// An empty backlog that has yet to scan the whole index.
     pub fn new(purpose: Purpose) -> Backlog {
-        Backlog { purpose, entries: BTreeMap::new(), cursor: None, missed: Some(ChunkId(0)) }
+        Backlog {
+            purpose,
+            entries: BTreeMap::new(),
+            cursor: None,
+            missed: Some(ChunkId(0)),
+            shared: Default::default(),
+        }
     }
 
     /// Changes to unknown chunks were lost.
@@ -73,6 +86,27 @@ impl Backlog {
         for chunk in page {
             self.update(chunk, source(view, chunk)?, now);
         }
+        Ok(())
+    }
+
+    /// Continues a slow walk over all chunks, which finds those that are mostly dead once the bytes of clones count once.
+    /// Their rows do not show that.
+    #[doc(hidden)]
+    pub fn find_shared(&mut self, view: &dyn View, now: Duration) -> Result<(), Fault> {
+        if now < self.shared.1 {
+            return Ok(());
+        }
+        let ((page, mut next), mut read) = (rows::chunks_from(view, self.shared.0, SHARED_ROWS)?, 0);
+        for (chunk, row) in page {
+            if read >= SHARED_ROWS {
+                next = Some(chunk);
+                break;
+            }
+            if shared::few_live_bytes(view, chunk, &row, &mut read)?.is_some() {
+                self.update(chunk, shared::source(view, chunk)?, now);
+            }
+        }
+        self.shared = (next.unwrap_or_default(), now + SHARED_PAUSE);
         Ok(())
     }
 
@@ -133,7 +167,8 @@ impl Backlog {
     fn verify(&mut self, view: &dyn View, chosen: &[Candidate], now: Duration) -> Result<bool, Fault> {
         let mut unchanged = true;
         for Candidate { chunk, .. } in chosen {
-            let current = source(view, *chunk)?;
+            let current =
+                if self.purpose == Purpose::Reclaim { shared::source(view, *chunk)? } else { source(view, *chunk)? };
             unchanged &= current.as_ref() == self.entries.get(chunk).map(|(source, _)| source);
             self.update(*chunk, current, now);
         }

@@ -195,6 +195,7 @@ impl Search {
                 (0..PAGES_MAX).try_for_each(|_| backlog.scan(view, index, elapsed))?;
             }
         }
+        self.mostly_dead.find_shared(view, elapsed)?;
         self.regions.add(hinted.reads, elapsed);
         Ok(())
     }
