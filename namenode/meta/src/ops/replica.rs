@@ -3,12 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use dfs_proto::msg::admin::Duty;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
 use crate::chunks;
 use crate::command::Reply;
 use crate::duty;
-use crate::rows::{self, ChunkRow};
+use crate::rows::{self, ChunkRow, DutyRow};
 use crate::tx::{Failure, Tx, refuse};
 
 /// A copy on `node` was verified against `epoch` and `len`. It counts only if the chunk is still that.
@@ -25,11 +26,17 @@ pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node:
         return Err(refuse(ErrorKind::InvalidArgument, format!("node {node} is not registered")));
     }
     // A copy that was ordered before the node was told to leave: it would have to be copied again.
-    if duty::leaves(&rows::duty(tx.view(), node)?) && !row.replicas.contains(&node) {
-        return Err(refuse(
-            ErrorKind::NotPermitted,
-            format!("node {node} is leaving the cluster and accepts no replicas"),
-        ));
+    let duty = rows::duty(tx.view(), node)?;
+    if duty::leaves(&duty) && !row.replicas.contains(&node) {
+        // After a restore the admin state is that of the backup, and the datanode may have returned to service since.
+        if rows::safe_mode(tx.view())?.is_none() || !crate::rules::hold(tx.view(), 6)? {
+            let message = format!("node {node} is leaving the cluster and accepts no replicas");
+            return Err(refuse(ErrorKind::NotPermitted, message));
+        }
+        if let Duty::Decommissioned { since } = duty {
+            let duty = Duty::Decommissioning { since, chunks: 1, bytes: len.into() };
+            tx.put(DutyRow::key(node), &DutyRow { duty })?;
+        }
     }
     if !row.replicas.contains(&node) {
         chunks::add_replica(tx, chunk, row, node)?;

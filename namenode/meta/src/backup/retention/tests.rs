@@ -1,7 +1,7 @@
 //! Stripes, backups, snapshots and the trash together.
 
 use dfs_proto::erasure::Scheme;
-use dfs_proto::msg::admin::{FsckReport, Liveness, ProblemKind, Trash};
+use dfs_proto::msg::admin::{Duty, FsckReport, Liveness, ProblemKind, Trash};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SetAttr, Timestamp};
@@ -114,10 +114,7 @@ impl World {
 
     /// Checks a restored backup against the replicas that exist now, without one datanode.
     fn restore(&self, rows: &MemoryView, name: &str, down: Option<NodeId>) -> FsckReport {
-        let now = Timestamp { secs: 1_800_000_000, nanos: 0 };
-        let wanted = Restore { name, taken: now, now, namenodes: &[NodeId(1)], secret: [1; 32] };
-        let mut restored = rows.clone();
-        restored.write(backup::restore(rows, &wanted).unwrap());
+        let restored = restored(rows, name);
         // Safe mode finds a chunk wherever it is now.
         let is_gone = |chunk, _| {
             rows::chunk(&self.rig.state, chunk)
@@ -139,6 +136,14 @@ impl World {
         world.convert();
         (world, second)
     }
+}
+
+fn restored(rows: &MemoryView, name: &str) -> MemoryView {
+    let now = Timestamp { secs: 1_800_000_000, nanos: 0 };
+    let wanted = Restore { name, taken: now, now, namenodes: &[NodeId(1)], secret: [1; 32] };
+    let mut restored = rows.clone();
+    restored.write(backup::restore(rows, &wanted).unwrap());
+    restored
 }
 
 fn is_corrupt(report: &FsckReport) -> bool {
@@ -365,4 +370,21 @@ fn a_dissolving_stripe_becomes_coded_again_when_its_scheme_is_set_again() {
         world.remove_backup("backup");
         assert_eq!((targets(&world), world.stripe().unwrap().state), ([1; 4], StripeState::Coded));
     }
+}
+
+#[test]
+fn safe_mode_counts_the_replicas_on_a_datanode_that_was_decommissioned_in_the_backup() {
+    let (mut world, node, since) = (World::coded(rules::NEWEST), NodeId(99), Timestamp::default());
+    world.rig.apply(Body::PutDatanode { node, addr: "127.0.0.1:7099".parse().unwrap() }).unwrap();
+    let leaving = Duty::Decommissioning { since, chunks: 0, bytes: 0 };
+    for (before, after) in [(Duty::Serving, leaving), (leaving, Duty::Decommissioned { since })] {
+        world.rig.apply(Body::SetDuty { node, before, after }).unwrap();
+    }
+    let ChunkRow { epoch, len, .. } = world.row(0).unwrap();
+    let found = Body::AddReplica { chunk: world.members[0], epoch, len, node };
+    assert_eq!(kind_of(world.rig.apply(found.clone())), Some(ErrorKind::NotPermitted));
+    world.rig.state = restored(&world.back_up("backup"), "backup");
+    world.rig.apply(found).unwrap();
+    world.rig.recount();
+    assert!(matches!(rows::duty(&world.rig.state, node), Ok(Duty::Decommissioning { .. })));
 }
