@@ -226,7 +226,11 @@ impl Store {
             }
             register.forget(dir)?;
         }
-        self.add_volume(config, dir)
+        match self.add_volume(config, dir) {
+            // `take_late` has found the new disk first, and its caller scans it.
+            Err(VolumeError::InUse(_)) => Ok(None),
+            added => added,
+        }
     }
 
     /// The volumes that are being emptied, with their replicas.
