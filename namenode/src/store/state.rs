@@ -300,6 +300,12 @@ impl StateStore {
     pub fn has_room_for_checkpoint(&self) -> Result<bool, StoreError> {
         let generation = self.current();
         let mut needed = CHECKPOINT_MARGIN;
+        // The MANIFEST is copied too, and RocksDB lets it grow to 1 GiB.
+        for entry in std::fs::read_dir(generation.db.path()).map_err(io(&self.dir))?.flatten() {
+            if entry.file_name().as_encoded_bytes().starts_with(b"MANIFEST-") {
+                needed += entry.metadata().map_or(0, |file| file.len());
+            }
+        }
         for handle in Table::ALL.into_iter().filter_map(|table| generation.find(table)) {
             let unwritten = generation.db.property_int_value_cf(&handle, "rocksdb.cur-size-all-mem-tables");
             needed += unwritten.map_err(db("cannot determine the size of the metadata store"))?.unwrap_or(0);
