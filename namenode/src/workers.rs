@@ -12,6 +12,7 @@ mod journals;
 mod keys;
 mod knock;
 mod lifecycle;
+mod losses;
 mod reclaim;
 mod reign;
 mod removal;
@@ -62,6 +63,7 @@ pub fn start(
     workers.spawn_on(compaction::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(stripes::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(duty::run(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(losses::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(classes::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn(reclaim::run(namenode.clone(), shutdown.clone()));
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));

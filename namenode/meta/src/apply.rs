@@ -261,6 +261,9 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         Body::SetClass { chunks, class } => crate::classes::set(tx, chunks, class.as_ref()),
         Body::Classes(command) => crate::classes::apply(tx, command),
         Body::CutChunk { chunk, epoch, len, replicas } => replica::cut(tx, *chunk, *epoch, *len, replicas),
+        Body::WriteOff { chunk, epoch, replicas } => {
+            crate::backup::retention::loss::write_off(tx, *chunk, *epoch, replicas)
+        }
         Body::BeginCompaction { sources, pieces, nodes } => compact::begin(tx, sources, pieces, nodes),
         Body::Relocate { chunk, extents } => compact::relocate(tx, *chunk, extents),
         Body::EndCompaction { chunk } => compact::end(tx, *chunk),

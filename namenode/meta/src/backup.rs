@@ -214,6 +214,7 @@ pub enum Finding {
 /// epoch.
 pub fn judge(row: &ChunkRow, node: NodeId, report: &ReplicaReport) -> Finding {
     match (report.len >= row.len, row.replicas.contains(&node)) {
+        _ if row.is_written_off() => Finding::Nothing,
         (true, false) if report.sealed && report.epoch <= row.epoch => Finding::Adopt,
         (false, _) if report.sealed && report.epoch > row.epoch => Finding::Shortened,
         (false, true) => Finding::Short,

@@ -157,6 +157,8 @@ pub enum Body {
     SetClass { chunks: Vec<ChunkId>, class: Option<Class> },
     /// Records the labels of volumes, and the progress of moves between classes.
     Classes(ClassCommand),
+    /// Gives up a sealed chunk that is lost for good. `replicas` are those that the proposer has judged. Needs rules 6.
+    WriteOff { chunk: ChunkId, epoch: Epoch, replicas: Vec<NodeId> },
 }
 
 /// An entry of a detached tree, as the leader saw it.
@@ -212,6 +214,7 @@ impl Body {
             | Body::Backup(_)
             | Body::CheckState
             | Body::CutChunk { .. }
+            | Body::WriteOff { .. }
             | Body::SetCoding { .. }
             | Body::Stripe(_)
             | Body::BeginCompaction { .. }

@@ -156,7 +156,7 @@ fn count_chunk(
         report.chunks.missing = missing;
         report.chunks.under_replicated += 1;
     }
-    report.chunks.lost_ends += u64::from(rows::lost_end(view, chunk)? > 0);
+    report.chunks.lost_ends += u64::from(rows::lost_end(view, chunk)? > 0 && !row.is_written_off());
     report.counts.chunks += 1;
     Ok(())
 }

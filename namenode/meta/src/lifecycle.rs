@@ -110,7 +110,7 @@ fn review_chunk(view: &dyn View, chunk: ChunkId, now_s: u64, batch: &mut Batch) 
         reviewed.next = Next::At(now_s + age_s.clamp(SOON_S, OPEN_WAIT_MAX_S));
     }
     // A chunk that only snapshots or backups use keeps its form.
-    if !files.is_empty() {
+    if !files.is_empty() && !stored.is_written_off() {
         let (mut users, mut replication) = (Vec::with_capacity(files.len()), 0);
         for (inode, bytes) in &files {
             users.push((rows::member(view, *inode)?.policy, *bytes));

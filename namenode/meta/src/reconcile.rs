@@ -51,6 +51,9 @@ pub fn judge(
     if report.epoch > row.epoch {
         return Verdict::Ignore;
     }
+    if row.is_written_off() {
+        return Verdict::Delete { epoch: report.epoch };
+    }
     match (row.is_sealed(), row.replicas.contains(&node)) {
         (true, true) => judge_counted(row, report),
         (true, false) => judge_uncounted(row, report, good),

@@ -43,7 +43,7 @@ pub fn exposed(
         if listed >= LISTED_MAX {
             return Ok((chunks, Some(chunk)));
         }
-        if row.live_bytes == 0 || row.state == ChunkState::Gathering {
+        if row.live_bytes == 0 || row.state == ChunkState::Gathering || row.is_written_off() {
             continue;
         }
         if let Some(sets) = crate::stripes::exposure(view, chunk, known, places, failed)? {

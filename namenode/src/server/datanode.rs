@@ -189,7 +189,7 @@ fn may_delete(
     chunk: ChunkId,
     doubtful: &mut Vec<(NodeId, ChunkId, Epoch)>,
 ) -> Result<bool, Fault> {
-    let Some(row) = rows::chunk(view, chunk)? else { return Ok(true) };
+    let Some(row) = rows::chunk(view, chunk)?.filter(|row| !row.is_written_off()) else { return Ok(true) };
     // A node that is still reading its disks would keep the order until that is done.
     if !scanned || row.replicas.contains(&node) {
         return Ok(false);

@@ -24,6 +24,9 @@ fn check_chunk(
     known: Known<'_>,
     found: &mut Findings,
 ) -> Result<(), Fault> {
+    if row.is_written_off() {
+        return Ok(());
+    }
     let copies = known.good(chunk, row);
     let margin = if copies == 0 { stripes::margin(view, chunk, known)? } else { None };
     if copies == 0 && margin.is_none() {
@@ -114,8 +117,10 @@ fn report_missing(
 
 /// Reports the files that have bytes beyond the end of a truncated chunk.
 fn check_lost_end(view: &dyn View, chunk: ChunkId, found: &mut Findings) -> Result<(), Fault> {
-    let Some(ChunkRow { len, .. }) = rows::chunk(view, chunk)? else { return Ok(()) };
-    if rows::kept_of(view, chunk)?.is_some() {
+    let Some(row) = rows::chunk(view, chunk)? else { return Ok(()) };
+    let len = row.len;
+    // A snapshot cannot be edited, so its accepted losses are not reported again.
+    if rows::kept_of(view, chunk)?.is_some() && !row.is_written_off() {
         let text = format!("the end of chunk {chunk} is lost; snapshots may have lost data");
         found.chunk(ProblemKind::Lost, chunk, None, text);
     }

@@ -206,7 +206,9 @@ fn check_chunk(
     if !(1..=REPLICATION_MAX).contains(&row.target) {
         found.broken_chunk(chunk, format!("chunk {chunk} has an invalid replication target of {}", row.target));
     }
-    if row.replicas.is_empty() || row.replicas.iter().collect::<BTreeSet<_>>().len() != row.replicas.len() {
+    if (row.replicas.is_empty() && !row.is_written_off())
+        || row.replicas.iter().collect::<BTreeSet<_>>().len() != row.replicas.len()
+    {
         found.broken_chunk(chunk, format!("chunk {chunk} has an invalid replica list: [{}]", list(&row.replicas)));
     }
     if chunk >= next_chunk {

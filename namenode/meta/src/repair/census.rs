@@ -125,6 +125,8 @@ pub(super) struct Census {
     needed_copies: u64,
     needed_bytes: u64,
     rebuildable: u64,
+    /// Accepted losses. They count as healthy, because nothing is left to repair.
+    pub written_off: u64,
     /// The chunks that one failure could make unreadable, and as many of their ids as fit.
     exposed_count: u64,
     exposed: BTreeSet<ChunkId>,
@@ -200,6 +202,12 @@ impl Census {
 
     /// Applies `shift` to every count that the chunk is part of. Returns whether the chunk is exposed.
     fn count(&mut self, chunk: ChunkId, row: &ChunkRow, shift: impl Fn(&mut u64, u64)) -> bool {
+        if row.is_written_off() {
+            for count in [&mut self.health.total, &mut self.health.healthy, &mut self.written_off] {
+                shift(count, 1);
+            }
+            return false;
+        }
         let (sites, note) = (self.sites(chunk, row), self.notes.get(&chunk));
         let is_good = |(node, site): &(&NodeId, &Site)| site.live && note.is_none_or(|note| !note.bad.contains(node));
         let good: SmallVec<[Site; 8]> =

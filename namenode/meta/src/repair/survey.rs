@@ -389,7 +389,7 @@ impl Survey {
         id: ChunkId,
         row: Option<ChunkRow>,
     ) -> Result<Option<ChunkView>, Fault> {
-        let Some(row) = row.filter(ChunkRow::is_sealed) else {
+        let Some(row) = row.filter(|row| row.is_sealed() && !row.is_written_off()) else {
             self.census.note(id, None, Note::default());
             self.backlog.remove(id);
             return Ok(None);
@@ -431,7 +431,7 @@ impl Survey {
         // Parity has no live bytes either.
         let parity_bytes = rows::stripe_counts(at.view)?.parity_bytes;
         summary.health.dead_bytes = summary.health.dead_bytes.saturating_sub(parity_bytes);
-        summary.health.lost_ends = rows::lost_ends(at.view)?.len() as u64;
+        summary.health.lost_ends = (rows::lost_ends(at.view)?.len() as u64).saturating_sub(self.census.written_off);
         let is_down = |node: &NodeId| self.datanodes.get(node).is_some_and(|node| !node.site.live && node.stale == 0);
         summary.down = at.nodes.iter().map(|view| view.node).filter(is_down).collect();
         Ok(Some(summary))

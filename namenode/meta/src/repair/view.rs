@@ -76,9 +76,11 @@ pub struct NodeView {
 }
 
 impl ChunkView {
-    /// One sealed chunk, or `None` if it is open or gone.
+    /// One sealed chunk, or `None` if it is open, gone or written off.
     pub fn load(view: &dyn View, chunk: ChunkId) -> Result<Option<ChunkView>, Fault> {
-        Ok(rows::chunk(view, chunk)?.filter(ChunkRow::is_sealed).map(|row| ChunkView::of(chunk, row)))
+        Ok(rows::chunk(view, chunk)?
+            .filter(|row| row.is_sealed() && !row.is_written_off())
+            .map(|row| ChunkView::of(chunk, row)))
     }
 
     pub(super) fn of(chunk: ChunkId, row: ChunkRow) -> ChunkView {
@@ -178,6 +180,7 @@ pub(crate) fn count(
     health.dead_bytes += u64::from(row.len).saturating_sub(row.live_bytes);
     let good = known.good(chunk, row);
     match good {
+        _ if row.is_written_off() => health.healthy += 1,
         0 if margin.is_none() => health.missing += 1,
         copies if copies < target => {
             health.under_replicated += 1;

@@ -52,7 +52,13 @@ impl ChunkRow {
 
     /// Whether the repair worker has something to do even when every node is well.
     pub fn needs_attention(&self) -> bool {
-        self.is_sealed() && self.replicas.len() != usize::from(self.target)
+        self.is_sealed() && self.replicas.len() != usize::from(self.target) && !self.is_written_off()
+    }
+
+    /// Whether an administrator has accepted the loss of all its bytes. The row stays while extents name it.
+    #[doc(hidden)]
+    pub fn is_written_off(&self) -> bool {
+        self.is_sealed() && self.len == 0 && self.replicas.is_empty()
     }
 }
 

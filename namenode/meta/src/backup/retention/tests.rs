@@ -7,7 +7,7 @@ use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SetAttr, Timestamp};
 
 use super::dissolving::{self, Broken, Progress};
-use super::loss::Losses;
+use super::loss::{Losses, Plan};
 use super::purging::EarlyPurge;
 use super::space::Space;
 use super::*;
@@ -387,4 +387,88 @@ fn safe_mode_counts_the_replicas_on_a_datanode_that_was_decommissioned_in_the_ba
     world.rig.apply(found).unwrap();
     world.rig.recount();
     assert!(matches!(rows::duty(&world.rig.state, node), Ok(Duty::Decommissioning { .. })));
+}
+
+impl World {
+    fn remove_datanode(&mut self, node: NodeId) {
+        let after = Duty::Removing { since: Timestamp::default(), chunks: 1, bytes: 1 };
+        self.rig.apply(Body::SetDuty { node, before: Duty::Serving, after }).unwrap();
+    }
+
+    fn losses(&self, known: Known<'_>) -> Plan {
+        Losses::new(&self.rig.state, known).unwrap().plan(self.members).unwrap()
+    }
+
+    /// Carries out plans until one is empty.
+    fn accept_losses(&mut self, known: Known<'_>) {
+        loop {
+            let Plan { without_data, with_data, drops, .. } = self.losses(known);
+            let write_offs =
+                without_data.into_iter().map(|(_, body)| body).chain(with_data.into_iter().map(|(_, body)| body));
+            let Some(command) = write_offs.chain(drops).next() else { return };
+            self.rig.apply(command).unwrap();
+            self.rig.recount();
+        }
+    }
+}
+
+#[test]
+fn a_loss_can_be_accepted_whatever_still_has_the_lost_file() {
+    for (keep, is_deleted) in KEEPERS.into_iter().flat_map(|keep| [(keep, false), (keep, true)]) {
+        let mut world = World::coded(rules::NEWEST);
+        keep(&mut world);
+        if is_deleted {
+            world.delete(0);
+        }
+        world.remove_datanode(NODES[0]);
+        let early = world.losses(TWO_DOWN);
+        assert_eq!((early.with_data.len(), early.may_return), (0, 1), "the parity may return");
+
+        world.remove_datanode(NODES[3]);
+        world.accept_losses(TWO_DOWN);
+        assert_eq!(
+            crate::duty::due(&world.rig.state, Timestamp::default()).unwrap().len(),
+            2,
+            "both datanodes are empty"
+        );
+        assert_eq!([1, 2].map(|at| world.row(at).unwrap().target), [3, 3]);
+        assert!(!rows::attention(&world.rig.state, 9).unwrap().contains(&world.members[0]));
+        let report = fsck::check(&world.rig.state, ROOT, TWO_DOWN).unwrap();
+        assert_eq!((report.chunks.missing, report.chunks.lost_ends), (0, 0));
+        let has_file = !rows::chunk_files_from(&world.rig.state, world.members[0], InodeId(0), 1).unwrap().is_empty();
+        assert_eq!(is_corrupt(&report), has_file, "fsck names the files that are left: {report:?}");
+        if !is_deleted {
+            world.delete(0);
+            world.rig.recount();
+        }
+    }
+}
+
+#[test]
+fn a_damaged_chunk_is_written_off_only_after_its_files_are_deleted() {
+    let mut world = World::coded(rules::NEWEST);
+    world.rig.snapshot_root("before");
+    let [a, b, ..] = world.members;
+    assert!(
+        world.losses(Known { live: &|_| true, bad: &|chunk, _| chunk == a }).with_data.is_empty(),
+        "it can be decoded"
+    );
+    let damaged = Known { live: &|_| true, bad: &|chunk, _| chunk == a || chunk == b };
+    world.delete(0);
+    let plan = world.losses(damaged);
+    assert_eq!((plan.with_data.len(), plan.in_files), (0, 2), "the file b may need intact ranges of both");
+    world.delete(1);
+    world.accept_losses(damaged);
+    assert!(!is_corrupt(&fsck::check(&world.rig.state, ROOT, damaged).unwrap()));
+    assert_eq!([0, 1, 2].map(|at| world.row(at).unwrap().is_written_off()), [true, true, false]);
+}
+
+#[test]
+fn a_write_off_is_refused_if_the_chunk_has_got_a_replica_and_before_finalizing() {
+    for (rules, refusal) in [(rules::NEWEST, ErrorKind::Stale), (rules::PREVIOUS, ErrorKind::NotSupported)] {
+        let mut world = World::coded(rules);
+        let (chunk, ChunkRow { epoch, len, replicas, .. }) = (world.members[0], world.row(0).unwrap());
+        world.rig.apply(Body::AddReplica { chunk, epoch, len, node: NODES[1] }).unwrap();
+        assert_eq!(kind_of(world.rig.apply(Body::WriteOff { chunk, epoch, replicas })), Some(refusal));
+    }
 }

@@ -1,0 +1,65 @@
+//! Deletes lost chunks that held no data, and reports the losses that only an administrator can accept.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_meta::backup::retention::loss::{Losses, Plan};
+use dfs_meta::repair::{Known, Trouble};
+use dfs_meta::{Fault, View};
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::{ErrorKind, WireError};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use crate::namenode::Namenode;
+
+const TICK: Duration = Duration::from_secs(3);
+/// The chunks of each removed datanode that one step examines. Repair takes the others off it, so the lost ones remain.
+const CHUNKS_MAX: usize = 1024;
+
+const NOT_ACCEPTED: &str = "repair cannot recover some chunks; `dfs fsck` lists them, and `dfs fsck --accept-loss` gives \
+                            them up";
+
+pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
+    while shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_some() {
+        let is_active = namenode.leading().is_ok() && namenode.is_finalized() && !namenode.in_safe_mode();
+        if is_active && let Err(error) = step(&namenode).await {
+            super::log_retry("cannot delete lost parity chunks", &error);
+        }
+    }
+}
+
+async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
+    let me = namenode.clone();
+    let plan = namenode.read_long(move |view| plan(&me, view, CHUNKS_MAX, true)).await?;
+    namenode.board.job_is_stuck("losses", [(NOT_ACCEPTED, plan.with_data.len() as u64)]);
+    for (chunk, command) in plan.without_data {
+        // Repair may be assembling a copy from the damaged replicas.
+        if !namenode.board.arriving(chunk).is_empty() {
+            continue;
+        }
+        match namenode.propose(command).await {
+            Ok(_) => info!(%chunk, "deleted a lost chunk that only added redundancy to a backup"),
+            Err(error) if error.kind == ErrorKind::Stale => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+/// Judges up to `limit` chunks of each removed datanode, and `with_damaged` also the chunks with damaged replicas.
+pub fn plan(namenode: &Namenode, view: &dyn View, limit: usize, with_damaged: bool) -> Result<Plan, Fault> {
+    // A datanode that this leader has not heard yet may be live.
+    if !namenode.nodes.are_known(&namenode.datanodes(view)?, Instant::now()) {
+        return Ok(Plan::default());
+    }
+    let live = |node| namenode.liveness(node) == Liveness::Live;
+    let bad = |chunk, node| namenode.board.is_bad(chunk, node);
+    let losses = Losses::new(view, Known { live: &live, bad: &bad })?;
+    let mut chunks = losses.on_removed_datanodes(limit)?;
+    if with_damaged {
+        chunks.extend(namenode.board.troubles().iter().map(Trouble::chunk));
+    }
+    losses.plan(chunks)
+}
