@@ -1,5 +1,7 @@
 //! Erasure coding through the commands and the mount.
 
+mod retention;
+
 use std::fs;
 use std::os::unix::fs::FileExt;
 

@@ -9,7 +9,7 @@ use dfs_cluster::{Cluster, audit_replicas};
 
 use crate::bed::{Bed, DEADLINE};
 
-fn back_up(bed: &Bed, keep: &str) -> String {
+pub fn back_up(bed: &Bed, keep: &str) -> String {
     let directory = bed.dir.path().join("backups");
     let path = bed.cluster.run(["backup", "create", directory.to_str().unwrap(), "--keep", keep]).unwrap();
     path.trim().to_owned()
@@ -25,7 +25,7 @@ fn wait_for_replicas(cluster: &Cluster, counts: &[usize]) {
 }
 
 /// Loses the namenode and the datanodes `lost`, and restores the backup. The cluster stays in safe mode.
-fn restore_without(cluster: &Cluster, backup: &str, lost: &[String]) {
+pub fn restore_without(cluster: &Cluster, backup: &str, lost: &[String]) {
     let namenode = cluster.dir().join("nn1");
     for node in lost.iter().map(String::as_str).chain(["nn1"]) {
         cluster.kill(node).unwrap();
