@@ -107,7 +107,7 @@ pub mod admin {
     pub use dfs_proto::msg::meta::ReplicaAt;
     pub use dfs_proto::msg::placement::{ChunkPlacement, ClassState, ClassStatus, VolumeLabel};
     pub use dfs_proto::msg::policy::{Coding, Governance, Governed, Policy, Quota, Storage, Usage};
-    pub use dfs_proto::msg::stripes::{Share, StripeCounts, StripeInfo, StripeState, StripeStatus};
+    pub use dfs_proto::msg::stripes::{AcceptedLoss, Share, StripeCounts, StripeInfo, StripeState, StripeStatus};
     pub use dfs_proto::msg::upgrade::{Process, ProcessKind, Program, ProgramCount, UpgradeStatus};
     pub use dfs_proto::release::Release;
     pub use dfs_proto::settings::Setting;

@@ -36,6 +36,7 @@ use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
+use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{ErrorKind, InodeId, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
@@ -93,6 +94,7 @@ impl Server {
                 MetaRequest::Admin(
                     AdminRequest::Fsck { .. }
                     | AdminRequest::ChangeDuty { .. }
+                    | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
                     | AdminRequest::Backup(BackupRequest::List),
                 ) => Duration::MAX,
                 MetaRequest::Admin(AdminRequest::Diagnose(_)) => DIAGNOSE_DEADLINE,
@@ -299,6 +301,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         ) => {
             matches!(role, Role::Client | Role::Admin | Role::Namenode)
         }
+        MetaRequest::Admin(AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })) => role == Role::Admin,
         MetaRequest::Admin(AdminRequest::Diagnose(
             DiagnoseRequest::Paths { .. } | DiagnoseRequest::Probe { disks: true },
         )) => role == Role::Admin,

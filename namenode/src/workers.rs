@@ -35,6 +35,7 @@ use tracing::{info, warn};
 
 use crate::namenode::Namenode;
 
+pub use losses::plan as loss_plan;
 pub use repair::PASS_EVERY as REPAIR_PASS_EVERY;
 pub use stripes::ticket as stripe_ticket;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::stripes::{
-    STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus,
+    AcceptedLoss, STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus,
 };
-use dfs_proto::{ChunkId, ErrorKind, InodeId};
+use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId};
 
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
@@ -55,6 +55,18 @@ impl Dfs {
             }
         }
         Ok(shares)
+    }
+
+    /// Gives up for good the data that is lost with removed datanodes. With `remove`, it first removes that dead datanode,
+    /// whatever that loses. Without, it also gives up the damaged chunks that only snapshots or backups have.
+    ///
+    /// # Errors
+    /// `NotSupported` until the upgrade is finalized, `ReadOnly` in safe mode, and those of [`Dfs::change_duty`].
+    pub async fn accept_loss(&self, remove: Option<NodeId>) -> Result<AcceptedLoss> {
+        match self.admin(AdminRequest::Stripes(StripeRequest::AcceptLoss { remove }), DEADLINE).await? {
+            AdminReply::Stripes(StripeReply::Losses(accepted)) => Ok(*accepted),
+            _ => Err(unexpected_answer("AcceptLoss")),
+        }
     }
 
     async fn ask_stripes(&self, request: StripeRequest) -> Result<Option<StripeReply>> {

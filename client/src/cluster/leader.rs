@@ -14,6 +14,7 @@ use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
 use dfs_rpc::{Connection, Pool, RpcError, Target};
@@ -211,7 +212,10 @@ impl Group {
         let is_scan = matches!(
             request,
             MetaRequest::Admin(
-                AdminRequest::Fsck { .. } | AdminRequest::ChangeDuty { .. } | AdminRequest::Backup(BackupRequest::List)
+                AdminRequest::Fsck { .. }
+                    | AdminRequest::ChangeDuty { .. }
+                    | AdminRequest::Backup(BackupRequest::List)
+                    | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
             )
         );
         loop {

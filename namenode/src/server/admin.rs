@@ -61,7 +61,7 @@ pub async fn answer(
             Ok(AdminReply::FileInfoPage { info: mark_damaged(namenode, info), next })
         }
         AdminRequest::Stripes(request) => {
-            super::stripes::answer(namenode, connection.peer(), request).await.map(AdminReply::Stripes)
+            super::stripes::answer(namenode, connection.peer(), caller, request).await.map(AdminReply::Stripes)
         }
         AdminRequest::ChangeDuty { node, change, dry_run } => {
             duties::change(namenode, caller, node, change, dry_run).await

@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
-use dfs_meta::{Body, duty, rows};
+use dfs_meta::{Body, View, duty, rows};
 use dfs_proto::msg::admin::{AdminReply, Balance, Duty, DutyChange, DutyPlan, Liveness};
 use dfs_proto::msg::node::Order;
+use dfs_proto::msg::stripes::AcceptedLoss;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use dfs_rpc::SendStream;
+use futures::future::join_all;
 use tokio::time::Instant;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::scans;
-use crate::namenode::Namenode;
+use crate::namenode::{Namenode, REPAIR_PROPOSALS_MAX};
+use crate::workers::loss_plan;
 
 /// Plans a change and, unless it is only to be looked at, makes it.
 ///
@@ -25,16 +28,34 @@ pub async fn change(
     change: DutyChange,
     dry_run: bool,
 ) -> Result<AdminReply, WireError> {
+    let mode = if dry_run { Mode::DryRun } else { Mode::KeepData };
+    Ok(AdminReply::DutyPlan(Box::new(set(namenode, caller, node, change, mode).await?)))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    DryRun,
+    KeepData,
+    AcceptLoss,
+}
+
+async fn set(
+    namenode: &Arc<Namenode>,
+    caller: &mut SendStream,
+    node: NodeId,
+    change: DutyChange,
+    mode: Mode,
+) -> Result<DutyPlan, WireError> {
     let plan = scans::run(namenode, caller, scans::slot(&namenode.scanning), move |me, view| {
         let nodes = me.nodes.for_repair(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
         duty::plan(view, node, change, &nodes, &|chunk, node| me.board.is_bad(chunk, node), me.consensus.now())
     })
     .await??;
     let DutyPlan { before, after, lost, .. } = plan;
-    if dry_run || before == after {
-        return Ok(AdminReply::DutyPlan(Box::new(plan)));
+    if mode == Mode::DryRun || before == after {
+        return Ok(plan);
     }
-    if change == DutyChange::Remove && lost > 0 {
+    if change == DutyChange::Remove && lost > 0 && mode == Mode::KeepData {
         let message =
             format!("the only good replicas of {lost} chunks are on datanode {node}; removing it would lose them");
         return Err(WireError::new(ErrorKind::NotEmpty, message));
@@ -48,7 +69,42 @@ pub async fn change(
         namenode.nodes.forget(node);
     }
     namenode.repair_wanted.notify_one();
-    Ok(AdminReply::DutyPlan(Box::new(plan)))
+    Ok(plan)
+}
+
+/// `StripeRequest::AcceptLoss`. Repeating it after a failure completes it.
+pub async fn accept_loss(
+    namenode: &Arc<Namenode>,
+    caller: &mut SendStream,
+    remove: Option<NodeId>,
+) -> Result<AcceptedLoss, WireError> {
+    namenode.leading()?;
+    super::safe_mode::require_off(namenode)?;
+    super::admin::datanodes_are_known(namenode).await?;
+    let mut accepted = AcceptedLoss::default();
+    if let Some(node) = remove {
+        accepted.removal = Some(set(namenode, caller, node, DutyChange::Remove, Mode::AcceptLoss).await?);
+    }
+    let scan = move |me: &Namenode, view: &dyn View| loss_plan(me, view, usize::MAX, remove.is_none());
+    let plan = scans::run(namenode, caller, scans::slot(&namenode.scanning), scan).await?;
+    (accepted.in_files, accepted.may_return) = (plan.in_files, plan.may_return);
+    let commands = plan.with_data.into_iter().chain(plan.drops.into_iter().map(|command| (0, command)));
+    let commands: Vec<(u64, Body)> = commands.collect();
+    for page in commands.chunks(REPAIR_PROPOSALS_MAX) {
+        let outcomes = join_all(page.iter().map(|(_, command)| namenode.propose(command.clone()))).await;
+        for ((bytes, command), outcome) in page.iter().zip(outcomes) {
+            match (outcome, command) {
+                (Ok(_), Body::WriteOff { chunk, .. }) => {
+                    warn!(target: "audit", %chunk, bytes, "data lost: an administrator has given up this chunk");
+                    (accepted.chunks, accepted.bytes) = (accepted.chunks + 1, accepted.bytes + bytes);
+                }
+                (Err(error), _) if error.kind != ErrorKind::Stale => return Err(error),
+                _ => {}
+            }
+        }
+    }
+    namenode.repair_wanted.notify_one();
+    Ok(accepted)
 }
 
 /// Has datanodes verify everything again. The wish travels with the next heartbeat's answer and is kept by the

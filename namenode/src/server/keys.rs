@@ -66,7 +66,9 @@ fn rule(request: &MetaRequest) -> Rule {
             AdminRequest::FileInfo { inode } | AdminRequest::FileInfoPage { inode, .. } => Rule::Reaches(*inode),
             AdminRequest::Stripes(StripeRequest::Status) => Rule::Allowed,
             AdminRequest::Stripes(StripeRequest::OfChunks { inode, .. }) => Rule::Reaches(*inode),
-            AdminRequest::Stripes(StripeRequest::StoredBytes { .. }) => Rule::Refused,
+            AdminRequest::Stripes(StripeRequest::StoredBytes { .. } | StripeRequest::AcceptLoss { .. }) => {
+                Rule::Refused
+            }
             AdminRequest::Initialize { .. }
             | AdminRequest::Fsck { .. }
             | AdminRequest::PurgeLog

@@ -14,6 +14,7 @@ use dfs_proto::msg::stripes::{
     STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus,
 };
 use dfs_proto::{Capability, ChunkId, ErrorKind, InodeId, PeerIdentity, Refusal, WireError};
+use dfs_rpc::SendStream;
 
 use crate::namenode::Namenode;
 use crate::workers::stripe_ticket;
@@ -41,6 +42,7 @@ pub async fn locate(namenode: &Namenode, peer: PeerIdentity, capability: Capabil
 pub async fn answer(
     namenode: &Arc<Namenode>,
     peer: PeerIdentity,
+    caller: &mut SendStream,
     request: StripeRequest,
 ) -> Result<StripeReply, WireError> {
     namenode.leading()?;
@@ -48,6 +50,9 @@ pub async fn answer(
     let me = namenode.clone();
     match request {
         StripeRequest::Status => status(namenode).map(StripeReply::Status),
+        StripeRequest::AcceptLoss { remove } => {
+            Ok(StripeReply::Losses(Box::new(super::duties::accept_loss(namenode, caller, remove).await?)))
+        }
         StripeRequest::OfChunks { inode, chunks } if chunks.len() <= STRIPE_CHUNKS_MAX => {
             let only_of = is_restricted(peer.id).then_some(inode);
             namenode.read_long(move |view| describe(&me, view, &chunks, only_of)).await.map(StripeReply::Stripes)

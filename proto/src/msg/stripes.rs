@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::capability::CapabilityKey;
 use crate::codec;
 use crate::erasure::{BLOCK, Code, Scheme};
-use crate::ids::{ChunkId, Epoch, InodeId};
+use crate::ids::{ChunkId, Epoch, InodeId, NodeId};
 use crate::limits::CHUNK_MAX;
-use crate::msg::admin::ChunkInfo;
+use crate::msg::admin::{ChunkInfo, DutyPlan};
 use crate::msg::meta::ReplicaAt;
 
 /// Chunks in one `StripeRequest::OfChunks`. Their stripes stay below `limits::CONTROL_FRAME_MAX`.
@@ -93,6 +93,9 @@ pub enum StripeRequest {
     OfChunks { inode: InodeId, chunks: Vec<ChunkId> },
     /// The disk space of at most `STORED_FILES_MAX` files. Answer: `StoredBytes`.
     StoredBytes { inodes: Vec<InodeId> },
+    /// Writes off the chunks, encoded or not, that are lost with removed datanodes. It first removes the dead datanode
+    /// `remove`, whatever that loses. Without one, it also writes off damaged chunks. Answer: `Losses`.
+    AcceptLoss { remove: Option<NodeId> },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -101,6 +104,22 @@ pub enum StripeReply {
     Stripes(Vec<StripeInfo>),
     /// For the first files, and at least one.
     StoredBytes(Vec<Share>),
+    Losses(Box<AcceptedLoss>),
+}
+
+/// The result of accepting a loss.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+#[non_exhaustive]
+pub struct AcceptedLoss {
+    /// The removal of the datanode, if one was named.
+    pub removal: Option<DutyPlan>,
+    /// The chunks that were given up, and their lengths.
+    pub chunks: u64,
+    pub bytes: u64,
+    /// Unreadable chunks that stay because files can still read parts of them or of their stripes.
+    pub in_files: u64,
+    /// Unreadable chunks that stay because datanodes that are down can bring them back.
+    pub may_return: u64,
 }
 
 /// The erasure-coded part of a file.

@@ -1,4 +1,5 @@
 use dfs_proto::msg::admin::{FsckReport, ProblemKind};
+use dfs_proto::msg::stripes::AcceptedLoss;
 use dfs_proto::{FileKind, InodeId};
 use serde_json::{Value, json};
 
@@ -23,6 +24,9 @@ pub struct Args {
     /// List each file's chunks and the locations of their replicas
     #[arg(long)]
     locations: bool,
+    /// First give up for good the unreadable data that only snapshots, backups or removed datanodes have
+    #[arg(long, conflicts_with = "path")]
+    accept_loss: bool,
     /// File or directory to check
     #[arg(default_value = "/")]
     path: DfsPath,
@@ -43,6 +47,9 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         .with_remote(async |remote| {
             args.path = operands::expand_one(context, remote, &args.path).await?;
             let attr = remote.stat(&args.path).await?;
+            if args.accept_loss {
+                report_loss(context, &remote.dfs.accept_loss(None).await.map_err(Failure::from)?);
+            }
             if args.files || args.locations {
                 print_files(context, &args, remote, &names).await?;
             }
@@ -51,6 +58,23 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             print(context, &args.path, &report, &names)
         })
         .await
+}
+
+/// Says what was given up, and what the administrator has to do about the rest.
+pub fn report_loss(context: &Context, accepted: &AcceptedLoss) {
+    let out = &context.out;
+    out.note(format!("gave up {} ({})", plural(accepted.chunks, "chunk"), units::human(accepted.bytes)));
+    if accepted.may_return > 0 {
+        let chunks = plural(accepted.may_return, "unreadable chunk");
+        out.warning(format!("kept {chunks} that other datanodes can bring back; start those, or remove them too"));
+    }
+    if accepted.in_files > 0 {
+        out.warning(format!(
+            "kept {} because damaged files are still partly readable; delete the files that `dfs fsck` names, empty the \
+             trash, and run `dfs fsck --accept-loss`",
+            plural(accepted.in_files, "unreadable chunk")
+        ));
+    }
 }
 
 /// In a large cluster the leader does not find the path of a single file that it has checked.

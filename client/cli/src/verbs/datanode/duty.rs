@@ -50,6 +50,9 @@ pub struct Remove {
     /// Only report what would be lost
     #[arg(long)]
     dry_run: bool,
+    /// Remove a dead datanode even if that loses data, and give that data up for good
+    #[arg(long, conflicts_with = "dry_run")]
+    accept_loss: bool,
 }
 
 /// How often progress is asked for.
@@ -90,7 +93,10 @@ pub async fn maintenance(context: &Context, args: Maintenance) -> Result {
 
 pub async fn remove(context: &Context, args: Remove) -> Result {
     let ask = Ask::new(context, &args.node).await?;
-    let done = ask.change(DutyChange::Remove, args.dry_run).await;
+    let done = match args.accept_loss {
+        true => ask.accept_loss().await,
+        false => ask.change(DutyChange::Remove, args.dry_run).await,
+    };
     if done.is_ok() && !args.dry_run {
         let noted = Layout::of(None, &context.global.cluster).and_then(|layout| machines::retire(&layout, ask.node));
         if let Err(failure) = noted {
@@ -101,7 +107,7 @@ pub async fn remove(context: &Context, args: Remove) -> Result {
     done.map(drop).map_err(|failure| {
         let hint = match failure.wire_kind() {
             Some(dfs_proto::ErrorKind::NotEmpty) => {
-                format!("`dfs datanode remove {name} --dry-run` lists the files that would be lost")
+                format!("`dfs datanode remove {name} --dry-run` lists the files that would be lost; --accept-loss gives them up")
             }
             Some(dfs_proto::ErrorKind::InvalidArgument) => {
                 format!("first run `dfs datanode decommission {name} --wait`")
@@ -137,7 +143,18 @@ impl<'a> Ask<'a> {
     }
 
     async fn change(&self, change: DutyChange, dry_run: bool) -> Result<DutyPlan> {
-        let plan = self.dfs.change_duty(self.node, change, dry_run).await?;
+        self.print(change, dry_run, self.dfs.change_duty(self.node, change, dry_run).await?)
+    }
+
+    async fn accept_loss(&self) -> Result<DutyPlan> {
+        let accepted = self.dfs.accept_loss(Some(self.node)).await?;
+        let plan = accepted.removal.clone().ok_or_else(|| Failure::failed("the leader did not report the removal"))?;
+        let printed = self.print(DutyChange::Remove, false, plan);
+        crate::verbs::fsck::report_loss(self.context, &accepted);
+        printed
+    }
+
+    fn print(&self, change: DutyChange, dry_run: bool, plan: DutyPlan) -> Result<DutyPlan> {
         let out = &self.context.out;
         if out.json {
             out.object(json!({
