@@ -136,7 +136,7 @@ fn gave_up(left: &Extent, round: &Round) -> Error {
 /// The end of a chunk was cut off.
 fn lost(left: &Extent) -> Error {
     let text = format!(
-        "bytes {} to {} of the file are lost: no datanode had synced them before a power failure",
+        "bytes {} to {} of the file are lost: no datanode has them after a power failure or a loss of disks",
         left.file_offset,
         left.file_end()
     );
