@@ -5,11 +5,12 @@ pub mod s3;
 
 use std::net::SocketAddr;
 
-use dfs_client::{Dfs, Options};
+use dfs_client::{Dfs, ErrorKind, Options};
+use dfs_proto::msg::keys::Scope;
 use futures::future::{BoxFuture, join_all};
 
 use crate::context::{Context, host_name};
-use crate::error::Result;
+use crate::error::{Failure, Result};
 use crate::verbs::mount::monitoring::{self, Endpoints};
 use crate::{role, service};
 
@@ -44,6 +45,15 @@ pub fn parse_listen(text: &str) -> std::result::Result<SocketAddr, String> {
     addr.ok_or_else(|| "expected HOST:PORT or a port from 1 to 65535, such as 127.0.0.1:9000".to_owned())
 }
 
+/// The gateways' secrets are hidden from restricted keys. Only such a key contacts the cluster here.
+pub async fn require_unrestricted(dfs: &Dfs, what: &str) -> Result {
+    if dfs.scope().await? == Scope::default() {
+        return Ok(());
+    }
+    let message = format!("{what} needs an unrestricted key, but the key in this cluster file is restricted");
+    Err(Failure::of(ErrorKind::Forbidden, message).hint("create one with `dfs cluster key NAME`, without restrictions"))
+}
+
 pub async fn run(context: &Context, args: Args) -> Result {
     let stop = role::stop_signal()?;
     let config = context.config()?;
@@ -56,6 +66,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         ..Options::default()
     };
     let dfs = Dfs::connect(&config, options).await?;
+    require_unrestricted(&dfs, "a gateway").await?;
     let mut servers = Vec::new();
     if args.s3.is_enabled() || !args.hdfs.is_enabled() {
         servers.push(s3::start(args.s3, &dfs, stop.clone()).await?);

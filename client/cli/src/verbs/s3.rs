@@ -56,6 +56,7 @@ enum Task {
 pub async fn run(context: &Context, args: Args) -> Result {
     let Subject::Key { task } = args.subject;
     let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
+    super::gateway::require_unrestricted(&dfs, "`dfs s3 key`").await?;
     let done = match task {
         Task::Add { user, groups } => add(context, &dfs, user, groups).await,
         Task::List => list(context, &dfs).await,

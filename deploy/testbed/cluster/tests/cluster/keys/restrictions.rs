@@ -4,13 +4,16 @@
 use std::fmt::Debug;
 use std::fs;
 
+use dfs_cluster::{ReservedPort, output_within};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query};
 use dfs_proto::{Access, Caller, Capability, ErrorKind, Grant, InodeId, SessionId, WireError, codec};
+use rustix::fs::{XattrFlags, getxattr, listxattr, setxattr};
+use rustix::io::Errno;
 
-use super::Key;
 use super::requests::{self, Rule, SECRET_NAME, SNAPSHOT, Scene, Target, name};
 use super::wire::Peer;
-use crate::bed::{Bed, DEADLINE};
+use super::{Key, sync};
+use crate::bed::{Bed, DEADLINE, program};
 
 const SECRET: &str = "the-secret-of-the-gateways";
 
@@ -190,4 +193,40 @@ fn every_request_is_checked_against_every_restriction() {
         assert!(!peer.raft_port_answers(bed.cluster.addresses().unwrap()[1]), "{options:?}");
     }
     assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
+}
+
+#[test]
+fn commands_mounts_and_gateways_get_no_secret_with_a_restricted_key() {
+    let (bed, admin) = start();
+    admin.run(&["s3", "key", "add"]);
+    admin.run(&["setfattr", "-n", "trusted.other", "-v", "visible", "/"]);
+    let reader = Key::new(&bed, "reader", &["--read-only"]);
+    let dumped = reader.run(&["getfattr", "-R", "-d", "-m", "-", "/", "/.snapshots"]);
+    assert!(dumped.contains("trusted.other") && !dumped.contains("trusted.dfs"), "{dumped}");
+
+    let writer = Key::new(&bed, "writer", &["--subtree", "/data/ours"]);
+    let mounts = [(&reader, "reader"), (&writer, "writer")].map(|(key, name)| key.mount(bed.dir.path().join(name)));
+    for mount in &mounts {
+        let mut buffer = [0; 1000];
+        assert_eq!(getxattr(&mount.0, SECRET_NAME, &mut buffer[..]), Err(Errno::NODATA));
+        let len = listxattr(&mount.0, &mut buffer[..]).unwrap();
+        assert!(!String::from_utf8_lossy(&buffer[..len]).contains("trusted.dfs"));
+    }
+    // The mount decides by itself in a directory that it has created.
+    let delegated = mounts[1].0.join("new");
+    fs::create_dir(&delegated).unwrap();
+    setxattr(&delegated, "trusted.other", b"kept", XattrFlags::empty()).unwrap();
+    sync(&delegated);
+    assert!(admin.run(&["getfattr", "-n", "trusted.other", "/data/ours/new"]).contains("kept"));
+
+    let port = ReservedPort::reserve().unwrap();
+    let addr = port.addr.to_string();
+    for key in [&reader, &writer] {
+        for args in [["gateway", "--s3", &addr], ["gateway", "--webhdfs", &addr], ["s3", "key", "list"]] {
+            let mut command = std::process::Command::new(program());
+            let output = output_within(command.args(args).env("DFS_CLUSTER", &key.0), DEADLINE).unwrap();
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.code() == Some(4) && said.contains("needs an unrestricted key"), "{args:?}: {said}");
+        }
+    }
 }
