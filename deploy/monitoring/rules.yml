@@ -131,6 +131,58 @@ groups:
           summary: "The cluster has no metadata backup from the last two days."
           runbook_url: docs/operations.md#dfsbackupoverdue
 
+      - alert: DfsBackupLimitNear
+        expr: max by (cluster) (dfs_cluster_backups) >= 240
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster keeps {{ $value }} backups, and refuses new ones at 256."
+          runbook_url: docs/operations.md#dfsbackuplimitnear
+
+      - alert: DfsSafeMode
+        expr: max by (cluster) (dfs_cluster_safe_mode) == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.cluster }} is still read-only after a restore."
+          runbook_url: docs/operations.md#dfssafemode
+
+      # A certificate that never expires has the value 0.
+      - record: role:certificate_time_left_seconds:min
+        expr: |
+          min by (cluster, role) (
+            dfs_cluster_certificate_expiry_timestamp_seconds > 0
+            or label_replace(dfs_namenode_certificate_expiry_timestamp_seconds > 0, "role", "namenode", "", "")
+          ) - time()
+
+      - alert: DfsCertificateExpiring
+        expr: role:certificate_time_left_seconds:min < 30 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate with the role {{ $labels.role }} expires within 30 days."
+          runbook_url: docs/operations.md#dfscertificateexpiring
+
+      - alert: DfsCertificateExpiryImminent
+        expr: role:certificate_time_left_seconds:min < 3 * 86400
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate with the role {{ $labels.role }} expires within 3 days, or has expired."
+          runbook_url: docs/operations.md#dfscertificateexpiryimminent
+
+      - alert: DfsQuotaNearlyFull
+        expr: |
+          max by (cluster, inode) (
+            dfs_quota_used_bytes / (dfs_quota_limit_bytes > 0) >= 0.9
+            or dfs_quota_used_files / (dfs_quota_limit_files > 0) >= 0.9
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The directory with inode {{ $labels.inode }} uses {{ $value | humanizePercentage }} of its quota."
+          runbook_url: docs/operations.md#dfsquotanearlyfull
+
       - alert: DfsMountErrors
         expr: sum by (cluster, instance) (increase(dfs_mount_operation_errors_total[5m])) > 0
         labels: {severity: warning}

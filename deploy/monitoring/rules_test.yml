@@ -253,6 +253,104 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'dfs_cluster_backups{cluster="c",instance="nn1"}'
+        values: 239x9 240x90
+    alert_rule_test:
+      - {alertname: DfsBackupLimitNear, eval_time: 65m, exp_alerts: []}
+      - alertname: DfsBackupLimitNear
+        eval_time: 75m
+        exp_alerts:
+          - exp_labels: {cluster: "c", severity: "warning"}
+            exp_annotations:
+              summary: "The cluster keeps 240 backups, and refuses new ones at 256."
+              runbook_url: docs/operations.md#dfsbackuplimitnear
+
+  - interval: 1m
+    input_series:
+      - series: 'dfs_cluster_safe_mode{cluster="c",instance="nn1"}'
+        values: 0x9 1x50
+    alert_rule_test:
+      - {alertname: DfsSafeMode, eval_time: 35m, exp_alerts: []}
+      - alertname: DfsSafeMode
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {cluster: "c", severity: "warning"}
+            exp_annotations:
+              summary: "Cluster c is still read-only after a restore."
+              runbook_url: docs/operations.md#dfssafemode
+
+  # The client's certificate has 30 days left after 10 minutes, and that of nn2 has 3 days left after 30.
+  - interval: 1m
+    input_series:
+      - series: 'dfs_cluster_certificate_expiry_timestamp_seconds{cluster="c",instance="nn1",role="client"}'
+        values: 2592600x60
+      - series: 'dfs_cluster_certificate_expiry_timestamp_seconds{cluster="c",instance="nn1",role="admin"}'
+        values: 0x60
+      - series: 'dfs_cluster_certificate_expiry_timestamp_seconds{cluster="c",instance="nn1",role="datanode"}'
+        values: 99000000x60
+      - series: 'dfs_namenode_certificate_expiry_timestamp_seconds{cluster="c",instance="nn1"}'
+        values: 0x60
+      - series: 'dfs_namenode_certificate_expiry_timestamp_seconds{cluster="c",instance="nn2"}'
+        values: _x10 261000x50
+    alert_rule_test:
+      - {alertname: DfsCertificateExpiring, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsCertificateExpiring
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {cluster: "c", role: "client", severity: "warning"}
+            exp_annotations:
+              summary: "A certificate with the role client expires within 30 days."
+              runbook_url: docs/operations.md#dfscertificateexpiring
+          - exp_labels: {cluster: "c", role: "namenode", severity: "warning"}
+            exp_annotations:
+              summary: "A certificate with the role namenode expires within 30 days."
+              runbook_url: docs/operations.md#dfscertificateexpiring
+      - {alertname: DfsCertificateExpiryImminent, eval_time: 29m, exp_alerts: []}
+      - alertname: DfsCertificateExpiryImminent
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {cluster: "c", role: "namenode", severity: "critical"}
+            exp_annotations:
+              summary: "A certificate with the role namenode expires within 3 days, or has expired."
+              runbook_url: docs/operations.md#dfscertificateexpiryimminent
+
+  # Inode 9 is closed with a limit of 0, and has no limit on files.
+  - interval: 1m
+    input_series:
+      - series: 'dfs_quota_used_bytes{cluster="c",instance="nn1",inode="7"}'
+        values: 89x9 95x50
+      - series: 'dfs_quota_limit_bytes{cluster="c",instance="nn1",inode="7"}'
+        values: 100x60
+      - series: 'dfs_quota_used_bytes{cluster="c",instance="nn1",inode="8"}'
+        values: 1x60
+      - series: 'dfs_quota_limit_bytes{cluster="c",instance="nn1",inode="8"}'
+        values: 100x60
+      - series: 'dfs_quota_used_files{cluster="c",instance="nn1",inode="8"}'
+        values: 1x9 10x50
+      - series: 'dfs_quota_limit_files{cluster="c",instance="nn1",inode="8"}'
+        values: 10x60
+      - series: 'dfs_quota_used_bytes{cluster="c",instance="nn1",inode="9"}'
+        values: 5x60
+      - series: 'dfs_quota_limit_bytes{cluster="c",instance="nn1",inode="9"}'
+        values: 0x60
+      - series: 'dfs_quota_used_files{cluster="c",instance="nn1",inode="9"}'
+        values: 5x60
+    alert_rule_test:
+      - {alertname: DfsQuotaNearlyFull, eval_time: 9m, exp_alerts: []}
+      - alertname: DfsQuotaNearlyFull
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {cluster: "c", inode: "7", severity: "warning"}
+            exp_annotations:
+              summary: "The directory with inode 7 uses 95% of its quota."
+              runbook_url: docs/operations.md#dfsquotanearlyfull
+          - exp_labels: {cluster: "c", inode: "8", severity: "warning"}
+            exp_annotations:
+              summary: "The directory with inode 8 uses 100% of its quota."
+              runbook_url: docs/operations.md#dfsquotanearlyfull
+
+  - interval: 1m
+    input_series:
       - series: 'dfs_mount_operation_errors_total{cluster="c",instance="m1",op="read"}'
         values: 0x9 4x50
     alert_rule_test:

@@ -8,10 +8,12 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
+use dfs_console::internal::{Certificate, Quotas};
 use dfs_console::{Console, Found, HealthInput, HealthRules, Observation, Site, Source};
-use dfs_meta::rows;
+use dfs_meta::{internal, rows};
 use dfs_metrics::{Listener, Router, Server, Settings};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, NamenodeDisk};
+use dfs_proto::msg::backup::BackupInfo;
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, Name, NodeId, PeerIdentity, Plane, Role, WireError};
@@ -19,7 +21,7 @@ use dfs_rpc::{Endpoint, Pool, RpcError, Target};
 use futures::future::{BoxFuture, join_all};
 use tokio::runtime::Handle;
 
-use crate::monitoring::Monitor;
+use crate::monitoring::{Monitor, inventory};
 use crate::namenode::Namenode;
 use crate::server::{admin, group, safe_mode, status, stripes};
 
@@ -153,6 +155,22 @@ impl Source for Local {
 
     fn browse(&self, path: Vec<Name>, after: u64) -> BoxFuture<'_, Result<Found, WireError>> {
         Box::pin(browse::browse(&self.namenode, path, after))
+    }
+
+    fn certificates(&self) -> BoxFuture<'_, Result<Vec<Certificate>, WireError>> {
+        let me = self.namenode.clone();
+        Box::pin(self.namenode.read_long(move |view| inventory::certificates(&me, view)))
+    }
+
+    fn quotas(&self) -> BoxFuture<'_, Result<Quotas, WireError>> {
+        Box::pin(self.namenode.read_long(|view| {
+            let (total, fullest) = internal::fullest_quotas(view, inventory::QUOTAS_MAX)?;
+            Ok(Quotas { total, fullest: internal::with_paths(view, fullest)? })
+        }))
+    }
+
+    fn backups(&self) -> BoxFuture<'_, Result<Vec<BackupInfo>, WireError>> {
+        Box::pin(self.namenode.read_long(inventory::backups))
     }
 
     fn other_leader(&self) -> Option<NodeId> {

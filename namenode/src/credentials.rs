@@ -1,4 +1,4 @@
-//! What a namenode keeps in memory about certificates: which are revoked, and which are about to expire.
+//! What a namenode keeps in memory about certificates: which are revoked, and when those in use expire.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use tokio::time::Instant;
 use crate::audit::Record;
 use crate::namenode::Namenode;
 
-/// A holder whose certificate expires soon reports that every few seconds. After this long it no longer runs.
+/// A datanode, and a client whose certificate expires soon, reports every few seconds. After this long it no longer runs.
 const REPORT_KEPT: Duration = Duration::from_secs(60);
 
 /// A holder that was sent a renewed certificate and still has the old one may run only daily, as the backup does. Its
 /// report is kept until the old certificate has expired.
 const UNSAVED_KEPT: Duration = Duration::from_secs(EXPIRY_WARNING_S as u64);
 
-/// More warnings than this tell an administrator nothing new.
-const REPORTS_MAX: usize = 4096;
+/// Enough for every datanode and thousands of clients. More warnings tell an administrator nothing new.
+const REPORTS_MAX: usize = 16_384;
 
 pub struct Credentials {
     pub tls: Tls,
@@ -59,7 +59,7 @@ impl Credentials {
         (revoked.1 != known).then(|| revoked.clone())
     }
 
-    /// `None`: this holder needs no warning.
+    /// `None` forgets the holder's earlier report.
     pub fn reported(&self, id: NodeId, report: Option<Expiring>, is_renewed: bool, now: Instant) {
         let mut expiring = self.expiring.lock();
         expiring.remove(&id);
@@ -71,7 +71,7 @@ impl Credentials {
         }
     }
 
-    pub fn expiring(&self, now: Instant) -> Vec<Expiring> {
+    pub fn reports(&self, now: Instant) -> Vec<Expiring> {
         let mut expiring = self.expiring.lock();
         expiring.retain(|id, (_, until)| now < *until && !self.is_revoked(*id));
         expiring.values().map(|(report, _)| *report).collect()

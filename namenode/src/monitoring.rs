@@ -2,6 +2,7 @@
 
 mod cluster;
 pub mod events;
+pub mod inventory;
 
 use std::sync::{Arc, LazyLock};
 
@@ -38,6 +39,11 @@ impl Probe for Monitor {
         // A follower exports these too, as zeros.
         LazyLock::force(&events::RAFT);
         raft(namenode, sample);
+        sample.level(
+            "dfs_namenode_certificate_expiry_timestamp_seconds",
+            "When this namenode's certificate expires, in Unix time; 0 if it never does.",
+            namenode.credentials.tls.stored_expiry().map_or(0, |expires| expires.secs.max(0) as u64),
+        );
         let (local, into) = (namenode.clone(), sample.clone());
         let stored = tokio::task::spawn_blocking(move || storage(&local, &into));
         let status = status(namenode).await.ok();
@@ -49,8 +55,9 @@ impl Probe for Monitor {
         );
         if let Some(status) = leading {
             cluster::sample(&status, sample);
-            backups(namenode, sample);
             crate::server::stripes::status(namenode).iter().for_each(|status| cluster::stripes(status, sample));
+            let (local, into) = (namenode.clone(), sample.clone());
+            let _ = namenode.read_long(move |view| inventory::sample(&local, view, &into)).await;
         }
         let _ = stored.await;
     }
@@ -77,15 +84,6 @@ fn raft(namenode: &Namenode, sample: &Sample) {
         let help = "Entries of the leader's log that a follower has not confirmed.";
         sample.gauge("dfs_raft_follower_lag_entries", help, &[("follower", &node.to_string())], lag);
     }
-}
-
-fn backups(namenode: &Namenode, sample: &Sample) {
-    let Ok(row) = namenode.read(dfs_meta::rows::backups) else { return };
-    let complete = || row.pins.iter().filter(|pin| pin.next_chunk.is_some());
-    sample.level("dfs_cluster_backups", "Complete metadata backups.", complete().count() as u64);
-    let newest_s = complete().map(|pin| pin.taken.secs).max();
-    let age_s = newest_s.map_or(0, |taken_s| namenode.consensus.now().secs.saturating_sub(taken_s).max(0));
-    sample.level("dfs_cluster_newest_backup_age_seconds", "Age of the newest backup; 0 without one.", age_s as u64);
 }
 
 /// Can block on the disk.

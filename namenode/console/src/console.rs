@@ -13,19 +13,24 @@ use tracing::{debug, info};
 
 use crate::history::STEP_MS;
 use crate::http::Site;
+use crate::inventory::{self, Certificate, Quotas};
 use crate::login::{Logins, TOKEN_LIFETIME};
 use crate::record::Record;
 use crate::source::{HealthInput, HealthRules, Observation, Reason, Source};
 use crate::{files, map, pages};
 
 /// The pages that browsers may ask for.
-pub const PAGES: [&str; 8] = ["overview", "history", "map", "nodes", "clients", "jobs", "events", "files"];
-/// The page that the namenodes ask each other for.
+pub const PAGES: [&str; 11] =
+    ["overview", "history", "map", "nodes", "clients", "jobs", "events", "files", "quotas", "backups", "certificates"];
+/// The pages that the namenodes ask each other for.
 const FEED: &str = "feed";
+const OWN_CERTIFICATE: &str = "own-certificate";
 
 const TICK: Duration = Duration::from_secs(1);
 const OBSERVATION_TTL: Duration = Duration::from_millis(100);
 const HEALTH_TTL: Duration = Duration::from_millis(500);
+/// For the pages that read every key record or every quota.
+const INVENTORY_TTL: Duration = Duration::from_secs(1);
 /// Pages that are built at the same time, however many browsers ask.
 const PARALLEL_PAGES: usize = 4;
 
@@ -61,6 +66,8 @@ pub struct Console {
     record: Mutex<Record>,
     observation: Cached<Observation>,
     health: Cached<(HealthInput, Vec<Reason>)>,
+    certificates: Cached<Vec<Certificate>>,
+    quotas: Cached<Quotas>,
     building: Semaphore,
 }
 
@@ -84,6 +91,8 @@ impl Console {
             record: Mutex::default(),
             observation: Cached::new(),
             health: Cached::new(),
+            certificates: Cached::new(),
+            quotas: Cached::new(),
             building: Semaphore::new(PARALLEL_PAGES),
         }
     }
@@ -196,8 +205,33 @@ impl Console {
             },
             "files" if logged_in => self.files(&seen, query).await?,
             "files" => return Err(WireError::new(ErrorKind::AccessDenied, "Log in with `dfs console` first.")),
+            "quotas" => {
+                let fetch = async { self.source.quotas().await.map(Arc::new) };
+                inventory::quotas(&*self.quotas.get(INVENTORY_TTL, fetch).await?, logged_in)
+            }
+            "backups" => inventory::backups(&seen, &self.source.backups().await?, logged_in),
+            "certificates" => inventory::certificates(&seen, self.all_certificates(&seen).await?, logged_in),
+            OWN_CERTIFICATE => json!(self.known_certificates().await?.iter().find(|one| one.id == seen.activity.from)),
             _ => recorded(page, query, &seen, &self.record.lock())?,
         })
+    }
+
+    async fn known_certificates(&self) -> Result<Arc<Vec<Certificate>>, WireError> {
+        self.certificates.get(INVENTORY_TTL, async { self.source.certificates().await.map(Arc::new) }).await
+    }
+
+    /// Adds the certificates of the other namenodes. One that is down or runs an older program is left out.
+    async fn all_certificates(&self, seen: &Observation) -> Result<Vec<Certificate>, WireError> {
+        let mut all = self.known_certificates().await?.to_vec();
+        let request = ConsoleRequest::Page { page: OWN_CERTIFICATE.to_owned(), query: String::new(), logged_in: false };
+        let peers = seen.namenodes.iter().filter(|peer| peer.reachable && peer.node != seen.activity.from);
+        let asked: Vec<_> = peers.map(|peer| self.source.ask(peer.node, request.clone())).collect();
+        for reply in futures::future::join_all(asked).await {
+            if let Ok(ConsoleReply::Json(text)) = reply {
+                all.extend(serde_json::from_str::<Certificate>(&text).ok());
+            }
+        }
+        Ok(all)
     }
 
     async fn files(&self, seen: &Observation, query: &str) -> Result<Value, WireError> {

@@ -23,7 +23,7 @@ macro_rules! asset {
 }
 
 /// The path, content type and content of each file.
-const ASSETS: [(&str, &str, &str); 15] = [
+const ASSETS: [(&str, &str, &str); 16] = [
     ("/", "text/html; charset=utf-8", include_str!("../assets/index.html")),
     asset!("icon.svg", "image/svg+xml"),
     asset!("console.css", "text/css"),
@@ -35,6 +35,7 @@ const ASSETS: [(&str, &str, &str); 15] = [
     asset!("dom.js", "text/javascript"),
     asset!("files.js", "text/javascript"),
     asset!("format.js", "text/javascript"),
+    asset!("inventory.js", "text/javascript"),
     asset!("lists.js", "text/javascript"),
     asset!("map.js", "text/javascript"),
     asset!("overview.js", "text/javascript"),

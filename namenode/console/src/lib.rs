@@ -10,6 +10,7 @@ mod events;
 mod files;
 mod history;
 mod http;
+mod inventory;
 mod jobs;
 mod login;
 mod map;
@@ -25,3 +26,9 @@ pub use source::{
     Content, Count, Datanode, Found, HealthInput, HealthRules, Lead, Namenode, Observation, Reason, Source, Tally,
     Transfer,
 };
+
+/// For the other crates of dfs. These items may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::inventory::{Certificate, Quotas};
+}

@@ -9,15 +9,17 @@ use dfs_proto::msg::admin::{
     BalanceStatus, ChunkHealth, ClientStatus, CompactionStatus, Drain, Duty, FileInfo, Liveness, NamenodeDisk,
     RepairStatus, Status,
 };
-use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::msg::backup::{BackupInfo, SafeMode};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use dfs_proto::msg::placement::VolumeLabel;
 use dfs_proto::msg::stripes::{StripeInfo, StripeStatus};
-use dfs_proto::{Attr, ChunkId, Name, NodeId, WireError};
+use dfs_proto::{Attr, ChunkId, ErrorKind, Name, NodeId, WireError};
 use futures::future::BoxFuture;
 use serde::Serialize;
+
+use crate::inventory::{Certificate, Quotas};
 
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, WireError>>;
 
@@ -34,6 +36,23 @@ pub trait Source: Send + Sync {
     /// One page of what is at `path`. `after` is 0 or the `next` of the previous page.
     fn browse(&self, path: Vec<Name>, after: u64) -> Answer<'_, Found>;
 
+    /// The certificates with an end that this namenode knows, including its own.
+    #[doc(hidden)]
+    fn certificates(&self) -> Answer<'_, Vec<Certificate>> {
+        unsupported()
+    }
+
+    #[doc(hidden)]
+    fn quotas(&self) -> Answer<'_, Quotas> {
+        unsupported()
+    }
+
+    /// Oldest first.
+    #[doc(hidden)]
+    fn backups(&self) -> Answer<'_, Vec<BackupInfo>> {
+        unsupported()
+    }
+
     /// The leader, if that is another namenode and this one is in contact with it.
     fn other_leader(&self) -> Option<NodeId>;
 
@@ -41,6 +60,10 @@ pub trait Source: Send + Sync {
     fn ask(&self, namenode: NodeId, request: ConsoleRequest) -> Answer<'_, ConsoleReply>;
 
     fn is_revoked(&self, certificate: NodeId) -> bool;
+}
+
+fn unsupported<T: 'static>() -> Answer<'static, T> {
+    Box::pin(async { Err(WireError::new(ErrorKind::NotSupported, "This namenode does not provide this page.")) })
 }
 
 /// The cluster as one namenode sees it at one moment.

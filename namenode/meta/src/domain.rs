@@ -4,9 +4,10 @@
 //! Operations do not maintain domains themselves. `Tx` notes what they change, and [`settle`] then updates the members and
 //! the totals, and checks the quotas. Nothing is noted in a cluster that has never had a domain.
 
+pub(crate) mod fullest;
 mod limits;
 mod members;
-mod queries;
+pub(crate) mod queries;
 #[cfg(test)]
 mod tests;
 

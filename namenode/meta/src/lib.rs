@@ -67,5 +67,7 @@ pub use view::{Change, Fault, MemoryView, Table, View};
 /// For the other crates of dfs. These items may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::domain::fullest::fullest_quotas;
+    pub use crate::domain::queries::with_paths;
     pub use crate::scope::screen::{require_unreserved, screen};
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dfs_console::{Content, Found};
 use dfs_meta::{Fault, View, query};
-use dfs_proto::msg::meta::{Answer, Query};
+use dfs_proto::msg::meta::{Answer, DirPage, Query};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, WireError};
 
 use crate::namenode::Namenode;
@@ -30,21 +30,17 @@ fn find(namenode: &Namenode, view: &dyn View, path: Vec<Name>, after: u64) -> Re
         other => return Ok(Err(other.err().unwrap_or_else(unexpected))),
     };
     let inode = attr.inode;
-    let content = |answer| match answer {
-        Answer::Target(target) => Ok((Content::Target(target), None)),
-        Answer::Page(page) => {
-            let next = page.entries.last().map(|entry| entry.cookie).filter(|_| !page.end);
-            let entries = page.entries.into_iter().filter_map(|entry| Some((entry.name, entry.attr?)));
-            Ok((Content::Entries(entries.collect()), next))
-        }
-        _ => Err(unexpected()),
-    };
     let page = match attr.kind {
         FileKind::Directory => {
-            let listing = Query::ReadDir { inode, after, limit: ENTRIES_PER_PAGE, attrs: true };
-            query::inspect(view, &listing)?.and_then(content)
+            match query::inspect(view, &Query::ReadDir { inode, after, limit: ENTRIES_PER_PAGE, attrs: false })? {
+                Ok(Answer::Page(page)) => Ok(entries(view, page)?),
+                other => Err(other.err().unwrap_or_else(unexpected)),
+            }
         }
-        FileKind::Symlink => query::inspect(view, &Query::ReadLink { inode })?.and_then(content),
+        FileKind::Symlink => match query::inspect(view, &Query::ReadLink { inode })? {
+            Ok(Answer::Target(target)) => Ok((Content::Target(target), None)),
+            other => Err(other.err().unwrap_or_else(unexpected)),
+        },
         FileKind::File => match query::file_info_page(view, inode, after, &|node| namenode.liveness(node))? {
             Ok((info, next)) => {
                 let chunks: Vec<_> = info.chunks.iter().map(|chunk| chunk.chunk).collect();
@@ -56,4 +52,16 @@ fn find(namenode: &Namenode, view: &dyn View, path: Vec<Name>, after: u64) -> Re
         _ => Ok((Content::None, None)),
     };
     Ok(page.map(|(content, next)| Found { attr, content, next }))
+}
+
+/// Asks for each entry's attributes, because a listing of `/.snapshots` has none.
+fn entries(view: &dyn View, page: DirPage) -> Result<(Content, Option<u64>), Fault> {
+    let next = page.entries.last().map(|entry| entry.cookie).filter(|_| !page.end);
+    let mut entries = Vec::with_capacity(page.entries.len());
+    for entry in page.entries {
+        if let Ok(Answer::Attr(attr)) = query::inspect(view, &Query::GetAttr { inode: entry.inode })? {
+            entries.push((entry.name, attr));
+        }
+    }
+    Ok((Content::Entries(entries), next))
 }

@@ -157,13 +157,17 @@ pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest
             {
                 warning = None;
             }
-            credentials.reported(peer.id, warning, certificate.is_some(), Instant::now());
+            // Datanodes have no key record, so monitoring needs their reports however far away the end is.
+            let of_datanode = expires.filter(|_| peer.role == Role::Datanode);
+            let report = warning.or(of_datanode.map(|expires| Expiring { id: peer.id, role: peer.role, expires }));
+            credentials.reported(peer.id, report, certificate.is_some(), Instant::now());
             let revoked = if peer.role == Role::Datanode { credentials.revoked_unless(revoked_digest) } else { None };
             Ok(KeyReply::Refreshed { certificate, revoked })
         }
         KeyRequest::Expiring => {
             let (credentials, leads) = (&namenode.credentials, namenode.leading().is_ok());
-            let mut all = if leads { credentials.expiring(Instant::now()) } else { Vec::new() };
+            let mut all = if leads { credentials.reports(Instant::now()) } else { Vec::new() };
+            all.retain(|report| expires_soon(report.expires, machine_time().secs));
             all.extend(warning(credentials.tls.identity(), credentials.tls.stored_expiry()));
             Ok(KeyReply::Expiring(all))
         }

@@ -19,7 +19,7 @@ pub fn policy_of(view: &dyn View, inode: InodeId) -> Result<Policy, Fault> {
     Ok(rows::member(view, inode)?.policy)
 }
 
-fn describe(directory: InodeId, row: DomainRow) -> Governed {
+pub(super) fn describe(directory: InodeId, row: DomainRow) -> Governed {
     Governed { directory, quota: row.quota, policy: row.policy, usage: row.total.usage, counting: row.total.walks > 0 }
 }
 
@@ -67,11 +67,14 @@ pub fn list(view: &dyn View, from: InodeId) -> Result<GovernedPage, Fault> {
     })?;
     let next = found.get(GOVERNED_PAGE_MAX).map(|governed| governed.directory);
     found.truncate(GOVERNED_PAGE_MAX);
+    Ok(GovernedPage { directories: with_paths(view, found)?, next })
+}
+
+pub fn with_paths(view: &dyn View, found: Vec<Governed>) -> Result<Vec<(Vec<u8>, Governed)>, Fault> {
     let inodes: BTreeSet<InodeId> = found.iter().map(|governed| governed.directory).collect();
     let links = audit::links_above(view, inodes)?;
     let names: BTreeMap<_, _> = links.into_iter().filter_map(|(inode, name)| Some((inode, name?))).collect();
-    let directories = found.into_iter().map(|governed| (path(&names, governed.directory), governed)).collect();
-    Ok(GovernedPage { directories, next })
+    Ok(found.into_iter().map(|governed| (path(&names, governed.directory), governed)).collect())
 }
 
 /// A path whose start is unknown or too long begins with an inode number.

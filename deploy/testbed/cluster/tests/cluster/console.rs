@@ -1,6 +1,7 @@
 //! The web console in a real browser, while datanodes and namenodes are killed.
 
 mod browser;
+mod inventory;
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};

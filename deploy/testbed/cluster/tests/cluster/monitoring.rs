@@ -93,6 +93,7 @@ fn a_cluster_is_scraped_traced_and_alerted_on() {
     }
     work_is_counted(&bed);
     request_ids_reach_the_nodes(&bed);
+    bed.cluster.run(["quota", "set", "/dir0", "--bytes", "1M", "--files", "10"]).unwrap();
     prometheus::files_name_exactly_what_is_exported(&bed);
     http::bad_requests_are_refused(bed.addr(&bed.cluster.leader(DEADLINE).unwrap()));
     prometheus.every_panel_has_data();
