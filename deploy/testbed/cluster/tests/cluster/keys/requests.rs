@@ -383,6 +383,7 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
             Any: Status,
             Reads: OfChunks { inode, chunks: vec![at.extent.chunk] },
             Never: StoredBytes { inodes: vec![inode] },
+            Never: AcceptLoss { remove: Some(NODE) },
         }, AdminRequest::Stripes),
         Policy => wrap(rows! { PolicyRequest:
             Never: SetQuota { directory, quota: Default::default() },
