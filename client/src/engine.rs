@@ -17,4 +17,5 @@ pub(crate) mod open;
 pub(crate) mod private;
 pub(crate) mod quota;
 pub(crate) mod read;
+pub(crate) mod trash;
 pub(crate) mod write;

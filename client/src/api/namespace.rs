@@ -195,7 +195,10 @@ impl Dfs {
     /// # Errors
     /// `NotFound` if there is no such name, and `IsADirectory` for a directory.
     pub async fn unlink(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
-        self.removed(caller, Op::Unlink { parent, name: name.clone(), hold: None }).await
+        let hold = self.client.prepare_unlink(parent, name).await;
+        let removed = self.removed(caller, Op::Unlink { parent, name: name.clone(), hold }).await?;
+        self.client.free_quota(parent, removed.as_ref()).await;
+        Ok(removed)
     }
 
     /// Removes an empty directory.
@@ -203,7 +206,10 @@ impl Dfs {
     /// # Errors
     /// `NotFound`, `NotADirectory` or `NotEmpty`.
     pub async fn rmdir(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
-        self.client.mutate(caller, Op::Rmdir { parent, name: name.clone() }).await.map(|_| ())
+        Box::pin(self.client.prepare_rmdir(caller, parent, name)).await;
+        self.client.mutate(caller, Op::Rmdir { parent, name: name.clone() }).await?;
+        self.client.free_quota(parent, None).await;
+        Ok(())
     }
 
     /// Renames atomically. Returns the attributes of the inode that was replaced, if any.
@@ -257,6 +263,7 @@ impl Dfs {
         let Answer::Page(mut page) = self.client.watched(caller, query).await? else {
             return Err(unexpected_answer("ReadDir"));
         };
+        self.client.removals.note_listed(inode, &page.entries);
         for entry in &mut page.entries {
             entry.attr.iter().for_each(|attr| self.client.found(inode, attr));
             entry.attr = entry.attr.take().map(|attr| self.client.merged(attr));

@@ -17,7 +17,8 @@ const ATTEMPT: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Space {
-    /// The limit of the quota with the least free space, or else the cluster's capacity.
+    /// The limit of the quota with the least free space, or else the cluster's capacity. If the cluster has less free space
+    /// than that quota, it is smaller by the difference, so that total less free is the usage.
     pub total_bytes: u64,
     /// What both the quotas and the cluster leave free.
     pub free_bytes: u64,
@@ -36,7 +37,8 @@ impl Space {
         }
         let bytes = directories.iter().filter_map(|governed| governed.free_bytes().zip(governed.quota.bytes));
         if let Some((free, limit)) = bytes.min() {
-            (space.total_bytes, space.free_bytes) = (limit, free.min(free_bytes));
+            space.free_bytes = free.min(free_bytes);
+            space.total_bytes = limit - free + space.free_bytes;
         }
         let files = directories.iter().filter_map(|governed| Some((governed.free_files()?, governed.usage.files)));
         if let Some((free, used)) = files.min() {
@@ -133,7 +135,8 @@ mod tests {
         let cluster = StatFs { total_bytes: 1000, free_bytes: 500, files: 99 };
         let space = Space::within(cluster, &[governed(50, Some(10), 10), governed(200, None, 195)]);
         assert_eq!(space, Space { total_bytes: 200, free_bytes: 5, files: 4, free_files: Some(6) });
-        assert_eq!(Space::within(cluster, &[governed(900, None, 0)]).free_bytes, 500);
+        let large = Space::within(cluster, &[governed(9000, None, 30)]);
+        assert_eq!((large.total_bytes, large.free_bytes), (530, 500));
         assert_eq!(
             Space::within(cluster, &[]),
             Space { total_bytes: 1000, free_bytes: 500, files: 99, free_files: None }

@@ -25,6 +25,7 @@ use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
 use crate::engine::quota::Quotas;
 use crate::engine::read::Reads;
+use crate::engine::trash::Removals;
 use crate::engine::write::Writes;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::epochs::Epochs;
@@ -49,6 +50,7 @@ pub(crate) struct Client {
     pub writes: Writes,
     pub reads: Reads,
     pub quotas: Quotas,
+    pub removals: Removals,
     pub watch: Arc<Watch>,
     pub private: Arc<Private>,
     /// Cancelled by `shutdown`.
@@ -85,6 +87,7 @@ impl Client {
             epochs: Epochs::default(),
             writes: Writes::new(&options),
             quotas: Quotas::default(),
+            removals: Removals::default(),
             reads: Reads::new(&options, Reader::new(datanodes.clone(), group.clone())),
             watch: Arc::new(Watch::new()),
             // Without the stream on which they are told nobody could ask for a directory.

@@ -36,12 +36,19 @@ impl Handle {
     }
 }
 
+fn is_short_of_quota(file: &FileState) -> bool {
+    file.inner.lock().allowance.as_ref().is_some_and(|allowance| allowance.is_short())
+}
+
 impl Drop for Handle {
     fn drop(&mut self) {
         if !self.client.files.detach(&self.file) {
             return;
         }
         self.client.holding.closed(self.file.inode);
+        if self.mode.write && is_short_of_quota(&self.file) {
+            self.client.holding.hurry();
+        }
         let (client, file) = (self.client.clone(), self.file.clone());
         // Outside a runtime (at the end of the process) the session's end does what is left.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -236,6 +243,8 @@ impl Client {
         if let Err(error) = self.mutate(&Caller::ROOT, Op::Release { inodes: vec![file.inode] }).await {
             // The end of the session releases it.
             debug!(inode = %file.inode, %error, "failed to release a removed file");
+        } else if is_short_of_quota(file) {
+            self.private.tell_soon();
         }
     }
 }

@@ -174,6 +174,12 @@ impl Private {
         self.state.read().attr(inode)
     }
 
+    /// The attributes of the inode with this name, if both are in the copy.
+    pub fn entry(&self, parent: InodeId, name: &Name) -> Option<Attr> {
+        let state = self.state.read();
+        state.attr(state.entry(parent, name)?)
+    }
+
     /// Does `work` while an inode in a private directory has these attributes, with what was written to it. `None` if
     /// it is in none, and `Some(None)` if it has others by now.
     pub fn while_held<T>(&self, attr: &Attr, files: &Files, work: impl FnOnce() -> T) -> Option<Option<T>> {

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::msg::meta::{Answer, Op, Query};
-use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_MS, Allowance};
-use dfs_proto::{Caller, ErrorKind, InodeId};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, ALLOWANCE_MS, Allowance};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId};
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tracing::debug;
 
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
@@ -54,6 +55,36 @@ pub(crate) struct Admission {
     pub needs_leader: bool,
     /// The replication that a policy gives to a new file.
     pub replication: Option<u8>,
+}
+
+/// When the leader must learn of a removal in a delegated directory, so that other clients can use what it frees.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Urgency {
+    /// Other clients get whole allowances without it.
+    Later,
+    /// Other clients need longer to use up what is free than the removal needs to reach the leader.
+    Soon,
+    BeforeReturning,
+}
+
+impl Urgency {
+    fn of_removal(left: &Allowance, freed_bytes: u64) -> Urgency {
+        let of = |free: Option<u64>, whole: u64, freed: u64| match free {
+            Some(free) if freed > 0 && free < whole => {
+                if free / 16 < freed {
+                    Urgency::BeforeReturning
+                } else {
+                    Urgency::Soon
+                }
+            }
+            _ => Urgency::Later,
+        };
+        of(left.bytes.map(|(_, free)| free), ALLOWANCE_BYTES_MAX, freed_bytes).max(of(
+            left.files,
+            ALLOWANCE_FILES_MAX,
+            1,
+        ))
+    }
 }
 
 impl Quotas {
@@ -152,6 +183,8 @@ impl Client {
                 return Err(error);
             }
             self.send_queued().await?;
+            // A removed file counts until the leader knows that it is closed.
+            self.tell_closed_now().await;
             stored = Some((account, counts.admitted - counts.in_flight));
         }
     }
@@ -261,6 +294,35 @@ impl Client {
         Ok(Admission { needs_leader, replication: terms.allowance.replication })
     }
 
+    /// Makes the quota that a removal frees available to all clients. `removed` is `None` for a directory.
+    pub async fn free_quota(self: &Arc<Self>, parent: InodeId, removed: Option<&Attr>) {
+        if !self.is_governed() {
+            return;
+        }
+        let Some(top) = self.private.top_of(parent) else {
+            if removed.is_some_and(|attr| attr.nlink == 0 && self.holding.is_untold(attr.inode)) {
+                self.tell_closed_now().await;
+            }
+            return;
+        };
+        let sent = async {
+            let left = self.terms_of_tree(top).await?.allowance;
+            match Urgency::of_removal(&left, removed.map_or(0, |attr| attr.mapped_bytes)) {
+                Urgency::Later => {}
+                Urgency::Soon => self.private.tell_soon(),
+                Urgency::BeforeReturning => {
+                    self.send_queued().await?;
+                    self.quotas.trees.lock().remove(&top);
+                }
+            }
+            Ok::<_, Error>(())
+        };
+        // The removal itself has succeeded, and stays in the queue.
+        if let Err(error) = Box::pin(sent).await {
+            debug!(%error, "failed to send a removal that frees quota");
+        }
+    }
+
     /// A new file in a delegated directory starts with that directory's allowance, which saves a request.
     pub fn inherit_allowance(&self, parent: InodeId, file: &FileState) {
         if self.is_governed()
@@ -268,5 +330,22 @@ impl Client {
         {
             file.inner.lock().allowance = Some(terms.bytes);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_is_the_more_urgent_the_less_the_quota_has_left() {
+        let of = |bytes, files, freed| {
+            Urgency::of_removal(&Allowance { bytes: Some((InodeId(2), bytes)), files, ..Allowance::default() }, freed)
+        };
+        assert_eq!(of(ALLOWANCE_BYTES_MAX, Some(ALLOWANCE_FILES_MAX), 1 << 30), Urgency::Later);
+        assert_eq!(of(0, None, 0), Urgency::Later);
+        assert_eq!(of(1 << 20, None, 100), Urgency::Soon);
+        assert_eq!(of(1 << 20, None, 1 << 20), Urgency::BeforeReturning);
+        assert_eq!(of(ALLOWANCE_BYTES_MAX, Some(0), 0), Urgency::BeforeReturning);
     }
 }

@@ -6,6 +6,9 @@ use dfs_proto::Attr;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+/// A client writes about this much in the time for which it collects closed files.
+const SHORT_BYTES: u64 = 64 << 20;
+
 /// The writes of this client under one outermost quota.
 #[derive(Default)]
 pub(crate) struct Account(Mutex<Counts>);
@@ -54,6 +57,13 @@ impl ByteAllowance {
         counts.admitted += bytes;
         counts.in_flight += bytes;
         Some(Admitted(Some((account.clone(), bytes))))
+    }
+
+    /// Whether so little is left that another write may soon depend on a removal.
+    pub fn is_short(&self) -> bool {
+        self.limit
+            .as_ref()
+            .is_some_and(|(account, limit)| limit.saturating_sub(account.counts().admitted) < SHORT_BYTES)
     }
 
     pub fn is_of(&self, account: &Arc<Account>) -> bool {

@@ -49,6 +49,10 @@ pub enum DomainCommand {
     },
     /// Records the lifecycle worker's reviews.
     Reviewed(Vec<Reviewed>),
+    /// These files have grown in the trash, and no session has them open any more. They stop counting.
+    Uncharge {
+        inodes: Vec<InodeId>,
+    },
 }
 
 /// A change that [`settle`] has yet to handle. It may have been rolled back since.
@@ -107,6 +111,11 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &DomainCommand) -> Result<Reply, F
             update.finish(tx, Check::Never)?;
         }
         DomainCommand::Reviewed(reviews) => lifecycle::record(tx, reviews)?,
+        DomainCommand::Uncharge { inodes } => {
+            let mut update = Update::default();
+            inodes.iter().try_for_each(|inode| update.uncharge(tx, *inode))?;
+            update.finish(tx, Check::Never)?;
+        }
     }
     Ok(Reply::Done)
 }

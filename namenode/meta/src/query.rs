@@ -1,5 +1,6 @@
 //! Linearizable reads: what clients ask, answered from one view, with the permissions that Linux asks for.
 
+mod handles;
 mod locate;
 mod locations;
 mod paths;
@@ -30,6 +31,8 @@ use crate::tree;
 use crate::tx::{Failure, refuse};
 use crate::view::{Fault, View};
 
+#[doc(hidden)]
+pub use handles::{needs_grace, reserved_by};
 pub use locate::sign_reply;
 
 /// Who asks, and when.

@@ -53,6 +53,7 @@
 //! | `Lifecycle` | kind (u8), for a review its time, chunk | [`LifecycleRow`], [`DueRow`] |
 //! | `Classes` | kind (u8), then a chunk, class or node | [`ClassRow`], [`PendingRow`], [`ClassCountRow`], [`LabelsRow`], [`ReviewRow`], [`RuleHistoryRow`] |
 //! | `Parents` | kind (u8), inode, and for a name its directory and bytes | [`IndexedRow`], [`ParentRow`], [`LastPlaceRow`] |
+//! | `Trash` | kind (u8), inode | [`HistoryRow`]: what became of a directory's removed entries; [`GrownRow`] |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
@@ -79,6 +80,7 @@ mod sessions;
 mod settings;
 mod snapshots;
 mod stripes;
+mod trash;
 mod xattrs;
 
 use std::marker::PhantomData;
@@ -141,6 +143,7 @@ pub use stripes::{
     due_schemes, listed_stripes, stripe, stripe_counts, stripes_from,
 };
 pub(crate) use stripes::{count_due, due_chunks_from};
+pub use trash::{GrownRow, HistoryRow, grown, history};
 pub(crate) use xattrs::xattr_key;
 pub use xattrs::{XattrRow, xattr, xattrs};
 

@@ -60,10 +60,11 @@ pub enum Table {
     Members,
     Lifecycle,
     Classes,
+    Trash,
 }
 
 impl Table {
-    pub const ALL: [Table; 43] = [
+    pub const ALL: [Table; 44] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -107,6 +108,7 @@ impl Table {
         Table::Members,
         Table::Lifecycle,
         Table::Classes,
+        Table::Trash,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -169,6 +171,7 @@ impl Table {
             Table::Members => "members",
             Table::Lifecycle => "lifecycle",
             Table::Classes => "classes",
+            Table::Trash => "trash",
         }
     }
 }

@@ -6,11 +6,16 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_proto::limits::OPENS_PER_SESSION_MAX;
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, WireError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// How long a replaced file stays for clients that have just looked its name up.
+const GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct Opens {
@@ -29,6 +34,8 @@ struct Known {
     removing: HashMap<InodeId, usize>,
     /// Names that are being made or found, and opened in the same step.
     making: HashMap<(InodeId, Name), usize>,
+    /// Replaced files, and when their grace period ends.
+    grace: HashMap<InodeId, Instant>,
 }
 
 /// What goes into a command that may take a last name away.
@@ -127,6 +134,22 @@ impl Opens {
 
     pub fn is_open(&self, session: SessionId, inode: InodeId) -> bool {
         self.known.lock().by_session.get(&session).is_some_and(|open| open.contains(&inode))
+    }
+
+    pub fn is_open_anywhere(&self, inode: InodeId) -> bool {
+        self.known.lock().by_inode.contains_key(&inode)
+    }
+
+    /// Starts the grace period of a file that is about to be replaced.
+    pub fn grant_grace(&self, inode: InodeId) {
+        self.known.lock().grace.insert(inode, Instant::now() + GRACE);
+    }
+
+    /// Takes the files that are in their grace period out of `inodes`, and forgets the periods that have ended.
+    pub fn omit_graced(&self, inodes: &mut Vec<InodeId>) {
+        let (mut known, now) = (self.known.lock(), Instant::now());
+        known.grace.retain(|_, end| now < *end);
+        inodes.retain(|inode| !known.grace.contains_key(inode));
     }
 
     /// Who has the inode open that a name leads to, which is about to be removed.

@@ -215,6 +215,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Some(name) => {
             let expected = namenode.read(|view| rows::dentry(view, name.0, &name.1))?.map(|entry| entry.inode);
             let (guard, Knowledge { holders, undecided }) = namenode.opens.remove(name, expected);
+            let undecided = opens::grant_grace(namenode, &op, expected)? || undecided;
             let removal = opens::Removal::new(namenode, guard, expected, holders.clone());
             let command = Body::Removal { id, acked_below, caller: caller.clone(), op, expected, holders, undecided };
             (Some(Box::new(removal)), command)
@@ -548,12 +549,16 @@ async fn read(
         }
     };
     let mut recall = Recall::new(namenode);
+    let mut by_number = if let Query::GetAttr { inode } = query { Some(*inode) } else { None };
     loop {
         let (answer, private, unindexed) = match long {
             true => namenode.read_long(answer.clone()).await?,
             false => namenode.read(&answer)?,
         };
-        if recall.shared(|_| Ok(private)).await? {
+        if let Some(inode) = by_number.take_if(|_| answer.as_ref().is_err_and(|error| error.kind == ErrorKind::Stale)) {
+            // The query is repeated in any case: the creation may have arrived since the answer was read.
+            Box::pin(opens::await_creation(namenode, session, inode)).await?;
+        } else if recall.shared(|_| Ok(private)).await? {
             let Some((directory, names)) = unindexed else { return Ok(answer) };
             Box::pin(namenode.propose(Body::IndexDirectory { directory, names })).await?;
         }

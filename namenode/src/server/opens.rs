@@ -1,11 +1,13 @@
 //! What clients say of the files they have open, and who holds what has lost its name.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use dfs_meta::domain::DomainCommand;
 use dfs_meta::private::{self, Touched};
 use dfs_meta::rows::{self, UNDECIDED};
 use dfs_meta::{Body, HolderChange, query};
-use dfs_proto::msg::meta::MetaReply;
+use dfs_proto::msg::meta::{MetaReply, Op};
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
 
 use crate::leader::{Leaving, Recall, Removing};
@@ -18,6 +20,9 @@ const CHANGES_MAX: usize = 256;
 
 /// Holders that one command names, 8 bytes each, before the next inode: thousands of sessions may have a file open.
 const JOINS_MAX: usize = 65_536;
+
+/// How long the leader waits for the creation of an inode. A client that has made it sends its changes at once.
+const CREATION_WAIT: Duration = Duration::from_secs(5);
 
 /// Files that a session has closed. What it held of them goes.
 pub async fn closed(
@@ -38,7 +43,49 @@ pub async fn closed(
         Ok(held)
     })?;
     leave(namenode, held.into_iter().map(|inode| (inode, session)).collect()).await?;
+    uncharge(namenode).await?;
     Ok(MetaReply::Done)
+}
+
+/// Frees the quota of closed files that have grown in the trash. Returns whether there were any.
+async fn uncharge(namenode: &Namenode) -> Result<bool, WireError> {
+    if !namenode.opens.is_complete() || !namenode.is_finalized() {
+        return Ok(false);
+    }
+    let inodes =
+        namenode.read(|view| rows::grown(view, CHANGES_MAX, &|inode| !namenode.opens.is_open_anywhere(inode)))?;
+    if inodes.is_empty() {
+        return Ok(false);
+    }
+    namenode.propose(Body::Domain(DomainCommand::Uncharge { inodes })).await.map(|_| true)
+}
+
+/// Starts a grace period for the file that an operation replaces, if it needs one. The command must then hold the file for
+/// `UNDECIDED`, which lets any session open it.
+pub fn grant_grace(namenode: &Namenode, op: &Op, replaced: Option<InodeId>) -> Result<bool, WireError> {
+    let Some(inode) = replaced.filter(|_| matches!(op, Op::Rename { .. } | Op::Publish { .. })) else {
+        return Ok(false);
+    };
+    let is_needed = namenode.read(|view| query::needs_grace(view, inode, namenode.consensus.now()))?;
+    if is_needed {
+        namenode.opens.grant_grace(inode);
+    }
+    Ok(is_needed)
+}
+
+/// Waits for another session to send the creation of an inode that does not exist yet: a file handle can reach another
+/// machine first.
+pub async fn await_creation(namenode: &Arc<Namenode>, session: SessionId, inode: InodeId) -> Result<(), WireError> {
+    let reserver = namenode.read_long(move |view| query::reserved_by(view, inode)).await?;
+    let Some(reserver) = reserver.filter(|reserver| *reserver != session) else { return Ok(()) };
+    let unsent = |view: &dyn dfs_meta::View| -> Result<Vec<(InodeId, SessionId)>, dfs_meta::Fault> {
+        let is_reserved =
+            rows::session_inodes(view, reserver)?.iter().any(|(_, row)| (row.next..row.end).contains(&inode));
+        Ok(Vec::from_iter(is_reserved.then_some((inode, reserver))))
+    };
+    let (mut recall, end) = (Recall::new(namenode), tokio::time::Instant::now() + CREATION_WAIT);
+    while tokio::time::Instant::now() < end && !recall.shared(unsent).await? {}
+    Ok(())
 }
 
 /// A page of what a session has open.
@@ -125,12 +172,10 @@ fn recheck(namenode: &Arc<Namenode>, inode: InodeId, holders: Vec<SessionId>) {
 /// Decides about inodes that lost their names while it was not known who had them open. Returns whether
 /// there were any.
 pub async fn settle(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
-    if !namenode.opens.is_complete() {
-        return Ok(false);
-    }
-    let inodes = namenode.read(|view| rows::orphans(view, UNDECIDED, CHANGES_MAX))?;
-    if inodes.is_empty() {
-        return Ok(false);
+    let mut inodes = namenode.read(|view| rows::orphans(view, UNDECIDED, CHANGES_MAX))?;
+    namenode.opens.omit_graced(&mut inodes);
+    if inodes.is_empty() || !namenode.opens.is_complete() {
+        return uncharge(namenode).await;
     }
     let (mut guards, mut changes, mut joined) = (Vec::new(), Vec::new(), 0);
     for inode in inodes {

@@ -1,23 +1,29 @@
 mod contents;
+mod directories;
 mod restore;
+mod span;
 
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::meta::DirEntry;
-use dfs_proto::{FileKind, Timestamp, trash};
+use dfs_proto::{Attr, FileKind, InodeId, Timestamp, trash};
 use futures::{StreamExt, stream};
 use serde_json::json;
 
 use self::contents::{Contents, Kept};
+use self::directories::{Directories, visible};
 use crate::context::Context;
-use crate::error::{Result, Tally};
+use crate::error::{Failure, Result, Tally};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
-use crate::text::plural;
+use crate::text::{plural, quote};
 use crate::units::TypedDuration;
 use crate::verbs::{rm, status};
 use crate::{operands, units, users};
+
+/// `list` names this many of the other directories that have lost entries.
+const OTHERS_MAX: usize = 20;
 
 /// List and restore removed files, or configure how long the trash keeps them
 #[derive(clap::Args, Debug)]
@@ -52,7 +58,8 @@ enum Task {
         /// Retention period, such as 7d, 12h or 90m; 0 or off disables and empties the trash
         #[arg(value_parser = parse_time)]
         time: TypedDuration,
-        /// Files younger than this bypass the trash, so that temporary files do not fill it
+        /// Files younger than this bypass the trash, so that temporary files do not fill it, unless they are removed
+        /// with their tree or after a listing
         #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "10s")]
         min_age: TypedDuration,
     },
@@ -154,30 +161,60 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
     }
     found.sort_by(|(a, x), (b, y)| (x.removed.at_s, a).cmp(&(y.removed.at_s, b)));
     for (path, kept) in &found {
-        print(context, path, kept)?;
+        let attr = match kept.is_link {
+            true => visible(remote.dfs.getattr(&remote.caller, kept.removed.inode).await.map_err(Failure::from))?,
+            false => Some(kept.attr.clone()),
+        };
+        // A link cannot return if its file has been deleted since.
+        attr.map_or(Ok(()), |attr| print(context, path, kept, &attr))?;
     }
     let others = contents.all().count() - found.len();
     if others > 0 {
-        context.out.note(format!(
-            "the trash also holds {} from other directories; see `dfs trash list DIRECTORY`",
-            plural(others, "entry")
-        ));
+        name_others(context, remote, &contents, inode, others).await?;
     }
     Ok(())
 }
 
-fn print(context: &Context, path: &DfsPath, kept: &Kept) -> Result {
+/// Names the directories that the other entries were removed from, those with the latest removals first.
+async fn name_others(context: &Context, remote: &Remote, contents: &Contents, listed: InodeId, count: usize) -> Result {
+    let mut origins = contents.origins();
+    origins.retain(|origin| *origin != listed);
+    origins.sort_by_cached_key(|origin| std::cmp::Reverse(contents.from(*origin).map(Kept::removed_at).max()));
+    let entries = plural(count, "entry");
+    let mut lines =
+        vec![format!("the trash also holds {entries} from other directories; see `dfs trash list DIRECTORY`:")];
+    let mut directories = Directories::new(remote);
+    for origin in origins.iter().take(OTHERS_MAX) {
+        let place = match directories.path_below((InodeId::ROOT, &DfsPath::root()), *origin).await? {
+            Some(path) => quote(path.to_bytes()),
+            None => format!("a deleted or unreadable directory; see /{}/*/*.{}.*", trash::DIRECTORY, origin.0),
+        };
+        let below = contents.below(*origin);
+        // The listed directory may be in the trash itself.
+        let is_above = below.iter().any(|kept| kept.attr.inode == listed);
+        let count = below.len() - if is_above { contents.below(listed).len() } else { 0 };
+        lines.push(format!("  {} from {place}", plural(count, "entry")));
+    }
+    if origins.len() > OTHERS_MAX {
+        lines.push(format!("  and from {} with older removals", plural(origins.len() - OTHERS_MAX, "directory")));
+    }
+    context.out.flush()?;
+    lines.into_iter().for_each(|line| context.out.note(line));
+    Ok(())
+}
+
+fn print(context: &Context, path: &DfsPath, kept: &Kept, attr: &Attr) -> Result {
     let at = Timestamp { secs: kept.removed.at_s, nanos: 0 };
-    let is_directory = kept.attr.kind == FileKind::Directory;
+    let is_directory = attr.kind == FileKind::Directory;
     if context.out.json {
         let mut object = json!({
-            "removed": units::utc_time(at), "directory": is_directory, "size_bytes": kept.attr.size_bytes,
-            "inode": kept.attr.inode,
+            "removed": units::utc_time(at), "directory": is_directory, "size_bytes": attr.size_bytes,
+            "inode": attr.inode,
         });
         put_bytes(&mut object, "path", &path.to_bytes());
         return context.out.object(object);
     }
-    let size = if is_directory { "-".into() } else { units::human(kept.attr.size_bytes) };
+    let size = if is_directory { "-".into() } else { units::human(attr.size_bytes) };
     let mut line = format!("{}  {size:>9}  ", units::local_time(at)).into_bytes();
     line.extend_from_slice(&context.out.name(&path.to_bytes()));
     if is_directory {

@@ -26,6 +26,8 @@ pub(crate) struct Holding {
     inodes: Mutex<Inodes>,
     /// Something was closed.
     closed: Notify,
+    /// A file was closed under a quota with little left, which its removal by another client may have to free.
+    urgent: Notify,
     /// A message about closed inodes is answered.
     told: Notify,
     /// One message at a time: an inode that is opened again must not be told as closed after that.
@@ -72,6 +74,17 @@ impl Holding {
         self.inodes.lock().opening.contains_key(&inode)
     }
 
+    /// Whether the inode is closed and the leader may not know that yet.
+    pub fn is_untold(&self, inode: InodeId) -> bool {
+        let inodes = self.inodes.lock();
+        inodes.closed.contains(&inode) || inodes.telling.contains(&inode)
+    }
+
+    /// Reports the closed files without collecting more.
+    pub fn hurry(&self) {
+        self.urgent.notify_one();
+    }
+
     /// The last handle is closed.
     pub fn closed(&self, inode: InodeId) {
         self.inodes.lock().closed.insert(inode);
@@ -111,6 +124,12 @@ impl Client {
     pub(crate) fn start_telling(self: &Arc<Self>) {
         let (client, stopped) = (Arc::downgrade(self), self.stopped.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(tell(client)).await });
+    }
+
+    /// Tells the leader which files are closed. It runs as a task, because opens wait until it has ended.
+    pub(crate) async fn tell_closed_now(self: &Arc<Self>) {
+        let client = self.clone();
+        let _ = tokio::spawn(async move { client.tell_closed().await }).await;
     }
 
     async fn tell_closed(self: &Arc<Self>) {
@@ -196,7 +215,7 @@ async fn tell(client: Weak<Client>) {
     loop {
         let Some(holding) = client.upgrade().map(|client| client.holding.clone()) else { return };
         holding.closed.notified().await;
-        tokio::time::sleep(COLLECT).await;
+        let _ = tokio::time::timeout(COLLECT, holding.urgent.notified()).await;
         let Some(client) = client.upgrade() else { return };
         client.tell_closed().await;
     }

@@ -12,6 +12,7 @@ use dfs_meta::private::Touched;
 use dfs_meta::{Fault, LocalTree, Routed, TAKEN_APART_MAX};
 use dfs_proto::limits::{RESERVE_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{Answer, DirEntry, NewNode, Op, OpReply, Query, RenameMode, SessionGrant, Step};
+use dfs_proto::trash::internal::KEEP;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId, WireError, XattrKinds};
 use dfs_rpc::Moment;
 use tokio::time::Instant;
@@ -332,9 +333,9 @@ impl State {
         let grown = makes && tree.len() >= ROWS_MAX;
         // A step would hold the open file as an orphan, and the trash would not get it.
         let bypasses_trash = match op {
-            Op::Unlink { parent, name, .. } => {
-                tree.entry(*parent, name)?.is_some_and(|file| tree.is_delegated(file) && opens.is_open(file))
-            }
+            Op::Unlink { parent, name, hold } => tree
+                .entry(*parent, name)?
+                .is_some_and(|file| (*hold == Some(KEEP) || tree.is_delegated(file)) && opens.is_open(file)),
             _ => false,
         };
         match tree.route_op(op)? {
@@ -366,7 +367,7 @@ impl State {
             // Whoever has looked one up in time keeps it until he closes it.
             Op::Release { inodes } => inodes.retain(|inode| !opens.is_open(*inode)),
             Op::MakeMasked { node: NewNode::Directory, private, .. } => *private = true,
-            Op::Unlink { hold, .. } => *hold = named.iter().copied().find(|inode| opens.is_open(*inode)),
+            Op::Unlink { hold, .. } => *hold = named.iter().copied().find(|inode| opens.is_open(*inode)).or(*hold),
             // Somebody may have looked the name up, and opens what he has found when this is done.
             Op::Rename { to_parent, to_name, hold, mode: RenameMode::Replace, .. } => {
                 *hold = tree.entry(*to_parent, to_name)?.filter(|inode| !tree.is_directory(*inode));

@@ -7,10 +7,12 @@ use dfs_proto::{FileKind, InodeId};
 
 use super::{Check, Pending, WALK_MAX, chain, limits};
 use crate::ops::{set_attr, trash};
-use crate::rows::{self, Charge, Content, DomainRow, GovernedRow, InodeRow, MemberRow, RECLAIM_QUEUE, WalkRow};
+use crate::rows::{
+    self, Charge, Content, DomainRow, GovernedRow, GrownRow, InodeRow, MemberRow, RECLAIM_QUEUE, WalkRow,
+};
 use crate::tx::{Failure, Tx};
 use crate::view::{Fault, View};
-use crate::{lifecycle, parents, stripes};
+use crate::{lifecycle, parents, rules, stripes};
 
 /// Extents that are visited when a file's policy changes. A walk visits the others.
 const EXTENTS_AT_ONCE: usize = if cfg!(test) { 2 } else { 16 };
@@ -18,8 +20,9 @@ const EXTENTS_AT_ONCE: usize = if cfg!(test) { 2 } else { 16 };
 /// What an inode adds to its domain.
 pub(crate) fn charge_of(member: &MemberRow, row: &InodeRow) -> Charge {
     let one = Usage { files: 1, ..Usage::default() };
+    let is_trashed = member.trashed_bytes.is_some_and(|bytes| mapped_bytes(row) <= bytes);
     let usage = match row.content {
-        _ if member.trashed_bytes.is_some() || row.orphan == Some(RECLAIM_QUEUE) => Usage::default(),
+        _ if is_trashed || row.orphan == Some(RECLAIM_QUEUE) => Usage::default(),
         Content::File { size_bytes, mapped_bytes, replication } => {
             let stored_bytes = mapped_bytes.saturating_mul(replication.into());
             Usage { bytes: mapped_bytes, size_bytes, stored_bytes, ..one }
@@ -49,6 +52,11 @@ pub(crate) fn inherited(
 
 fn mapped_bytes(row: &InodeRow) -> u64 {
     if let Content::File { mapped_bytes, .. } = row.content { mapped_bytes } else { 0 }
+}
+
+/// Whether a file counts although it is in the trash.
+fn has_grown(member: &MemberRow) -> bool {
+    member.trashed_bytes.is_some() && member.charge.usage.files > 0
 }
 
 /// The changes of domains in one operation.
@@ -115,9 +123,17 @@ impl Update {
             }
             return self.store(tx, inode, &old, MemberRow::default(), None);
         };
-        // Otherwise a writer could escape its quota through a file that it keeps open in the trash.
-        let trashed_bytes = old.trashed_bytes.filter(|bytes| mapped_bytes(&row) <= *bytes);
+        // A file that grows in the trash counts again, or its writer would escape the quota. Before rules 6 that was final.
+        let is_final = old.trashed_bytes.is_some_and(|bytes| mapped_bytes(&row) > bytes) && !rules::hold(tx.view(), 6)?;
+        let trashed_bytes = old.trashed_bytes.filter(|_| !is_final);
         self.store(tx, inode, &old, MemberRow { trashed_bytes, ..old.clone() }, Some(&row))
+    }
+
+    /// `DomainCommand::Uncharge`. The file may have been restored or deleted since the leader looked.
+    pub fn uncharge(&mut self, tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
+        let old = rows::member(tx.view(), inode)?;
+        let Some(row) = rows::inode(tx.view(), inode)?.filter(|_| has_grown(&old)) else { return Ok(()) };
+        self.store(tx, inode, &old, MemberRow { trashed_bytes: Some(mapped_bytes(&row)), ..old.clone() }, Some(&row))
     }
 
     /// `place` for a directory, which knows its parent.
@@ -195,6 +211,11 @@ impl Update {
         } else {
             self.add(tx, old.domain, Charge::default().minus(old.charge))?;
             self.add(tx, new.domain, new.charge)?;
+        }
+        match (has_grown(old), has_grown(&new)) {
+            (false, true) => tx.put(GrownRow::key(inode), &GrownRow)?,
+            (true, false) => tx.delete(GrownRow::key(inode)),
+            _ => {}
         }
         if old.walk.is_some() != new.walk.is_some() {
             queue_walk(tx, inode, new.walk.is_some())?;

@@ -211,6 +211,10 @@ fn the_trash_and_snapshots_are_free_but_an_open_file_is_not() {
     let chunk = rig.allocate(1)[0];
     rig.commit_at(file, chunk, 10, 5, true).unwrap();
     assert_eq!(used(&rig, team), (15, 2));
+    let grown = |rig: &Rig| rows::grown(&rig.state, 9, &|_| true).unwrap();
+    assert_eq!(grown(&rig), [file]);
+    rig.apply(Body::Domain(DomainCommand::Uncharge { inodes: vec![file, team] })).unwrap();
+    assert_eq!((used(&rig, team), grown(&rig)), ((0, 1), Vec::new()));
 }
 
 #[test]

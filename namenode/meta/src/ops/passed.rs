@@ -4,7 +4,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, InodeId};
 
 use crate::apply::Client;
-use crate::ops::reserve;
+use crate::ops::{reserve, trash};
 use crate::tree;
 use crate::tx::{Failure, Tx, refuse};
 
@@ -20,6 +20,9 @@ pub(crate) fn apply(
         return Err(refuse(ErrorKind::Forbidden, message));
     }
     tree::pass(tx, directory, entries, changes, client.now)?;
+    if changes > 0 {
+        trash::note_bypassed(tx, directory, client.now)?;
+    }
     if let Some(last) = client.chosen {
         reserve::pass(tx, client.session, last)?;
     }

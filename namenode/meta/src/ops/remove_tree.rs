@@ -115,7 +115,8 @@ fn remove(tx: &mut Tx<'_>, now: Timestamp, removal: &RemovalRow, pruned: &Pruned
     if entry.kind != FileKind::Directory {
         let knowledge = pruned.open.then_some(Knowledge::UNDECIDED);
         let client = Client { session: RECLAIM_QUEUE, caller: &removal.caller, now, knowledge, chosen: None };
-        return unlink::apply_if(tx, &client, parent, name, Condition::Any, removal.skip_trash).map(|_| true);
+        let keeping = keeping(removal.skip_trash);
+        return unlink::remove(tx, &client, (parent, name), None, Condition::Any, keeping).map(|_| true);
     }
     if rows::has_entries(tx.view(), entry.inode)? {
         return Ok(false);
@@ -127,6 +128,10 @@ fn remove(tx: &mut Tx<'_>, now: Timestamp, removal: &RemovalRow, pruned: &Pruned
     Ok(true)
 }
 
+fn keeping(skip_trash: bool) -> trash::Keeping {
+    if skip_trash { trash::Keeping::Never } else { trash::Keeping::AtAnyAge }
+}
+
 /// An empty directory that has lost its name goes into the trash, or is deleted.
 fn dispose(
     tx: &mut Tx<'_>,
@@ -136,7 +141,7 @@ fn dispose(
     now: Timestamp,
 ) -> Result<(), Fault> {
     let mut row = tree::existing(tx.view(), inode)?;
-    if skip_trash || !trash::keep(tx, lost, inode, &mut row, now)? {
+    if !trash::keep(tx, lost, inode, &mut row, keeping(skip_trash), now)? {
         rmdir::forget_directory(tx, inode, &row)?;
     }
     Ok(())

@@ -131,8 +131,13 @@ impl Rename<'_> {
             (true, true) => {
                 let mut gone = tree::existing(tx.view(), to.inode)?;
                 rmdir::require_empty(tx, to.inode, &gone, self.to_name)?;
+                let lost = (self.to_parent, self.to_name);
+                let is_kept = trash::has_kept_entries(tx, to.inode)?
+                    && trash::keep(tx, lost, to.inode, &mut gone, trash::Keeping::AtAnyAge, client.now)?;
                 gone.nlink = 0;
-                rmdir::forget_directory(tx, to.inode, &gone)?;
+                if !is_kept {
+                    rmdir::forget_directory(tx, to.inode, &gone)?;
+                }
                 self.take_over(tx, client, from, to)?;
                 Ok(OpReply::Removed { inode: Some(gone.attr(to.inode)) })
             }

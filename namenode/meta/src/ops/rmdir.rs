@@ -24,7 +24,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, parent: InodeId, name:
     }
     require_empty(tx, entry.inode, &victim, name)?;
     tree::remove(tx, parent, name, &entry, client.now)?;
-    if !trash::keep(tx, (parent, name), entry.inode, &mut victim, client.now)? {
+    if !trash::keep(tx, (parent, name), entry.inode, &mut victim, trash::Keeping::IfOld, client.now)? {
         forget_directory(tx, entry.inode, &victim)?;
     }
     Ok(OpReply::Done)
@@ -45,6 +45,7 @@ pub(crate) fn require_empty(tx: &Tx<'_>, directory: InodeId, row: &InodeRow, nam
 pub(crate) fn forget_directory(tx: &mut Tx<'_>, directory: InodeId, row: &InodeRow) -> Result<(), Fault> {
     xattrs::take(tx, directory, row, usize::MAX)?;
     parents::forget(tx, directory)?;
+    trash::forget(tx, directory)?;
     tx.remove(InodeRow::key(directory))?;
     delegate::forget(tx, directory)?;
     tx.totals.counts.directories = shifted(tx.totals.counts.directories, -1, "directories")?;

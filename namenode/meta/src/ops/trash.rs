@@ -1,14 +1,18 @@
 //! The trash: what would lose its last name gets another one there, and goes for good when it has had that for as long as
 //! an administrator wants.
 
+mod keep;
+
 use dfs_proto::limits::{TRASH_EMPTIED_MAX, TRASH_KEEP_MAX_S};
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::trash::Removed;
+use dfs_proto::trash::internal::Record;
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
+pub(crate) use self::keep::{Keeping, forget, has_kept_entries, keep, note_bypassed};
 use crate::apply::{Client, Knowledge};
 use crate::command::Reply;
-use crate::ops::{delegate, rmdir};
+use crate::ops::rmdir;
 use crate::private::{self, Touched};
 use crate::rows::{self, Content, InodeRow, RECLAIM_QUEUE, TrashRow};
 use crate::tx::{Failure, Tx, refuse};
@@ -60,35 +64,6 @@ pub(crate) fn require_outside(tx: &Tx<'_>, parent: InodeId, row: &InodeRow) -> R
     }
 }
 
-/// Gives an inode that has just lost its last name, `lost`, one in the trash. `false` if it is not to be kept: the trash is
-/// off, it is too young, or it was in there already.
-pub(crate) fn keep(
-    tx: &mut Tx<'_>,
-    (parent, name): (InodeId, &Name),
-    inode: InodeId,
-    row: &mut InodeRow,
-    now: Timestamp,
-) -> Result<bool, Fault> {
-    let Some((wanted, trash)) = tx.trash.and_then(|row| Some((row.wanted, row.directory?))) else { return Ok(false) };
-    let age_s = now.secs.saturating_sub(row.crtime.secs).max(0) as u64;
-    if wanted.keep_s == 0 || age_s < wanted.min_age_s || parent == trash || is_bin(tx, parent, trash)? {
-        return Ok(false);
-    }
-    let bin = bin(tx, trash, row.uid, now)?;
-    row.ctime = now;
-    delegate::forget(tx, inode)?;
-    if let Content::Directory { parent, private, .. } = &mut row.content {
-        // It is empty, and the session that had it for itself has let go of it.
-        (*parent, *private) = (bin, None);
-        // Kernels that have seen it go take it for another one when it comes back: by this stamp mounts tell them.
-        row.crtime.nanos = (row.crtime.nanos + 1) % 1_000_000_000;
-    }
-    tx.put(InodeRow::key(inode), row)?;
-    let removed = Removed { at_s: now.secs, parent, inode, name: name.clone() };
-    tree::insert(tx, bin, &removed.to_name(), inode, row.kind(), now)?;
-    Ok(true)
-}
-
 /// Removes for good what has these names in the trash.
 pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]) -> Result<Reply, Failure> {
     let Some(trash) = directory(tx) else { return Ok(Reply::Done) };
@@ -103,6 +78,11 @@ pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]
         let touched = Touched { names: vec![(*parent, name)], ..Touched::default() };
         if !may_go || !private::in_the_way(tx.view(), client.session, &touched)?.is_empty() {
             continue;
+        }
+        // The record of a long name can outlast an entry that was moved back by hand.
+        let is_entry = |removed: &Removed| !matches!(Record::parse(removed), Some((Record::Name(_), _)));
+        if let Some(removed) = Removed::parse(name).filter(is_entry) {
+            keep::note_purged(tx, &removed)?;
         }
         if entry.kind != FileKind::Directory {
             tree::remove(tx, *parent, name, &entry, now)?;
@@ -221,13 +201,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_replaced_or_has_another_name_is_not_kept() {
+    fn what_is_replaced_is_not_kept() {
         let mut rig = rig(0);
         rig.write_new(ROOT, "a", 10);
         rig.write_new(ROOT, "b", 20);
         assert_eq!(removed(rig.op(rename((ROOT, name("b")), (ROOT, "a"))).unwrap()).nlink, 0);
-        rig.op(Op::Link { inode: rig.lookup(ROOT, "a").unwrap().inode, parent: ROOT, name: name("c") }).unwrap();
-        rig.unlink(ROOT, "a", None).unwrap();
         assert!(lying(&rig, 0).is_empty());
     }
 

@@ -2,10 +2,12 @@
 
 use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::meta::OpReply;
+use dfs_proto::trash::internal::KEEP;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::apply::Client;
-use crate::ops::{publish, trash};
+use crate::ops::publish;
+use crate::ops::trash::{self, Keeping};
 use crate::permission::{self, EXECUTE};
 use crate::tree;
 use crate::tx::{Failure, Tx, refuse};
@@ -17,7 +19,8 @@ pub(crate) fn apply(
     name: &Name,
     hold: Option<InodeId>,
 ) -> Result<OpReply, Failure> {
-    remove(tx, client, (parent, name), hold, Condition::Any, false)
+    let keeping = if hold == Some(KEEP) { Keeping::AtAnyAge } else { Keeping::IfOld };
+    remove(tx, client, (parent, name), hold, Condition::Any, keeping)
 }
 
 pub(crate) fn apply_if(
@@ -28,16 +31,16 @@ pub(crate) fn apply_if(
     condition: Condition,
     skip_trash: bool,
 ) -> Result<OpReply, Failure> {
-    remove(tx, client, (parent, name), None, condition, skip_trash)
+    remove(tx, client, (parent, name), None, condition, if skip_trash { Keeping::Never } else { Keeping::IfOld })
 }
 
-fn remove(
+pub(super) fn remove(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
     (parent, name): (InodeId, &Name),
     hold: Option<InodeId>,
     condition: Condition,
-    skip_trash: bool,
+    keeping: Keeping,
 ) -> Result<OpReply, Failure> {
     let directory = tree::directory(tx.view(), parent)?;
     permission::require(tx.view(), parent, &directory, client.caller, EXECUTE)?;
@@ -49,12 +52,8 @@ fn remove(
     }
     publish::require(condition, name, Some((entry.inode, victim.version)))?;
     tree::remove(tx, parent, name, &entry, client.now)?;
-    // A session that holds it will go on as if it had no name any more.
-    let is_kept = !skip_trash
-        && hold != Some(entry.inode)
-        && victim.nlink == 1
-        && trash::keep(tx, (parent, name), entry.inode, &mut victim, client.now)?;
-    let attr = match is_kept {
+    let keeping = if hold == Some(entry.inode) { Keeping::Held } else { keeping };
+    let attr = match trash::keep(tx, (parent, name), entry.inode, &mut victim, keeping, client.now)? {
         true => victim.attr(entry.inode),
         false => tree::drop_link(tx, entry.inode, client, hold)?,
     };

@@ -1,7 +1,8 @@
 //! Extended attributes: one, and the names of all. Every query that shows an attribute reads it here.
 
 use dfs_proto::msg::meta::Answer;
-use dfs_proto::{ErrorKind, FileKind, InodeId, XattrName};
+use dfs_proto::trash::internal::{REPORT_XATTR, Report};
+use dfs_proto::{ErrorKind, FileKind, InodeId, XattrName, XattrValue, codec};
 
 use super::Asker;
 use crate::permission::{self, READ};
@@ -13,6 +14,9 @@ use crate::view::View;
 use crate::xattrs::{self, Namespace};
 
 pub(super) fn get(view: &dyn View, asker: &Asker<'_>, inode: InodeId, name: &XattrName) -> Result<Answer, Failure> {
+    if name.as_bytes() == REPORT_XATTR {
+        return trash_report(view, inode);
+    }
     let space = Namespace::of(name)?;
     let row = tree::live_inode(view, inode)?;
     if matches!(space, Namespace::Acl(_)) && row.kind() == FileKind::Symlink {
@@ -25,6 +29,14 @@ pub(super) fn get(view: &dyn View, asker: &Asker<'_>, inode: InodeId, name: &Xat
     };
     let found = found.ok_or_else(|| refuse(ErrorKind::NoAttribute, format!("no such attribute: `{name}`")))?;
     Ok(Answer::Xattr(found.value))
+}
+
+/// Needs no permission: like the directory's mtime, it tells only when entries were removed.
+fn trash_report(view: &dyn View, inode: InodeId) -> Result<Answer, Failure> {
+    let settings = rows::trash(view)?.map(|row| row.wanted).unwrap_or_default();
+    let report = Report { settings, history: rows::history(view, inode)? };
+    let value = codec::encode(&report).ok().and_then(|bytes| XattrValue::new(bytes).ok());
+    value.map(Answer::Xattr).ok_or_else(|| refuse(ErrorKind::Internal, "cannot encode the trash's report"))
 }
 
 pub(super) fn list(view: &dyn View, asker: &Asker<'_>, inode: InodeId) -> Result<Answer, Failure> {

@@ -1,10 +1,13 @@
 //! What is in the trash, found by where it was.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
+use dfs_proto::trash::internal::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
-use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
+use super::directories::visible;
 use crate::error::{Failure, Result};
 use crate::path::{DfsPath, parse_name};
 use crate::remote::Remote;
@@ -18,6 +21,20 @@ pub struct Kept {
     /// Where it was.
     pub removed: Removed,
     pub attr: Attr,
+    /// Its position in `bin`, which follows the order of the removals.
+    pub cookie: u64,
+    /// The name was one of several hard links of `removed.inode`. `listed` and `attr` are then those of its record.
+    pub is_link: bool,
+    /// The record in `bin` that has its exact name, if the name is too long for `listed`.
+    pub name_record: Option<Name>,
+}
+
+impl Kept {
+    /// The removal set the ctime, which is more precise than the name unless the file has changed since.
+    pub fn removed_at(&self) -> Timestamp {
+        let second = Timestamp { secs: self.removed.at_s, nanos: 0 };
+        if self.attr.ctime.secs == second.secs { self.attr.ctime } else { second }
+    }
 }
 
 /// Where a part of a path leads.
@@ -60,17 +77,37 @@ pub async fn bins(remote: &Remote) -> Result<Vec<(Name, InodeId)>> {
 impl Contents {
     /// All that the caller may see of it.
     pub async fn load(remote: &Remote) -> Result<Contents> {
-        let mut kept = Vec::new();
+        let (mut kept, mut long_names) = (Vec::new(), HashMap::new());
         for (_, bin) in bins(remote).await? {
             let mut listing = remote.list(bin, true);
             while let Some(page) = listing.next().await? {
                 for entry in page {
                     // The namenodes give no other names there.
-                    let Some(removed) = Removed::parse(&entry.name) else { continue };
-                    if let Some(attr) = remote.attr_of(bin, &entry).await? {
-                        kept.push(Kept { bin, listed: entry.name, removed, attr });
+                    let Some(mut removed) = Removed::parse(&entry.name) else { continue };
+                    let Some(attr) = remote.attr_of(bin, &entry).await? else { continue };
+                    let mut is_link = false;
+                    if let Some((record, start)) = Record::parse(&removed) {
+                        let Some(name) = recorded_name(remote, &attr, start).await? else { continue };
+                        match record {
+                            Record::Link(inode) => (removed.inode, removed.name, is_link) = (inode, name, true),
+                            Record::Name(inode) => {
+                                long_names.insert((removed.at_s, removed.parent, inode), (name, entry.name));
+                                continue;
+                            }
+                        }
                     }
+                    let (listed, cookie) = (entry.name, entry.cookie);
+                    kept.push(Kept { bin, listed, removed, attr, cookie, is_link, name_record: None });
                 }
+            }
+        }
+        for kept in kept.iter_mut().filter(|kept| !kept.is_link) {
+            let Removed { at_s, parent, inode, .. } = kept.removed;
+            // The file may have been moved back by hand, and removed again under another name.
+            let is_its =
+                |(name, _): &(Name, Name)| Removed { at_s, parent, inode, name: name.clone() }.to_name() == kept.listed;
+            if let Some((name, record)) = long_names.remove(&(at_s, parent, inode)).filter(is_its) {
+                (kept.removed.name, kept.name_record) = (name, Some(record));
             }
         }
         Ok(Contents::new(kept))
@@ -83,7 +120,9 @@ impl Contents {
             place.entry(kept.removed.name.clone()).or_default().push(kept);
         }
         for versions in contents.0.values_mut().flat_map(BTreeMap::values_mut) {
-            versions.sort_by_key(|kept| std::cmp::Reverse((kept.removed.at_s, kept.attr.inode)));
+            // The versions of different owners lie in different directories, whose positions cannot be compared.
+            let is_one_bin = versions.iter().all(|kept| kept.bin == versions[0].bin);
+            versions.sort_by_key(|kept| Reverse((is_one_bin.then_some(kept.cookie), kept.removed_at())));
         }
         contents
     }
@@ -95,6 +134,22 @@ impl Contents {
     /// All that was removed from a directory.
     pub fn from(&self, directory: InodeId) -> impl Iterator<Item = &Kept> {
         self.0.get(&directory).into_iter().flat_map(BTreeMap::values).flatten()
+    }
+
+    /// All that was removed from a directory, and from the directories that were removed from it.
+    pub fn below(&self, directory: InodeId) -> Vec<&Kept> {
+        let (mut found, mut next) = (Vec::from_iter(self.from(directory)), 0);
+        while let Some(inode) = found.get(next).map(|kept| kept.attr.inode) {
+            found.extend(self.from(inode));
+            next += 1;
+        }
+        found
+    }
+
+    /// The directories that have lost entries and are not in the trash themselves.
+    pub fn origins(&self) -> Vec<InodeId> {
+        let removed: HashSet<InodeId> = self.all().map(|kept| kept.attr.inode).collect();
+        self.0.keys().copied().filter(|directory| !removed.contains(directory)).collect()
     }
 
     /// What had this name last, or so many before that.
@@ -144,6 +199,15 @@ impl Contents {
     }
 }
 
+/// The name in a record, whose own name has the `start` of it. `None` if the record has expired meanwhile.
+async fn recorded_name(remote: &Remote, record: &Attr, start: &[u8]) -> Result<Option<Name>> {
+    if record.size_bytes == start.len() as u64 {
+        return parse_name(start).map(Some);
+    }
+    let target = remote.dfs.readlink(&remote.caller, record.inode).await;
+    visible(target.map_err(Failure::from))?.map(|target| parse_name(&target)).transpose()
+}
+
 pub fn not_here(path: &DfsPath) -> Failure {
     Failure::of(ErrorKind::NotFound, "not found in the trash")
         .at(path)
@@ -152,7 +216,7 @@ pub fn not_here(path: &DfsPath) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::{Timestamp, XattrKinds};
+    use dfs_proto::XattrKinds;
 
     use super::*;
 
@@ -179,7 +243,15 @@ mod tests {
             xattrs: XattrKinds::NONE,
         };
         let removed = Removed { at_s, parent: DIRECTORY, inode, name: name(text).unwrap() };
-        Kept { bin: InodeId(2), listed: removed.to_name(), removed, attr }
+        Kept {
+            bin: InodeId(2),
+            listed: removed.to_name(),
+            removed,
+            attr,
+            cookie: at_s as u64,
+            is_link: false,
+            name_record: None,
+        }
     }
 
     #[test]

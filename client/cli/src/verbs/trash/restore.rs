@@ -1,11 +1,14 @@
-//! Putting things back.
+//! Moves entries of the trash back, and reports what a restored tree lacks.
 
 use dfs_proto::msg::meta::RenameMode;
-use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
+use dfs_proto::trash::internal::{History, REPORT_XATTR, Report};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, XattrName, codec};
 use futures::{StreamExt, stream};
 use serde_json::json;
 
 use super::contents::{Contents, Kept, Place, not_here};
+use super::directories::Directories;
+use super::span::{Gap, Span};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::output::put_bytes;
@@ -15,8 +18,7 @@ use crate::text::plural;
 use crate::units;
 use crate::verbs::rm;
 
-/// With a directory comes back what was removed from it in so many seconds before: so long may `rm -r` have taken. What
-/// was removed earlier somebody did not want.
+/// A directory returns with what was removed from it in this many seconds before, however slowly that was done.
 const TOGETHER_S: i64 = 3600;
 
 #[derive(clap::Args, Debug)]
@@ -69,25 +71,27 @@ async fn restore(
     path: &DfsPath,
     tally: &mut Tally,
 ) -> Result {
-    let there = remote.find(path).await?.filter(|attr| attr.kind == FileKind::Directory && args.to.is_none());
-    // Of a directory that is there, what was in it.
-    let inside =
-        there.and_then(|attr| Some((attr.inode, contents.from(attr.inode).map(|kept| kept.removed.at_s).max()?)));
-    let mut wave = match inside {
-        Some((directory, last_s)) => {
-            let wave = below(args, contents, directory, path, last_s);
-            let earlier = contents.last_of(directory, i64::MIN).count() - wave.len();
-            if earlier > 0 {
-                context
-                    .out
-                    .note(format!("skipped {} removed earlier; --all restores everything", plural(earlier, "entry")));
-            }
-            wave
-        }
-        None => vec![last_name(remote, args, contents, path).await?],
+    let is_in_place = args.to.is_none() && args.before == 0;
+    let existing = remote.find(path).await?.filter(|attr| attr.kind == FileKind::Directory && is_in_place);
+    let plan = match existing {
+        Some(attr) => Plan::inside(remote, args, contents, (attr.inode, path)).await?,
+        None => None,
     };
-    let (mut count, mut bytes) = (0u64, 0);
-    while !wave.is_empty() {
+    let mut plan = match plan {
+        Some(plan) => plan,
+        None => Plan::of_entry(last_name(remote, args, contents, path).await?, contents),
+    };
+    let (mut count, mut bytes, mut is_complete) = (0u64, 0, true);
+    let (mut wave, mut links) = (std::mem::take(&mut plan.first), Vec::new());
+    loop {
+        // Links come last, because their files may return with the tree.
+        links.extend(wave.extract_if(.., |back| back.kept.is_link));
+        if wave.is_empty() {
+            wave = std::mem::take(&mut links);
+        }
+        if wave.is_empty() {
+            break;
+        }
         let put_back = |back| async move { back_in_place(remote, &back).await.map(|()| back) };
         let mut under_way = stream::iter(wave).map(put_back).buffer_unordered(rm::PARALLEL);
         let mut next = Vec::new();
@@ -96,19 +100,155 @@ async fn restore(
                 Ok(Return { kept, path, .. }) => {
                     count += 1;
                     bytes += kept.attr.mapped_bytes;
-                    next.extend(below(args, contents, kept.attr.inode, &path, kept.removed.at_s));
+                    if kept.attr.kind == FileKind::Directory {
+                        next.extend(plan.entries_of(args, contents, (kept.attr.inode, &path), kept.removed.at_s));
+                        plan.directories.push(Filled { inode: kept.attr.inode, path, was_removed: true });
+                    }
                 }
-                Err(failure) => context.out.keep_going(tally, Err(failure))?,
+                Err(failure) => {
+                    is_complete = false;
+                    context.out.keep_going(tally, Err(failure))?;
+                }
             }
         }
         wave = next;
     }
+    is_complete &= report_gaps(context, remote, &plan, tally).await?;
+    if plan.earlier > 0 {
+        context
+            .out
+            .note(format!("skipped {} removed earlier; --all restores everything", plural(plan.earlier, "entry")));
+    }
+    if plan.elsewhere > 0 {
+        let entries = plural(plan.elsewhere, "entry");
+        context.out.note(format!("skipped {entries} that subdirectories lost at another time; see `dfs trash list`"));
+    }
     if context.out.json {
-        let mut object = json!({"restored": count, "bytes": bytes});
+        let mut object = json!({"restored": count, "bytes": bytes, "complete": is_complete});
         put_bytes(&mut object, "path", &path.to_bytes());
         return context.out.object(object);
     }
-    context.out.say(format!("{path}: restored {}, {}", plural(count, "entry"), units::human(bytes)))
+    let but = if is_complete { "" } else { "; the restore is incomplete" };
+    context.out.say(format!("{path}: restored {}, {}{but}", plural(count, "entry"), units::human(bytes)))
+}
+
+/// The restore of one operand.
+struct Plan<'a> {
+    /// The entries whose directories exist.
+    first: Vec<Return<'a>>,
+    span: Span,
+    directories: Vec<Filled>,
+    /// Entries that stay in the trash because they were removed long before.
+    earlier: usize,
+    /// Entries that stay because another removal took them from a subdirectory that still exists.
+    elsewhere: usize,
+}
+
+/// A directory that gets its entries back.
+struct Filled {
+    inode: InodeId,
+    path: DfsPath,
+    was_removed: bool,
+}
+
+impl<'a> Plan<'a> {
+    fn of_entry(back: Return<'a>, contents: &Contents) -> Plan<'a> {
+        let times = contents.below(back.kept.attr.inode).into_iter().map(Kept::removed_at);
+        let span = Span::around(back.kept.removed_at(), times);
+        Plan { first: vec![back], span, directories: Vec::new(), earlier: 0, elsewhere: 0 }
+    }
+
+    /// For a directory that exists. An interrupted `rm -r` leaves some subdirectories too, and they get back what the same
+    /// removal took from them. `None` if nothing was removed in or below the directory.
+    async fn inside(
+        remote: &Remote,
+        args: &Args,
+        contents: &'a Contents,
+        top: (InodeId, &DfsPath),
+    ) -> Result<Option<Plan<'a>>> {
+        let (mut directories, mut origins) = (Directories::new(remote), Vec::new());
+        for origin in contents.origins() {
+            origins.extend(directories.path_below(top, origin).await?.map(|path| (origin, path)));
+        }
+        let times = || origins.iter().flat_map(|(origin, _)| contents.below(*origin)).map(Kept::removed_at);
+        let Some(anchor) = contents.from(top.0).map(Kept::removed_at).max().or_else(|| times().max()) else {
+            return Ok(None);
+        };
+        let span = Span::around(anchor, times());
+        let mut plan = Plan { first: Vec::new(), span, directories: Vec::new(), earlier: 0, elsewhere: 0 };
+        plan.first = plan.entries_of(args, contents, top, anchor.secs);
+        plan.directories.push(Filled { inode: top.0, path: top.1.clone(), was_removed: false });
+        for (inode, path) in origins.into_iter().filter(|(origin, _)| *origin != top.0) {
+            for kept in contents.last_of(inode, i64::MIN) {
+                match span.contains(kept.removed_at()) {
+                    true => plan.first.push(Return::of(kept, (inode, &path))),
+                    false => plan.elsewhere += 1,
+                }
+            }
+            plan.directories.push(Filled { inode, path, was_removed: false });
+        }
+        Ok(Some(plan))
+    }
+
+    /// What was removed from a directory together with what went at `last_s`.
+    fn entries_of(
+        &mut self,
+        args: &Args,
+        contents: &'a Contents,
+        directory: (InodeId, &DfsPath),
+        last_s: i64,
+    ) -> Vec<Return<'a>> {
+        let since_s = if args.all { i64::MIN } else { last_s.saturating_sub(TOGETHER_S).min(self.span.first.secs) };
+        let entries = Vec::from_iter(contents.last_of(directory.0, since_s).map(|kept| Return::of(kept, directory)));
+        self.earlier += contents.last_of(directory.0, i64::MIN).count() - entries.len();
+        entries
+    }
+}
+
+impl<'a> Return<'a> {
+    fn of(kept: &'a Kept, (parent, path): (InodeId, &DfsPath)) -> Return<'a> {
+        let name = kept.removed.name.clone();
+        Return { kept, path: path.join(&name), parent, name }
+    }
+}
+
+/// Reports each directory that has lost entries which the restore could not bring back. Returns whether there is none.
+async fn report_gaps(context: &Context, remote: &Remote, plan: &Plan<'_>, tally: &mut Tally) -> Result<bool> {
+    let histories = stream::iter(&plan.directories).map(|filled| history(remote, filled.inode)).buffered(rm::PARALLEL);
+    let histories: Vec<Result<History>> = histories.collect().await;
+    let mut is_complete = true;
+    for (Filled { path, was_removed, .. }, history) in plan.directories.iter().zip(histories) {
+        // In a directory that still exists, other users may have removed their own files at the same time.
+        let only_uid = Some(remote.caller.uid).filter(|uid| *uid != 0 && *was_removed);
+        for gap in plan.span.gaps(&history.map_err(|failure| failure.at(path))?, only_uid) {
+            let failure = match gap {
+                Gap::BypassedBefore => {
+                    context.out.warning(format!("{path}: a young entry bypassed the trash just before this removal"));
+                    continue;
+                }
+                Gap::Bypassed => Failure::failed("entries are missing: they were too young for the trash")
+                    .hint("`dfs trash` shows the minimum age, and `dfs trash keep TIME --min-age 0` keeps everything"),
+                Gap::Purged => Failure::failed("entries are missing: they have expired or were deleted from the trash"),
+                Gap::OtherOwner => Failure::failed("entries are missing: they belong to other users")
+                    .hint("their owners or root can restore them with the same command"),
+            };
+            is_complete = false;
+            context.out.keep_going(tally, Err(failure.at(path)))?;
+        }
+    }
+    Ok(is_complete)
+}
+
+async fn history(remote: &Remote, directory: InodeId) -> Result<History> {
+    let name = XattrName::new(REPORT_XATTR).map_err(|error| Failure::failed(error.to_string()))?;
+    match remote.dfs.get_xattr(&remote.caller, directory, &name).await {
+        Ok(value) => codec::decode::<Report>(value.as_bytes())
+            .map(|report| report.history)
+            .map_err(|error| Failure::failed(format!("invalid trash history from the leader: {error}"))),
+        // The previous release records none.
+        Err(error) if error.kind == ErrorKind::NotSupported => Ok(History::default()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// What had the path's last name.
@@ -144,23 +284,28 @@ async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPa
 }
 
 async fn back_in_place(remote: &Remote, back: &Return<'_>) -> Result {
-    let Return { kept, path, parent, name } = back;
-    let renamed = remote.dfs.rename(&remote.caller, kept.bin, &kept.listed, *parent, name, RenameMode::NoReplace).await;
-    match renamed {
-        Ok(_) => Ok(()),
-        Err(error) if error.kind == ErrorKind::Exists => {
-            Err(Failure::of(error.kind, "already exists").at(path).hint("restore it to another path with `--to PATH`"))
-        }
-        Err(error) => Err(Failure::from(error).at(path)),
-    }
-}
-
-/// What was removed from a directory together with what went at `last_s`.
-fn below<'a>(args: &Args, contents: &'a Contents, directory: InodeId, path: &DfsPath, last_s: i64) -> Vec<Return<'a>> {
-    let since_s = if args.all { i64::MIN } else { last_s.saturating_sub(TOGETHER_S) };
-    let back = |kept: &'a Kept| {
-        let name = kept.removed.name.clone();
-        Return { kept, path: path.join(&name), parent: directory, name }
+    let (Return { kept, path, parent, name }, Remote { dfs, caller }) = (back, remote);
+    let renamed = match kept.is_link {
+        true => None,
+        false => Some(dfs.rename(caller, kept.bin, &kept.listed, *parent, name, RenameMode::NoReplace).await),
     };
-    contents.last_of(directory, since_s).map(back).collect()
+    // A file that has got another name while it was in the trash cannot be renamed into its quota, but it can be linked.
+    let renamed = renamed.filter(|renamed| !renamed.as_ref().is_err_and(|error| error.kind == ErrorKind::CrossQuota));
+    let (restored, used) = match renamed {
+        Some(renamed) => (renamed.map(drop), None),
+        None => (dfs.link(caller, kept.removed.inode, *parent, name).await.map(drop), Some(&kept.listed)),
+    };
+    restored.map_err(|error| match error.kind {
+        ErrorKind::Exists => {
+            Failure::of(error.kind, "already exists").at(path).hint("restore it to another path with `--to PATH`")
+        }
+        ErrorKind::Stale | ErrorKind::NotFound if kept.is_link => {
+            Failure::of(ErrorKind::NotFound, "the file of this hard link has been deleted").at(path)
+        }
+        _ => Failure::from(error).at(path),
+    })?;
+    for listed in used.into_iter().chain(&kept.name_record) {
+        remote.remove(kept.bin, listed, FileKind::Symlink).await.map_err(|failure| failure.at(path))?;
+    }
+    Ok(())
 }

@@ -9,6 +9,15 @@ use tempfile::TempDir;
 /// Far more than anything here should take on a crowded machine; passing it means "never".
 pub const DEADLINE: Duration = Duration::from_secs(180);
 
+/// A part of a test, with its name.
+pub type Case = (&'static str, fn(&Bed));
+
+/// The argument of [`Bed::run_all`], from the names of functions.
+macro_rules! cases {
+    ($($case:ident),* $(,)?) => { &[$((stringify!($case), $case as fn(&$crate::bed::Bed))),*] };
+}
+pub(crate) use cases;
+
 pub struct Bed {
     // Before the folder: the cluster must be down when the folder is removed.
     pub cluster: Cluster,
@@ -45,6 +54,13 @@ impl Bed {
 
     pub fn mount(&self) -> PathBuf {
         self.cluster.mount(0).to_owned()
+    }
+
+    /// Runs every case on this cluster, also after one has failed, and names all that failed.
+    pub fn run_all(&self, cases: &[Case]) {
+        let fails = |case: fn(&Bed)| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| case(self))).is_err();
+        let failed: Vec<_> = cases.iter().filter(|(_, case)| fails(*case)).map(|(name, _)| name).collect();
+        assert!(failed.is_empty(), "failed: {failed:?}");
     }
 
     /// Requires a clean `fsck` after repair has finished. A chunk can be sealed without a replica that was slow.

@@ -1,5 +1,7 @@
 //! Quotas, policies and the cluster's defaults, through mounts with write-behind, the library and the command line.
 
+mod freeing;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::FileExt;

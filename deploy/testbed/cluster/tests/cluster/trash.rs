@@ -1,5 +1,7 @@
 //! What was removed through a mount and comes back by a command.
 
+mod whole;
+
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;

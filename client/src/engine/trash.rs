@@ -1,0 +1,139 @@
+//! Prepares removals so that the trash gets whole files and whole trees. See CONSISTENCY.md, section 7.1.
+//!
+//! A program removes its temporary files by name, but lists a directory to remove a tree. The client therefore asks the
+//! trash to keep a name that it has listed, even if the file is younger than the minimum age.
+
+use std::collections::HashSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_proto::msg::admin::Trash;
+use dfs_proto::msg::meta::{Answer, DirEntry, Op, Query};
+use dfs_proto::trash::internal::{KEEP, REPORT_XATTR, Report};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, SetAttr, SetTime, XattrName, codec};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::debug;
+
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+
+/// Names in each of the two generations. GNU `rm` reads 100,000 entries before it removes the first.
+const LISTED_MAX: usize = 1 << 17;
+
+/// How long the client uses the trash's settings, and how long after the leader has failed to tell them.
+const SETTINGS_VALID: Duration = Duration::from_secs(1);
+const SETTINGS_RETRY: Duration = Duration::from_secs(5);
+
+/// Changes in a delegated directory continue during an election, so the client waits only this long for the settings.
+const SETTINGS_WAIT: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(crate) struct Removals {
+    /// Hashes of the names that were listed: the newer generation and the older one.
+    listed: Mutex<[HashSet<u64>; 2]>,
+    /// With the time at which the client asks again.
+    settings: Mutex<Option<(Trash, Instant)>>,
+}
+
+impl Removals {
+    pub fn note_listed(&self, directory: InodeId, entries: &[DirEntry]) {
+        let mut listed = self.listed.lock();
+        if listed[0].len() >= LISTED_MAX {
+            listed.swap(0, 1);
+            listed[0].clear();
+        }
+        listed[0].extend(entries.iter().map(|entry| hash(directory, &entry.name)));
+    }
+
+    /// Whether the name was listed. The next file with that name has to be listed again.
+    fn take_listed(&self, parent: InodeId, name: &Name) -> bool {
+        let (hash, mut listed) = (hash(parent, name), self.listed.lock());
+        let is_new = listed[0].remove(&hash);
+        listed[1].remove(&hash) || is_new
+    }
+}
+
+fn hash(parent: InodeId, name: &Name) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (parent, name.as_bytes()).hash(&mut hasher);
+    hasher.finish()
+}
+
+fn age_s(attr: &Attr) -> u64 {
+    crate::clock::now().secs.saturating_sub(attr.crtime.secs).max(0) as u64
+}
+
+impl Client {
+    /// Returns the `hold` for an unlink. In a delegated directory, it first commits the data of a file that the trash will
+    /// keep, which the client would otherwise drop.
+    pub async fn prepare_unlink(self: &Arc<Self>, parent: InodeId, name: &Name) -> Option<InodeId> {
+        let is_listed = self.removals.take_listed(parent, name);
+        let Some(attr) = self.private.entry(parent, name) else { return is_listed.then_some(KEEP) };
+        let dirty = self.writes.dirty_file(attr.inode);
+        if !is_listed && dirty.is_none() && !self.files.is_open(attr.inode) && !self.private.keeps(attr.inode) {
+            return None;
+        }
+        let settings = self.trash_settings().await;
+        if settings.keep_s == 0 || !is_listed && age_s(&attr) < settings.min_age_s {
+            return None;
+        }
+        if let Some(file) = dirty
+            && let Err(error) = Box::pin(self.flush(&file, Deadline::after(self.options.op_deadline))).await
+        {
+            // The removal may be what frees space, and the file reports its own loss.
+            debug!(inode = %attr.inode, %error, "failed to flush a file before it moves to the trash");
+        }
+        Some(KEEP)
+    }
+
+    /// Sets the access time of a young directory that the trash should keep. The leader takes that as the request to keep
+    /// it, and the client no longer omits the directory's creation from its batch.
+    pub async fn prepare_rmdir(self: &Arc<Self>, caller: &Caller, parent: InodeId, name: &Name) {
+        let is_listed = self.removals.take_listed(parent, name);
+        if !is_listed && self.private.entry(parent, name).is_none_or(|attr| !self.private.keeps(attr.inode)) {
+            return;
+        }
+        let settings = self.trash_settings().await;
+        if settings.keep_s == 0 {
+            return;
+        }
+        // The removal reports any error.
+        let Ok(attr) = self.lookup(caller, parent, name).await else { return };
+        // The leader's clock may be a little behind, and a creation stays in the queue for a few seconds at most.
+        let is_young = age_s(&attr) < settings.min_age_s.saturating_add(5);
+        let is_wanted = is_listed || age_s(&attr) >= settings.min_age_s;
+        if is_young && is_wanted && attr.kind == dfs_proto::FileKind::Directory && attr.atime == attr.crtime {
+            let set = SetAttr { atime: Some(SetTime::Now), ..SetAttr::default() };
+            if let Err(error) = self.mutate(caller, Op::SetAttr { inode: attr.inode, set, grant: None }).await {
+                debug!(inode = %attr.inode, %error, "failed to mark a directory for the trash");
+            }
+        }
+    }
+
+    async fn trash_settings(self: &Arc<Self>) -> Trash {
+        let known = *self.removals.settings.lock();
+        if let Some((settings, _)) = known.filter(|(_, until)| Instant::now() < *until) {
+            return settings;
+        }
+        let (settings, valid) = match Box::pin(self.ask_trash_settings()).await {
+            Some(settings) => (settings, SETTINGS_VALID),
+            // Preparing for a trash that is off loses nothing.
+            None => (known.map_or(Trash { keep_s: 1, ..Trash::default() }, |(settings, _)| settings), SETTINGS_RETRY),
+        };
+        *self.removals.settings.lock() = Some((settings, Instant::now() + valid));
+        settings
+    }
+
+    async fn ask_trash_settings(&self) -> Option<Trash> {
+        let session = self.sessions.current()?;
+        let query = Query::GetXattr { inode: self.key.known_scope().root(), name: XattrName::new(REPORT_XATTR).ok()? };
+        match self.query_in(&session, &Caller::ROOT, query, Deadline::after(SETTINGS_WAIT)).await {
+            Ok(Answer::Xattr(value)) => codec::decode::<Report>(value.as_bytes()).ok().map(|report| report.settings),
+            // A leader of the previous release would ignore the preparations.
+            Err(error) if error.kind == ErrorKind::NotSupported => Some(Trash::default()),
+            _ => None,
+        }
+    }
+}
