@@ -297,7 +297,7 @@ impl Filesystem for Adapter {
         reply: ReplyCreate,
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
-        let answer = created(self.fs.clone(), reply);
+        let answer = created(self.fs.clone(), parent, &name, reply);
         let call = call!("create", request, parent);
         self.start(call, |fs| async move { fs.create(who, parent, &name, mode, umask, flags).await }, answer);
     }

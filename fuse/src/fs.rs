@@ -15,9 +15,11 @@ mod holes;
 mod known;
 mod lending;
 pub mod locks;
+mod moves;
 mod names;
 mod open_inodes;
 mod rights;
+mod sqlite;
 mod targets;
 mod xattrs;
 
@@ -31,6 +33,7 @@ use dfs_proto::InodeId;
 use handles::Handles;
 use known::KnownInodes;
 use locks::Locks;
+use moves::Moves;
 use open_inodes::OpenInodes;
 use targets::Targets;
 
@@ -46,6 +49,7 @@ pub struct Fs {
     handles: Handles,
     open_inodes: Arc<OpenInodes>,
     locks: Locks,
+    moves: Moves,
     targets: Targets,
     pub admission: Admission,
 }
@@ -65,6 +69,7 @@ impl Fs {
             handles,
             open_inodes,
             locks,
+            moves: Moves::new(),
             targets,
             admission,
         }

@@ -31,7 +31,7 @@ pub fn entry(
     let name = name.to_owned();
     move |result| match result {
         Ok(attr) => {
-            fs.known.told(&attr, 1);
+            fs.told_name(parent, &name, &attr);
             let (name, attributes) = (fs.name_ttl(parent, &name, &attr), fs.attr_ttl(&attr));
             let attr = file_attr(&attr);
             reply.entry_with_ttls(&attributes, &name, &attr, generation(&attr));
@@ -113,12 +113,18 @@ pub fn opened(fs: Arc<Fs>, reply: ReplyOpen) -> impl FnOnce(Result<Opened, Errno
     }
 }
 
-pub fn created(fs: Arc<Fs>, reply: ReplyCreate) -> impl FnOnce(Result<(Attr, Opened), Errno>) {
+pub fn created(
+    fs: Arc<Fs>,
+    parent: InodeId,
+    name: &OsStr,
+    reply: ReplyCreate,
+) -> impl FnOnce(Result<(Attr, Opened), Errno>) + use<> {
+    let name = name.to_owned();
     move |result| match result {
         Ok((attr, opened)) => {
             let flags = open_flags(&opened);
             let handle = handle_out(fs.admit(opened));
-            fs.known.told(&attr, 1);
+            fs.told_name(parent, &name, &attr);
             let attr = file_attr(&attr);
             reply.created(&TTL, &attr, generation(&attr), handle, flags);
         }
@@ -191,7 +197,7 @@ pub fn directory_plus(
                 }
                 // `.` and `..` have no attributes, and the kernel takes no reference for them.
                 if let Some(attr) = &entry.attr {
-                    fs.known.told(attr, 1);
+                    fs.told_name(directory, name, attr);
                 }
             }
             reply.ok();

@@ -116,26 +116,42 @@ impl LockCall {
 /// flock(2) of 32-bit programs, the same number on x86 and ARM; no 64-bit call of that number locks.
 const SYS_FLOCK_32: i64 = 143;
 
+#[cfg(target_arch = "x86_64")]
+const RENAME_CALLS: &[i64] = &[libc::SYS_rename, libc::SYS_renameat, libc::SYS_renameat2];
+/// 38 is `renameat` in the kernel's generic table.
+#[cfg(not(target_arch = "x86_64"))]
+const RENAME_CALLS: &[i64] = &[38, libc::SYS_renameat2];
+
 /// How often a caller is looked at that has not come to rest yet, a millisecond apart: it is about to wait for us.
 const LOOKS: u32 = 50;
 
 impl Requester {
-    /// The call that the thread is in. It waits in it for our answer, so it can be seen there.
     pub async fn lock_call(self) -> LockCall {
+        self.system_call().await.map_or(LockCall::Unknown, |call| parse_lock_call(&call))
+    }
+
+    /// Whether the thread is in a rename, or cannot be seen.
+    pub async fn may_be_renaming(self) -> bool {
+        let number = |call: String| call.split_ascii_whitespace().next()?.parse::<i64>().ok();
+        self.system_call().await.and_then(number).is_none_or(|number| RENAME_CALLS.contains(&number))
+    }
+
+    /// The call that the thread is in. It waits in it for our answer, so it can be seen there.
+    async fn system_call(self) -> Option<String> {
         if self.thread == 0 {
-            return LockCall::Unknown;
+            return None;
         }
         for _ in 0..LOOKS {
             match fs::read_to_string(format!("/proc/{}/syscall", self.thread)) {
                 Ok(call) if call.starts_with("running") => tokio::time::sleep(Duration::from_millis(1)).await,
-                Ok(call) => return parse_lock_call(&call),
+                Ok(call) => return Some(call),
                 Err(error) => {
                     tracing::debug!(thread = self.thread, %error, "cannot read the caller's current system call");
-                    return LockCall::Unknown;
+                    return None;
                 }
             }
         }
-        LockCall::Unknown
+        None
     }
 
     /// Whether a signal waits that the thread would act on if it were not waiting for us; SIGKILL is one.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
-use dfs_proto::{Attr, FileKind, InodeId};
+use dfs_proto::{Attr, FileKind, InodeId, Name};
 
 /// How long after the kernel has learned of a new owner a request may arrive that it checked against the former one.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
@@ -25,6 +25,8 @@ struct Known {
     former_owner: Option<Box<(u32, Instant)>>,
     /// The attributes of a directory, which the cluster drops as soon as it is removed.
     directory: Option<Box<Attr>>,
+    /// If its name is that of an SQLite WAL index: the directory and the name of the database.
+    database: Option<Box<(InodeId, Name)>>,
 }
 
 impl KnownInodes {
@@ -47,6 +49,20 @@ impl KnownInodes {
         if let Some(mut known) = self.table.get_mut(&attr.inode) {
             (known.owner, known.former_owner) = ((attr.uid, attr.gid), None);
         }
+    }
+
+    pub fn contains(&self, inode: InodeId) -> bool {
+        self.table.contains_key(&inode)
+    }
+
+    pub fn set_database(&self, index: InodeId, parent: InodeId, name: Name) {
+        if let Some(mut known) = self.table.get_mut(&index) {
+            known.database = Some(Box::new((parent, name)));
+        }
+    }
+
+    pub fn database(&self, index: InodeId) -> Option<(InodeId, Name)> {
+        self.table.get(&index)?.database.as_deref().cloned()
     }
 
     pub fn forget(&self, inode: InodeId, lookups: u64) {

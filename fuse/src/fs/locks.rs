@@ -219,10 +219,20 @@ impl Fs {
         let call = self.lock_call(who, inode, request).await;
         let Some(mode) = request.mode else { return self.unlock(&open, call, request).await };
         let (claims, session) = self.claims(inode, call, request, mode).await?;
-        match self.take_all(handle, &open, session, &claims).await? {
-            Attempt::Taken { .. } => Ok(()),
-            Attempt::Blocked(_) => Err(Errno::WOULD_BLOCK),
+        let database = self.database_to_join(inode, request.range);
+        if let Some(database) = &database {
+            self.require_only_mount(inode, claims[0], database).await?;
         }
+        if let Attempt::Blocked(_) = self.take_all(handle, &open, session, &claims).await? {
+            return Err(Errno::WOULD_BLOCK);
+        }
+        if let Some(database) = &database
+            && let Err(error) = Box::pin(self.join_database(who, inode, claims[0], database)).await
+        {
+            self.unlock(&open, call, LockRequest { mode: None, ..request }).await?;
+            return Err(error);
+        }
+        Ok(())
     }
 
     /// The kind of a request, once the locks of closed files are gone. An owner that has locked in both spaces goes on
@@ -389,9 +399,12 @@ impl Fs {
         if let Err(error) = self.dfs.getattr(&Caller::ROOT, inode).await {
             tracing::debug!(%inode, %error, "cannot refresh attributes after taking a lock");
         }
-        if !open.saw_foreign_change() {
-            return;
+        if open.saw_foreign_change() {
+            self.drop_pages(inode).await;
         }
+    }
+
+    pub(super) async fn drop_pages(&self, inode: InodeId) {
         if let Some(drop_pages) = self.locks.drop_pages.get().cloned() {
             // On a thread that nobody waits for: the kernel may have to finish requests of this mount first.
             if let Err(error) = tokio::task::spawn_blocking(move || drop_pages(inode)).await {

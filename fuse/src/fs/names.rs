@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use std::time::Instant;
 
 use dfs_client::{Error, MakeOptions};
 use dfs_proto::msg::meta::{NewNode, RenameMode};
@@ -10,6 +11,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 use super::Fs;
 use super::caller::Requester;
 use super::errno::Errno;
+use super::moves::Place;
 
 /// Permission bits with setuid, setgid and sticky.
 pub const MODE_MASK: u32 = 0o7777;
@@ -19,9 +21,31 @@ pub const MODE_MASK: u32 = 0o7777;
 const REPLACED_MAX: usize = 8;
 
 impl Fs {
+    /// Fails with ESTALE if the answer could make a rename succeed without effect: see [`super::moves`].
+    pub async fn lookup(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
+        let (place, began) = (Place::new(parent, name), Instant::now());
+        let attr = self.find(who, parent, name).await.inspect_err(|_| self.moves.missing(who.thread, place))?;
+        if self.moves.has_moved(&attr, place, began) && who.may_be_renaming().await {
+            let is_cached = self.moves.inode_at(place).is_some_and(|inode| self.known.contains(inode));
+            if self.moves.refuse(who.thread, place, is_cached, Instant::now()) {
+                return Err(Errno::STALE);
+            }
+        }
+        Ok(attr)
+    }
+
+    /// Records a name before the reply that gives the kernel a reference to its inode.
+    pub fn told_name(&self, parent: InodeId, name: &OsStr, attr: &Attr) {
+        self.known.told(attr, 1);
+        self.moves.told(Place::new(parent, name), attr.inode, Instant::now());
+        if let Some(database) = super::sqlite::database_of(name) {
+            self.known.set_database(attr.inode, parent, database);
+        }
+    }
+
     /// Of a symlink the target is read as well: the kernel asks for it next, by the symlink's number, and another mount
     /// may have put a new one in its place by then.
-    pub async fn lookup(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
+    async fn find(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
         let name = &parse(name)?;
         let look_up = move |caller: Caller| async move { self.dfs.lookup(&caller, parent, name).await };
         let failed = |error| self.in_directory(parent, error);
@@ -161,6 +185,7 @@ impl Fs {
     }
 
     pub async fn unlink(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<(), Errno> {
+        self.moves.missing(who.thread, Place::new(parent, name));
         let name = &parse(name)?;
         let unlink = move |caller: Caller| async move { self.dfs.unlink(&caller, parent, name).await };
         self.permitted_to_remove(who, &[(parent, name)], unlink)
@@ -170,6 +195,7 @@ impl Fs {
     }
 
     pub async fn remove_directory(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<(), Errno> {
+        self.moves.missing(who.thread, Place::new(parent, name));
         let name = &parse(name)?;
         let rmdir = move |caller: Caller| async move { self.dfs.rmdir(&caller, parent, name).await };
         self.permitted_to_remove(who, &[(parent, name)], rmdir).await.map_err(|error| self.in_directory(parent, error))
@@ -184,10 +210,12 @@ impl Fs {
         flags: u32,
     ) -> Result<(), Errno> {
         let mode = rename_mode(flags)?;
+        let places = (Place::new(from.0, from.1), Place::new(to.0, to.1));
         let (from, to) = ((from.0, &parse(from.1)?), (to.0, &parse(to.1)?));
         let rename =
             move |caller: Caller| async move { self.dfs.rename(&caller, from.0, from.1, to.0, to.1, mode).await };
         self.permitted_to_remove(who, &[from, to], rename).await.map_err(|error| self.in_directory(to.0, error))?;
+        self.moves.renamed(who.thread, places.0, places.1, mode == RenameMode::Exchange, Instant::now());
         Ok(())
     }
 }

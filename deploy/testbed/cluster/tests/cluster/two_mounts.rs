@@ -1,5 +1,7 @@
 //! What one mount is to another when processes die between them.
 
+mod races;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader};
 use std::os::fd::IntoRawFd;
