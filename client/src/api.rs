@@ -13,6 +13,7 @@ pub(crate) mod keys;
 pub(crate) mod leases;
 mod locations;
 pub(crate) mod locks;
+pub(crate) mod losses;
 pub(crate) mod namespace;
 pub(crate) mod paths;
 mod placement;

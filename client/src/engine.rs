@@ -13,6 +13,7 @@ pub(crate) mod cache;
 pub(crate) mod client;
 pub(crate) mod kernel_cache;
 pub(crate) mod locks;
+pub(crate) mod loss;
 pub(crate) mod open;
 pub(crate) mod private;
 pub(crate) mod quota;

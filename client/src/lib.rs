@@ -112,3 +112,10 @@ pub mod admin {
     pub use dfs_proto::release::Release;
     pub use dfs_proto::settings::Setting;
 }
+
+/// For the other crates of dfs. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
+    pub use crate::engine::loss::MountInfo;
+}

@@ -18,6 +18,8 @@ mod private;
 mod ranges;
 #[path = "cluster/read_counts.rs"]
 mod read_counts;
+#[path = "cluster/replay.rs"]
+mod replay;
 #[path = "cluster/streams.rs"]
 mod streams;
 

@@ -539,6 +539,7 @@ impl Filesystem for Adapter {
         let operation = |fs: Arc<Fs>| async move {
             match crate::origin::value(&name) {
                 Some(value) => Ok(value),
+                None if name == crate::losses::LOSSES_ATTRIBUTE => Ok(fs.loss_summary().into_bytes()),
                 None => Ok(Vec::from(fs.get_xattr(who, inode, &name).await?)),
             }
         };

@@ -74,4 +74,13 @@ impl Fs {
             admission,
         }
     }
+
+    pub fn holds_locks(&self) -> bool {
+        !self.locks.none()
+    }
+
+    /// Empty unless the mount has lost changes.
+    pub fn loss_summary(&self) -> String {
+        dfs_client::internal::loss_summary(&self.dfs).unwrap_or_default()
+    }
 }

@@ -6,8 +6,15 @@
 
 mod adapter;
 mod fs;
+mod losses;
 mod mount;
 pub mod origin;
 
 pub use fs::caller::{Identity, Squash};
 pub use mount::{MountOptions, fusermount, mountinfo, run};
+
+/// For the `dfs` command. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::losses::{LOSSES_ATTRIBUTE, set_recovery_directory};
+}

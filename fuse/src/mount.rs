@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use dfs_client::Dfs;
+use dfs_client::internal::{MountInfo, abandon_pending, serve_mount};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
 use futures::future::BoxFuture;
@@ -23,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::adapter::session;
 use crate::fs::Fs;
 use crate::fs::caller::Squash;
+use crate::losses::recovery_directory;
 
 /// How much longer than the client's own deadline an operation may take before it is answered without the client.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(10);
@@ -102,6 +104,9 @@ async fn live(dfs: Dfs, mut options: MountOptions, shutdown: CancellationToken) 
     let path = point::claim(&options.mountpoint).await?;
     let deadline = options.op_deadline.map(|deadline| deadline + DEADLINE_MARGIN);
     let fs = Arc::new(Fs::new(dfs.clone(), root, options.squash, scope.users != Users::Any, deadline));
+    let weak = Arc::downgrade(&fs);
+    let holds_locks = Box::new(move || weak.upgrade().is_some_and(|fs| fs.holds_locks()));
+    serve_mount(&dfs, MountInfo { root, mountpoint: path.clone(), recovery: recovery_directory(), holds_locks });
     let ended = CancellationToken::new();
     start(&fs, &path, options, ended.clone()).await?;
     let device = point::device(&path)?;
@@ -140,10 +145,13 @@ async fn finish(dfs: Dfs, fs: &Fs) -> anyhow::Result<()> {
     if timeout(DRAIN, fs.admission.idle()).await.is_err() {
         tracing::warn!("timed out waiting for running operations during unmount");
     }
-    timeout(FLUSH, dfs.shutdown())
-        .await
+    let closed = timeout(FLUSH, dfs.clone().shutdown()).await;
+    if !matches!(closed, Ok(Ok(()))) {
+        abandon_pending(&dfs).await;
+    }
+    closed
         .context("cannot reach the cluster: the session was not closed cleanly, and unsynced data may be lost")?
-        .context("data written to files that were still open could not be stored and is lost")
+        .context("written data could not be stored; the log names the files")
 }
 
 /// Best effort: in a container `/sys` is often read-only.

@@ -23,8 +23,8 @@ use crate::credentials::Credentials;
 use crate::fail_stop::FailStop;
 use crate::group::Changes;
 use crate::leader::{
-    Board, CompactionHints, Encodings, Exports, Gatherings, Journals, LockWaits, Nodes, Opens, Orders, Placer, Recalls,
-    Reign, Reports, Sessions, Snapshots, Watches,
+    Board, CompactionHints, Encodings, Exports, Gatherings, Journals, LockWaits, Losses, Nodes, Opens, Orders, Placer,
+    Recalls, Reign, Reports, Sessions, Snapshots, Space, Watches,
 };
 use crate::raft::{Consensus, Kept};
 use crate::server::upgrade::DatanodeReleases;
@@ -56,6 +56,8 @@ pub struct Namenode {
     pub datanode_releases: DatanodeReleases,
     pub orders: Orders,
     pub placer: Placer,
+    pub space: Space,
+    pub losses: Losses,
     pub reports: Reports,
     pub board: Board,
     /// Locked for a whole step, so only on blocking threads: see `crate::survey`.
@@ -135,6 +137,8 @@ impl Namenode {
             datanode_releases: DatanodeReleases::default(),
             orders: Orders::default(),
             placer: Placer::default(),
+            space: Space::default(),
+            losses: Losses::default(),
             reports: Reports::default(),
             board: Board::default(),
             survey: Mutex::default(),

@@ -24,6 +24,7 @@ mod snapshots;
 pub mod status;
 pub mod stripes;
 pub mod upgrade;
+mod write_behind;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -235,6 +236,12 @@ impl Server {
             MetaRequest::ReportReads { session, report } => {
                 activity::reads_reported(namenode, connection, session, report).await
             }
+            MetaRequest::ReserveSpace { session, request } => {
+                write_behind::reserve(namenode, peer.id, session, request).await
+            }
+            MetaRequest::ReportLoss { session, report } => {
+                write_behind::loss_reported(namenode, peer.id, session, report).await
+            }
             MetaRequest::Node(request) => datanode::answer(namenode, peer.id, request).await.map(MetaReply::Node),
             MetaRequest::Admin(request) => {
                 admin::answer(namenode, connection, send, request).await.map(|reply| MetaReply::Admin(Box::new(reply)))
@@ -290,6 +297,8 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         | MetaRequest::Announce { .. }
         | MetaRequest::Stored { .. }
         | MetaRequest::ReportReads { .. }
+        | MetaRequest::ReserveSpace { .. }
+        | MetaRequest::ReportLoss { .. }
         | MetaRequest::LocateStripe { .. }
         | MetaRequest::ReportBad { .. } => matches!(role, Role::Client | Role::Admin),
         MetaRequest::Node(_) => role == Role::Datanode,
@@ -314,6 +323,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
             | AdminRequest::Snapshots
             | AdminRequest::Placement(_)
             | AdminRequest::Settings
+            | AdminRequest::Losses { acknowledge: false }
             | AdminRequest::Clients,
         ) => matches!(role, Role::Client | Role::Admin),
         MetaRequest::Admin(AdminRequest::Policy(request)) => policy::permitted(role, request),
@@ -336,6 +346,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
             | AdminRequest::TakeSnapshot { .. }
             | AdminRequest::RemoveSnapshot { .. }
             | AdminRequest::Revoke { .. }
+            | AdminRequest::Losses { acknowledge: true }
             | AdminRequest::Group(_),
         ) => role == Role::Admin,
     }
@@ -368,6 +379,8 @@ fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
         MetaRequest::Watch { session } => ("watch", Some(session), None),
         MetaRequest::Stored { session, .. } => ("flush done", Some(session), None),
         MetaRequest::ReportReads { session, .. } => ("report reads", Some(session), None),
+        MetaRequest::ReserveSpace { session, .. } => ("reserve space", Some(session), None),
+        MetaRequest::ReportLoss { session, .. } => ("report loss", Some(session), None),
         MetaRequest::LocateStripe { .. } => ("locate stripe", None, None),
         MetaRequest::ReportBad { .. } => ("report bad replica", None, None),
         MetaRequest::AwaitLock { session, inode, .. } => ("await lock", Some(session), Some(inode.0)),

@@ -19,3 +19,4 @@ pub mod placement;
 pub mod policy;
 pub mod stripes;
 pub mod upgrade;
+pub mod write_behind;

@@ -102,6 +102,7 @@ fn samples() -> Samples {
     add!(add_enum: admin::Liveness, admin::ProblemKind);
     add!(add_enum: dfs_proto::msg::placement::PlacementRequest, dfs_proto::msg::placement::PlacementReply);
     add!(add_enum: dfs_proto::msg::stripes::StripeState, dfs_proto::repair_limit::RepairLimit);
+    add!(add_enum: dfs_proto::msg::write_behind::SpaceReply);
     add!(add_enum: backup::BackupRequest, backup::BackupReply);
     add!(add_enum: console::ConsoleRequest, console::ConsoleReply);
     add!(add_enum: upgrade::UpgradeRequest, upgrade::ProcessKind, release::Release);

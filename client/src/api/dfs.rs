@@ -1,20 +1,16 @@
 //! Connecting to a cluster and shutting down.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query};
 use dfs_proto::{Caller, ErrorKind};
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use crate::cluster::session::Session;
 use crate::config::{ClusterConfig, Options};
 use crate::deadline::Deadline;
-use crate::engine::client::Client;
+use crate::engine::client::{CLOSE_SESSION, Client};
 use crate::error::{Error, Result};
-
-/// How long `shutdown` waits for the namenode to close the session; it expires by itself otherwise.
-const CLOSE_SESSION: Duration = Duration::from_secs(5);
 
 /// A connection to one cluster. Clones are cheap and share the session, caches and write buffer.
 #[derive(Clone)]
@@ -74,9 +70,11 @@ impl Dfs {
     /// Flushes every file and commits all pending namespace changes.
     ///
     /// # Errors
-    /// The first error of [`File::flush`](crate::File::flush) or [`Dfs::sync_names`].
+    /// The first error of [`File::flush`](crate::File::flush) or [`Dfs::sync_names`]. With
+    /// [`Options::write_behind`], it also fails once after the client has lost the data of a closed file.
     pub async fn store_all(&self) -> Result<()> {
-        self.client.flush_all(self.client.deadline()).await.and(self.client.told_of_all().await)
+        let stored = self.client.flush_all(self.client.deadline()).await.and(self.client.told_of_all().await);
+        stored.and(self.client.check_losses().await)
     }
 
     /// Stores everything like [`Dfs::store_all`], then closes the session and the connections. Clones of this `Dfs` and
@@ -90,19 +88,10 @@ impl Dfs {
             async || Deadline::after(CLOSE_SESSION).bound("updating access times", self.client.tell_reads()).await.ok();
         // Twice: some can only be told when the namenode knows of the open.
         tell_reads().await;
-        let outcome = drained.and(self.client.told_of_all().await);
+        let outcome = drained.and(self.client.told_of_all().await).and(self.client.check_losses().await);
         tell_reads().await;
         self.client.report_reads().await;
-        // Chunks that are not sealed by now are sealed with the session, at the same length.
-        self.client.stopped.cancel();
-        if let Some(session) = self.client.sessions.take() {
-            let deadline = Deadline::after(CLOSE_SESSION);
-            if let Err(failed) = self.client.mutate_in(&session, &Caller::ROOT, Op::CloseSession, deadline).await {
-                warn!(error = %failed.error, "failed to close the session; it will expire");
-            }
-            self.client.session_files.clear();
-        }
-        self.client.close_connections().await;
+        self.client.close().await;
         outcome
     }
 }

@@ -95,17 +95,18 @@ impl File {
     /// handle it ignores `offset` and calls [`File::append`].
     ///
     /// # Errors
-    /// `InvalidArgument` if the handle is not open for writing, `FileTooLarge` beyond the maximum file size, and
-    /// `QuotaExceeded` if the bytes do not fit in a quota. If earlier writes to the file were lost, each handle returns
+    /// `InvalidArgument` if the handle is not open for writing, `FileTooLarge` beyond the maximum file size,
+    /// `QuotaExceeded` if the bytes do not fit in a quota, and with write-behind `NoSpace` if the cluster is full.
+    /// If earlier writes to the file were lost, each handle returns
     /// that error until two writes in a row have failed with it.
     pub async fn write(&self, offset: u64, bytes: Bytes) -> Result<()> {
         if self.handle.mode.append {
             return Box::pin(self.append(bytes)).await.map(|_| ());
         }
         self.require(self.handle.mode.write, "writing")?;
-        self.handle.tell(Failures::tell_write)?;
+        self.reported(self.handle.tell(Failures::tell_write))?;
         let span = debug_span!("write", inode = %self.inode(), offset, len = bytes.len());
-        self.handle.client.write_within_quota(&self.handle.file, offset, bytes).instrument(span).await
+        self.reported(self.handle.client.write_within_quota(&self.handle.file, offset, bytes).instrument(span).await)
     }
 
     /// Appends atomically across clients, and returns the offset at which the bytes were placed. They are durable and
@@ -129,10 +130,10 @@ impl File {
     /// Those of [`File::append`].
     pub async fn append_buffered(&self, bytes: Bytes) -> Result<()> {
         self.require(self.handle.mode.write, "writing")?;
-        self.handle.tell(Failures::tell_write)?;
+        self.reported(self.handle.tell(Failures::tell_write))?;
         let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
         let _admitted = self.handle.client.admit_bytes(&self.handle.file, None, bytes.len()).await?;
-        self.handle.client.append_buffered(&self.handle.file, bytes).instrument(span).await
+        self.reported(self.handle.client.append_buffered(&self.handle.file, bytes).instrument(span).await)
     }
 
     /// Waits until all earlier writes are durable and committed.
@@ -149,12 +150,14 @@ impl File {
     /// What `close(2)` does on a mount. In a delegated directory, and on an append handle of a file with buffered
     /// appends, it returns at once, and the client commits the data before, or together with, any later namespace change.
     /// For a small new file in a directory that other clients keep changing, it waits only until the data is durable.
-    /// Elsewhere, after a truncation, and while uploads are falling behind, it is a [`File::flush`].
+    /// Elsewhere, after a truncation, without reserved space, and while uploads are falling behind, it is a
+    /// [`File::flush`].
     ///
     /// # Errors
     /// Those of [`File::flush`].
     pub async fn settle(&self) -> Result<()> {
         let settled = self.store().await;
+        self.handle.client.record_unreported(&self.handle.file);
         self.handle.tell(|failures, heard| failures.tell_close(heard))?;
         settled
     }
@@ -168,10 +171,15 @@ impl File {
         // What others do to such a file's bytes shows in its attributes, once they are there.
         let plain = |attr: &Attr| !attr.xattrs.contains(XattrKinds::CAPABILITY);
         let private = client.private.attr(file.inode).is_some_and(|attr| plain(&attr));
-        let cut = file.inner.lock().cut;
+        let (may_defer, mark) = {
+            let inner = file.inner.lock();
+            (!inner.cut && inner.is_reserved(), inner.writes.mark())
+        };
         let closes =
             || private && client.close_privately(file) || self.handle.mode.append && client.close_delegated(file);
-        if !cut && !client.writes.are_behind() && (closes() || Box::pin(client.close_created(file)).await?) {
+        if may_defer && !client.writes.are_behind() && (closes() || Box::pin(client.close_created(file)).await?) {
+            let mut inner = file.inner.lock();
+            inner.closed_early = inner.closed_early.max(Some(mark));
             return Ok(());
         }
         self.flush_bytes().await
@@ -190,8 +198,7 @@ impl File {
     pub async fn sync(&self) -> Result<()> {
         let synced = self.handle.client.sync(&self.handle.file);
         let synced = synced.instrument(debug_span!("sync", inode = %self.inode())).await;
-        self.handle.tell(Failures::tell_sync)?;
-        synced
+        self.reported(self.handle.tell(Failures::tell_sync).and(synced))
     }
 
     /// Truncates or extends the file, and returns its new attributes.
@@ -282,6 +289,14 @@ impl File {
     /// Those of [`File::flush`].
     pub async fn close(self) -> Result<()> {
         self.flush().await
+    }
+
+    /// Notes that a write or a sync tells its caller that the cluster is full.
+    fn reported(&self, result: Result<()>) -> Result<()> {
+        if result.as_ref().is_err_and(|error| error.kind == ErrorKind::NoSpace) {
+            self.handle.file.inner.lock().got_no_space = true;
+        }
+        result
     }
 
     fn require(&self, allowed: bool, access: &str) -> Result<()> {

@@ -38,7 +38,7 @@ impl Dfs {
     /// # Errors
     /// `NotFound` if there is no such name, and `NotADirectory` if `parent` is not a directory.
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Attr> {
-        self.client.lookup(caller, parent, name).await
+        self.client.lookup(caller, parent, name).await.inspect(|attr| self.client.note_name(parent, name, attr))
     }
 
     /// Returns the attributes of an inode, including the effect of this client's uncommitted writes.
@@ -109,11 +109,13 @@ impl Dfs {
             && let Some((attr, handle)) = self.client.create_delegated(caller, &op, open).await?
         {
             self.client.quotas.count_creation();
+            self.client.note_name(parent, name, &attr);
             return Ok(Made { attr, created: true, file: Some(File::new(handle)) });
         }
         let OpReply::Made { attr, created, grant } = self.client.mutate(caller, op).await? else {
             return Err(unexpected_answer("Make"));
         };
+        self.client.note_name(parent, name, &attr);
         let file = match (options.open, grant) {
             (Some(mode), Some(grant)) => Some(File::new(self.client.opened(caller, &attr, &grant, mode))),
             // The namenode has not heard of it yet; or it has by now, and may be asked.
@@ -226,12 +228,13 @@ impl Dfs {
         to_name: &Name,
         mode: RenameMode,
     ) -> Result<Option<Attr>> {
+        let (from, to) = ((from_parent, from_name), (to_parent, to_name));
         if mode == RenameMode::Replace {
-            let (from, to) = ((from_parent, from_name), (to_parent, to_name));
             self.client.store_replacement(caller, from, to).await?;
         }
         let (from_name, to_name) = (from_name.clone(), to_name.clone());
-        self.removed(caller, Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None }).await
+        let op = Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None };
+        self.removed(caller, op).await.inspect(|_| self.client.note_rename(from, to, mode == RenameMode::Exchange))
     }
 
     /// Returns the target of a symlink.
@@ -265,7 +268,10 @@ impl Dfs {
         };
         self.client.removals.note_listed(inode, &page.entries);
         for entry in &mut page.entries {
-            entry.attr.iter().for_each(|attr| self.client.found(inode, attr));
+            if let Some(attr) = &entry.attr {
+                self.client.found(inode, attr);
+                self.client.note_name(inode, &entry.name, attr);
+            }
             entry.attr = entry.attr.take().map(|attr| self.client.merged(attr));
         }
         Ok(page)

@@ -72,6 +72,11 @@ impl Session {
         self.lease_left_at(Moment::now())
     }
 
+    /// The time since the last renewal that the leader confirmed.
+    pub fn renewed_ago(&self) -> Duration {
+        Moment::now().since(*self.renewed.lock())
+    }
+
     fn lease_left_at(&self, now: Moment) -> Duration {
         Duration::from_millis(self.grant.lease_ms).saturating_sub(now.since(*self.renewed.lock()))
     }

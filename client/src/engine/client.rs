@@ -8,7 +8,7 @@ use dfs_proto::{Caller, ErrorKind, SessionId};
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::chunk::reader::Reader;
 use crate::cluster::datanodes::Datanodes;
@@ -20,6 +20,7 @@ use crate::config::{ClusterConfig, Options};
 use crate::deadline::Deadline;
 use crate::engine::cache::Watch;
 use crate::engine::locks::Books;
+use crate::engine::loss::Losses;
 use crate::engine::open::prefetch::OpenedAhead;
 use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
@@ -48,6 +49,7 @@ pub(crate) struct Client {
     pub locks: Books,
     pub epochs: Epochs,
     pub writes: Writes,
+    pub losses: Losses,
     pub reads: Reads,
     pub quotas: Quotas,
     pub removals: Removals,
@@ -86,6 +88,7 @@ impl Client {
             locks: Books::default(),
             epochs: Epochs::default(),
             writes: Writes::new(&options),
+            losses: Losses::new(),
             quotas: Quotas::default(),
             removals: Removals::default(),
             reads: Reads::new(&options, Reader::new(datanodes.clone(), group.clone())),
@@ -115,6 +118,7 @@ impl Client {
     /// The session, opened and kept alive from then on.
     pub async fn session(self: &Arc<Self>, deadline: Deadline) -> Result<Arc<Session>> {
         self.key.prepare(deadline).await?;
+        self.await_replay(deadline).await?;
         let (session, opened) = self.sessions.ensure(deadline).await?;
         if opened {
             self.session_files.keep(session.id());
@@ -279,17 +283,32 @@ impl Client {
         }
     }
 
-    /// Whatever hung on the session is gone: bytes that were neither committed nor promised by a note are lost, and their
-    /// files say so once; clean files get new grants when they need them.
+    /// Drops the state of a session that has ended. A mount replays its pending changes; any other client loses the data
+    /// that is neither committed nor journaled. Files get new grants when they need them.
     pub fn session_expired(self: &Arc<Self>, session: SessionId) {
-        if self.sessions.forget(session) {
+        let _dropping = self.losses.dropping.lock();
+        if let Some(current) =
+            self.sessions.current().filter(|current| current.id() == session && self.losses.is_mount())
+        {
+            self.expire_and_replay(&current);
+        } else if self.sessions.forget(session) {
             self.watch.session_over();
             self.private.session_over(session, &session_lost());
-            self.abandon_writes(&session_lost());
+            self.abandon_writes(&session_lost(), |file| self.fail_file(file, &session_lost()));
         }
     }
 
-    pub async fn close_connections(&self) {
+    /// Stops the background tasks, and closes the session and the connections.
+    pub async fn close(&self) {
+        // Chunks that are not sealed by now are sealed with the session, at the same length.
+        self.stopped.cancel();
+        if let Some(session) = self.sessions.take() {
+            let deadline = Deadline::after(CLOSE_SESSION);
+            if let Err(failed) = self.mutate_in(&session, &Caller::ROOT, Op::CloseSession, deadline).await {
+                warn!(error = %failed.error, "failed to close the session; it will expire");
+            }
+            self.session_files.clear();
+        }
         self.datanodes.close().await;
         self.meta.endpoint().close().await;
     }
@@ -300,6 +319,9 @@ impl Drop for Client {
         self.stopped.cancel();
     }
 }
+
+/// How long the client waits for the namenode to close a session; it expires by itself otherwise.
+pub(crate) const CLOSE_SESSION: Duration = Duration::from_secs(5);
 
 /// How long a mutation is repeated as it is.
 const ACKNOWLEDGE: Duration = Duration::from_secs(5);

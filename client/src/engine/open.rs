@@ -45,6 +45,7 @@ impl Drop for Handle {
         if !self.client.files.detach(&self.file) {
             return;
         }
+        self.client.record_unreported(&self.file);
         self.client.holding.closed(self.file.inode);
         if self.mode.write && is_short_of_quota(&self.file) {
             self.client.holding.hurry();

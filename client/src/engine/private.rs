@@ -33,6 +33,7 @@ use crate::error::{Error, Result};
 use crate::inode::state::FileState;
 use crate::inode::table::Files;
 use acquire::Lookups;
+pub(crate) use queue::Unsent;
 use state::{Answered, Decided, Opens, State};
 
 pub(crate) struct Private {
@@ -208,12 +209,43 @@ impl Private {
     }
 
     /// Runs `discard`, which drops the uncommitted data of a file, while no other task can read the file's attributes.
-    pub fn lose_data(&self, inode: InodeId, error: &Error, discard: impl FnOnce()) {
+    pub fn lose_data<T>(&self, inode: InodeId, error: &Error, discard: impl FnOnce() -> T) -> T {
         let mut state = self.state.write();
         state.data_lost(inode, error);
-        discard();
+        let discarded = discard();
         drop(state);
         self.progress.notify_waiters();
+        discarded
+    }
+
+    /// Makes the next sync of any file or directory fail.
+    pub fn fail_next_sync(&self, error: Error) {
+        self.state.write().lost.note(error);
+    }
+
+    /// The queues that were discarded since the last call, each with the reason.
+    pub fn take_dropped(&self) -> Vec<(Vec<Unsent>, Error)> {
+        std::mem::take(&mut self.state.write().dropped)
+    }
+
+    /// Discards the queue and the local copy.
+    pub fn drop_queue(&self, error: &Error) {
+        self.state.write().lose(error);
+        self.progress.notify_waiters();
+    }
+
+    /// As `session_over`, but the caller stores the queued steps or reports their loss.
+    pub fn take_unsent(&self, session: SessionId) -> Vec<Unsent> {
+        let mut state = self.state.write();
+        let unsent = if state.owner() == Some(session) { state.reset() } else { Vec::new() };
+        drop(state);
+        self.progress.notify_waiters();
+        unsent
+    }
+
+    /// What a name in a private directory leads to.
+    pub fn target_of(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
+        self.state.read().entry(parent, name)
     }
 
     /// Does `work` while a name in a private directory leads to this inode.
@@ -415,6 +447,7 @@ impl Client {
             (state.last_step(), state.lost.heard())
         };
         self.sent(last, self.deadline()).await?;
+        self.await_replay(self.deadline()).await?;
         self.private.state.write().lost.tell_sync(&mut heard).map_or(Ok(()), Err)
     }
 
@@ -444,6 +477,7 @@ impl Client {
         from: (InodeId, &Name),
         to: (InodeId, &Name),
     ) -> Result<()> {
+        self.await_replay(self.deadline()).await?;
         let (moved, known, is_new) = {
             let state = self.private.state.read();
             let is_new = state.knows(to.0, to.1) && state.entry(to.0, to.1).is_none();

@@ -4,6 +4,7 @@
 //! it, `listeners` receives the outcome, and `commit` adds it to files. `joint` commits closed files together with
 //! their names, `journal` lets `fsync` return before a commit, `delegation` does the same for appends and extensions,
 //! `created` commits a new file's data with the next create, and `reshape` changes ranges without moving data.
+//! `space` reserves space for what is buffered.
 
 mod batch;
 mod commit;
@@ -17,6 +18,7 @@ pub(crate) mod journal;
 mod listeners;
 mod reshape;
 mod slot;
+mod space;
 mod stock;
 mod upload;
 
@@ -35,6 +37,7 @@ use crate::engine::write::created::Created;
 use crate::engine::write::delegation::ClosedFiles;
 use crate::engine::write::failing::Failing;
 use crate::engine::write::journal::Journals;
+use crate::engine::write::space::Reservation;
 use crate::engine::write::stock::Stock;
 use crate::inode::state::{FileState, Slot};
 
@@ -53,6 +56,7 @@ pub(crate) struct Writes {
     /// The shared chunks for small pieces, by number of copies.
     packs: Mutex<HashMap<u8, Arc<Slot>>>,
     stock: Stock,
+    reservation: Reservation,
     /// Bytes have waited for longer than `upload::LATE`.
     late: AtomicBool,
     uploads_acked: AtomicU64,
@@ -74,6 +78,7 @@ impl Writes {
             writers: Mutex::default(),
             packs: Mutex::default(),
             stock: Stock::default(),
+            reservation: Reservation::default(),
             late: AtomicBool::new(false),
             uploads_acked: AtomicU64::new(0),
             failing: Mutex::default(),

@@ -350,6 +350,15 @@ impl WriteState {
             .collect()
     }
 
+    /// The offsets of the segments that the leader may have: those in the commit in flight, and those in the journal.
+    pub fn in_doubt(&self) -> Vec<u64> {
+        let is_in_doubt = |place: Place| match place {
+            Place::Acked { chunk, committing, .. } => committing || self.promises.are_in(chunk),
+            Place::Dirty | Place::Uploading(_) => false,
+        };
+        self.segments.iter().filter(|(_, segment)| is_in_doubt(segment.place)).map(|(offset, _)| *offset).collect()
+    }
+
     /// The next upload that is due, if any. Short runs go together as far as they make up no long one: what an upload
     /// costs by itself is more than what a page costs.
     pub fn next_upload(&mut self) -> Option<Upload> {

@@ -57,6 +57,14 @@ pub(crate) struct Inner {
     pub upload_error: Option<Error>,
     /// Bytes that were lost.
     pub failures: Failures,
+    /// Why the data of the open file was dropped on a full cluster, until a descriptor is closed.
+    pub unreported: Option<Error>,
+    /// A write or a sync has failed with `NoSpace` since the file was opened.
+    pub got_no_space: bool,
+    /// The last write for which no space is reserved.
+    unreserved: Option<Mark>,
+    /// The writes up to the last close that did not wait for them.
+    pub closed_early: Option<Mark>,
     pub handles: usize,
     /// How often a version was seen that this client has not made, or not alone.
     pub foreign_changes: u64,
@@ -133,6 +141,18 @@ impl Inner {
             attr.ctime = attr.ctime.max(mtime);
         }
         attr
+    }
+
+    /// Call after each write.
+    pub fn note_write(&mut self, is_reserved: bool) {
+        if !is_reserved {
+            self.unreserved = Some(self.writes.mark());
+        }
+    }
+
+    /// Whether space is reserved for all uncommitted data.
+    pub fn is_reserved(&self) -> bool {
+        self.unreserved.is_none_or(|mark| self.writes.is_done(mark))
     }
 
     /// Takes newer attributes; what was cached of older content is dropped.
@@ -283,6 +303,10 @@ impl FileState {
                 allowance: None,
                 upload_error: None,
                 failures: Failures::default(),
+                unreported: None,
+                got_no_space: false,
+                unreserved: None,
+                closed_early: None,
                 handles: 0,
                 foreign_changes: 0,
                 nameless: false,

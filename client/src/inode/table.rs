@@ -77,6 +77,7 @@ impl Files {
         let mut inner = file.inner.lock();
         inner.observe(attr);
         permit(&mut inner);
+        inner.got_no_space &= inner.handles > 0;
         inner.handles += 1;
         drop(inner);
         self.open.fetch_add(1, Ordering::Relaxed);

@@ -19,6 +19,7 @@ use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalDoor, ReadReply, append_item};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query, RenameMode, Revocation, RevocationDone};
+use dfs_proto::msg::write_behind::SpaceReply;
 use dfs_proto::note::NoteReader;
 use dfs_proto::settings::Setting;
 use dfs_proto::{
@@ -214,6 +215,13 @@ impl Handler for Seat {
             self.namenode.summary_waits.store(true, Ordering::SeqCst);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        if let MetaRequest::Renew { session } | MetaRequest::Mutate { id: dfs_proto::RequestId { session, .. }, .. } =
+            &request
+        {
+            while *self.namenode.unheard.lock() == Some(*session) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        }
         let watches = matches!(request, MetaRequest::Watch { .. });
         let recalls = watches.then(|| self.namenode.recalls.lock().take()).flatten();
         if let Some(recalls) = recalls {
@@ -315,6 +323,8 @@ pub struct Namenode {
     pub removals_seen: AtomicU32,
     /// A `Summarize` query has met a delegation, and waits until it is returned.
     pub summary_waits: AtomicBool,
+    /// Renewals and changes of this session wait, as if its process were paused.
+    pub unheard: Mutex<Option<SessionId>>,
     /// No datanode has room for another chunk.
     pub full: AtomicBool,
     /// Mutations of this kind cannot be carried out now.
@@ -350,6 +360,7 @@ impl Namenode {
             removals: tokio::sync::RwLock::new(()),
             removals_seen: AtomicU32::new(0),
             summary_waits: AtomicBool::new(false),
+            unheard: Mutex::default(),
             full: AtomicBool::new(false),
             unavailable: Mutex::default(),
             put_off: Mutex::default(),
@@ -550,6 +561,11 @@ impl Namenode {
                 MetaReply::Done
             }
             MetaRequest::ReportReads { .. } => MetaReply::Done,
+            MetaRequest::ReserveSpace { request, .. } => MetaReply::Space(match self.full.load(Ordering::SeqCst) {
+                true => SpaceReply::Full,
+                false => SpaceReply::Granted(request.wanted_bytes),
+            }),
+            MetaRequest::ReportLoss { .. } => MetaReply::LossesAcknowledged(0),
             MetaRequest::LocateStripe { .. } => MetaReply::Stripe(None),
             MetaRequest::Stored { .. } => {
                 self.wants_stored.store(false, Ordering::SeqCst);

@@ -137,6 +137,7 @@ async fn whoever_closes_a_file_is_told_that_there_is_no_room() {
     assert_eq!(renamed.map_err(|error| error.kind), Err(ErrorKind::NoSpace));
     cluster.namenode.full.store(false, Ordering::SeqCst);
     write(&dfs, directory, "later", &new).await.unwrap();
+    assert_eq!(dfs.store_all().await.map_err(|error| error.kind), Err(ErrorKind::NoSpace));
     dfs.shutdown().await.unwrap();
     assert!(read_elsewhere(&cluster, "/own/old").await == old);
     assert!(read_elsewhere(&cluster, "/own/later").await == new);

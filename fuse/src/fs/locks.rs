@@ -103,7 +103,7 @@ impl Locks {
         }
     }
 
-    fn none(&self) -> bool {
+    pub(super) fn none(&self) -> bool {
         self.locked.load(Ordering::Acquire) == 0
     }
 

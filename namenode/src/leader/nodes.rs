@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::pace::Laggards;
+use super::space::NodeSpace;
 
 /// What the last heartbeat of a datanode said.
 #[derive(Clone, Debug)]
@@ -44,6 +45,12 @@ pub struct Seen {
 impl Seen {
     fn free_bytes(&self) -> u64 {
         self.healthy().map(|volume| volume.free_bytes).sum()
+    }
+
+    fn space(&self) -> NodeSpace {
+        let usable = |volume: &VolumeStatus| volume.free_bytes.saturating_sub(dfs_proto::limits::CHUNK_MAX.into());
+        let growing = u64::from(self.open_chunks) + self.copying.len() as u64;
+        NodeSpace { usable_bytes: self.healthy().map(usable).sum(), growing }
     }
 
     fn roomiest_bytes(&self) -> u64 {
@@ -265,13 +272,24 @@ impl Nodes {
         nodes.iter().map(view).collect()
     }
 
-    /// The nodes for `statfs`. In a large cluster the result may be slightly out of date, as heartbeats are anyway.
+    /// The space of these nodes, in the same order.
+    pub fn space(&self, nodes: &[NodeId]) -> Vec<NodeSpace> {
+        let table = self.table.lock();
+        nodes.iter().map(|node| table.seen.get(node).map(Seen::space).unwrap_or_default()).collect()
+    }
+
+    /// The nodes for `statfs`, with their usable space as `free_bytes`. In a large cluster the result may be slightly out of
+    /// date, as heartbeats are anyway.
     pub fn for_statfs(&self, nodes: &[NodeId], now: Instant) -> Arc<[placement::NodeView]> {
         let mut cached = self.for_statfs.lock();
         let lifetime = (STATFS_CACHED_PER_NODE * nodes.len() as u32).min(STATFS_CACHED_MAX);
         match &*cached {
             Some((views, at)) if views.len() == nodes.len() && now < *at + lifetime => views.clone(),
-            _ => cached.insert((self.for_placement(nodes, &BTreeMap::new(), now).into(), now)).0.clone(),
+            _ => {
+                let views = self.for_placement(nodes, &BTreeMap::new(), now).into_iter().zip(self.space(nodes));
+                let usable = views.map(|(view, space)| placement::NodeView { free_bytes: space.usable_bytes, ..view });
+                cached.insert((usable.collect(), now)).0.clone()
+            }
         }
     }
 

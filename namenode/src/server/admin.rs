@@ -102,6 +102,9 @@ pub async fn answer(
             Ok(AdminReply::Disk(disk.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?))
         }
         AdminRequest::Clients => clients(namenode).await.map(AdminReply::Clients),
+        AdminRequest::Losses { acknowledge } => {
+            super::write_behind::losses(namenode, acknowledge).await.map(AdminReply::Losses)
+        }
         AdminRequest::Revoke { client } => keys::revoke(namenode, client).await.map(|()| AdminReply::Done),
         AdminRequest::Keys(request) => keys::answer(namenode, connection.peer(), request).await.map(AdminReply::Keys),
         AdminRequest::Activity { detail } => {

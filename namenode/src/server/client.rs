@@ -22,8 +22,8 @@ use tracing::{debug, info};
 use crate::leader::{self, Knowledge, Recall};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
-use crate::server::opens;
 use crate::server::placement::{allocation_turn, place};
+use crate::server::{opens, write_behind};
 
 /// A session's description, for people.
 const DESCRIPTION_MAX: usize = 255;
@@ -190,10 +190,12 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         .inspect_err(refused)?;
     super::safe_mode::check(namenode, &op).inspect_err(refused)?;
     let turn = allocation_turn(namenode, &op).await;
-    let placement = match require_room(namenode, &op).and_then(|()| place(namenode, &op, from)) {
-        Ok(placement) => placement,
+    let placed = require_room(namenode, &op).and_then(|()| place(namenode, &op, from));
+    let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));
+    let (placement, allocating) = match admitted {
+        Ok(admitted) => admitted,
         // Carried out under a leader that could not say so: it is answered again, whatever there is no room for by now.
-        Err(_) if namenode.read(|view| rows::has_reply(view, id))? => Vec::new(),
+        Err(_) if namenode.read(|view| rows::has_reply(view, id))? => (Vec::new(), None),
         Err(error) => return Err(error).inspect_err(refused),
     };
     let detaches = matches!(op, Op::RemoveTree { .. });
@@ -231,6 +233,13 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Reply::Op(reply) => reply,
         _ => return Err(odd_reply()),
     };
+    if let OpReply::Chunks(chunks) = &reply {
+        for chunk in chunks {
+            let nodes = chunk.replicas.iter().map(|replica| replica.node).collect();
+            namenode.space.allocated(id.session, chunk.chunk, nodes, Instant::now());
+        }
+    }
+    drop(allocating);
     if let OpReply::Made { attr, grant: Some(_), .. } | OpReply::MadeDelegated { attr, .. } = &reply {
         opens::opened(namenode, id.session, attr.inode).await.inspect_err(refused)?;
     }
@@ -244,6 +253,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     if closes {
         namenode.sessions.closed(id.session);
         namenode.opens.ended(id.session);
+        namenode.space.session_ended(id.session);
         namenode.recalls.shared();
     }
     if let Some((inode, claim)) = locks {
@@ -537,8 +547,7 @@ async fn read(
                 }
             }
             if let (Query::StatFs, Ok(_)) = (&query, &answer) {
-                let nodes = me.nodes.for_statfs(&me.state.roster()?.ids, Instant::now());
-                return Ok((Ok(Answer::StatFs(query::stat_fs(view, &nodes)?)), Vec::new(), None));
+                return Ok((Ok(Answer::StatFs(write_behind::stat_fs(&me, view)?)), Vec::new(), None));
             }
             let private = query::private_in_answer(view, session, &query, &answer)?;
             let unindexed = match &answer {

@@ -44,6 +44,8 @@ fn rule(request: &MetaRequest) -> Rule {
         | MetaRequest::Announce { .. }
         | MetaRequest::Stored { .. }
         | MetaRequest::ReportReads { .. }
+        | MetaRequest::ReserveSpace { .. }
+        | MetaRequest::ReportLoss { .. }
         | MetaRequest::ReportBad { .. } => Rule::Allowed,
         // It needs a capability for the chunk, and the answer gives no access.
         MetaRequest::LocateStripe { .. } => Rule::Allowed,
@@ -84,6 +86,7 @@ fn rule(request: &MetaRequest) -> Rule {
             | AdminRequest::RemoveSnapshot { .. }
             | AdminRequest::Snapshots
             | AdminRequest::Clients
+            | AdminRequest::Losses { .. }
             | AdminRequest::Revoke { .. }
             | AdminRequest::Activity { detail: true }
             | AdminRequest::Diagnose(_)

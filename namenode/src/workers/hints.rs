@@ -39,12 +39,14 @@ fn act(namenode: &Namenode, event: Event) {
     let now = Instant::now();
     match event {
         Event::Sealed { chunk, epoch, len, replicas } => {
+            namenode.space.sealed(chunk, replicas.clone(), len, now);
             for node in replicas {
                 namenode.orders.push(node, Order::Seal { chunk, epoch, len });
             }
         }
         Event::Compactable(chunk) => namenode.compaction_hints.chunk_changed(chunk),
         Event::ChunkDeleted { chunk, epoch, replicas } => {
+            namenode.space.deleted(chunk);
             namenode.compaction_hints.chunk_changed(chunk);
             for node in replicas {
                 namenode.board.dropped(chunk, node);

@@ -90,6 +90,8 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     namenode.orders.clear();
     namenode.reports.clear();
     namenode.placer.clear();
+    namenode.space.clear();
+    namenode.losses.clear();
     namenode.board.clear();
     namenode.gatherings.clear();
     namenode.journals.clear();

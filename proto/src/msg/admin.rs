@@ -18,6 +18,7 @@ use crate::msg::placement::{PlacementReply, PlacementRequest};
 use crate::msg::policy::{GovernedPage, PolicyRequest};
 use crate::msg::stripes::{StripeReply, StripeRequest};
 use crate::msg::upgrade::{UpgradeRequest, UpgradeStatus};
+use crate::msg::write_behind::LostChanges;
 use crate::name::Name;
 use crate::settings::Setting;
 
@@ -87,6 +88,8 @@ pub enum AdminRequest {
     Policy(PolicyRequest),
     /// Answer: `Placement`.
     Placement(PlacementRequest),
+    /// Lists the mounts that have lost acknowledged changes, and with `acknowledge` ends the warning. Answer: `Losses`.
+    Losses { acknowledge: bool },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -127,6 +130,7 @@ pub enum AdminReply {
     Stripes(StripeReply),
     Governed(GovernedPage),
     Placement(PlacementReply),
+    Losses(Vec<LostChanges>),
 }
 
 /// The snapshots that there are.

@@ -17,6 +17,7 @@ use crate::msg::gateway::{
 };
 use crate::msg::policy::{Allowance, Governance};
 use crate::msg::stripes::StripeTicket;
+use crate::msg::write_behind::{LossReport, SpaceReply, SpaceRequest};
 use crate::msg::{activity, admin, node};
 use crate::name::Name;
 use crate::xattr::{XattrMode, XattrName, XattrValue};
@@ -118,6 +119,16 @@ pub enum MetaRequest {
     LocateStripe {
         capability: Capability,
     },
+    /// Replaces the session's space reservation. Answered with `Space`.
+    ReserveSpace {
+        session: SessionId,
+        request: SpaceRequest,
+    },
+    /// Repeated until an administrator has acknowledged the losses. Answered with `LossesAcknowledged`.
+    ReportLoss {
+        session: SessionId,
+        report: LossReport,
+    },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -164,6 +175,9 @@ pub enum MetaReply {
         governed: bool,
         default_replication: u8,
     },
+    Space(SpaceReply),
+    /// How many of the mount's lost changes an administrator has acknowledged.
+    LossesAcknowledged(u64),
 }
 
 /// A name after a mutation.

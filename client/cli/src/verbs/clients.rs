@@ -15,15 +15,22 @@ use crate::units;
 
 /// List client sessions: mounts and running commands
 #[derive(clap::Args, Debug)]
-#[command(before_help = "Examples:\n  dfs clients\n  dfs --json clients")]
-pub struct Args {}
+#[command(before_help = "Examples:\n  dfs clients\n  dfs --json clients\n  dfs clients --clear-losses")]
+pub struct Args {
+    /// End the warning of `dfs status` about mounts that have lost changes, and list those mounts
+    #[arg(long)]
+    clear_losses: bool,
+}
 
 /// A client that lives is heard every third of its lease, which is 15 s.
 const SILENT: Duration = Duration::from_secs(8);
 
-pub async fn run(context: &Context, _: Args) -> Result {
+pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
+    if args.clear_losses {
+        return clear_losses(context, &dfs).await;
+    }
     let (clients, addresses, records) = tokio::try_join!(dfs.clients(), dfs.client_addresses(), dfs.keys())?;
     let stored = certificates::find(&Layout::of(None, &context.global.cluster)?.dir, config.cluster);
     let holders = certificates::combine(records, stored, &[]).into_iter();
@@ -54,4 +61,16 @@ pub async fn run(context: &Context, _: Args) -> Result {
         context.out.note(format!("only the {CLIENTS_MAX} oldest sessions are shown"));
     }
     Ok(())
+}
+
+async fn clear_losses(context: &Context, dfs: &Dfs) -> Result {
+    let losses = dfs_client::internal::lost_changes(dfs, true).await?;
+    if context.out.json {
+        return context.out.object(json!({"cleared": losses}));
+    }
+    let mut table = Table::new(["LOST", "CLIENT"]);
+    for lost in losses {
+        table.row([lost.count.to_string(), lost.description]);
+    }
+    context.out.table(&table)
 }

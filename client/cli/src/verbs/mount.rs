@@ -1,6 +1,7 @@
 pub mod helper;
 pub mod monitoring;
 pub mod options;
+mod recovery;
 mod wait;
 
 use std::fs;
@@ -38,7 +39,8 @@ To use mount(8) and fstab, run as root (the package already has the links):
 
 A background mount logs errors, including lost writes, to
 /var/log/dfs-mount-DIR.log. If it does not run as root, it logs to
-dfs-mount-NUMBER.log in the temporary directory."
+dfs-mount-NUMBER.log in the temporary directory. Data that cannot be stored
+is kept in /var/lib/dfs-recovery, or in ~/.local/state/dfs-recovery."
 )]
 pub struct Args {
     /// Run in the foreground until SIGTERM, SIGHUP, Ctrl-C or an unmount
@@ -47,7 +49,7 @@ pub struct Args {
     /// Comma-separated mount options: ro, cluster=FILE, subdir=DIR, allow_other, root_squash, all_squash, anonuid=N,
     /// anongid=N, hard, soft, noatime, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg
     /// (wait in the background), suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT (serve metrics),
-    /// slow=TIME (log slower operations), remount; generic fstab options (noauto,
+    /// slow=TIME (log slower operations), recovery=DIR (where to keep data that cannot be stored), remount; generic fstab options (noauto,
     /// nofail, _netdev, x-...) are accepted and ignored
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
@@ -90,6 +92,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     args.pid_file = args.pid_file.as_deref().map(absolute).transpose()?;
     // Before anything else: what is wrong with the cluster file is told here and not in a log.
     let config = context.config_at(&cluster)?;
+    let recovery = recovery::directory(wishes.recovery.as_deref(), &absolute(&args.dir)?)?;
     mounts::check_device()?;
     if !args.foreground {
         return start_in_background(context, &args, &wishes, &cluster).await;
@@ -114,6 +117,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     let mount_options = wishes.for_mount(&args.dir, &cluster, &options);
     let (cluster_file, subdir) = (cluster.clone(), mount_options.subdir.clone());
     dfs_fuse::origin::publish(Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode());
+    dfs_fuse::internal::set_recovery_directory(recovery);
     let endpoints = wishes.http.map(|addr| Endpoints::start(addr, &args.dir)).transpose()?;
     if let Some(threshold) = wishes.slow {
         dfs_metrics::set_slow_threshold(threshold);

@@ -1,6 +1,7 @@
 mod certificates;
 mod damage;
 mod health;
+mod losses;
 mod report;
 mod stripes;
 mod stuck;
@@ -62,6 +63,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let stripes = stripes::ask(&dfs, &status).await;
                 let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
                 let classes = if has_leader { crate::placement::classes(&dfs).await } else { Vec::new() };
+                let losses = if has_leader { losses::ask(&dfs).await } else { Vec::new() };
                 let group = group.ok().and_then(std::result::Result::ok);
                 let names = names.clone().with_members(group.as_ref());
                 if !args.watch {
@@ -73,7 +75,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     &args,
                     &names,
                     &status,
-                    &Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes },
+                    &Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses },
                 )
             }
             Err(failure) => Err(unreachable(&config, failure)),
@@ -133,24 +135,27 @@ struct Details {
     trash: DatanodeTrash,
     safe_mode: Option<SafeMode>,
     certificates: Certificates,
+    losses: Vec<dfs_proto::msg::write_behind::LostChanges>,
     classes: Vec<dfs_client::admin::ClassStatus>,
     /// The result of `Dfs::upgrade_status`, if it succeeded.
     upgrade: Option<Option<UpgradeStatus>>,
 }
 
 fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, details: &Details) -> Result {
-    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes } = details;
+    let Details { stripes, group, disks, trash, safe_mode, certificates, upgrade, classes, losses } = details;
     let (group, safe_mode) = (group.as_ref(), safe_mode.as_ref());
     let now_s = dfs_rpc::since_1970().as_secs() as i64;
     let mut health = judge(status, group, disks, names)
         .with_stripes(stripes.as_ref())
         .with_expiring(&certificates.expiring, now_s, names)
+        .with_losses(losses)
         .with_safe_mode(safe_mode, names);
     health.reasons.extend(certificates.unsaved_warning());
     if context.out.json {
         let mut object = object(status, &health, names);
         object["group"] = group.map_or(Value::Null, group_object);
         object["namenode_disks"] = json!(disks);
+        object["lost_changes"] = json!(losses);
         object["classes"] = json!(classes);
         object["safe_mode"] = super::safe_mode::object(safe_mode);
         object["upgrade"] = json!(upgrade.as_ref().map(|upgrade| super::upgrade::object(upgrade.as_ref(), names)));

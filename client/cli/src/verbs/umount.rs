@@ -11,7 +11,7 @@ use crate::local::mounts::{self, Unmount};
 /// How long a mount may take to store what is left: longer than its own deadline, unless that was made long.
 const STORE_WAIT: Duration = Duration::from_secs(60);
 
-/// Flush pending writes to the cluster and unmount
+/// Flush pending writes to the cluster and unmount; fail if the mount has lost any
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs umount /mnt\n  dfs umount --lazy /mnt")]
 pub struct Args {
@@ -25,6 +25,9 @@ pub struct Args {
     /// Flush pending writes without unmounting
     #[arg(long, conflicts_with_all = ["lazy", "force"])]
     keep: bool,
+    /// Succeed if nothing is pending; `dfs umount` passes this to the process that flushes
+    #[arg(long, hide = true, requires = "keep")]
+    ignore_losses: bool,
     /// Mount points
     #[arg(required = true)]
     dirs: Vec<PathBuf>,
@@ -48,23 +51,44 @@ async fn unmount(dir: &Path, args: &Args) -> Result {
         None => return Err(Failure::failed(format!("nothing is mounted on {}", path.display()))),
     }
     if args.keep {
-        return mounts::store(&path);
+        flush(&path)?;
+        let losses = losses(&path).filter(|_| !args.ignore_losses);
+        return losses.map_or(Ok(()), |losses| Err(lost(format!("{} has lost changes", path.display()), losses)));
     }
     let how = match (args.lazy, args.force) {
         (true, _) => Unmount::Lazy,
         (_, true) => Unmount::Force,
         _ => Unmount::Idle,
     };
-    if how == Unmount::Idle {
-        store(&path).await?;
+    if how != Unmount::Idle {
+        return mounts::unmount_top(&path, how);
     }
-    mounts::unmount_top(&path, how)
+    store(&path).await?;
+    let losses = losses(&path);
+    mounts::unmount_top(&path, how)?;
+    losses.map_or(Ok(()), |losses| Err(lost(format!("{} is unmounted, but has lost changes", path.display()), losses)))
+}
+
+/// What the mount says about its losses. `None` also if it is dead or too old to know.
+fn losses(path: &Path) -> Option<String> {
+    let mut value = [0; 8192];
+    let len = rustix::fs::getxattr(path, dfs_fuse::internal::LOSSES_ATTRIBUTE, &mut value[..]).ok()?;
+    (len > 0).then(|| String::from_utf8_lossy(&value[..len]).into_owned())
+}
+
+fn lost(message: String, losses: String) -> Failure {
+    Failure::failed(message).cause(losses).hint("the log of the mount names the files")
+}
+
+/// Fails only if changes are still pending. The mount reports a loss by failing one sync, so a second one decides.
+fn flush(path: &Path) -> Result {
+    mounts::store(path).or_else(|failure| if losses(path).is_some() { mounts::store(path) } else { Err(failure) })
 }
 
 /// In a process of its own, because a call that the mount does not answer would hold up the end of this one.
 async fn store(path: &Path) -> Result {
     let mut command = Command::new("/proc/self/exe");
-    command.args(["umount", "--keep", "--"]).arg(path).stdin(Stdio::null());
+    command.args(["umount", "--keep", "--ignore-losses", "--"]).arg(path).stdin(Stdio::null());
     let failure = match tokio::time::timeout(STORE_WAIT, command.output()).await {
         Ok(Ok(output)) if output.status.success() => return Ok(()),
         Ok(Ok(output)) => {

@@ -1,6 +1,6 @@
 //! The ordered queue of changes in delegated directories that the leader has not acknowledged. Does no I/O.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use dfs_meta::{Queued, shortened};
@@ -34,9 +34,20 @@ pub(crate) struct Close {
     pub is_required: bool,
 }
 
+/// A step that was taken out of the queue before the leader acknowledged it.
+pub(crate) struct Unsent {
+    pub step: Step,
+    /// The inode that the step removes or moves.
+    pub source: Option<InodeId>,
+    /// The inode that had the new name of a rename.
+    pub target: Option<InodeId>,
+}
+
 #[derive(Default)]
 pub(super) struct Queue {
     steps: VecDeque<Queued>,
+    /// `Unsent::source` and `Unsent::target` of the steps that have any, by position.
+    subjects: BTreeMap<u64, [Option<InodeId>; 2]>,
     /// In order. They take their positions from the same counter as the steps.
     closes: VecDeque<Close>,
     /// The position of each file's last close.
@@ -96,6 +107,21 @@ impl Queue {
         self.numbers += queued.numbers;
         self.steps.push_back(queued);
         self.last
+    }
+
+    /// Records what the names of the last step led to before it.
+    pub fn note_subjects(&mut self, subjects: [Option<InodeId>; 2]) {
+        if subjects != [None; 2] {
+            self.subjects.insert(self.last_step, subjects);
+        }
+    }
+
+    pub fn unsent(&self) -> Vec<Unsent> {
+        let unsent = |queued: &Queued| {
+            let [source, target] = self.subjects.get(&queued.position).copied().unwrap_or_default();
+            Unsent { step: queued.step.clone(), source, target }
+        };
+        self.steps.iter().map(unsent).collect()
     }
 
     /// Queues the close of a file. `false` if the queue is full.
@@ -186,6 +212,7 @@ impl Queue {
         let oldest =
             self.steps.iter().map(|queued| queued.first).chain(self.closes.front().map(|close| close.position)).min();
         self.sent = oldest.map_or(self.last, |first| first - 1);
+        self.subjects = self.subjects.split_off(&(self.sent + 1));
     }
 }
 

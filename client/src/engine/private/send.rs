@@ -133,6 +133,8 @@ impl Client {
         let lost =
             || Error::new(ErrorKind::SessionExpired, "the session expired before its namespace changes were sent");
         let Some(session) = self.sessions.current().filter(|current| current.id() == owner) else {
+            // Waits for the task that is ending the session, which may be about to take the queue.
+            self.session_expired(owner);
             self.private.session_over(owner, &lost());
             return Err(lost());
         };

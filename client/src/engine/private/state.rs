@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::clock::Clock;
 use super::demand::Demand;
-use super::queue::Queue;
+use super::queue::{Queue, Unsent};
 use crate::clock::now as wall_clock;
 use crate::error::Error;
 use crate::inode::write_errors::Failures;
@@ -85,6 +85,8 @@ pub(super) struct State {
     crowded: Option<Instant>,
     /// What syncs of names report.
     pub lost: Failures,
+    /// Discarded steps that are not in the log yet, with the reason. The write-back clock empties this every second.
+    pub dropped: Vec<(Vec<Unsent>, Error)>,
     /// How often everything was lost.
     losses: u64,
     clock: Clock,
@@ -374,6 +376,13 @@ impl State {
             }
             _ => {}
         }
+        let subjects = match &*op {
+            Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name } => [tree.entry(*parent, name)?, None],
+            Op::Rename { from_parent, from_name, to_parent, to_name, .. } => {
+                [tree.entry(*from_parent, from_name)?, tree.entry(*to_parent, to_name)?]
+            }
+            _ => [None; 2],
+        };
         let at = self.clock.read(Moment::now());
         let reply = match tree.apply(caller, at, op)? {
             Ok(reply) => reply,
@@ -384,6 +393,7 @@ impl State {
             _ => None,
         };
         let position = self.queue.push(Step { at, caller: caller.clone(), inode: made, op: op.clone() });
+        self.queue.note_subjects(subjects);
         tree.note_removed(op, position)?;
         self.note_step(op, &named, position, now);
         for inode in named.into_iter().chain(made) {
@@ -716,9 +726,16 @@ impl State {
 
     /// What was not sent will not be. From now on the namenode decides about everything.
     pub fn lose(&mut self, error: &Error) {
-        if !self.queue.is_empty() {
+        let unsent = self.reset();
+        if !unsent.is_empty() {
             self.lost.note(error.clone());
+            self.dropped.push((unsent, error.clone()));
         }
+    }
+
+    /// Drops the local copy, and returns the steps that were not sent.
+    pub fn reset(&mut self) -> Vec<Unsent> {
+        let unsent = self.queue.unsent();
         self.tree = None;
         self.granted.clear();
         self.recalled.clear();
@@ -726,6 +743,7 @@ impl State {
         self.settling.clear();
         self.losses += 1;
         self.drain(self.queue.len(), u64::MAX);
+        unsent
     }
 
     fn damaged(&mut self, fault: &Fault) {

@@ -481,9 +481,10 @@ impl Client {
             return self.commit_again(batch);
         }
         let files = batch.entries.len();
+        let is_replayed = error.kind == ErrorKind::SessionExpired && self.losses.is_mount();
         if stale || retired {
             info!(%error, files, "the leader rejected a commit with an outdated chunk or grant");
-        } else {
+        } else if !is_replayed {
             warn!(%error, files, "the leader rejected a commit");
         }
         for entry in batch.entries {
@@ -492,6 +493,11 @@ impl Client {
                 None => {
                     let mut inner = entry.file.inner.lock();
                     inner.writes.handle_refused();
+                    if is_replayed {
+                        self.unlist_if_clean(&entry.file, &mut inner);
+                        entry.file.progress.notify_waiters();
+                        continue;
+                    }
                     // The bytes of a chunk that is no longer ours are sent again to another one.
                     if stale {
                         batch.used.keys().for_each(|&chunk| inner.writes.handle_taken(chunk));

@@ -103,6 +103,7 @@ impl Client {
             });
             let _ = deadline.bound("requesting the file's delegation", requested).await?;
         }
+        let is_reserved = self.reserve_space(file, len, deadline).await?;
         self.reserve(len, deadline).await?;
         let freed = {
             let mut inner = file.inner.lock();
@@ -110,6 +111,7 @@ impl Client {
             // Under the file's lock: the end of the session either comes first, or finds these bytes and drops them.
             let freed = self.sessions.current().and_then(|session| write(&mut inner, session.id(), time));
             if freed.is_some() {
+                inner.note_write(is_reserved);
                 self.list_dirty(file, &mut inner);
             }
             freed

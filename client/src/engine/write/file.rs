@@ -46,12 +46,14 @@ impl Client {
                 // Without luck the bytes are taken all the same.
                 let _ = tokio::time::timeout(LET_THROUGH, self.flush(file, deadline)).await;
             }
+            let is_reserved = self.reserve_space(file, len, deadline).await?;
             self.reserve(len, deadline).await?;
             let replaced = {
                 let mut inner = file.inner.lock();
                 let time = inner.write_time();
                 inner.delegation.written(offset, offset + len as u64);
                 let replaced = inner.writes.write(offset, part, time);
+                inner.note_write(is_reserved);
                 self.list_dirty(file, &mut inner);
                 replaced
             };
@@ -79,7 +81,10 @@ impl Client {
         let (mark, failures) = self.force(file);
         file.inner.lock().commit_up_to(mark);
         let stored = |inner: &Inner| inner.writes.is_done(mark);
-        self.wait(file, mark, failures, deadline, "storing the file's data", stored).await
+        self.wait(file, mark, failures, deadline, "storing the file's data", stored).await?;
+        // The data may have left the buffer because the session expired.
+        self.await_replay(deadline.renewed()).await?;
+        file.inner.lock().failures.since(failures).map_or(Ok(()), Err)
     }
 
     /// Everything written so far survives a power cut, and so do the file's names. The bytes are committed too, unless the
@@ -157,10 +162,9 @@ impl Client {
             && dropped > 0
         {
             // The file was perhaps not cut, and whoever wrote these bytes believes that they are in it.
-            file.inner
-                .lock()
-                .failures
-                .note(error.clone().context("written data was discarded for a truncation that then failed"));
+            let error = error.clone().context("written data was discarded for a truncation that then failed");
+            self.record_cut_data(file, &error);
+            file.inner.lock().failures.note(error);
         }
         changed
     }

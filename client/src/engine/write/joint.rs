@@ -114,7 +114,12 @@ impl JointCommit {
     /// The namenode has applied nothing. The data goes into a later commit.
     pub fn cancel(self, client: &Arc<Client>) {
         for entry in &self.batch.entries {
-            entry.file.inner.lock().writes.handle_refused();
+            let mut inner = entry.file.inner.lock();
+            inner.writes.handle_refused();
+            // The end of the session may have emptied the buffer while a flush waits for this commit.
+            client.unlist_if_clean(&entry.file, &mut inner);
+            drop(inner);
+            entry.file.progress.notify_waiters();
             client.kick_uploader(&entry.file);
         }
     }

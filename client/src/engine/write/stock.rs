@@ -69,8 +69,21 @@ impl Stock {
         self.no_space.lock().since(Instant::now()).is_some()
     }
 
+    /// The leader has just refused for lack of space. Whether the caller should wait and ask again.
+    pub fn may_get_space(&self) -> bool {
+        self.no_space.lock().may_pass(Instant::now())
+    }
+
+    pub fn has_space(&self) {
+        self.no_space.lock().is_over();
+    }
+
     pub fn clear(&self) {
         self.chunks.lock().clear();
+    }
+
+    pub fn take_all(&self) -> Vec<ChunkLocation> {
+        self.chunks.lock().drain().flat_map(|(_, chunks)| chunks).map(|(chunk, _)| chunk).collect()
     }
 
     /// A usable chunk that lies on none of the suspects, and those that are not usable.
@@ -119,13 +132,13 @@ impl Client {
         loop {
             let error = match self.allocate(replication).await {
                 Ok(chunk) => {
-                    self.writes.stock.no_space.lock().is_over();
+                    self.writes.stock.has_space();
                     return Ok(chunk);
                 }
                 Err(error) => error,
             };
             let passing = match error.kind {
-                ErrorKind::NoSpace => self.writes.stock.no_space.lock().may_pass(Instant::now()),
+                ErrorKind::NoSpace => self.writes.stock.may_get_space(),
                 kind => kind.retryable(),
             };
             if !passing || deadline.passed() {

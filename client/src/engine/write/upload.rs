@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use dfs_proto::{Caller, ErrorKind};
 use futures::future::join_all;
+use parking_lot::MutexGuard;
 use tokio::time::Instant;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::chunk::writer::Piece;
 use crate::deadline::Deadline;
@@ -133,22 +134,24 @@ impl Client {
 
     /// Drops what the file has not committed.
     pub fn discard(&self, file: &Arc<FileState>) {
-        let freed = {
-            let mut inner = file.inner.lock();
-            let freed = inner.writes.discard();
-            self.unlist_if_clean(file, &mut inner);
-            freed
-        };
+        self.discard_locked(file, file.inner.lock());
+    }
+
+    pub(crate) fn discard_locked(&self, file: &Arc<FileState>, mut inner: MutexGuard<'_, Inner>) {
+        let freed = inner.writes.discard();
+        self.unlist_if_clean(file, &mut inner);
+        drop(inner);
         self.free(freed);
         file.progress.notify_waiters();
     }
 
     /// Drops what the file has not committed, which every descriptor is told by its next write, flush or sync.
-    pub(super) fn fail_file(&self, file: &Arc<FileState>, error: &Error) {
-        warn!(inode = %file.inode, %error, "written data was lost");
+    pub(crate) fn fail_file(&self, file: &Arc<FileState>, error: &Error) {
+        let _dropping = self.losses.dropping.lock();
         file.inner.lock().failures.note(error.clone());
         // Either what is lent has these bytes, and is taken back, or it has not.
-        self.private.lose_data(file.inode, error, || self.discard(file));
+        let unsaved = self.private.lose_data(file.inode, error, || self.take_unsaved(file));
+        self.data_lost(unsaved, error);
         self.watch.lent.take_back_soon(vec![file.inode]);
     }
 
@@ -223,10 +226,12 @@ impl Client {
         }
     }
 
-    /// Everything under way is given up: the session that it belongs to is over.
-    pub fn abandon_writes(self: &Arc<Self>, error: &Error) {
+    /// Everything under way is given up: the session that it belongs to is over. `take` empties the buffer of each file
+    /// whose data the namenodes do not have.
+    pub fn abandon_writes(self: &Arc<Self>, error: &Error, mut take: impl FnMut(&Arc<FileState>)) {
         let writers: Vec<_> = self.writes.writers.lock().drain().map(|(_, writer)| writer).collect();
         self.writes.stock.clear();
+        self.writes.reservation.clear();
         self.writes.committer.fail_appends(error);
         // From here on no append is buffered that the loop below would miss.
         for file in self.writes.journals.files() {
@@ -235,7 +240,7 @@ impl Client {
         // Before the chunks end: otherwise their bytes would be sent again.
         for file in self.writes.dirty_files() {
             let left = file.inner.lock().leave_promises();
-            if left { self.discard(&file) } else { self.fail_file(&file, error) }
+            if left { self.discard(&file) } else { take(&file) }
         }
         for writer in writers {
             writer.abandon(&error.message);
@@ -285,6 +290,10 @@ impl Client {
         self.return_old_created();
         self.writes.closed.forget_committed();
         self.give_unused_chunks_back();
+        self.look_after_losses();
+        if self.private.is_wanted() {
+            tokio::spawn(self.clone().renew_space());
+        }
     }
 
     /// Everything that was written so far, to whatever file, is on enough datanodes and committed. Returns the first

@@ -30,6 +30,8 @@ pub struct MountWishes {
     pub http: Option<SocketAddr>,
     /// Operations that take at least this long are logged.
     pub slow: Option<Duration>,
+    /// Where the mount keeps data that it cannot store.
+    pub recovery: Option<PathBuf>,
     read_only: bool,
     allow_other: Option<bool>,
     suid: bool,
@@ -88,7 +90,7 @@ const REMOUNT: [(&str, &str, MountFlags); 4] = [
 
 const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, dirsync, \
     root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
-    suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, remount, \
+    suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, recovery=DIR, remount, \
     and the generic fstab options";
 
 impl MountWishes {
@@ -140,6 +142,7 @@ impl MountWishes {
             ("anongid", Some(id)) => self.anonymous.1 = Some(user_or_group(option, id)?),
             ("fsname", Some(name)) => self.fsname = Some(name.to_owned()),
             ("cluster", Some(file)) => self.cluster = Some(file.into()),
+            ("recovery", Some(dir)) => self.recovery = Some(dir.into()),
             ("subdir", Some(dir)) => self.subdir = Some(subdir(dir)?),
             ("threads", Some(number)) => self.threads = Some(parse(option, number)?.clamp(1, 64) as usize),
             ("deadline", Some(time)) => self.deadline = Some(deadline(option, time)?),

@@ -26,6 +26,7 @@ mod keys;
 mod large;
 mod links;
 mod logs;
+mod lost_writes;
 mod machines;
 mod manual;
 mod memory;

@@ -239,7 +239,7 @@ fn a_mount_that_dies_leaves_what_it_has_synced_and_its_directories_to_everybody(
 
 #[test]
 fn private_directories_outlive_the_leader_and_are_seen_whole_after_it() {
-    promised("Before another client sees anything in a private directory, all of it is committed");
+    promised("Before another client sees anything in a delegated directory, all of it is committed");
     let bed = Bed::start(3, 3, &[]);
     let mounted = Mount::point(&bed, "private");
     mount_with(&bed, &mounted, "rw");

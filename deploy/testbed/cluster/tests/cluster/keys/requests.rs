@@ -20,6 +20,7 @@ use dfs_proto::msg::placement::PlacementRequest;
 use dfs_proto::msg::policy::PolicyRequest;
 use dfs_proto::msg::stripes::{MemberAt, StripeLayout, StripeRequest, StripeTicket};
 use dfs_proto::msg::upgrade::UpgradeRequest;
+use dfs_proto::msg::write_behind::{LossReport, SpaceRequest};
 use dfs_proto::settings::Setting;
 use dfs_proto::{
     Caller, Capability, ChunkId, ClusterId, Epoch, Extent, Grant, InodeId, Name, NodeId, RequestId, Role, SessionId,
@@ -141,6 +142,11 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         Any: Announce { session, inodes: vec![inode], last: false },
         Any: Stored { session, number: 0 },
         Any: ReportReads { session, report: ReadReport::default() },
+        Any: ReportLoss { session, report: LossReport { mount: 1, lost: 0, acknowledged: 0 } },
+        Allocates: ReserveSpace {
+            session,
+            request: SpaceRequest { held_bytes: 0, unreserved_bytes: 0, unused_bytes: 0, wanted_bytes: 0, replication: 3 },
+        },
         Any: ReportBad { chunk: CHUNK, epoch: Epoch::FIRST, node: NODE, reason: String::new() },
         Reads: AwaitLock { session, inode, claim: CLAIM, detect_deadlock: false, wait_ms: 1 },
         Reads: LocateStripe { capability: scene.at.capability.clone() },
@@ -335,6 +341,8 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
         Never: RemoveSnapshot { name: name("test") },
         Never: Snapshots,
         Never: Clients,
+        Never: Losses { acknowledge: false },
+        Never: Losses { acknowledge: true },
         Never: Revoke { client: NODE },
         ;
         Group => wrap(rows! { GroupRequest:

@@ -1,0 +1,37 @@
+//! What the mount and the command line need to report lost changes. These functions are not a stable interface.
+
+use std::time::Duration;
+
+use dfs_proto::ErrorKind;
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::write_behind::LostChanges;
+
+use crate::api::dfs::Dfs;
+use crate::engine::loss::MountInfo;
+use crate::error::{Error, Result, unexpected_answer};
+
+const ATTEMPT: Duration = Duration::from_secs(3);
+
+/// Makes the client log lost changes by path, keep their data and report them to the leader, and makes it replay the
+/// pending changes of an expired session.
+pub fn serve_mount(dfs: &Dfs, info: MountInfo) {
+    dfs.client.losses.serve_mount(info);
+}
+
+/// A sentence about the mount's losses that no administrator has acknowledged.
+pub fn loss_summary(dfs: &Dfs) -> Option<String> {
+    dfs.client.loss_summary()
+}
+
+/// Moves whatever [`Dfs::shutdown`] could not store to the recovery folder.
+pub async fn abandon_pending(dfs: &Dfs) {
+    dfs.client.abandon_pending(&Error::new(ErrorKind::Unavailable, "the mount ended before it was stored")).await;
+}
+
+/// Lists the mounts with losses. `acknowledge` ends the warning about them, and needs an administrator's certificate.
+pub async fn lost_changes(dfs: &Dfs, acknowledge: bool) -> Result<Vec<LostChanges>> {
+    match dfs.admin(AdminRequest::Losses { acknowledge }, ATTEMPT).await? {
+        AdminReply::Losses(losses) => Ok(losses),
+        _ => Err(unexpected_answer("Losses")),
+    }
+}

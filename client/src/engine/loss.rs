@@ -1,0 +1,319 @@
+//! Records acknowledged changes that the client could not store, until the programs and an administrator know of them.
+//! See `namenode/CONSISTENCY.md`, section 6.6.
+//!
+//! `paths` names the files, `folder` keeps their data on the local disk, and `replay` stores the pending changes of an
+//! expired session.
+
+mod folder;
+mod paths;
+mod replay;
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
+use dfs_proto::msg::write_behind::LossReport;
+use dfs_proto::{Attr, ErrorKind, InodeId, Name, Timestamp};
+use parking_lot::{Mutex, ReentrantMutex};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{debug, error, warn};
+
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::engine::private::Unsent;
+use crate::error::{Error, Result, unexpected_answer};
+use crate::inode::state::FileState;
+use crate::inode::write_errors::Failures;
+use folder::Folder;
+use paths::Paths;
+
+/// How long a report waits for the leader, and how often the client repeats it for a new one.
+const REPORT: Duration = Duration::from_secs(3);
+
+/// What the client needs to know about the mount that it serves.
+pub struct MountInfo {
+    /// The directory at the top of the mount.
+    pub root: InodeId,
+    /// The log names files by their paths below this directory.
+    pub mountpoint: PathBuf,
+    /// The local directory in which the client creates its recovery folder.
+    pub recovery: Option<PathBuf>,
+    /// Whether any program holds a lock on the mount.
+    pub holds_locks: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+struct Mount {
+    id: u64,
+    paths: Mutex<Paths>,
+    folder: Arc<Folder>,
+    holds_locks: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+pub(crate) struct Losses {
+    mount: OnceLock<Mount>,
+    /// Held from the moment at which changes are dropped until their loss or their replay is recorded. Taken before any
+    /// other lock.
+    pub dropping: ReentrantMutex<()>,
+    tally: Mutex<Tally>,
+    /// The number of replays in progress.
+    replays: watch::Sender<usize>,
+}
+
+#[derive(Default)]
+struct Tally {
+    /// What `store_all` reports.
+    failures: Failures,
+    /// How many of them an administrator has acknowledged.
+    acknowledged: u64,
+    /// The count in the last report to the leader, and its time.
+    reported: Option<(u64, Instant)>,
+}
+
+/// The uncommitted data of a file, taken out of the write buffer.
+pub(crate) struct Unsaved {
+    file: Arc<FileState>,
+    /// By file offset.
+    pieces: Vec<(u64, Bytes)>,
+    /// The offsets of the pieces that the leader may have committed.
+    in_doubt: Vec<u64>,
+    /// The file's size with the pieces, and its version without them.
+    size_bytes: u64,
+    version: u64,
+    mtime: Option<Timestamp>,
+    is_open: bool,
+    /// A `close` has returned without waiting for the data.
+    is_closed: bool,
+    /// The file has no name any more.
+    is_removed: bool,
+}
+
+impl Losses {
+    pub fn new() -> Losses {
+        Losses {
+            mount: OnceLock::new(),
+            dropping: ReentrantMutex::new(()),
+            tally: Mutex::default(),
+            replays: watch::channel(0).0,
+        }
+    }
+
+    pub fn serve_mount(&self, info: MountInfo) {
+        let MountInfo { root, mountpoint, recovery, holds_locks } = info;
+        let (paths, folder) = (Mutex::new(Paths::new(root, &mountpoint)), Arc::new(Folder::new(recovery)));
+        self.mount.get_or_init(|| Mount { id: rand::random(), paths, folder, holds_locks });
+    }
+
+    pub fn is_mount(&self) -> bool {
+        self.mount.get().is_some()
+    }
+
+    fn path(&self, inode: InodeId) -> String {
+        self.mount.get().map_or_else(|| format!("inode {inode}"), |mount| mount.paths.lock().of(inode))
+    }
+
+    /// A change as the log shows it; `None` for a step that changes nothing that a program sees.
+    fn describe(&self, op: &Op) -> Option<String> {
+        let entry = |parent: &InodeId, name: &Name| format!("{}/{name}", self.path(*parent));
+        Some(match op {
+            Op::MakeMasked { parent, name, .. } | Op::Link { parent, name, .. } => {
+                format!("the creation of {}", entry(parent, name))
+            }
+            Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name } => {
+                format!("the removal of {}", entry(parent, name))
+            }
+            Op::Rename { from_parent, from_name, to_parent, to_name, .. } => {
+                format!("the rename of {} to {}", entry(from_parent, from_name), entry(to_parent, to_name))
+            }
+            Op::SetAttr { inode, .. } | Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } => {
+                format!("a change of the attributes of {}", self.path(*inode))
+            }
+            _ => return None,
+        })
+    }
+
+    /// Logs and counts one lost change, and returns the error that reports it.
+    fn record(&self, what: &str, cause: &Error) -> Error {
+        error!(%cause, "lost {what}");
+        let error = cause.clone().context(format!("lost {what}"));
+        self.tally.lock().failures.note(error.clone());
+        error
+    }
+}
+
+impl Client {
+    /// `name` in `parent` leads to this inode.
+    pub(crate) fn note_name(&self, parent: InodeId, name: &Name, attr: &Attr) {
+        let Some(mount) = self.losses.mount.get() else { return };
+        if mount.paths.lock().note(parent, name, attr) {
+            let mut in_use = self.files.open_inodes();
+            in_use.extend(self.writes.dirty_files().iter().map(|file| file.inode));
+            mount.paths.lock().evict(&in_use);
+        }
+    }
+
+    pub(crate) fn note_rename(&self, from: (InodeId, &Name), to: (InodeId, &Name), exchanges: bool) {
+        let Some(mount) = self.losses.mount.get() else { return };
+        let known = [self.private.target_of(to.0, to.1), self.private.target_of(from.0, from.1)];
+        mount.paths.lock().renamed(from, to, exchanges, known);
+    }
+
+    /// Empties the file's write buffer.
+    pub(crate) fn take_unsaved(&self, file: &Arc<FileState>) -> Unsaved {
+        let inner = file.inner.lock();
+        let unsaved = Unsaved {
+            file: file.clone(),
+            pieces: inner.writes.overlay(0, u64::MAX),
+            in_doubt: inner.writes.in_doubt(),
+            size_bytes: inner.merged_attr().size_bytes,
+            version: inner.attr.version,
+            mtime: inner.writes.mtime(),
+            is_open: inner.handles > 0,
+            is_closed: inner.handles == 0 || inner.closed_early.is_some_and(|mark| !inner.writes.is_done(mark)),
+            is_removed: inner.nameless || inner.removed,
+        };
+        self.discard_locked(file, inner);
+        unsaved
+    }
+
+    /// The data will not be stored. The caller has told the file's descriptors.
+    pub(crate) fn data_lost(&self, unsaved: Unsaved, cause: &Error) {
+        let path = self.losses.path(unsaved.file.inode);
+        let matters = !unsaved.pieces.is_empty() && !unsaved.is_removed;
+        let mount = self.losses.mount.get();
+        if !matters || !unsaved.is_closed && mount.is_none() || !self.private.is_wanted() && mount.is_none() {
+            return warn!(%path, %cause, "written data was lost");
+        }
+        if !unsaved.is_closed && cause.kind == ErrorKind::NoSpace {
+            // This is how a full cluster refuses a write, provided that the program gets the error.
+            unsaved.file.inner.lock().unreported = Some(cause.clone());
+            return warn!(%path, %cause, "written data was lost");
+        }
+        let error = self.losses.record(&format!("data written to {path}"), cause);
+        if unsaved.is_closed {
+            self.private.fail_next_sync(error);
+        }
+        if let Some(mount) = mount {
+            mount.folder.keep_data(path, unsaved.pieces, unsaved.size_bytes);
+        }
+    }
+
+    /// A descriptor is being closed. Many programs ignore the result, so a loss that only `close` reports is recorded.
+    pub(crate) fn record_unreported(&self, file: &FileState) {
+        if file.inner.lock().failures.count() == 0 {
+            return;
+        }
+        // The descriptor may have learned of the loss before `data_lost` has run.
+        let _dropping = self.losses.dropping.lock();
+        let unreported = {
+            let mut inner = file.inner.lock();
+            inner.unreported.take().filter(|_| !inner.got_no_space)
+        };
+        if let Some(cause) = unreported {
+            self.losses.record(&format!("data written to {}", self.losses.path(file.inode)), &cause);
+        }
+    }
+
+    /// A truncation has failed after the client dropped the buffered data behind the new end.
+    pub(crate) fn record_cut_data(&self, file: &FileState, cause: &Error) {
+        if self.losses.is_mount() {
+            self.losses.record(&format!("data written to {}", self.losses.path(file.inode)), cause);
+        }
+    }
+
+    /// Returns the error that reports the lost step, if it was a change.
+    fn step_lost(&self, unsent: &Unsent, cause: &Error) -> Option<Error> {
+        let what = self.losses.describe(&unsent.step.op)?;
+        let error = self.losses.record(&what, cause);
+        if let Some(mount) = self.losses.mount.get() {
+            mount.folder.keep_change(what);
+        }
+        Some(error)
+    }
+
+    /// Records the namespace changes that were dropped from the queue.
+    fn record_dropped_steps(&self) {
+        let _dropping = self.losses.dropping.lock();
+        for (steps, cause) in self.private.take_dropped() {
+            for unsent in &steps {
+                self.step_lost(unsent, &cause);
+            }
+        }
+    }
+
+    /// Fails once after each loss, when the recovery folder and the leader have it.
+    pub(crate) async fn check_losses(self: &Arc<Self>) -> Result<()> {
+        self.record_dropped_steps();
+        if let Some(mount) = self.losses.mount.get() {
+            mount.folder.written().await;
+            self.report_losses().await;
+        }
+        let failures = &mut self.losses.tally.lock().failures;
+        let mut heard = failures.heard();
+        failures.tell_sync(&mut heard).map_or(Ok(()), Err)
+    }
+
+    /// Gives up all pending changes, because the process is about to end.
+    pub(crate) async fn abandon_pending(self: &Arc<Self>, cause: &Error) {
+        for file in self.writes.dirty_files() {
+            self.fail_file(&file, cause);
+        }
+        self.private.drop_queue(cause);
+        self.record_dropped_steps();
+        if let Some(mount) = self.losses.mount.get() {
+            mount.folder.written().await;
+        }
+    }
+
+    /// A sentence about the losses that no administrator has acknowledged. It names no file.
+    pub(crate) fn loss_summary(&self) -> Option<String> {
+        let tally = self.losses.tally.lock();
+        let count = tally.failures.count() - tally.acknowledged;
+        let folder = self.losses.mount.get()?.folder.path();
+        let kept = folder.map_or_else(String::new, |folder| format!("; the recovery folder is {}", folder.display()));
+        let changes = if count == 1 { "change" } else { "changes" };
+        (count > 0).then(|| format!("{count} acknowledged {changes} could not be stored{kept}"))
+    }
+
+    /// Called periodically.
+    pub(crate) fn look_after_losses(self: &Arc<Self>) {
+        self.record_dropped_steps();
+        let tally = self.losses.tally.lock();
+        let lost = tally.failures.count();
+        let is_due = tally.reported.is_none_or(|(count, at)| count < lost || at.elapsed() >= REPORT);
+        if is_due && lost > tally.acknowledged && !self.stopped.is_cancelled() {
+            let client = self.clone();
+            tokio::spawn(async move { client.report_losses().await });
+        }
+    }
+
+    async fn report_losses(self: &Arc<Self>) {
+        let Some(mount) = self.losses.mount.get() else { return };
+        let (lost, acknowledged) = {
+            let mut tally = self.losses.tally.lock();
+            tally.reported = Some((tally.failures.count(), Instant::now()));
+            (tally.failures.count(), tally.acknowledged)
+        };
+        if lost == acknowledged {
+            return;
+        }
+        let reported = async {
+            let deadline = Deadline::after(REPORT);
+            let report = LossReport { mount: mount.id, lost, acknowledged };
+            let request = MetaRequest::ReportLoss { session: self.session(deadline).await?.id(), report };
+            match self.group.call(&request, REPORT, deadline).await? {
+                MetaReply::LossesAcknowledged(count) => Ok(count),
+                _ => Err(unexpected_answer("ReportLoss")),
+            }
+        };
+        match reported.await {
+            Ok(count) => {
+                let mut tally = self.losses.tally.lock();
+                tally.acknowledged = tally.acknowledged.max(count.min(lost));
+            }
+            Err(error) => debug!(%error, "failed to report lost changes to the leader"),
+        }
+    }
+}

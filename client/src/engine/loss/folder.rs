@@ -1,0 +1,200 @@
+//! The recovery folder: data that the cluster did not take, on the local disk. Only the user of the mount process can
+//! read it, and that user already has the client key.
+
+use std::fmt::Write as _;
+use std::fs::{DirBuilder, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tracing::error;
+
+use crate::clock::now;
+
+/// The most that one mount process writes to the local disk, and so also the most that waits in memory.
+const BYTES_MAX: u64 = 1 << 30;
+
+/// What each entry counts besides its data.
+const ENTRY_BYTES: u64 = 4096;
+
+/// The bytes of a file's name that are kept after its number.
+const NAME_BYTES_MAX: usize = 200;
+
+const INDEX: &str = "index.txt";
+
+pub(super) struct Folder {
+    parent: Option<PathBuf>,
+    /// Set when the first entry is written.
+    path: OnceLock<PathBuf>,
+    queue: Mutex<Queue>,
+    /// The number of files so far. Held while entries are written.
+    files: Mutex<u64>,
+}
+
+#[derive(Default)]
+struct Queue {
+    entries: Vec<Entry>,
+    /// Of all entries so far.
+    bytes: u64,
+}
+
+enum Entry {
+    Data { path: String, pieces: Vec<(u64, Bytes)>, size_bytes: u64 },
+    Change(String),
+}
+
+impl Folder {
+    pub fn new(parent: Option<PathBuf>) -> Folder {
+        Folder { parent, path: OnceLock::new(), queue: Mutex::default(), files: Mutex::default() }
+    }
+
+    pub fn path(&self) -> Option<&Path> {
+        self.path.get().map(PathBuf::as_path)
+    }
+
+    pub fn keep_data(self: &Arc<Self>, path: String, pieces: Vec<(u64, Bytes)>, size_bytes: u64) {
+        let bytes = pieces.iter().map(|(_, bytes)| bytes.len() as u64).sum();
+        self.keep(Entry::Data { path, pieces, size_bytes }, bytes);
+    }
+
+    pub fn keep_change(self: &Arc<Self>, what: String) {
+        self.keep(Entry::Change(what), 0);
+    }
+
+    fn keep(self: &Arc<Self>, entry: Entry, bytes: u64) {
+        if self.parent.is_none() {
+            return;
+        }
+        let mut queue = self.queue.lock();
+        if queue.bytes + bytes + ENTRY_BYTES > BYTES_MAX {
+            return error!("cannot keep {}: the recovery folder has reached its size limit", entry.subject());
+        }
+        queue.bytes += bytes + ENTRY_BYTES;
+        queue.entries.push(entry);
+        if queue.entries.len() == 1 {
+            let folder = self.clone();
+            tokio::task::spawn_blocking(move || folder.write_queued());
+        }
+    }
+
+    /// Waits until all entries are on the disk, or have failed.
+    pub async fn written(self: &Arc<Self>) {
+        if self.queue.lock().bytes > 0 {
+            let folder = self.clone();
+            let _ = tokio::task::spawn_blocking(move || folder.write_queued()).await;
+        }
+    }
+
+    fn write_queued(&self) {
+        let mut files = self.files.lock();
+        let entries = std::mem::take(&mut self.queue.lock().entries);
+        for entry in &entries {
+            if let Err(error) = self.write(entry, &mut files) {
+                error!(%error, "cannot keep {} in the recovery folder", entry.subject());
+            }
+        }
+        if let Some(folder) = self.path().filter(|_| !entries.is_empty()) {
+            // One call for all files: a sync of each would take minutes for a large batch.
+            match File::open(folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?)) {
+                Ok(()) => error!("the recovery folder {} lists the lost changes in {INDEX}", folder.display()),
+                Err(error) => error!(%error, "cannot sync the recovery folder {}", folder.display()),
+            }
+        }
+    }
+
+    fn write(&self, entry: &Entry, files: &mut u64) -> io::Result<()> {
+        let folder = self.create()?;
+        let line = match entry {
+            Entry::Change(what) => format!("-\tnot stored\t{what}\n"),
+            Entry::Data { path, pieces, size_bytes } => {
+                *files += 1;
+                let name = file_name(*files, path);
+                let file = File::options().write(true).create_new(true).mode(0o600).open(folder.join(&name))?;
+                pieces.iter().try_for_each(|(offset, bytes)| file.write_all_at(bytes, *offset))?;
+                error!("kept the unsaved data of {path} in {}", folder.join(&name).display());
+                format!("{name}\t{}\t{path}\n", coverage(pieces, *size_bytes))
+            }
+        };
+        File::options().append(true).create(true).mode(0o600).open(folder.join(INDEX))?.write_all(line.as_bytes())
+    }
+
+    /// Never uses an existing directory, whose permissions could be wider.
+    fn create(&self) -> io::Result<&Path> {
+        if let Some(path) = self.path() {
+            // An administrator may have removed it after an earlier loss.
+            if !path.exists() {
+                DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+            }
+            return Ok(path);
+        }
+        let parent = self.parent.as_deref().ok_or(io::ErrorKind::NotFound)?;
+        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+        let path = parent.join(format!("{}-{}-{:08x}", now().secs, std::process::id(), rand::random::<u32>()));
+        DirBuilder::new().mode(0o700).create(&path)?;
+        Ok(self.path.get_or_init(|| path))
+    }
+}
+
+impl Entry {
+    fn subject(&self) -> &str {
+        match self {
+            Entry::Data { path, .. } => path,
+            Entry::Change(what) => what,
+        }
+    }
+}
+
+fn file_name(number: u64, path: &str) -> String {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    let start = (name.len().saturating_sub(NAME_BYTES_MAX)..name.len()).find(|at| name.is_char_boundary(*at));
+    format!("{number}-{}", &name[start.unwrap_or(0)..])
+}
+
+/// `whole`, or the ranges that the pieces cover as `OFFSET+LENGTH`.
+fn coverage(pieces: &[(u64, Bytes)], size_bytes: u64) -> String {
+    let mut ranges: Vec<(u64, u64)> = Vec::new();
+    for (offset, bytes) in pieces {
+        match ranges.last_mut().filter(|(start, len)| *start + *len == *offset) {
+            Some((_, len)) => *len += bytes.len() as u64,
+            None => ranges.push((*offset, bytes.len() as u64)),
+        }
+    }
+    if ranges == [(0, size_bytes)] {
+        return "whole".to_owned();
+    }
+    ranges.iter().fold("bytes".to_owned(), |mut text, (start, len)| {
+        let _ = write!(text, " {start}+{len}");
+        text
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_folder_has_each_piece_at_its_offset_and_only_its_owner_can_read_it() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = Arc::new(Folder::new(Some(parent.path().join("recovery"))));
+        let piece = |offset, text: &'static str| (offset, Bytes::from(text));
+        folder.keep_data("/mnt/d/new".into(), vec![piece(0, "ab"), piece(2, "c")], 3);
+        folder.keep_data(format!("/mnt/{}", "é".repeat(127)), vec![piece(2, "x")], 9);
+        folder.keep_change("the removal of /mnt/old".into());
+        folder.written().await;
+        let (path, long) = (folder.path().unwrap(), format!("2-{}", "é".repeat(100)));
+        assert_eq!(fs::read(path.join("1-new")).unwrap(), b"abc");
+        assert_eq!(fs::read(path.join(&long)).unwrap(), b"\0\0x");
+        let index = fs::read_to_string(path.join(INDEX)).unwrap();
+        let states: Vec<_> = index.lines().map(|line| line.split('\t').nth(1).unwrap()).collect();
+        assert_eq!(states, ["whole", "bytes 2+1", "not stored"]);
+        for name in ["..", ".", "1-new", INDEX] {
+            assert_eq!(fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
+        }
+    }
+}

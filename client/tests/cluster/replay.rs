@@ -1,0 +1,173 @@
+//! A mount stores the pending changes of an expired session, or keeps them in its recovery folder.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_client::internal::{MountInfo, loss_summary, serve_mount};
+use dfs_client::{Dfs, MakeOptions, OpenMode};
+use dfs_proto::msg::meta::NewNode;
+use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr};
+use tempfile::TempDir;
+
+use crate::fake::Cluster;
+use crate::private::{private_directory, rename, write};
+use crate::{ROOT, behind, name, read_elsewhere};
+
+/// Short, so that a test can wait for the time after which changes count as another client's.
+const LEASE: Duration = Duration::from_secs(3);
+
+struct Mount {
+    dfs: Dfs,
+    /// `/own`, which is private to the mount.
+    directory: InodeId,
+    recovery: TempDir,
+}
+
+impl Mount {
+    /// With these files stored, each with its name as its content.
+    async fn start(cluster: &Cluster, files: &[&'static str], holds_locks: bool) -> Mount {
+        let (dfs, recovery) = (cluster.client_with(behind()).await, TempDir::new().unwrap());
+        let info = MountInfo {
+            root: InodeId::ROOT,
+            mountpoint: "/mnt".into(),
+            recovery: Some(recovery.path().to_owned()),
+            holds_locks: Box::new(move || holds_locks),
+        };
+        serve_mount(&dfs, info);
+        let mount = Mount { directory: private_directory(&dfs).await, dfs, recovery };
+        for file in files {
+            mount.write(file, file).await;
+        }
+        mount.dfs.store_all().await.unwrap();
+        mount
+    }
+
+    async fn write(&self, file: &str, text: &'static str) {
+        write(&self.dfs, self.directory, file, &Bytes::from(text)).await.unwrap();
+    }
+
+    async fn rename(&self, from: &str, to: &str) {
+        rename(&self.dfs, self.directory, from, to).await.unwrap();
+    }
+
+    /// The data in the recovery folder, by the path that its index gives.
+    fn kept(&self) -> BTreeMap<String, String> {
+        let folder = fs::read_dir(self.recovery.path()).unwrap().next().unwrap().unwrap().path();
+        let index = fs::read_to_string(folder.join("index.txt")).unwrap();
+        let lines = index.lines().map(|line| line.split('\t').collect::<Vec<_>>()).filter(|line| line[0] != "-");
+        lines.map(|line| (line[2].to_owned(), fs::read_to_string(folder.join(line[0])).unwrap())).collect()
+    }
+}
+
+async fn expect(cluster: &Cluster, files: &[(&str, &str)]) {
+    for (file, text) in files {
+        assert_eq!(read_elsewhere(cluster, &format!("/own/{file}")).await, text.as_bytes(), "{file}");
+    }
+}
+
+#[tokio::test]
+async fn every_kind_of_pending_change_is_stored() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let mount = Mount::start(&cluster, &["saved", "removed", "patched"], false).await;
+    let (dfs, directory) = (&mount.dfs, mount.directory);
+    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    for text in ["first", "second"] {
+        mount.write("tmp", text).await;
+        mount.rename("tmp", "saved").await;
+    }
+    let made = dfs.make(&ROOT, directory, &name("sub"), NewNode::Directory, 0o755, MakeOptions::default()).await;
+    let sub = made.unwrap().attr.inode;
+    write(dfs, sub, "new", &Bytes::from("new")).await.unwrap();
+    let new = dfs.lookup(&ROOT, sub, &name("new")).await.unwrap().inode;
+    dfs.setattr(&ROOT, new, SetAttr { mode: Some(0o400), ..SetAttr::default() }, None).await.unwrap();
+    dfs.link(&ROOT, new, directory, &name("link")).await.unwrap();
+    dfs.unlink(&ROOT, directory, &name("removed")).await.unwrap();
+    let patched = dfs.lookup(&ROOT, directory, &name("patched")).await.unwrap().inode;
+    let open = dfs.open(&ROOT, patched, OpenMode::WRITE).await.unwrap();
+    open.write(0, Bytes::from("m")).await.unwrap();
+    cluster.namenode.expire(SessionId(1));
+    drop(held);
+
+    open.sync().await.unwrap();
+    dfs.store_all().await.unwrap();
+    expect(&cluster, &[("saved", "second"), ("sub/new", "new"), ("link", "new"), ("patched", "matched")]).await;
+    let entries = dfs.read_dir(&ROOT, directory, 0, 100, false).await.unwrap().entries;
+    let mut names: Vec<_> = entries.iter().map(|entry| entry.name.to_string()).collect();
+    names.sort();
+    assert_eq!(names, ["link", "patched", "saved", "sub"]);
+    let link = dfs.lookup(&ROOT, directory, &name("link")).await.unwrap();
+    assert_eq!((link.mode, link.nlink, loss_summary(dfs)), (0o400, 2, None));
+    open.write(0, Bytes::from("l")).await.unwrap();
+    open.close().await.unwrap();
+    expect(&cluster, &[("patched", "latched")]).await;
+}
+
+#[tokio::test]
+async fn a_batch_whose_reply_was_lost_is_not_applied_twice() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let mount = Mount::start(&cluster, &["log", "log.1"], false).await;
+    let held = cluster.namenode.sequences.write().await;
+    mount.write("new", "new").await;
+    mount.rename("log.1", "log.2").await;
+    mount.rename("log", "log.1").await;
+    *cluster.namenode.swallow.lock() = 1000;
+    drop(held);
+    while !cluster.namenode.files().keys().any(|path| path.ends_with("new")) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    cluster.namenode.expire(SessionId(1));
+    *cluster.namenode.swallow.lock() = 0;
+
+    mount.dfs.store_all().await.unwrap();
+    expect(&cluster, &[("new", "new"), ("log.1", "log"), ("log.2", "log.1")]).await;
+}
+
+#[tokio::test]
+async fn changes_of_another_client_win_and_the_recovery_folder_has_the_rest() {
+    let cluster = Cluster::start_with_lease(3, LEASE).await;
+    let mount = Mount::start(&cluster, &["saved", "removed"], false).await;
+    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    mount.write("tmp", "our save").await;
+    mount.rename("tmp", "saved").await;
+    mount.write("both", "our file").await;
+    mount.write("alone", "alone").await;
+    mount.dfs.unlink(&ROOT, mount.directory, &name("removed")).await.unwrap();
+    *cluster.namenode.unheard.lock() = Some(SessionId(1));
+    // The leader would not end the session earlier.
+    tokio::time::sleep(LEASE).await;
+    cluster.namenode.expire(SessionId(1));
+    drop(held);
+    let other = cluster.client().await;
+    for file in ["saved", "both", "removed"] {
+        write(&other, mount.directory, file, &Bytes::from("theirs")).await.unwrap();
+    }
+    *cluster.namenode.unheard.lock() = None;
+
+    assert_eq!(mount.dfs.sync_names().await.unwrap_err().kind, ErrorKind::SessionExpired);
+    assert_eq!(mount.dfs.store_all().await.unwrap_err().kind, ErrorKind::SessionExpired);
+    mount.dfs.store_all().await.unwrap();
+    expect(&cluster, &[("saved", "theirs"), ("both", "theirs"), ("removed", "theirs"), ("alone", "alone")]).await;
+    let kept = [("/mnt/own/both", "our file"), ("/mnt/own/saved", "our save")];
+    assert_eq!(mount.kept(), kept.map(|(path, text)| (path.to_owned(), text.to_owned())).into());
+    assert!(loss_summary(&mount.dfs).unwrap().starts_with("5 acknowledged changes"));
+}
+
+#[tokio::test]
+async fn open_files_are_not_written_after_the_mount_has_lost_a_lock() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
+    let mount = Mount::start(&cluster, &["database"], true).await;
+    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    mount.write("closed", "closed").await;
+    let inode = mount.dfs.lookup(&ROOT, mount.directory, &name("database")).await.unwrap().inode;
+    let open = mount.dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap();
+    open.write(0, Bytes::from("late")).await.unwrap();
+    cluster.namenode.expire(SessionId(1));
+    drop(held);
+
+    assert_eq!(open.sync().await.unwrap_err().kind, ErrorKind::SessionExpired);
+    assert!(mount.dfs.store_all().await.is_err());
+    expect(&cluster, &[("database", "database"), ("closed", "closed")]).await;
+    assert_eq!(mount.kept()["/mnt/own/database"], "late");
+}

@@ -1,0 +1,154 @@
+//! A mount with write-behind refuses what the cluster has no space for, and reports whatever it loses.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use dfs_cluster::fault::{self, poll_until};
+use dfs_cluster::{Cluster, Fault};
+
+use crate::bed::{Bed, DEADLINE, promised};
+
+fn content(number: usize, len: usize) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    blake3::Hasher::new().update(&number.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes
+}
+
+/// A local directory that is moved to a mount.
+struct Photos {
+    source: PathBuf,
+    target: PathBuf,
+    count: usize,
+    len: usize,
+}
+
+impl Photos {
+    fn new(bed: &Bed, mount: usize, count: usize, len: usize) -> Photos {
+        let name = format!("photos{mount}");
+        let source = bed.dir.path().join(&name);
+        fs::create_dir(&source).unwrap();
+        (0..count).for_each(|number| fs::write(source.join(number.to_string()), content(number, len)).unwrap());
+        Photos { source, target: bed.cluster.mount(mount).join(name), count, len }
+    }
+
+    /// Runs `mv`, and returns whether it succeeded. In either case one side must have every file.
+    fn moved(&self) -> bool {
+        let mut command = Command::new("mv");
+        let output =
+            command.args([&self.source, &self.target]).env("LC_ALL", "C").stdin(Stdio::null()).output().unwrap();
+        let (is_moved, said) = (output.status.success(), String::from_utf8_lossy(&output.stderr));
+        assert!(is_moved || said.contains("No space left on device"), "{said}");
+        if is_moved {
+            sync(self.target.parent().unwrap()).unwrap();
+        }
+        for number in 0..self.count {
+            let path = if is_moved { &self.target } else { &self.source }.join(number.to_string());
+            assert!(fs::read(&path).unwrap() == content(number, self.len), "{} is damaged", path.display());
+        }
+        is_moved
+    }
+}
+
+fn sync(path: &Path) -> std::io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+fn free_bytes(mount: &Path) -> u64 {
+    let stat = rustix::fs::statvfs(mount).unwrap();
+    stat.f_bavail * stat.f_frsize
+}
+
+/// Takes space on the disk of every datanode until about `left` bytes are free.
+fn fill_disks(cluster: &Cluster, left: u64) {
+    for node in cluster.status().unwrap()["datanodes"].as_array().unwrap() {
+        let volume = &node["volumes"][0];
+        let ballast = File::create(Path::new(volume["path"].as_str().unwrap()).join("ballast")).unwrap();
+        let bytes = volume["free_bytes"].as_u64().unwrap() - left;
+        rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+    }
+    let is_seen = |node: &serde_json::Value| node["volumes"][0]["free_bytes"].as_u64().unwrap() <= left + (1 << 20);
+    let all_seen = || Ok(cluster.status()?["datanodes"].as_array().unwrap().iter().all(is_seen));
+    poll_until(DEADLINE, "the leader sees the ballast", all_seen).unwrap();
+}
+
+#[test]
+fn mv_into_a_full_cluster_fails_and_keeps_the_originals() {
+    promised("A full cluster gives `ENOSPC` from `write` or `close`, however long the mount has been idle.");
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &["--fs", "xfs:400M"]);
+    let log = bed.cluster.mount(1).join("log");
+    let mut appender = File::options().append(true).create(true).open(&log).unwrap();
+    fill_disks(&bed.cluster, 40 << 20);
+    // Neither mount has been refused anything yet.
+    let photos = Photos::new(&bed, 0, 20, 100 << 10);
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert_eq!(appender.write(b"line\n").unwrap_err().kind(), ErrorKind::StorageFull));
+        assert!(!photos.moved());
+    });
+    assert_eq!(free_bytes(&bed.mount()), 0);
+    // The mount refused the writes, so it has lost nothing.
+    sync(&bed.mount()).unwrap();
+    assert_eq!(bed.cluster.status().unwrap()["lost_changes"], serde_json::json!([]));
+}
+
+#[test]
+fn two_mounts_that_fill_the_cluster_with_mv_lose_no_file() {
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &["--fs", "xfs:400M"]);
+    fill_disks(&bed.cluster, 72 << 20);
+    let photos = [0, 1].map(|mount| Photos::new(&bed, mount, 400, 200 << 10));
+    let moved = std::thread::scope(|scope| {
+        photos.each_ref().map(|photos| scope.spawn(|| photos.moved())).map(|mv| mv.join().unwrap())
+    });
+    assert!(moved.contains(&false), "the disks took more than they have space for");
+}
+
+fn pause_datanodes(cluster: &Cluster) -> Vec<Fault<'_>> {
+    cluster.datanodes().iter().map(|node| fault::process::pause(cluster, node).unwrap()).collect()
+}
+
+#[test]
+fn a_paused_mount_stores_what_no_other_client_changed_and_reports_the_rest() {
+    promised("it stores its pending changes in a new session, except those that conflict with another client's");
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &[]);
+    let (cluster, here, there) = (&bed.cluster, bed.mount().join("d"), bed.cluster.mount(1).join("d"));
+    fs::create_dir(&here).unwrap();
+    fs::write(here.join("saved"), "old").unwrap();
+    sync(&bed.mount()).unwrap();
+    fs::write(here.join("tmp"), "saved").unwrap();
+    fs::rename(here.join("tmp"), here.join("saved")).unwrap();
+    // Without datanodes the following files stay pending. Their closes return, because space is reserved.
+    let datanodes = pause_datanodes(cluster);
+    fs::write(here.join("new"), "new").unwrap();
+    fs::write(here.join("both"), "ours").unwrap();
+    let paused = fault::process::pause(cluster, "m1").unwrap();
+    datanodes.into_iter().for_each(|fault| fault.undo().unwrap());
+    // This waits for the end of the lease.
+    fs::write(there.join("both"), "theirs").unwrap();
+    sync(&there.join("both")).unwrap();
+    paused.undo().unwrap();
+
+    let synced = [sync(&here), sync(&here), sync(&bed.mount()), sync(&bed.mount())].map(|synced| synced.is_ok());
+    for directory in [&here, &there] {
+        let read = ["saved", "new", "both"].map(|name| fs::read_to_string(directory.join(name)).ok());
+        assert_eq!(read, ["saved", "new", "theirs"].map(|text| Some(text.to_owned())));
+    }
+    assert_eq!(synced, [false, true, false, true], "`fsync` and a sync of the mount each fail once");
+
+    let log = cluster.log_since("m1", 0);
+    let prefix = format!("kept the unsaved data of {} in ", here.join("both").display());
+    let kept = log.lines().find_map(|line| line.split_once(&prefix)).unwrap_or_else(|| panic!("{log}")).1;
+    let (kept, folder) = (Path::new(kept), Path::new(kept).parent().unwrap());
+    let (data, mode) = (fs::read_to_string(kept).unwrap(), fs::metadata(folder).unwrap().permissions().mode());
+    fs::remove_dir_all(folder).unwrap();
+    assert_eq!((data.as_str(), mode & 0o777), ("ours", 0o700));
+
+    let unmounted = cluster.output(["umount", bed.mount().to_str().unwrap()]).unwrap();
+    let said = String::from_utf8_lossy(&unmounted.stderr);
+    assert!(!unmounted.status.success() && said.contains("is unmounted, but has lost changes"), "{said}");
+    let status = cluster.status().unwrap();
+    assert!(status["health"] == "HEALTH_WARN" && status["lost_changes"][0]["count"].as_u64() > Some(0), "{status}");
+    cluster.run(["clients", "--clear-losses"]).unwrap();
+    assert_eq!(cluster.status().unwrap()["lost_changes"], serde_json::json!([]));
+}

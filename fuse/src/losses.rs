@@ -1,0 +1,19 @@
+//! Where a mount keeps data that it could not store, and how the `dfs` command learns of the loss.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+/// A virtual extended attribute that describes the mount's losses. It is empty if there are none, and is not listed.
+pub const LOSSES_ATTRIBUTE: &str = "system.dfs.losses";
+
+static RECOVERY: OnceLock<PathBuf> = OnceLock::new();
+
+/// Sets the local directory in which the mounts of this process create their recovery folders. Only the first call has
+/// an effect.
+pub fn set_recovery_directory(path: PathBuf) {
+    RECOVERY.get_or_init(|| path);
+}
+
+pub(crate) fn recovery_directory() -> Option<PathBuf> {
+    RECOVERY.get().cloned()
+}

@@ -1,0 +1,88 @@
+//! Reserves space for the buffered writes of sessions, and takes their reports of lost writes.
+
+use dfs_meta::{Fault, View, query, rows, scope};
+use dfs_proto::limits::CHUNK_MAX;
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::meta::{MetaReply, Op, StatFs};
+use dfs_proto::msg::write_behind::{LossReport, LostChanges, SpaceReply, SpaceRequest};
+use dfs_proto::{ErrorKind, NodeId, SessionId, WireError};
+use tokio::time::Instant;
+
+use super::client::heard;
+use crate::leader::{Allocating, Capacity, writable_bytes};
+use crate::namenode::Namenode;
+
+pub async fn reserve(
+    namenode: &Namenode,
+    holder: NodeId,
+    session: SessionId,
+    mut request: SpaceRequest,
+) -> Result<MetaReply, WireError> {
+    heard(namenode, holder, session).await?;
+    if namenode.read(|view| scope::of_key(view, holder))??.read_only {
+        return Err(WireError::new(ErrorKind::ReadOnly, "a read-only key cannot reserve space"));
+    }
+    let capacity = capacity(namenode)?();
+    let required = capacity.min_copies.min(request.replication.into());
+    let accepting =
+        || capacity.nodes.iter().map(|(view, _)| view).filter(|view| view.liveness == Liveness::Live && view.writable);
+    let with_space = accepting().filter(|view| view.roomiest_bytes >= u64::from(CHUNK_MAX)).count();
+    let is_full = namenode.reserve.is_short() || with_space < required && accepting().count() >= required;
+    if is_full {
+        request.wanted_bytes = 0;
+    }
+    let granted = namenode.space.reserve(session, &request, &capacity, Instant::now());
+    Ok(MetaReply::Space(if is_full { SpaceReply::Full } else { SpaceReply::Granted(granted) }))
+}
+
+/// Refuses an allocation that could take reserved space. The caller keeps the result until the chunks are recorded.
+pub fn admit<'a>(namenode: &'a Namenode, session: SessionId, op: &Op) -> Result<Option<Allocating<'a>>, WireError> {
+    let Op::AllocateChunks { count, .. } = op else { return Ok(None) };
+    match namenode.space.admit(session, u64::from(*count), capacity(namenode)?, Instant::now()) {
+        Some(allocating) => Ok(Some(allocating)),
+        // Not `NoSpace`, because the client should try again: a nearly full cluster renews no reservations.
+        None => Err(WireError::new(ErrorKind::TooFewNodes, "other clients have reserved the remaining free space")),
+    }
+}
+
+/// Returns a function, because most allocations are admitted without a look at the datanodes.
+fn capacity(namenode: &Namenode) -> Result<impl FnOnce() -> Capacity, WireError> {
+    let roster = namenode.roster()?;
+    let min_copies = namenode.read(rows::config)?.map_or(1, |config| usize::from(config.min_copies));
+    Ok(move || {
+        let views = namenode.nodes.for_placement(&roster.ids, &roster.duties, Instant::now());
+        Capacity { nodes: views.into_iter().zip(namenode.nodes.space(&roster.ids)).collect(), min_copies }
+    })
+}
+
+/// The answer to `Query::StatFs`. Free space that cannot be written counts as used.
+pub fn stat_fs(namenode: &Namenode, view: &dyn View) -> Result<StatFs, Fault> {
+    let roster = namenode.state.roster()?;
+    let nodes = namenode.nodes.for_statfs(&roster.ids, Instant::now());
+    let mut stat = query::stat_fs(view, &nodes)?;
+    let accepting =
+        nodes.iter().filter(|node| node.liveness == Liveness::Live && !roster.duties.contains_key(&node.node));
+    let (replication, min_copies) =
+        rows::config(view)?.map_or((1, 1), |config| (config.default_replication, config.min_copies));
+    let writable =
+        writable_bytes(accepting.map(|node| node.free_bytes).collect(), replication.into(), min_copies.into());
+    stat.free_bytes = if namenode.reserve.is_short() { 0 } else { stat.free_bytes.min(writable) };
+    Ok(stat)
+}
+
+pub async fn loss_reported(
+    namenode: &Namenode,
+    holder: NodeId,
+    session: SessionId,
+    report: LossReport,
+) -> Result<MetaReply, WireError> {
+    heard(namenode, holder, session).await?;
+    let description = namenode.read(|view| rows::session(view, session))?.map(|row| row.description);
+    Ok(MetaReply::LossesAcknowledged(namenode.losses.report(holder, description.unwrap_or_default(), report)))
+}
+
+pub async fn losses(namenode: &Namenode, acknowledge: bool) -> Result<Vec<LostChanges>, WireError> {
+    namenode.leading()?;
+    namenode.read_barrier().await?;
+    Ok(namenode.losses.list(acknowledge))
+}
