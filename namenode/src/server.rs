@@ -29,6 +29,7 @@ mod write_behind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::internal::Effects;
 use dfs_meta::rows;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
@@ -36,10 +37,10 @@ use dfs_proto::msg::console::ConsoleRequest;
 use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::msg::upgrade::UpgradeRequest;
-use dfs_proto::{ErrorKind, InodeId, PeerIdentity, Role, WireError};
+use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
 use tokio::runtime::Handle;
@@ -371,7 +372,8 @@ fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
         MetaRequest::OpenSession { .. } => ("open session", None, None),
         MetaRequest::Renew { session } => ("renew", Some(session), None),
         MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } => {
-            (client::op_name(op), Some(&id.session), inode_of_op(op).map(|inode| inode.0))
+            let effects = Effects::of(op);
+            (effects.name, Some(&id.session), effects.subject.map(|inode| inode.0))
         }
         MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => {
             ("query", Some(session), query.inode().map(|inode| inode.0))
@@ -391,46 +393,6 @@ fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
         MetaRequest::Admin(_) => ("admin", None, None),
     };
     (kind, session.map(|session| session.0), inode)
-}
-
-fn inode_of_op(op: &Op) -> Option<InodeId> {
-    match op {
-        Op::Make { parent, .. }
-        | Op::MakeMasked { parent, .. }
-        | Op::MakeNameless { directory: parent, .. }
-        | Op::MakeLeased { parent, .. }
-        | Op::MakeDelegated { parent, .. }
-        | Op::Publish { parent, .. }
-        | Op::UnlinkIf { parent, .. }
-        | Op::RemoveTree { parent, .. }
-        | Op::Unlink { parent, .. }
-        | Op::Rmdir { parent, .. } => Some(*parent),
-        Op::Rename { from_parent, .. } => Some(*from_parent),
-        Op::Link { inode, .. }
-        | Op::Concat { inode, .. }
-        | Op::Lease { inode, .. }
-        | Op::SetAttr { inode, .. }
-        | Op::Fallocate { inode, .. }
-        | Op::CloneRange { inode, .. }
-        | Op::Open { inode, .. }
-        | Op::Lock { inode, .. }
-        | Op::LockFenced { inode, .. }
-        | Op::Unlock { inode, .. }
-        | Op::SetXattr { inode, .. }
-        | Op::RemoveXattr { inode, .. }
-        | Op::BeginJournal { inode, .. }
-        | Op::Passed { directory: inode, .. } => Some(*inode),
-        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.first().map(|file| file.inode),
-        Op::Delegate(request) => Some(request.directory),
-        Op::Share { inodes } | Op::Return { inodes } => inodes.first().copied(),
-        Op::Release { .. }
-        | Op::RenewLeases { .. }
-        | Op::AllocateChunks { .. }
-        | Op::CloseSession
-        | Op::NoteReads { .. }
-        | Op::Reserve { .. }
-        | Op::Sequence { .. } => None,
-    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dfs_meta::internal::Effects;
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query, RenameMode, Revocation, RevocationDone, Told};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId, WireError};
@@ -110,20 +111,17 @@ impl Watch {
 
     /// An own change is about to be sent. What it names is not answered from memory until the result is dropped.
     pub fn changing(&self, op: &Op) -> Changing<'_> {
-        let mut concerned = named_in(op);
+        let effects = Effects::of(op);
+        let mut concerned = Concerned { inodes: effects.inode.into_iter().collect(), names: effects.owned_entries() };
         // A resolved path shows committed data only, so a commit outdates it.
-        if let Op::Commit { files, .. } | Op::CommitHashed { files, .. } = op
-            && self.caches_paths()
-        {
-            concerned.inodes.extend(files.iter().map(|file| file.inode));
+        if !effects.commits.is_empty() && self.caches_paths() {
+            concerned.inodes.extend(effects.commits.iter().map(|file| file.inode));
         }
         let mut memory = self.memory.lock();
         memory.change_begins(&mut concerned);
         // Before the life is looked at: see `Watch::over`.
         let asked = memory.ask(Moment::now());
-        let removes = matches!(op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. })
-            || matches!(op, Op::UnlinkIf { .. } | Op::RemoveTree { .. } | Op::Publish { .. })
-            || matches!(op, Op::Concat { .. } | Op::MakeLeased { replace: true, .. });
+        let removes = effects.may_remove;
         Changing { watch: self, concerned, asked, removes, moves_from: moves_from(op), is_in_doubt: false }
     }
 
@@ -223,53 +221,6 @@ impl Drop for Changing<'_> {
             memory.suspend(Moment::now() + IN_DOUBT);
         }
     }
-}
-
-/// Inodes that the operation names, and names in directories. Commits are not among them: of bytes that it has
-/// written itself a client knows more than the namenode, and it says so in every attribute it shows.
-fn named_in(op: &Op) -> Concerned {
-    let (inodes, names) = match op {
-        Op::Make { parent, name, .. }
-        | Op::MakeMasked { parent, name, .. }
-        | Op::Unlink { parent, name, .. }
-        | Op::UnlinkIf { parent, name, .. }
-        | Op::RemoveTree { parent, name, .. }
-        | Op::MakeLeased { parent, name, .. }
-        | Op::MakeDelegated { parent, name, .. }
-        | Op::Rmdir { parent, name } => (Vec::new(), vec![(*parent, name.clone())]),
-        Op::Link { inode, parent, name } | Op::Publish { inode, parent, name, .. } => {
-            (vec![*inode], vec![(*parent, name.clone())])
-        }
-        Op::Concat { inode, sources } => (vec![*inode], sources.clone()),
-        Op::MakeNameless { .. } | Op::Lease { .. } | Op::RenewLeases { .. } => (Vec::new(), Vec::new()),
-        Op::Rename { from_parent, from_name, to_parent, to_name, .. } => {
-            (Vec::new(), vec![(*from_parent, from_name.clone()), (*to_parent, to_name.clone())])
-        }
-        Op::SetAttr { inode, .. }
-        | Op::Fallocate { inode, .. }
-        | Op::CloneRange { inode, .. }
-        | Op::SetXattr { inode, .. }
-        | Op::RemoveXattr { inode, .. } => (vec![*inode], Vec::new()),
-        Op::Commit { .. }
-        | Op::CommitHashed { .. }
-        | Op::Release { .. }
-        | Op::AllocateChunks { .. }
-        | Op::CloseSession
-        | Op::NoteReads { .. }
-        // Nobody but this session knew what these change, and it has not learned it from answers.
-        | Op::Open { .. }
-        | Op::Passed { .. }
-        | Op::Reserve { .. }
-        | Op::Sequence { .. }
-        | Op::Share { .. }
-        | Op::Delegate(_)
-        | Op::Return { .. }
-        | Op::BeginJournal { .. }
-        | Op::Lock { .. }
-        | Op::LockFenced { .. }
-        | Op::Unlock { .. } => (Vec::new(), Vec::new()),
-    };
-    Concerned { inodes, names }
 }
 
 fn moves_from(op: &Op) -> Vec<InodeId> {

@@ -18,6 +18,8 @@ pub mod extents;
 pub mod fsck;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+#[doc(hidden)]
+pub mod internal;
 pub mod lifecycle;
 pub mod locks;
 pub mod past;
@@ -43,6 +45,7 @@ mod bitmap;
 mod chunks;
 mod dedup;
 mod deprecated;
+mod effects;
 mod hashes;
 mod local;
 #[cfg(test)]

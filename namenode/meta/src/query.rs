@@ -159,7 +159,37 @@ pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Resu
             vec![(source_grant, *source, false), (grant, *inode, true)]
         }
         Op::NoteReads { reads } => reads.iter().map(|read| (&read.grant, read.inode, false)).collect(),
-        _ => return Ok(Ok(())),
+        // A step can use a grant that an earlier step returns, so `apply` checks the steps of a restricted key.
+        Op::Sequence { .. } => return Ok(Ok(())),
+        Op::SetAttr { grant: None, .. }
+        | Op::Make { .. }
+        | Op::Link { .. }
+        | Op::Unlink { .. }
+        | Op::Rmdir { .. }
+        | Op::Rename { .. }
+        | Op::Release { .. }
+        | Op::AllocateChunks { .. }
+        | Op::CloseSession
+        | Op::Lock { .. }
+        | Op::Unlock { .. }
+        | Op::MakeMasked { .. }
+        | Op::SetXattr { .. }
+        | Op::RemoveXattr { .. }
+        | Op::Reserve { .. }
+        | Op::Open { .. }
+        | Op::Share { .. }
+        | Op::Passed { .. }
+        | Op::LockFenced { .. }
+        | Op::MakeNameless { .. }
+        | Op::Publish { .. }
+        | Op::UnlinkIf { .. }
+        | Op::Concat { .. }
+        | Op::RemoveTree { .. }
+        | Op::MakeLeased { .. }
+        | Op::Lease { .. }
+        | Op::RenewLeases { .. }
+        | Op::Delegate(_)
+        | Op::Return { .. } => return Ok(Ok(())),
     };
     let keys = rows::capability_keys(view)?.0;
     Ok(grants.into_iter().try_for_each(|(grant, inode, write)| {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::internal::Effects;
 use dfs_meta::rows;
 use dfs_meta::top_level::Link;
 use dfs_proto::limits::NODE_NAME_MAX;
@@ -13,7 +14,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name, NodeId, SessionId, WireError
 use dfs_rpc::Connection;
 use tokio::time::Instant;
 
-use super::{client, inode_of_op};
+use super::client;
 use crate::activity::Work;
 use crate::namenode::Namenode;
 
@@ -80,7 +81,7 @@ impl Pending {
             }
             _ => {}
         }
-        self.work.loads.push((inode_of_op(op), load));
+        self.work.loads.push((Effects::of(op).subject, load));
         let files = match op {
             Op::Commit { files, .. } | Op::CommitHashed { files, .. } => &files[..],
             Op::MakeDelegated { earlier, .. } => &earlier.files[..],

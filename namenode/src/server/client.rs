@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use dfs_meta::internal::Effects;
 use dfs_meta::locks::Holder;
 use dfs_meta::private::{self, Touched};
 use dfs_meta::query::{self, Asker};
@@ -10,7 +11,7 @@ use dfs_meta::rows;
 use dfs_meta::{Body, Reply, scope};
 use dfs_proto::limits::{GROUPS_MAX, LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
 use dfs_proto::msg::admin::Liveness;
-use dfs_proto::msg::meta::{Answer, LockOwner, MetaReply, Op, OpReply, Query, RenameMode, RevocationDone, Told};
+use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query, RevocationDone, Told};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{
     Attr, Caller, ChunkId, Epoch, ErrorKind, FileKind, InodeId, Name, NodeId, RequestId, SessionId, WireError,
@@ -173,7 +174,11 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     }
     check_caller(&caller)?;
     heard(namenode, holder, id.session).await?;
-    let name = op_name(&op);
+    let effects = Effects::of(&op);
+    let Effects { name, grows, locks, returns_delegation, detaches_tree, closes_session, .. } = effects;
+    let watching = life.filter(|_| effects.reports_entries).map(|life| (life, effects.owned_entries()));
+    let [opened, unlinked] =
+        [effects.opens, effects.unlinks].map(|entry| entry.map(|(parent, name)| (parent, name.clone())));
     let refused = |error: &WireError| {
         info!(
             target: "audit", request = id.number, session = %id.session, uid = caller.uid, op = name, %error,
@@ -190,7 +195,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         .inspect_err(refused)?;
     super::safe_mode::check(namenode, &op).inspect_err(refused)?;
     let turn = allocation_turn(namenode, &op).await;
-    let placed = require_room(namenode, &op).and_then(|()| place(namenode, &op, from));
+    let placed = require_room(namenode, grows).and_then(|()| place(namenode, &op, from));
     let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));
     let (placement, allocating) = match admitted {
         Ok(admitted) => admitted,
@@ -198,22 +203,13 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Err(_) if namenode.read(|view| rows::has_reply(view, id))? => (Vec::new(), None),
         Err(error) => return Err(error).inspect_err(refused),
     };
-    let detaches = matches!(op, Op::RemoveTree { .. });
     let delegating = match &mut op {
         Op::Delegate(request) => Some(Box::new(super::delegations::prepare(namenode, id, request).await?) as Kept),
         _ => None,
     };
-    let closes = matches!(op, Op::CloseSession);
-    let shares = matches!(op, Op::Share { .. } | Op::Return { .. } | Op::Unlock { owner: LockOwner::DELEGATION, .. })
-        || matches!(op, Op::MakeDelegated { .. });
-    let locks = match &op {
-        Op::Lock { inode, claim } | Op::LockFenced { inode, claim } => Some((*inode, *claim)),
-        _ => None,
-    };
-    let watching = life.map(|life| (life, names_in(&op)));
     // Both count until the command is decided, also if nobody waits for it so long.
-    let making = opened_name(&op).map(|name| Arc::new(namenode.opens.making(name)));
-    let (kept, command): (Option<Kept>, _) = match removed_name(&op) {
+    let making = opened.map(|name| Arc::new(namenode.opens.making(name)));
+    let (kept, command): (Option<Kept>, _) = match unlinked {
         Some(name) => {
             let expected = namenode.read(|view| rows::dentry(view, name.0, &name.1))?.map(|entry| entry.inode);
             let (guard, Knowledge { holders, undecided }) = namenode.opens.remove(name, expected);
@@ -244,13 +240,13 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         opens::opened(namenode, id.session, attr.inode).await.inspect_err(refused)?;
     }
     drop(making);
-    if detaches {
+    if detaches_tree {
         namenode.removal_wanted.notify_one();
     }
-    if shares {
+    if returns_delegation {
         namenode.recalls.shared();
     }
-    if closes {
+    if closes_session {
         namenode.sessions.closed(id.session);
         namenode.opens.ended(id.session);
         namenode.space.session_ended(id.session);
@@ -276,23 +272,6 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     })
 }
 
-/// The names that an operation makes or takes away.
-fn names_in(op: &Op) -> Vec<(InodeId, Name)> {
-    match op {
-        Op::Make { parent, name, .. }
-        | Op::MakeMasked { parent, name, .. }
-        | Op::MakeDelegated { parent, name, .. }
-        | Op::MakeLeased { parent, name, .. }
-        | Op::Link { parent, name, .. }
-        | Op::Unlink { parent, name, .. }
-        | Op::Rmdir { parent, name } => vec![(*parent, name.clone())],
-        Op::Rename { from_parent, from_name, to_parent, to_name, .. } => {
-            vec![(*from_parent, from_name.clone()), (*to_parent, to_name.clone())]
-        }
-        _ => Vec::new(),
-    }
-}
-
 /// What these names lead to and what their directories are, as an answer to be remembered: the session need not ask
 /// for what its own change has made it forget. `None` if it may not remember it, or may not see all of it.
 async fn tell(
@@ -303,9 +282,6 @@ async fn tell(
     life: u64,
     names: &[(InodeId, Name)],
 ) -> Result<Option<(Vec<Told>, u32)>, WireError> {
-    if names.is_empty() {
-        return Ok(None);
-    }
     let look = || {
         let asker = Asker { caller, session, holder, now: namenode.consensus.now() };
         namenode.read(|view| told(view, &asker, names, &|node| namenode.liveness(node)))
@@ -368,53 +344,13 @@ fn told(
     Ok(Some(all))
 }
 
-/// The name that an operation opens what it finds or makes under.
-fn opened_name(op: &Op) -> Option<(InodeId, Name)> {
-    match op {
-        Op::Make { parent, name, open: Some(_), .. }
-        | Op::MakeMasked { parent, name, open: Some(_), .. }
-        | Op::MakeDelegated { parent, name, .. } => Some((*parent, name.clone())),
-        _ => None,
-    }
-}
-
-/// The name that an operation may take from a file.
-fn removed_name(op: &Op) -> Option<(InodeId, Name)> {
-    match op {
-        Op::Unlink { parent, name, .. }
-        | Op::UnlinkIf { parent, name, .. }
-        | Op::Publish { parent, name, .. }
-        | Op::MakeLeased { parent, name, replace: true, .. } => Some((*parent, name.clone())),
-        Op::Rename { to_parent, to_name, mode: RenameMode::Replace, .. } => Some((*to_parent, to_name.clone())),
-        _ => None,
-    }
-}
-
 /// Refuses what makes the state grow while this namenode's disk is nearly full. What was begun is finished, and
 /// whatever may make room goes on.
-fn require_room(namenode: &Namenode, op: &Op) -> Result<(), WireError> {
-    match grows(op) && namenode.reserve.is_short() {
+fn require_room(namenode: &Namenode, grows: bool) -> Result<(), WireError> {
+    match grows && namenode.reserve.is_short() {
         true => Err(WireError::new(ErrorKind::NoSpace, "the leader namenode's disk is nearly full")),
         false => Ok(()),
     }
-}
-
-/// Whether an operation begins something that takes room. A sequence does not count, as removals may stand behind what
-/// is made in it: who makes files in private directories gets no more numbers for them instead.
-fn grows(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::Make { .. }
-            | Op::MakeMasked { .. }
-            | Op::MakeNameless { .. }
-            | Op::MakeLeased { .. }
-            | Op::MakeDelegated { .. }
-            | Op::Link { .. }
-            | Op::SetXattr { .. }
-            | Op::AllocateChunks { .. }
-            | Op::Delegate(_)
-            | Op::Reserve { .. }
-    )
 }
 
 /// Answers a read from rows that hold everything committed before it came.
@@ -643,61 +579,4 @@ fn check_caller(caller: &Caller) -> Result<(), WireError> {
 
 fn odd_reply() -> WireError {
     WireError::new(ErrorKind::Internal, "the command returned an unexpected reply type")
-}
-
-pub fn op_name(op: &Op) -> &'static str {
-    match op {
-        Op::Make { .. } => "make",
-        Op::Link { .. } => "link",
-        Op::MakeNameless { .. } => "make nameless",
-        Op::Publish { .. } => "publish",
-        Op::UnlinkIf { .. } => "unlink",
-        Op::Concat { .. } => "concat",
-        Op::RemoveTree { .. } => "remove tree",
-        Op::MakeLeased { .. } => "make leased",
-        Op::Lease { .. } => "change lease",
-        Op::RenewLeases { .. } => "renew leases",
-        Op::Unlink { .. } => "unlink",
-        Op::Rmdir { .. } => "rmdir",
-        Op::Rename { .. } => "rename",
-        Op::SetAttr { .. } => "set attributes",
-        Op::Release { .. } => "release",
-        Op::AllocateChunks { .. } => "allocate chunks",
-        Op::Commit { .. } | Op::CommitHashed { .. } => "commit",
-        Op::CloseSession => "close session",
-        Op::Fallocate { .. } => "fallocate",
-        Op::CloneRange { .. } => "clone range",
-        Op::NoteReads { .. } => "update access times",
-        Op::Lock { .. } | Op::LockFenced { .. } => "lock",
-        Op::Unlock { .. } => "unlock",
-        Op::MakeMasked { .. } | Op::MakeDelegated { .. } => "make",
-        Op::SetXattr { .. } => "set extended attribute",
-        Op::RemoveXattr { .. } => "remove extended attribute",
-        Op::Open { .. } => "open",
-        Op::Reserve { .. } => "reserve inodes",
-        Op::Sequence { .. } => "sequence",
-        Op::Share { .. } => "share",
-        Op::Delegate(_) => "delegate",
-        Op::Return { .. } => "return delegations",
-        Op::BeginJournal { .. } => "begin journal",
-        Op::Passed { .. } => "passed",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use dfs_proto::Timestamp;
-    use dfs_proto::msg::meta::Step;
-
-    use super::*;
-
-    #[test]
-    fn without_room_private_directories_get_no_more_inodes_and_can_still_be_emptied() {
-        assert!(grows(&Op::Reserve { count: 1 }));
-        let (parent, name) = (InodeId::ROOT, Name::new("file").unwrap());
-        let unlink = Op::Unlink { parent, name, hold: None };
-        assert!(!grows(&unlink));
-        let step = Step { at: Timestamp::default(), caller: Caller::ROOT, inode: None, op: unlink };
-        assert!(!grows(&Op::Sequence { steps: vec![step] }));
-    }
 }

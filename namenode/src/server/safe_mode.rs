@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dfs_meta::backup::{self, BackupCommand, Finding};
+use dfs_meta::internal::Effects;
 use dfs_meta::rows::{self, ChunkRow};
 use dfs_meta::{Body, reconcile};
 use dfs_proto::msg::backup::SafeMode;
@@ -34,7 +35,7 @@ pub fn require_off(namenode: &Namenode) -> Result<(), WireError> {
 
 /// Refuses, in safe mode, every operation that a reader does not need.
 pub fn check(namenode: &Namenode, op: &Op) -> Result<(), WireError> {
-    if is_for_readers(op) { Ok(()) } else { require_off(namenode) }
+    if Effects::of(op).is_for_readers { Ok(()) } else { require_off(namenode) }
 }
 
 /// Refuses, in safe mode, to open a file for writing. Buffered writes would otherwise fail only at `close`.
@@ -44,21 +45,6 @@ pub fn check_query(namenode: &Namenode, query: &Query) -> Result<(), WireError> 
 
 fn opens_for_writing(query: &Query) -> bool {
     matches!(query, Query::Open { write: true, .. })
-}
-
-fn is_for_readers(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::Open { write: false, .. }
-            | Op::Release { .. }
-            | Op::NoteReads { .. }
-            | Op::Lock { .. }
-            | Op::LockFenced { .. }
-            | Op::Unlock { .. }
-            | Op::Share { .. }
-            | Op::Return { .. }
-            | Op::CloseSession
-    )
 }
 
 /// Makes the rows count exactly those replicas of one shard that the datanode has. Nothing is written in safe mode, so
@@ -135,9 +121,9 @@ mod tests {
 
     #[test]
     fn a_client_can_answer_a_recall_in_safe_mode() {
-        assert!(is_for_readers(&Op::Return { inodes: Vec::new() }));
-        assert!(is_for_readers(&Op::Share { inodes: Vec::new() }));
-        assert!(!is_for_readers(&Op::Reserve { count: 1 }));
+        assert!(Effects::of(&Op::Return { inodes: Vec::new() }).is_for_readers);
+        assert!(Effects::of(&Op::Share { inodes: Vec::new() }).is_for_readers);
+        assert!(!Effects::of(&Op::Reserve { count: 1 }).is_for_readers);
     }
 
     #[test]
