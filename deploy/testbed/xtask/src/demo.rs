@@ -42,7 +42,7 @@ const HEAL_DEADLINE: Duration = Duration::from_secs(180);
 pub fn run(options: &Options) -> Result<()> {
     prerequisites::install()?;
     if options.program.is_none() {
-        println!("building dfs (RocksDB's C++ takes ten minutes the first time)");
+        println!("building dfs; the first time, librocksdb-sys takes several minutes without output");
     }
     let program = program(options.program.as_deref())?;
     let (interrupt, interrupted) = mpsc::channel();
@@ -264,7 +264,7 @@ fn banner(program: &Path, cluster: &Cluster, mount: &Path) -> Result<()> {
     println!("    cp -r /etc {0}/ ; ls {0}", mount.display());
     println!("    kill -9 $(cat {}/dn2.pid) ; dfs watch", cluster.dir().display());
     println!("    {}/dn2.start", cluster.dir().display());
-    println!("\nCtrl-C stops the cluster cleanly.");
+    println!("\nCtrl-C or SIGTERM stops the cluster cleanly.");
     Ok(())
 }
 
