@@ -336,7 +336,7 @@ fn processes_that_wait_for_each_other_are_told() {
     let here = open(dir.path());
     lock_process(&here, libc::F_WRLCK, 0, 1).unwrap();
     let python = Command::new("python3").args(["-c", script]).current_dir(&other).stdout(Stdio::piped()).spawn();
-    let Ok(mut child) = python else { return println!("skipped: no python3") };
+    let mut child = python.expect("python3 is installed");
     let mut line = String::new();
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     assert_eq!(line, "locked\n");

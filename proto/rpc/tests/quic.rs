@@ -184,7 +184,7 @@ async fn after_a_restart_the_pool_dials_anew() {
 #[tokio::test]
 async fn clients_and_nodes_reach_both_address_families() {
     if std::net::UdpSocket::bind("[::1]:0").is_err() {
-        return eprintln!("not tried: this host has no IPv6");
+        return dfs_rpc::internal::skip_test("this host has no IPv6");
     }
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();

@@ -59,10 +59,7 @@ pub fn run(options: &Options) -> Result<()> {
 
 /// With `build`, the pages' `cargo` commands run in the checkout; without it, they use `program`.
 pub fn run_pages(program: &Path, build: bool) -> Result<()> {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: installing the package needs root");
-        return Ok(());
-    }
+    ensure!(rustix::process::geteuid().is_root(), "installing the package needs root");
     prerequisites::install()?;
     prerequisites::install_for_package()?;
     prerequisites::install_for_manual()?;

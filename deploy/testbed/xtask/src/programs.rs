@@ -94,10 +94,7 @@ fn run_on(program: &Path, options: &Options) -> Result<()> {
         let names: Vec<&str> = CHECKS.iter().map(|(name, _)| *name).collect();
         bail!("there is no {name}; there are {}", names.join(", "));
     }
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: these need root, to mount by mount(8) and to act as other users");
-        return Ok(());
-    }
+    ensure!(rustix::process::geteuid().is_root(), "the programs need root, to mount and to act as other users");
     prerequisites::install_for_programs()?;
     let dir = std::env::temp_dir().join(format!("dfs-programs-{}", std::process::id()));
     fs::create_dir_all(&dir)?;

@@ -15,7 +15,6 @@ use executables::{Build, Executable};
 
 /// Tests that run only with `--long`, because they are slow or need an optimised build.
 const LONG_TESTS: &[&str] = &[
-    "promises_are_kept_whatever_is_cut_off_and_stopped",
     "changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fifty_operations",
     "a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move",
     "backlog::a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks",
@@ -73,15 +72,21 @@ pub struct Options {
     /// Skip the tests that start clusters and mounts
     #[arg(long)]
     quick: bool,
-    /// Optimise the tests, and add the slow tests, all programs on the mount, fault injection and the demo
+    /// Optimise the tests, and add the slow tests, all programs on the mount, more faults and the demo
     #[arg(long, conflicts_with = "quick")]
     long: bool,
 }
 
 pub fn run(options: &Options) -> Result<()> {
     let mut steps = Steps::default();
+    let skipped = executables::skipped_list();
     let result = run_steps(options, &mut steps);
     steps.summary();
+    // The file exists only if a test could not run.
+    if let Ok(list) = std::fs::read_to_string(&skipped) {
+        eprint!("skipped, although listed as ok above: {}\n{list}", list.lines().count());
+        std::fs::remove_file(&skipped)?;
+    }
     result
 }
 
@@ -130,10 +135,13 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
     })?;
     steps.step("package and manual", || manual::run_pages(&program, true))?;
     let only: &[&str] = if options.long { &[] } else { &SHORT_PROGRAMS };
-    steps.step("programs on the mount", || programs::run_named(&program, only))?;
-    steps.step("programs on the gateways", || compat::run_for_test(&program, options.long))?;
+    steps.step("programs and faults", || {
+        // Both mostly wait. The cells have their own disks and network namespaces.
+        let programs =
+            || programs::run_named(&program, only).and_then(|()| compat::run_for_test(&program, options.long));
+        side_by_side(programs, || torture::run_for_test(&program, options.long).context("fault injection"))
+    })?;
     if options.long {
-        steps.step("torture, a short part", || torture::run_short(&program))?;
         steps.step("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;
     }
     Ok(())
@@ -150,6 +158,14 @@ fn beside<T, C: Send>(tests: impl FnOnce() -> Result<T>, compile: impl FnOnce() 
         let tested = tests();
         let compiled = compiling.join().expect("the compiler's thread does not panic");
         Ok((tested?, compiled?))
+    })
+}
+
+/// Runs two suites at the same priority. If both fail, the error is that of the first.
+fn side_by_side(first: impl FnOnce() -> Result<()>, second: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+    std::thread::scope(|scope| {
+        let second = scope.spawn(second);
+        first().and(second.join().expect("a suite's thread does not panic"))
     })
 }
 
@@ -170,11 +186,7 @@ fn cluster_and_mount_tests(program: &Path, cluster: &Executable, mount: &Executa
     let mut tests = cluster.command();
     tests.arg(format!("--test-threads={CLUSTERS_AT_ONCE}")).args(skipped);
     tests.env("DFS_TEST_PROGRAM", program).env("PATH", path);
-    std::thread::scope(|scope| {
-        let mounting = scope.spawn(|| mount_tests(program, mount).context("mount tests"));
-        let tested = must(&mut tests);
-        tested.and(mounting.join().expect("the thread of the mount tests does not panic"))
-    })
+    side_by_side(|| must(&mut tests), || mount_tests(program, mount).context("mount tests"))
 }
 
 /// The arguments that skip `LONG_TESTS`. A name that matches no test is an error.

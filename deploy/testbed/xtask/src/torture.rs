@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use dfs_cluster::{Dice, Verdict};
 
 use crate::prerequisites;
@@ -76,9 +76,7 @@ pub fn run(options: &Options) -> Result<()> {
     if options.simulate {
         return simulate(options.seed.unwrap_or_else(seed_of_now), options.seeds.unwrap_or(1));
     }
-    if !rustix::process::geteuid().is_root() {
-        bail!("torture needs root: it mounts file systems, cuts them off and traces processes");
-    }
+    require_root()?;
     prerequisites::install_for_torture()?;
     let wanted: Vec<&Cell> = match &options.cell[..] {
         [] => CELLS.iter().collect(),
@@ -107,15 +105,27 @@ fn simulate(seed: u64, seeds: u64) -> Result<()> {
     must(tests.env("DFS_SIM_SEED", seed.to_string()).env("DFS_SIM_SEEDS", seeds.to_string()))
 }
 
-/// The fixed part that `cargo xtask test --long` runs.
-pub fn run_short(program: &Path) -> Result<()> {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: torture needs root, to mount file systems, cut them off and trace processes");
-        return Ok(());
-    }
+/// The cells of which every `cargo xtask test` runs one round: a power cut, and a partition.
+const CELLS_IN_EVERY_TEST: [&str; 2] = ["M4", "M12"];
+
+/// The fixed part that `cargo xtask test` runs.
+pub fn run_for_test(program: &Path, long: bool) -> Result<()> {
+    require_root()?;
     prerequisites::install_for_torture()?;
+    let rounds = |cell: &Cell| {
+        let always = CELLS_IN_EVERY_TEST.contains(&cell.name).then_some(1);
+        cell.rounds_in_tests.filter(|_| long).or(always)
+    };
     let torture = Torture::new(program.to_owned(), None, 1)?;
-    torture.in_order(CELLS.iter().filter_map(|cell| Some((cell, cell.rounds_in_tests?))))
+    torture.in_order(CELLS.iter().filter_map(|cell| Some((cell, rounds(cell)?))))?;
+    ensure!(!torture.interrupted.load(Ordering::Relaxed), "interrupted");
+    Ok(())
+}
+
+fn require_root() -> Result<()> {
+    let is_root = rustix::process::geteuid().is_root();
+    ensure!(is_root, "torture needs root: it mounts file systems, cuts them off and traces processes");
+    Ok(())
 }
 
 fn find(name: &str) -> Result<&'static Cell> {

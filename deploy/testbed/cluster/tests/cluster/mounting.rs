@@ -74,7 +74,7 @@ pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
 pub fn is_root() -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
-        eprintln!("skipped: needs root");
+        dfs_rpc::internal::skip_test("it needs root");
     }
     root
 }

@@ -14,7 +14,7 @@ const DIR: &str = env!("CARGO_MANIFEST_DIR");
 
 fn run(script: &str) {
     if !is_root() {
-        return eprintln!("skipped: namespaces need root");
+        return;
     }
     // The variable names the checkout even if the test was compiled elsewhere.
     let package = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| DIR.to_owned());

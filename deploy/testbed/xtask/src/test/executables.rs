@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use dfs_rpc::internal::SKIPPED_TESTS_VARIABLE;
 use serde_json::Value;
 
 use crate::run::cargo;
@@ -50,6 +51,7 @@ impl Executable {
         command.current_dir(&self.package).env("CARGO_MANIFEST_DIR", &self.package);
         // As in `.cargo/quick.toml`.
         command.env("RUST_MIN_STACK", "67108864");
+        command.env(SKIPPED_TESTS_VARIABLE, skipped_list());
         command
     }
 
@@ -57,6 +59,11 @@ impl Executable {
         let list = crate::run::output(self.silent_command().args(["--list", "--format=terse"]))?;
         Ok(list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
     }
+}
+
+/// The file to which a test adds a line if it cannot run on this machine.
+pub fn skipped_list() -> PathBuf {
+    std::env::temp_dir().join(format!("dfs-skipped-tests-{}", std::process::id()))
 }
 
 pub fn build(build: Build) -> Result<Vec<Executable>> {
