@@ -1,8 +1,7 @@
 //! Backups: the pins that keep their chunks, the restore, and safe mode. `CONSISTENCY.md`, section 13.
 
 mod restore;
-#[doc(hidden)]
-pub mod retention;
+pub(crate) mod retention;
 
 use dfs_proto::msg::backup::{BACKUP_TEXT_MAX, BACKUPS_MAX, BackupInfo, Backups};
 use dfs_proto::msg::node::ReplicaReport;

@@ -66,11 +66,3 @@ pub use local::{LocalTree, Missing, Queued, Routed, shortened};
 pub use ops::release::TAKEN_APART_MAX;
 pub use permission::mode_allows_search;
 pub use view::{Change, Fault, MemoryView, Table, View};
-
-/// For the other crates of dfs. These items may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::domain::fullest::fullest_quotas;
-    pub use crate::domain::queries::with_paths;
-    pub use crate::scope::screen::{require_unreserved, screen};
-}

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::backup::retention::loss::{Losses, Plan};
+use dfs_meta::internal::retention::loss::{Losses, Plan};
 use dfs_meta::repair::{Known, Trouble};
 use dfs_meta::{Fault, View};
 use dfs_proto::msg::admin::Liveness;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::backup::retention::space::Space;
 use dfs_meta::chunk_keys::ChunkKeys;
+use dfs_meta::internal::retention::space::Space;
 use dfs_meta::placement::{NodeView, Wanted};
 use dfs_meta::repair::{CopyPlan, Known};
 use dfs_meta::rows::ChunkRow;

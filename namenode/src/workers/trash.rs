@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dfs_meta::backup::retention::purging::EarlyPurge;
+use dfs_meta::internal::retention::purging::EarlyPurge;
 use dfs_meta::trash::{self, Reached};
 use dfs_meta::{Body, rows};
 use dfs_proto::{Timestamp, WireError};

@@ -32,6 +32,8 @@ const LONG_TESTS: &[&str] = &[
     "disks::room_of_dead_bytes_comes_back_although_something_in_each_chunk_lives",
     "erasure::damaged_lost_and_decommissioned_members_are_replaced_apart_from_each_other",
     "erasure::data_of_the_released_version_can_be_encoded_and_decoded",
+    "erasure::retention::a_lost_chunk_in_the_same_digest_shard_does_not_stall_a_conversion",
+    "erasure::retention::nearly_full_disks_stop_a_conversion_and_spare_the_trash_that_a_backup_holds",
     "erasure::overwrites_clones_snapshots_and_deletions_work_and_free_their_space",
     "erasure::code::tests::every_loss_pattern_of_the_wide_schemes_decodes",
     "erasure_reads::a_sequential_reader_has_the_survivors_fetched_once_for_two_lost_chunks",

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dfs_meta::backup::retention::dissolving;
-use dfs_meta::backup::retention::loss::Losses;
+use dfs_meta::internal::retention::dissolving;
+use dfs_meta::internal::retention::loss::Losses;
 use dfs_meta::rows::{self, StripeList, StripeMember, StripeRow};
 use dfs_meta::stripes::{self, Siblings, StripeCommand};
 use dfs_meta::{Fault, duty};

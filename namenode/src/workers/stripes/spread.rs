@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use dfs_meta::Fault;
-use dfs_meta::backup::retention::dissolving::{self, Broken};
-use dfs_meta::backup::retention::loss::Losses;
+use dfs_meta::internal::retention::dissolving::{self, Broken};
+use dfs_meta::internal::retention::loss::Losses;
 use dfs_meta::placement::NodeView;
 use dfs_meta::repair::ChunkView;
 use dfs_meta::rows::{self, StripeRow};
