@@ -48,6 +48,8 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert!(cluster.run(["status"]).unwrap().contains("not finalized"));
     assert_eq!(backup_version(), PREVIOUS_STATE_VERSION);
 
+    let new_feature = || cluster.run(["fsck", "--accept-loss"]);
+    expect_error(new_feature(), "`dfs upgrade finalize`");
     // The features of the previous release stay on.
     cluster.run(["config", "set", "repair-copies", "3"]).unwrap();
     cluster.run(["quota", "set", "/folder", "--bytes", "1G"]).unwrap();
@@ -57,7 +59,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert!(refusal.to_string().contains("can finalize the upgrade"), "{refusal}");
 
     let open = MetaRequest::OpenSession { description: "an old mount".into() };
-    let Ok(MetaReply::Session(grant)) = ask_as_previous(&cluster, &open) else { panic!("no session") };
+    let Ok(MetaReply::GovernedSession(grant)) = ask_as_previous(&cluster, &open) else { panic!("no session") };
     expect_error(cluster.run(["upgrade", "finalize"]), "(an old mount) runs the previous release");
     let id = RequestId { session: grant.session, number: 1 };
     let close = MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op: Op::CloseSession };
@@ -69,6 +71,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     }
     assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], true);
     assert_eq!(backup_version(), STATE_VERSION);
+    new_feature().unwrap();
     let refusal = ask_as_previous(&cluster, &open).unwrap_err();
     assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
     cluster.run(["namenode", "hash"]).unwrap();

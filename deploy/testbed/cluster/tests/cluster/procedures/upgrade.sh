@@ -20,7 +20,7 @@ settle() {
 }
 
 new_feature() {
-    new/dfs config set repair-copies 3
+    new/dfs fsck --accept-loss
 }
 
 # all_run old|new: every node runs that program.
@@ -34,6 +34,14 @@ all_run() {
 exercise() {
     local dir=$SITE/mnt/$1
     cp -r "$CHECKOUT/proto/src" "$dir"
+    # The rules for quotas, the trash, stripes and backups differ between the releases.
+    old/dfs -q quota set "/$1" --bytes 1G
+    old/dfs -q mkdir "/$1/coded"
+    new/dfs -q policy set "/$1/coded" --ec 2+1 --after 1s
+    new/dfs -q put "$SITE/sample" "/$1/coded/file"
+    cp -r "$CHECKOUT/proto/src" "$dir/removed"
+    rm -r "$dir/removed"
+    old/dfs backup create /var/backups/dfs --keep 1
     mv "$dir/msg" "$dir/moved"
     ln "$dir/lib.rs" "$dir/linked"
     truncate -s 100 "$dir/ids.rs"
@@ -62,6 +70,7 @@ exercise() {
 head -c 3000000 /dev/urandom >"$SITE/sample"
 use old
 install_cluster
+dfs trash keep 1h
 start_load
 all_run old
 prints 'namenodes run the previous release' new/dfs upgrade status
