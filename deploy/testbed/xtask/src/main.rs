@@ -10,6 +10,7 @@ mod package;
 mod prerequisites;
 mod programs;
 mod run;
+mod systemd;
 mod test;
 mod tools;
 mod torture;
@@ -50,6 +51,8 @@ enum Task {
     Package(package::Options),
     /// Run the commands of the README and of docs/install.md in a sandbox, and check the links between documents
     Manual(manual::Options),
+    /// Run the package's services under systemd in a container, and renew their certificates
+    Systemd(systemd::Options),
     /// Fuzz the parsers with cargo-fuzz
     Fuzz(fuzz::Options),
 }
@@ -67,6 +70,7 @@ fn main() -> ExitCode {
         Task::Bench(options) => bench::run(&options),
         Task::Package(options) => package::run(&options),
         Task::Manual(options) => manual::run(&options),
+        Task::Systemd(options) => systemd::run(&options),
         Task::Fuzz(options) => fuzz::run(&options),
     };
     // Returning the error would print a backtrace whenever RUST_BACKTRACE is set.

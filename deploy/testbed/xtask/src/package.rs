@@ -57,7 +57,7 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 /// Writes everything that is installed below `/usr`.
-fn stage(program: &Path, usr: &Path) -> Result<()> {
+pub fn stage(program: &Path, usr: &Path) -> Result<()> {
     let place = |relative: &str| -> Result<PathBuf> {
         let path = usr.join(relative);
         fs::create_dir_all(path.parent().context("a path below /usr")?)?;

@@ -72,6 +72,13 @@ const FOR_PACKAGE: [Package; 2] = [("binutils", &["/usr/bin/strip"]), ("dpkg-dev
 const FOR_MANUAL: [Package; 2] =
     [("iproute2", &["/usr/sbin/ip", "/sbin/ip"]), ("systemd", &["/usr/bin/systemd-analyze"])];
 
+const FOR_SYSTEMD: [Package; 4] = [
+    ("systemd", &["/usr/lib/systemd/systemd"]),
+    ("systemd-container", &["/usr/bin/systemd-nspawn"]),
+    ("iproute2", &["/usr/sbin/ip", "/sbin/ip"]),
+    ("curl", &["/usr/bin/curl"]),
+];
+
 /// The programs that the cluster tests compare with or drive.
 const FOR_CLUSTER_TESTS: [Package; 5] = [
     ("curl", &["/usr/bin/curl"]),
@@ -138,6 +145,10 @@ pub fn install_for_package() -> Result<()> {
 
 pub fn install_for_manual() -> Result<()> {
     install_missing(&FOR_MANUAL)
+}
+
+pub fn install_for_systemd() -> Result<()> {
+    install_missing(&FOR_SYSTEMD)
 }
 
 pub fn install_for_cluster_tests() -> Result<()> {

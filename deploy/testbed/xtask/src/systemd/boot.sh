@@ -1,0 +1,79 @@
+# shellcheck shell=bash
+# Boots a container that runs services.sh. `cargo xtask systemd` starts this in new mount and network
+# namespaces, in a directory that has the package's files in package/usr.
+#
+# The container has this machine's /usr with the package on top, and its own /etc and /var, so it
+# starts none of this machine's services. Its only network interface is its own loopback.
+set -Eeuo pipefail
+trap 'echo "failed: $BASH_COMMAND (boot.sh:$LINENO)" >&2' ERR
+umask 022
+
+mkdir -p layers results root/{usr,etc/{sysctl.d,systemd/system},var/log/journal,mnt,root,test}
+mount -t tmpfs layers layers
+# systemd-nspawn keeps its locks here.
+mount -t tmpfs run /run
+mkdir layers/{upper,work}
+# A copy, whose mode the container may change.
+cp -a /dev/fuse layers/
+mount -t overlay overlay -o "lowerdir=$PWD/package/usr:/usr,upperdir=$PWD/layers/upper,workdir=$PWD/layers/work" root/usr
+mount -t tmpfs -o mode=755 local root/usr/local
+mkdir root/usr/local/bin
+for dir in bin sbin lib lib64; do [ ! -d "/usr/$dir" ] || ln -s "usr/$dir" "root/$dir"; done
+ln -s ../usr/lib/os-release root/etc/os-release
+# Without an ID, systemd would take this for a first boot and enable every service in /usr.
+tr -d - </proc/sys/kernel/random/uuid >root/etc/machine-id
+systemd-sysusers --root "$PWD/root" 2>results/sysusers
+cp "$(dirname "$0")/services.sh" results/
+: >results/output
+
+units=root/etc/systemd/system
+for unit in console-getty systemd-{logind,firstboot,sysctl}; do ln -s /dev/null "$units/$unit.service"; done
+cat >"$units/test.service" <<'UNIT'
+[Unit]
+Wants=multi-user.target
+After=multi-user.target
+SuccessAction=poweroff
+FailureAction=poweroff
+
+[Service]
+Type=oneshot
+WorkingDirectory=/root
+ExecStart=/bin/bash /test/services.sh
+StandardOutput=append:/test/output
+UNIT
+if [ -n "${RUST_MIN_STACK:-}" ]; then
+    # An unoptimised program needs larger stacks.
+    printf '[Manager]\nDefaultEnvironment=RUST_MIN_STACK=%s\nDefaultLimitSTACK=%s\n' \
+        "$RUST_MIN_STACK" "$RUST_MIN_STACK" >root/etc/systemd/system.conf
+fi
+
+# This machine need not run systemd, so the script itself gives the container a control group in each
+# hierarchy that systemd manages.
+groups=()
+add_group() {
+    [ -e "$1/cgroup.procs" ] || return 0
+    groups+=("$1$(sed -n "s/^[0-9]*:$2://p" /proc/self/cgroup)/dfs-systemd-$$")
+    mkdir "${groups[-1]}"
+}
+remove_groups() {
+    for group in "${groups[@]}"; do find "$group" -depth -type d -exec rmdir {} +; done
+}
+trap remove_groups EXIT
+add_group /sys/fs/cgroup ''
+add_group /sys/fs/cgroup/unified ''
+add_group /sys/fs/cgroup/systemd name=systemd
+
+status=0
+(
+    for group in "${groups[@]}"; do echo "$BASHPID" >"$group/cgroup.procs"; done
+    exec timeout --foreground --kill-after=120 900 systemd-nspawn --quiet --directory root --machine "dfs-$$" \
+        --register=no --keep-unit --private-network --console=pipe --link-journal=no --resolv-conf=off \
+        --timezone=off --bind "$PWD/layers/fuse:/dev/fuse" --bind "$PWD/results:/test" \
+        --boot systemd.unit=test.service
+) >results/console 2>&1 || status=$?
+cat results/output
+if [ ! -e results/passed ]; then
+    tail -n 20 results/console >&2
+    echo "systemd-nspawn ended with $status; the journal is in $PWD/results/journal" >&2
+    exit 1
+fi

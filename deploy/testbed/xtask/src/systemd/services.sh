@@ -1,0 +1,119 @@
+# shellcheck shell=bash
+# Runs in the container of boot.sh: a cluster of the package's units, with a gateway, the backup timer
+# and an fstab mount whose first certificates expire during the test.
+set -Eeuo pipefail
+trap 'echo "failed: $BASH_COMMAND (services.sh:$LINENO)" >&2' ERR
+trap 'journalctl --no-pager >/test/journal' EXIT
+export COLUMNS=200
+
+KEY_LIFETIME_S=90
+
+step() { echo "== $* (at $SECONDS s)"; }
+
+# eventually COMMAND...: repeats the command until it succeeds.
+eventually() {
+    local end=$((SECONDS + 120))
+    until "$@" >/test/eventually 2>&1; do
+        if ((SECONDS > end)); then
+            cat /test/eventually >&2
+            echo "timed out: $*" >&2
+            return 1
+        fi
+        sleep 0.5
+    done
+}
+
+# Every address is this machine. The kernel's limits are not the container's to change.
+ssh() { sh -c "${*:2}"; }
+scp() { cp "$1" "${2#*:}"; }
+ln -s /bin/true /usr/local/bin/sysctl
+
+gateway_is_ready() { curl --silent --fail http://127.0.0.1:9002/readyz; }
+backups() { journalctl --no-pager -u dfs-backup.service | grep -c 'backed up' || true; }
+has_more_backups_than() { [ "$(backups)" -gt "$1" ]; }
+
+step "start the nodes"
+for host in 1 2; do ip address add "10.0.0.$host/32" dev lo; done
+dfs -q cluster new --replication 1 10.0.0.1 >/dev/null
+mkdir -p /var/lib/dfs
+cp -r dfs-data/10.0.0.1/. /var/lib/dfs/
+systemctl -q enable --now dfs-namenode@nn1 dfs-datanode@dn1
+dfs cluster form
+head -c 3000000 /dev/urandom >file
+dfs -q put file /file
+
+step "start the gateway, the backup timer and the mount"
+dfs -q cluster key gateway --expires "${KEY_LIFETIME_S}s" >/dev/null
+dfs -q cluster key backup --admin --expires "${KEY_LIFETIME_S}s" >/dev/null
+dfs -q cluster key mount --expires "${KEY_LIFETIME_S}s" >/dev/null
+expiry=$((SECONDS + KEY_LIFETIME_S))
+cp -rp dfs-data/gateway /etc/dfs-gateway
+cp -rp dfs-data/backup /etc/dfs-backup
+cp -rp dfs-data/mount /etc/dfs
+cp /usr/share/dfs/config/gateway.env /etc/dfs-gateway/
+# The group stays root, which the service cannot give to a new file.
+chown -R dfs-gateway /etc/dfs-gateway
+chown -R dfs-backup: /etc/dfs-backup
+mkdir /etc/systemd/system/dfs-backup.timer.d
+printf '[Timer]\nOnCalendar=*:*:0/10\nRandomizedDelaySec=0\nAccuracySec=1s\n' \
+    >/etc/systemd/system/dfs-backup.timer.d/often.conf
+echo '/etc/dfs/cluster.toml /mnt dfs _netdev,nosuid,nodev 0 0' >/etc/fstab
+systemctl daemon-reload
+systemctl -q enable --now dfs-gateway dfs-backup.timer
+systemctl start mnt.mount
+cmp file /mnt/file
+eventually gateway_is_ready
+eventually has_more_backups_than 0
+
+step "renew every certificate"
+export DFS_CLUSTER=$PWD/dfs-data/cluster.toml
+dfs cluster renew nn1 dn1 gateway backup mount --expires 10y
+eventually cmp dfs-data/mount/client.pem /etc/dfs/client.pem
+eventually cmp dfs-data/gateway/client.pem /etc/dfs-gateway/client.pem
+eventually cmp dfs-data/backup/client.pem /etc/dfs-backup/client.pem
+for node in nn1 dn1; do eventually cmp "dfs-data/10.0.0.1/$node/$node.pem" "/var/lib/dfs/$node/$node.pem"; done
+
+step "restart a stopped datanode with the command that the status suggests"
+suggestion() { dfs status | grep -o "ssh 10.0.0.$1 .*" >suggested; }
+restart_as_suggested() {
+    systemctl stop "$2"
+    eventually suggestion "$1"
+    # shellcheck source=/dev/null
+    . ./suggested
+    systemctl -q is-active "$2"
+    eventually dfs status --check
+}
+restart_as_suggested 1 dfs-datanode@dn1
+
+step "run the printed installation, and again while its program runs"
+dfs cluster add 10.0.0.2 2>/dev/null | sed -n '/^  dir=/,/^  done$/p' >install.sh
+for _ in first again; do
+    before=$(stat -c %i /usr/local/bin/dfs 2>/dev/null || true)
+    # shellcheck source=/dev/null
+    (. ./install.sh)
+    test "$(stat -c %i /usr/local/bin/dfs)" != "$before"
+done
+dfs cluster form
+restart_as_suggested 2 dfs-dn2
+
+step "restart everything after the first certificates have expired"
+while ((SECONDS <= expiry)); do sleep 1; done
+cp file /mnt/copy
+systemctl stop mnt.mount dfs-backup.timer
+systemctl restart dfs-namenode@nn1 dfs-datanode@dn1 dfs-gateway
+eventually dfs status --check
+systemctl start mnt.mount
+cmp file /mnt/copy
+eventually gateway_is_ready
+count=$(backups)
+systemctl start dfs-backup.timer
+eventually has_more_backups_than "$count"
+systemctl stop dfs-backup.timer
+dfs backup verify /var/lib/dfs-backup
+
+for unit in dfs-namenode@nn1 dfs-datanode@dn1 dfs-gateway; do
+    test "$(systemctl show --value -p NRestarts "$unit")" = 0
+done
+test -z "$(journalctl --no-pager | grep 'cannot save' || true)"
+step passed
+touch /test/passed
