@@ -1,5 +1,6 @@
 //! Connections to the namenodes and datanodes, and the session.
 
+mod check_in;
 pub(crate) mod datanodes;
 pub(crate) mod key;
 pub(crate) mod leader;

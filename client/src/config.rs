@@ -1,5 +1,7 @@
 //! `cluster.toml`, which tells a client how to reach and authenticate its cluster, and the options of one `Dfs`.
 
+pub(crate) mod remembered;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,6 +13,7 @@ use dfs_rpc::address::require_resolved;
 use dfs_rpc::{Network, TlsFiles};
 use serde::{Deserialize, Serialize};
 
+use self::remembered::Remembered;
 use crate::error::{Error, Result};
 
 /// The content of `cluster.toml`. Relative certificate paths are resolved against the file's directory.
@@ -22,7 +25,8 @@ pub struct ClusterConfig {
     pub replication: u8,
     /// The client's certificate and key, and the cluster's CA certificate.
     pub tls: TlsFiles,
-    /// The namenodes to contact first. The client learns the current members from them.
+    /// The namenodes to contact first. The client learns the current members from them. If those differ, it saves them
+    /// beside its certificate or in the user's cache directory, and later clients try them too.
     pub namenodes: Vec<NodeAddr>,
     /// Used only to show datanodes by name. The client locates data through the namenodes.
     pub datanodes: Vec<NodeAddr>,
@@ -100,7 +104,10 @@ impl ClusterConfig {
         if toml.namenodes.is_empty() {
             return Err(invalid("no namenodes are listed".into()));
         }
-        if toml.namenodes.iter().all(|node| require_resolved(node.addr).is_err()) {
+        let cluster: ClusterId = toml.cluster.parse().map_err(|e| invalid(format!("cluster: {e}")))?;
+        if toml.namenodes.iter().all(|node| require_resolved(node.addr).is_err())
+            && Remembered::of(cluster, &folder.join(&toml.tls.cert)).load().is_empty()
+        {
             require_resolved(toml.namenodes[0].addr).map_err(invalid)?;
         }
         if toml.replication == 0 || toml.replication > REPLICATION_MAX {
@@ -118,7 +125,7 @@ impl ClusterConfig {
         // `join` leaves an absolute path as it is.
         let TlsFiles { ca, cert, key } = toml.tls;
         Ok(ClusterConfig {
-            cluster: toml.cluster.parse().map_err(|e| invalid(format!("cluster: {e}")))?,
+            cluster,
             replication: toml.replication,
             tls: TlsFiles { ca: folder.join(ca), cert: folder.join(cert), key: folder.join(key) },
             namenodes: toml.namenodes,

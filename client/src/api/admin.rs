@@ -84,7 +84,11 @@ impl Dfs {
                 Err(error) => Err(error),
             };
             match whole {
-                Ok(status) if status.leader == Some(status.from) => return Ok((index, status)),
+                Ok(status) if status.leader == Some(status.from) => {
+                    drop(answers);
+                    group.leader_answered(index).await;
+                    return Ok((index, status));
+                }
                 Ok(status) => {
                     if best.is_none() {
                         grace = Deadline::after(LEADER_GRACE);
@@ -184,7 +188,7 @@ impl Dfs {
         let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
         let ask = |index| {
             let request = &request;
-            async move { group.ask(index, request, STATUS).await }
+            async move { (index, group.ask(index, request, STATUS).await) }
         };
         // The leader may be missing from the configuration or have another address: the others know where it is.
         let mut best: Option<GroupStatus> = None;
@@ -192,11 +196,13 @@ impl Dfs {
             let known = group.targets();
             let mut answers: FuturesUnordered<_> = (0..known.len()).map(ask).collect();
             let mut grace = Deadline::NEVER;
-            while let Ok(Some(answer)) = grace.bound("waiting for the leader", answers.next()).await {
+            while let Ok(Some((index, answer))) = grace.bound("waiting for the leader", answers.next()).await {
                 let Ok(MetaReply::Admin(reply)) = answer else { continue };
                 let AdminReply::Group(GroupReply::Members(status)) = *reply else { continue };
-                group.learn(&status);
+                group.learn(&status).await;
                 if status.leader == Some(status.from) {
+                    drop(answers);
+                    group.leader_answered(index).await;
                     return Ok(status);
                 }
                 if best.is_none() {

@@ -83,9 +83,7 @@ impl Dfs {
     /// first. Namenodes that do not answer within 1 s are left out.
     pub async fn expiring_certificates(&self) -> Vec<Expiring> {
         let (group, key) = (&self.client.group, &self.client.key);
-        if key.is_due() {
-            key.refresh().await;
-        }
+        key.refresh_if_due().await;
         let request = MetaRequest::Admin(AdminRequest::Keys(KeyRequest::Expiring));
         let known = (0..group.len()).filter(|index| !group.is_gone(*index));
         let me = key.tls.identity();

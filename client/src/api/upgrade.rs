@@ -34,12 +34,16 @@ impl Dfs {
             // The previous release reports on the upgrade to itself, and calls itself current.
             Ok::<_, RpcError>((group.release_of(index, STATUS).await? == Release::Current).then_some(reply))
         };
-        let mut answers: FuturesUnordered<_> = known.map(ask).collect();
+        let mut answers: FuturesUnordered<_> = known.map(|index| async move { (index, ask(index).await) }).collect();
         let mut best = Err(Error::new(ErrorKind::Unavailable, "no namenode is known"));
-        while let Some(answer) = answers.next().await {
+        while let Some((index, answer)) = answers.next().await {
             match answer {
                 Ok(Some(MetaReply::Admin(reply))) => match *reply {
-                    AdminReply::Upgrade(status) if status.leading => return Ok(Some(status)),
+                    AdminReply::Upgrade(status) if status.leading => {
+                        drop(answers);
+                        group.leader_answered(index).await;
+                        return Ok(Some(status));
+                    }
                     AdminReply::Upgrade(status) => best = Ok(Some(status)),
                     _ => return Err(unexpected_answer("Upgrade")),
                 },

@@ -1,40 +1,29 @@
-//! This client's key: its restrictions and the renewal of its certificate.
+//! This client's key: its restrictions, and requests about keys.
 
 use std::borrow::Cow;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use dfs_proto::Caller;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
-use dfs_proto::msg::keys::{EXPIRY_WARNING_S, KeyReply, KeyRequest, Scope, Users, is_restricted};
+use dfs_proto::msg::keys::{KeyReply, KeyRequest, Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_rpc::Tls;
-use tracing::debug;
 
-use crate::clock::now;
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::deadline::Deadline;
 use crate::error::{Result, unexpected_answer};
-
-/// Within this time of its certificate's end, even a short command spends a request on asking for a new one.
-const EAGER_S: i64 = 3 * EXPIRY_WARNING_S;
-
-/// A refresh that fails is repeated later, so it must not hold up the session's lease.
-const REFRESH: Duration = Duration::from_secs(1);
 
 pub(crate) struct Key {
     pub tls: Tls,
     group: Arc<Group>,
     /// Fetched before the first session of a restricted key. It never changes.
     scope: OnceLock<Scope>,
-    is_prepared: AtomicBool,
 }
 
 impl Key {
     pub fn new(tls: Tls, group: Arc<Group>) -> Key {
         let scope = if is_restricted(tls.identity().id) { OnceLock::new() } else { OnceLock::from(Scope::default()) };
-        Key { tls, group, scope, is_prepared: AtomicBool::new(false) }
+        Key { tls, group, scope }
     }
 
     pub fn is_restricted(&self) -> bool {
@@ -66,34 +55,10 @@ impl Key {
         self.known_scope().users != Users::Any
     }
 
-    /// Does what must come before the first session.
-    pub async fn prepare(&self, deadline: Deadline) -> Result<()> {
-        if !self.is_prepared.load(Ordering::Acquire) {
-            self.scope(deadline).await?;
-            if self.is_due() {
-                Box::pin(self.refresh()).await;
-            }
-            self.is_prepared.store(true, Ordering::Release);
-        }
-        Ok(())
-    }
-
-    /// Whether the certificate expires so soon that the client asks for a new one at every opportunity.
-    pub fn is_due(&self) -> bool {
-        self.tls.stored_expiry().is_some_and(|expires| expires.secs - now().secs < EAGER_S)
-    }
-
-    /// Reports the end of the certificate to the leader, and installs a renewed one if there is any.
-    pub async fn refresh(&self) {
-        // The second report ends the leader's warning about the certificate that the first one replaced.
-        for _ in 0..2 {
-            let Some(expires) = self.tls.stored_expiry() else { return };
-            let request = KeyRequest::Refresh { expires: Some(expires), revoked_digest: 0 };
-            match self.ask(request, Deadline::after(REFRESH)).await {
-                Ok(KeyReply::Refreshed { certificate: Some(pem), .. }) => self.tls.install(pem).await,
-                Ok(_) => return,
-                Err(error) => return debug!(%error, "cannot ask for a renewed certificate"),
-            }
+    /// Fetches the renewed certificate, if the client's own expires soon.
+    pub async fn refresh_if_due(&self) {
+        if self.group.certificate_is_due() {
+            self.group.refresh_certificate(self.group.leader()).await;
         }
     }
 

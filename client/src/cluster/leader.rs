@@ -17,12 +17,15 @@ use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
-use dfs_rpc::{Connection, Pool, RpcError, Target};
+use dfs_rpc::{Connection, Network, Pool, RpcError, Target, Tls};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::cluster::check_in::CheckIns;
+use crate::config::remembered::Remembered;
+use crate::config::{ClusterConfig, NodeAddr};
 use crate::deadline::Deadline;
 use crate::error::Error;
 
@@ -50,6 +53,7 @@ pub(crate) struct Group {
     namenodes: RwLock<Members>,
     /// Index of the one that answered last.
     leader: watch::Sender<usize>,
+    pub(super) check_ins: CheckIns,
 }
 
 #[derive(Default)]
@@ -59,6 +63,9 @@ struct Namenode {
     node: NodeId,
     name: String,
     addr: RwLock<SocketAddr>,
+    /// The remembered address, if the configuration has another. Either may be the newer one, so the client dials both
+    /// until one answers.
+    alternative: RwLock<Option<SocketAddr>>,
     /// It was removed from the group: asked only when nobody else is left to ask.
     gone: AtomicBool,
     /// Since when it has not answered; cleared by an answer.
@@ -71,6 +78,7 @@ impl Namenode {
             node,
             name,
             addr: RwLock::new(addr),
+            alternative: RwLock::new(None),
             gone: AtomicBool::new(false),
             silent: Mutex::new(None),
         })
@@ -82,10 +90,22 @@ impl Namenode {
 }
 
 impl Members {
-    /// Takes in who belongs to the group, if the one that says so follows a leader.
-    fn learn(&mut self, status: &GroupStatus) {
+    /// The configured namenodes in their order, and then the other remembered ones.
+    fn new(configured: &[NodeAddr], remembered: &[NodeAddr]) -> Members {
+        let mut namenodes: Vec<Arc<Namenode>> = Vec::new();
+        for node in configured.iter().chain(remembered) {
+            match namenodes.iter().find(|known| known.node == node.id) {
+                Some(known) => *known.alternative.write() = Some(node.addr).filter(|addr| *addr != *known.addr.read()),
+                None => namenodes.push(Namenode::new(node.id, node.name.clone(), node.addr)),
+            }
+        }
+        Members(namenodes)
+    }
+
+    /// Updates the members from a namenode that follows a leader. Returns false for any other answer.
+    fn learn(&mut self, status: &GroupStatus) -> bool {
         if status.leader.is_none() || status.members.is_empty() || status.members.len() > NAMENODES_MAX {
-            return;
+            return false;
         }
         let namenodes = &mut self.0;
         for namenode in namenodes.iter() {
@@ -98,6 +118,8 @@ impl Members {
             match namenodes.iter().find(|namenode| namenode.node == member.node) {
                 // A wildcard says where a namenode listens, not where it is reached.
                 Some(_) if member.addr.ip().is_unspecified() => {}
+                // It has just answered at the known address, which may be a translated one.
+                Some(_) if member.node == status.from => {}
                 Some(known) => {
                     if std::mem::replace(&mut *known.addr.write(), member.addr) != member.addr {
                         debug!(node = %member.name, addr = %member.addr, "a namenode has a new address");
@@ -110,6 +132,7 @@ impl Members {
                 }
             }
         }
+        true
     }
 }
 
@@ -135,9 +158,27 @@ impl From<CallError> for Error {
 }
 
 impl Group {
-    pub fn new(pool: Pool, namenodes: impl IntoIterator<Item = (NodeId, String, SocketAddr)>) -> Group {
-        let namenodes = namenodes.into_iter().map(|(node, name, addr)| Namenode::new(node, name, addr)).collect();
-        Group { pool, namenodes: RwLock::new(Members(namenodes)), leader: watch::channel(0).0 }
+    pub fn new(pool: Pool, config: &ClusterConfig, network: &Network) -> Group {
+        let file = matches!(network, Network::Udp).then(|| Remembered::of(config.cluster, &config.tls.cert));
+        let remembered = file.as_ref().map(Remembered::load).unwrap_or_default();
+        let members = Members::new(&config.namenodes, &remembered);
+        let first = members.0.iter().position(|known| remembered.iter().any(|node| node.id == known.node));
+        let saved = if remembered.is_empty() { config.namenodes.clone() } else { remembered };
+        Group {
+            pool,
+            namenodes: RwLock::new(members),
+            leader: watch::channel(first.unwrap_or(0)).0,
+            check_ins: CheckIns::new(file, saved),
+        }
+    }
+
+    pub(super) fn tls(&self) -> &Tls {
+        self.pool.endpoint().tls()
+    }
+
+    /// The index of the namenode that last answered as the leader.
+    pub fn leader(&self) -> usize {
+        *self.leader.borrow()
     }
 
     pub fn len(&self) -> usize {
@@ -168,22 +209,26 @@ impl Group {
 
     /// Asks one namenode who belongs to the group, and takes that in.
     pub async fn learn_from(&self, index: usize) {
+        self.learn_within(index, LOOK).await;
+    }
+
+    /// As `learn_from`. Returns whether that namenode answered as the leader.
+    pub(super) async fn learn_within(&self, index: usize, within: Duration) -> bool {
         let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
-        if let Ok(MetaReply::Admin(reply)) = self.attempt(index, &request, LOOK).await
+        if let Ok(MetaReply::Admin(reply)) = self.attempt(index, &request, within).await
             && let AdminReply::Group(GroupReply::Members(status)) = *reply
         {
-            self.learn(&status);
+            self.learn(&status).await;
+            return status.leader == Some(status.from);
         }
+        false
     }
 
-    /// As `learn_from`, from whoever leads as far as is known.
-    pub async fn learn_from_leader(&self) {
-        let leader = *self.leader.borrow();
-        self.learn_from(leader).await;
-    }
-
-    pub fn learn(&self, status: &GroupStatus) {
-        self.namenodes.write().learn(status);
+    pub async fn learn(&self, status: &GroupStatus) {
+        let is_valid = self.namenodes.write().learn(status);
+        if is_valid {
+            self.check_ins.remember(status).await;
+        }
     }
 
     /// Asks the leader, whoever it is, until the deadline. `attempt` bounds each try.
@@ -232,7 +277,7 @@ impl Group {
             };
             let (at, error) = match found {
                 Found::Answer(at, Ok(reply)) => {
-                    self.found(at);
+                    self.leader_answered(at).await;
                     return Ok(Answered { reply, repeated: unknown });
                 }
                 Found::Answer(at, Err(error)) => (at, error),
@@ -318,7 +363,7 @@ impl Group {
     /// A connection to whoever led when it was asked last, and its index.
     pub async fn leader_connection(&self) -> Result<(usize, Connection), RpcError> {
         let leader = *self.leader.borrow();
-        let dialled = tokio::time::timeout(ATTEMPT, self.pool.get(&self.at(leader).target())).await;
+        let dialled = tokio::time::timeout(ATTEMPT, self.connect(leader)).await;
         Ok((leader, dialled.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?))
     }
 
@@ -337,7 +382,7 @@ impl Group {
         }
     }
 
-    fn found(&self, leader: usize) {
+    pub(super) fn found(&self, leader: usize) {
         self.leader.send_if_modified(|known| std::mem::replace(known, leader) != leader);
     }
 
@@ -369,13 +414,31 @@ impl Group {
         Ok(connection.unwrap_or(Err(RpcError::Timeout(within.as_millis())))?.release())
     }
 
-    async fn attempt(&self, index: usize, request: &MetaRequest, within: Duration) -> Result<MetaReply, RpcError> {
+    pub(super) async fn attempt(
+        &self,
+        index: usize,
+        request: &MetaRequest,
+        within: Duration,
+    ) -> Result<MetaReply, RpcError> {
         tokio::time::timeout(within, async {
-            let connection = self.pool.get(&self.at(index).target()).await?;
+            let connection = self.connect(index).await?;
             dfs_rpc::ask(&connection, request).await
         })
         .await
         .unwrap_or(Err(RpcError::Timeout(within.as_millis())))
+    }
+
+    async fn connect(&self, index: usize) -> Result<Connection, RpcError> {
+        let namenode = self.at(index);
+        let (target, alternative) = (namenode.target(), *namenode.alternative.read());
+        let Some(addr) = alternative else { return self.pool.get(&target).await };
+        let dial =
+            |target: Target| Box::pin(async move { Ok::<_, RpcError>((target.addr, self.pool.get(&target).await?)) });
+        let ((addr, connection), _) = futures::future::select_ok([target, Target { addr, ..target }].map(dial)).await?;
+        if namenode.alternative.write().take().is_some() {
+            *namenode.addr.write() = addr;
+        }
+        Ok(connection)
     }
 
     /// Remembers that a namenode did not answer. A connection to a process that is gone would go on
@@ -415,7 +478,10 @@ fn may_have_arrived(error: &RpcError) -> bool {
 
 fn gave_up(node: &str, last: RpcError) -> Error {
     Error::new(ErrorKind::Timeout, format!("timed out waiting for a namenode leader (last tried {node}: {last})"))
-        .with_hint("a majority of the namenodes must be running; check with `dfs status`")
+        .with_hint(
+            "a majority of the namenodes must be running; check with `dfs status`, and update the cluster file if they \
+             were all replaced",
+        )
 }
 
 /// What an unsuccessful attempt says about where to go.
@@ -576,6 +642,15 @@ mod tests {
         assert_eq!(members.0.len(), 3);
         members.learn(&status(&[(2, 22)]));
         assert_eq!(*members.0[1].addr.read(), addr(22));
+    }
+
+    #[test]
+    fn remembered_namenodes_follow_the_configured_ones_and_add_addresses() {
+        let addr = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
+        let node = |id, port| NodeAddr { id: NodeId(id), name: format!("nn{id}"), addr: addr(port) };
+        let members = Members::new(&[node(1, 1), node(2, 2)], &[node(4, 4), node(2, 22), node(1, 1)]);
+        let seen: Vec<_> = members.0.iter().map(|known| (*known.addr.read(), *known.alternative.read())).collect();
+        assert_eq!(seen, [(addr(1), None), (addr(2), Some(addr(22))), (addr(4), None)]);
     }
 
     #[test]

@@ -76,8 +76,7 @@ impl Client {
         let meta = Pool::new(Endpoint::client_on(&options.network, &tls)?);
         let datanodes =
             Arc::new(Datanodes::new(Pool::new(Endpoint::client_on(&options.network, &tls)?), &config.datanodes));
-        let namenodes = config.namenodes.iter().map(|node| (node.id, node.name.clone(), node.addr));
-        let group = Arc::new(Group::new(meta.clone(), namenodes));
+        let group = Arc::new(Group::new(meta.clone(), config, &options.network));
         let client = Arc::new(Client {
             key: Key::new(tls.clone(), group.clone()),
             sessions: Sessions::new(group.clone(), &options.description),
@@ -102,6 +101,7 @@ impl Client {
             group,
             stopped: CancellationToken::new(),
         });
+        client.group.start_checking_in(client.stopped.clone());
         client.start_committer();
         client.start_writeback_clock();
         client.start_watching();
@@ -117,7 +117,7 @@ impl Client {
 
     /// The session, opened and kept alive from then on.
     pub async fn session(self: &Arc<Self>, deadline: Deadline) -> Result<Arc<Session>> {
-        self.key.prepare(deadline).await?;
+        self.key.scope(deadline).await?;
         self.await_replay(deadline).await?;
         let (session, opened) = self.sessions.ensure(deadline).await?;
         if opened {
@@ -332,9 +332,6 @@ const TOO_FEW_PAUSE: Duration = Duration::from_millis(500);
 /// over by a new leader. If nobody led for all that time, a chunk may stay open until the session ends.
 const DECIDED: Duration = Duration::from_secs(30);
 
-/// How often a client asks for a renewed certificate while its own has a long time left.
-const CERTIFICATE_REFRESH: Duration = Duration::from_secs(60);
-
 /// So much later than it should a lease is renewed at most after the machine was suspended.
 const LATE: Duration = Duration::from_millis(500);
 
@@ -353,7 +350,6 @@ async fn pause(time: Duration) {
 /// Renews the lease every third of it, until the session is over or nobody uses the client.
 async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
     let period = Duration::from_millis(session.grant.lease_ms) / 3;
-    let mut refreshed = Instant::now();
     loop {
         pause(period).await;
         let Some(client) = client.upgrade() else { return };
@@ -372,12 +368,6 @@ async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
                 }
             }
             Ok(Renewed::Done) => {}
-        }
-        // Members may have come and gone; the leader has just answered.
-        client.group.learn_from_leader().await;
-        if client.key.is_due() || refreshed.elapsed() >= CERTIFICATE_REFRESH {
-            refreshed = Instant::now();
-            tokio::spawn(async move { client.key.refresh().await });
         }
     }
 }

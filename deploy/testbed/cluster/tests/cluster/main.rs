@@ -45,3 +45,4 @@ mod trash;
 mod two_mounts;
 mod unmounting;
 mod upgrade;
+mod upkeep;

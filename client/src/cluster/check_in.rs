@@ -1,0 +1,145 @@
+//! Keeps the client's list of namenodes and its certificate current, in memory and on disk.
+//!
+//! A client checks in when a leader first answers it, before that answer reaches the caller, so the shortest command does
+//! so too. It then checks in periodically, whether or not it has a session.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::group::GroupStatus;
+use dfs_proto::msg::keys::{EXPIRY_WARNING_S, KeyReply, KeyRequest};
+use dfs_proto::msg::meta::MetaRequest;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use crate::clock::now;
+use crate::cluster::key::key_reply;
+use crate::cluster::leader::{ATTEMPT, Group};
+use crate::config::NodeAddr;
+use crate::config::remembered::Remembered;
+use crate::deadline::Deadline;
+
+/// How often a running client asks for the members, and for a certificate that is due.
+const PERIOD: Duration = Duration::from_secs(5);
+
+/// How often it asks for a renewed certificate while its own has a long time left.
+const CERTIFICATE_PERIOD: Duration = Duration::from_secs(60);
+
+/// Within this time of its end, a certificate is due.
+const DUE_S: i64 = 3 * EXPIRY_WARNING_S;
+
+/// For one request. A check-in that fails is repeated later, so it must not hold up the caller for long.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+pub(crate) struct CheckIns {
+    has_begun: AtomicBool,
+    /// `None` in a simulation, which must not depend on files.
+    file: Option<Remembered>,
+    saved: Mutex<Saved>,
+}
+
+struct Saved {
+    /// The members that the next start would find.
+    namenodes: Vec<NodeAddr>,
+    has_warned: bool,
+}
+
+impl CheckIns {
+    pub fn new(file: Option<Remembered>, namenodes: Vec<NodeAddr>) -> CheckIns {
+        CheckIns { has_begun: AtomicBool::new(false), file, saved: Mutex::new(Saved { namenodes, has_warned: false }) }
+    }
+
+    /// Saves the members if a leader reports them and they have changed. A follower's list may be out of date.
+    pub async fn remember(&self, status: &GroupStatus) {
+        let Some(file) = self.file.clone().filter(|_| status.leader == Some(status.from)) else { return };
+        let reachable = status.members.iter().filter(|member| !member.addr.ip().is_unspecified());
+        let members: Vec<_> = reachable
+            .map(|member| NodeAddr { id: member.node, name: member.name.clone(), addr: member.addr })
+            .collect();
+        let mut saved = self.saved.lock().await;
+        let is_saved = |node: &NodeAddr| saved.namenodes.iter().any(|old| (old.id, old.addr) == (node.id, node.addr));
+        if members.is_empty() || (members.len() == saved.namenodes.len() && members.iter().all(is_saved)) {
+            return;
+        }
+        let list = members.clone();
+        match tokio::task::spawn_blocking(move || file.save(list)).await {
+            Ok(Ok(())) => *saved = Saved { namenodes: members, has_warned: false },
+            Ok(Err(error)) if !saved.has_warned => {
+                saved.has_warned = true;
+                warn!(error, "cannot save the list of namenodes");
+                dfs_rpc::internal::note_unsaved(format!(
+                    "the namenodes differ from those in the cluster file, and their list cannot be saved ({error}); \
+                     update the cluster file"
+                ));
+            }
+            // The next check-in tries again.
+            Ok(Err(_)) | Err(_) => {}
+        }
+    }
+}
+
+impl Group {
+    /// Notes that the leader has answered, and checks in if this is the first time.
+    pub async fn leader_answered(&self, leader: usize) {
+        self.found(leader);
+        let has_begun = &self.check_ins.has_begun;
+        if !has_begun.load(Ordering::Relaxed) && !has_begun.swap(true, Ordering::Relaxed) {
+            let members = self.learn_within(leader, PATIENCE);
+            Box::pin(futures::future::join(members, self.refresh_certificate(leader))).await;
+        }
+    }
+
+    /// Whether the certificate in the client's file expires so soon that the client asks for a new one often.
+    pub fn certificate_is_due(&self) -> bool {
+        self.tls().stored_expiry().is_some_and(|expires| expires.secs - now().secs < DUE_S)
+    }
+
+    /// Reports the end of the certificate to the leader, and installs a renewed one if there is any.
+    pub async fn refresh_certificate(&self, leader: usize) {
+        // The second report tells the leader whether the client could save the new certificate.
+        for _ in 0..2 {
+            if self.tls().stored_expiry().is_none() {
+                return;
+            }
+            match self.attempt(leader, &self.refresh_request(), PATIENCE).await.map(key_reply) {
+                Ok(Some(KeyReply::Refreshed { certificate: Some(pem), .. })) => self.tls().install(pem).await,
+                Ok(_) => return,
+                Err(error) => return debug!(%error, "cannot ask for a renewed certificate"),
+            }
+        }
+    }
+
+    fn refresh_request(&self) -> MetaRequest {
+        let request = KeyRequest::Refresh { expires: self.tls().stored_expiry(), revoked_digest: 0 };
+        MetaRequest::Admin(AdminRequest::Keys(request))
+    }
+
+    /// Checks in periodically, until `stopped` or until the client is dropped.
+    pub fn start_checking_in(self: &Arc<Group>, stopped: CancellationToken) {
+        let group = Arc::downgrade(self);
+        tokio::spawn(async move { stopped.run_until_cancelled(check_in_periodically(group)).await });
+    }
+}
+
+async fn check_in_periodically(group: Weak<Group>) {
+    let mut refreshed = Instant::now();
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        let Some(group) = group.upgrade() else { return };
+        if !group.learn_within(group.leader(), ATTEMPT).await {
+            // An idle client has no other request that would find a new leader. Only a leader serves this one.
+            if group.call(&group.refresh_request(), ATTEMPT, Deadline::after(ATTEMPT)).await.is_err() {
+                continue;
+            }
+            group.learn_within(group.leader(), ATTEMPT).await;
+        }
+        if group.certificate_is_due() || refreshed.elapsed() >= CERTIFICATE_PERIOD {
+            refreshed = Instant::now();
+            group.refresh_certificate(group.leader()).await;
+        }
+    }
+}
