@@ -138,7 +138,8 @@ impl Dfs {
     /// Sets an extended attribute. An ACL must be in the kernel's binary format.
     ///
     /// # Errors
-    /// `Exists` or `NoAttribute` if `mode` requires the attribute to be absent or present.
+    /// `Exists` or `NoAttribute` if `mode` requires the attribute to be absent or present, and `NotPermitted` if a
+    /// restricted key sets a name that begins with `trusted.dfs.`.
     pub async fn set_xattr(
         &self,
         caller: &Caller,
@@ -147,6 +148,9 @@ impl Dfs {
         value: XattrValue,
         mode: XattrMode,
     ) -> Result<Attr> {
+        if self.client.key.is_restricted() {
+            dfs_meta::internal::require_unreserved(name)?;
+        }
         if name.kind() == XattrKinds::CAPABILITY
             && let Some(file) = self.client.files.get(inode).filter(|file| !file.inner.lock().writes.is_empty())
         {
