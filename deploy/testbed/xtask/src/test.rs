@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_cluster::{Cluster, Layout};
 
 use crate::run::{cargo, must, output, program, workspace};
-use crate::{compat, manual, prerequisites, programs, tools, torture};
+use crate::{compat, manual, prerequisites, programs, systemd, tools, torture};
 use executables::{Build, Executable};
 
 /// Tests that run only with `--long`, because they are slow or need an optimised build.
@@ -144,6 +144,7 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
         side_by_side(programs, || torture::run_for_test(&program, options.long).context("fault injection"))
     })?;
     if options.long {
+        steps.step("services under systemd", || systemd::run_units(&program))?;
         steps.step("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;
     }
     Ok(())

@@ -215,6 +215,7 @@ fn commands_mounts_and_gateways_get_no_secret_with_a_restricted_key() {
     // The mount decides by itself in a directory that it has created.
     let delegated = mounts[1].0.join("new");
     fs::create_dir(&delegated).unwrap();
+    assert_eq!(setxattr(&delegated, SECRET_NAME, b"planted", XattrFlags::empty()), Err(Errno::PERM));
     setxattr(&delegated, "trusted.other", b"kept", XattrFlags::empty()).unwrap();
     sync(&delegated);
     assert!(admin.run(&["getfattr", "-n", "trusted.other", "/data/ours/new"]).contains("kept"));
