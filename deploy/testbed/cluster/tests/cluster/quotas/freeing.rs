@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use super::{json, sync, used};
 use crate::bed::{Bed, cases};
 
-const FULL: [u8; 1 << 20] = [7; 1 << 20];
+static FULL: [u8; 1 << 20] = [7; 1 << 20];
 
 #[test]
 fn removals_free_quota_at_once() {
