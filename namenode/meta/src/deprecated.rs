@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use dfs_proto::msg::admin::{ChunkHealth, Drain, Liveness};
 use dfs_proto::{ChunkId, NodeId};
 
-use crate::compaction::{self, Candidate, Purpose};
-use crate::repair::{ChunkView, Known, NodeView, count};
-use crate::rows;
-use crate::spread::Place;
-use crate::stripes::Siblings;
-use crate::view::{Fault, View};
+use crate::machine::stripes::Siblings;
+use crate::plan::compaction::{self, Candidate, Purpose};
+use crate::plan::repair::{ChunkView, Known, NodeView, count};
+use crate::state::rows;
+use crate::state::spread::Place;
+use crate::state::view::{Fault, View};
 
 /// Crowded chunks that one census lists.
 const CROWDED_MAX: usize = 256;
@@ -122,7 +122,7 @@ mod tests {
     use dfs_proto::InodeId;
 
     use super::*;
-    use crate::spread::tests::place;
+    use crate::state::spread::tests::place;
     use crate::testing::{NODES, Rig};
 
     fn with_chunks(count: usize) -> (Rig, Vec<ChunkId>) {

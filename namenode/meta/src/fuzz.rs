@@ -2,7 +2,7 @@
 
 use dfs_proto::Caller;
 
-use crate::acl::Acl;
+use crate::state::acl::Acl;
 
 /// Parses an access control list, after two bytes of mode. A list that parses must stay valid when it is stored,
 /// changed by `chmod` or inherited, and must grant nothing that its mode denies.

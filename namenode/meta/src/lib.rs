@@ -5,64 +5,31 @@
 //! that applies the same commands to the same rows computes the same changes, byte for byte. The
 //! argument why the whole is consistent is told in `namenode/CONSISTENCY.md`.
 
-pub mod audit;
-pub mod backup;
-pub mod chunk_keys;
-pub mod classes;
-pub mod command;
-pub mod compaction;
-pub mod delegation;
-pub mod domain;
-pub mod duty;
-pub mod extents;
-pub mod fsck;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 #[doc(hidden)]
 pub mod internal;
-pub mod lifecycle;
-pub mod locks;
-pub mod past;
-pub mod placement;
-pub mod private;
-pub mod query;
-pub mod reconcile;
-pub mod removal;
-pub mod repair;
-pub mod risk;
-pub mod rows;
-pub mod rules;
-pub mod scope;
-pub mod spread;
-pub mod stripes;
-pub mod top_level;
-pub mod trash;
-pub mod view;
 
-mod acl;
-mod apply;
-mod bitmap;
-mod chunks;
-mod dedup;
 mod deprecated;
-mod effects;
-mod hashes;
+mod inspect;
 mod local;
+mod machine;
 #[cfg(test)]
 mod model;
-mod ops;
-mod parents;
-mod permission;
+mod plan;
+mod state;
 #[cfg(test)]
 mod testing;
-mod tree;
-mod tx;
-mod usage;
-mod xattrs;
 
-pub use apply::apply;
-pub use command::{Applied, Body, Command, Event, HolderChange, Outcome, Reply};
+pub use inspect::{audit, fsck, query, risk, top_level};
 pub use local::{LocalTree, Missing, Queued, Routed, shortened};
-pub use ops::release::TAKEN_APART_MAX;
-pub use permission::mode_allows_search;
-pub use view::{Change, Fault, MemoryView, Table, View};
+pub use machine::apply;
+pub use machine::command::{Applied, Body, Command, Event, HolderChange, Outcome, Reply};
+pub use machine::ops::release::TAKEN_APART_MAX;
+pub use machine::permission::mode_allows_search;
+pub use machine::{
+    backup, chunk_keys, classes, command, delegation, domain, lifecycle, past, private, removal, rules, scope, stripes,
+};
+pub use plan::{compaction, duty, placement, reconcile, repair, trash};
+pub use state::view::{Change, Fault, MemoryView, Table, View};
+pub use state::{extents, locks, rows, spread, view};

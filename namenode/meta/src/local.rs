@@ -11,15 +11,14 @@ use dfs_proto::{
     Attr, Caller, ClusterId, FileKind, InodeId, Name, NodeId, SessionId, Timestamp, WireError, XattrKinds,
 };
 
-use crate::apply::{Client, perform};
-use crate::ops::sequence::may_be_step;
-use crate::private::Touched;
-use crate::query::{self, Asker};
-use crate::rows::{self, Config, Content, FIRST_COOKIE, InodeRow, Row, RulesRow, SessionRow, Totals};
-use crate::rules;
-use crate::tx::Tx;
-use crate::view::{Change, Fault, MemoryView, Table, View};
-use crate::xattrs;
+use crate::inspect::query::{self, Asker};
+use crate::machine::apply::{Client, perform};
+use crate::machine::ops::sequence::may_be_step;
+use crate::machine::private::Touched;
+use crate::machine::tx::Tx;
+use crate::machine::{rules, xattrs};
+use crate::state::rows::{self, Config, Content, FIRST_COOKIE, InodeRow, Row, RulesRow, SessionRow, Totals};
+use crate::state::view::{Change, Fault, MemoryView, Table, View};
 
 /// Where the counters start that must not go below zero. They count what is elsewhere, too, and are not sent.
 const MANY: u64 = 1 << 48;

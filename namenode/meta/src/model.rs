@@ -9,13 +9,13 @@ use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Extent, FileKind, Grant, InodeId, NodeId, SetAttr, XattrMode, XattrValue};
 use proptest::prelude::*;
 
-use crate::acl::tests::acl;
-use crate::command::{Body, Command, Outcome, Reply};
-use crate::compaction::{self, Candidate, GatherPlan};
-use crate::hashes;
-use crate::rows::{self, RECLAIM_QUEUE};
+use crate::machine::command::{Body, Command, Outcome, Reply};
+use crate::machine::hashes;
+use crate::plan::compaction::{self, Candidate, GatherPlan};
+use crate::state::acl::tests::acl;
+use crate::state::rows::{self, RECLAIM_QUEUE};
+use crate::state::view::MemoryView;
 use crate::testing::{NODES, Rig, name, xattr_name};
-use crate::view::MemoryView;
 
 /// Few files grow beyond this, so that comparing stays cheap and writes often meet edge to edge.
 const FILE_MAX: usize = 100;
@@ -692,8 +692,8 @@ fn replay(log: &[Command], lengths: &[usize]) -> (MemoryView, Vec<Outcome>) {
             break;
         }
         let (batch, behind) = rest.split_at((*length).min(rest.len()));
-        let applied = crate::apply(&state, batch).unwrap();
-        assert!(applied == crate::apply(&state, batch).unwrap(), "two runs differ");
+        let applied = crate::machine::apply(&state, batch).unwrap();
+        assert!(applied == crate::machine::apply(&state, batch).unwrap(), "two runs differ");
         state.write(applied.changes);
         outcomes.extend(applied.outcomes);
         rest = behind;

@@ -11,12 +11,12 @@ use dfs_proto::{
     SessionId, SetAttr, Timestamp, WireError, XattrMode, XattrName, XattrValue,
 };
 
-use crate::command::{Body, Command, Event, Outcome, Reply};
-use crate::query::{self, Asker};
-use crate::rows::{self, Content, Totals};
-use crate::rules;
-use crate::view::{Fault, MemoryView, Table, View};
-use crate::{apply, fsck};
+use crate::inspect::fsck;
+use crate::inspect::query::{self, Asker};
+use crate::machine::command::{Body, Command, Event, Outcome, Reply};
+use crate::machine::{apply, rules};
+use crate::state::rows::{self, Content, Totals};
+use crate::state::view::{Fault, MemoryView, Table, View};
 
 /// The datanodes of every rig. New chunks go to the first three.
 pub(crate) const NODES: [NodeId; 4] = [NodeId(11), NodeId(12), NodeId(13), NodeId(14)];
@@ -316,10 +316,10 @@ impl Rig {
 
     pub fn try_attr(&self, inode: InodeId) -> Result<Attr, WireError> {
         // Asks the rows and not the query, which needs a session.
-        match crate::tree::live_inode(&self.state, inode) {
+        match crate::machine::tree::live_inode(&self.state, inode) {
             Ok(row) => Ok(row.attr(inode)),
-            Err(crate::tx::Failure::Refused(error)) => Err(error),
-            Err(crate::tx::Failure::Fault(fault)) => panic!("{fault}"),
+            Err(crate::machine::tx::Failure::Refused(error)) => Err(error),
+            Err(crate::machine::tx::Failure::Fault(fault)) => panic!("{fault}"),
         }
     }
 
@@ -342,7 +342,7 @@ impl Rig {
 
     /// Nothing in the state may contradict anything else, whatever was done.
     pub fn recount(&self) {
-        let report = fsck::check(&self.state, InodeId::ROOT, crate::repair::Known::ALL_WELL).unwrap();
+        let report = fsck::check(&self.state, InodeId::ROOT, crate::plan::repair::Known::ALL_WELL).unwrap();
         let broken: Vec<_> =
             report.problems.iter().filter(|problem| problem.kind == ProblemKind::Inconsistent).collect();
         assert!(broken.is_empty(), "{broken:#?}");

@@ -7,8 +7,8 @@ use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, FileKind, InodeId, Name};
 
 use super::{LocalTree, Partial, row_of};
-use crate::rows::{self, Content, DentryRow, DirIndexRow, InodeRow};
-use crate::view::Fault;
+use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow};
+use crate::state::view::Fault;
 
 impl LocalTree {
     /// Takes in the pages of a delegation. `held` says that the copy had the first directory when it was requested. An

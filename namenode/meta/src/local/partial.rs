@@ -10,9 +10,9 @@ use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::{InodeId, Name};
 
 use super::LocalTree;
-use crate::private::Touched;
-use crate::rows::{self, DentryRow, DirIndexRow, InodeRow};
-use crate::view::{Change, Fault, Table};
+use crate::machine::private::Touched;
+use crate::state::rows::{self, DentryRow, DirIndexRow, InodeRow};
+use crate::state::view::{Change, Fault, Table};
 
 /// The size of a Bloom filter: 1 MiB. It has 0.03 % false positives with 300,000 names and 2 % with a million. Each costs
 /// one look-up at the leader.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use dfs_proto::msg::meta::{Op, Step};
 use dfs_proto::{Caller, InodeId, Name, Timestamp};
 
-use crate::private::Touched;
+use crate::machine::private::Touched;
 
 /// A step that is still to be sent.
 #[derive(Clone, PartialEq, Debug)]

@@ -8,8 +8,8 @@ use dfs_proto::{SetAttr, SetTime, XattrMode, XattrName, XattrValue};
 mod delegated;
 
 use super::*;
-use crate::command::Body;
-use crate::rows::InodeRow;
+use crate::machine::command::Body;
+use crate::state::rows::InodeRow;
 use crate::testing::{Rig, kind_of, name};
 
 fn make_private(parent: InodeId, text: &str) -> Op {

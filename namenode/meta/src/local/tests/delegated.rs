@@ -5,7 +5,8 @@ use dfs_proto::msg::delegation::{DelegatedDirectory, DelegationRequest};
 use dfs_proto::settings::Setting;
 
 use super::*;
-use crate::{Missing, delegation};
+use crate::Missing;
+use crate::machine::delegation;
 
 /// A cluster in which another session has made `/top`, and an empty copy.
 fn existing() -> Pair {

@@ -1,0 +1,7 @@
+//! Answers and reports that change nothing. This layer imports `plan`, `machine` and `state`.
+
+pub mod audit;
+pub mod fsck;
+pub mod query;
+pub mod risk;
+pub mod top_level;

@@ -1,0 +1,240 @@
+//! Verifies the state: every table that `apply` derives is recomputed from its sources and compared.
+//!
+//! The checks stream the tables and look up single rows. Their memory does not grow with the number of inodes, names,
+//! extents or chunks. [`tally`] compares tables that are stored in different orders.
+//!
+//! The check of one directory tree runs on a view that hides the other rows ([`window`]). It leaves out the comparisons
+//! that need rows from outside the tree.
+
+mod availability;
+mod delegations;
+mod domains;
+mod hashes;
+mod leases;
+mod locks;
+mod nodes;
+mod parents;
+mod past_index;
+mod sessions;
+mod storage;
+mod stripes;
+mod subtree;
+mod tally;
+mod tree;
+mod window;
+mod xattrs;
+
+use std::rc::Rc;
+
+use dfs_proto::msg::admin::{Counts, FsckReport, Problem, ProblemKind};
+use dfs_proto::{ChunkId, InodeId, Name};
+
+use crate::inspect::risk;
+use crate::plan::repair::{self, Known};
+use crate::state::rows::{self, ChunkRow, Content, InodeRow};
+use crate::state::view::{Fault, View};
+
+use window::Window;
+
+/// Problems that a report lists. The rest are only counted.
+const PROBLEMS_MAX: usize = 1000;
+
+/// Checks the state. `root` limits the check to one file or to what lies below one directory; the cluster's root means
+/// everything.
+pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckReport, Fault> {
+    let live_nodes = rows::datanodes(view)?.iter().filter(|(node, _)| (known.live)(*node)).count();
+    let (mut report, mut found) = (FsckReport::default(), Findings::default());
+    if root == InodeId::ROOT {
+        check_rows(view, known, &mut found)?;
+        rows::inodes(view, &mut |_, row| count_inode(&mut report.counts, &row))?;
+        each_chunk(view, &mut |chunk, row| count_chunk(view, &mut report, chunk, &row, known, live_nodes))?;
+        report.counts.sessions = rows::sessions(view)?.len() as u64;
+        report.chunks.dead_bytes = report.chunks.dead_bytes.saturating_sub(rows::stripe_counts(view)?.parity_bytes);
+        check_counters(view, &report.counts, &mut found)?;
+    } else if rows::inode(view, root)?.is_none() {
+        found.inode(ProblemKind::Missing, root, format!("inode {root} does not exist"));
+    } else {
+        let mut next = Some(Window::first());
+        while let Some(mut window) = next {
+            window.load(view, root)?;
+            next = window.following();
+            let window = Rc::new(window);
+            found.only = Some(window.clone());
+            let view = &window.restrict(view);
+            rows::inodes(view, &mut |inode, row| {
+                if window.covers(Some(inode), None) {
+                    count_inode(&mut report.counts, &row);
+                }
+            })?;
+            each_chunk(view, &mut |chunk, row| match window.covers(None, Some(chunk)) {
+                true => count_chunk(view, &mut report, chunk, &row, known, live_nodes),
+                false => Ok(()),
+            })?;
+            check_rows(view, known, &mut found)?;
+        }
+    }
+    report.problems_total = found.total;
+    report.problems = found.into_problems();
+    let inodes: Vec<InodeId> = report.problems.iter().filter_map(|problem| problem.inode).collect();
+    let with_inode = report.problems.iter_mut().filter(|problem| problem.inode.is_some());
+    for (problem, path) in with_inode.zip(window::paths(view, root, &inodes)?) {
+        problem.path = path;
+    }
+    Ok(report)
+}
+
+fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result<(), Fault> {
+    tree::check(view, found)?;
+    storage::check(view, found)?;
+    nodes::check(view, found)?;
+    availability::check(view, known, found)?;
+    stripes::check(view, found)?;
+    sessions::check(view, found)?;
+    locks::check(view, found)?;
+    xattrs::check(view, found)?;
+    hashes::check(view, found)?;
+    delegations::check(view, found)?;
+    domains::check(view, found)?;
+    parents::check(view, found)?;
+    if !found.is_partial() {
+        past_index::check(view, found)?;
+        leases::check(view, found)?;
+    }
+    Ok(())
+}
+
+fn check_counters(view: &dyn View, recounted: &Counts, found: &mut Findings) -> Result<(), Fault> {
+    crate::machine::classes::check(view, &mut |text| found.broken(text))?;
+    let stored = rows::totals(view)?.counts;
+    if stored != *recounted {
+        found.broken(format!("the stored counters are {stored:?}, but a recount gives {recounted:?}"));
+    }
+    if let Some(trash) = rows::trash(view)?.and_then(|trash| trash.directory)
+        && !rows::inode(view, trash)?.is_some_and(|row| row.is_directory())
+    {
+        found.broken("the trash directory is missing".into());
+    }
+    Ok(())
+}
+
+/// One path for each inode, or `None` if the first `names_max` names of the cluster do not give it.
+pub(crate) fn paths(view: &dyn View, inodes: &[InodeId], names_max: usize) -> Result<Vec<Option<String>>, Fault> {
+    let text = |path: Vec<u8>| {
+        let names = path.split(|byte| *byte == b'/').filter_map(|name| Name::new(name).ok());
+        format!("/{}", names.map(|name| name.to_string()).collect::<Vec<_>>().join("/"))
+    };
+    let mut paths: Vec<_> =
+        risk::paths_among(view, inodes, names_max)?.into_iter().map(|path| path.map(text)).collect();
+    paths.resize(inodes.len(), None);
+    Ok(paths)
+}
+
+fn count_inode(counts: &mut Counts, row: &InodeRow) {
+    match &row.content {
+        Content::File { mapped_bytes, .. } => {
+            counts.files += 1;
+            counts.mapped_bytes += mapped_bytes;
+        }
+        Content::Directory { .. } => counts.directories += 1,
+        Content::Symlink { .. } | Content::Special { .. } => counts.symlinks_and_specials += 1,
+    }
+}
+
+fn count_chunk(
+    view: &dyn View,
+    report: &mut FsckReport,
+    chunk: ChunkId,
+    row: &ChunkRow,
+    known: Known<'_>,
+    live_nodes: usize,
+) -> Result<(), Fault> {
+    let is_lost = known.good(chunk, row) == 0;
+    let margin = if is_lost { crate::machine::stripes::margin(view, chunk, known)? } else { None };
+    let missing = report.chunks.missing;
+    repair::count(&mut report.chunks, chunk, row, known, live_nodes, margin);
+    if report.chunks.missing > missing && crate::machine::backup::retention::need(view, chunk, row)?.only_decodes() {
+        report.chunks.missing = missing;
+        report.chunks.under_replicated += 1;
+    }
+    report.chunks.lost_ends += u64::from(rows::lost_end(view, chunk)? > 0 && !row.is_written_off());
+    report.counts.chunks += 1;
+    Ok(())
+}
+
+fn each_inode(view: &dyn View, visit: &mut dyn FnMut(InodeId, InodeRow) -> Result<(), Fault>) -> Result<(), Fault> {
+    rows::try_scan_all::<InodeRow>(view, &mut |key, row| visit(InodeId(rows::key_number::<InodeRow>(key, 0)?), row))
+}
+
+fn each_chunk(view: &dyn View, visit: &mut dyn FnMut(ChunkId, ChunkRow) -> Result<(), Fault>) -> Result<(), Fault> {
+    rows::try_scan_all::<ChunkRow>(view, &mut |key, row| visit(ChunkId(rows::key_number::<ChunkRow>(key, 0)?), row))
+}
+
+/// The problems found so far.
+#[derive(Default)]
+struct Findings {
+    total: u64,
+    /// The two lists are separate so that a lack of replicas cannot displace damage from the report.
+    damage: Vec<Problem>,
+    under_replicated: Vec<Problem>,
+    /// Problems outside this window are ignored.
+    only: Option<Rc<Window>>,
+}
+
+impl Findings {
+    /// Whether only one directory tree is checked, so that a scan of a table shows only part of it.
+    fn is_partial(&self) -> bool {
+        self.only.is_some()
+    }
+
+    /// Whether a problem with this inode and this chunk would be reported.
+    fn covers(&self, inode: Option<InodeId>, chunk: Option<ChunkId>) -> bool {
+        self.only.as_ref().is_none_or(|window| window.covers(inode, chunk))
+    }
+
+    fn add(&mut self, kind: ProblemKind, inode: Option<InodeId>, chunk: Option<ChunkId>, text: String) {
+        if !self.covers(inode, chunk) {
+            return;
+        }
+        self.total += 1;
+        let list = if kind == ProblemKind::UnderReplicated { &mut self.under_replicated } else { &mut self.damage };
+        if list.len() < PROBLEMS_MAX {
+            list.push(Problem { kind, text, inode, chunk, path: None });
+        }
+    }
+
+    fn inode(&mut self, kind: ProblemKind, inode: InodeId, text: String) {
+        self.add(kind, Some(inode), None, text);
+    }
+
+    fn chunk(&mut self, kind: ProblemKind, chunk: ChunkId, inode: Option<InodeId>, text: String) {
+        self.add(kind, inode, Some(chunk), text);
+    }
+
+    /// Rows of an inode contradict each other.
+    fn broken_inode(&mut self, inode: InodeId, text: String) {
+        self.inode(ProblemKind::Inconsistent, inode, text);
+    }
+
+    fn broken_chunk(&mut self, chunk: ChunkId, text: String) {
+        self.chunk(ProblemKind::Inconsistent, chunk, None, text);
+    }
+
+    /// The contradiction concerns no single inode or chunk.
+    fn broken(&mut self, text: String) {
+        self.add(ProblemKind::Inconsistent, None, None, text);
+    }
+
+    /// A check could not list all that it found. Any directory may be affected.
+    fn incomplete(&mut self, text: String) {
+        let only = self.only.take();
+        self.broken(text);
+        self.only = only;
+    }
+
+    fn into_problems(self) -> Vec<Problem> {
+        self.damage.into_iter().chain(self.under_replicated).take(PROBLEMS_MAX).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

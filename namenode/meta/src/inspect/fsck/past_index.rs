@@ -1,0 +1,31 @@
+//! The index of past rows lists each row of the snapshots that it covers exactly once.
+
+use super::{Findings, tally};
+use crate::machine::past::index::NAMELESS;
+use crate::state::rows::{self, IndexedFromRow, PastIndexRow, PastRow};
+use crate::state::view::{Fault, View};
+
+pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
+    let first = rows::get(view, &IndexedFromRow::key())?;
+    let wrong = tally::compare::<Vec<u8>>(found, &mut |tally, found| {
+        rows::try_scan_all::<PastRow>(view, &mut |key, _| {
+            let (_, snapshot) = PastRow::parts(key)?;
+            if first.is_some_and(|IndexedFromRow(first)| snapshot >= first) {
+                tally.counted(key.to_vec(), 1);
+            }
+            Ok(())
+        })?;
+        rows::try_scan_prefix::<PastIndexRow>(view, &PastIndexRow::PREFIX, &mut |key, _| {
+            let (group, past_key) = (rows::key_number::<PastIndexRow>(key, 1)?, PastIndexRow::past_key(key));
+            if group != NAMELESS.0 && !past_key.ends_with(&group.to_be_bytes()) {
+                found.broken(format!("past row {past_key:02x?} is indexed under the wrong snapshot, {group}"));
+            }
+            tally.stored(past_key.to_vec(), 1);
+            Ok(())
+        })
+    })?;
+    for tally::Mismatch { key, stored, counted } in wrong {
+        found.broken(format!("past row {key:02x?} has {stored} index entries instead of {counted}"));
+    }
+    Ok(())
+}

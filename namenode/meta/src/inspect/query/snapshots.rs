@@ -1,0 +1,144 @@
+//! The same questions about the tree as it was: answered from the rows of then, with numbers that say in which snapshot an
+//! inode is looked at.
+
+use std::collections::BTreeSet;
+
+use dfs_proto::limits::LOCATE_EXTENTS_MAX;
+use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::meta::{Answer, DirPage, OpenedFile, Query};
+use dfs_proto::{Attr, ErrorKind, Grant, InodeId, Name, NodeId, SnapshotId};
+
+use super::{Asker, access, locate, look_up, open, read_dir, read_link, recorded_hashes, test_lock, xattrs};
+use crate::machine::past::Past;
+use crate::machine::permission::WRITE;
+use crate::machine::tree;
+use crate::machine::tx::{Failure, refuse};
+use crate::state::rows;
+use crate::state::view::{Fault, View};
+
+/// `/.snapshots`, of which no listing tells; `None` for other names, and until the first snapshot is taken.
+pub(super) fn directory(view: &dyn View, parent: InodeId, name: &Name) -> Result<Option<Answer>, Failure> {
+    if parent != InodeId::ROOT || name.as_bytes() != SnapshotId::DIRECTORY.as_bytes() {
+        return Ok(None);
+    }
+    let Some(row) = rows::snapshots_row(view)? else { return Ok(None) };
+    Ok(Some(Answer::Attr(tree::live_inode(view, row.directory)?.attr(row.directory))))
+}
+
+/// Answers a question about an inode in a snapshot.
+pub(super) fn answer(
+    view: &dyn View,
+    asker: &Asker<'_>,
+    nodes: &dyn Fn(NodeId) -> Liveness,
+    query: &Query,
+) -> Result<Answer, Failure> {
+    let Some((inode, (snapshot, own))) = query.inode().and_then(|inode| Some((inode, inode.snapshot()?))) else {
+        return Err(Fault("a query outside any snapshot was handled as a snapshot query".into()).into());
+    };
+    let past = Past::open(view, snapshot)?;
+    let seen = Seen { view, snapshot };
+    match query {
+        Query::Lookup { name, .. } => seen.attr_in(look_up(&past, asker, own, name)?),
+        Query::GetAttr { .. } => Ok(Answer::Attr(seen.attr(tree::live_inode(&past, own)?.attr(own)))),
+        Query::ReadLink { .. } => read_link(&past, own),
+        Query::ReadDir { after, limit, attrs, .. } => {
+            seen.page(own, read_dir(&past, asker, own, *after, *limit, *attrs)?)
+        }
+        Query::Open { write: true, .. } => Err(unchanging()),
+        Query::Open { read, .. } => {
+            Ok(Answer::Opened(seen.opened(asker, open(&past, asker, nodes, own, *read, false)?)?))
+        }
+        Query::OpenAhead { others, .. } => {
+            let opened = seen.opened(asker, open(&past, asker, nodes, own, true, false)?)?;
+            let beside = others.iter().filter_map(|other| other.snapshot().filter(|(of, _)| *of == snapshot));
+            let mut ahead = Vec::with_capacity(others.len());
+            for (_, other) in beside {
+                match open(&past, asker, nodes, other, true, false) {
+                    Err(Failure::Refused(_)) => {}
+                    Err(fault) => return Err(fault),
+                    Ok(other) if other.front.is_some() => ahead.push(seen.opened(asker, other)?),
+                    Ok(_) => {}
+                }
+            }
+            Ok(Answer::OpenedAhead { opened, others: ahead })
+        }
+        Query::Locate { grant, offset, len, .. } => {
+            locate::require_grant(view, asker, inode, grant)?;
+            locate::locate_granted(&past, asker, nodes, own, *offset, *len)
+        }
+        Query::LocateChunks { grant, chunks, .. } => {
+            locate::require_grant(view, asker, inode, grant)?;
+            let mut left: BTreeSet<_> = chunks.iter().copied().take(LOCATE_EXTENTS_MAX as usize).collect();
+            let mut found = Vec::new();
+            rows::extents_past(&past, tree::live_inode(&past, own)?.span(own), 0, &mut |extent| {
+                found.extend(left.take(&extent.chunk));
+                !left.is_empty()
+            })?;
+            locate::chunks(view, asker, nodes, &found)
+        }
+        Query::Access { mask, .. } if mask & WRITE != 0 => Err(unchanging()),
+        Query::Access { mask, .. } => seen.attr_in(access(&past, asker, own, *mask)?),
+        Query::TestLock { claim, .. } => test_lock(view, asker, inode, claim),
+        Query::GetXattr { name, .. } => xattrs::get(&past, asker, own, name),
+        Query::ListXattrs { .. } => xattrs::list(&past, asker, own),
+        Query::Hashes { .. } => recorded_hashes(&past, asker, own),
+        Query::StatFs | Query::Removing { .. } => {
+            Err(refuse(ErrorKind::InvalidArgument, "the query does not refer to an inode"))
+        }
+        Query::Resolve { .. }
+        | Query::ListNames { .. }
+        | Query::Summarize { .. }
+        | Query::Lease { .. }
+        | Query::Allowance { .. }
+        | Query::Governance { .. }
+        | Query::Locations { .. } => {
+            Err(Fault("a query that handles snapshots itself was dispatched twice".into()).into())
+        }
+    }
+}
+
+fn unchanging() -> Failure {
+    refuse(ErrorKind::ReadOnly, "snapshots are read-only")
+}
+
+/// Gives inodes in answers the numbers under which they are seen in the snapshot.
+struct Seen<'v> {
+    view: &'v dyn View,
+    snapshot: SnapshotId,
+}
+
+impl Seen<'_> {
+    fn attr(&self, attr: Attr) -> Attr {
+        Attr { inode: attr.inode.in_snapshot(self.snapshot), ..attr }
+    }
+
+    fn attr_in(&self, answer: Answer) -> Result<Answer, Failure> {
+        match answer {
+            Answer::Attr(attr) => Ok(Answer::Attr(self.attr(attr))),
+            _ => Err(Fault("unexpected answer to an attribute query".into()).into()),
+        }
+    }
+
+    fn page(&self, directory: InodeId, answer: Answer) -> Result<Answer, Failure> {
+        let Answer::Page(DirPage { parent, mut entries, end }) = answer else {
+            return Err(Fault("unexpected answer to a directory listing".into()).into());
+        };
+        for entry in &mut entries {
+            entry.inode = entry.inode.in_snapshot(self.snapshot);
+            entry.attr = entry.attr.take().map(|attr| self.attr(attr));
+        }
+        let parent = match directory {
+            InodeId::ROOT => rows::snapshots_row(self.view)?.map_or(InodeId::ROOT, |row| row.directory),
+            _ => parent.in_snapshot(self.snapshot),
+        };
+        Ok(Answer::Page(DirPage { parent, entries, end }))
+    }
+
+    /// With a grant for the file as it was, and not for what it is now.
+    fn opened(&self, asker: &Asker<'_>, opened: OpenedFile) -> Result<OpenedFile, Failure> {
+        let keys = rows::capability_keys(self.view)?;
+        let attr = self.attr(opened.attr);
+        let grant = Grant::sign(keys.newest()?, attr.inode, asker.session, opened.grant.read, false);
+        Ok(OpenedFile { attr, grant, front: opened.front })
+    }
+}

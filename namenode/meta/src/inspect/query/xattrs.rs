@@ -1,0 +1,49 @@
+//! Extended attributes: one, and the names of all. Every query that shows an attribute reads it here.
+
+use dfs_proto::msg::meta::Answer;
+use dfs_proto::trash::internal::{REPORT_XATTR, Report};
+use dfs_proto::{ErrorKind, FileKind, InodeId, XattrName, XattrValue, codec};
+
+use super::Asker;
+use crate::machine::permission::{self, READ};
+use crate::machine::tx::{Failure, refuse};
+use crate::machine::xattrs::{self, Namespace};
+use crate::machine::{scope, tree};
+use crate::state::rows;
+use crate::state::view::View;
+
+pub(super) fn get(view: &dyn View, asker: &Asker<'_>, inode: InodeId, name: &XattrName) -> Result<Answer, Failure> {
+    if name.as_bytes() == REPORT_XATTR {
+        return trash_report(view, inode);
+    }
+    let space = Namespace::of(name)?;
+    let row = tree::live_inode(view, inode)?;
+    if matches!(space, Namespace::Acl(_)) && row.kind() == FileKind::Symlink {
+        return Err(refuse(ErrorKind::NotSupported, "symlinks do not support ACLs"));
+    }
+    permission::require_xattr(view, inode, &row, asker.caller, space, READ)?;
+    let found = match row.xattrs.contains(name.kind()) && !scope::hides(asker.holder, name) {
+        true => rows::xattr(view, inode, name)?,
+        false => None,
+    };
+    let found = found.ok_or_else(|| refuse(ErrorKind::NoAttribute, format!("no such attribute: `{name}`")))?;
+    Ok(Answer::Xattr(found.value))
+}
+
+/// Needs no permission: like the directory's mtime, it tells only when entries were removed.
+fn trash_report(view: &dyn View, inode: InodeId) -> Result<Answer, Failure> {
+    let settings = rows::trash(view)?.map(|row| row.wanted).unwrap_or_default();
+    let report = Report { settings, history: rows::history(view, inode)? };
+    let value = codec::encode(&report).ok().and_then(|bytes| XattrValue::new(bytes).ok());
+    value.map(Answer::Xattr).ok_or_else(|| refuse(ErrorKind::Internal, "cannot encode the trash's report"))
+}
+
+pub(super) fn list(view: &dyn View, asker: &Asker<'_>, inode: InodeId) -> Result<Answer, Failure> {
+    let row = tree::live_inode(view, inode)?;
+    let mut names = xattrs::first_names(view, inode, &row, usize::MAX)?;
+    names.retain(|name| !scope::hides(asker.holder, name));
+    if asker.caller.uid != 0 {
+        names.retain(|name| !matches!(Namespace::of(name), Ok(Namespace::Trusted)));
+    }
+    Ok(Answer::XattrNames(names))
+}

@@ -1,0 +1,30 @@
+//! The state machine: `apply` and everything that it can call. A change of behaviour here needs a version of the
+//! [`rules`]. This layer imports only `state`.
+
+pub mod apply;
+pub mod backup;
+pub mod chunk_keys;
+pub mod chunks;
+pub mod classes;
+pub mod command;
+pub mod dedup;
+pub mod delegation;
+pub mod domain;
+pub mod effects;
+pub mod hashes;
+pub mod lifecycle;
+pub mod ops;
+pub mod parents;
+pub mod past;
+pub mod permission;
+pub mod private;
+pub mod removal;
+pub mod rules;
+pub mod scope;
+pub mod stripes;
+pub mod tree;
+pub mod tx;
+pub mod usage;
+pub mod xattrs;
+
+pub use apply::apply;

@@ -1,0 +1,110 @@
+//! Turns the rows of a backup into the state of a cluster that has lost everything after it.
+
+use dfs_proto::{CapabilityKey, ChunkId, Epoch, InodeId, NodeId, SessionId, Timestamp};
+
+use crate::machine::chunk_keys::ChunkKeys;
+use crate::machine::domain::{self, Check};
+use crate::machine::ops::{compact, lock, recover};
+use crate::machine::tx::{Failure, Tx};
+use crate::state::rows::{
+    self, BackupsRow, CapabilityKeys, ChunkKeysRow, ChunkRow, FencingRow, JournalRow, NamenodeIds, Pin, SafeModeRow,
+};
+use crate::state::view::{Change, Fault, View};
+
+/// 2025-01-01 UTC.
+const TIME_ORIGIN_S: i64 = 1_735_689_600;
+
+/// `time_floor` grows by 2^22 a second: faster than any counter, and it stays below 2^53, which JSON parsers read
+/// exactly, for 68 years.
+const FLOOR_SHIFT: u32 = 22;
+
+/// Inode numbers have only 44 bits, so their skip grows with the age of the backup, up to a limit.
+const INODES_PER_S: u64 = 1 << 14;
+const INODES_SKIPPED_MAX: u64 = 1 << 40;
+
+pub struct Restore<'a> {
+    /// The name of the backup, and when it was taken.
+    pub name: &'a str,
+    pub taken: Timestamp,
+    pub now: Timestamp,
+    /// The new group. These IDs are bound to new disks; all others are retired.
+    pub namenodes: &'a [NodeId],
+    /// The secret of the new capability key.
+    pub secret: [u8; 32],
+}
+
+/// The lowest term, epoch, chunk ID, session ID and fencing token after a restore at `now`. It depends on the time and
+/// not on the backup, so a second restore of the same backup does not repeat the numbers of the first.
+pub fn time_floor(now: Timestamp) -> u64 {
+    seconds(now) << FLOOR_SHIFT
+}
+
+fn seconds(now: Timestamp) -> u64 {
+    now.secs.saturating_sub(TIME_ORIGIN_S).clamp(0, i64::from(i32::MAX)) as u64
+}
+
+/// The changes to the rows of a backup that put the cluster into safe mode.
+pub fn restore(view: &dyn View, wanted: &Restore<'_>) -> Result<Vec<Change>, Fault> {
+    let mut tx = Tx::open(view)?;
+    tx.now = wanted.now;
+    let done = tx.attempt(|tx| change(tx, wanted).and_then(|()| domain::settle(tx, Check::Never)))?;
+    done.map_err(|refusal| Fault(refusal.message))?;
+    Ok(tx.finish()?.0)
+}
+
+fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failure> {
+    let floor = time_floor(wanted.now);
+    let backups = rows::backups(tx.view())?;
+    let own = backups.pin(wanted.name).ok_or_else(|| Fault("the backup does not contain its own pin".into()))?;
+    let own = Pin { next_chunk: Some(tx.totals.next_chunk), ..own.clone() };
+
+    // The lost cluster may have removed the older backups and deleted their chunks.
+    tx.delete(BackupsRow::key());
+    for (chunk, _) in rows::retained_from(tx.view(), ChunkId(0), usize::MAX)? {
+        super::release(tx, chunk)?;
+    }
+    for chunk in rows::compactions(tx.view())?.into_keys() {
+        compact::end(tx, chunk)?;
+    }
+    end_sessions(tx, Epoch(floor))?;
+    tx.put(BackupsRow::key(), &BackupsRow { last: backups.last, pins: vec![own] })?;
+
+    let fencing = tx.get(&FencingRow::key())?.unwrap_or_default().0;
+    lock::advance_fencing(tx, floor.saturating_sub(fencing))?;
+    let age_s = u64::try_from(wanted.now.secs.saturating_sub(wanted.taken.secs)).unwrap_or(0);
+    let totals = &mut tx.totals;
+    totals.next_inode = InodeId(totals.next_inode.0 + age_s.saturating_mul(INODES_PER_S).min(INODES_SKIPPED_MAX));
+    totals.next_chunk = totals.next_chunk.max(ChunkId(floor));
+    totals.next_session = totals.next_session.max(SessionId(floor));
+
+    // The old secrets are in the backup file, and clients of the lost cluster hold capabilities signed with them.
+    let number = ChunkKeys::read(tx.view())?.next_number().max(seconds(wanted.now) as u32);
+    tx.delete(ChunkKeysRow::key());
+    tx.put(CapabilityKeys::key(), &CapabilityKeys(vec![CapabilityKey { number, secret: wanted.secret }]))?;
+
+    let NamenodeIds(mut ids) = rows::namenode_ids(tx.view())?;
+    ids.retain(|row| !wanted.namenodes.contains(&row.node));
+    ids.iter_mut().for_each(|row| row.retired = true);
+    tx.put(NamenodeIds::key(), &NamenodeIds(ids))?;
+    Ok(tx.put(SafeModeRow::key(), &SafeModeRow { backup: wanted.name.to_owned(), taken: wanted.taken })?)
+}
+
+/// Seals every open chunk at its committed length, under an epoch above `floor`, and ends every session.
+fn end_sessions(tx: &mut Tx<'_>, floor: Epoch) -> Result<(), Failure> {
+    // A journal's replicas may hold records from after the backup, so it is not replayed.
+    for (inode, JournalRow { session, chunk }) in rows::journals(tx.view())? {
+        if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| !row.is_sealed())
+            && rows::session(tx.view(), session)?.is_none()
+        {
+            let replicas = row.replicas.clone();
+            crate::machine::chunks::seal(
+                tx,
+                chunk,
+                ChunkRow { epoch: recover::later_epoch(row.epoch, floor), ..row },
+                replicas,
+            )?;
+        }
+        tx.delete(JournalRow::key(inode));
+    }
+    recover::end_sessions_and_skip_ids(tx, floor)
+}

@@ -1,0 +1,165 @@
+//! Selects what a request for a delegation gets (`CONSISTENCY.md`, section 6.3). The leader runs this to find the files
+//! whose opens it must check, and `apply` runs it again to decide.
+
+use dfs_proto::limits::{DELEGATED_MAX, NAME_MAX};
+use dfs_proto::msg::delegation::{DelegatedDirectory, DelegatedEntry, DelegationRequest};
+use dfs_proto::msg::meta::DirEntry;
+use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError, XattrKinds};
+
+use crate::machine::{private, removal};
+use crate::state::rows::{self, Content, DirIndexRow, InodeRow};
+use crate::state::view::{Fault, View};
+
+/// Entries in one page. Pages start at multiples of it, so access in any order loads each page once.
+const PAGE: usize = 1024;
+
+/// Symlinks with longer targets are not delegated.
+const TARGET_MAX: usize = 256;
+
+/// An upper bound of the encoded size of an entry or a directory, without name and target.
+const FIXED_BYTES: usize = 192;
+
+/// The reply must fit in a control frame.
+const REPLY_BYTES: usize = 768 << 10;
+
+const _: () = assert!((PAGE + 1) * (FIXED_BYTES + NAME_MAX + TARGET_MAX) <= REPLY_BYTES, "the first page is never cut");
+
+/// The directories and files that the session can have now. `is_unopened` says whether no other session has a file open.
+pub fn select(
+    view: &dyn View,
+    session: SessionId,
+    request: &DelegationRequest,
+    is_unopened: &dyn Fn(InodeId) -> bool,
+) -> Result<Result<Vec<DelegatedDirectory>, WireError>, Fault> {
+    if !rows::delegations_enabled(view)? {
+        return Ok(Err(WireError::new(ErrorKind::NotSupported, "the setting directory-delegations is off")));
+    }
+    let directory = request.directory;
+    let row = match request.held {
+        true => rows::inode(view, directory)?.filter(|row| row.private() == Some(session)),
+        false => available_directory(view, directory)?,
+    };
+    let is_detached = removal::lies_in(view, directory, &rows::removals(view)?)?;
+    let Some(row) = row.filter(|_| !is_detached) else {
+        return Ok(Err(WireError::new(ErrorKind::NotPermitted, format!("directory {directory} cannot be delegated"))));
+    };
+    let named = match &request.name {
+        Some(name) => rows::dentry(view, directory, name)?,
+        None => None,
+    };
+    let mut selection = Selection { view, session, is_unopened, room: DELEGATED_MAX, bytes: REPLY_BYTES };
+    let from = named.map_or(request.from, |entry| entry.cookie - entry.cookie % PAGE as u64);
+    let first = selection.page(directory, &row, from, named.is_some())?;
+    let wanted =
+        |cookie| named.is_some_and(|entry| cookie == entry.cookie || request.subtrees && cookie > entry.cookie);
+    let mut stack = subdirectories(&first, wanted);
+    let mut selected = vec![first];
+    // Depth first and in listing order, which is how `rm -r` goes through a tree.
+    while let Some(directory) = stack.pop().filter(|_| selection.has_room()) {
+        let Some(row) = available_directory(view, directory)? else { continue };
+        let page = selection.page(directory, &row, 0, request.subtrees)?;
+        stack.extend(subdirectories(&page, |_| request.subtrees));
+        selected.push(page);
+    }
+    Ok(Ok(selected))
+}
+
+/// The directories of a page whose cookies are wanted, last first.
+fn subdirectories(page: &DelegatedDirectory, wanted: impl Fn(u64) -> bool) -> Vec<InodeId> {
+    let entries = page.entries.iter().rev().map(|listed| &listed.entry);
+    entries.filter(|entry| entry.kind == FileKind::Directory && wanted(entry.cookie)).map(|entry| entry.inode).collect()
+}
+
+/// The row of a directory that can be delegated. The namenodes add names to the root and the trash on their own, and the
+/// client's copy would lack the extended attributes, which may be ACLs.
+fn available_directory(view: &dyn View, directory: InodeId) -> Result<Option<InodeRow>, Fault> {
+    let Some(row) = rows::inode(view, directory)? else { return Ok(None) };
+    let Content::Directory { parent, private, .. } = row.content else { return Ok(None) };
+    if directory == InodeId::ROOT || row.xattrs != XattrKinds::NONE {
+        return Ok(None);
+    }
+    // A client assumes that a tree of delegated directories has one quota and one policy.
+    if rows::governed(view)?.is_some() && rows::domain(view, directory)?.is_some_and(|row| row.is_active()) {
+        return Ok(None);
+    }
+    if let Some(owner) = private
+        && rows::session(view, owner)?.is_some()
+    {
+        return Ok(None);
+    }
+    if let Some(trash) = rows::trash(view)?.and_then(|row| row.directory) {
+        let is_in_bin = |row: InodeRow| matches!(row.content, Content::Directory { parent, .. } if parent == trash);
+        if directory == trash || parent == trash || rows::inode(view, parent)?.is_some_and(is_in_bin) {
+            return Ok(None);
+        }
+    }
+    Ok(Some(row))
+}
+
+struct Selection<'a> {
+    view: &'a dyn View,
+    session: SessionId,
+    is_unopened: &'a dyn Fn(InodeId) -> bool,
+    /// How many more entries and directories fit in the reply, and how many bytes.
+    room: usize,
+    bytes: usize,
+}
+
+impl Selection<'_> {
+    fn has_room(&self) -> bool {
+        self.room > 0 && self.bytes >= FIXED_BYTES + NAME_MAX + TARGET_MAX
+    }
+
+    fn spend(&mut self, bytes: usize) {
+        self.room = self.room.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(FIXED_BYTES + bytes);
+    }
+
+    fn page(
+        &mut self,
+        directory: InodeId,
+        row: &InodeRow,
+        from: u64,
+        files: bool,
+    ) -> Result<DelegatedDirectory, Fault> {
+        let Content::Directory { parent, next_cookie, .. } = row.content else {
+            return Err(Fault(format!("inode {directory} is private but not a directory")));
+        };
+        self.spend(0);
+        let (mut entries, mut to) = (Vec::new(), u64::MAX);
+        for (cookie, listed) in rows::list_dir(self.view, directory, from.saturating_sub(1), PAGE.min(self.room) + 1)? {
+            if entries.len() == PAGE || !self.has_room() {
+                to = cookie;
+                break;
+            }
+            let file = if files { self.available_file(&listed)? } else { None };
+            let DirIndexRow { name, inode, kind } = listed;
+            let attr = file.as_ref().map(|row| row.attr(inode));
+            let target = match file.map(|row| row.content) {
+                Some(Content::Symlink { target }) => target,
+                _ => Vec::new(),
+            };
+            self.spend(name.as_bytes().len() + target.len());
+            entries.push(DelegatedEntry { entry: DirEntry { name, inode, kind, cookie, attr }, target });
+        }
+        let is_first = from == 0 || rows::list_dir(self.view, directory, 0, 1)?.iter().all(|(first, _)| *first >= from);
+        let from = if is_first { 0 } else { from };
+        Ok(DelegatedDirectory { attr: row.attr(directory), parent, next_cookie, from, to, entries })
+    }
+
+    /// The row of a file that can be delegated. With a second name it could be removed through another directory, and
+    /// the removal of a file that another session has open needs the leader's list of holders.
+    fn available_file(&self, listed: &DirIndexRow) -> Result<Option<InodeRow>, Fault> {
+        let inode = listed.inode;
+        if listed.kind == FileKind::Directory
+            || !(self.is_unopened)(inode)
+            || rows::delegation(self.view, inode)?.is_some()
+            || private::held_by_another(self.view, self.session, inode)?.is_some()
+        {
+            return Ok(None);
+        }
+        let is_long = |row: &InodeRow| matches!(&row.content, Content::Symlink { target } if target.len() > TARGET_MAX);
+        let is_plain = |row: &InodeRow| row.nlink == 1 && row.xattrs == XattrKinds::NONE && !is_long(row);
+        Ok(rows::inode(self.view, inode)?.filter(is_plain))
+    }
+}

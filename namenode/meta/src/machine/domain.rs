@@ -1,0 +1,196 @@
+//! Quotas and policies. A *domain* is a directory that has either, and its *members* are the inodes for which it is the
+//! nearest such directory. See CONSISTENCY.md, "Quotas and policies".
+//!
+//! Operations do not maintain domains themselves. `Tx` notes what they change, and [`settle`] then updates the members and
+//! the totals, and checks the quotas. Nothing is noted in a cluster that has never had a domain.
+
+pub(crate) mod fullest;
+mod limits;
+mod members;
+pub(crate) mod queries;
+#[cfg(test)]
+mod tests;
+
+use dfs_proto::msg::policy::{GOVERNED_MAX, Policy, Quota};
+use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, Name};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::limits::{Check, require_one_quota, require_space_for_journal};
+use self::members::Update;
+pub(crate) use self::members::{charge_of, inherited};
+pub(crate) use self::queries::{allowance, governance};
+pub use self::queries::{list, policy_of};
+use crate::machine::command::Reply;
+use crate::machine::lifecycle::{self, Reviewed};
+use crate::machine::private::{self, Touched};
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{removal, tree};
+use crate::state::rows::{self, DomainRow, GovernedRow, RECLAIM_QUEUE};
+use crate::state::view::{Fault, Table, View};
+
+/// Entries and extents that one command visits. All other commands wait meanwhile.
+pub const WALK_MAX: usize = if cfg!(test) { 4 } else { 1024 };
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum DomainCommand {
+    /// From now on, clients are told to ask for allowances.
+    Enable,
+    SetQuota {
+        directory: InodeId,
+        quota: Quota,
+    },
+    SetPolicy {
+        directory: InodeId,
+        policy: Policy,
+    },
+    /// Continues the walks of these members, up to [`WALK_MAX`] entries in all.
+    Walk {
+        inodes: Vec<InodeId>,
+    },
+    /// Records the lifecycle worker's reviews.
+    Reviewed(Vec<Reviewed>),
+    /// These files have grown in the trash, and no session has them open any more. They stop counting.
+    Uncharge {
+        inodes: Vec<InodeId>,
+    },
+}
+
+/// A change that [`settle`] has yet to handle. It may have been rolled back since.
+pub(crate) enum Pending {
+    Created { inode: InodeId, parent: InodeId },
+    Named { parent: InodeId, name: Name },
+    Inode(InodeId),
+    ChunkUsed(ChunkId, InodeId),
+    ChunkLeft(ChunkId),
+    SnapshotsLeft(ChunkId),
+}
+
+impl Pending {
+    /// What the write or removal of a row means for domains.
+    pub fn of_row(table: Table, key: &[u8], is_removed: bool) -> Option<Pending> {
+        let number = |at: usize| Some(u64::from_be_bytes(key.get(at..at + 8)?.try_into().ok()?));
+        match (table, is_removed) {
+            (Table::Inodes, _) => Some(Pending::Inode(InodeId(number(0)?))),
+            (Table::Dentries, false) => {
+                Some(Pending::Named { parent: InodeId(number(0)?), name: Name::new(key.get(8..)?).ok()? })
+            }
+            (Table::ChunkFiles, false) => Some(Pending::ChunkUsed(ChunkId(number(0)?), InodeId(number(8)?))),
+            (Table::ChunkFiles | Table::Chunks, true) => Some(Pending::ChunkLeft(ChunkId(number(0)?))),
+            (Table::Kept, true) => Some(Pending::SnapshotsLeft(ChunkId(number(0)?))),
+            _ => None,
+        }
+    }
+}
+
+/// Brings the domains up to date with an operation, and refuses it if `check` says that it exceeds a quota.
+pub(crate) fn settle(tx: &mut Tx<'_>, check: Check) -> Result<(), Failure> {
+    if tx.pending.is_empty() {
+        return Ok(());
+    }
+    let mut update = Update::default();
+    update.handle_pending(tx)?;
+    if check == Check::Strict {
+        // A small directory that is moved is counted before the quota is checked.
+        update.walk(tx, &[])?;
+    }
+    update.finish(tx, check)
+}
+
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &DomainCommand) -> Result<Reply, Failure> {
+    tx.config()?;
+    match command {
+        DomainCommand::Enable => _ = enable(tx)?,
+        DomainCommand::SetQuota { directory, quota } => change(tx, *directory, |row| row.quota = *quota)?,
+        DomainCommand::SetPolicy { directory, policy } => {
+            policy.validate().map_err(|reason| refuse(ErrorKind::InvalidArgument, reason))?;
+            change(tx, *directory, |row| row.policy = policy.clone())?;
+        }
+        DomainCommand::Walk { inodes } => {
+            let mut update = Update::default();
+            update.walk(tx, inodes)?;
+            update.finish(tx, Check::Never)?;
+        }
+        DomainCommand::Reviewed(reviews) => lifecycle::record(tx, reviews)?,
+        DomainCommand::Uncharge { inodes } => {
+            let mut update = Update::default();
+            inodes.iter().try_for_each(|inode| update.uncharge(tx, *inode))?;
+            update.finish(tx, Check::Never)?;
+        }
+    }
+    Ok(Reply::Done)
+}
+
+fn enable(tx: &mut Tx<'_>) -> Result<GovernedRow, Fault> {
+    if let Some(row) = rows::governed(tx.view())? {
+        return Ok(row);
+    }
+    let row = GovernedRow { since: tx.now, first_session: tx.totals.next_session, domains: 0, walks: 0 };
+    tx.put(GovernedRow::key(), &row)?;
+    tx.governed = true;
+    Ok(row)
+}
+
+fn change(tx: &mut Tx<'_>, directory: InodeId, edit: impl FnOnce(&mut DomainRow)) -> Result<(), Failure> {
+    require_governable(tx.view(), directory)?;
+    let mut row = rows::domain(tx.view(), directory)?.unwrap_or_default();
+    let was_active = row.is_active();
+    edit(&mut row);
+    if !was_active && !row.is_active() {
+        return Ok(());
+    }
+    // A client assumes that a tree of delegated directories lies in one domain.
+    let touched = Touched { inodes: vec![directory], ..Touched::default() };
+    if let Some((inode, session)) = private::in_the_way(tx.view(), RECLAIM_QUEUE, &touched)?.first() {
+        return Err(private::refusal(*inode, *session));
+    }
+    let mut governed = enable(tx)?;
+    governed.domains = governed.domains.saturating_sub(was_active.into()) + u32::from(row.is_active());
+    if governed.domains > GOVERNED_MAX {
+        let message = format!("at most {GOVERNED_MAX} directories can have a quota or a policy");
+        return Err(refuse(ErrorKind::TooBig, message));
+    }
+    tx.put(GovernedRow::key(), &governed)?;
+    tx.put(DomainRow::key(directory), &DomainRow { overdraft: None, ..row })?;
+    let mut update = Update::default();
+    update.place_directory(tx, directory)?;
+    update.walk(tx, &[])?;
+    update.finish(tx, Check::Never)
+}
+
+/// Whether the directory can have a quota or a policy.
+pub fn check_governable(view: &dyn View, directory: InodeId) -> Result<Result<(), dfs_proto::WireError>, Fault> {
+    crate::inspect::query::settle(require_governable(view, directory))
+}
+
+fn require_governable(view: &dyn View, directory: InodeId) -> Result<(), Failure> {
+    if directory.snapshot().is_some() || rows::snapshots_row(view)?.is_some_and(|row| row.directory == directory) {
+        return Err(refuse(ErrorKind::ReadOnly, "snapshots are read-only"));
+    }
+    if tree::live_inode(view, directory)?.kind() != FileKind::Directory {
+        return Err(refuse(ErrorKind::NotADirectory, "only a directory can have a quota or a policy"));
+    }
+    removal::require_attached(view, [directory])?;
+    let trash = rows::trash(view)?.and_then(|row| row.directory);
+    match removal::lies_in(view, directory, trash.as_slice())? {
+        true => Err(refuse(ErrorKind::NotPermitted, "the trash cannot have a quota or a policy")),
+        false => Ok(()),
+    }
+}
+
+/// Visits a domain and the domains above it, until `visit` returns false.
+pub(crate) fn chain(
+    view: &dyn View,
+    mut next: Option<InodeId>,
+    visit: &mut dyn FnMut(InodeId, DomainRow) -> bool,
+) -> Result<(), Fault> {
+    let mut seen = std::collections::BTreeSet::new();
+    while let Some(domain) = next {
+        let row = rows::domain(view, domain)?.filter(|_| seen.insert(domain));
+        let row = row.ok_or_else(|| Fault(format!("domain {domain} is missing or lies within itself")))?;
+        next = row.parent;
+        if !visit(domain, row) {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,132 @@
+//! Decides which operations a quota refuses.
+
+use dfs_proto::msg::meta::{Op, RenameMode};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, FILE_QUOTA_EXCEEDED, Usage};
+use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, SessionId};
+
+use super::chain;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows::{self, DomainRow, Overdraft};
+use crate::state::view::{Fault, View};
+
+/// What a session of a restricted key can add beyond a quota. A client that keeps to its allowances needs half of it.
+const OVERDRAFT_BYTES_MAX: u64 = if cfg!(test) { 100 } else { 2 * ALLOWANCE_BYTES_MAX };
+const OVERDRAFT_FILES_MAX: u64 = if cfg!(test) { 2 } else { 2 * ALLOWANCE_FILES_MAX };
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Check {
+    Never,
+    /// The application is waiting for the result.
+    Strict,
+    /// The client may have acknowledged the change, but its key is restricted, so the leader does not trust it.
+    Overdraft(SessionId),
+}
+
+impl Check {
+    /// `is_step` says that the operation is part of a sequence.
+    pub fn of(op: &Op, is_step: bool, session: SessionId, is_restricted: bool) -> Check {
+        let buffered = if is_restricted { Check::Overdraft(session) } else { Check::Never };
+        match op {
+            Op::Commit { .. } | Op::CommitHashed { .. } => buffered,
+            Op::MakeMasked { .. } if is_step => buffered,
+            _ if is_step => Check::Never,
+            _ => Check::Strict,
+        }
+    }
+}
+
+/// Checks a domain whose usage was `before` when the operation began.
+pub(super) fn enforce(
+    tx: &mut Tx<'_>,
+    check: Check,
+    domain: InodeId,
+    mut row: DomainRow,
+    before: Usage,
+) -> Result<(), Failure> {
+    let (quota, after) = (row.quota, row.total.usage);
+    let excess =
+        |limit: Option<u64>, before: u64, after: u64| limit.map_or(0, |limit| after.saturating_sub(before.max(limit)));
+    let (bytes, files) =
+        (excess(quota.bytes, before.bytes, after.bytes), excess(quota.files, before.files, after.files));
+    let exceeded = || {
+        let message = match bytes > 0 {
+            true => format!("disk quota exceeded: the limit is {} bytes", quota.bytes.unwrap_or(0)),
+            false => format!("{FILE_QUOTA_EXCEEDED}: the limit is {} files and directories", quota.files.unwrap_or(0)),
+        };
+        refuse(ErrorKind::QuotaExceeded, message)
+    };
+    match check {
+        Check::Strict if bytes > 0 || files > 0 => return Err(exceeded()),
+        Check::Overdraft(session) if bytes > 0 || files > 0 => {
+            let new = Overdraft { first_late: tx.totals.next_session, sessions: Vec::new() };
+            let overdraft = row.overdraft.get_or_insert(new);
+            let session = session.min(overdraft.first_late);
+            let earlier = overdraft.sessions.extract_if(.., |(other, ..)| *other == session).last();
+            let (_, earlier_bytes, earlier_files) = earlier.unwrap_or((session, 0, 0));
+            let (bytes, files) = (bytes.saturating_add(earlier_bytes), files.saturating_add(earlier_files));
+            if bytes > OVERDRAFT_BYTES_MAX || files > OVERDRAFT_FILES_MAX {
+                return Err(exceeded());
+            }
+            overdraft.sessions.push((session, bytes, files));
+        }
+        _ if row.overdraft.is_some()
+            && excess(quota.bytes, 0, after.bytes) == 0
+            && excess(quota.files, 0, after.files) == 0 =>
+        {
+            row.overdraft = None;
+        }
+        _ => return Ok(()),
+    }
+    Ok(tx.put(DomainRow::key(domain), &row)?)
+}
+
+/// Refuses a restricted key a journal under a quota that is used up. The leader cannot refuse the journal's data later,
+/// when it replays the journal of an ended session.
+pub(crate) fn require_space_for_journal(tx: &Tx<'_>, op: &Op, is_restricted: bool) -> Result<(), Failure> {
+    if let Op::BeginJournal { inode, chunk, .. } = op
+        && tx.governed
+        && is_restricted
+        && *chunk != ChunkId::NONE
+        && matches!(super::allowance(tx.view(), *inode)?.bytes, Some((_, 0)))
+    {
+        return Err(refuse(ErrorKind::QuotaExceeded, "disk quota exceeded: no space is left for a journal"));
+    }
+    Ok(())
+}
+
+/// Refuses a link or a rename that would give one file names under different quotas.
+pub(crate) fn require_one_quota(tx: &Tx<'_>, op: &Op) -> Result<(), Failure> {
+    if !tx.governed {
+        return Ok(());
+    }
+    let view = tx.view();
+    let has_other_names = |parent: &InodeId, name| -> Result<bool, Fault> {
+        let file = rows::dentry(view, *parent, name)?.filter(|entry| entry.kind != FileKind::Directory);
+        let row = file.map(|entry| rows::inode(view, entry.inode)).transpose()?.flatten();
+        Ok(row.is_some_and(|row| row.nlink > 1))
+    };
+    let (from, to) = match op {
+        Op::Link { inode, parent, .. } => (*inode, *parent),
+        Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. }
+            if from_parent != to_parent
+                && (has_other_names(from_parent, from_name)?
+                    || *mode == RenameMode::Exchange && has_other_names(to_parent, to_name)?) =>
+        {
+            (*from_parent, *to_parent)
+        }
+        _ => return Ok(()),
+    };
+    match nearest_quota(view, from)? == nearest_quota(view, to)? {
+        true => Ok(()),
+        false => Err(refuse(ErrorKind::CrossQuota, "a file cannot have hard links under different quotas")),
+    }
+}
+
+fn nearest_quota(view: &dyn View, inode: InodeId) -> Result<Option<InodeId>, Fault> {
+    let mut found = None;
+    chain(view, rows::member(view, inode)?.domain, &mut |domain, row| {
+        found = row.quota.is_set().then_some(domain);
+        found.is_none()
+    })?;
+    Ok(found)
+}

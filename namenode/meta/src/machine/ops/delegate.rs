@@ -1,0 +1,78 @@
+//! Delegate and Return: a session gets and returns existing directories and files.
+
+use dfs_proto::limits::DELEGATED_MAX;
+use dfs_proto::msg::delegation::{Delegation, DelegationRequest};
+use dfs_proto::msg::meta::OpReply;
+use dfs_proto::{ErrorKind, InodeId, SessionId};
+
+use crate::machine::apply::Client;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{delegation, tree};
+use crate::state::rows::{self, Content, DelegationRow, InodeRow, SessionDelegationRow};
+use crate::state::view::Fault;
+
+pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, request: &DelegationRequest) -> Result<OpReply, Failure> {
+    let is_unopened = |inode: InodeId| request.unopened.binary_search(&inode).is_ok();
+    let directories = delegation::select(tx.view(), client.session, request, &is_unopened)??;
+    for (index, page) in directories.iter().enumerate() {
+        let directory = (index > 0 || !request.held).then_some(page.attr.inode);
+        for inode in directory.into_iter().chain(page.files()) {
+            grant(tx, client.session, inode)?;
+        }
+    }
+    Ok(OpReply::Delegated(Box::new(Delegation { at: client.now, directories })))
+}
+
+fn grant(tx: &mut Tx<'_>, session: SessionId, inode: InodeId) -> Result<(), Fault> {
+    let mut row = tree::existing(tx.view(), inode)?;
+    if let Content::Directory { private, .. } = &mut row.content {
+        *private = Some(session);
+    }
+    // Writing the row invalidates the caches of other sessions. A snapshot would show no difference.
+    tx.put_unnoted(InodeRow::key(inode), &row)?;
+    record(tx, session, inode)
+}
+
+pub(crate) fn record(tx: &mut Tx<'_>, session: SessionId, inode: InodeId) -> Result<(), Fault> {
+    tx.put(DelegationRow::key(inode), &DelegationRow(session))?;
+    tx.put(SessionDelegationRow::key(session, inode), &SessionDelegationRow)
+}
+
+pub(crate) fn give_back(tx: &mut Tx<'_>, client: &Client<'_>, inodes: &[InodeId]) -> Result<OpReply, Failure> {
+    if inodes.len() > DELEGATED_MAX {
+        let message = format!("cannot return more than {DELEGATED_MAX} delegations in one request");
+        return Err(refuse(ErrorKind::Malformed, message));
+    }
+    for inode in inodes {
+        release(tx, client.session, *inode)?;
+    }
+    Ok(OpReply::Done)
+}
+
+/// Ends the delegation of the inode if this session has it.
+pub(crate) fn release(tx: &mut Tx<'_>, session: SessionId, inode: InodeId) -> Result<(), Fault> {
+    if rows::delegation(tx.view(), inode)? == Some(session) {
+        delete(tx, session, inode);
+    }
+    Ok(())
+}
+
+/// Ends the delegation of an inode that is deleted or moves to the trash.
+pub(crate) fn forget(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
+    if let Some(session) = rows::delegation(tx.view(), inode)? {
+        delete(tx, session, inode);
+    }
+    Ok(())
+}
+
+pub(crate) fn forget_session(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
+    for inode in rows::session_delegations(tx.view(), session)? {
+        delete(tx, session, inode);
+    }
+    Ok(())
+}
+
+fn delete(tx: &mut Tx<'_>, session: SessionId, inode: InodeId) {
+    tx.delete(DelegationRow::key(inode));
+    tx.delete(SessionDelegationRow::key(session, inode));
+}

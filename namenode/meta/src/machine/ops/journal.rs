@@ -1,0 +1,102 @@
+//! File delegations and their journals: a session gets one, and the journal of an ended session becomes part of the file.
+
+use dfs_proto::limits::NOTED_RANGES_MAX;
+use dfs_proto::msg::meta::OpReply;
+use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, InodeId, NodeId, Timestamp};
+
+use crate::machine::apply::Client;
+use crate::machine::command::Reply;
+use crate::machine::ops::commit::{self, FileChange};
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{chunks, rules, tree};
+use crate::state::rows::{self, ChunkRow, ChunkState, Content, InodeRow, JournalRow};
+use crate::state::view::Fault;
+
+pub(crate) fn begin(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, chunk: ChunkId) -> Result<OpReply, Failure> {
+    let row = tree::live_inode(tx.view(), inode)?;
+    if !matches!(row.content, Content::File { .. }) {
+        return Err(refuse(ErrorKind::InvalidArgument, format!("inode {inode} is not a regular file")));
+    }
+    // The caller has checked that no other session holds the delegation.
+    let journal = rows::journal(tx.view(), inode)?.and_then(|row| row.journal());
+    if chunk == ChunkId::NONE && rules::hold(tx.view(), 4)? {
+        if !rows::delegations_enabled(tx.view())? {
+            return Err(refuse(ErrorKind::NotSupported, "delegations are turned off in this cluster"));
+        }
+    } else if let Some(chunk) = journal {
+        return Err(refuse(ErrorKind::Exists, format!("inode {inode} already has a journal (chunk {chunk})")));
+    } else if commit::open_chunk(tx, client.session, chunk)?.len > 0 {
+        return Err(refuse(ErrorKind::InvalidArgument, format!("chunk {chunk} is in use and cannot become a journal")));
+    }
+    tx.put(JournalRow::key(inode), &JournalRow { session: client.session, chunk: journal.unwrap_or(chunk) })?;
+    // Whoever remembers the file hears that it is no longer to be believed.
+    tx.put(InodeRow::key(inode), &row)?;
+    Ok(OpReply::Attr(row.attr(inode)))
+}
+
+/// The file is gone, and with it what its journal was for.
+pub(crate) fn forget(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
+    let Some(JournalRow { session, chunk }) = rows::journal(tx.view(), inode)? else { return Ok(()) };
+    tx.delete(JournalRow::key(inode));
+    if rows::session(tx.view(), session)?.is_some() {
+        return Ok(());
+    }
+    // When the session ended it left the chunk open.
+    match rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Open { session }) {
+        Some(row) => {
+            let replicas = row.replicas.clone();
+            chunks::seal(tx, chunk, row, replicas)
+        }
+        None => Ok(()),
+    }
+}
+
+/// What the notes of a session that has ended say, put into the file of this version.
+pub(crate) struct RollForward<'a> {
+    pub inode: InodeId,
+    pub chunk: ChunkId,
+    pub version: u64,
+    /// Not overlapping, in the journal.
+    pub extents: &'a [Extent],
+    pub mtime: Option<Timestamp>,
+}
+
+impl RollForward<'_> {
+    /// Ends the journal. If its chunk is open it is sealed behind the last extent, on all of its nodes: those that have
+    /// less are found to be short, and repaired.
+    pub fn apply(&self, tx: &mut Tx<'_>, now: Timestamp) -> Result<Reply, Failure> {
+        let &RollForward { inode, chunk, version, extents, mtime } = self;
+        let journal = rows::journal(tx.view(), inode)?.filter(|journal| journal.chunk == chunk);
+        let Some(JournalRow { session, .. }) = journal else {
+            return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} is not the journal of inode {inode}")));
+        };
+        if rows::session(tx.view(), session)?.is_some() {
+            return Err(refuse(ErrorKind::Private, format!("session {session} has not ended")));
+        }
+        if extents.len() > 4 * NOTED_RANGES_MAX || extents.iter().any(|extent| extent.chunk != chunk) {
+            return Err(refuse(ErrorKind::Malformed, "too many extents, or an extent outside the journal"));
+        }
+        let open = rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Open { session });
+        if let Some(mut row) = open {
+            let current = rows::inode(tx.view(), inode)?.is_some_and(|row| row.version == version);
+            if !current {
+                return Err(refuse(ErrorKind::Stale, format!("inode {inode} is not at version {version}")));
+            }
+            if !extents.is_empty() {
+                row.len = extents.iter().map(Extent::chunk_end).fold(row.len, u32::max);
+                tx.put(ChunkRow::key(chunk), &row)?;
+                let client = Client { session, caller: &Caller::ROOT, now, knowledge: None, chosen: None };
+                let change = FileChange { inode, extents, mtime, append: false, hashes: None };
+                commit::change_files(tx, &client, &[change])?;
+                row = commit::open_chunk(tx, session, chunk)?;
+            }
+            let replicas: Vec<NodeId> = row.replicas.clone();
+            chunks::seal(tx, chunk, row, replicas)?;
+        }
+        tx.delete(JournalRow::key(inode));
+        Ok(Reply::Done)
+    }
+}
+
+#[cfg(test)]
+mod tests;

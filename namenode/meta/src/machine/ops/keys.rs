@@ -1,0 +1,63 @@
+//! Records keys and their renewed certificates.
+
+use dfs_proto::limits::PATH_MAX;
+use dfs_proto::msg::keys::{CERTIFICATE_MAX, KEY_NAME_MAX, KeyInfo, Renewal, Scope, is_restricted};
+use dfs_proto::{ErrorKind, Role};
+
+use crate::machine::command::Reply;
+use crate::machine::tree;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows::{self, KeyRow, RenewalRow, ScopedRow};
+
+pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure> {
+    tx.config()?;
+    let invalid = |text: &str| Err(refuse(ErrorKind::InvalidArgument, text));
+    if key.name.is_empty() || key.name.len() > KEY_NAME_MAX || key.subtree_path.len() > PATH_MAX {
+        return invalid("the key's name is empty, or its name or path is too long");
+    }
+    if is_restricted(key.id) != (key.scope != Scope::default()) {
+        return invalid("a key has restrictions exactly if its ID is in the range for restricted keys");
+    }
+    if key.role != Role::Client && (key.role != Role::Admin || is_restricted(key.id)) {
+        return invalid("only client keys and unrestricted administrator keys can be recorded");
+    }
+    match rows::key_info(tx.view(), key.id)? {
+        Some(known) if known == *key => return Ok(Reply::Done),
+        Some(_) => return Err(refuse(ErrorKind::Exists, format!("another key has the ID {}", key.id))),
+        None => {}
+    }
+    if let Some(subtree) = key.scope.subtree {
+        let is_snapshots = tx.snapshots.is_some_and(|row| row.directory == subtree);
+        if is_snapshots || subtree.snapshot().is_some() {
+            return invalid("a key cannot be limited to a directory of snapshots");
+        }
+        tree::directory(tx.view(), subtree)?;
+    }
+    tx.put(KeyRow::key(key.id), &KeyRow(key.clone()))?;
+    if is_restricted(key.id) {
+        tx.put(ScopedRow::key(), &ScopedRow)?;
+        tx.scoped = true;
+    }
+    Ok(Reply::Done)
+}
+
+/// Keeps the certificate that lasts longest. Its holder verifies it before using it.
+pub(crate) fn publish(tx: &mut Tx<'_>, renewal: &Renewal) -> Result<Reply, Failure> {
+    tx.config()?;
+    let id = renewal.id;
+    if renewal.pem.len() > CERTIFICATE_MAX {
+        return Err(refuse(ErrorKind::InvalidArgument, format!("the certificate exceeds {CERTIFICATE_MAX} bytes")));
+    }
+    if rows::revoked(tx.view())?.binary_search(&id).is_ok() {
+        return Err(refuse(ErrorKind::NotPermitted, format!("key {id} cannot be renewed after its revocation")));
+    }
+    if rows::renewal(tx.view(), id)?.is_some_and(|known| known.expires >= renewal.expires) {
+        return Ok(Reply::Done);
+    }
+    tx.put(RenewalRow::key(id), &RenewalRow(renewal.clone()))?;
+    if let Some(key) = rows::key_info(tx.view(), id)? {
+        let expires = key.expires.map(|expires| expires.max(renewal.expires));
+        tx.put(KeyRow::key(id), &KeyRow(KeyInfo { expires, ..key }))?;
+    }
+    Ok(Reply::Done)
+}

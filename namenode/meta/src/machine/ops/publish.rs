@@ -1,0 +1,98 @@
+//! MakeNameless, Publish: a file is written without a name, and then appears complete under one.
+
+use std::collections::BTreeSet;
+
+use dfs_proto::msg::gateway::{Condition, NewFile};
+use dfs_proto::msg::meta::OpReply;
+use dfs_proto::{ErrorKind, FileKind, Grant, InodeId, Name, XattrMode, XattrName, XattrValue};
+
+use crate::machine::apply::Client;
+use crate::machine::ops::make::NewInode;
+use crate::machine::ops::{reclaim, trash, xattr};
+use crate::machine::permission::{self, EXECUTE};
+use crate::machine::tree;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows::{self, DentryRow, HolderRow, InodeRow, OrphanRow};
+
+/// Extended attributes in one command. Setting each one adds up the sizes of all others.
+const XATTRS_MAX: usize = 64;
+
+pub(crate) fn make_nameless(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    parent: InodeId,
+    new: NewFile,
+) -> Result<OpReply, Failure> {
+    let directory = tree::directory(tx.view(), parent)?;
+    let (inode, row) = NewInode::file(parent, new).allocate(tx, client, &directory)?;
+    let row = InodeRow { nlink: 0, ..row };
+    let attr = row.attr(inode);
+    reclaim::hold(tx, inode, row, &BTreeSet::from([client.session]))?;
+    crate::machine::parents::created_nameless(tx, inode, parent)?;
+    let grant = Grant::sign(rows::capability_keys(tx.view())?.newest()?, inode, client.session, true, true);
+    Ok(OpReply::Made { attr, created: true, grant: Some(grant) })
+}
+
+pub(crate) fn apply(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    inode: InodeId,
+    (parent, name): (InodeId, &Name),
+    condition: Condition,
+    xattrs: &[(XattrName, XattrValue)],
+) -> Result<OpReply, Failure> {
+    if xattrs.len() > XATTRS_MAX {
+        return Err(refuse(ErrorKind::TooBig, format!("cannot set more than {XATTRS_MAX} attributes at once")));
+    }
+    let row = tree::live_inode(tx.view(), inode)?;
+    let holders = rows::holders(tx.view(), inode, usize::MAX)?;
+    if !holders.contains(&client.session) {
+        return Err(refuse(ErrorKind::InvalidArgument, format!("inode {inode} is not a nameless file of this client")));
+    }
+    permission::require_owner(&row, client.caller)?;
+    let directory = tree::directory(tx.view(), parent)?;
+    permission::require(tx.view(), parent, &directory, client.caller, EXECUTE)?;
+    trash::require_outside(tx, parent, &directory)?;
+    permission::require_add(tx.view(), parent, &directory, client.caller)?;
+
+    match rows::dentry(tx.view(), parent, name)? {
+        None => {
+            require(condition, name, None)?;
+            tree::insert(tx, parent, name, inode, row.kind(), client.now)?;
+        }
+        Some(old) if old.kind == FileKind::Directory => {
+            return Err(refuse(ErrorKind::IsADirectory, format!("`{name}` is a directory")));
+        }
+        Some(old) => {
+            let replaced = tree::named_inode(tx.view(), &old)?;
+            require(condition, name, Some((old.inode, replaced.version)))?;
+            permission::require_remove(tx.view(), parent, &directory, &replaced, client.caller)?;
+            tree::drop_link(tx, old.inode, client, None)?;
+            tree::redirect(tx, parent, name, &old, &DentryRow { inode, kind: row.kind(), ..old }, client.now)?;
+        }
+    }
+    for session in holders {
+        tx.delete(OrphanRow::key(session, inode));
+        tx.delete(HolderRow::key(inode, session));
+    }
+    tx.put(InodeRow::key(inode), &InodeRow { nlink: 1, orphan: None, ctime: client.now, ..row })?;
+    for (name, value) in xattrs {
+        xattr::set(tx, client, inode, name, value, XattrMode::Set)?;
+    }
+    Ok(OpReply::Attr(tree::existing(tx.view(), inode)?.attr(inode)))
+}
+
+/// Checks a condition against the inode and version that `name` refers to.
+pub(crate) fn require(condition: Condition, name: &Name, found: Option<(InodeId, u64)>) -> Result<(), Failure> {
+    match (condition, found) {
+        (Condition::Absent, Some(_)) => Err(refuse(ErrorKind::Exists, format!("`{name}` already exists"))),
+        (Condition::Is { .. }, None) => Err(refuse(ErrorKind::NotFound, "no such file or directory")),
+        (Condition::Is { inode, version }, Some(found)) if found != (inode, version) => {
+            Err(refuse(ErrorKind::Exists, format!("`{name}` has been changed or replaced")))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,38 @@
+//! Certificates that are good no longer.
+
+use dfs_proto::limits::REVOKED_KEYS_MAX;
+use dfs_proto::{ErrorKind, NodeId};
+
+use crate::machine::command::Reply;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows::{self, RevokedRow};
+
+/// For ever: a number is not given to a second key.
+pub(crate) fn apply(tx: &mut Tx<'_>, client: NodeId) -> Result<Reply, Failure> {
+    tx.config()?;
+    let mut revoked = rows::revoked(tx.view())?;
+    let Err(place) = revoked.binary_search(&client) else { return Ok(Reply::Done) };
+    if revoked.len() >= REVOKED_KEYS_MAX {
+        let message = format!("the limit of {REVOKED_KEYS_MAX} revoked certificates has been reached");
+        return Err(refuse(ErrorKind::NotSupported, message));
+    }
+    revoked.insert(place, client);
+    tx.put(RevokedRow::key(), &RevokedRow(revoked))?;
+    Ok(Reply::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::command::Body;
+    use crate::testing::Rig;
+
+    #[test]
+    fn a_key_is_revoked_once_and_for_ever() {
+        let mut rig = Rig::new();
+        for client in [7, 5, 7, 9] {
+            rig.apply(Body::RevokeKey { client: NodeId(client) }).unwrap();
+        }
+        assert_eq!(rows::revoked(&rig.state).unwrap(), [5, 7, 9].map(NodeId));
+    }
+}

@@ -1,0 +1,144 @@
+//! Snapshots: one is a number and a name. What rows were is noted when they change (`Tx::note_past`).
+
+use std::collections::BTreeSet;
+
+use dfs_proto::limits::{PAST_FORGOTTEN_MAX, SNAPSHOTS_MAX};
+use dfs_proto::msg::meta::Op;
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SnapshotId, Timestamp};
+
+use crate::machine::command::Reply;
+use crate::machine::ops::set_attr;
+use crate::machine::private::{self, Touched};
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::usage::Usage;
+use crate::machine::{past, tree};
+use crate::state::rows::{self, ExtentRow, InodeRow, PastRow, SnapshotRow, SnapshotsRow};
+use crate::state::view::{Fault, Table};
+
+/// Refused as `Private` while a file has a journal, unless it is to be taken `anyway`: what was synced of such a file is not
+/// in its rows yet.
+pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Result<Reply, Failure> {
+    tx.config()?;
+    let SnapshotRow { name, taken, mark, .. } = wanted;
+    let before = match tx.snapshots {
+        Some(row) => row,
+        None => begin(tx, *taken)?,
+    };
+    if rows::dentry(tx.view(), before.directory, name)?.is_some() {
+        return match rows::snapshot_of(tx.view(), name, *mark)? {
+            Some(_) => Ok(Reply::Done),
+            None => Err(refuse(ErrorKind::Exists, format!("snapshot `{name}` already exists"))),
+        };
+    }
+    if before.count >= SNAPSHOTS_MAX || before.last == SnapshotId::LAST {
+        return Err(refuse(
+            ErrorKind::TooBig,
+            format!("the limit of {} snapshots has been reached; remove one first", before.count),
+        ));
+    }
+    if let Some((inode, journal)) = rows::journals(tx.view())?.first().filter(|_| !anyway) {
+        return Err(private::refusal(*inode, journal.session));
+    }
+    let snapshot = SnapshotId(before.last.0 + 1);
+    tree::insert(tx, before.directory, name, InodeId::ROOT.in_snapshot(snapshot), FileKind::Directory, *taken)?;
+    tx.put(SnapshotRow::key(snapshot), wanted)?;
+    past::index::snapshot_taken(tx, snapshot)?;
+    note(tx, SnapshotsRow { last: snapshot, newest: snapshot, count: before.count + 1, ..before })?;
+    Ok(Reply::Done)
+}
+
+/// Makes the directory in which snapshots have their names.
+fn begin(tx: &mut Tx<'_>, now: Timestamp) -> Result<SnapshotsRow, Failure> {
+    let name = past::directory_name()?;
+    if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
+        let message = format!("`/{name}` already exists and this feature needs the name; rename it first");
+        return Err(refuse(ErrorKind::Exists, message));
+    }
+    let directory = tx.totals.next_inode;
+    tx.totals.next_inode = InodeId(directory.0 + 1);
+    tx.totals.counts.directories += 1;
+    tx.put(InodeRow::key(directory), &InodeRow::empty_directory(InodeId::ROOT, 0o755, 0, now))?;
+    // Also has everybody hear of it who remembers that there is nothing of this name.
+    let root = tree::existing(tx.view(), InodeId::ROOT)?;
+    tx.put(InodeRow::key(InodeId::ROOT), &InodeRow { nlink: root.nlink + 1, version: root.version + 1, ..root })?;
+    let none = SnapshotId(0);
+    Ok(SnapshotsRow { last: none, count: 0, newest: none, directory, kept_bytes: 0, removed: 0, swept: 0 })
+}
+
+pub(crate) fn remove(tx: &mut Tx<'_>, now: Timestamp, name: &Name) -> Result<Reply, Failure> {
+    let missing = || refuse(ErrorKind::NotFound, format!("no such snapshot: `{name}`"));
+    let before = tx.snapshots.ok_or_else(missing)?;
+    let entry = rows::dentry(tx.view(), before.directory, name)?.ok_or_else(missing)?;
+    let (snapshot, _) = entry.inode.snapshot().ok_or_else(|| {
+        Fault(format!("snapshot `{name}` refers to inode {}, which is not in a snapshot", entry.inode))
+    })?;
+    tree::remove(tx, before.directory, name, &entry, now)?;
+    tx.delete(SnapshotRow::key(snapshot));
+    past::index::snapshot_removed(tx, snapshot, before.removed + 1)?;
+    let newest = rows::snapshots(tx.view())?.last().map_or(SnapshotId(0), |(snapshot, _)| *snapshot);
+    note(tx, SnapshotsRow { count: before.count - 1, newest, removed: before.removed + 1, ..before })?;
+    Ok(Reply::Done)
+}
+
+/// Whoever looks at the rows later in the same batch has to see it as well.
+fn note(tx: &mut Tx<'_>, row: SnapshotsRow) -> Result<(), Fault> {
+    tx.snapshots = Some(row);
+    tx.put(SnapshotsRow::key(), &row)
+}
+
+/// Forgets what rows were: these are keys of `Table::Past` that no snapshot needs. `swept` says of how many removed
+/// snapshots nothing is left then.
+pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> Result<Reply, Failure> {
+    if keys.len() > PAST_FORGOTTEN_MAX {
+        return Err(refuse(ErrorKind::Malformed, "too many rows in one command"));
+    }
+    let (mut usage, mut chunks) = (Usage::default(), BTreeSet::new());
+    for key in keys {
+        let key = PastRow::key_of(key.clone());
+        let Some(PastRow(was)) = tx.get(&key)? else { continue };
+        if let Some(was) = was.filter(|_| key.bytes().first().copied() == Table::Extents.past_code()) {
+            let was = rows::decode::<ExtentRow>(key.bytes(), &was)?;
+            usage.forget(&was);
+            chunks.insert(was.chunk);
+        }
+        past::index::remove(tx, key.bytes())?;
+        tx.delete(key);
+    }
+    usage.settle(tx)?;
+    for chunk in chunks {
+        // Files that have less copies by now were kept from saying so.
+        if rows::kept_of(tx.view(), chunk)?.is_none() {
+            set_attr::retarget(tx, chunk, 1)?;
+        }
+    }
+    if let (Some(swept), Some(row)) = (swept, &mut tx.snapshots) {
+        row.swept = row.swept.max(swept);
+        past::index::swept(tx, swept)?;
+    }
+    Ok(Reply::Done)
+}
+
+/// Refuses what would change a snapshot, or the names of snapshots.
+pub(crate) fn require_present(tx: &Tx<'_>, op: &Op, touched: &Touched<'_>) -> Result<(), Failure> {
+    let Some(row) = tx.snapshots else { return Ok(()) };
+    // Locks change nothing, and of what is cloned from a snapshot only the copy is changed.
+    let changed: &[InodeId] = match op {
+        Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } | Op::NoteReads { .. } | Op::Release { .. } => &[],
+        Op::CloneRange { inode, .. } => std::slice::from_ref(inode),
+        _ => &touched.inodes,
+    };
+    let mut all = changed.iter().chain(&touched.bytes).chain(touched.names.iter().map(|(parent, _)| parent));
+    if all.any(|inode| inode.snapshot().is_some()) {
+        return Err(refuse(ErrorKind::ReadOnly, "snapshots are read-only"));
+    }
+    let is_own = |(parent, name): &(InodeId, &Name)| {
+        *parent == row.directory || (*parent == InodeId::ROOT && name.as_bytes() == SnapshotId::DIRECTORY.as_bytes())
+    };
+    match touched.names.iter().any(is_own) {
+        true => Err(refuse(ErrorKind::NotPermitted, "use `dfs snapshot` to create and remove snapshots")),
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

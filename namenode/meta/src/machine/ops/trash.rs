@@ -1,0 +1,344 @@
+//! The trash: what would lose its last name gets another one there, and goes for good when it has had that for as long as
+//! an administrator wants.
+
+mod keep;
+
+use dfs_proto::limits::{TRASH_EMPTIED_MAX, TRASH_KEEP_MAX_S};
+use dfs_proto::msg::admin::Trash;
+use dfs_proto::trash::Removed;
+use dfs_proto::trash::internal::Record;
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
+
+pub(crate) use self::keep::{Keeping, forget, has_kept_entries, keep, note_bypassed};
+use crate::machine::apply::{Client, Knowledge};
+use crate::machine::command::Reply;
+use crate::machine::ops::rmdir;
+use crate::machine::private::{self, Touched};
+use crate::machine::tree;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::plan::trash;
+use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, TrashRow};
+use crate::state::view::Fault;
+
+/// Turns the trash on or off, or has things kept for another time.
+pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Reply, Failure> {
+    tx.config()?;
+    if wanted.keep_s > TRASH_KEEP_MAX_S {
+        let message = format!("the trash can keep files for at most {} days", TRASH_KEEP_MAX_S / 86_400);
+        return Err(refuse(ErrorKind::InvalidArgument, message));
+    }
+    let mut directory = directory(tx);
+    if directory.is_none() && wanted.keep_s > 0 {
+        let name = trash::name()?;
+        if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
+            let message = format!("`/{name}` already exists and this feature needs the name; rename it first");
+            return Err(refuse(ErrorKind::Exists, message));
+        }
+        directory = Some(make_directory(tx, InodeId::ROOT, &name, 0o755, 0, now)?);
+    }
+    let row = TrashRow { wanted, directory };
+    tx.trash = Some(row);
+    tx.put(TrashRow::key(), &row)?;
+    Ok(Reply::Done)
+}
+
+/// Refuses to remove or rename the trash itself. It goes when it is off and empty.
+pub(crate) fn require_other(tx: &Tx<'_>, inode: InodeId) -> Result<(), Failure> {
+    match directory(tx) == Some(inode) {
+        true => {
+            Err(refuse(ErrorKind::NotPermitted, "this is the trash directory; use `dfs trash keep 0` to remove it"))
+        }
+        false => Ok(()),
+    }
+}
+
+/// Refuses to add a name in the trash, where nobody but `keep` does: so names there say the truth, and nothing goes from
+/// there that was not removed. Directories in it are empty, and for whoever still has one open they are gone.
+pub(crate) fn require_outside(tx: &Tx<'_>, parent: InodeId, row: &InodeRow) -> Result<(), Failure> {
+    let (Some(trash), Content::Directory { parent: above, .. }) = (directory(tx), &row.content) else { return Ok(()) };
+    if parent == trash || *above == trash {
+        return Err(refuse(ErrorKind::NotPermitted, "cannot create or move files into the trash; remove them instead"));
+    }
+    match is_bin(tx, *above, trash)? {
+        true => Err(refuse(ErrorKind::Stale, format!("directory {parent} was removed"))),
+        false => Ok(()),
+    }
+}
+
+/// Removes for good what has these names in the trash.
+pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]) -> Result<Reply, Failure> {
+    let Some(trash) = directory(tx) else { return Ok(Reply::Done) };
+    // Who has any of it open the leader says a moment later.
+    let knowledge = Some(Knowledge::UNDECIDED);
+    let client = Client { session: RECLAIM_QUEUE, caller: &Caller::ROOT, now, knowledge, chosen: None };
+    for (parent, name) in entries.iter().take(TRASH_EMPTIED_MAX) {
+        let Some(entry) = rows::dentry(tx.view(), *parent, name)? else { continue };
+        let is_off = tx.trash.is_some_and(|row| row.wanted.keep_s == 0);
+        // It may have been put back since the leader looked, or the trash have been turned on again.
+        let may_go = is_bin(tx, *parent, trash)? || (is_off && (*parent == trash || entry.inode == trash));
+        let touched = Touched { names: vec![(*parent, name)], ..Touched::default() };
+        if !may_go || !private::in_the_way(tx.view(), client.session, &touched)?.is_empty() {
+            continue;
+        }
+        // The record of a long name can outlast an entry that was moved back by hand.
+        let is_entry = |removed: &Removed| !matches!(Record::parse(removed), Some((Record::Name(_), _)));
+        if let Some(removed) = Removed::parse(name).filter(is_entry) {
+            keep::note_purged(tx, &removed)?;
+        }
+        if entry.kind != FileKind::Directory {
+            tree::remove(tx, *parent, name, &entry, now)?;
+            tree::drop_link(tx, entry.inode, &client, None)?;
+        } else if !rows::has_entries(tx.view(), entry.inode)? {
+            let row = tree::existing(tx.view(), entry.inode)?;
+            tree::remove(tx, *parent, name, &entry, now)?;
+            rmdir::forget_directory(tx, entry.inode, &row)?;
+        }
+        if entry.inode == trash && rows::inode(tx.view(), trash)?.is_none() {
+            let row = tx.trash.map(|row| TrashRow { directory: None, ..row });
+            tx.trash = row;
+            row.map_or(Ok(()), |row| tx.put(TrashRow::key(), &row))?;
+        }
+    }
+    Ok(Reply::Done)
+}
+
+/// `/.trash`, if there is one.
+fn directory(tx: &Tx<'_>) -> Option<InodeId> {
+    tx.trash.and_then(|row| row.directory)
+}
+
+/// As `is_bin`, whether or not there is a trash.
+pub(crate) fn is_any_bin(tx: &Tx<'_>, inode: InodeId) -> Result<bool, Fault> {
+    directory(tx).map_or(Ok(false), |trash| is_bin(tx, inode, trash))
+}
+
+/// Whether what is removed is kept in this directory.
+fn is_bin(tx: &Tx<'_>, inode: InodeId, trash: InodeId) -> Result<bool, Fault> {
+    let row = if inode == InodeId::ROOT { None } else { rows::inode(tx.view(), inode)? };
+    Ok(row.is_some_and(|row| matches!(row.content, Content::Directory { parent, .. } if parent == trash)))
+}
+
+/// Where removed things of this owner are: nobody else but root can look into it.
+fn bin(tx: &mut Tx<'_>, trash: InodeId, uid: u32, now: Timestamp) -> Result<InodeId, Fault> {
+    let name =
+        Name::new(uid.to_string()).map_err(|error| Fault(format!("invalid name for a trash directory: {error}")))?;
+    match rows::dentry(tx.view(), trash, &name)? {
+        Some(entry) => Ok(entry.inode),
+        None => make_directory(tx, trash, &name, 0o700, uid, now),
+    }
+}
+
+fn make_directory(
+    tx: &mut Tx<'_>,
+    parent: InodeId,
+    name: &Name,
+    mode: u16,
+    uid: u32,
+    now: Timestamp,
+) -> Result<InodeId, Fault> {
+    let inode = tx.totals.next_inode;
+    tx.totals.next_inode = InodeId(inode.0 + 1);
+    tx.totals.counts.directories += 1;
+    let row = InodeRow::empty_directory(parent, mode, uid, now);
+    tx.put(InodeRow::key(inode), &row)?;
+    tree::insert(tx, parent, name, inode, FileKind::Directory, now)?;
+    Ok(inode)
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::Attr;
+    use dfs_proto::msg::meta::{Op, OpReply, RenameMode};
+    use dfs_proto::trash::DIRECTORY;
+
+    use super::*;
+    use crate::machine::command::Body;
+    use crate::state::rows::UNDECIDED;
+    use crate::testing::{Rig, kind_of, name};
+
+    const ROOT: InodeId = InodeId::ROOT;
+
+    fn rig(min_age_s: u64) -> Rig {
+        let mut rig = Rig::new();
+        rig.apply(Body::SetTrash(Trash { keep_s: 100, min_age_s })).unwrap();
+        rig
+    }
+
+    /// What is in the trash of one owner, by the names that it had.
+    fn lying(rig: &Rig, uid: u32) -> Vec<(InodeId, Name, Removed)> {
+        let trash = rig.lookup(ROOT, DIRECTORY).unwrap().inode;
+        let Ok(bin) = rig.lookup(trash, &uid.to_string()) else { return Vec::new() };
+        let entries = rows::list_dir(&rig.state, bin.inode, 0, 99).unwrap();
+        entries.into_iter().map(|(_, row)| (bin.inode, row.name.clone(), Removed::parse(&row.name).unwrap())).collect()
+    }
+
+    fn rename(from: (InodeId, Name), to: (InodeId, &str)) -> Op {
+        let mode = RenameMode::Replace;
+        Op::Rename { from_parent: from.0, from_name: from.1, to_parent: to.0, to_name: name(to.1), mode, hold: None }
+    }
+
+    fn removed(reply: OpReply) -> Attr {
+        let OpReply::Removed { inode: Some(attr) } = reply else { panic!("{reply:?}") };
+        attr
+    }
+
+    #[test]
+    fn what_loses_its_last_name_can_be_put_back_as_it_was() {
+        let mut rig = rig(0);
+        let dir = rig.mkdir(ROOT, "d").inode;
+        let file = rig.write_new(dir, "f", 1000);
+        let attr = removed(rig.unlink(dir, "f", None).unwrap());
+        assert_eq!((attr.inode, attr.nlink), (file, 1));
+        rig.rmdir(ROOT, "d").unwrap();
+        let lying = lying(&rig, 0);
+        let (bin, _, _) = lying[0];
+        let found: Vec<_> = lying.iter().map(|(_, _, r)| (r.parent, r.inode, r.name.to_string())).collect();
+        assert_eq!(found, [(dir, file, "f".to_owned()), (ROOT, dir, "d".to_owned())]);
+
+        rig.op(rename((bin, lying[1].1.clone()), (ROOT, "d"))).unwrap();
+        rig.op(rename((bin, lying[0].1.clone()), (dir, "f"))).unwrap();
+        assert_eq!(rig.lookup(dir, "f").unwrap().size_bytes, 1000);
+        assert_eq!(rig.parent_of(dir), ROOT);
+    }
+
+    #[test]
+    fn what_is_replaced_is_not_kept() {
+        let mut rig = rig(0);
+        rig.write_new(ROOT, "a", 10);
+        rig.write_new(ROOT, "b", 20);
+        assert_eq!(removed(rig.op(rename((ROOT, name("b")), (ROOT, "a"))).unwrap()).nlink, 0);
+        assert!(lying(&rig, 0).is_empty());
+    }
+
+    #[test]
+    fn what_a_session_holds_is_held_and_not_kept() {
+        let mut rig = rig(0);
+        let file = rig.create(ROOT, "f").inode;
+        assert_eq!(removed(rig.unlink(ROOT, "f", Some(file)).unwrap()).nlink, 0);
+        rig.release(file);
+        assert_eq!((lying(&rig, 0).len(), rig.totals().counts.files), (0, 0));
+    }
+
+    #[test]
+    fn what_is_young_goes_at_once() {
+        let mut rig = rig(10);
+        rig.create(ROOT, "young");
+        rig.mkdir(ROOT, "d");
+        rig.unlink(ROOT, "young", None).unwrap();
+        assert!(lying(&rig, 0).is_empty());
+        for _ in 0..10 {
+            rig.apply(Body::CheckState).unwrap();
+        }
+        rig.rmdir(ROOT, "d").unwrap();
+        assert_eq!(lying(&rig, 0).len(), 1);
+    }
+
+    #[test]
+    fn each_owner_has_his_own_and_nobody_elses() {
+        let mut rig = rig(0);
+        rig.chmod(ROOT, 0o777).unwrap();
+        rig.become_user(5, 5);
+        rig.create(ROOT, "mine");
+        rig.become_root();
+        rig.unlink(ROOT, "mine", None).unwrap();
+        let (bin, kept, _) = lying(&rig, 5).remove(0);
+        assert_eq!((rig.attr(bin).uid, rig.attr(bin).mode), (5, 0o700));
+        rig.become_user(6, 6);
+        assert_eq!(kind_of(rig.op(rename((bin, kept.clone()), (ROOT, "stolen")))), Some(ErrorKind::AccessDenied));
+        rig.become_user(5, 5);
+        rig.op(rename((bin, kept), (ROOT, "mine"))).unwrap();
+    }
+
+    #[test]
+    fn nobody_adds_to_the_trash() {
+        let mut rig = rig(0);
+        let dir = rig.mkdir(ROOT, "d").inode;
+        rig.rmdir(ROOT, "d").unwrap();
+        let file = rig.create(ROOT, "f").inode;
+        let trash = rig.lookup(ROOT, DIRECTORY).unwrap().inode;
+        let bin = lying(&rig, 0)[0].0;
+        for (parent, refused) in
+            [(trash, ErrorKind::NotPermitted), (bin, ErrorKind::NotPermitted), (dir, ErrorKind::Stale)]
+        {
+            assert_eq!(kind_of(rig.op(crate::testing::mkdir(parent, "x"))), Some(refused));
+            assert_eq!(kind_of(rig.op(rename((ROOT, name("f")), (parent, "x")))), Some(refused));
+            let link = Op::Link { inode: file, parent, name: name("x") };
+            assert_eq!(kind_of(rig.op(link)), Some(refused));
+        }
+        let (kept, mode) = (lying(&rig, 0)[0].1.clone(), RenameMode::Exchange);
+        let exchange =
+            Op::Rename { from_parent: bin, from_name: kept, to_parent: ROOT, to_name: name("f"), mode, hold: None };
+        assert_eq!(kind_of(rig.op(exchange)), Some(ErrorKind::NotPermitted));
+    }
+
+    #[test]
+    fn what_is_removed_in_the_trash_is_gone() {
+        let mut rig = rig(0);
+        rig.create(ROOT, "f");
+        rig.mkdir(ROOT, "d");
+        rig.unlink(ROOT, "f", None).unwrap();
+        rig.rmdir(ROOT, "d").unwrap();
+        let lying = lying(&rig, 0);
+        rig.op(Op::Unlink { parent: lying[0].0, name: lying[0].1.clone(), hold: None }).unwrap();
+        rig.op(Op::Rmdir { parent: lying[1].0, name: lying[1].1.clone() }).unwrap();
+        assert_eq!((rig.totals().counts.files, rig.totals().counts.directories), (0, 3));
+    }
+
+    #[test]
+    fn a_directory_comes_back_with_another_stamp_and_a_file_with_the_same() {
+        let mut rig = rig(0);
+        let before = (rig.mkdir(ROOT, "d").crtime, rig.create(ROOT, "f").crtime);
+        rig.rmdir(ROOT, "d").unwrap();
+        rig.unlink(ROOT, "f", None).unwrap();
+        let lying = lying(&rig, 0);
+        for (bin, kept, removed) in lying {
+            rig.op(rename((bin, kept), (ROOT, &removed.name.to_string()))).unwrap();
+        }
+        let after = (rig.lookup(ROOT, "d").unwrap().crtime, rig.lookup(ROOT, "f").unwrap().crtime);
+        assert_eq!((after.0.secs, after.0.nanos, after.1), (before.0.secs, before.0.nanos + 1, before.1));
+    }
+
+    #[test]
+    fn emptying_leaves_alone_what_was_put_back() {
+        let mut rig = rig(0);
+        let dir = rig.mkdir(ROOT, "d").inode;
+        rig.write_new(ROOT, "f", 10);
+        rig.rmdir(ROOT, "d").unwrap();
+        rig.unlink(ROOT, "f", None).unwrap();
+        let lying = lying(&rig, 0);
+        let (bin, directory, file) = (lying[0].0, lying[0].1.clone(), lying[1].1.clone());
+        rig.op(rename((bin, directory.clone()), (ROOT, "back"))).unwrap();
+        rig.create(dir, "inside");
+        let trash = rig.lookup(ROOT, DIRECTORY).unwrap().inode;
+        let mut entries = vec![(dir, name("inside")), (bin, directory), (bin, file), (InodeId(999), name("x"))];
+        // These go with the trash alone.
+        entries.extend([(trash, name("0")), (ROOT, name(DIRECTORY)), (ROOT, name("back"))]);
+        rig.apply(Body::EmptyTrash { entries }).unwrap();
+        assert!(rig.lookup(dir, "inside").is_ok() && rig.lookup(trash, "0").is_ok());
+        // Somebody may have the file open: that is for the leader to say.
+        assert_eq!(rows::orphans(&rig.state, UNDECIDED, 9).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn the_trash_goes_when_it_is_off_and_empty() {
+        let mut rig = rig(0);
+        rig.mkdir(ROOT, "d");
+        rig.rmdir(ROOT, "d").unwrap();
+        assert_eq!(kind_of(rig.rmdir(ROOT, DIRECTORY)), Some(ErrorKind::NotPermitted));
+        let away = rename((ROOT, name(DIRECTORY)), (ROOT, "x"));
+        assert_eq!(kind_of(rig.op(away)), Some(ErrorKind::NotPermitted));
+        rig.apply(Body::SetTrash(Trash { keep_s: 0, min_age_s: 0 })).unwrap();
+        for _ in 0..2 {
+            let entries = trash::due(&rig.state, rig.now(), 0, &mut trash::Reached::default()).unwrap();
+            rig.apply(Body::EmptyTrash { entries }).unwrap();
+        }
+        assert_eq!(kind_of(rig.lookup(ROOT, DIRECTORY)), Some(ErrorKind::NotFound));
+        // Something else may have its name by now.
+        rig.mkdir(ROOT, DIRECTORY);
+        let on = Body::SetTrash(Trash { keep_s: 1, min_age_s: 0 });
+        assert_eq!(kind_of(rig.apply(on.clone())), Some(ErrorKind::Exists));
+        rig.rmdir(ROOT, DIRECTORY).unwrap();
+        rig.apply(on).unwrap();
+        assert_eq!(rig.lookup(ROOT, DIRECTORY).unwrap().nlink, 2);
+    }
+}

@@ -1,0 +1,261 @@
+//! The state as it was when a snapshot was taken: what has changed since from `Table::Past`, all else as it is. Why that is
+//! the same is told in CONSISTENCY.md, section 7.2.
+
+pub(crate) mod index;
+mod sweep;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
+
+use crate::machine::tx::{Failure, refuse};
+use crate::state::rows::{self, InodeRow, PastRow};
+use crate::state::view::{Fault, Table, View};
+
+pub use sweep::{Swept, needless};
+
+/// Rows that are put together at one time.
+const PAGE: usize = if cfg!(test) { 3 } else { 1024 };
+
+/// Of tables that say nothing of the tree the rows are as they are now.
+pub(crate) struct Past<'v> {
+    view: &'v dyn View,
+    snapshot: SnapshotId,
+    /// The number that was given last.
+    last: SnapshotId,
+    /// So many more rows may be looked at in scans.
+    left: Cell<usize>,
+}
+
+/// Some rows in order, and from which key on the next ones are; `None` at the end.
+type Page = (BTreeMap<Vec<u8>, Vec<u8>>, Option<Vec<u8>>);
+
+impl<'v> Past<'v> {
+    /// Refused as `Stale` if the snapshot was removed.
+    pub fn open(view: &'v dyn View, snapshot: SnapshotId) -> Result<Past<'v>, Failure> {
+        match (rows::snapshot(view, snapshot)?, rows::snapshots_row(view)?) {
+            (Some(_), Some(row)) => Ok(Past { view, snapshot, last: row.last, left: Cell::new(usize::MAX) }),
+            _ => Err(refuse(ErrorKind::Stale, "this snapshot was removed")),
+        }
+    }
+
+    /// Ends scans when so many rows have been looked at, of which a snapshot may have none: `is_cut` tells.
+    pub fn at_most(self, rows: usize) -> Past<'v> {
+        self.left.set(rows);
+        self
+    }
+
+    pub fn is_cut(&self) -> bool {
+        self.left.get() == 0
+    }
+
+    fn look(&self) -> bool {
+        self.left.set(self.left.get().saturating_sub(1));
+        !self.is_cut()
+    }
+
+    fn page(&self, table: Table, start: &[u8], end: &[u8]) -> Result<Page, Fault> {
+        let (mut found, mut next) = (BTreeMap::new(), None);
+        self.view.scan(table, start, end, &mut |key, row| {
+            if found.len() == PAGE {
+                next = Some(key.to_vec());
+                return false;
+            }
+            found.insert(key.to_vec(), row.to_vec());
+            self.look()
+        })?;
+
+        let (from, to) = (PastRow::key(table, start, SnapshotId(0)), next.as_deref().unwrap_or(end));
+        let to = PastRow::key(table, to, SnapshotId(0));
+        let (mut known, mut added, mut wrong) = (None, 0, None);
+        self.view.scan(Table::Past, from.bytes(), to.bytes(), &mut |key, row| {
+            let parts = PastRow::parts(key).and_then(|parts| Ok((parts, rows::decode::<PastRow>(key, row)?)));
+            let ((key, snapshot), PastRow(row)) = match parts {
+                Ok(parts) => parts,
+                Err(damage) => {
+                    wrong = Some(damage);
+                    return false;
+                }
+            };
+            if !self.look() {
+                return false;
+            }
+            // What was noted for earlier snapshots is older; what was noted for the first one since is what it was.
+            if snapshot < self.snapshot || known.as_deref() == Some(key) {
+                return true;
+            }
+            if added == PAGE {
+                next = Some(key.to_vec());
+                return false;
+            }
+            known = Some(key.to_vec());
+            match row {
+                Some(row) => {
+                    added += 1;
+                    found.insert(key.to_vec(), row);
+                }
+                None => drop(found.remove(key)),
+            }
+            true
+        })?;
+        if let Some(next) = &next {
+            found.split_off(next);
+        }
+        wrong.map_or(Ok((found, next)), Err)
+    }
+}
+
+impl View for Past<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+        if table.past_code().is_none() {
+            return self.view.get(table, key);
+        }
+        let row = match noted(self.view, table, key, (self.snapshot, self.last))? {
+            Some(PastRow(row)) => row,
+            None => self.view.get(table, key)?,
+        };
+        // Nothing in a snapshot leads to a file that had no name, and what there was of it beside this row is not noted.
+        Ok(match row {
+            Some(row) if table == Table::Inodes && !is_named(key, &row)? => None,
+            row => row,
+        })
+    }
+
+    fn scan(
+        &self,
+        table: Table,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), Fault> {
+        if table.past_code().is_none() {
+            return self.view.scan(table, start, end, visit);
+        }
+        let mut from = Some(start.to_vec()).filter(|_| start < end);
+        while let Some(start) = from {
+            let (found, next) = self.page(table, &start, end)?;
+            if self.is_cut() {
+                return Ok(());
+            }
+            if !found.iter().all(|(key, row)| visit(key, row)) {
+                return Ok(());
+            }
+            from = next;
+        }
+        Ok(())
+    }
+
+    /// Reads the whole range first. Only what is being cut is read from behind, and a snapshot never is.
+    fn scan_back(
+        &self,
+        table: Table,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), Fault> {
+        if table.past_code().is_none() {
+            return self.view.scan_back(table, start, end, visit);
+        }
+        let mut found = Vec::new();
+        self.scan(table, start, end, &mut |key, row| {
+            found.push((key.to_vec(), row.to_vec()));
+            true
+        })?;
+        found.iter().rev().all(|(key, row)| visit(key, row));
+        Ok(())
+    }
+}
+
+/// The snapshot in which an inode is looked at, and which inode that was; `None` of one as it is.
+pub(crate) fn seen(view: &dyn View, inode: InodeId) -> Result<Option<(Past<'_>, InodeId)>, Failure> {
+    match inode.snapshot() {
+        // Before there were snapshots such a number was none.
+        Some((snapshot, inode)) if rows::snapshots_row(view)?.is_some() => {
+            Ok(Some((Past::open(view, snapshot)?, inode)))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Has `look` see an inode where it is: among the rows as they are, or as they were.
+pub(crate) fn within<T>(
+    view: &dyn View,
+    inode: InodeId,
+    look: impl FnOnce(&dyn View, InodeId) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    match seen(view, inode)? {
+        Some((past, inode)) => look(&past, inode),
+        None => look(view, inode),
+    }
+}
+
+/// What was noted of a row for this snapshot or for the first one behind it, up to the last; `None` if nothing has changed
+/// since.
+pub(crate) fn noted(
+    view: &dyn View,
+    table: Table,
+    key: &[u8],
+    (since, last): (SnapshotId, SnapshotId),
+) -> Result<Option<PastRow>, Fault> {
+    let from = PastRow::key(table, key, since);
+    if since == last {
+        // Mostly so, and quicker.
+        return rows::get(view, &from);
+    }
+    let to = PastRow::key(table, key, SnapshotId(last.0 + 1));
+    let mut found = None;
+    view.scan(Table::Past, from.bytes(), to.bytes(), &mut |key, row| {
+        found = Some(rows::decode::<PastRow>(key, row));
+        false
+    })?;
+    found.transpose()
+}
+
+pub(crate) fn is_named(key: &[u8], row: &[u8]) -> Result<bool, Fault> {
+    Ok(rows::decode::<InodeRow>(key, row)?.nlink > 0)
+}
+
+/// When an inode had a name.
+pub(crate) struct Named {
+    /// Up to which snapshot, since the one before it, it had one or had none; in order.
+    then: Vec<(SnapshotId, bool)>,
+    now: bool,
+}
+
+impl Named {
+    pub fn of(view: &dyn View, inode: InodeId) -> Result<Named, Fault> {
+        let key = InodeRow::key(inode);
+        let end = PastRow::key(Table::Inodes, key.bytes(), SnapshotId(SnapshotId::LAST.0 + 1));
+        let (mut then, mut wrong) = (Vec::new(), None);
+        view.scan(
+            Table::Past,
+            PastRow::key(Table::Inodes, key.bytes(), SnapshotId(0)).bytes(),
+            end.bytes(),
+            &mut |key, row| {
+                let was = rows::decode::<PastRow>(key, row);
+                let named = was.and_then(|PastRow(row)| row.map_or(Ok(false), |row| is_named(key, &row)));
+                match PastRow::parts(key).and_then(|(_, snapshot)| Ok((snapshot, named?))) {
+                    Ok(part) => then.push(part),
+                    Err(damage) => wrong = Some(damage),
+                }
+                wrong.is_none()
+            },
+        )?;
+        wrong.map_or(Ok(()), Err)?;
+        Ok(Named { then, now: rows::inode(view, inode)?.is_some_and(|row| row.nlink > 0) })
+    }
+
+    pub fn at(&self, snapshot: SnapshotId) -> bool {
+        let noted = self.then.iter().find(|(noted, _)| *noted >= snapshot);
+        noted.map_or(self.now, |(_, named)| *named)
+    }
+}
+
+/// What snapshots are found under, in the root directory.
+pub(crate) fn directory_name() -> Result<Name, Fault> {
+    Name::new(SnapshotId::DIRECTORY).map_err(|error| Fault(format!("invalid name for the snapshot directory: {error}")))
+}
+
+#[cfg(test)]
+mod tests;

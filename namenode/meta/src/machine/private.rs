@@ -1,0 +1,208 @@
+//! What one session alone sees and changes, and who has to be asked before anybody else may: private directories, files
+//! with a journal, and the locks of files that are delegated.
+//!
+//! A directory that a session has made is private to it until it shares it (`Op::Share`) or ends. The session keeps a
+//! copy of everything in it, changes that copy without asking, and sends what it did later (`Op::Sequence`). So the
+//! rows here may be older than what its programs have seen, and nobody else may see them, nor change them. So it is with a
+//! file for which a session keeps a journal (`Op::BeginJournal`), and there also when the session has ended, until what is in
+//! the journal is in the file.
+//!
+//! An existing directory becomes private with `Op::Delegate`. Other sessions may know the numbers of its files, so each of
+//! them is delegated with a row of its own.
+
+use dfs_proto::msg::meta::{Answer, Op, Query};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId};
+
+use crate::machine::tx::{Failure, refuse};
+use crate::state::rows::{self, Content, InodeRow};
+use crate::state::view::{Fault, View};
+
+/// What a request names.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Touched<'a> {
+    pub inodes: Vec<InodeId>,
+    /// Names, by directory: the directory is touched, and what has the name.
+    pub names: Vec<(InodeId, &'a Name)>,
+    /// Files of which nothing but the bytes is touched. These are committed as they come, whoever sees the names.
+    pub bytes: Vec<InodeId>,
+    /// Files of which locks are looked at.
+    pub locks: Vec<InodeId>,
+}
+
+impl<'a> Touched<'a> {
+    fn inode(inode: InodeId) -> Touched<'a> {
+        Touched { inodes: vec![inode], ..Touched::default() }
+    }
+
+    fn name(parent: InodeId, name: &'a Name) -> Touched<'a> {
+        Touched { names: vec![(parent, name)], ..Touched::default() }
+    }
+
+    fn locks(inode: InodeId) -> Touched<'a> {
+        Touched { locks: vec![inode], ..Touched::inode(inode) }
+    }
+
+    pub fn by_op(op: &'a Op) -> Touched<'a> {
+        match op {
+            Op::Make { parent, name, .. }
+            | Op::MakeMasked { parent, name, .. }
+            | Op::Unlink { parent, name, .. }
+            | Op::Rmdir { parent, name } => Touched::name(*parent, name),
+            Op::Link { inode, parent, name } => Touched { inodes: vec![*inode], ..Touched::name(*parent, name) },
+            Op::Rename { from_parent, from_name, to_parent, to_name, .. } => {
+                Touched { names: vec![(*from_parent, from_name), (*to_parent, to_name)], ..Touched::default() }
+            }
+            Op::SetAttr { inode, .. }
+            | Op::SetXattr { inode, .. }
+            | Op::RemoveXattr { inode, .. }
+            | Op::Fallocate { inode, .. }
+            | Op::Open { inode, .. }
+            | Op::BeginJournal { inode, .. }
+            | Op::Unlock { inode, .. }
+            | Op::Passed { directory: inode, .. } => Touched::inode(*inode),
+            Op::MakeNameless { directory: inode, .. } | Op::Lease { inode, .. } => Touched::inode(*inode),
+            Op::UnlinkIf { parent, name, .. }
+            | Op::RemoveTree { parent, name, .. }
+            | Op::MakeLeased { parent, name, .. } => Touched::name(*parent, name),
+            Op::Publish { inode, parent, name, .. } => Touched { inodes: vec![*inode], ..Touched::name(*parent, name) },
+            Op::Concat { inode, sources } => Touched {
+                names: sources.iter().map(|(parent, name)| (*parent, name)).collect(),
+                ..Touched::inode(*inode)
+            },
+            Op::MakeDelegated { parent, name, earlier, .. } => {
+                Touched { bytes: earlier.files.iter().map(|file| file.inode).collect(), ..Touched::name(*parent, name) }
+            }
+            Op::RenewLeases { .. } => Touched::default(),
+            Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => Touched::locks(*inode),
+            Op::CloneRange { source, inode, .. } => Touched { inodes: vec![*source, *inode], ..Touched::default() },
+            Op::Release { inodes } => Touched { inodes: inodes.clone(), ..Touched::default() },
+            Op::NoteReads { reads } => {
+                Touched { inodes: reads.iter().map(|read| read.inode).collect(), ..Touched::default() }
+            }
+            Op::Commit { files, .. } | Op::CommitHashed { files, .. } => {
+                Touched { bytes: files.iter().map(|file| file.inode).collect(), ..Touched::default() }
+            }
+            Op::AllocateChunks { .. }
+            | Op::CloseSession
+            | Op::Reserve { .. }
+            | Op::Sequence { .. }
+            | Op::Delegate(_)
+            | Op::Return { .. }
+            | Op::Share { .. } => Touched::default(),
+        }
+    }
+
+    pub fn by_query(query: &'a Query) -> Touched<'a> {
+        match query {
+            Query::Lookup { parent, name } => Touched::name(*parent, name),
+            Query::TestLock { inode, .. } => Touched::locks(*inode),
+            Query::Summarize { inode, rest, .. } => Touched {
+                inodes: rest.iter().map(|part| part.directory).chain([*inode]).collect(),
+                ..Touched::default()
+            },
+            query => query.inode().map_or_else(Touched::default, Touched::inode),
+        }
+    }
+}
+
+/// The directories and files among what is touched that a session other than this one has for itself, and which.
+pub fn in_the_way(
+    view: &dyn View,
+    session: SessionId,
+    touched: &Touched<'_>,
+) -> Result<Vec<(InodeId, SessionId)>, Fault> {
+    let mut found = Vec::new();
+    for inode in &touched.inodes {
+        found.extend(match rows::inode(view, *inode)? {
+            Some(row) if matches!(row.content, Content::Directory { .. }) => owned(view, session, *inode, &row)?,
+            _ => held_by_another(view, session, *inode)?,
+        });
+    }
+    for inode in &touched.bytes {
+        found.extend(held_by_another(view, session, *inode)?);
+    }
+    for inode in &touched.locks {
+        let delegated = rows::locks(view, *inode)?.into_iter().find(|lock| lock.is_delegation());
+        found.extend(delegated.filter(|lock| lock.session != session).map(|lock| (*inode, lock.session)));
+    }
+    for (parent, name) in &touched.names {
+        found.extend(private_to_another(view, session, *parent)?);
+        found.extend(match rows::dentry(view, *parent, name)? {
+            Some(entry) if entry.kind == FileKind::Directory => private_to_another(view, session, entry.inode)?,
+            Some(entry) => held_by_another(view, session, entry.inode)?,
+            None => None,
+        });
+    }
+    Ok(found)
+}
+
+/// As `in_the_way`, for what an answer shows the attributes of.
+pub fn shown(view: &dyn View, session: SessionId, answer: &Answer) -> Result<Vec<(InodeId, SessionId)>, Fault> {
+    let Answer::Page(page) = answer else {
+        return in_the_way(view, session, &Touched { inodes: reached(answer), ..Touched::default() });
+    };
+    let mut found = Vec::new();
+    for entry in page.entries.iter().filter(|entry| entry.attr.is_some()) {
+        found.extend(match entry.kind {
+            FileKind::Directory => private_to_another(view, session, entry.inode)?,
+            _ => held_by_another(view, session, entry.inode)?,
+        });
+    }
+    Ok(found)
+}
+
+/// The inodes that a query over several names has reached, beyond those that it names.
+pub fn reached(answer: &Answer) -> Vec<InodeId> {
+    match answer {
+        Answer::Resolved { resolved, .. } => resolved.attrs.iter().map(|attr| attr.inode).collect(),
+        Answer::Names(page) => page.entries.iter().map(|entry| entry.attr.inode).collect(),
+        Answer::Summary(part) => part.delegated.clone(),
+        _ => Vec::new(),
+    }
+}
+
+/// A refusal that is not remembered: the same request is put again when the inode is shared.
+pub(crate) fn refusal(inode: InodeId, session: SessionId) -> Failure {
+    refuse(ErrorKind::Private, format!("session {session} has exclusive access to inode {inode}"))
+}
+
+fn private_to_another(
+    view: &dyn View,
+    session: SessionId,
+    inode: InodeId,
+) -> Result<Option<(InodeId, SessionId)>, Fault> {
+    rows::inode(view, inode)?.map_or(Ok(None), |row| owned(view, session, inode, &row))
+}
+
+fn owned(
+    view: &dyn View,
+    session: SessionId,
+    inode: InodeId,
+    row: &InodeRow,
+) -> Result<Option<(InodeId, SessionId)>, Fault> {
+    let Some(owner) = row.private().filter(|owner| *owner != session) else { return Ok(None) };
+    // What a session had for itself is everybody's when it has ended; the row need not say so.
+    Ok(rows::session(view, owner)?.map(|_| (inode, owner)))
+}
+
+/// The file and the other session that has its journal or its delegation, if there is one.
+pub fn held_by_another(
+    view: &dyn View,
+    session: SessionId,
+    inode: InodeId,
+) -> Result<Option<(InodeId, SessionId)>, Fault> {
+    match rows::delegation(view, inode)?.filter(|holder| *holder != session) {
+        Some(holder) => Ok(Some((inode, holder))),
+        None => has_journal_of_another(view, session, inode),
+    }
+}
+
+/// The file, and the session that keeps a journal for it, or did and has ended, unless that is this one.
+pub fn has_journal_of_another(
+    view: &dyn View,
+    session: SessionId,
+    inode: InodeId,
+) -> Result<Option<(InodeId, SessionId)>, Fault> {
+    let journal = rows::journal(view, inode)?.filter(|journal| journal.session != session);
+    Ok(journal.map(|journal| (inode, journal.session)))
+}

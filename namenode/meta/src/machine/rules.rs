@@ -1,0 +1,118 @@
+//! By which rules commands are applied.
+//!
+//! Namenodes apply the same entry of the log at different moments, and one that is started with a newer program may
+//! still have some to apply that others applied with the older. So what this program decides otherwise than one before
+//! it begins with an entry, `Body::SetRules`, and not with the program: see CONSISTENCY.md, section 11.4.
+
+use dfs_proto::codec;
+
+use crate::machine::command::Reply;
+use crate::machine::dedup;
+use crate::machine::tx::{Failure, Tx};
+use crate::state::rows::{self, Row, RulesRow};
+use crate::state::view::{Change, Fault, Table, View};
+
+/// The newest rules that this program knows. `dfs upgrade finalize` puts them in force. `STATE_VERSION`
+/// rises with them, because a snapshot brings an older program the row and not the entry.
+///
+/// 1: a replacing rename leaves the name its place in listings; a range that is cloned or punched takes the file's
+/// capabilities away, as writing does; a truncation in pieces leaves access control lists to the last piece; a chunk whose
+/// nodes have all been taken out of service is refused with `TooFewNodes`, after which a client asks for another one.
+///
+/// 2: a commit sets a file's ctime to the time of the write; a sequence may end with a commit.
+///
+/// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
+///
+/// 4 and later: see CONSISTENCY.md, section 11.4.
+pub const NEWEST: u32 = 6;
+
+/// The rules of the previous release. While they are in force, that release can run beside this one.
+pub const PREVIOUS: u32 = 5;
+
+/// The previous release has so many of `Table::ALL`.
+const PREVIOUS_TABLES: usize = 43;
+
+/// The tables that exist under these rules. The others have no rows.
+pub fn tables(rules: u32) -> &'static [Table] {
+    const ALL: &[Table] = &Table::ALL;
+    if rules > PREVIOUS { ALL } else { &ALL[..PREVIOUS_TABLES] }
+}
+
+/// The rules that these changes put in force, if any.
+pub fn set_by(changes: &[Change]) -> Option<u32> {
+    let key = RulesRow::key();
+    let change = changes.iter().rfind(|change| change.table == RulesRow::TABLE && change.key == key.bytes())?;
+    codec::decode(change.value.as_deref()?).ok().map(|RulesRow(rules)| rules)
+}
+
+/// The change that puts these rules in force, for tests of a store.
+#[doc(hidden)]
+pub fn change_to(rules: u32) -> Change {
+    Change { table: RulesRow::TABLE, key: RulesRow::key().into_bytes(), value: codec::encode(&RulesRow(rules)).ok() }
+}
+
+/// Whether all namenodes that have applied the same entries have the same state hash. Before rules 3 they may not, because
+/// an older program stored error texts in `Replies` and this one does not.
+pub fn state_is_comparable(view: &dyn View) -> Result<bool, Fault> {
+    hold(view, 3)
+}
+
+/// Whether the rules with this number, or later ones, are in force.
+pub fn hold(view: &dyn View, rules: u32) -> Result<bool, Fault> {
+    Ok(rows::rules(view)? >= rules)
+}
+
+pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
+    tx.config()?;
+    if rules > NEWEST {
+        // Going on by other rules than the rest of the group would be damage.
+        return Err(Fault(format!(
+            "the log requires rules version {rules}, but this dfs supports only {NEWEST}; upgrade it"
+        ))
+        .into());
+    }
+    if rules >= 3 && !hold(tx.view(), 3)? {
+        dedup::remove_texts(tx)?;
+    }
+    if !hold(tx.view(), rules)? {
+        tx.put(RulesRow::key(), &RulesRow(rules))?;
+    }
+    Ok(Reply::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::apply;
+    use crate::machine::command::{Body, Command};
+    use crate::testing::Rig;
+
+    #[test]
+    fn tables_and_commands_of_the_previous_release_keep_their_positions() {
+        assert_eq!(tables(PREVIOUS).last(), Some(&Table::Classes));
+        assert_eq!(tables(NEWEST), Table::ALL);
+        let settle =
+            crate::machine::classes::ClassCommand::Settle { class: "ssd".parse().unwrap(), chunks: Vec::new() };
+        let last = codec::encode(&Body::Classes(settle)).unwrap();
+        let tag = |name| (dfs_proto::release::previous_variants(name).unwrap() - 1).to_le_bytes();
+        assert_eq!(last[..8], [tag("Body"), tag("ClassCommand")].concat());
+    }
+
+    #[test]
+    fn the_store_can_tell_which_rules_a_batch_puts_in_force() {
+        let rig = Rig::under_rules(PREVIOUS);
+        let changes = |body| apply(&rig.state, &[Command { now: Default::default(), body }]).unwrap().changes;
+        assert_eq!(set_by(&changes(Body::SetRules(NEWEST))), Some(NEWEST));
+        assert_eq!(set_by(&changes(Body::SetRules(PREVIOUS))), None);
+    }
+
+    #[test]
+    fn rules_are_never_taken_back_and_unknown_ones_stop_the_namenode() {
+        let mut rig = Rig::new();
+        assert_eq!(rows::rules(&rig.state).unwrap(), NEWEST);
+        rig.apply(Body::SetRules(0)).unwrap();
+        assert_eq!(rows::rules(&rig.state).unwrap(), NEWEST);
+        let unknown = rig.command(Body::SetRules(NEWEST + 1));
+        assert!(apply(&rig.state, &[unknown]).is_err());
+    }
+}

@@ -1,0 +1,218 @@
+//! Enforces the restrictions of a key. `apply` and `query::answer` ask here before every operation, every step of a
+//! batch and every query of a restricted key. `needs` says what each request needs, `reach` which inodes a key can
+//! name, and `screen` what the leader refuses before it proposes an operation. See CONSISTENCY.md, section 12.
+
+mod needs;
+mod reach;
+pub(crate) mod screen;
+
+use std::borrow::Cow;
+
+use dfs_proto::msg::keys::{Scope, Users, is_restricted};
+use dfs_proto::msg::meta::{Answer, FileCommit, Op, Query};
+use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, SessionId, WireError, XattrName};
+
+use self::needs::Needs;
+use crate::inspect::query::settle;
+use crate::machine::parents;
+use crate::machine::private::Touched;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows::{self, IndexedRow, ParentRow};
+use crate::state::view::{Fault, View};
+
+/// The restrictions that apply to one session.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Guard {
+    scope: Scope,
+    session: SessionId,
+}
+
+/// The scope of a key. A restricted key that is not recorded is refused.
+pub fn of_key(view: &dyn View, key: NodeId) -> Result<Result<Scope, WireError>, Fault> {
+    if !is_restricted(key) {
+        return Ok(Ok(Scope::default()));
+    }
+    let unknown = || {
+        let text = format!("the cluster has no record of the restricted key {key}; ask an administrator for a new key");
+        WireError::new(ErrorKind::AccessDenied, text)
+    };
+    Ok(rows::key_info(view, key)?.map(|info| info.scope).ok_or_else(unknown))
+}
+
+/// Refuses what no restricted key can do. The delegation of an existing directory reveals its entries without permission
+/// checks, and lets the client decide about files of other users. Without it, the client commits each change.
+pub fn require_supported(op: &Op) -> Result<(), WireError> {
+    match op {
+        Op::Delegate(_) => {
+            Err(WireError::new(ErrorKind::NotSupported, "a restricted key gets no delegations of existing directories"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether an extended attribute does not exist for this key, whichever user it acts as.
+pub(crate) fn hides(key: NodeId, name: &XattrName) -> bool {
+    is_restricted(key) && screen::is_secret(name)
+}
+
+/// Whether a key may name this inode in a request that is neither an operation nor a query.
+pub fn check_inode(view: &dyn View, key: NodeId, inode: InodeId) -> Result<Result<(), WireError>, Fault> {
+    settle(Guard::of_key(view, key, rows::RECLAIM_QUEUE).and_then(|guard| match guard {
+        Some(guard) => guard.require(view, &Needs::reads([inode])),
+        None => Ok(()),
+    }))
+}
+
+/// The names of files in an answer that the parent index lacks, with their directory. The leader indexes them before it
+/// answers, because the client will then name these files by number.
+pub fn unindexed(
+    view: &dyn View,
+    key: NodeId,
+    query: &Query,
+    answer: &Answer,
+) -> Result<Option<(InodeId, Vec<Name>)>, Fault> {
+    if !is_restricted(key) {
+        return Ok(None);
+    }
+    let Some((directory, shown)) = needs::shown(query, answer).filter(|(at, _)| at.snapshot().is_none()) else {
+        return Ok(None);
+    };
+    let is_confined = of_key(view, key)?.is_ok_and(|scope| scope.is_confined());
+    if !is_confined || rows::get(view, &IndexedRow::key(directory))? == Some(IndexedRow::COMPLETE) {
+        return Ok(None);
+    }
+    let mut names = Vec::new();
+    for (name, inode, kind) in shown {
+        if kind != FileKind::Directory && rows::get(view, &ParentRow::key(inode, directory, name))?.is_none() {
+            names.push(name.clone());
+        }
+    }
+    Ok((!names.is_empty()).then_some((directory, names)))
+}
+
+impl Guard {
+    /// `None` for an unrestricted key.
+    pub fn of_key(view: &dyn View, key: NodeId, session: SessionId) -> Result<Option<Guard>, Failure> {
+        match is_restricted(key) {
+            true => Ok(Some(Guard { scope: of_key(view, key)??, session })),
+            false => Ok(None),
+        }
+    }
+
+    /// As `of_key`. It reads nothing in a cluster without restricted keys.
+    pub fn of_session(tx: &Tx<'_>, session: SessionId) -> Result<Option<Guard>, Failure> {
+        match if tx.scoped { rows::session(tx.view(), session)? } else { None } {
+            Some(row) => Guard::of_key(tx.view(), row.holder, session),
+            None => Ok(None),
+        }
+    }
+
+    /// The top of the tree that the key can use.
+    pub fn root(guard: Option<Guard>) -> InodeId {
+        guard.map_or(InodeId::ROOT, |guard| guard.scope.root())
+    }
+
+    /// The caller for whom the request is carried out.
+    pub fn caller(guard: Option<Guard>, claimed: &Caller) -> Cow<'_, Caller> {
+        guard.map_or(Users::Any, |guard| guard.scope.users).map(claimed)
+    }
+
+    /// Refuses an operation that the key does not allow, and otherwise indexes the names that it touches. The leader
+    /// has verified the operation's grants.
+    pub fn admit(&self, tx: &mut Tx<'_>, op: &Op) -> Result<(), Failure> {
+        require_supported(op)?;
+        self.require(tx.view(), &Needs::of_op(op))?;
+        if self.scope.is_confined() {
+            for (directory, name) in Touched::by_op(op).names {
+                parents::index_name(tx, directory, name)?;
+            }
+            if let Op::MakeNameless { directory, .. } = op {
+                parents::begin(tx, *directory)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// As `admit`, for a step of a batch, whose grants the leader has not verified. `issued` are the grants of the
+    /// earlier steps.
+    pub fn admit_step(&self, tx: &mut Tx<'_>, op: &Op, issued: &[Grant]) -> Result<(), Failure> {
+        match needs::granted_files(op) {
+            Some(files) => files.iter().try_for_each(|file| self.require_writable(tx.view(), file, issued))?,
+            None => return Err(refuse(ErrorKind::AccessDenied, "this key cannot use this operation in a batch")),
+        }
+        self.admit(tx, op)
+    }
+
+    /// A batch may commit data of a file that it creates, so the client cannot always have a grant. The file's owner
+    /// needs none: an owner could change the mode and open the file.
+    fn require_writable(&self, view: &dyn View, file: &FileCommit, issued: &[Grant]) -> Result<(), Failure> {
+        let inode = file.inode;
+        if issued.iter().any(|grant| grant.inode == inode && grant.write)
+            || file.grant.check(&rows::capability_keys(view)?.0, inode, self.session, true).is_ok()
+        {
+            return Ok(());
+        }
+        self.require(view, &Needs::writes([inode]))?;
+        match rows::inode(view, inode)? {
+            Some(row) if !reach::may_act_as(self.scope.users, row.uid) => {
+                Err(refuse(ErrorKind::AccessDenied, format!("inode {inode} is not open for writing in this session")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Answers what the key allows of a query.
+    pub fn answer(
+        &self,
+        view: &dyn View,
+        query: &Query,
+        answer: impl FnOnce(&Query) -> Result<Answer, Failure>,
+    ) -> Result<Answer, Failure> {
+        let needs = Needs::of_query(query);
+        self.require(view, &needs)?;
+        // `/.snapshots` is a directory of the present tree, but its entries are not. A lookup in `/` shows its attributes.
+        if self.scope.is_confined()
+            && !matches!(query, Query::GetAttr { .. })
+            && rows::snapshots_row(view)?.is_some_and(|row| needs.inodes.contains(&row.directory))
+        {
+            return Err(reach::no_snapshots());
+        }
+        let mut answered = match query {
+            Query::OpenAhead { inode, others } => {
+                let mut allowed = Vec::with_capacity(others.len());
+                for other in others {
+                    if settle(self.require(view, &Needs::reads([*other])))?.is_ok() {
+                        allowed.push(*other);
+                    }
+                }
+                answer(&Query::OpenAhead { inode: *inode, others: allowed })?
+            }
+            _ => answer(query)?,
+        };
+        if let Answer::Resolved { resolved, .. } = &answered
+            && self.scope.is_confined()
+            && resolved.last().inode.snapshot().is_some()
+        {
+            return Err(reach::no_snapshots());
+        }
+        if let Answer::Page(page) = &mut answered
+            && query.inode() == Some(self.scope.root())
+        {
+            page.parent = self.scope.root();
+        }
+        Ok(answered)
+    }
+
+    fn require(&self, view: &dyn View, needs: &Needs) -> Result<(), Failure> {
+        if needs.writes && self.scope.read_only {
+            return Err(refuse(ErrorKind::ReadOnly, "this key is read-only"));
+        }
+        if !self.scope.is_confined() {
+            return Ok(());
+        }
+        needs.inodes.iter().try_for_each(|inode| reach::require(view, self, *inode))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,131 @@
+//! Which inodes a confined key can name by number: those that it could also reach by a path from its root.
+
+use dfs_proto::msg::keys::Users;
+use dfs_proto::{Caller, ErrorKind, InodeId, XattrKinds};
+
+use super::Guard;
+use crate::machine::parents::{DEPTH_MAX, above};
+use crate::machine::permission::{self, EXECUTE};
+use crate::machine::tx::{Failure, refuse};
+use crate::state::rows::{self, Content, InodeRow, LastPlaceRow, RECLAIM_QUEUE};
+use crate::state::view::{Fault, View};
+
+/// Names of one file that are tried. This bounds the work for a file with very many hard links.
+const NAMES_MAX: usize = 256;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Inside,
+    Outside,
+    /// Outside, because it was removed.
+    InTrash,
+}
+
+/// An inode that does not exist passes: the request then fails, or skips it, as it does for any key.
+pub(super) fn require(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<(), Failure> {
+    if inode.snapshot().is_some() {
+        return Err(no_snapshots());
+    }
+    let Some(row) = rows::inode(view, inode)?.filter(|row| row.orphan != Some(RECLAIM_QUEUE)) else { return Ok(()) };
+    let found = match row.content {
+        Content::Directory { .. } if inode == guard.scope.root() || row.private() == Some(guard.session) => {
+            Found::Inside
+        }
+        Content::Directory { .. } if inode == InodeId::ROOT => Found::Outside,
+        Content::Directory { .. } => match above(view, inode, Some(row))? {
+            Some(parent) => below(view, guard, parent)?,
+            None => Found::Outside,
+        },
+        _ => file(view, guard, inode, &row)?,
+    };
+    match found {
+        Found::Inside => Ok(()),
+        Found::InTrash => Err(refuse(ErrorKind::Stale, format!("inode {inode} was removed"))),
+        Found::Outside => Err(refuse(ErrorKind::AccessDenied, format!("this key has no access to inode {inode}"))),
+    }
+}
+
+/// The parent index does not say where a file was when a snapshot was taken.
+pub(super) fn no_snapshots() -> Failure {
+    refuse(ErrorKind::AccessDenied, "a key that is limited to a subtree or user cannot use snapshots")
+}
+
+fn file(view: &dyn View, guard: &Guard, inode: InodeId, row: &InodeRow) -> Result<Found, Fault> {
+    let mut parents = rows::parents(view, inode, NAMES_MAX)?;
+    parents.dedup();
+    for parent in parents {
+        if below(view, guard, parent)? == Found::Inside {
+            return Ok(Found::Inside);
+        }
+    }
+    let last = rows::get(view, &LastPlaceRow::key(inode))?.filter(|last| last.in_trash || row.nlink == 0);
+    for directory in last.into_iter().flat_map(|last| last.directories) {
+        let directory_row = rows::inode(view, directory)?;
+        // A directory that is gone may have kept the key's users out.
+        if directory_row.is_none() && !may_act_as(guard.scope.users, row.uid) {
+            break;
+        }
+        if let Some(found) = step(view, guard, directory, directory_row.as_ref())? {
+            return Ok(found);
+        }
+    }
+    Ok(Found::Outside)
+}
+
+/// Whether the key reaches the entries of a directory.
+fn below(view: &dyn View, guard: &Guard, mut directory: InodeId) -> Result<Found, Fault> {
+    for _ in 0..DEPTH_MAX {
+        let row = rows::inode(view, directory)?;
+        if let Some(found) = step(view, guard, directory, row.as_ref())? {
+            return Ok(found);
+        }
+        let Some(parent) = above(view, directory, row)? else { break };
+        if parent == InodeId::ROOT && guard.scope.root() != parent {
+            let is_trash = rows::trash(view)?.is_some_and(|trash| trash.directory == Some(directory));
+            return Ok(if is_trash { Found::InTrash } else { Found::Outside });
+        }
+        directory = parent;
+    }
+    Ok(Found::Outside)
+}
+
+/// What one directory on the way up decides, if anything.
+fn step(view: &dyn View, guard: &Guard, directory: InodeId, row: Option<&InodeRow>) -> Result<Option<Found>, Fault> {
+    if let Some(row) = row {
+        // The client has acknowledged changes in a delegated directory, so they must be accepted even if an ancestor
+        // has been moved since. The first access by another client ends the delegation.
+        if row.private() == Some(guard.session) {
+            return Ok(Some(Found::Inside));
+        }
+        if !any_user_may(view, guard.scope.users, directory, row, EXECUTE)? {
+            return Ok(Some(Found::Outside));
+        }
+    }
+    Ok((directory == guard.scope.root()).then_some(Found::Inside))
+}
+
+pub(super) fn may_act_as(users: Users, uid: u32) -> bool {
+    users.map_uid(uid) == uid || users.map_uid(0) == 0
+}
+
+/// Whether any of the key's users has this one kind of access, or owns the inode and could allow that.
+pub(super) fn any_user_may(
+    view: &dyn View,
+    users: Users,
+    inode: InodeId,
+    row: &InodeRow,
+    access: u8,
+) -> Result<bool, Fault> {
+    match users {
+        _ if may_act_as(users, row.uid) => Ok(true),
+        Users::Only { uid, gid } => {
+            permission::allows(view, inode, row, &Caller { uid, gid, groups: Vec::new() }, access)
+        }
+        Users::Any | Users::RootSquash => {
+            // With an ACL the group bits are its mask, which limits every named user and group.
+            let has_other_group = row.gid != 0 || row.xattrs.contains(XattrKinds::ACCESS_ACL);
+            let bit = u16::from(access);
+            Ok(row.mode & bit != 0 || (has_other_group && row.mode & (bit << 3) != 0))
+        }
+    }
+}

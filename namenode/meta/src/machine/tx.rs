@@ -1,0 +1,254 @@
+//! One batch being applied: typed rows over an overlay, the totals, the events, and a way back.
+
+use dfs_proto::{ErrorKind, InodeId, SessionId, SnapshotId, Timestamp, WireError};
+
+use crate::machine::command::Event;
+use crate::machine::domain::Pending;
+use crate::machine::past::{self, Named};
+use crate::state::rows::{self, Config, InodeRow, Key, PastRow, Row, ScopedRow, SnapshotsRow, Totals, TrashRow};
+use crate::state::view::{Change, Fault, Mark, Overlay, Table, View};
+
+/// Why a command was not done.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// The state is unreadable: applying stops.
+    Fault(Fault),
+    /// The command is refused, and what it did so far is taken back.
+    Refused(WireError),
+}
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Failure {
+        Failure::Fault(fault)
+    }
+}
+
+impl From<WireError> for Failure {
+    fn from(error: WireError) -> Failure {
+        Failure::Refused(error)
+    }
+}
+
+/// A refusal as an error, for `ok_or_else` and `Err(..)?`.
+pub(crate) fn refuse(kind: ErrorKind, message: impl Into<String>) -> Failure {
+    Failure::Refused(WireError::new(kind, message))
+}
+
+pub(crate) struct Tx<'v> {
+    rows: Overlay<'v>,
+    /// `None` until genesis.
+    pub config: Option<Config>,
+    pub trash: Option<TrashRow>,
+    pub totals: Totals,
+    /// `None` until one is taken.
+    pub snapshots: Option<SnapshotsRow>,
+    /// Whether the cluster has ever had a restricted key.
+    pub scoped: bool,
+    /// Whether the cluster has ever had a quota or a policy.
+    pub governed: bool,
+    /// What `domain::settle` has yet to handle. Empty unless `governed`.
+    pub pending: Vec<Pending>,
+    /// The leader's time of the current command.
+    pub now: Timestamp,
+    /// These two as the rows have them.
+    stored: (Totals, Option<SnapshotsRow>),
+    /// Whether snapshots may lead to this inode, which was asked last by the same command.
+    was_named: Option<(InodeId, bool)>,
+    events: Vec<Event>,
+    /// Which reserved numbers were used last: whose, and the first of them. Says only where to look first.
+    pub taken_from: Option<(SessionId, InodeId)>,
+}
+
+/// A moment to go back to.
+pub(crate) struct SavePoint {
+    mark: Mark,
+    config: Option<Config>,
+    trash: Option<TrashRow>,
+    totals: Totals,
+    snapshots: Option<SnapshotsRow>,
+    events: usize,
+}
+
+impl<'v> Tx<'v> {
+    pub fn open(view: &'v dyn View) -> Result<Tx<'v>, Fault> {
+        let totals = rows::totals(view)?;
+        let config = rows::config(view)?;
+        let trash = rows::trash(view)?;
+        let snapshots = rows::snapshots_row(view)?;
+        Ok(Tx {
+            rows: Overlay::new(view),
+            config,
+            trash,
+            totals,
+            snapshots,
+            scoped: rows::get(view, &ScopedRow::key())?.is_some(),
+            governed: rows::governed(view)?.is_some(),
+            pending: Vec::new(),
+            now: Timestamp::default(),
+            stored: (totals, snapshots),
+            was_named: None,
+            events: Vec::new(),
+            taken_from: None,
+        })
+    }
+
+    pub fn view(&self) -> &dyn View {
+        &self.rows
+    }
+
+    pub fn get<R: Row>(&self, key: &Key<R>) -> Result<Option<R>, Fault> {
+        rows::get(&self.rows, key)
+    }
+
+    pub fn put<R: Row>(&mut self, key: Key<R>, row: &R) -> Result<(), Fault> {
+        self.note_past(&key)?;
+        self.put_unnoted(key, row)
+    }
+
+    /// `put` of what says the same as before, in other words: snapshots see the new ones.
+    pub fn put_unnoted<R: Row>(&mut self, key: Key<R>, row: &R) -> Result<(), Fault> {
+        let value = rows::encode(row)?;
+        self.note_pending(&key, false);
+        self.rows.put(R::TABLE, key.into_bytes(), value);
+        Ok(())
+    }
+
+    /// Deletes a row of a table of which there are no snapshots.
+    pub fn delete<R: Row>(&mut self, key: Key<R>) {
+        const { assert!(R::TABLE.past_code().is_none(), "`remove` notes for snapshots what it was") };
+        self.note_pending(&key, true);
+        self.rows.delete(R::TABLE, key.into_bytes());
+    }
+
+    /// Deletes a row of the tree.
+    pub fn remove<R: Row>(&mut self, key: Key<R>) -> Result<(), Fault> {
+        self.note_past(&key)?;
+        // What came after the last snapshot, and goes again, need not be known not to have been there.
+        if let Some(row) = self.snapshots.filter(|row| row.newest == row.last && R::TABLE.past_code().is_some()) {
+            let past = PastRow::key(R::TABLE, key.bytes(), row.last);
+            if self.get(&past)? == Some(PastRow(None)) {
+                past::index::remove(self, past.bytes())?;
+                self.delete(past);
+            }
+        }
+        self.note_pending(&key, true);
+        self.rows.delete(R::TABLE, key.into_bytes());
+        Ok(())
+    }
+
+    fn note_pending<R: Row>(&mut self, key: &Key<R>, is_removed: bool) {
+        if self.governed {
+            self.pending.extend(Pending::of_row(R::TABLE, key.bytes(), is_removed));
+        }
+    }
+
+    /// To be called before a row changes: if it does for the first time since the last snapshot, notes what it was. Answers
+    /// whether there was one that now only snapshots have.
+    pub fn note_past<R: Row>(&mut self, key: &Key<R>) -> Result<bool, Fault> {
+        let about = self.snapshots.filter(|row| row.count > 0 && R::TABLE.past_code().is_some());
+        let Some(SnapshotsRow { newest, last, .. }) = about else { return Ok(false) };
+        // Nothing in a snapshot leads to what belongs to others.
+        if R::TABLE != Table::Inodes && !self.was_named((newest, last), rows::owner(R::TABLE, key.bytes())?)? {
+            return Ok(false);
+        }
+        if past::noted(&self.rows, R::TABLE, key.bytes(), (newest, last))?.is_some() {
+            return Ok(false);
+        }
+        let row = self.rows.get(R::TABLE, key.bytes())?;
+        let was = row.is_some();
+        self.put_unnoted(PastRow::key(R::TABLE, key.bytes(), newest), &PastRow(row))?;
+        past::index::add(self, R::TABLE, key.bytes(), (newest, last))?;
+        Ok(was)
+    }
+
+    /// Whether an inode had a name when the newest snapshot was taken, or existed then and had one at an earlier one that is
+    /// still there.
+    fn was_named(&mut self, (newest, last): (SnapshotId, SnapshotId), inode: InodeId) -> Result<bool, Fault> {
+        if let Some((_, known)) = self.was_named.filter(|(of, _)| *of == inode) {
+            return Ok(known);
+        }
+        let key = InodeRow::key(inode);
+        let row = match past::noted(&self.rows, Table::Inodes, key.bytes(), (newest, last))? {
+            Some(PastRow(row)) => row,
+            None => self.rows.get(Table::Inodes, key.bytes())?,
+        };
+        let was_named = match row {
+            None => false,
+            Some(row) if past::is_named(key.bytes(), &row)? => true,
+            Some(_) => {
+                let named = Named::of(&self.rows, inode)?;
+                rows::snapshots(&self.rows)?.iter().any(|(snapshot, _)| named.at(*snapshot))
+            }
+        };
+        self.was_named = Some((inode, was_named));
+        Ok(was_named)
+    }
+
+    pub fn event(&mut self, event: Event) {
+        self.events.push(event);
+    }
+
+    /// The configuration, of a cluster that exists.
+    pub fn config(&self) -> Result<Config, Failure> {
+        self.config.ok_or_else(|| refuse(ErrorKind::Unavailable, "the cluster has not been initialised"))
+    }
+
+    /// Does `work` wholly or not at all.
+    pub fn attempt<T>(
+        &mut self,
+        work: impl FnOnce(&mut Tx<'v>) -> Result<T, Failure>,
+    ) -> Result<Result<T, WireError>, Fault> {
+        let before = self.save_point();
+        match work(self) {
+            Ok(done) => Ok(Ok(done)),
+            Err(Failure::Refused(error)) => {
+                self.roll_back(before);
+                Ok(Err(error))
+            }
+            Err(Failure::Fault(fault)) => Err(fault),
+        }
+    }
+
+    /// The command stands: there is no way back behind this moment. Returns the inodes whose rows it wrote.
+    pub fn keep(&mut self) -> Vec<InodeId> {
+        let mut changed: Vec<_> = self.rows.written(Table::Inodes).filter_map(InodeRow::inode_of_key).collect();
+        changed.sort_unstable();
+        changed.dedup();
+        self.was_named = None;
+        self.pending.clear();
+        self.rows.forget_undo();
+        changed
+    }
+
+    pub fn finish(mut self) -> Result<(Vec<Change>, Vec<Event>), Fault> {
+        let (totals, snapshots) = (self.totals, self.snapshots);
+        if totals != self.stored.0 {
+            self.put(Totals::key(), &totals)?;
+        }
+        if let Some(row) = snapshots.filter(|_| snapshots != self.stored.1) {
+            self.put(SnapshotsRow::key(), &row)?;
+        }
+        Ok((self.rows.into_changes(), self.events))
+    }
+
+    fn save_point(&self) -> SavePoint {
+        SavePoint {
+            mark: self.rows.mark(),
+            config: self.config,
+            trash: self.trash,
+            totals: self.totals,
+            snapshots: self.snapshots,
+            events: self.events.len(),
+        }
+    }
+
+    fn roll_back(&mut self, to: SavePoint) {
+        self.rows.roll_back(to.mark);
+        self.was_named = None;
+        self.config = to.config;
+        self.trash = to.trash;
+        self.totals = to.totals;
+        self.snapshots = to.snapshots;
+        self.events.truncate(to.events);
+    }
+}

@@ -1,0 +1,9 @@
+//! The leader's decisions, from the rows and its soft state. They take effect only as commands or orders, so they need
+//! no version of the rules. This layer imports `machine` and `state`.
+
+pub mod compaction;
+pub mod duty;
+pub mod placement;
+pub mod reconcile;
+pub mod repair;
+pub mod trash;

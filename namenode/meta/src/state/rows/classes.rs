@@ -1,0 +1,210 @@
+//! Storage classes: which chunks belong on which, which volumes have which, and what remains to be moved.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::class::Class;
+use dfs_proto::msg::placement::VolumeLabel;
+use dfs_proto::placement::Rule;
+use dfs_proto::settings::Setting;
+use dfs_proto::{ChunkId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::{Key, NodeChunkRow, Row, get, number_at, numbers, prefix_end, scan, scan_prefix, setting};
+use crate::state::view::{Fault, Table, View};
+
+/// The first byte of a key in `Table::Classes`.
+const CLASS: u8 = 0;
+const PENDING: u8 = 1;
+const COUNT: u8 = 2;
+const LABELS: u8 = 3;
+const REVIEW: u8 = 4;
+const HISTORY: u8 = 5;
+
+/// The class that a chunk belongs on.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ClassRow(pub Class);
+
+/// The chunk is not known to have all its replicas on its class. Keyed by class, a zero byte and chunk.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct PendingRow;
+
+/// The numbers of `ClassRow`s and `PendingRow`s of one class. A row without chunks does not exist.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct ClassCountRow {
+    pub chunks: u64,
+    pub pending: u64,
+}
+
+/// The labelled volumes of a datanode. An empty row does not exist.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct LabelsRow(pub Vec<VolumeLabel>);
+
+/// The labels of a datanode have changed, so its chunks are being made pending again.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ReviewRow {
+    /// The next chunk, in the order of `Table::NodeChunks`. `None` at the beginning.
+    pub next: Option<ChunkId>,
+}
+
+/// The recent placement rules, each with the first chunk that was created under it, oldest first.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct RuleHistoryRow(pub Vec<(ChunkId, Rule)>);
+
+impl Row for ClassRow {
+    const TABLE: Table = Table::Classes;
+}
+
+impl Row for PendingRow {
+    const TABLE: Table = Table::Classes;
+}
+
+impl Row for ClassCountRow {
+    const TABLE: Table = Table::Classes;
+}
+
+impl Row for LabelsRow {
+    const TABLE: Table = Table::Classes;
+}
+
+impl Row for ReviewRow {
+    const TABLE: Table = Table::Classes;
+}
+
+impl Row for RuleHistoryRow {
+    const TABLE: Table = Table::Classes;
+}
+
+impl ClassRow {
+    pub fn key(chunk: ChunkId) -> Key<ClassRow> {
+        Key::new(numbered(CLASS, chunk.0))
+    }
+}
+
+impl PendingRow {
+    pub fn key(class: &Class, chunk: ChunkId) -> Key<PendingRow> {
+        Key::new([pending_prefix(class), chunk.0.to_be_bytes().to_vec()].concat())
+    }
+}
+
+impl ClassCountRow {
+    pub fn key(class: &Class) -> Key<ClassCountRow> {
+        Key::new([&[COUNT][..], class.as_str().as_bytes()].concat())
+    }
+}
+
+impl LabelsRow {
+    pub fn key(node: NodeId) -> Key<LabelsRow> {
+        Key::new(numbered(LABELS, node.0))
+    }
+}
+
+impl ReviewRow {
+    pub fn key(node: NodeId) -> Key<ReviewRow> {
+        Key::new(numbered(REVIEW, node.0))
+    }
+}
+
+impl RuleHistoryRow {
+    pub fn key() -> Key<RuleHistoryRow> {
+        Key::new(vec![HISTORY])
+    }
+
+    pub fn load(view: &dyn View) -> Result<RuleHistoryRow, Fault> {
+        Ok(get(view, &RuleHistoryRow::key())?.unwrap_or_else(|| RuleHistoryRow(vec![(ChunkId(0), Rule::Weighted)])))
+    }
+
+    /// The rule in force when the chunk was created, if the history reaches back that far.
+    pub fn rule_of(&self, chunk: ChunkId) -> Option<Rule> {
+        self.0.iter().rev().find(|(first, _)| *first <= chunk).map(|(_, rule)| *rule)
+    }
+}
+
+pub fn placement_rule(view: &dyn View) -> Result<Rule, Fault> {
+    Ok(Rule::from_value(setting(view, Setting::Placement)?).unwrap_or_default())
+}
+
+pub fn chunk_class(view: &dyn View, chunk: ChunkId) -> Result<Option<Class>, Fault> {
+    Ok(get(view, &ClassRow::key(chunk))?.map(|ClassRow(class)| class))
+}
+
+/// At most `limit` pending chunks of a class, from the ID `first` on.
+pub fn pending_chunks(view: &dyn View, class: &Class, first: ChunkId, limit: usize) -> Result<Vec<ChunkId>, Fault> {
+    let (mut found, prefix) = (Vec::new(), pending_prefix(class));
+    scan::<PendingRow>(view, PendingRow::key(class, first).bytes(), &prefix_end(&prefix), &mut |key, _| {
+        found.push(number_at(Table::Classes, key, prefix.len()).map(ChunkId));
+        found.len() < limit
+    })?;
+    found.into_iter().take(limit).collect()
+}
+
+/// Every class that a chunk belongs on.
+pub fn class_counts(view: &dyn View) -> Result<BTreeMap<Class, ClassCountRow>, Fault> {
+    let mut found = Vec::new();
+    scan_prefix::<ClassCountRow>(view, &[COUNT], &mut |key, row| {
+        found.push(String::from_utf8_lossy(&key[1..]).parse().map(|class| (class, row)).map_err(Fault));
+        true
+    })?;
+    found.into_iter().collect()
+}
+
+/// The labelled volumes of every datanode that has any.
+pub fn labels(view: &dyn View) -> Result<BTreeMap<NodeId, Vec<VolumeLabel>>, Fault> {
+    let mut found = Vec::new();
+    scan_prefix::<LabelsRow>(view, &[LABELS], &mut |key, LabelsRow(labels)| {
+        found.push(number_at(Table::Classes, key, 1).map(|node| (NodeId(node), labels)));
+        true
+    })?;
+    found.into_iter().collect()
+}
+
+/// The first datanode that has a `ReviewRow`.
+pub fn node_under_review(view: &dyn View) -> Result<Option<NodeId>, Fault> {
+    Ok(numbers::<ReviewRow>(view, &[REVIEW], 1, 1)?.into_iter().next().map(NodeId))
+}
+
+/// At most `limit` chunks of a datanode from `first` on, in the order of `Table::NodeChunks`.
+pub(crate) fn node_chunks_from(
+    view: &dyn View,
+    node: NodeId,
+    first: Option<ChunkId>,
+    limit: usize,
+) -> Result<Vec<ChunkId>, Fault> {
+    let (mut found, prefix) = (Vec::new(), node.0.to_be_bytes());
+    let start = first.map_or(prefix.to_vec(), |chunk| NodeChunkRow::key(node, chunk).into_bytes());
+    scan::<NodeChunkRow>(view, &start, &prefix_end(&prefix), &mut |key, _| {
+        found.push(number_at(Table::NodeChunks, key, 10).map(ChunkId));
+        found.len() < limit
+    })?;
+    found.into_iter().collect()
+}
+
+/// Visits every chunk that has a class, and stops at the first fault.
+pub(crate) fn classed_chunks(
+    view: &dyn View,
+    visit: &mut dyn FnMut(ChunkId, Class) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let mut result = Ok(());
+    scan_prefix::<ClassRow>(view, &[CLASS], &mut |key, ClassRow(class)| {
+        result = number_at(Table::Classes, key, 1).and_then(|chunk| visit(ChunkId(chunk), class));
+        result.is_ok()
+    })?;
+    result
+}
+
+/// Counts the `PendingRow`s of all classes.
+pub(crate) fn pending_rows(view: &dyn View) -> Result<u64, Fault> {
+    let mut count = 0;
+    scan_prefix::<PendingRow>(view, &[PENDING], &mut |_, _| {
+        count += 1;
+        true
+    })?;
+    Ok(count)
+}
+
+fn numbered(kind: u8, number: u64) -> Vec<u8> {
+    [&[kind][..], &number.to_be_bytes()[..]].concat()
+}
+
+fn pending_prefix(class: &Class) -> Vec<u8> {
+    [&[PENDING][..], class.as_str().as_bytes(), &[0][..]].concat()
+}

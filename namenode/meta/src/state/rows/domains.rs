@@ -1,0 +1,267 @@
+//! The rows of quotas and policies. `crate::machine::domain` and `crate::machine::lifecycle` explain them.
+
+use dfs_proto::msg::policy::{Policy, Quota, Usage};
+use dfs_proto::{ChunkId, InodeId, SessionId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row, get, number_at, pair, scan};
+use crate::state::view::{Fault, Table, View};
+
+/// The first byte of a key in `Table::Domains`.
+const DOMAIN: u8 = 0;
+const WALK: u8 = 1;
+
+/// The first byte of a key in `Table::Lifecycle`.
+const CHUNK: u8 = 0;
+const DUE: u8 = 1;
+
+fn key_of(kind: u8, number: u64) -> Vec<u8> {
+    [&[kind][..], &number.to_be_bytes()].concat()
+}
+
+/// Exists once the cluster has had a quota or a policy.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct GovernedRow {
+    pub since: Timestamp,
+    /// Sessions with lower IDs are older than this row, and learn of it when they renew their lease.
+    pub first_session: SessionId,
+    /// The number of active domains.
+    pub domains: u32,
+    /// The number of pending walks. It spares the leader a search through deleted rows.
+    pub walks: u64,
+}
+
+impl Row for GovernedRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl GovernedRow {
+    pub fn key() -> Key<GovernedRow> {
+        Key::new(b"governed".to_vec())
+    }
+}
+
+/// What a member adds to its domain and to the domains above that.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct Charge {
+    pub usage: Usage,
+    /// Members, including those that use nothing because they were removed.
+    pub members: u64,
+    /// Members whose walk has not ended.
+    pub walks: u64,
+}
+
+impl Charge {
+    /// The sums wrap, because the sizes of sparse files can add up to more than 64 bits.
+    pub fn plus(self, other: Charge) -> Charge {
+        self.combine(other, u64::wrapping_add)
+    }
+
+    pub fn minus(self, other: Charge) -> Charge {
+        self.combine(other, u64::wrapping_sub)
+    }
+
+    fn combine(self, other: Charge, by: fn(u64, u64) -> u64) -> Charge {
+        let (a, b) = (self.usage, other.usage);
+        let usage = Usage {
+            bytes: by(a.bytes, b.bytes),
+            files: by(a.files, b.files),
+            directories: by(a.directories, b.directories),
+            size_bytes: by(a.size_bytes, b.size_bytes),
+            stored_bytes: by(a.stored_bytes, b.stored_bytes),
+        };
+        Charge { usage, members: by(self.members, other.members), walks: by(self.walks, other.walks) }
+    }
+}
+
+/// A directory that has a quota or a policy, or had one and still has members.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct DomainRow {
+    pub quota: Quota,
+    pub policy: Policy,
+    pub parent: Option<InodeId>,
+    /// The sum over the members of this domain and of the domains below it.
+    pub total: Charge,
+    /// Set while the usage exceeds the quota.
+    pub overdraft: Option<Overdraft>,
+}
+
+/// What sessions of restricted keys have added to a domain beyond its quota.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Overdraft {
+    /// Sessions from this one on were opened after the quota was exceeded. They share its entry.
+    pub first_late: SessionId,
+    /// Bytes and inodes, by session.
+    pub sessions: Vec<(SessionId, u64, u64)>,
+}
+
+impl Row for DomainRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl DomainRow {
+    pub fn key(directory: InodeId) -> Key<DomainRow> {
+        Key::new(key_of(DOMAIN, directory.0))
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.quota.is_set() || self.policy.is_set()
+    }
+}
+
+/// An inode's domain. An inode without a row has the default value.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct MemberRow {
+    pub domain: Option<InodeId>,
+    /// The policy with its inherited parts.
+    pub policy: Policy,
+    /// What the domain's total contains for this inode.
+    pub charge: Charge,
+    /// Set while the inode's entries or chunks have yet to follow it: the cookie or file offset reached so far.
+    pub walk: Option<u64>,
+    /// Set in the trash: the inode is free of charge while it has no more data than this.
+    pub trashed_bytes: Option<u64>,
+    /// The file changed its domain or policy while it had several names, so these may disagree about it.
+    pub ambiguous: bool,
+}
+
+impl Row for MemberRow {
+    const TABLE: Table = Table::Members;
+}
+
+impl MemberRow {
+    pub fn key(inode: InodeId) -> Key<MemberRow> {
+        Key::new(inode.0.to_be_bytes().to_vec())
+    }
+}
+
+/// The index of the members whose `walk` is set.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct WalkRow;
+
+impl Row for WalkRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl WalkRow {
+    pub fn key(inode: InodeId) -> Key<WalkRow> {
+        Key::new(key_of(WALK, inode.0))
+    }
+}
+
+/// A chunk that a file with a policy uses. Times are seconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct LifecycleRow {
+    /// When the chunk's data was last written.
+    pub written_s: u64,
+    /// When the leader reviews the chunk next.
+    pub due_s: Option<u64>,
+    /// Rises with every reason for a review.
+    pub version: u64,
+}
+
+impl Row for LifecycleRow {
+    const TABLE: Table = Table::Lifecycle;
+}
+
+impl LifecycleRow {
+    pub fn key(chunk: ChunkId) -> Key<LifecycleRow> {
+        Key::new(key_of(CHUNK, chunk.0))
+    }
+}
+
+/// The index of `LifecycleRow::due_s`.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct DueRow;
+
+impl Row for DueRow {
+    const TABLE: Table = Table::Lifecycle;
+}
+
+impl DueRow {
+    pub fn key(due_s: u64, chunk: ChunkId) -> Key<DueRow> {
+        Key::new([&[DUE][..], &pair(due_s, chunk.0)].concat())
+    }
+}
+
+pub fn governed(view: &dyn View) -> Result<Option<GovernedRow>, Fault> {
+    get(view, &GovernedRow::key())
+}
+
+pub fn domain(view: &dyn View, directory: InodeId) -> Result<Option<DomainRow>, Fault> {
+    get(view, &DomainRow::key(directory))
+}
+
+pub fn member(view: &dyn View, inode: InodeId) -> Result<MemberRow, Fault> {
+    Ok(get(view, &MemberRow::key(inode))?.unwrap_or_default())
+}
+
+/// Visits rows whose key is `kind` and a number from `first` on, until `visit` returns false.
+fn visit_kind<R: Row>(
+    view: &dyn View,
+    (kind, first): (u8, &[u8]),
+    visit: &mut impl FnMut(&[u8], R) -> Result<bool, Fault>,
+) -> Result<(), Fault> {
+    let mut outcome = Ok(true);
+    scan::<R>(view, &[&[kind][..], first].concat(), &[kind + 1], &mut |key, row| {
+        outcome = visit(key, row);
+        outcome == Ok(true)
+    })?;
+    outcome.map(drop)
+}
+
+/// Visits the domains from `first` on, until `visit` returns false.
+pub fn domains_from(
+    view: &dyn View,
+    first: InodeId,
+    visit: &mut dyn FnMut(InodeId, DomainRow) -> Result<bool, Fault>,
+) -> Result<(), Fault> {
+    visit_kind::<DomainRow>(view, (DOMAIN, &first.0.to_be_bytes()), &mut |key, row| {
+        visit(InodeId(number_at(Table::Domains, key, 1)?), row)
+    })
+}
+
+/// Visits the members with a pending walk from `first` on, until `visit` returns false.
+pub fn walks_from(
+    view: &dyn View,
+    first: InodeId,
+    visit: &mut dyn FnMut(InodeId) -> Result<bool, Fault>,
+) -> Result<(), Fault> {
+    visit_kind::<WalkRow>(view, (WALK, &first.0.to_be_bytes()), &mut |key, _| {
+        visit(InodeId(number_at(Table::Domains, key, 1)?))
+    })
+}
+
+/// Visits the scheduled reviews in the order of their times from `first_s` on, until `visit` returns false.
+pub fn reviews_from(
+    view: &dyn View,
+    first_s: u64,
+    visit: &mut dyn FnMut(u64, ChunkId) -> Result<bool, Fault>,
+) -> Result<(), Fault> {
+    visit_kind::<DueRow>(view, (DUE, &first_s.to_be_bytes()), &mut |key, _| {
+        visit(number_at(Table::Lifecycle, key, 1)?, ChunkId(number_at(Table::Lifecycle, key, 9)?))
+    })
+}
+
+/// Visits every `LifecycleRow`, for `fsck`.
+pub(crate) fn all_lifecycles(
+    view: &dyn View,
+    visit: &mut dyn FnMut(ChunkId, LifecycleRow) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    visit_kind::<LifecycleRow>(view, (CHUNK, &[]), &mut |key, row| {
+        visit(ChunkId(number_at(Table::Lifecycle, key, 1)?), row).map(|()| true)
+    })
+}
+
+/// Visits every `MemberRow`, for `fsck`.
+pub(crate) fn all_members(
+    view: &dyn View,
+    visit: &mut dyn FnMut(InodeId, MemberRow) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let mut outcome = Ok(());
+    super::scan_prefix::<MemberRow>(view, &[], &mut |key, row| {
+        outcome = number_at(Table::Members, key, 0).and_then(|inode| visit(InodeId(inode), row));
+        outcome.is_ok()
+    })?;
+    outcome
+}

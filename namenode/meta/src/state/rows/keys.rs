@@ -1,0 +1,89 @@
+//! The records of keys, their renewed certificates, and the secrets that sign chunk capabilities.
+
+use dfs_proto::msg::keys::{KeyInfo, Renewal};
+use dfs_proto::{CapabilityKey, NodeId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row, get, scan};
+use crate::state::view::{Fault, Table, View};
+
+/// The first byte of a key in `Table::Keys`.
+const RECORD: u8 = 0;
+const RENEWAL: u8 = 1;
+
+fn key_of(kind: u8, id: NodeId) -> Vec<u8> {
+    [&[kind][..], &id.0.to_be_bytes()].concat()
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct KeyRow(pub KeyInfo);
+
+impl Row for KeyRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl KeyRow {
+    pub fn key(id: NodeId) -> Key<KeyRow> {
+        Key::new(key_of(RECORD, id))
+    }
+}
+
+/// The newest certificate of a node or key that has been renewed.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct RenewalRow(pub Renewal);
+
+impl Row for RenewalRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl RenewalRow {
+    pub fn key(id: NodeId) -> Key<RenewalRow> {
+        Key::new(key_of(RENEWAL, id))
+    }
+}
+
+/// Exists once a restricted key has been recorded. Until then `apply` checks no scopes and keeps no parent index.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ScopedRow;
+
+impl Row for ScopedRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl ScopedRow {
+    pub fn key() -> Key<ScopedRow> {
+        Key::new(b"scoped".to_vec())
+    }
+}
+
+/// The secrets for chunk capabilities, oldest first, each with the time of its creation. See `crate::machine::chunk_keys`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ChunkKeysRow(pub Vec<(CapabilityKey, Timestamp)>);
+
+impl Row for ChunkKeysRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl ChunkKeysRow {
+    pub fn key() -> Key<ChunkKeysRow> {
+        Key::new(b"chunk keys".to_vec())
+    }
+}
+
+pub fn key_info(view: &dyn View, id: NodeId) -> Result<Option<KeyInfo>, Fault> {
+    Ok(get(view, &KeyRow::key(id))?.map(|row| row.0))
+}
+
+/// At most `limit` recorded keys, from the ID `first` on.
+pub fn key_infos(view: &dyn View, first: NodeId, limit: usize) -> Result<Vec<KeyInfo>, Fault> {
+    let mut found = Vec::new();
+    scan::<KeyRow>(view, &key_of(RECORD, first), &[RECORD + 1], &mut |_, row| {
+        found.push(row.0);
+        found.len() < limit
+    })?;
+    Ok(found)
+}
+
+pub fn renewal(view: &dyn View, id: NodeId) -> Result<Option<Renewal>, Fault> {
+    Ok(get(view, &RenewalRow::key(id))?.map(|row| row.0))
+}

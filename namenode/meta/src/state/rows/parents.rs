@@ -1,0 +1,101 @@
+//! The three kinds of rows of the parent index. `crate::machine::parents` explains them.
+
+use dfs_proto::{InodeId, Name};
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row, number_at, scan_prefix, try_scan_prefix};
+use crate::state::view::{Fault, Table, View};
+
+/// The first byte of a key in `Table::Parents`. The inode follows it.
+const INDEXED: u8 = 0;
+const PARENT: u8 = 1;
+const LAST_PLACE: u8 = 2;
+
+fn key_of(kind: u8, inode: InodeId) -> Vec<u8> {
+    [&[kind][..], &inode.0.to_be_bytes()].concat()
+}
+
+/// Every name added to this directory gets a [`ParentRow`].
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct IndexedRow {
+    /// Older names have one up to this cookie.
+    pub through: u64,
+}
+
+impl Row for IndexedRow {
+    const TABLE: Table = Table::Parents;
+}
+
+impl IndexedRow {
+    pub const COMPLETE: IndexedRow = IndexedRow { through: u64::MAX };
+
+    pub fn key(directory: InodeId) -> Key<IndexedRow> {
+        Key::new(key_of(INDEXED, directory))
+    }
+}
+
+/// The inode, which is not a directory, has this name.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ParentRow;
+
+impl Row for ParentRow {
+    const TABLE: Table = Table::Parents;
+}
+
+impl ParentRow {
+    pub fn key(inode: InodeId, parent: InodeId, name: &Name) -> Key<ParentRow> {
+        Key::new([&key_of(PARENT, inode)[..], &parent.0.to_be_bytes(), name.as_bytes()].concat())
+    }
+}
+
+/// Where the name was that the inode lost last. It counts only while the inode has no name or is in the trash.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct LastPlaceRow {
+    /// The directory and its ancestors at that time. They may be removed while the file is still open.
+    pub directories: Vec<InodeId>,
+    pub in_trash: bool,
+}
+
+impl Row for LastPlaceRow {
+    const TABLE: Table = Table::Parents;
+}
+
+impl LastPlaceRow {
+    pub fn key(inode: InodeId) -> Key<LastPlaceRow> {
+        Key::new(key_of(LAST_PLACE, inode))
+    }
+}
+
+/// The directories of at most `limit` indexed names of an inode.
+pub fn parents(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<InodeId>, Fault> {
+    let mut found = Vec::new();
+    scan_prefix::<ParentRow>(view, &key_of(PARENT, inode), &mut |key, _| {
+        found.push(number_at(Table::Parents, key, 9).map(InodeId));
+        found.len() < limit
+    })?;
+    found.into_iter().collect()
+}
+
+/// One row of the index, for `fsck`.
+pub(crate) enum ParentIndexEntry {
+    Directory(InodeId, IndexedRow),
+    Name { inode: InodeId, parent: InodeId, name: Vec<u8> },
+    LastPlace(InodeId),
+}
+
+pub(crate) fn scan_parent_index(
+    view: &dyn View,
+    visit: &mut dyn FnMut(ParentIndexEntry) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let inode_at = |key: &[u8], at| number_at(Table::Parents, key, at).map(InodeId);
+    try_scan_prefix::<IndexedRow>(view, &[INDEXED], &mut |key, row| {
+        visit(ParentIndexEntry::Directory(inode_at(key, 1)?, row))
+    })?;
+    try_scan_prefix::<ParentRow>(view, &[PARENT], &mut |key, _| {
+        let (inode, parent) = (inode_at(key, 1)?, inode_at(key, 9)?);
+        visit(ParentIndexEntry::Name { inode, parent, name: key[17..].to_vec() })
+    })?;
+    try_scan_prefix::<LastPlaceRow>(view, &[LAST_PLACE], &mut |key, _| {
+        visit(ParentIndexEntry::LastPlace(inode_at(key, 1)?))
+    })
+}

@@ -1,0 +1,72 @@
+//! The three kinds of rows of the index of past rows. `crate::machine::past::index` maintains them.
+
+use dfs_proto::SnapshotId;
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row, number_at, try_scan_prefix};
+use crate::state::view::{Fault, Table, View};
+
+/// The first byte of a key in `Table::PastIndex`.
+const INDEXED_FROM: u8 = 0;
+const REMOVED: u8 = 1;
+const ENTRY: u8 = 2;
+
+/// The index covers this snapshot and all later ones.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct IndexedFromRow(pub SnapshotId);
+
+impl Row for IndexedFromRow {
+    const TABLE: Table = Table::PastIndex;
+}
+
+impl IndexedFromRow {
+    pub fn key() -> Key<IndexedFromRow> {
+        Key::new(vec![INDEXED_FROM])
+    }
+}
+
+/// A removed snapshot whose past rows have not been examined yet.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct RemovedSnapshotRow(pub SnapshotId);
+
+impl Row for RemovedSnapshotRow {
+    const TABLE: Table = Table::PastIndex;
+}
+
+impl RemovedSnapshotRow {
+    /// `removal` is the value of `SnapshotsRow::removed` after the removal.
+    pub fn key(removal: u64) -> Key<RemovedSnapshotRow> {
+        Key::new([&[REMOVED][..], &removal.to_be_bytes()].concat())
+    }
+}
+
+/// A past row exists. Its group is normally the snapshot that it was saved for.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct PastIndexRow;
+
+impl Row for PastIndexRow {
+    const TABLE: Table = Table::PastIndex;
+}
+
+impl PastIndexRow {
+    pub(crate) const PREFIX: [u8; 1] = [ENTRY];
+
+    pub fn key(group: SnapshotId, past_key: &[u8]) -> Key<PastIndexRow> {
+        Key::new([&[ENTRY][..], &group.0.to_be_bytes(), past_key].concat())
+    }
+
+    /// The key in `Table::Past` that an index key refers to.
+    pub(crate) fn past_key(key: &[u8]) -> &[u8] {
+        key.get(9..).unwrap_or_default()
+    }
+}
+
+/// The removed snapshots that await their cleanup, with the numbers of their removals.
+pub fn removed_snapshots(view: &dyn View) -> Result<Vec<(u64, SnapshotId)>, Fault> {
+    let mut found = Vec::new();
+    try_scan_prefix::<RemovedSnapshotRow>(view, &[REMOVED], &mut |key, RemovedSnapshotRow(snapshot)| {
+        found.push((number_at(Table::PastIndex, key, 1)?, snapshot));
+        Ok(())
+    })?;
+    Ok(found)
+}

@@ -1,0 +1,296 @@
+//! The state as ordered tables of bytes: what `apply` reads, and the changes it answers with.
+//!
+//! Nothing in this crate writes: it reads through a [`View`] and returns [`Change`]s. The store
+//! implements `View` over RocksDB, tests and simulations over a [`MemoryView`].
+
+mod overlay;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use smallvec::SmallVec;
+
+pub use overlay::{Mark, Overlay};
+
+/// A table of the state; the store keeps each as a column family of its own. What the rows of each
+/// mean, and how their keys are built, is in [`crate::state::rows`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum Table {
+    /// The store's own rows (last applied index, membership, row version). Never read or written here.
+    Meta,
+    Inodes,
+    Dentries,
+    DirIndex,
+    Extents,
+    Chunks,
+    ChunkFiles,
+    NodeChunks,
+    NodeDigests,
+    Datanodes,
+    Sessions,
+    SessionChunks,
+    Replies,
+    Orphans,
+    Attention,
+    Counters,
+    Locks,
+    SessionLocks,
+    Holders,
+    Xattrs,
+    Duties,
+    LostEnds,
+    SessionInodes,
+    Compactions,
+    Journals,
+    Snapshots,
+    Past,
+    Kept,
+    Hashes,
+    Leases,
+    LeaseHolders,
+    Delegations,
+    SessionDelegations,
+    Keys,
+    Parents,
+    Retained,
+    Stripes,
+    Codings,
+    PastIndex,
+    Domains,
+    Members,
+    Lifecycle,
+    Classes,
+    Trash,
+}
+
+impl Table {
+    pub const ALL: [Table; 44] = [
+        Table::Meta,
+        Table::Inodes,
+        Table::Dentries,
+        Table::DirIndex,
+        Table::Extents,
+        Table::Chunks,
+        Table::ChunkFiles,
+        Table::NodeChunks,
+        Table::NodeDigests,
+        Table::Datanodes,
+        Table::Sessions,
+        Table::SessionChunks,
+        Table::Replies,
+        Table::Orphans,
+        Table::Attention,
+        Table::Counters,
+        Table::Locks,
+        Table::SessionLocks,
+        Table::Holders,
+        Table::Xattrs,
+        Table::Duties,
+        Table::LostEnds,
+        Table::SessionInodes,
+        Table::Compactions,
+        Table::Journals,
+        Table::Snapshots,
+        Table::Past,
+        Table::Kept,
+        Table::Hashes,
+        Table::Leases,
+        Table::LeaseHolders,
+        Table::Delegations,
+        Table::SessionDelegations,
+        Table::Keys,
+        Table::Parents,
+        Table::Retained,
+        Table::Stripes,
+        Table::Codings,
+        Table::PastIndex,
+        Table::Domains,
+        Table::Members,
+        Table::Lifecycle,
+        Table::Classes,
+        Table::Trash,
+    ];
+
+    /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
+    /// changes. But for that of inodes their keys begin with the inode whose rows they are.
+    pub(crate) const fn past_code(self) -> Option<u8> {
+        match self {
+            Table::Inodes => Some(1),
+            Table::Dentries => Some(2),
+            Table::DirIndex => Some(3),
+            Table::Extents => Some(4),
+            Table::Xattrs => Some(5),
+            Table::Hashes => Some(6),
+            _ => None,
+        }
+    }
+
+    /// The name on disk. Never changes for a table that exists.
+    pub fn name(self) -> &'static str {
+        match self {
+            Table::Meta => "meta",
+            Table::Inodes => "inodes",
+            Table::Dentries => "dentries",
+            Table::DirIndex => "dir_index",
+            Table::Extents => "extents",
+            Table::Chunks => "chunks",
+            Table::ChunkFiles => "chunk_files",
+            Table::NodeChunks => "node_chunks",
+            Table::NodeDigests => "node_digests",
+            Table::Datanodes => "datanodes",
+            Table::Sessions => "sessions",
+            Table::SessionChunks => "session_chunks",
+            Table::Replies => "replies",
+            Table::Orphans => "orphans",
+            Table::Attention => "attention",
+            Table::Counters => "counters",
+            Table::Locks => "locks",
+            Table::SessionLocks => "session_locks",
+            Table::Holders => "holders",
+            Table::Xattrs => "xattrs",
+            Table::Duties => "duties",
+            Table::LostEnds => "lost_ends",
+            Table::SessionInodes => "session_inodes",
+            Table::Compactions => "compactions",
+            Table::Journals => "journals",
+            Table::Snapshots => "snapshots",
+            Table::Past => "past",
+            Table::Kept => "kept",
+            Table::Hashes => "hashes",
+            Table::Leases => "leases",
+            Table::LeaseHolders => "lease_holders",
+            Table::Delegations => "delegations",
+            Table::SessionDelegations => "session_delegations",
+            Table::Keys => "keys",
+            Table::Parents => "parents",
+            Table::Retained => "retained",
+            Table::Stripes => "stripes",
+            Table::Codings => "codings",
+            Table::PastIndex => "past_index",
+            Table::Domains => "domains",
+            Table::Members => "members",
+            Table::Lifecycle => "lifecycle",
+            Table::Classes => "classes",
+            Table::Trash => "trash",
+        }
+    }
+}
+
+/// The state could not be read, or a row of it does not decode. Not an answer to anybody: the node
+/// that meets one must stop, because going on would make its state differ from the others'.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the state cannot be read: {0}")]
+pub struct Fault(pub String);
+
+/// The state at one log index.
+pub trait View {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault>;
+
+    /// Visits the rows with `start <= key < end` in key order until `visit` returns false.
+    fn scan(
+        &self,
+        table: Table,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), Fault>;
+
+    /// As `scan`, from the last row to the first.
+    fn scan_back(
+        &self,
+        table: Table,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), Fault>;
+}
+
+/// One row written (`Some`) or deleted (`None`).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Change {
+    pub table: Table,
+    pub key: Vec<u8>,
+    pub value: Option<Vec<u8>>,
+}
+
+/// A state in memory: a session's private directories, and whatever tests need.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemoryView {
+    /// By `Table as usize`.
+    tables: [BTreeMap<Key, Vec<u8>>; Table::ALL.len()],
+}
+
+/// Short ones, as nearly all are, lie in the tree itself: a look-up compares dozens, and would wait for memory at each.
+type Key = SmallVec<[u8; 32]>;
+
+impl Default for MemoryView {
+    fn default() -> MemoryView {
+        MemoryView { tables: std::array::from_fn(|_| BTreeMap::new()) }
+    }
+}
+
+impl MemoryView {
+    pub fn new() -> MemoryView {
+        MemoryView::default()
+    }
+
+    /// Takes over the changes of one `apply`.
+    pub fn write(&mut self, changes: Vec<Change>) {
+        for Change { table, key, value } in changes {
+            match value {
+                Some(value) => self.tables[table as usize].insert(Key::from_slice(&key), value),
+                None => self.tables[table as usize].remove(&key[..]),
+            };
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.tables.iter().map(BTreeMap::len).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.tables.iter().all(BTreeMap::is_empty)
+    }
+
+    /// Every row, by table and key.
+    pub fn rows(&self) -> impl Iterator<Item = (Table, &[u8], &[u8])> {
+        let tables = Table::ALL.into_iter().zip(&self.tables);
+        tables.flat_map(|(table, rows)| rows.iter().map(move |(key, value)| (table, key.as_slice(), value.as_slice())))
+    }
+
+    fn range(&self, table: Table, start: &[u8], end: &[u8]) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> {
+        // Of an empty range the tree would panic.
+        let range = (start < end).then_some((Bound::Included(start), Bound::Excluded(end)));
+        let rows = range.map(|range| self.tables[table as usize].range::<[u8], _>(range));
+        rows.into_iter().flatten().map(|(key, value)| (key.as_slice(), value.as_slice()))
+    }
+}
+
+impl View for MemoryView {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+        Ok(self.tables[table as usize].get(key).cloned())
+    }
+
+    fn scan(
+        &self,
+        table: Table,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), Fault> {
+        // Ends where `visit` wants no more.
+        self.range(table, start, end).all(|(key, value)| visit(key, value));
+        Ok(())
+    }
+
+    fn scan_back(
+        &self,
+        table: Table,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), Fault> {
+        self.range(table, start, end).rev().all(|(key, value)| visit(key, value));
+        Ok(())
+    }
+}
