@@ -60,8 +60,6 @@ mod engine;
 mod error;
 mod heat;
 mod inode;
-#[cfg(test)]
-mod layers;
 mod metrics;
 mod mode;
 mod ranges;

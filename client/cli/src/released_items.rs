@@ -413,7 +413,7 @@ mod meta_rows {
 }
 
 mod meta_rules {
-    use dfs_meta::rules::{NEWEST, PREVIOUS, hold, set_by, state_is_comparable, tables};
+    use dfs_meta::rules::{NEWEST, PREVIOUS, change_to, hold, set_by, state_is_comparable, tables};
 }
 
 mod meta_scope {

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use dfs_proto::msg::admin::{ChunkHealth, Drain, Liveness};
 use dfs_proto::{ChunkId, NodeId};
 
-use crate::machine::stripes::Siblings;
-use crate::plan::compaction::{self, Candidate, Purpose};
+use crate::machine::compactable::Purpose;
+use crate::plan::compaction::{self, Candidate};
+use crate::plan::erasure::Siblings;
 use crate::plan::repair::{ChunkView, Known, NodeView, count};
 use crate::state::rows;
 use crate::state::spread::Place;

@@ -1,6 +1,7 @@
 //! Answers and reports that change nothing. This layer imports `plan`, `machine` and `state`.
 
 pub mod audit;
+pub mod duty_change;
 pub mod fsck;
 pub mod query;
 pub mod risk;

@@ -1,11 +1,14 @@
 //! Items for the other crates of dfs. They are outside the compatibility promise, and can change in any release.
 
-pub use crate::machine::domain::fullest::fullest_quotas;
-pub use crate::machine::domain::queries::with_paths;
+pub use crate::inspect::query::domains::with_paths;
+pub use crate::inspect::query::fullest::fullest_quotas;
+pub use crate::inspect::query::{needs_grace, reserved_by};
 pub use crate::machine::effects::Effects;
 pub use crate::machine::scope::screen::{require_unreserved, screen};
+pub use crate::state::rows::grown;
 
 /// Which chunks must exist, and the decisions of the workers that follow from it.
 pub mod retention {
-    pub use crate::machine::backup::retention::{dissolving, loss, purging, space};
+    pub use crate::machine::stripes::may_resume;
+    pub use crate::plan::retention::{dissolving, loss, purging, space};
 }

@@ -17,19 +17,15 @@ mod machine;
 #[cfg(test)]
 mod model;
 mod plan;
+mod released;
 mod state;
 #[cfg(test)]
 mod testing;
 
-pub use inspect::{audit, fsck, query, risk, top_level};
 pub use local::{LocalTree, Missing, Queued, Routed, shortened};
 pub use machine::apply;
 pub use machine::command::{Applied, Body, Command, Event, HolderChange, Outcome, Reply};
 pub use machine::ops::release::TAKEN_APART_MAX;
 pub use machine::permission::mode_allows_search;
-pub use machine::{
-    backup, chunk_keys, classes, command, delegation, domain, lifecycle, past, private, removal, rules, scope, stripes,
-};
-pub use plan::{compaction, duty, placement, reconcile, repair, trash};
+pub use released::*;
 pub use state::view::{Change, Fault, MemoryView, Table, View};
-pub use state::{extents, locks, rows, spread, view};

@@ -1,12 +1,14 @@
 //! The state machine: `apply` and everything that it can call. A change of behaviour here needs a version of the
 //! [`rules`]. This layer imports only `state`.
 
+pub mod admin_state;
 pub mod apply;
 pub mod backup;
 pub mod chunk_keys;
 pub mod chunks;
 pub mod classes;
 pub mod command;
+pub mod compactable;
 pub mod dedup;
 pub mod delegation;
 pub mod domain;

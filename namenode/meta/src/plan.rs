@@ -3,7 +3,9 @@
 
 pub mod compaction;
 pub mod duty;
+pub mod erasure;
 pub mod placement;
 pub mod reconcile;
 pub mod repair;
+pub mod retention;
 pub mod trash;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::domain::DomainCommand;
+use dfs_meta::internal::{grown, needs_grace, reserved_by};
 use dfs_meta::private::{self, Touched};
 use dfs_meta::rows::{self, UNDECIDED};
 use dfs_meta::{Body, HolderChange, query};
@@ -52,8 +53,7 @@ async fn uncharge(namenode: &Namenode) -> Result<bool, WireError> {
     if !namenode.opens.is_complete() || !namenode.is_finalized() {
         return Ok(false);
     }
-    let inodes =
-        namenode.read(|view| rows::grown(view, CHANGES_MAX, &|inode| !namenode.opens.is_open_anywhere(inode)))?;
+    let inodes = namenode.read(|view| grown(view, CHANGES_MAX, &|inode| !namenode.opens.is_open_anywhere(inode)))?;
     if inodes.is_empty() {
         return Ok(false);
     }
@@ -66,7 +66,7 @@ pub fn grant_grace(namenode: &Namenode, op: &Op, replaced: Option<InodeId>) -> R
     let Some(inode) = replaced.filter(|_| matches!(op, Op::Rename { .. } | Op::Publish { .. })) else {
         return Ok(false);
     };
-    let is_needed = namenode.read(|view| query::needs_grace(view, inode, namenode.consensus.now()))?;
+    let is_needed = namenode.read(|view| needs_grace(view, inode, namenode.consensus.now()))?;
     if is_needed {
         namenode.opens.grant_grace(inode);
     }
@@ -76,7 +76,7 @@ pub fn grant_grace(namenode: &Namenode, op: &Op, replaced: Option<InodeId>) -> R
 /// Waits for another session to send the creation of an inode that does not exist yet: a file handle can reach another
 /// machine first.
 pub async fn await_creation(namenode: &Arc<Namenode>, session: SessionId, inode: InodeId) -> Result<(), WireError> {
-    let reserver = namenode.read_long(move |view| query::reserved_by(view, inode)).await?;
+    let reserver = namenode.read_long(move |view| reserved_by(view, inode)).await?;
     let Some(reserver) = reserver.filter(|reserver| *reserver != session) else { return Ok(()) };
     let unsent = |view: &dyn dfs_meta::View| -> Result<Vec<(InodeId, SessionId)>, dfs_meta::Fault> {
         let is_reserved =

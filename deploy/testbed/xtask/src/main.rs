@@ -5,6 +5,8 @@ mod compat;
 mod demo;
 mod fixture;
 mod fuzz;
+#[cfg(test)]
+mod layers;
 mod manual;
 mod package;
 mod prerequisites;

@@ -149,7 +149,7 @@ fn count_chunk(
     live_nodes: usize,
 ) -> Result<(), Fault> {
     let is_lost = known.good(chunk, row) == 0;
-    let margin = if is_lost { crate::machine::stripes::margin(view, chunk, known)? } else { None };
+    let margin = if is_lost { crate::plan::erasure::margin(view, chunk, known)? } else { None };
     let missing = report.chunks.missing;
     repair::count(&mut report.chunks, chunk, row, known, live_nodes, margin);
     if report.chunks.missing > missing && crate::machine::backup::retention::need(view, chunk, row)?.only_decodes() {

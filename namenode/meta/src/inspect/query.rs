@@ -1,5 +1,7 @@
 //! Linearizable reads: what clients ask, answered from one view, with the permissions that Linux asks for.
 
+pub mod domains;
+pub mod fullest;
 mod handles;
 mod locate;
 mod locations;
@@ -20,14 +22,13 @@ use crate::machine::ops::{lease, lock};
 use crate::machine::permission::{self, EXECUTE, READ, WRITE};
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
-use crate::machine::tx::{Failure, refuse};
+use crate::machine::tx::{Failure, refuse, settle};
 use crate::machine::{domain, hashes, past, removal, tree};
 use crate::plan::placement::NodeView;
 use crate::state::locks;
 use crate::state::rows::{self, Content, UNDECIDED};
 use crate::state::view::{Fault, View};
 
-#[doc(hidden)]
 pub use handles::{needs_grace, reserved_by};
 pub use locate::sign_reply;
 
@@ -109,7 +110,7 @@ fn dispatch(
         }),
         Query::Removing { top } => removal::progress(view, *top).map(Answer::Removing),
         Query::Allowance { inode } => domain::allowance(view, *inode).map(Answer::Allowance),
-        Query::Governance { inode } => domain::governance(view, *inode).map(Answer::Governance),
+        Query::Governance { inode } => domains::governance(view, *inode).map(Answer::Governance),
         query if snapshot.is_some() => snapshots::answer(view, asker, nodes, query),
         Query::Lookup { parent, name } => match look_up(view, asker, *parent, name) {
             Err(Failure::Refused(error)) if error.kind == ErrorKind::NotFound => {
@@ -417,14 +418,6 @@ fn forbidden_grant(inode: InodeId, refusal: Refusal) -> WireError {
         Refusal::Forged | Refusal::Mismatch => ErrorKind::Forbidden,
     };
     WireError::new(kind, format!("grant for inode {inode}: {refusal}"))
-}
-
-pub(crate) fn settle<T>(result: Result<T, Failure>) -> Result<Result<T, WireError>, Fault> {
-    match result {
-        Ok(done) => Ok(Ok(done)),
-        Err(Failure::Refused(error)) => Ok(Err(error)),
-        Err(Failure::Fault(fault)) => Err(fault),
-    }
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub fn exposed(
         if row.live_bytes == 0 || row.state == ChunkState::Gathering || row.is_written_off() {
             continue;
         }
-        if let Some(sets) = crate::machine::stripes::exposure(view, chunk, known, places, failed)? {
+        if let Some(sets) = crate::plan::erasure::exposure(view, chunk, known, places, failed)? {
             let bytes = row.live_bytes.min(row.len.into());
             listed += sets.iter().map(|holders| 1 + holders.len()).sum::<usize>();
             chunks.extend(sets.into_iter().map(|holders| ExposedChunk { chunk, bytes, holders }));

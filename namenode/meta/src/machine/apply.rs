@@ -11,7 +11,7 @@ use crate::machine::ops::rename::Rename;
 use crate::machine::ops::{
     allocate, clone, commit, compact, concat, datanode, fallocate, genesis, journal, keys, lease, link, lock, namenode,
     note_reads, open, passed, publish, reclaim, recover, release, remove_tree, replica, reserve, revoke, rmdir,
-    sequence, session, set_attr, share, snapshot, trash, unlink, xattr,
+    sequence, session, set_attr, share, snapshot, trash, unlink, write_off, xattr,
 };
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
@@ -54,7 +54,7 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
         changed.push(tx.keep());
     }
     let (changes, mut events) = tx.finish()?;
-    events.extend(crate::plan::compaction::events(&changes)?);
+    events.extend(crate::machine::compactable::events(&changes)?);
     Ok(Applied { outcomes, changes, events, changed })
 }
 
@@ -259,9 +259,7 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         Body::SetClass { chunks, class } => crate::machine::classes::set(tx, chunks, class.as_ref()),
         Body::Classes(command) => crate::machine::classes::apply(tx, command),
         Body::CutChunk { chunk, epoch, len, replicas } => replica::cut(tx, *chunk, *epoch, *len, replicas),
-        Body::WriteOff { chunk, epoch, replicas } => {
-            crate::machine::backup::retention::loss::write_off(tx, *chunk, *epoch, replicas)
-        }
+        Body::WriteOff { chunk, epoch, replicas } => write_off::write_off(tx, *chunk, *epoch, replicas),
         Body::BeginCompaction { sources, pieces, nodes } => compact::begin(tx, sources, pieces, nodes),
         Body::Relocate { chunk, extents } => compact::relocate(tx, *chunk, extents),
         Body::EndCompaction { chunk } => compact::end(tx, *chunk),

@@ -4,10 +4,9 @@
 //! Operations do not maintain domains themselves. `Tx` notes what they change, and [`settle`] then updates the members and
 //! the totals, and checks the quotas. Nothing is noted in a cluster that has never had a domain.
 
-pub(crate) mod fullest;
+mod allowance;
 mod limits;
 mod members;
-pub(crate) mod queries;
 #[cfg(test)]
 mod tests;
 
@@ -15,11 +14,11 @@ use dfs_proto::msg::policy::{GOVERNED_MAX, Policy, Quota};
 use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, Name};
 use serde::{Deserialize, Serialize};
 
+pub use self::allowance::policy_of;
+pub(crate) use self::allowance::{allowance, describe, existing_member};
 pub(crate) use self::limits::{Check, require_one_quota, require_space_for_journal};
 use self::members::Update;
 pub(crate) use self::members::{charge_of, inherited};
-pub(crate) use self::queries::{allowance, governance};
-pub use self::queries::{list, policy_of};
 use crate::machine::command::Reply;
 use crate::machine::lifecycle::{self, Reviewed};
 use crate::machine::private::{self, Touched};
@@ -159,7 +158,7 @@ fn change(tx: &mut Tx<'_>, directory: InodeId, edit: impl FnOnce(&mut DomainRow)
 
 /// Whether the directory can have a quota or a policy.
 pub fn check_governable(view: &dyn View, directory: InodeId) -> Result<Result<(), dfs_proto::WireError>, Fault> {
-    crate::inspect::query::settle(require_governable(view, directory))
+    crate::machine::tx::settle(require_governable(view, directory))
 }
 
 fn require_governable(view: &dyn View, directory: InodeId) -> Result<(), Failure> {

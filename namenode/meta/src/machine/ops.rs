@@ -41,4 +41,5 @@ pub(crate) mod share;
 pub(crate) mod snapshot;
 pub(crate) mod trash;
 pub(crate) mod unlink;
+pub(crate) mod write_off;
 pub(crate) mod xattr;

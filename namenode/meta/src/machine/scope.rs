@@ -13,10 +13,9 @@ use dfs_proto::msg::meta::{Answer, FileCommit, Op, Query};
 use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, SessionId, WireError, XattrName};
 
 use self::needs::Needs;
-use crate::inspect::query::settle;
 use crate::machine::parents;
 use crate::machine::private::Touched;
-use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::tx::{Failure, Tx, refuse, settle};
 use crate::state::rows::{self, IndexedRow, ParentRow};
 use crate::state::view::{Fault, View};
 

@@ -1,18 +1,8 @@
-//! Erasure coding across sealed chunks. `CONSISTENCY.md`, section 9.5, has the argument.
-//!
-//! * `steps`: the commands, and what follows when a member is deleted or its replication changes.
-//! * `form`: which chunks go into one stripe, and on which datanodes.
-//! * `health`: what can be decoded, and from where.
-//! * `mains`: which replicas keep the members on different machines.
+//! Erasure coding across sealed chunks: the commands, and what follows when a member is deleted or its replication
+//! changes. `CONSISTENCY.md`, section 9.5, has the argument. `plan::erasure` chooses the members.
 
-mod due;
-pub mod form;
-mod health;
-pub mod mains;
 mod steps;
 
-pub use due::DueCursor;
-pub use health::{Siblings, exposure, layout, margin, margin_of, readable, stored_share};
 pub use steps::is_needed;
 pub(crate) use steps::{
     apply, counts_of, forget, inherit, keep_unused, list_of, raise_replication, release_spare, replica_dropped,
@@ -20,10 +10,13 @@ pub(crate) use steps::{
 };
 
 use dfs_proto::erasure::Scheme;
+use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::state::rows::{self, ChunkRow, StripeRow};
+use crate::machine::backup::retention::Need;
+use crate::machine::rules;
+use crate::state::rows::{self, ChunkRow, StripeList, StripeRow};
 use crate::state::spread::Place;
 use crate::state::view::{Fault, View};
 
@@ -96,6 +89,31 @@ pub fn too_small<'a>(scheme: Scheme, places: impl IntoIterator<Item = &'a Place>
     let width = scheme.width();
     (machines < width)
         .then(|| format!("erasure coding {scheme} needs datanodes on {width} machines, but the cluster has {machines}"))
+}
+
+/// Whether a stripe is full, and its parity is at most a fifth larger than it would be for equal lengths. With 6+3 that
+/// is at most 1.6 bytes per byte.
+pub fn is_tight(scheme: Scheme, lens: &[u32]) -> bool {
+    let longest = lens.iter().copied().max().map_or(0, u64::from);
+    let sum: u64 = lens.iter().copied().map(u64::from).sum();
+    lens.len() == usize::from(scheme.data) && longest * u64::from(scheme.data) * 5 <= sum * 6
+}
+
+/// The replicas that `End` demands of a member.
+pub(crate) fn data_replicas(
+    view: &dyn View,
+    stripe: &StripeRow,
+    (chunk, row): (ChunkId, &ChunkRow),
+    need: &Need,
+) -> Result<usize, Fault> {
+    let has_data = if rules::hold(view, 6)? { need.holds_data() } else { is_needed(view, chunk)? };
+    Ok(if has_data { replicas_to_leave(stripe, row) } else { 0 })
+}
+
+/// Whether a dissolving stripe would not be outdated if it were coded.
+pub fn may_resume(view: &dyn View, stripe: &StripeRow) -> Result<bool, Fault> {
+    let (_, list) = list_of(view, &StripeRow { state: StripeState::Coded, ..stripe.clone() })?;
+    Ok(rules::hold(view, 6)? && list.is_ok_and(|list| list != Some(StripeList::Outdated)))
 }
 
 #[cfg(test)]

@@ -252,3 +252,12 @@ impl<'v> Tx<'v> {
         self.events.truncate(to.events);
     }
 }
+
+/// Separates a refusal, which the caller gets, from a fault, which stops the namenode.
+pub(crate) fn settle<T>(result: Result<T, Failure>) -> Result<Result<T, WireError>, Fault> {
+    match result {
+        Ok(done) => Ok(Ok(done)),
+        Err(Failure::Refused(error)) => Ok(Err(error)),
+        Err(Failure::Fault(fault)) => Err(fault),
+    }
+}

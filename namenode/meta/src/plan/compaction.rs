@@ -21,18 +21,16 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Epoch, Extent, InodeId};
 
-use crate::machine::command::Event;
+use crate::machine::compactable::Purpose;
+use crate::machine::ops::compact::Moves;
 use crate::plan::placement;
 use crate::plan::repair::Known;
-use crate::state::extents;
-use crate::state::rows::{self, ChunkRow, CompactionRow};
-use crate::state::view::{Change, Fault, Table, View};
+use crate::state::rows::{self, CompactionRow};
+use crate::state::view::{Fault, View};
 
-#[allow(deprecated)]
-pub use crate::deprecated::compaction_candidates as candidates;
 pub use backlog::Backlog;
 pub use index::Index;
-pub use source::{Form, Purpose, SMALL_BYTES, Source, source};
+pub use source::{Form, Source, source};
 
 /// A compaction frees at least so many bytes for each replica: less is not worth a chunk and two log entries.
 const GAIN_BYTES_MIN: u64 = 1 << 20;
@@ -115,19 +113,6 @@ impl Conditions<'_> {
 /// The sources and targets of these compactions.
 pub fn busy(compactions: &BTreeMap<ChunkId, CompactionRow>) -> BTreeSet<ChunkId> {
     compactions.iter().flat_map(|(chunk, row)| row.sources.iter().map(|(source, _)| *source).chain([*chunk])).collect()
-}
-
-/// An event for each written chunk row that is mostly dead or small.
-pub(crate) fn events(changes: &[Change]) -> Result<Vec<Event>, Fault> {
-    let mut events = Vec::new();
-    for Change { key, value, .. } in changes.iter().filter(|change| change.table == Table::Chunks) {
-        let Some(value) = value else { continue };
-        let row = rows::decode::<ChunkRow>(key, value)?;
-        if Purpose::Reclaim.selects(&row) || Purpose::Merge.selects(&row) {
-            events.push(Event::Compactable(ChunkId(rows::key_number::<ChunkRow>(key, 0)?)));
-        }
-    }
-    Ok(events)
 }
 
 /// Leaves the `limit` candidates with the most dead bytes, in any order.
@@ -328,68 +313,6 @@ impl Pieces {
         self.covered.insert((piece.source, piece.offset), piece.offset + piece.len);
         true
     }
-}
-
-/// Where bytes of the sources lie in the new chunk.
-pub(crate) struct Moves {
-    to: ChunkId,
-    /// By source and offset there: length, and offset in the new chunk.
-    places: BTreeMap<(ChunkId, u32), (u32, u32)>,
-}
-
-impl Moves {
-    pub fn of(to: ChunkId, row: &CompactionRow) -> Moves {
-        let mut places = BTreeMap::new();
-        let mut at = 0;
-        for piece in &row.pieces {
-            if let Some((source, _)) = row.sources.get(usize::from(piece.source)) {
-                places.insert((*source, piece.offset), (piece.len, at));
-            }
-            at += piece.len;
-        }
-        Moves { to, places }
-    }
-
-    /// The same bytes of the same file in the new chunk; `None` if not all of them are there.
-    pub fn moved(&self, extent: &Extent) -> Option<Vec<Extent>> {
-        let mut found = Vec::new();
-        let mut at = extent.chunk_offset;
-        while at < extent.chunk_end() {
-            let ((source, start), (len, new)) = self.places.range(..=(extent.chunk, at)).next_back()?;
-            let end = extent.chunk_end().min(start + len);
-            if *source != extent.chunk || end <= at {
-                return None;
-            }
-            found.push(Extent {
-                file_offset: extent.file_offset + u64::from(at - extent.chunk_offset),
-                chunk: self.to,
-                chunk_offset: new + (at - start),
-                len: end - at,
-            });
-            at = end;
-        }
-        Some(extents::coalesce(found))
-    }
-}
-
-/// What is wrong with a plan, whose sources have these rows.
-pub(crate) fn check(pieces: &[Piece], sources: &[&ChunkRow]) -> Result<u32, String> {
-    if sources.is_empty() || sources.len() > GATHER_SOURCES_MAX || pieces.is_empty() || pieces.len() > GATHER_PIECES_MAX
-    {
-        return Err(format!("a compaction cannot have {} sources and {} pieces", sources.len(), pieces.len()));
-    }
-    let mut len = 0_u32;
-    for piece in pieces {
-        let inside = |row: &&&ChunkRow| piece.offset.checked_add(piece.len).is_some_and(|end| end <= row.len);
-        if piece.len == 0 || sources.get(usize::from(piece.source)).filter(inside).is_none() {
-            return Err(format!("{piece:?} is outside its source chunk"));
-        }
-        len = len
-            .checked_add(piece.len)
-            .filter(|len| *len <= CHUNK_MAX)
-            .ok_or("the pieces exceed the maximum chunk size")?;
-    }
-    Ok(len)
 }
 
 #[cfg(test)]

@@ -38,8 +38,6 @@ mod survey;
 mod targets;
 mod view;
 
-#[allow(deprecated)]
-pub use crate::deprecated::{Census, census, repair_candidates as candidates};
 pub use census::{NodeChunks, Summary};
 pub use check::check;
 pub use forecast::forecast;

@@ -2,9 +2,10 @@
 
 use dfs_proto::limits::TRASH_EMPTIED_MAX;
 use dfs_proto::msg::admin::Liveness;
-use dfs_proto::trash::{DIRECTORY, Removed};
+use dfs_proto::trash::Removed;
 use dfs_proto::{InodeId, Name, Timestamp};
 
+use crate::machine::ops::trash::own_name;
 use crate::plan::repair::NodeView;
 use crate::state::rows;
 use crate::state::view::{Fault, View};
@@ -63,16 +64,11 @@ pub fn due(view: &dyn View, now: Timestamp, kept_s: u64, reached: &mut Reached) 
     }
     if is_off
         && due.is_empty()
-        && rows::dentry(view, InodeId::ROOT, &name()?)?.is_some_and(|entry| entry.inode == trash)
+        && rows::dentry(view, InodeId::ROOT, &own_name()?)?.is_some_and(|entry| entry.inode == trash)
     {
-        due.push((InodeId::ROOT, name()?));
+        due.push((InodeId::ROOT, own_name()?));
     }
     Ok(due)
-}
-
-/// The trash's own name, in the root directory.
-pub(crate) fn name() -> Result<Name, Fault> {
-    Name::new(DIRECTORY).map_err(|error| Fault(format!("invalid name for the trash: {error}")))
 }
 
 #[cfg(test)]

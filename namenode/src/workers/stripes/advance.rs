@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dfs_meta::internal::retention::dissolving;
 use dfs_meta::internal::retention::loss::Losses;
+use dfs_meta::internal::retention::{dissolving, may_resume};
 use dfs_meta::rows::{self, StripeList, StripeMember, StripeRow};
 use dfs_meta::stripes::{self, Siblings, StripeCommand};
 use dfs_meta::{Fault, duty};
@@ -127,7 +127,7 @@ impl Pass<'_> {
         if !self.is_stalled(id, stripe, progress.awaited + progress.lost) {
             return Ok(());
         }
-        if dissolving::may_resume(self.view, stripe)? && self.is_whole_and_apart(id)? {
+        if may_resume(self.view, stripe)? && self.is_whole_and_apart(id)? {
             self.commands.push(StripeCommand::Resume { stripe: id });
         } else {
             self.report(if progress.lost > 0 { AWAITS_LOST } else { AWAITS_REPLICAS }, stripe);

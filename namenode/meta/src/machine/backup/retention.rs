@@ -3,11 +3,6 @@
 //! [`decide`] is the only rule. Deletion, the end of a stripe, the removal and the restore of a backup, the health counts,
 //! `fsck` and the removal of a datanode all ask it, through [`Pins::need`].
 
-pub mod dissolving;
-pub mod loss;
-pub mod purging;
-pub mod space;
-
 use dfs_proto::ChunkId;
 use dfs_proto::msg::stripes::StripeState;
 
@@ -102,7 +97,7 @@ fn decide(backups: &BackupsRow, chunk: ChunkId, facts: &Facts) -> Need {
 /// The backups of one view, read once for many chunks.
 pub struct Pins {
     backups: BackupsRow,
-    has_rules_6: bool,
+    pub(crate) has_rules_6: bool,
     /// Rules 5 did not record that a deleted member of a dissolved stripe serves the newer backups too. Every retained
     /// chunk therefore stays for all backups from that time.
     old_pins: u64,
@@ -199,6 +194,3 @@ pub(crate) fn record_old_pins(tx: &mut Tx<'_>) -> Result<(), Fault> {
     let pins = Pins::read(tx.view())?;
     if pins.has_rules_6 { tx.put(OldPinsRow::key(), &OldPinsRow(pins.old_pins)) } else { Ok(()) }
 }
-
-#[cfg(test)]
-mod tests;

@@ -6,6 +6,7 @@ use dfs_proto::msg::policy::Usage;
 use dfs_proto::{Caller, SetAttr, WireError};
 
 use super::*;
+use crate::inspect::query::domains::{governance, list};
 use crate::machine::command::Body;
 use crate::state::view::Change;
 use crate::testing::{Rig, kind_of, mkdir, name};

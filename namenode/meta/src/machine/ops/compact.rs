@@ -1,6 +1,8 @@
 //! Compaction, step by step: a chunk that is to be gathered, extents that come to name it, the end.
 
-use dfs_proto::limits::RANGE_EXTENTS_MAX;
+use std::collections::BTreeMap;
+
+use dfs_proto::limits::{CHUNK_MAX, GATHER_PIECES_MAX, GATHER_SOURCES_MAX, RANGE_EXTENTS_MAX};
 use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, Extent, InodeId, NodeId};
 
@@ -8,7 +10,7 @@ use crate::machine::chunks;
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::Usage;
-use crate::plan::compaction::{self, Moves};
+use crate::state::extents;
 use crate::state::rows::{self, ChunkRow, ChunkState, CompactionRow, Content, ExtentRow, NodeChunkRow};
 use crate::state::view::Fault;
 
@@ -31,7 +33,7 @@ pub(crate) fn begin(
         }
     }
     let rows: Vec<&ChunkRow> = found.iter().collect();
-    let len = compaction::check(pieces, &rows).map_err(|wrong| refuse(ErrorKind::Malformed, wrong))?;
+    let len = check(pieces, &rows).map_err(|wrong| refuse(ErrorKind::Malformed, wrong))?;
     // The new chunk must survive as many losses as its sources.
     let (mut target, mut needed) = (1, 1);
     for ((source, _), row) in sources.iter().zip(&rows) {
@@ -165,6 +167,68 @@ pub(crate) fn end(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<Reply, Failure> {
         tx.delete(CompactionRow::key(chunk));
     }
     Ok(Reply::Done)
+}
+
+/// Where bytes of the sources lie in the new chunk.
+pub(crate) struct Moves {
+    to: ChunkId,
+    /// By source and offset there: length, and offset in the new chunk.
+    places: BTreeMap<(ChunkId, u32), (u32, u32)>,
+}
+
+impl Moves {
+    pub fn of(to: ChunkId, row: &CompactionRow) -> Moves {
+        let mut places = BTreeMap::new();
+        let mut at = 0;
+        for piece in &row.pieces {
+            if let Some((source, _)) = row.sources.get(usize::from(piece.source)) {
+                places.insert((*source, piece.offset), (piece.len, at));
+            }
+            at += piece.len;
+        }
+        Moves { to, places }
+    }
+
+    /// The same bytes of the same file in the new chunk; `None` if not all of them are there.
+    pub fn moved(&self, extent: &Extent) -> Option<Vec<Extent>> {
+        let mut found = Vec::new();
+        let mut at = extent.chunk_offset;
+        while at < extent.chunk_end() {
+            let ((source, start), (len, new)) = self.places.range(..=(extent.chunk, at)).next_back()?;
+            let end = extent.chunk_end().min(start + len);
+            if *source != extent.chunk || end <= at {
+                return None;
+            }
+            found.push(Extent {
+                file_offset: extent.file_offset + u64::from(at - extent.chunk_offset),
+                chunk: self.to,
+                chunk_offset: new + (at - start),
+                len: end - at,
+            });
+            at = end;
+        }
+        Some(extents::coalesce(found))
+    }
+}
+
+/// What is wrong with a plan, whose sources have these rows.
+pub(crate) fn check(pieces: &[Piece], sources: &[&ChunkRow]) -> Result<u32, String> {
+    if sources.is_empty() || sources.len() > GATHER_SOURCES_MAX || pieces.is_empty() || pieces.len() > GATHER_PIECES_MAX
+    {
+        return Err(format!("a compaction cannot have {} sources and {} pieces", sources.len(), pieces.len()));
+    }
+    let mut len = 0_u32;
+    for piece in pieces {
+        let inside = |row: &&&ChunkRow| piece.offset.checked_add(piece.len).is_some_and(|end| end <= row.len);
+        if piece.len == 0 || sources.get(usize::from(piece.source)).filter(inside).is_none() {
+            return Err(format!("{piece:?} is outside its source chunk"));
+        }
+        len = len
+            .checked_add(piece.len)
+            .filter(|len| *len <= CHUNK_MAX)
+            .ok_or("the pieces exceed the maximum chunk size")?;
+    }
+    Ok(len)
 }
 
 #[cfg(test)]

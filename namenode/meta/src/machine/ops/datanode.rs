@@ -6,15 +6,15 @@ use dfs_proto::limits::BALANCE_POINTS_MAX;
 use dfs_proto::msg::admin::{Balance, Duty};
 use dfs_proto::{ErrorKind, NodeId};
 
+use crate::machine::admin_state;
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::plan::duty;
 use crate::state::rows::{self, BalanceRow, DatanodeRow, DutyRow};
 
 pub(crate) fn put(tx: &mut Tx<'_>, node: NodeId, addr: SocketAddr) -> Result<Reply, Failure> {
     tx.config()?;
     if let Duty::Removed { .. } = rows::duty(tx.view(), node)? {
-        return Err(refuse(ErrorKind::Forbidden, duty::removed(node)));
+        return Err(refuse(ErrorKind::Forbidden, admin_state::removed(node)));
     }
     let row = DatanodeRow { addr };
     if rows::datanode(tx.view(), node)? != Some(row) {
@@ -34,7 +34,7 @@ pub(crate) fn set_duty(tx: &mut Tx<'_>, node: NodeId, before: Duty, after: Duty)
             format!("another request has just changed the admin state of node {node}"),
         ));
     }
-    duty::check_step(node, before, after)?;
+    admin_state::check_step(node, before, after)?;
     let leaves_nothing = matches!(after, Duty::Decommissioned { .. } | Duty::Removed { .. });
     if leaves_nothing && !rows::node_chunks(tx.view(), node, 1)?.is_empty() {
         return Err(refuse(ErrorKind::NotEmpty, format!("node {node} still holds replicas")));

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use dfs_proto::msg::admin::Duty;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
-use crate::machine::chunks;
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::plan::duty;
+use crate::machine::{admin_state, chunks};
 use crate::state::rows::{self, ChunkRow, DutyRow};
 
 /// A copy on `node` was verified against `epoch` and `len`. It counts only if the chunk is still that.
@@ -27,7 +26,7 @@ pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node:
     }
     // A copy that was ordered before the node was told to leave: it would have to be copied again.
     let duty = rows::duty(tx.view(), node)?;
-    if duty::leaves(&duty) && !row.replicas.contains(&node) {
+    if admin_state::leaves(&duty) && !row.replicas.contains(&node) {
         // After a restore the admin state is that of the backup, and the datanode may have returned to service since.
         if rows::safe_mode(tx.view())?.is_none() || !crate::machine::rules::hold(tx.view(), 6)? {
             let message = format!("node {node} is leaving the cluster and accepts no replicas");

@@ -5,8 +5,8 @@ mod keep;
 
 use dfs_proto::limits::{TRASH_EMPTIED_MAX, TRASH_KEEP_MAX_S};
 use dfs_proto::msg::admin::Trash;
-use dfs_proto::trash::Removed;
 use dfs_proto::trash::internal::Record;
+use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 pub(crate) use self::keep::{Keeping, forget, has_kept_entries, keep, note_bypassed};
@@ -16,7 +16,6 @@ use crate::machine::ops::rmdir;
 use crate::machine::private::{self, Touched};
 use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::plan::trash;
 use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, TrashRow};
 use crate::state::view::Fault;
 
@@ -29,7 +28,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Repl
     }
     let mut directory = directory(tx);
     if directory.is_none() && wanted.keep_s > 0 {
-        let name = trash::name()?;
+        let name = own_name()?;
         if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
             let message = format!("`/{name}` already exists and this feature needs the name; rename it first");
             return Err(refuse(ErrorKind::Exists, message));
@@ -145,6 +144,11 @@ fn make_directory(
     Ok(inode)
 }
 
+/// The trash's own name, in the root directory.
+pub(crate) fn own_name() -> Result<Name, Fault> {
+    Name::new(DIRECTORY).map_err(|error| Fault(format!("invalid name for the trash: {error}")))
+}
+
 #[cfg(test)]
 mod tests {
     use dfs_proto::Attr;
@@ -153,6 +157,7 @@ mod tests {
 
     use super::*;
     use crate::machine::command::Body;
+    use crate::plan::trash;
     use crate::state::rows::UNDECIDED;
     use crate::testing::{Rig, kind_of, name};
 

@@ -7,9 +7,8 @@ use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId, WireError, XattrName};
 
 use super::reach::any_user_may;
 use super::{of_key, require_supported};
-use crate::inspect::query::settle;
 use crate::machine::permission::{READ, WRITE, without_set_id};
-use crate::machine::tx::{Failure, refuse};
+use crate::machine::tx::{Failure, refuse, settle};
 use crate::state::rows;
 use crate::state::view::{Fault, View};
 

@@ -6,13 +6,13 @@ use dfs_proto::erasure::{BLOCK, Scheme};
 use dfs_proto::msg::stripes::{StripeCounts, StripeState};
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
-use super::{SET_CODING_MAX, StripeCommand, form};
-use crate::machine::backup::retention::{self, Need, Pins, RETAINED_TARGET, dissolving};
+use super::{SET_CODING_MAX, StripeCommand, is_tight};
+use crate::machine::backup::retention::{self, Need, Pins, RETAINED_TARGET};
 use crate::machine::backup::{self};
 use crate::machine::command::{Event, Reply};
+use crate::machine::compactable::Purpose;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, rules};
-use crate::plan::compaction::Purpose;
 use crate::state::rows::{
     self, ChunkRow, ChunkState, CodingRow, CompactionRow, DueCodingRow, ListedStripeRow, NodeChunkRow, RetainedRow,
     StripeCountsRow, StripeList, StripeMember, StripeRow,
@@ -180,7 +180,7 @@ fn end(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
         let row = existing(tx.view(), chunk)?;
         // A low target means that the backup is newer than the leader's decision.
         let is_overtaken = has_rules_6 && row.target < need.replicas;
-        if is_overtaken || row.replicas.len() < dissolving::data_replicas(tx.view(), &stripe, (chunk, &row), &need)? {
+        if is_overtaken || row.replicas.len() < super::data_replicas(tx.view(), &stripe, (chunk, &row), &need)? {
             return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} is not replicated yet")));
         }
     }
@@ -190,7 +190,7 @@ fn end(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
 /// The parity of a dissolving stripe is still valid, so nothing is encoded. The repair planner drops the surplus replicas.
 fn resume(tx: &mut Tx<'_>, id: ChunkId) -> Result<(), Failure> {
     let stripe = in_state(tx, id, StripeState::Dissolving)?;
-    if !dissolving::may_resume(tx.view(), &stripe)? {
+    if !super::may_resume(tx.view(), &stripe)? {
         return Err(refuse(ErrorKind::Stale, format!("stripe {id} is not to be coded again")));
     }
     for chunk in stripe.members.iter().map(|member| member.chunk) {
@@ -356,7 +356,7 @@ pub(crate) fn list_of(view: &dyn View, stripe: &StripeRow) -> Result<(u64, Listi
         StripeState::Coded if is_unwanted || dead_bytes * DEAD_SHARE >= stripe.data_bytes() => {
             Ok(Some(StripeList::Outdated))
         }
-        StripeState::Coded => Ok((!form::is_tight(stripe.scheme, &lens)).then_some(StripeList::Loose)),
+        StripeState::Coded => Ok((!is_tight(stripe.scheme, &lens)).then_some(StripeList::Loose)),
     };
     Ok((dead_bytes, list))
 }

@@ -5,10 +5,11 @@ use dfs_proto::{ErrorKind, InodeId, SetAttr};
 
 use super::*;
 use crate::machine::backup::BackupCommand;
-use crate::machine::backup::retention::dissolving;
-use crate::machine::backup::retention::loss::Losses;
 use crate::machine::command::Body;
+use crate::plan::erasure::{Siblings, exposure, mains, margin, stored_share};
 use crate::plan::repair::Known;
+use crate::plan::retention::dissolving;
+use crate::plan::retention::loss::Losses;
 use crate::state::rows::{CodingRow, StripeList};
 use crate::testing::{NODES, Rig, kind_of};
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use dfs_proto::ChunkId;
 
-use super::source::{Form, Purpose, Source, source};
+use super::source::{Form, Source, source};
 use super::{Candidate, Conditions, GatherPlan, Index, choose, merge, plan, shared};
+use crate::machine::compactable::Purpose;
 use crate::state::rows;
 use crate::state::view::{Fault, View};
 

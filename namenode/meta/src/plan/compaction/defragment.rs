@@ -7,8 +7,9 @@ use std::time::Duration;
 use dfs_proto::limits::GATHER_SOURCES_MAX;
 use dfs_proto::{ChunkId, Extent, InodeId};
 
-use super::source::{Form, Purpose, source};
+use super::source::{Form, source};
 use super::{Candidate, Conditions, GatherPlan, PIECES_MAX, Pieces, visit_users};
+use crate::machine::compactable::Purpose;
 use crate::state::rows;
 use crate::state::view::{Fault, View};
 

@@ -2,7 +2,8 @@
 
 use dfs_proto::ChunkId;
 
-use super::source::{Purpose, SMALL_BYTES, Source};
+use super::source::Source;
+use crate::machine::compactable::{Purpose, SMALL_BYTES};
 use crate::state::rows::{self, ChunkRow};
 use crate::state::view::{Fault, View};
 
@@ -70,8 +71,9 @@ mod tests {
     use dfs_proto::msg::meta::Op;
     use dfs_proto::{InodeId, SetAttr};
 
+    use crate::machine::compactable::Purpose;
+    use crate::plan::compaction::Backlog;
     use crate::plan::compaction::testing::{all_well, carry_out};
-    use crate::plan::compaction::{Backlog, Purpose};
     use crate::state::rows;
     use crate::testing::Rig;
 

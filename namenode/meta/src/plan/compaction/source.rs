@@ -7,44 +7,14 @@ use dfs_proto::erasure::Scheme;
 use dfs_proto::{ChunkId, InodeId, codec};
 
 use super::Candidate;
+use crate::machine::compactable::{Purpose, is_in_use};
 use crate::machine::stripes;
 use crate::plan::repair::Known;
 use crate::state::rows::{self, ChunkRow};
 use crate::state::view::{Fault, View};
 
-/// Chunks shorter than this are merged.
-pub const SMALL_BYTES: u32 = 2 << 20;
-
 /// The files of a chunk whose policies stand for all. Files that were written together mostly have the same.
 const POLICY_FILES_MAX: usize = 16;
-
-/// Why data is copied into a new chunk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Purpose {
-    /// To free the dead bytes of mostly dead chunks.
-    Reclaim,
-    /// To replace many small chunks by one.
-    Merge,
-    /// To put a file's scattered extents in order.
-    Defragment,
-}
-
-impl Purpose {
-    /// Whether the chunk's row alone makes it a candidate.
-    pub(crate) fn selects(self, row: &ChunkRow) -> bool {
-        is_in_use(row)
-            && match self {
-                Purpose::Reclaim => row.live_bytes.saturating_mul(2) < u64::from(row.len),
-                Purpose::Merge => row.len < SMALL_BYTES,
-                Purpose::Defragment => false,
-            }
-    }
-}
-
-/// A sealed chunk without live bytes exists only for backups or for its stripe.
-fn is_in_use(row: &ChunkRow) -> bool {
-    row.is_sealed() && row.live_bytes > 0
-}
 
 /// How a chunk is to be stored. All sources of a compaction have the same form.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -83,7 +83,7 @@ fn a_chunk_is_a_candidate_when_it_is_mostly_dead_whole_and_free() {
     let found = |rig: &Rig, known, nodes| {
         let found = candidates(&rig.state, known, nodes, 99).unwrap();
         #[allow(deprecated)]
-        let by_scan = crate::plan::compaction::candidates(&rig.state, known, nodes, 99).unwrap();
+        let by_scan = crate::deprecated::compaction_candidates(&rig.state, known, nodes, 99).unwrap();
         assert_eq!(by_scan, found);
         found.iter().map(|candidate| candidate.chunk).collect::<Vec<_>>()
     };

@@ -1,6 +1,6 @@
 //! Keeps the members of a stripe on different machines.
 //!
-//! Each member needs a main replica (see [`crate::machine::stripes::mains`]). A copy that is to become the main one goes only to
+//! Each member needs a main replica (see [`crate::plan::erasure::mains`]). A copy that is to become the main one goes only to
 //! a machine without another member; a spare replica may go anywhere. Of a member's replicas, one of those farthest
 //! from the other members always stays.
 
@@ -10,7 +10,7 @@ use dfs_proto::msg::stripes::StripeState;
 
 use super::plan::Planner;
 use super::{ChunkView, NodeView, Reason};
-use crate::machine::stripes::mains::Neighbours;
+use crate::plan::erasure::mains::Neighbours;
 
 impl<'a> Planner<'a> {
     /// The other members of the chunk's stripe after the drops planned so far, if the chunk had the replicas `own`. A copy

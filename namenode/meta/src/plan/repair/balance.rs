@@ -15,7 +15,7 @@ use dfs_proto::{ChunkId, NodeId};
 use super::apart::accepts;
 use super::plan::{Planner, used};
 use super::{ChunkView, NodeView, Risk};
-use crate::machine::stripes::mains::Neighbours;
+use crate::plan::erasure::mains::Neighbours;
 use crate::state::rows;
 use crate::state::spread::Crowd;
 use crate::state::view::{Fault, View};

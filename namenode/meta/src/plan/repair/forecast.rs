@@ -8,7 +8,7 @@ use dfs_proto::msg::diagnose::Forecast;
 use dfs_proto::{ChunkId, NodeId};
 
 use super::{ChunkView, Known, NodeView, Policy, Reason, plan};
-use crate::machine::stripes::Siblings;
+use crate::plan::erasure::Siblings;
 use crate::state::rows::{self, ChunkRow, ChunkState};
 use crate::state::view::{Fault, View};
 

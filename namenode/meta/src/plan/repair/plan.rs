@@ -10,7 +10,7 @@ use dfs_proto::{ChunkId, NodeId};
 use super::apart::accepts;
 use super::balance::Share;
 use super::targets::{Fit, Targets};
-use crate::machine::stripes::mains::Neighbours;
+use crate::plan::erasure::mains::Neighbours;
 use crate::state::spread::Crowd;
 
 use super::{ChunkView, CopyPlan, CutPlan, DropPlan, NodeView, Plan, Policy, Reason, Risk, Wait};

@@ -9,7 +9,7 @@ use dfs_proto::msg::stripes::StripeState;
 
 use super::plan::Planner;
 use super::{ChunkView, NodeView, Reason, Risk};
-use crate::machine::stripes::Siblings;
+use crate::plan::erasure::Siblings;
 
 /// A rebuild that has failed on this many datanodes is reported as stuck, although the planner tries others.
 const FAILED_TARGETS_REPORTED: usize = 3;
@@ -85,7 +85,7 @@ mod tests {
     use dfs_proto::{ChunkId, Epoch};
 
     use super::*;
-    use crate::machine::stripes::mains::Holders;
+    use crate::plan::erasure::mains::Holders;
     use crate::plan::repair::{Plan, Policy, plan};
     use crate::state::rows::{ChunkRow, ChunkState};
     use crate::state::spread::tests::place;

@@ -16,8 +16,9 @@ use super::backlog::{Backlog, Queue};
 use super::census::{Census, EXPOSED_MAX, Note, Site, Summary};
 use super::plan::{Need, Triage, reason_to_wait_for, used};
 use super::{ChunkView, NodeView, Policy, Reason};
+use crate::machine::admin_state;
 use crate::machine::backup::retention;
-use crate::plan::{compaction, duty};
+use crate::plan::compaction;
 use crate::state::rows::{self, ChunkRow};
 use crate::state::view::{Fault, Table, View};
 
@@ -249,7 +250,7 @@ impl Survey {
             let condition = Condition {
                 down: view.liveness != Liveness::Live,
                 awaited: reason_to_wait_for(view, at.policy),
-                leaves: duty.is_some_and(duty::leaves),
+                leaves: duty.is_some_and(admin_state::leaves),
                 removing: matches!(duty, Some(Duty::Removing { .. })),
             };
             let node = self.datanodes.entry(view.node).or_default();

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use dfs_proto::msg::admin::{ChunkHealth, Duty, Liveness};
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
-use crate::machine::stripes::Siblings;
-use crate::plan::duty;
+use crate::machine::admin_state;
+use crate::plan::erasure::Siblings;
 use crate::state::rows::{self, ChunkRow};
 use crate::state::spread::Place;
 use crate::state::view::{Fault, View};
@@ -113,7 +113,7 @@ impl ChunkView {
                     self.bad.push(*node);
                     self.gone.push(*node);
                 }
-                Some(duty) if duty::leaves(duty) => self.leaving.push(*node),
+                Some(duty) if admin_state::leaves(duty) => self.leaving.push(*node),
                 _ => {}
             }
         }

@@ -7,8 +7,8 @@ use dfs_proto::{ChunkId, Epoch};
 use proptest::prelude::*;
 
 use super::*;
-use crate::machine::stripes::Siblings;
-use crate::machine::stripes::mains::Holders;
+use crate::plan::erasure::Siblings;
+use crate::plan::erasure::mains::Holders;
 use crate::plan::placement::score;
 use crate::plan::repair::{ClassJudge, Placing, Plan, Policy, plan};
 use crate::state::rows::{ChunkRow, ChunkState};

@@ -6,6 +6,7 @@ use dfs_proto::msg::admin::ChunkHealth;
 use proptest::prelude::*;
 
 use super::*;
+use crate::machine::compactable;
 use crate::plan::repair::{Known, Plan, Risk, count, plan};
 use crate::state::rows::{AttentionRow, ChunkState, Key, NodeChunkRow, Row};
 use crate::state::spread::tests::place;
@@ -336,6 +337,6 @@ fn the_candidates_for_compaction_follow_the_rows_during_and_after_the_initial_co
     cluster.rows_read.set(0);
     let index = cluster.step_and(|survey, _| Ok(survey.compactable())).unwrap();
     assert_eq!(*index, compaction::Index::of(&cluster.state));
-    assert_eq!(index.chunks_from(compaction::Purpose::Merge, ChunkId(0)).count(), 90);
+    assert_eq!(index.chunks_from(compactable::Purpose::Merge, ChunkId(0)).count(), 90);
     assert!(cluster.rows_read.get() <= 8, "{} rows were read for 4 changes", cluster.rows_read.get());
 }

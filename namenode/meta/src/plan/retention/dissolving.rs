@@ -1,24 +1,12 @@
 //! When a stripe may be dissolved, and what its members need before it ends.
 
-use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, InodeId};
 
 use super::loss::{Fate, Losses};
-use super::{Need, Pins};
-use crate::machine::{rules, stripes};
-use crate::state::rows::{self, ChunkRow, LifecycleRow, StripeList, StripeRow};
+use crate::machine::backup::retention::Pins;
+use crate::machine::stripes;
+use crate::state::rows::{self, ChunkRow, LifecycleRow, StripeRow};
 use crate::state::view::{Fault, View};
-
-/// The replicas that `End` demands of a member.
-pub(crate) fn data_replicas(
-    view: &dyn View,
-    stripe: &StripeRow,
-    (chunk, row): (ChunkId, &ChunkRow),
-    need: &Need,
-) -> Result<usize, Fault> {
-    let has_data = if rules::hold(view, 6)? { need.holds_data() } else { stripes::is_needed(view, chunk)? };
-    Ok(if has_data { stripes::replicas_to_leave(stripe, row) } else { 0 })
-}
 
 /// What a dissolving stripe waits for. The default is nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -43,7 +31,7 @@ pub fn progress(losses: &Losses<'_>, stripe: &StripeRow, confirmed: Confirmed<'_
         let Some(row) = rows::chunk(view, chunk)? else { continue };
         let need = pins.need(view, chunk, &row)?;
         progress.needs_targets |= pins.has_rules_6 && row.target < need.replicas;
-        let for_data = data_replicas(view, stripe, (chunk, &row), &need)?;
+        let for_data = stripes::data_replicas(view, stripe, (chunk, &row), &need)?;
         let wanted = for_data.max(need.replicas.min(row.target).into());
         if wanted == 0 {
             continue;
@@ -55,12 +43,6 @@ pub fn progress(losses: &Losses<'_>, stripe: &StripeRow, confirmed: Confirmed<'_
         }
     }
     Ok(progress)
-}
-
-/// Whether a dissolving stripe would not be outdated if it were coded.
-pub fn may_resume(view: &dyn View, stripe: &StripeRow) -> Result<bool, Fault> {
-    let (_, list) = stripes::list_of(view, &StripeRow { state: StripeState::Coded, ..stripe.clone() })?;
-    Ok(rules::hold(view, 6)? && list.is_ok_and(|list| list != Some(StripeList::Outdated)))
 }
 
 /// The state of a coded stripe that has lost more members than it has parity.

@@ -3,34 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::limits::PATH_MAX;
-use dfs_proto::msg::policy::{
-    ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Allowance, GOVERNED_PAGE_MAX, Governance, Governed, GovernedPage, Policy,
-};
+use dfs_proto::msg::policy::{GOVERNED_PAGE_MAX, Governance, Governed, GovernedPage};
 use dfs_proto::{InodeId, Name};
 
-use super::chain;
 use crate::inspect::audit;
-use crate::machine::tree;
+use crate::machine::domain::{chain, describe, existing_member};
 use crate::machine::tx::Failure;
-use crate::state::rows::{self, DomainRow, MemberRow};
+use crate::state::rows::{self, MemberRow};
 use crate::state::view::{Fault, View};
-
-/// The policy of an inode, with its inherited parts.
-pub fn policy_of(view: &dyn View, inode: InodeId) -> Result<Policy, Fault> {
-    Ok(rows::member(view, inode)?.policy)
-}
-
-pub(super) fn describe(directory: InodeId, row: DomainRow) -> Governed {
-    Governed { directory, quota: row.quota, policy: row.policy, usage: row.total.usage, counting: row.total.walks > 0 }
-}
-
-/// Refuses an inode that does not exist, which tells a client to send its queued changes first.
-fn existing_member(view: &dyn View, inode: InodeId) -> Result<MemberRow, Failure> {
-    if inode.snapshot().is_none() {
-        tree::live_inode(view, inode)?;
-    }
-    Ok(rows::member(view, inode)?)
-}
 
 pub(crate) fn governance(view: &dyn View, inode: InodeId) -> Result<Governance, Failure> {
     let MemberRow { domain, policy, .. } = existing_member(view, inode)?;
@@ -40,23 +20,6 @@ pub(crate) fn governance(view: &dyn View, inode: InodeId) -> Result<Governance, 
         directories.len() < GOVERNED_PAGE_MAX
     })?;
     Ok(Governance { directories, policy })
-}
-
-pub(crate) fn allowance(view: &dyn View, inode: InodeId) -> Result<Allowance, Failure> {
-    let MemberRow { domain, policy, .. } = existing_member(view, inode)?;
-    let mut allowance = Allowance { directory: domain, replication: policy.replication, ..Allowance::default() };
-    chain(view, domain, &mut |directory, row| {
-        let governed = describe(directory, row);
-        if let Some(free) = governed.free_bytes() {
-            let inner = allowance.bytes.map_or(ALLOWANCE_BYTES_MAX, |(_, bytes)| bytes);
-            allowance.bytes = Some((directory, free.min(inner)));
-        }
-        if let Some(free) = governed.free_files() {
-            allowance.files = Some(free.min(allowance.files.unwrap_or(ALLOWANCE_FILES_MAX)));
-        }
-        true
-    })?;
-    Ok(allowance)
 }
 
 /// One page of the directories that have a quota or a policy, by inode number.

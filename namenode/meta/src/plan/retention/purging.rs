@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use dfs_proto::trash::Removed;
 use dfs_proto::{ChunkId, Extent, InodeId, Name, Timestamp};
 
+use crate::machine::backup::retention;
 use crate::machine::past;
 use crate::state::rows::{self, ChunkFileRow, ExtentRow, InodeRow, PastRow};
 use crate::state::view::{Fault, Table, View};
@@ -59,7 +60,7 @@ impl EarlyPurge {
         let (backups, mut shared, mut is_held) = (rows::backups(view)?, BTreeMap::new(), false);
         for extent in extents {
             let chunk = extent.chunk;
-            if super::outlives_its_files(&backups, chunk) || is_in_snapshot(view, inode, &extent)? {
+            if retention::outlives_its_files(&backups, chunk) || is_in_snapshot(view, inode, &extent)? {
                 is_held = true;
                 continue;
             }

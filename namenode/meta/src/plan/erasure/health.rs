@@ -8,6 +8,7 @@ use dfs_proto::msg::stripes::{MemberAt, Share, StripeLayout, StripeState};
 use dfs_proto::{ChunkId, Extent, NodeId};
 
 use super::mains::{self, Holders, Neighbours};
+use crate::machine::stripes;
 use crate::plan::repair::{Known, NodeView};
 use crate::state::rows::{self, StripeMember, StripeRow};
 use crate::state::spread::Place;
@@ -40,7 +41,7 @@ impl Siblings {
         known: Known<'_>,
         arriving: &dyn Fn(ChunkId) -> Vec<NodeId>,
     ) -> Result<Option<Siblings>, Fault> {
-        let Some((id, stripe)) = super::of_chunk(view, chunk)? else { return Ok(None) };
+        let Some((id, stripe)) = stripes::of_chunk(view, chunk)? else { return Ok(None) };
         let Some(own) = stripe.members.iter().position(|member| member.chunk == chunk) else { return Ok(None) };
         let (mut members, mut sources, mut lost, mut reachable) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for &StripeMember { chunk: member, home, .. } in &stripe.members {
@@ -102,7 +103,7 @@ pub fn readable(view: &dyn View, stripe: &StripeRow, known: Known<'_>) -> Result
 /// How many more members of a chunk's stripe can be lost. `None` if the chunk cannot be decoded: it has no stripe, the
 /// parity is not complete, or too many members are lost.
 pub fn margin(view: &dyn View, chunk: ChunkId, known: Known<'_>) -> Result<Option<u8>, Fault> {
-    super::of_chunk(view, chunk)?.map_or(Ok(None), |(_, stripe)| margin_of(view, &stripe, known))
+    stripes::of_chunk(view, chunk)?.map_or(Ok(None), |(_, stripe)| margin_of(view, &stripe, known))
 }
 
 /// As [`margin`], for a stripe.
@@ -120,7 +121,7 @@ pub fn exposure(
     places: &BTreeMap<NodeId, Place>,
     failed: &BTreeSet<NodeId>,
 ) -> Result<Option<Vec<Vec<NodeId>>>, Fault> {
-    let stripe = super::of_chunk(view, chunk)?.filter(|(_, stripe)| stripe.state != StripeState::Encoding);
+    let stripe = stripes::of_chunk(view, chunk)?.filter(|(_, stripe)| stripe.state != StripeState::Encoding);
     let Some((_, stripe)) = stripe else { return Ok(None) };
     let holders = readable(view, &stripe, known)?;
     let at = stripe.members.iter().position(|member| member.chunk == chunk);
@@ -175,7 +176,7 @@ pub fn stored_share(view: &dyn View, extents: &[Extent]) -> Result<Share, Fault>
     extents.iter().for_each(|extent| *by_chunk.entry(extent.chunk).or_default() += u64::from(extent.len));
     let mut share = Share::default();
     for (chunk, bytes) in by_chunk {
-        let coded = super::of_chunk(view, chunk)?.filter(|(_, stripe)| stripe.state == StripeState::Coded);
+        let coded = stripes::of_chunk(view, chunk)?.filter(|(_, stripe)| stripe.state == StripeState::Coded);
         if let Some((_, stripe)) = coded {
             let parity = u128::from(bytes) * u128::from(stripe.parity_bytes()) / u128::from(stripe.data_bytes().max(1));
             share.coded_bytes += bytes;

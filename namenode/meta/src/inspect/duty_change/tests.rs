@@ -1,6 +1,9 @@
 use dfs_proto::InodeId;
+use dfs_proto::msg::admin::Drain;
 
 use super::*;
+use crate::machine::command::Body;
+use crate::plan::duty::{due, held, leaving, open_on};
 use crate::state::spread::Place;
 use crate::testing::{NODES, Rig, Watched};
 

@@ -1,17 +1,17 @@
-//! Tells permanent losses from outages, and writes them off. `CONSISTENCY.md`, section 9.8.
+//! Tells permanent losses from outages, and chooses those to write off. `CONSISTENCY.md`, section 9.8.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::msg::admin::Duty;
 use dfs_proto::msg::stripes::StripeState;
-use dfs_proto::{ChunkId, Epoch, ErrorKind, InodeId, NodeId};
+use dfs_proto::{ChunkId, InodeId, NodeId};
 
-use super::{Pins, Reason};
-use crate::machine::command::{Body, Reply};
-use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{chunks, classes, rules, stripes};
+use crate::machine::backup::retention::{Pins, Reason};
+use crate::machine::command::Body;
+use crate::machine::stripes;
+use crate::plan::erasure;
 use crate::plan::repair::Known;
-use crate::state::rows::{self, ChunkRow};
+use crate::state::rows::{self};
 use crate::state::view::{Fault, View};
 
 /// The state of a replica, the best first. A chunk has the state of its best replica.
@@ -84,7 +84,7 @@ impl<'a> Losses<'a> {
             let Some(row) = rows::chunk(view, chunk)?.filter(|row| row.is_sealed() && !row.is_written_off()) else {
                 continue;
             };
-            if self.known.good(chunk, &row) > 0 || stripes::margin(view, chunk, self.known)?.is_some() {
+            if self.known.good(chunk, &row) > 0 || erasure::margin(view, chunk, self.known)?.is_some() {
                 continue;
             }
             let (need, epoch) = (pins.need(view, chunk, &row)?, row.epoch);
@@ -137,32 +137,4 @@ pub struct Plan {
     pub in_files: u64,
     /// Chunks that datanodes which are down can still bring back.
     pub may_return: u64,
-}
-
-/// `Body::WriteOff`. A chunk that extents name stays as an empty one without replicas, so reading it fails at once.
-pub(crate) fn write_off(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, replicas: &[NodeId]) -> Result<Reply, Failure> {
-    if !rules::hold(tx.view(), 6)? {
-        return Err(refuse(ErrorKind::NotSupported, "accepting a loss needs a finalized upgrade"));
-    }
-    let is_as_judged = |row: &ChunkRow| row.is_sealed() && row.epoch == epoch && row.replicas == replicas;
-    if rows::safe_mode(tx.view())?.is_some() || !rows::chunk(tx.view(), chunk)?.is_some_and(|row| is_as_judged(&row)) {
-        return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} has changed since it was found lost")));
-    }
-    stripes::forget(tx, chunk)?;
-    let Some(row) = rows::chunk(tx.view(), chunk)? else { return Ok(Reply::Done) };
-    if row.live_bytes == 0 {
-        super::forget(tx, chunk)?;
-        chunks::delete(tx, chunk, &row)?;
-        return Ok(Reply::Done);
-    }
-    for node in replicas {
-        let Some(row) = rows::chunk(tx.view(), chunk)? else { break };
-        chunks::drop_replica(tx, chunk, row, *node)?;
-    }
-    chunks::cut(tx, chunk, epoch.next(), 0)?;
-    classes::forget(tx, chunk)?;
-    if let Some(row) = rows::chunk(tx.view(), chunk)? {
-        chunks::note_attention(tx, chunk, &row)?;
-    }
-    Ok(Reply::Done)
 }

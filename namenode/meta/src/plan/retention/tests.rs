@@ -4,19 +4,22 @@ use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::{Duty, FsckReport, Liveness, ProblemKind, Trash};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::policy::Policy;
-use dfs_proto::{ErrorKind, InodeId, NodeId, SetAttr, Timestamp};
+use dfs_proto::msg::stripes::StripeState;
+use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId, SetAttr, Timestamp};
 
 use super::dissolving::{self, Broken, Progress};
 use super::loss::{Losses, Plan};
 use super::purging::EarlyPurge;
 use super::space::Space;
-use super::*;
 use crate::inspect::fsck;
+use crate::machine::backup::retention::*;
 use crate::machine::backup::{self, BackupCommand, Restore};
 use crate::machine::command::Body;
 use crate::machine::domain::DomainCommand;
 use crate::machine::stripes::StripeCommand;
+use crate::machine::{rules, stripes};
 use crate::plan::repair::Known;
+use crate::state::rows::{self, ChunkRow, StripeRow};
 use crate::state::view::MemoryView;
 use crate::testing::{NODES, Rig, kind_of};
 

@@ -3,7 +3,7 @@
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::Liveness;
 
-use super::Pins;
+use crate::machine::backup::retention::Pins;
 use crate::plan::placement::NodeView;
 use crate::state::rows::{self, ChunkRow, StripeRow};
 use crate::state::view::{Fault, View};

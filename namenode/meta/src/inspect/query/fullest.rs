@@ -3,7 +3,7 @@
 use dfs_proto::InodeId;
 use dfs_proto::msg::policy::Governed;
 
-use super::queries::describe;
+use crate::machine::domain::describe;
 use crate::state::rows;
 use crate::state::view::{Fault, View};
 

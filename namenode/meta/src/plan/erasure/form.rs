@@ -6,6 +6,7 @@ use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ChunkId, NodeId};
 
+use crate::machine::stripes::is_tight;
 use crate::plan::placement::NodeView;
 use crate::state::spread::{Crowd, Place};
 
@@ -27,14 +28,6 @@ pub struct Groups {
     pub loose: Vec<Vec<ChunkId>>,
     /// Loose stripes whose members would complete a tight one.
     pub regroup: Vec<ChunkId>,
-}
-
-/// Whether a stripe is full, and its parity is at most a fifth larger than it would be for equal lengths. With 6+3 that
-/// is at most 1.6 bytes per byte.
-pub fn is_tight(scheme: Scheme, lens: &[u32]) -> bool {
-    let longest = lens.iter().copied().max().map_or(0, u64::from);
-    let sum: u64 = lens.iter().copied().map(u64::from).sum();
-    lens.len() == usize::from(scheme.data) && longest * u64::from(scheme.data) * 5 <= sum * 6
 }
 
 pub fn groups(scheme: Scheme, pieces: Vec<Piece>) -> Groups {

@@ -1,0 +1,53 @@
+//! The admin states of a datanode, and which may follow which. `CONSISTENCY.md`, section 9.1.
+
+use dfs_proto::msg::admin::Duty;
+use dfs_proto::{ErrorKind, NodeId, WireError};
+
+/// Whether the node is to hold nothing in the end.
+pub fn leaves(duty: &Duty) -> bool {
+    match duty {
+        Duty::Serving | Duty::Maintenance { .. } => false,
+        Duty::Decommissioning { .. } | Duty::Decommissioned { .. } | Duty::Removing { .. } | Duty::Removed { .. } => {
+            true
+        }
+    }
+}
+
+/// What a node hears whose number has been given up.
+pub fn removed(node: NodeId) -> String {
+    format!(
+        "node {node} was removed from the cluster and its ID cannot be reused; start it with a new ID, a new certificate and empty data directories"
+    )
+}
+
+/// Refuses a step that skips something.
+pub(crate) fn check_step(node: NodeId, before: Duty, after: Duty) -> Result<(), WireError> {
+    let allowed = match before {
+        Duty::Serving | Duty::Maintenance { .. } => {
+            matches!(
+                after,
+                Duty::Serving | Duty::Maintenance { .. } | Duty::Decommissioning { .. } | Duty::Removing { .. }
+            )
+        }
+        Duty::Decommissioning { .. } => {
+            matches!(after, Duty::Serving | Duty::Decommissioned { .. } | Duty::Removing { .. })
+        }
+        Duty::Decommissioned { .. } => matches!(after, Duty::Serving | Duty::Removed { .. }),
+        Duty::Removing { .. } => matches!(after, Duty::Serving | Duty::Removed { .. }),
+        Duty::Removed { .. } => false,
+    };
+    let message = || format!("node {node} cannot change from \"{}\" to \"{}\"", name(&before), name(&after));
+    allowed.then_some(()).ok_or_else(|| WireError::new(ErrorKind::InvalidArgument, message()))
+}
+
+/// One word for people.
+pub fn name(duty: &Duty) -> &'static str {
+    match duty {
+        Duty::Serving => "in service",
+        Duty::Maintenance { .. } => "in maintenance",
+        Duty::Decommissioning { .. } => "being decommissioned",
+        Duty::Decommissioned { .. } => "decommissioned",
+        Duty::Removing { .. } => "being removed",
+        Duty::Removed { .. } => "removed",
+    }
+}
