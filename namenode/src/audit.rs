@@ -86,7 +86,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 /// Writes the records that wait.
 pub async fn flush(namenode: &Arc<Namenode>) {
     let is_idle = {
-        let queue = namenode.audit.queue.lock();
+        let queue = namenode.process.audit.queue.lock();
         queue.records.is_empty() && queue.dropped == 0
     };
     if !is_idle {
@@ -97,12 +97,12 @@ pub async fn flush(namenode: &Arc<Namenode>) {
 }
 
 fn write(namenode: &Namenode) {
-    let audit = &namenode.audit;
+    let audit = &namenode.process.audit;
     let mut files = audit.files.lock();
     let Queue { records, dropped, .. } = std::mem::take(&mut *audit.queue.lock());
     let lost = dropped + records.len() as u64;
     // The rest of a nearly full disk belongs to the metadata.
-    if namenode.reserve.is_short() {
+    if namenode.process.reserve.is_short() {
         audit.queue.lock().dropped += lost;
         return;
     }
@@ -114,7 +114,8 @@ fn write(namenode: &Namenode) {
     if dropped > 0 {
         record::write_dropped(&mut text, dropped);
     }
-    let disk_bytes = || namenode.reserve.disk(NodeId(namenode.config.node)).map_or(0, |disk| disk.total_bytes);
+    let disk_bytes =
+        || namenode.process.reserve.disk(NodeId(namenode.process.config.node)).map_or(0, |disk| disk.total_bytes);
     if let Err(error) = files.append(&text, disk_bytes) {
         if dropped == 0 {
             warn!(%error, "cannot write the audit log; records are dropped until it works again");

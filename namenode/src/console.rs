@@ -40,7 +40,7 @@ pub fn create(
 ) -> Arc<Console> {
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let site = http.map(|addr| Site {
-        namenode: namenode.config.name.clone(),
+        namenode: namenode.process.config.name.clone(),
         addr,
         https: uses_https(settings, addr),
         hosts: settings.http_hosts.clone(),
@@ -48,7 +48,7 @@ pub fn create(
     });
     let source = Local { namenode: namenode.clone(), peers: Pool::new(endpoint.clone()), runtime: Handle::current() };
     let console = Arc::new(Console::new(Box::new(source), rules, site));
-    namenode.console.get_or_init(|| Arc::downgrade(&console));
+    namenode.process.console.get_or_init(|| Arc::downgrade(&console));
     console
 }
 
@@ -66,11 +66,11 @@ pub fn serve_http(
 ) -> anyhow::Result<Server> {
     let config = || match settings.http_cert.as_ref().zip(settings.http_key.as_ref()) {
         Some((cert, key)) => dfs_rpc::https_config(cert, key),
-        None => namenode.credentials.tls.https_config(),
+        None => namenode.process.credentials.tls.https_config(),
     };
     let tls = uses_https(settings, listener.addr()).then(config).transpose();
     let tls = tls.context("cannot use the certificate for HTTPS; check `http_cert` and `http_key`")?;
-    let endpoints = dfs_metrics::routes(&namenode.config.name, Monitor(namenode.clone()));
+    let endpoints = dfs_metrics::routes(&namenode.process.config.name, Monitor(namenode.clone()));
     listener.serve(endpoints, console.map_or_else(Router::new, Console::router), tls)
 }
 
@@ -79,7 +79,7 @@ pub async fn answer(
     peer: PeerIdentity,
     request: ConsoleRequest,
 ) -> Result<ConsoleReply, WireError> {
-    match namenode.console.get().and_then(Weak::upgrade) {
+    match namenode.process.console.get().and_then(Weak::upgrade) {
         Some(console) => console.answer(peer.id, request).await,
         None => Err(WireError::new(ErrorKind::NotSupported, "this namenode runs without a console")),
     }
@@ -99,7 +99,7 @@ fn unexpected() -> WireError {
 impl Local {
     async fn call(&self, node: NodeId, request: AdminRequest, deadline: Duration) -> Result<AdminReply, WireError> {
         let member = self.namenode.consensus.standing().members.remove(&node.0);
-        let member = self.namenode.config.peer(node.0).or(member);
+        let member = self.namenode.process.config.peer(node.0).or(member);
         let member = member.ok_or_else(|| WireError::new(ErrorKind::NotFound, "that namenode has been removed"))?;
         let (peers, target) =
             (self.peers.clone(), Target { plane: Plane::Meta, role: Role::Namenode, node, addr: member.addr });
@@ -120,9 +120,9 @@ impl Local {
     }
 
     async fn disk(&self, node: NodeId) -> Option<NamenodeDisk> {
-        if node.0 == self.namenode.config.node {
+        if node.0 == self.namenode.process.config.node {
             let namenode = self.namenode.clone();
-            return tokio::task::spawn_blocking(move || namenode.reserve.disk(node).ok()).await.ok()?;
+            return tokio::task::spawn_blocking(move || namenode.process.reserve.disk(node).ok()).await.ok()?;
         }
         match self.call(node, AdminRequest::Disk, DISK_DEADLINE).await {
             Ok(AdminReply::Disk(disk)) => Some(disk),
@@ -174,7 +174,7 @@ impl Source for Local {
     }
 
     fn other_leader(&self) -> Option<NodeId> {
-        let Namenode { consensus, config, .. } = &*self.namenode;
+        let (consensus, config) = (&self.namenode.consensus, &self.namenode.process.config);
         consensus.leader().filter(|leader| *leader != config.node && consensus.reachable(*leader)).map(NodeId)
     }
 

@@ -93,7 +93,7 @@ impl<H: Handler> Handler for RaftGuard<H> {
         if !self.namenode.is_revoked_node(connection.peer().id) {
             return self.inner.handle(connection, send, recv).await;
         }
-        self.namenode.audit.push([Record::refusal(connection, "raft", "this certificate was revoked")]);
+        self.namenode.process.audit.push([Record::refusal(connection, "raft", "this certificate was revoked")]);
         connection.close();
     }
 }
@@ -101,6 +101,6 @@ impl<H: Handler> Handler for RaftGuard<H> {
 impl Namenode {
     /// Older versions accepted the revocation of a member's ID without effect. It must not split the group now.
     pub fn is_revoked_node(&self, id: NodeId) -> bool {
-        self.credentials.is_revoked(id) && !self.consensus.standing().members.contains_key(&id.0)
+        self.process.credentials.is_revoked(id) && !self.consensus.standing().members.contains_key(&id.0)
     }
 }

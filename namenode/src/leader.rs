@@ -20,7 +20,10 @@ mod reports;
 mod sessions;
 mod snapshots;
 mod space;
+mod term;
 mod watches;
+
+use std::time::Duration;
 
 pub use board::{Board, CopyInFlight};
 pub use compaction_hints::{CompactionHints, Hinted};
@@ -40,4 +43,8 @@ pub use reports::Reports;
 pub use sessions::Sessions;
 pub use snapshots::Snapshots;
 pub use space::{Allocating, Capacity, Space, writable_bytes};
+pub use term::TermState;
 pub use watches::{Changed, Watches};
+
+/// How long the leader may take to answer a request; longer than a proposal's own deadline.
+pub const ANSWER_DEADLINE: Duration = Duration::from_secs(60);

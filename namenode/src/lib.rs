@@ -18,6 +18,7 @@ mod group;
 mod leader;
 mod monitoring;
 mod namenode;
+mod process;
 mod raft;
 mod recover;
 mod run;

@@ -23,7 +23,9 @@ impl Probe for Monitor {
     async fn ready(&self) -> Result<(), String> {
         let namenode = &self.0;
         match namenode.known_leader().await {
-            Some(leader) if leader == namenode.config.node => _ = namenode.leading().map_err(|error| error.message)?,
+            Some(leader) if leader == namenode.process.config.node => {
+                _ = namenode.leading().map_err(|error| error.message)?
+            }
             Some(leader) if namenode.consensus.reachable(leader) => {}
             _ => return Err("this namenode has no contact with a leader".to_owned()),
         }
@@ -42,7 +44,7 @@ impl Probe for Monitor {
         sample.level(
             "dfs_namenode_certificate_expiry_timestamp_seconds",
             "When this namenode's certificate expires, in Unix time; 0 if it never does.",
-            namenode.credentials.tls.stored_expiry().map_or(0, |expires| expires.secs.max(0) as u64),
+            namenode.process.credentials.tls.stored_expiry().map_or(0, |expires| expires.secs.max(0) as u64),
         );
         let (local, into) = (namenode.clone(), sample.clone());
         let stored = tokio::task::spawn_blocking(move || storage(&local, &into));
@@ -88,7 +90,7 @@ fn raft(namenode: &Namenode, sample: &Sample) {
 
 /// Can block on the disk.
 fn storage(namenode: &Namenode, sample: &Sample) {
-    if let Ok(disk) = namenode.reserve.disk(NodeId(namenode.config.node)) {
+    if let Ok(disk) = namenode.process.reserve.disk(NodeId(namenode.process.config.node)) {
         sample.level("dfs_namenode_disk_size_bytes", "Size of the file system that holds data_dir.", disk.total_bytes);
         sample.level("dfs_namenode_disk_free_bytes", "Free space on that file system.", disk.free_bytes);
     }

@@ -1,9 +1,9 @@
-//! The parts of one namenode, shared by its server and its workers.
+//! One Raft group's consensus, store and soft state on this namenode, shared by its server and its workers.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use dfs_meta::repair::Survey;
@@ -11,24 +11,19 @@ use dfs_meta::rows::NodeDigestRow;
 use dfs_meta::{Body, Fault, Outcome, Reply, View, rows};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError, release};
-use dfs_rpc::{Moment, Tls};
+use dfs_rpc::Moment;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use crate::activity::Accounts;
-use crate::audit::Audit;
-use crate::config::Config;
-use crate::credentials::Credentials;
-use crate::fail_stop::FailStop;
 use crate::group::Changes;
 use crate::leader::{
-    Board, CompactionHints, Encodings, Exports, Gatherings, Journals, LockWaits, Losses, Nodes, Opens, Orders, Placer,
-    Recalls, Reign, Reports, Sessions, Snapshots, Space, Watches,
+    CompactionHints, Encodings, Nodes, Opens, Recalls, Reign, Sessions, Snapshots, TermState, Watches,
 };
+use crate::process::Process;
 use crate::raft::{Consensus, Kept};
 use crate::server::upgrade::DatanodeReleases;
-use crate::store::reserve::Reserve;
 use crate::store::state::{Roster, StateStore};
 
 /// A loop that ticks several times a second and did not tick for so long means that the process or the
@@ -43,50 +38,29 @@ const RECONCILING_MAX: usize = 4;
 pub const REPAIR_PROPOSALS_MAX: usize = 256;
 
 pub struct Namenode {
-    pub config: Config,
+    pub process: Arc<Process>,
     pub cluster: ClusterId,
     pub consensus: Consensus,
     pub state: Arc<StateStore>,
-    pub reserve: Reserve,
-    pub fail: FailStop,
     pub reign: Reign,
+    pub term: TermState,
     pub sessions: Sessions,
     pub watches: Arc<Watches>,
     pub nodes: Nodes,
     pub datanode_releases: DatanodeReleases,
-    pub orders: Orders,
-    pub placer: Placer,
-    pub space: Space,
-    pub losses: Losses,
-    pub reports: Reports,
-    pub board: Board,
     /// Locked for a whole step, so only on blocking threads: see `crate::survey`.
     pub survey: Mutex<Survey>,
-    pub gatherings: Gatherings,
     pub compaction_hints: CompactionHints,
     pub encodings: Encodings,
-    pub journals: Journals,
-    pub lock_waits: LockWaits,
     pub recalls: Recalls,
     pub snapshots: Snapshots,
-    pub exports: Exports,
     pub opens: Arc<Opens>,
     pub changes: Changes,
     pub accounts: Accounts,
-    pub audit: Audit,
-    pub credentials: Credentials,
-    /// Limits the scans for `dfs risk` and `dfs what-if` that run at the same time.
-    pub diagnosing: Arc<Semaphore>,
     /// Limits the shard reports that are compared with the rows at the same time.
     pub reconciling: Semaphore,
     /// Limits the new replicas that are proposed at the same time.
     pub adopting: Semaphore,
-    /// Held by a running `fsck /`, which reads every row and occupies a thread.
-    pub checking: Arc<Semaphore>,
-    /// Limits the checks of single directories, which need not wait for that of the whole cluster.
-    pub checking_trees: Arc<Semaphore>,
-    /// Limits the scans of a datanode's replicas and of the chunks that backups retain.
-    pub scanning: Arc<Semaphore>,
     /// Something may need a copy or a drop: look now rather than at the next tick.
     pub repair_wanted: Notify,
     /// A nameless inode waits to be taken apart.
@@ -103,8 +77,6 @@ pub struct Namenode {
     pub journals_wanted: Notify,
     /// Room is scarce, and things leave the trash before their time.
     pub trash_is_short: AtomicBool,
-    /// Weak, because the console refers to the namenode.
-    pub console: OnceLock<Weak<dfs_console::Console>>,
     last_tick: Mutex<Instant>,
     /// The rows were seen without safe mode, which only an offline restore turns on.
     safe_mode_is_off: AtomicBool,
@@ -112,53 +84,34 @@ pub struct Namenode {
 
 impl Namenode {
     pub fn new(
-        config: Config,
-        tls: Tls,
+        process: Arc<Process>,
+        cluster: ClusterId,
         consensus: Consensus,
         state: Arc<StateStore>,
         watches: Arc<Watches>,
-        fail: FailStop,
     ) -> Self {
-        let nodes = Nodes::new(config.timers.patience(), Instant::now());
-        let reserve = Reserve::of(&config.data_dir);
+        let nodes = Nodes::new(process.config.timers.patience(), Instant::now());
         Namenode {
-            audit: Audit::new(&config.data_dir),
-            config,
-            cluster: tls.identity().cluster,
-            credentials: Credentials::new(tls),
+            process,
+            cluster,
             consensus,
             state,
-            reserve,
-            fail,
             reign: Reign::default(),
+            term: TermState::default(),
             sessions: Sessions::default(),
             watches,
             nodes,
             datanode_releases: DatanodeReleases::default(),
-            orders: Orders::default(),
-            placer: Placer::default(),
-            space: Space::default(),
-            losses: Losses::default(),
-            reports: Reports::default(),
-            board: Board::default(),
             survey: Mutex::default(),
             reconciling: Semaphore::new(RECONCILING_MAX),
             adopting: Semaphore::new(REPAIR_PROPOSALS_MAX),
-            gatherings: Gatherings::default(),
             compaction_hints: CompactionHints::default(),
             encodings: Encodings::default(),
-            journals: Journals::default(),
-            lock_waits: LockWaits::default(),
             recalls: Recalls::default(),
             snapshots: Snapshots::default(),
-            exports: Exports::default(),
             opens: Arc::default(),
             changes: Changes::default(),
             accounts: Accounts::new(Instant::now()),
-            diagnosing: Arc::new(Semaphore::new(2)),
-            checking: Arc::new(Semaphore::new(1)),
-            checking_trees: Arc::new(Semaphore::new(2)),
-            scanning: Arc::new(Semaphore::new(4)),
             repair_wanted: Notify::new(),
             reclaim_wanted: Notify::new(),
             removal_wanted: Notify::new(),
@@ -167,7 +120,6 @@ impl Namenode {
             backups_changed: Notify::new(),
             journals_wanted: Notify::new(),
             trash_is_short: AtomicBool::new(false),
-            console: OnceLock::new(),
             last_tick: Mutex::new(Instant::now()),
             safe_mode_is_off: AtomicBool::new(false),
         }
@@ -178,7 +130,7 @@ impl Namenode {
     /// # Errors
     /// `NotLeader` or, shortly after an election, `Unavailable`.
     pub fn leading(&self) -> Result<u64, WireError> {
-        self.reign.require(self.config.node, self.consensus.leader())
+        self.reign.require(self.process.config.node, self.consensus.leader())
     }
 
     /// Whether the cluster was restored from a backup and has not left safe mode. Only a leader may ask.
@@ -219,7 +171,7 @@ impl Namenode {
 
     /// Stops the process because the store cannot be read.
     pub fn faulted(&self, fault: &Fault) -> WireError {
-        self.fail.fail(fault.to_string());
+        self.process.fail.fail(fault.to_string());
         WireError::new(ErrorKind::Internal, fault.to_string())
     }
 
@@ -240,7 +192,7 @@ impl Namenode {
     /// itself for the leader for a while: unless it can confirm that with a majority, it names nobody.
     pub async fn known_leader(&self) -> Option<u64> {
         let leader = self.consensus.leader();
-        let is_own = leader == Some(self.config.node);
+        let is_own = leader == Some(self.process.config.node);
         if is_own && !matches!(tokio::time::timeout(CONFIRM, self.read_barrier()).await, Ok(Ok(()))) {
             return None;
         }

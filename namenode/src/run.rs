@@ -22,6 +22,7 @@ use crate::credentials::RaftGuard;
 use crate::fail_stop::FailStop;
 use crate::leader::Watches;
 use crate::namenode::Namenode;
+use crate::process::Process;
 use crate::raft::{Consensus, Links, Options, RaftServer};
 use crate::server::Server;
 use crate::store::StoreError;
@@ -117,7 +118,7 @@ async fn live(
         workers.spawn_on(observe, &background.handle());
     }
     info!(
-        node = namenode.config.node, name = namenode.config.name, listen = %namenode.config.listen,
+        node = namenode.process.config.node, name = namenode.process.config.name, listen = %namenode.process.config.listen,
         "namenode started"
     );
     let _ = started.send(());
@@ -174,8 +175,9 @@ async fn build(
     let options = options(&config, disk);
     let (consensus, raft_server) =
         Consensus::start(options, &config.data_dir, state.clone(), links, hints, watches.clone(), fail.clone()).await?;
-    let namenode = Namenode::new(config, endpoint.tls().clone(), consensus, state, watches, fail.clone());
-    namenode.credentials.set_revoked(namenode.read(dfs_meta::rows::revoked)?);
+    let process = Arc::new(Process::new(config, endpoint.tls().clone(), fail.clone()));
+    let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, watches);
+    namenode.process.credentials.set_revoked(namenode.read(dfs_meta::rows::revoked)?);
     Ok((Arc::new(namenode), raft_server, events))
 }
 
@@ -205,8 +207,8 @@ async fn stop(
     // 1. Nothing new comes in; workers end after their step, requests get the time to finish.
     tasks.cancel();
     namenode.watches.break_streams();
-    namenode.orders.stop();
-    namenode.exports.clear();
+    namenode.term.orders.stop();
+    namenode.term.exports.clear();
     while servers.join_next().await.is_some() {}
     // A worker may be waiting for a quorum that is gone; what it proposes can be proposed again.
     let _ = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;

@@ -47,14 +47,13 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::{Instrument, Span, debug, debug_span, info_span};
 
+use crate::leader::ANSWER_DEADLINE;
 use crate::monitoring::events;
 use crate::namenode::Namenode;
 use crate::server::client::Mutation;
 
 /// How long a request may take to arrive once its stream is open: a stream that says nothing holds a task.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
-/// How long answering may take; longer than a proposal's own deadline.
-pub const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 /// How long a diagnosis may take, which is as long as clients wait for it.
 const DIAGNOSE_DEADLINE: Duration = Duration::from_secs(600);
 /// How long a peer may take to take its answer.

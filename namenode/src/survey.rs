@@ -30,7 +30,7 @@ pub fn step<T>(
     then: impl FnOnce(&mut Survey, &mut Examiner<'_>, &Scene<'_>) -> Result<T, Fault>,
 ) -> Result<Option<T>, WireError> {
     let mut survey = namenode.survey.lock();
-    namenode.board.step_begins();
+    namenode.term.board.step_begins();
     let roster = namenode.roster()?;
     if namenode.read(rows::config)?.is_none() || !namenode.nodes.have_had_their_say(&roster.ids, Instant::now()) {
         return Ok(None);
@@ -44,7 +44,7 @@ pub fn step<T>(
         let mut annotator = Annotator { namenode, view, roster: &roster, live, has_stripes, agreement };
         let mut annotate = |chunk: &mut ChunkView| annotator.annotate(chunk);
         let mut examiner = Examiner::new(view, &nodes, &policy, &mut annotate);
-        survey.step(&mut examiner, changes, &roster.duties, namenode.board.troubles())?;
+        survey.step(&mut examiner, changes, &roster.duties, namenode.term.board.troubles())?;
         then(&mut survey, &mut examiner, &Scene { view, roster: &roster, nodes: &nodes, policy: &policy })
     });
     stepped.map(Some).map_err(|fault| namenode.faulted(&fault))
@@ -68,9 +68,9 @@ struct Annotator<'a> {
 
 impl Annotator<'_> {
     fn annotate(&mut self, chunk: &mut ChunkView) -> Result<(), Fault> {
-        self.namenode.board.annotate(chunk);
+        self.namenode.term.board.annotate(chunk);
         chunk.mark_leaving(&self.roster.duties, &|node| self.live.contains(&node));
-        let board = &self.namenode.board;
+        let board = &self.namenode.term.board;
         let known = Known { live: &|node| self.live.contains(&node), bad: &|chunk, node| board.is_bad(chunk, node) };
         if self.has_stripes {
             chunk.stripe = Siblings::load(self.view, chunk.chunk, known, &|member| board.arriving(member))?;
@@ -83,7 +83,7 @@ impl Annotator<'_> {
                     doubtful.push(*node);
                 }
             }
-            self.namenode.board.doubt(chunk, &|node| doubtful.contains(&node));
+            self.namenode.term.board.doubt(chunk, &|node| doubtful.contains(&node));
         }
         Ok(())
     }

@@ -5,6 +5,7 @@
 mod backups;
 mod classes;
 mod compaction;
+mod driver;
 mod duty;
 mod group;
 mod hints;
@@ -58,23 +59,23 @@ pub fn start(
     workers.spawn(reign::run(namenode.clone(), shutdown.clone()));
     workers.spawn(hints::run(namenode.clone(), events, shutdown.clone()));
     workers.spawn(sessions::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(journals::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<journals::Replay>(namenode.clone(), shutdown.clone()));
     workers.spawn_on(knock::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(repair::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(compaction::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(stripes::run(namenode.clone(), shutdown.clone()), background);
-    workers.spawn_on(duty::run(namenode.clone(), shutdown.clone()), background);
-    workers.spawn_on(losses::run(namenode.clone(), shutdown.clone()), background);
-    workers.spawn_on(classes::run(namenode.clone(), shutdown.clone()), background);
-    workers.spawn(reclaim::run(namenode.clone(), shutdown.clone()));
+    workers.spawn_on(driver::run::<duty::AdminStates>(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(driver::run::<losses::LostChunks>(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(driver::run::<classes::Classes>(namenode.clone(), shutdown.clone()), background);
+    workers.spawn(driver::run::<reclaim::Reclaim>(namenode.clone(), shutdown.clone()));
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));
-    workers.spawn_on(lifecycle::run(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(driver::run::<lifecycle::Lifecycle>(namenode.clone(), shutdown.clone()), background);
     workers.spawn(trash::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(snapshots::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<snapshots::Sweeper>(namenode.clone(), shutdown.clone()));
     workers.spawn(backups::run(namenode.clone(), shutdown.clone()));
     workers.spawn(group::run(namenode.clone(), shutdown.clone()));
     workers.spawn(room::run(namenode.clone(), shutdown.clone()));
-    workers.spawn(keys::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<keys::Keys>(namenode.clone(), shutdown.clone()));
     workers.spawn(crate::audit::run(namenode.clone(), shutdown.clone()));
     workers
 }

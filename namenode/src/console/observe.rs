@@ -15,7 +15,7 @@ use crate::server::activity;
 pub async fn observe(namenode: &Arc<Namenode>) -> Result<Observation, WireError> {
     let leader = namenode.known_leader().await;
     let standing = namenode.consensus.standing();
-    let leads = leader == Some(namenode.config.node) && namenode.leading().is_ok();
+    let leads = leader == Some(namenode.process.config.node) && namenode.leading().is_ok();
     let mut activity = activity::report(namenode, leads, false).await?;
     let me = namenode.clone();
     let (config, mut datanodes) =
@@ -37,12 +37,12 @@ pub async fn observe(namenode: &Arc<Namenode>) -> Result<Observation, WireError>
 }
 
 fn lead(namenode: &Namenode) -> Lead {
-    let (board, now) = (&namenode.board, Instant::now());
+    let (board, now) = (&namenode.term.board, Instant::now());
     Lead {
         count: board.last_count(now),
         repair: board.status(now),
         balance: board.balance_status(now),
-        compaction: namenode.gatherings.status(),
+        compaction: namenode.term.gatherings.status(),
         stripes: crate::server::stripes::status(namenode).unwrap_or_default(),
         transfers: board.transfers(now),
         damage: board.recent_damage(),
@@ -52,7 +52,7 @@ fn lead(namenode: &Namenode) -> Lead {
 fn namenodes(namenode: &Namenode, standing: &Standing, leads: bool) -> Vec<dfs_console::Namenode> {
     let one = |(id, member): (&u64, &Member)| {
         let own = *id == standing.node;
-        let Member { name, addr, .. } = namenode.config.peer(*id).unwrap_or_else(|| member.clone());
+        let Member { name, addr, .. } = namenode.process.config.peer(*id).unwrap_or_else(|| member.clone());
         let matched = if own { Some(&standing.last_log_index) } else { standing.matched.get(id) };
         dfs_console::Namenode {
             node: NodeId(*id),
@@ -86,7 +86,7 @@ fn datanodes(namenode: &Namenode, view: &dyn View, leads: bool) -> Result<Vec<Da
             scrub: seen.as_ref().map(|seen| seen.scrub).unwrap_or_default(),
             volumes: seen.map_or_else(Vec::new, |seen| seen.volumes),
             labels: labels.remove(&node).unwrap_or_default(),
-            held: namenode.board.held(node).filter(|_| leads),
+            held: namenode.term.board.held(node).filter(|_| leads),
             report: None,
         });
     }

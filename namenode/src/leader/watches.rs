@@ -20,7 +20,7 @@ use dfs_rpc::Moment;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
-use crate::server::ANSWER_DEADLINE;
+use super::ANSWER_DEADLINE;
 
 /// Inodes that one session may watch. One that asks for more loses its stream and begins anew with nothing.
 const WATCHED_MAX: usize = 1 << 18;

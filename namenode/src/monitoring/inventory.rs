@@ -21,7 +21,7 @@ const KEYS_MAX: usize = 65_536;
 /// The certificates with an end that this namenode knows: its own, the recorded keys, and on the leader those that
 /// running datanodes and clients report.
 pub fn certificates(namenode: &Namenode, view: &dyn View) -> Result<Vec<Certificate>, Fault> {
-    let credentials = &namenode.credentials;
+    let credentials = &namenode.process.credentials;
     let mut reports = if namenode.leading().is_ok() { credentials.reports(Instant::now()) } else { Vec::new() };
     let own = credentials.tls.identity();
     reports.extend(credentials.tls.stored_expiry().map(|expires| Expiring { id: own.id, role: own.role, expires }));

@@ -207,7 +207,7 @@ pub async fn report(namenode: &Arc<Namenode>, clients: bool, directories: bool) 
             let (accounts, duties, now) = (&me.accounts, rows::duties(view)?, Instant::now());
             let (total, all_clients) = accounts.clients(now);
             Ok(Activity {
-                from: NodeId(me.config.node),
+                from: NodeId(me.process.config.node),
                 version: version::PROGRAM.into(),
                 leading,
                 uptime_ms: accounts.uptime_ms(now),

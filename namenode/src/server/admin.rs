@@ -98,7 +98,7 @@ pub async fn answer(
         AdminRequest::Upgrade(request) => super::upgrade::answer(namenode, connection.peer().id, request).await,
         AdminRequest::Snapshots => snapshots::list(namenode).await,
         AdminRequest::Disk => {
-            let disk = namenode.reserve.disk(NodeId(namenode.config.node));
+            let disk = namenode.process.reserve.disk(NodeId(namenode.process.config.node));
             Ok(AdminReply::Disk(disk.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?))
         }
         AdminRequest::Clients => clients(namenode).await.map(AdminReply::Clients),
@@ -133,7 +133,7 @@ fn unpaged(reply: AdminReply) -> Result<AdminReply, WireError> {
 pub fn mark_damaged(namenode: &Namenode, mut info: FileInfo) -> FileInfo {
     for chunk in &mut info.chunks {
         chunk.damaged.extend(chunk.replicas.iter().map(|(node, _)| *node));
-        chunk.damaged.retain(|node| namenode.board.is_bad(chunk.chunk, *node));
+        chunk.damaged.retain(|node| namenode.term.board.is_bad(chunk.chunk, *node));
     }
     info
 }
@@ -181,18 +181,20 @@ async fn initialize(
         return invalid("replication must be 1 to 8, and min_copies must be between 1 and replication");
     }
     let ids: BTreeSet<u64> = members.iter().map(|member| member.node.0).collect();
-    if ids.len() != members.len() || members.len() > NAMENODES_MAX || !ids.contains(&namenode.config.node) {
+    if ids.len() != members.len() || members.len() > NAMENODES_MAX || !ids.contains(&namenode.process.config.node) {
         return invalid("the member list must include this namenode and have at most 9 entries, without duplicates");
     }
-    let known = |id: &u64| *id == namenode.config.node || namenode.config.peers.iter().any(|peer| peer.id == *id);
+    let known = |id: &u64| {
+        *id == namenode.process.config.node || namenode.process.config.peers.iter().any(|peer| peer.id == *id)
+    };
     if !ids.iter().all(known) {
         return invalid("a member is not among this namenode's configured peers");
     }
     let named = |member: Member| {
-        let configured = if member.node.0 == namenode.config.node {
-            namenode.config.member()
+        let configured = if member.node.0 == namenode.process.config.node {
+            namenode.process.config.member()
         } else {
-            namenode.config.peer(member.node.0).unwrap_or_default()
+            namenode.process.config.peer(member.node.0).unwrap_or_default()
         };
         (member.node.0, raft::Member { addr: member.addr, ..configured })
     };
@@ -217,7 +219,7 @@ async fn initialize(
         cluster,
         default_replication,
         min_copies,
-        lease_ms: namenode.config.timers.session_lease_ms,
+        lease_ms: namenode.process.config.timers.session_lease_ms,
         key: CapabilityKey { number: 1, secret: rand::random() },
     };
     if !namenode.consensus.wait_to_lead(GENESIS_DEADLINE).await {

@@ -32,12 +32,13 @@ pub fn copy_of(outcome: &Outcome) -> Option<Replica> {
 /// the planner orders new copies no faster than the log takes them.
 pub async fn copies_came(namenode: &Arc<Namenode>, node: NodeId, copies: Vec<Replica>, deadline: Instant) {
     let namenode = namenode.clone();
-    let copies: Vec<_> = copies.into_iter().filter(|(chunk, ..)| namenode.board.commit_begins(*chunk, node)).collect();
+    let copies: Vec<_> =
+        copies.into_iter().filter(|(chunk, ..)| namenode.term.board.commit_begins(*chunk, node)).collect();
     let commit = async move {
         let namenode = &namenode;
         let each = |(chunk, epoch, len)| async move {
             let counts = adopt(namenode, node, (chunk, epoch, len)).await;
-            namenode.board.commit_ended(chunk, node, counts);
+            namenode.term.board.commit_ended(chunk, node, counts);
             namenode.repair_wanted.notify_one();
         };
         futures::stream::iter(copies).for_each_concurrent(PARALLEL, each).await;
@@ -62,7 +63,7 @@ async fn adopt(namenode: &Namenode, node: NodeId, (chunk, epoch, len): Replica) 
     match namenode.propose(Body::AddReplica { chunk, epoch, len, node }).await {
         Ok(_) => {
             info!(%chunk, %node, len, "replica added");
-            namenode.board.copied(chunk, node, len);
+            namenode.term.board.copied(chunk, node, len);
             true
         }
         Err(error) => {

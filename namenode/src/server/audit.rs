@@ -71,10 +71,10 @@ impl Pending {
         if self.acts.iter().any(|act| act.to.is_some()) {
             namenode.read(|view| audit::find_moved(view, &mut self.acts))?;
         }
-        let missing = namenode.audit.paths(term).missing(&self.acts);
+        let missing = namenode.process.audit.paths(term).missing(&self.acts);
         if !missing.is_empty() {
             let links = Box::pin(namenode.read_long(move |view| audit::links_above(view, missing))).await?;
-            namenode.audit.paths(term).complete(links);
+            namenode.process.audit.paths(term).complete(links);
         }
         Ok(())
     }
@@ -130,14 +130,14 @@ impl Pending {
     }
 
     fn push(self, namenode: &Namenode, term: u64, base: Record, users: Users) {
-        let mut paths = namenode.audit.paths(term);
+        let mut paths = namenode.process.audit.paths(term);
         let Some(session) = self.session.filter(|_| !self.acts.is_empty()) else {
             let path = self.inode.map(|inode| match self.name {
                 Some(name) => paths.of_name(&(inode, name)),
                 None => paths.of_inode(inode),
             });
             let uid = self.uid.map(|uid| users.map_uid(uid));
-            return namenode.audit.push([Record { path, uid, detail: self.detail, ..base }]);
+            return namenode.process.audit.push([Record { path, uid, detail: self.detail, ..base }]);
         };
         let mut records = Vec::with_capacity(self.acts.len());
         for act in &self.acts {
@@ -153,23 +153,23 @@ impl Pending {
                 ..base.clone()
             });
         }
-        namenode.audit.push(records);
+        namenode.process.audit.push(records);
     }
 
     /// Remembers the names that an answer reveals: the client may change those inodes next.
     fn learn(&self, namenode: &Namenode, term: u64, answer: &Answer) {
         match (answer, self.inode, &self.name) {
             (Answer::Attr(attr), Some(parent), Some(name)) => {
-                namenode.audit.paths(term).learn(attr.inode, parent, name)
+                namenode.process.audit.paths(term).learn(attr.inode, parent, name)
             }
             (Answer::Resolved { resolved, .. }, ..) => {
-                let mut paths = namenode.audit.paths(term);
+                let mut paths = namenode.process.audit.paths(term);
                 for (pair, name) in resolved.attrs.windows(2).zip(&self.names) {
                     paths.learn(pair[1].inode, pair[0].inode, name);
                 }
             }
             (Answer::Page(page), Some(parent), _) => {
-                let mut paths = namenode.audit.paths(term);
+                let mut paths = namenode.process.audit.paths(term);
                 for entry in
                     page.entries.iter().filter(|entry| entry.attr.is_some() || entry.kind == FileKind::Directory)
                 {

@@ -29,12 +29,12 @@ pub async fn answer(
             return begin(namenode, name, location).await.map(|manifest| BackupReply::Begun(Box::new(manifest)));
         }
         BackupRequest::Page { name, from } => {
-            let found = namenode.exports.rows(&name)?.read(move |view| export_page(view, &from)).await?;
+            let found = namenode.term.exports.rows(&name)?.read(move |view| export_page(view, &from)).await?;
             let (page, next) = found.ok_or_else(|| WireError::new(ErrorKind::Malformed, "there is no such page"))?;
             return Ok(BackupReply::Page { page, next });
         }
         BackupRequest::List => {
-            let slot = scans::slot(&namenode.scanning);
+            let slot = scans::slot(&namenode.process.scanning);
             return scans::run(namenode, caller, slot, |_, view| backup::list(view)).await.map(BackupReply::List);
         }
         BackupRequest::SafeMode => return safe_mode::status(namenode).map(BackupReply::SafeMode),
@@ -42,7 +42,7 @@ pub async fn answer(
         BackupRequest::Remove { name } => {
             safe_mode::require_off(namenode)?;
             namenode.propose(Body::Backup(BackupCommand::Unpin { name: name.clone(), only_incomplete: false })).await?;
-            namenode.exports.end(&name);
+            namenode.term.exports.end(&name);
             info!(target: "audit", ?name, "backup removed");
         }
         BackupRequest::LeaveSafeMode => {
@@ -70,16 +70,16 @@ async fn begin(namenode: &Arc<Namenode>, name: String, location: String) -> Resu
             _ => break,
         }
     }
-    namenode.exports.reserve(&name)?;
+    namenode.term.exports.reserve(&name)?;
     let begun = async {
         namenode.propose(Body::Backup(BackupCommand::Pin { name: name.clone(), location })).await?;
         let frozen = Frozen::new(namenode.state.clone());
-        let (config, cluster, pinned) = (namenode.config.clone(), namenode.cluster, name.clone());
+        let (config, cluster, pinned) = (namenode.process.config.clone(), namenode.cluster, name.clone());
         let manifest = frozen.read(move |view| manifest(view, &config, cluster, pinned, late)).await?;
-        namenode.exports.start(&name, frozen);
+        namenode.term.exports.start(&name, frozen);
         manifest.ok_or_else(|| WireError::new(ErrorKind::Stale, "the backup was removed while it began"))
     };
-    begun.await.inspect_err(|_| namenode.exports.end(&name))
+    begun.await.inspect_err(|_| namenode.term.exports.end(&name))
 }
 
 /// `None` if the view lacks the backup's pin.
@@ -121,10 +121,10 @@ async fn finish(namenode: &Namenode, name: &str) -> Result<(), WireError> {
     namenode.read_barrier().await?;
     // The reply to an earlier attempt may have been lost.
     if namenode.read(rows::backups)?.pin(name).is_none_or(|pin| pin.next_chunk.is_none()) {
-        let next_chunk = namenode.exports.rows(name)?.read(rows::totals).await?.next_chunk;
+        let next_chunk = namenode.term.exports.rows(name)?.read(rows::totals).await?.next_chunk;
         namenode.propose(Body::Backup(BackupCommand::Complete { name: name.to_owned(), next_chunk })).await?;
         info!(target: "audit", ?name, "backup completed");
     }
-    namenode.exports.end(name);
+    namenode.term.exports.end(name);
     Ok(())
 }

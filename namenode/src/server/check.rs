@@ -22,7 +22,7 @@ pub async fn run(namenode: &Arc<Namenode>, caller: &mut SendStream, root: InodeI
         return Err(WireError::new(ErrorKind::InvalidArgument, message));
     }
     let slot = async {
-        let slots = if root == InodeId::ROOT { &namenode.checking } else { &namenode.checking_trees };
+        let slots = if root == InodeId::ROOT { &namenode.process.checking } else { &namenode.process.checking_trees };
         let slot = slots.clone().try_acquire_owned();
         let slot = slot.map_err(|_| WireError::new(ErrorKind::Unavailable, "another fsck is already running"))?;
         datanodes_are_known(namenode).await.map(|()| slot)
@@ -32,7 +32,7 @@ pub async fn run(namenode: &Arc<Namenode>, caller: &mut SendStream, root: InodeI
 
 fn check(namenode: &Namenode, view: &dyn View, root: InodeId) -> Result<FsckReport, Fault> {
     let live = |node| namenode.liveness(node) == Liveness::Live;
-    let known = Known { live: &live, bad: &|chunk, node| namenode.board.is_bad(chunk, node) };
+    let known = Known { live: &live, bad: &|chunk, node| namenode.term.board.is_bad(chunk, node) };
     let mut report = fsck::check(view, root, known)?;
     if root == InodeId::ROOT
         && let Some(text) = recount_hash(view)?

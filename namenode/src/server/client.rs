@@ -232,7 +232,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     if let OpReply::Chunks(chunks) = &reply {
         for chunk in chunks {
             let nodes = chunk.replicas.iter().map(|replica| replica.node).collect();
-            namenode.space.allocated(id.session, chunk.chunk, nodes, Instant::now());
+            namenode.term.space.allocated(id.session, chunk.chunk, nodes, Instant::now());
         }
     }
     drop(allocating);
@@ -249,11 +249,11 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     if closes_session {
         namenode.sessions.closed(id.session);
         namenode.opens.ended(id.session);
-        namenode.space.session_ended(id.session);
+        namenode.term.space.session_ended(id.session);
         namenode.recalls.shared();
     }
     if let Some((inode, claim)) = locks {
-        namenode.lock_waits.leave(inode, Holder { session: id.session, owner: claim.owner }, &claim);
+        namenode.term.lock_waits.leave(inode, Holder { session: id.session, owner: claim.owner }, &claim);
     }
     debug!(target: "audit", request = id.number, session = %id.session, uid = caller.uid, op = name, "mutation done");
     let changed = namenode.watches.consequences(id).await;
@@ -347,7 +347,7 @@ fn told(
 /// Refuses what makes the state grow while this namenode's disk is nearly full. What was begun is finished, and
 /// whatever may make room goes on.
 fn require_room(namenode: &Namenode, grows: bool) -> Result<(), WireError> {
-    match grows && namenode.reserve.is_short() {
+    match grows && namenode.process.reserve.is_short() {
         true => Err(WireError::new(ErrorKind::NoSpace, "the leader namenode's disk is nearly full")),
         false => Ok(()),
     }
@@ -562,7 +562,7 @@ pub async fn report_bad(
     let row = namenode.read(|view| rows::chunk(view, chunk))?;
     if let Some(row) = row.filter(|row| row.is_sealed() && row.epoch == epoch && row.replicas.contains(&node)) {
         info!(%chunk, %node, reason, "a client reported a bad replica");
-        namenode.orders.push(node, Order::Verify { chunk, epoch, len: row.len });
+        namenode.term.orders.push(node, Order::Verify { chunk, epoch, len: row.len });
     }
     Ok(MetaReply::Done)
 }

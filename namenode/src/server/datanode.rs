@@ -42,7 +42,7 @@ pub async fn answer(namenode: &Arc<Namenode>, node: NodeId, request: NodeRequest
                     "the block report has an invalid shard number or too many replicas",
                 ));
             }
-            if let Some(report) = namenode.reports.page(node, shard, page, last, replicas) {
+            if let Some(report) = namenode.term.reports.page(node, shard, page, last, replicas) {
                 report_came(namenode, node, shard, digest, report).await?;
             }
             Ok(NodeReply::Done)
@@ -55,7 +55,7 @@ pub async fn answer(namenode: &Arc<Namenode>, node: NodeId, request: NodeRequest
         }
         NodeRequest::AwaitOrders => {
             namenode.leading()?;
-            let _ = tokio::time::timeout(AWAIT_ORDERS, namenode.orders.pressing(node)).await;
+            let _ = tokio::time::timeout(AWAIT_ORDERS, namenode.term.orders.pressing(node)).await;
             Ok(NodeReply::Done)
         }
     }
@@ -97,8 +97,8 @@ async fn heartbeat_came(
     register(namenode, node, &heartbeat).await?;
     // The datanode no longer lists a completed copy, but that is in flight until it is committed.
     let completed = heartbeat.outcomes.iter().filter_map(adoption::copy_of).map(|(chunk, ..)| chunk);
-    namenode.board.copying(node, &completed.chain(heartbeat.copying.iter().copied()).collect::<Vec<_>>(), now);
-    if !heartbeat.open.is_empty() && !namenode.in_safe_mode() && namenode.reports.is_time_for_open(node, now) {
+    namenode.term.board.copying(node, &completed.chain(heartbeat.copying.iter().copied()).collect::<Vec<_>>(), now);
+    if !heartbeat.open.is_empty() && !namenode.in_safe_mode() && namenode.term.reports.is_time_for_open(node, now) {
         // What comes of it waits for the next heartbeat, and not this one for it.
         let (namenode, open) = (namenode.clone(), heartbeat.open);
         tokio::spawn(async move {
@@ -122,9 +122,9 @@ async fn heartbeat_came(
     let (keys, counted) = namenode.read(|view| {
         Ok((ChunkKeys::read(view)?.accepted(namenode.consensus.now()), namenode.state.node_digests(node)?))
     })?;
-    let is_backed_up = namenode.orders.is_backed_up(node) || namenode.board.is_committing_for(node);
+    let is_backed_up = namenode.term.orders.is_backed_up(node) || namenode.term.board.is_committing_for(node);
     let want_shards = match heartbeat.scanned {
-        true => namenode.reports.compare(node, &heartbeat.digests, &counted, is_backed_up, now),
+        true => namenode.term.reports.compare(node, &heartbeat.digests, &counted, is_backed_up, now),
         // Nothing may be concluded from what a node that is still scanning does not list.
         false => Vec::new(),
     };
@@ -135,7 +135,7 @@ async fn heartbeat_came(
 /// The oldest orders of a node, without deletions that may no longer be given. Those are forgotten: what the node has is
 /// judged anew when it says so again.
 fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -> Result<Vec<Order>, WireError> {
-    let mut orders = namenode.orders.take(node, ORDERS_MAX);
+    let mut orders = namenode.term.orders.take(node, ORDERS_MAX);
     if namenode.in_safe_mode() {
         // Even a seal would destroy bytes that a newer backup needs.
         orders.retain(|order| matches!(order, Order::Verify { .. } | Order::Scrub { .. }));
@@ -146,7 +146,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
     };
     // First of all, so that none of these replicas comes to count meanwhile.
     for chunk in orders.iter().filter_map(deleted) {
-        namenode.board.deletion_handed_out(chunk, node, now);
+        namenode.term.board.deletion_handed_out(chunk, node, now);
     }
     let mut doubtful = Vec::new();
     let given = namenode.read(|view| {
@@ -156,7 +156,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
             match deleted(&order) {
                 Some(chunk) if !may_delete(namenode, view, &mut agreement, node, scanned, chunk, &mut doubtful)? => {
                     debug!(%chunk, %node, "keeping this replica because no other good replica is known");
-                    namenode.board.deletion_ended(chunk, node);
+                    namenode.term.board.deletion_ended(chunk, node);
                 }
                 _ => given.push(order),
             }
@@ -170,7 +170,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
 /// Has nodes read replicas of which it is not clear whether they have them.
 fn ask_to_verify(namenode: &Namenode, doubtful: Vec<(NodeId, ChunkId, Epoch)>) {
     for (node, chunk, epoch) in doubtful {
-        if namenode.board.may_ask(chunk, node, Instant::now()) {
+        if namenode.term.board.may_ask(chunk, node, Instant::now()) {
             verify(namenode, node, chunk, epoch);
         }
     }
@@ -197,13 +197,14 @@ fn may_delete(
     let (shard, now) = (digest_shard(chunk), Instant::now());
     let mut differing = Vec::new();
     for other in row.replicas {
-        if namenode.liveness(other) != Liveness::Live || namenode.board.is_bad(chunk, other) {
+        if namenode.liveness(other) != Liveness::Live || namenode.term.board.is_bad(chunk, other) {
             continue;
         }
-        if namenode.board.was_read_lately(chunk, other) || agreement.holds(other, shard)? {
+        if namenode.term.board.was_read_lately(chunk, other) || agreement.holds(other, shard)? {
             return Ok(true);
         }
-        differing.extend(namenode.reports.goes_on_differing(other, shard, now).then_some((other, chunk, row.epoch)));
+        differing
+            .extend(namenode.term.reports.goes_on_differing(other, shard, now).then_some((other, chunk, row.epoch)));
     }
     // One is enough.
     doubtful.extend(differing.first());
@@ -246,15 +247,15 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
             for replica in open.iter().filter(|replica| !is_changing(&judge, node, replica.chunk)) {
                 let (chunk, shard) = (replica.chunk, digest_shard(replica.chunk));
                 let row = rows::chunk(view, chunk)?;
-                let good = |other| judge.liveness(other) == Liveness::Live && !judge.board.is_bad(chunk, other);
+                let good = |other| judge.liveness(other) == Liveness::Live && !judge.term.board.is_bad(chunk, other);
                 let Verdict::Delete { epoch } = reconcile::judge(row.as_ref(), next_chunk, node, replica, &good) else {
                     continue;
                 };
                 let mut sealed = true;
                 for other in row.iter().flat_map(|row| &row.replicas) {
-                    if !agreement.holds(*other, shard)? && !judge.board.was_read_lately(chunk, *other) {
+                    if !agreement.holds(*other, shard)? && !judge.term.board.was_read_lately(chunk, *other) {
                         sealed = false;
-                        if judge.reports.goes_on_differing(*other, shard, now) {
+                        if judge.term.reports.goes_on_differing(*other, shard, now) {
                             doubtful.extend(row.as_ref().map(|row| (*other, chunk, row.epoch)));
                         }
                     }
@@ -267,8 +268,8 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
         })
         .await?;
     for (chunk, epoch) in left {
-        namenode.board.deletion_ordered(chunk, node, Instant::now());
-        namenode.orders.push(node, Order::Delete { chunk, epoch });
+        namenode.term.board.deletion_ordered(chunk, node, Instant::now());
+        namenode.term.orders.push(node, Order::Delete { chunk, epoch });
     }
     ask_to_verify(namenode, doubtful);
     Ok(())
@@ -284,45 +285,45 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome) {
                 Ok(None) => debug!(%chunk, %node, reason, "the chunk was deleted while it was being copied"),
                 _ => warn!(%chunk, %node, reason, "replica copy failed"),
             }
-            namenode.board.copy_ended(chunk, node);
+            namenode.term.board.copy_ended(chunk, node);
             // As below, this matters only if the members that the chunk is decoded from are damaged.
             if namenode.read(|view| dfs_meta::stripes::is_member(view, chunk)).unwrap_or(false) {
-                namenode.board.copy_hopeless(chunk, Instant::now());
+                namenode.term.board.copy_hopeless(chunk, Instant::now());
             }
             match bad_sources.is_empty() {
-                true => namenode.board.copy_failed(chunk, node, Instant::now()),
+                true => namenode.term.board.copy_failed(chunk, node, Instant::now()),
                 // Matters only where the planner has nothing but damaged replicas to copy from.
-                false => namenode.board.copy_hopeless(chunk, Instant::now()),
+                false => namenode.term.board.copy_hopeless(chunk, Instant::now()),
             }
             for source in bad_sources {
                 verify(namenode, source, chunk, epoch);
             }
         }
         Outcome::Bad { chunk, epoch, reason } => {
-            namenode.board.damaged_before_commit(chunk, node, epoch, None);
+            namenode.term.board.damaged_before_commit(chunk, node, epoch, None);
             if counts(namenode, node, chunk, epoch) {
                 warn!(%chunk, %node, reason, "datanode reported a bad replica");
-                namenode.board.found_bad(chunk, node, epoch, None);
+                namenode.term.board.found_bad(chunk, node, epoch, None);
             }
         }
         Outcome::Short { chunk, epoch, len } => {
-            namenode.board.damaged_before_commit(chunk, node, epoch, Some(len));
+            namenode.term.board.damaged_before_commit(chunk, node, epoch, Some(len));
             if counts(namenode, node, chunk, epoch) {
                 // Expected after a client crash. If no replica has the missing bytes, repair logs the loss.
                 info!(%chunk, %node, len, "replica is shorter than the committed length and will be replaced");
-                namenode.board.found_bad(chunk, node, epoch, Some(len));
+                namenode.term.board.found_bad(chunk, node, epoch, Some(len));
             }
         }
         // One that is not sealed yet is read as well.
         Outcome::Verified { chunk, epoch, .. } => match counts(namenode, node, chunk, epoch) {
-            true => namenode.board.was_read(chunk, node, Instant::now()),
-            false => namenode.board.found_good(chunk, node),
+            true => namenode.term.board.was_read(chunk, node, Instant::now()),
+            false => namenode.term.board.found_good(chunk, node),
         },
-        Outcome::Deleted { chunk, .. } => namenode.board.deletion_ended(chunk, node),
+        Outcome::Deleted { chunk, .. } => namenode.term.board.deletion_ended(chunk, node),
         Outcome::Class { chunk, class, placed } => {
-            return namenode.placer.answered(chunk, node, &class, placed, Instant::now());
+            return namenode.term.placer.answered(chunk, node, &class, placed, Instant::now());
         }
-        Outcome::Unwanted { chunk, .. } => namenode.board.unwanted(chunk, node, Instant::now()),
+        Outcome::Unwanted { chunk, .. } => namenode.term.board.unwanted(chunk, node, Instant::now()),
         Outcome::Gathered { chunk, hash, .. } => gathered(namenode, node, chunk, Ok(hash)),
         Outcome::GatherFailed { chunk, reason, .. } => gathered(namenode, node, chunk, Err(reason)),
         Outcome::Encoded { chunk, fault } => namenode.encodings.answered(Task::Encode(chunk), node, Vec::new(), fault),
@@ -337,7 +338,7 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome) {
             let sound = notes.iter().all(Noted::is_sound);
             let answer =
                 JournalAnswer { notes: if sound { notes } else { Vec::new() }, whole: sound && fault.is_none() };
-            namenode.journals.answered(chunk, node, answer);
+            namenode.term.journals.answered(chunk, node, answer);
             return namenode.journals_wanted.notify_one();
         }
     }
@@ -345,7 +346,7 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome) {
 }
 
 fn gathered(namenode: &Namenode, node: NodeId, chunk: ChunkId, answer: Result<u64, String>) {
-    namenode.gatherings.answered(chunk, node, answer);
+    namenode.term.gatherings.answered(chunk, node, answer);
     namenode.compaction_wanted.notify_one();
 }
 
@@ -361,15 +362,15 @@ fn verify(namenode: &Namenode, node: NodeId, chunk: ChunkId, epoch: Epoch) {
         return;
     };
     if row.is_sealed() && row.epoch == epoch && row.replicas.contains(&node) {
-        namenode.orders.push(node, Order::Verify { chunk, epoch, len: row.len });
+        namenode.term.orders.push(node, Order::Verify { chunk, epoch, len: row.len });
     }
 }
 
 /// Whether a replica is about to go, which must not come to count meanwhile, or to come.
 fn is_changing(namenode: &Namenode, node: NodeId, chunk: ChunkId) -> bool {
-    namenode.orders.will_delete(node, chunk)
-        || namenode.board.is_being_deleted(chunk, node)
-        || namenode.board.copy_under_way(chunk, node)
+    namenode.term.orders.will_delete(node, chunk)
+        || namenode.term.board.is_being_deleted(chunk, node)
+        || namenode.term.board.copy_under_way(chunk, node)
 }
 
 /// Judges a whole report of one shard against the rows.
@@ -400,7 +401,8 @@ async fn report_came(
                     continue;
                 }
                 let row = rows::chunk(view, replica.chunk)?;
-                let good = |other| judge.liveness(other) == Liveness::Live && !judge.board.is_bad(replica.chunk, other);
+                let good =
+                    |other| judge.liveness(other) == Liveness::Live && !judge.term.board.is_bad(replica.chunk, other);
                 let verdict = reconcile::judge(row.as_ref(), next_chunk, node, replica, &good);
                 verdicts.push((*replica, verdict, row.map(|row| (replica.chunk, row.epoch, row.len))));
             }
@@ -416,24 +418,24 @@ async fn report_came(
         match verdict {
             Verdict::Agrees | Verdict::Ignore => {}
             Verdict::Seal { epoch, len } => {
-                namenode.orders.push(node, Order::Seal { chunk, epoch, len });
+                namenode.term.orders.push(node, Order::Seal { chunk, epoch, len });
             }
             // It may have been left out of a seal a moment ago, and has to wait: `look_at_open`.
             Verdict::Delete { .. } if !replica.sealed => {}
             Verdict::Delete { epoch } => {
-                namenode.board.deletion_ordered(chunk, node, Instant::now());
-                namenode.orders.push(node, Order::Delete { chunk, epoch });
+                namenode.term.board.deletion_ordered(chunk, node, Instant::now());
+                namenode.term.orders.push(node, Order::Delete { chunk, epoch });
             }
             Verdict::Adopt => whole.extend(sealed_as),
             Verdict::Short => {
                 warn!(%chunk, %node, len, "sealed replica is shorter than the committed length");
-                namenode.board.found_bad(chunk, node, own_epoch, None);
+                namenode.term.board.found_bad(chunk, node, own_epoch, None);
             }
         }
     }
     // The report may be older than the rows, so the node is asked before anything is concluded.
     for (chunk, row) in missing {
-        namenode.orders.push(node, Order::Verify { chunk, epoch: row.epoch, len: row.len });
+        namenode.term.orders.push(node, Order::Verify { chunk, epoch: row.epoch, len: row.len });
     }
     adoption::replicas_found(namenode, node, whole).await;
     namenode.repair_wanted.notify_one();

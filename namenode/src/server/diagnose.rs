@@ -34,7 +34,7 @@ pub async fn answer(
                 let places = nodes.into_iter().map(|node| (node.node, node.place)).collect();
                 let known = Known {
                     live: &|node| live.contains(&node),
-                    bad: &|chunk, node| namenode.board.is_bad(chunk, node),
+                    bad: &|chunk, node| namenode.term.board.is_bad(chunk, node),
                 };
                 let (chunks, next) = risk::exposed(view, known, &places, &failed, candidates.as_ref(), from)?;
                 Ok(DiagnoseReply::Exposed { chunks, next })
@@ -57,7 +57,7 @@ pub async fn answer(
                 .map(DiagnoseReply::Forecast)
         }
         DiagnoseRequest::Probe { disks } => {
-            let directories = Vec::from_iter(disks.then(|| namenode.config.data_dir.clone()));
+            let directories = Vec::from_iter(disks.then(|| namenode.process.config.data_dir.clone()));
             Ok(DiagnoseReply::Probe(probe::machine(caller_ip, directories).await))
         }
     }
@@ -85,7 +85,7 @@ async fn scan<T: Send + 'static>(
     read: impl FnOnce(&Namenode, &dyn View) -> Result<T, Fault> + Send + 'static,
 ) -> Result<T, WireError> {
     let slot = async {
-        let slot = scans::slot(&namenode.diagnosing).await?;
+        let slot = scans::slot(&namenode.process.diagnosing).await?;
         datanodes_are_known(namenode).await.map(|()| slot)
     };
     scans::run(namenode, caller, slot, read).await
@@ -116,16 +116,16 @@ fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> 
     }
     let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
     let policy = survey::policy(namenode, view)?;
-    let troubled = namenode.board.troubles().iter().map(Trouble::chunk).collect();
+    let troubled = namenode.term.board.troubles().iter().map(Trouble::chunk).collect();
     let annotate = |chunk: &mut ChunkView| {
-        namenode.board.annotate(chunk);
+        namenode.term.board.annotate(chunk);
         chunk.mark_leaving(&duties, &|node| live.contains(&node));
     };
     let (forecast, passes) = repair::forecast(view, nodes, &policy, &troubled, &annotate)?;
-    let timers = &namenode.config.timers;
+    let timers = &namenode.process.config.timers;
     Ok(Forecast {
         planning_ms: passes * REPAIR_PASS_EVERY.as_millis() as u64,
-        measured_bytes_per_s: namenode.board.copy_rate().map(|rate| rate * u64::from(policy.copies_in_per_node)),
+        measured_bytes_per_s: namenode.term.board.copy_rate().map(|rate| rate * u64::from(policy.copies_in_per_node)),
         process_detection_ms: timers.datanode_vanished_ms.min(timers.datanode_dead_ms),
         machine_detection_ms: timers.datanode_dead_ms,
         ..forecast

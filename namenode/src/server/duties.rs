@@ -46,9 +46,9 @@ async fn set(
     change: DutyChange,
     mode: Mode,
 ) -> Result<DutyPlan, WireError> {
-    let plan = scans::run(namenode, caller, scans::slot(&namenode.scanning), move |me, view| {
+    let plan = scans::run(namenode, caller, scans::slot(&namenode.process.scanning), move |me, view| {
         let nodes = me.nodes.for_repair(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
-        duty::plan(view, node, change, &nodes, &|chunk, node| me.board.is_bad(chunk, node), me.consensus.now())
+        duty::plan(view, node, change, &nodes, &|chunk, node| me.term.board.is_bad(chunk, node), me.consensus.now())
     })
     .await??;
     let DutyPlan { before, after, lost, .. } = plan;
@@ -86,7 +86,7 @@ pub async fn accept_loss(
         accepted.removal = Some(set(namenode, caller, node, DutyChange::Remove, Mode::AcceptLoss).await?);
     }
     let scan = move |me: &Namenode, view: &dyn View| loss_plan(me, view, usize::MAX, remove.is_none());
-    let plan = scans::run(namenode, caller, scans::slot(&namenode.scanning), scan).await?;
+    let plan = scans::run(namenode, caller, scans::slot(&namenode.process.scanning), scan).await?;
     (accepted.in_files, accepted.may_return) = (plan.in_files, plan.may_return);
     let commands = plan.with_data.into_iter().chain(plan.drops.into_iter().map(|command| (0, command)));
     let commands: Vec<(u64, Body)> = commands.collect();
@@ -130,7 +130,7 @@ pub async fn scrub(namenode: &Arc<Namenode>, nodes: Vec<NodeId>) -> Result<Admin
     }
     let wish = namenode.consensus.now().as_millis().max(0) as u64;
     for node in wanted {
-        namenode.orders.push(node, Order::Scrub { wish });
+        namenode.term.orders.push(node, Order::Scrub { wish });
         info!(target: "audit", %node, "scrub requested");
     }
     Ok(AdminReply::Done)
@@ -144,7 +144,7 @@ pub async fn set_balance(namenode: &Arc<Namenode>, wanted: Balance) -> Result<Ad
     namenode.leading()?;
     namenode.propose(Body::SetBalance(wanted)).await?;
     info!(target: "audit", on = wanted.on, points = wanted.points, "balancer settings changed");
-    namenode.board.balance(wanted, namenode.board.balance_status(Instant::now()).left_bytes);
+    namenode.term.board.balance(wanted, namenode.term.board.balance_status(Instant::now()).left_bytes);
     namenode.repair_wanted.notify_one();
     Ok(AdminReply::Done)
 }

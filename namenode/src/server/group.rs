@@ -38,11 +38,11 @@ fn member(NamenodeAddr { node: _, name, addr, raft_addr }: NamenodeAddr) -> Memb
 pub async fn show(namenode: &Arc<Namenode>) -> Result<GroupStatus, WireError> {
     let leader = namenode.known_leader().await;
     let standing = namenode.consensus.standing();
-    let me = namenode.config.node;
+    let me = namenode.process.config.node;
     let one = |(id, member): (&u64, &Member)| {
         let own = *id == me;
         // A membership of before names: the configuration knows them.
-        let configured = namenode.config.peer(*id).filter(|_| member.name.is_empty()).unwrap_or_default();
+        let configured = namenode.process.config.peer(*id).filter(|_| member.name.is_empty()).unwrap_or_default();
         GroupMember {
             node: NodeId(*id),
             name: if member.name.is_empty() { configured.name } else { member.name.clone() },

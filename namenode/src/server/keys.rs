@@ -150,7 +150,7 @@ pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest
         KeyRequest::Scope => namenode.read(|view| scope::of_key(view, peer.id))?.map(KeyReply::Scope),
         KeyRequest::Addresses => Ok(KeyReply::Addresses(namenode.sessions.addresses(CLIENTS_MAX))),
         KeyRequest::Refresh { expires, revoked_digest } => {
-            let credentials = &namenode.credentials;
+            let credentials = &namenode.process.credentials;
             let certificate = renewed(namenode, peer.id, expires)?;
             let mut warning = warning(peer, expires);
             // A temporary key is meant to expire, unless an administrator has renewed it.
@@ -168,7 +168,7 @@ pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest
             Ok(KeyReply::Refreshed { certificate, revoked })
         }
         KeyRequest::Expiring => {
-            let (credentials, leads) = (&namenode.credentials, namenode.leading().is_ok());
+            let (credentials, leads) = (&namenode.process.credentials, namenode.leading().is_ok());
             let mut all = if leads { credentials.reports(Instant::now()) } else { Vec::new() };
             all.retain(|report| expires_soon(report.expires, machine_time().secs));
             all.extend(warning(credentials.tls.identity(), credentials.tls.stored_expiry()));
@@ -198,7 +198,7 @@ pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {
     namenode.propose(Body::RevokeKey { client: id }).await?;
     info!(target: "audit", client = %id, "certificate revoked");
     namenode.sessions.cut_short(&[id]);
-    namenode.credentials.set_revoked(namenode.read(rows::revoked)?);
+    namenode.process.credentials.set_revoked(namenode.read(rows::revoked)?);
     let knew_secret = namenode.read(|view| {
         Ok(rows::datanode(view, id)?.is_some() || rows::namenode_ids(view)?.0.iter().any(|row| row.node == id))
     })?;

@@ -35,7 +35,7 @@ pub async fn wait(
 ) -> Result<MetaReply, WireError> {
     heard(namenode, client, session).await?;
     namenode.read_barrier().await?;
-    let waits = &namenode.lock_waits;
+    let waits = &namenode.term.lock_waits;
     let holder = Holder { session, owner: claim.owner };
     if wait_ms == 0 {
         waits.leave(inode, holder, &claim);

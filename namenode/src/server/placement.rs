@@ -52,7 +52,7 @@ pub async fn chunk_id_turn(namenode: &Namenode) -> Option<MutexGuard<'_, ()>> {
     if namenode.read(rows::placement_rule).ok()? != Rule::Rendezvous {
         return None;
     }
-    tokio::time::timeout(TURN_DEADLINE, namenode.placer.allocating.lock()).await.ok()
+    tokio::time::timeout(TURN_DEADLINE, namenode.term.placer.allocating.lock()).await.ok()
 }
 
 /// Chooses the nodes of new chunks for a writer on the machine `from`; empty for other operations.
@@ -78,7 +78,7 @@ pub fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeI
     (0..u64::from(*count))
         .map(|number| {
             let chunk = ChunkId(first.0 + number);
-            let chosen = namenode.placer.chooser.lock().choose(rule, &nodes, &wanted, chunk, rand::random());
+            let chosen = namenode.term.placer.chooser.lock().choose(rule, &nodes, &wanted, chunk, rand::random());
             if chosen.len() < min_copies {
                 return Err(too_few(&nodes, min_copies));
             }
@@ -109,7 +109,7 @@ pub async fn labels_came(namenode: &Namenode, node: NodeId, labels: Vec<VolumeLa
     let known = namenode.read(|view| rows::get(view, &LabelsRow::key(node)))?;
     if known.map_or_else(Vec::new, |row| row.0) != labels {
         namenode.propose(Body::Classes(ClassCommand::Label { node, labels })).await?;
-        namenode.placer.forget_node(node);
+        namenode.term.placer.forget_node(node);
         info!(%node, "the storage classes of a datanode changed");
     }
     Ok(())
@@ -246,14 +246,14 @@ pub fn load_chunks(
     for id in ids {
         chunks.extend(ChunkView::load(view, id)?);
     }
-    let board = &namenode.board;
+    let board = &namenode.term.board;
     let live = |node| namenode.liveness(node) == Liveness::Live;
     let known = Known { live: &live, bad: &|chunk, node| board.is_bad(chunk, node) };
     for chunk in &mut chunks {
         board.annotate(chunk);
         chunk.stripe = Siblings::load(view, chunk.chunk, known, &|member| board.arriving(member))?;
     }
-    namenode.placer.annotate(view, nodes, &mut chunks)?;
+    namenode.term.placer.annotate(view, nodes, &mut chunks)?;
     Ok(chunks)
 }
 

@@ -21,7 +21,7 @@ const CORRECTIONS: usize = 64;
 pub fn status(namenode: &Namenode) -> Result<Option<SafeMode>, WireError> {
     let Some(row) = namenode.read(rows::safe_mode)? else { return Ok(None) };
     let mut unreported = namenode.read(|view| namenode.datanodes(view))?;
-    unreported.retain(|node| !namenode.reports.has_reported(*node));
+    unreported.retain(|node| !namenode.term.reports.has_reported(*node));
     Ok(Some(SafeMode { backup: row.backup, taken: row.taken, unreported }))
 }
 
@@ -67,7 +67,7 @@ pub async fn reconcile(
     let correct = |(chunk, row, replica)| correct(namenode, node, chunk, row, replica);
     let corrections: Vec<_> = differences.await?.into_iter().map(correct).collect();
     futures::stream::iter(corrections).buffer_unordered(CORRECTIONS).try_collect::<Vec<()>>().await?;
-    namenode.reports.judged(node, shard);
+    namenode.term.reports.judged(node, shard);
     namenode.repair_wanted.notify_one();
     Ok(())
 }
@@ -90,11 +90,11 @@ async fn correct(
         }
         // A short replica may be all that is left, so it stays in the row.
         Some((Finding::Short, _)) => {
-            namenode.board.found_bad(chunk, node, epoch, None);
+            namenode.term.board.found_bad(chunk, node, epoch, None);
             return Ok(());
         }
         None if row.replicas.len() == 1 => {
-            namenode.board.found_bad(chunk, node, epoch, None);
+            namenode.term.board.found_bad(chunk, node, epoch, None);
             return Ok(());
         }
         None => Body::DropReplica { chunk, epoch, node },
@@ -103,11 +103,11 @@ async fn correct(
         Err(error) if error.kind.retryable() => Err(error),
         // Another datanode's report has left this one as the last replica, which is never dropped.
         Err(_) if replica.is_none() => {
-            namenode.board.found_bad(chunk, node, epoch, None);
+            namenode.term.board.found_bad(chunk, node, epoch, None);
             Ok(())
         }
         Ok(_) if replica.is_none() => {
-            namenode.board.dropped(chunk, node);
+            namenode.term.board.dropped(chunk, node);
             Ok(())
         }
         // A refusal means that the row has changed. The shard still differs, so it is reported again.

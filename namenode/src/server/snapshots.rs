@@ -16,7 +16,7 @@ use crate::namenode::Namenode;
 /// `Exists` for a name that another snapshot has, `Unavailable` while another one is being taken.
 pub async fn take(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<AdminReply, WireError> {
     namenode.leading()?;
-    if namenode.reserve.is_short() {
+    if namenode.process.reserve.is_short() {
         return Err(WireError::new(ErrorKind::NoSpace, "the leader namenode's disk is nearly full"));
     }
     namenode.read_barrier().await?;

@@ -31,7 +31,7 @@ async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> 
     let me = namenode.clone();
     let leader = namenode.known_leader().await;
     let standing = namenode.consensus.standing();
-    let leading = leader == Some(namenode.config.node) && namenode.leading().is_ok();
+    let leading = leader == Some(namenode.process.config.node) && namenode.leading().is_ok();
     let silent = namenode.sessions.silent(Instant::now());
     let (config, trash, snapshots, counts, (datanodes, removed), unattended) = namenode
         .read_long(move |view| {
@@ -45,14 +45,14 @@ async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> 
     let now = Instant::now();
     let (chunks, repair, balance) = match leading {
         true => {
-            let repair = RepairStatus { unattended, ..namenode.board.status(now) };
-            (namenode.board.health(now), repair, namenode.board.balance_status(now))
+            let repair = RepairStatus { unattended, ..namenode.term.board.status(now) };
+            (namenode.term.board.health(now), repair, namenode.term.board.balance_status(now))
         }
         false => Default::default(),
     };
     Ok(Status {
         cluster: config.map(|config| config.cluster),
-        from: NodeId(namenode.config.node),
+        from: NodeId(namenode.process.config.node),
         leader: leader.map(NodeId),
         term: standing.term,
         namenodes: namenodes(namenode, &standing),
@@ -60,7 +60,7 @@ async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> 
         counts,
         chunks,
         repair,
-        compaction: namenode.gatherings.status(),
+        compaction: namenode.term.gatherings.status(),
         balance,
         trash,
         trash_is_short: namenode.trash_is_short.load(Ordering::Relaxed),
@@ -84,10 +84,10 @@ fn open_chunks(view: &dyn View, sessions: &[SessionId]) -> Result<u64, Fault> {
 }
 
 fn namenodes(namenode: &Namenode, standing: &Standing) -> Vec<NamenodeStatus> {
-    let me = namenode.config.node;
+    let me = namenode.process.config.node;
     let one = |(id, member): (&u64, &crate::raft::Member)| {
         let own = *id == me;
-        let configured = namenode.config.peers.iter().find(|peer| peer.id == *id);
+        let configured = namenode.process.config.peers.iter().find(|peer| peer.id == *id);
         NamenodeStatus {
             node: NodeId(*id),
             addr: configured.map_or(member.addr, |peer| peer.addr),
@@ -116,7 +116,7 @@ fn datanodes(
         let counted = namenode.state.node_digests(node)?;
         let duty = duties.get(&node).copied().unwrap_or_default();
         // A node may have a million replicas, and somebody waits for this answer.
-        let last = namenode.board.held(node);
+        let last = namenode.term.board.held(node);
         let held = duty::held(view, node, last.unwrap_or_default())?;
         let empties = matches!(duty, Duty::Decommissioning { .. } | Duty::Removing { .. });
         found.push(DatanodeStatus {

@@ -67,7 +67,7 @@ pub async fn answer(
 pub fn status(namenode: &Namenode) -> Result<StripeStatus, WireError> {
     let counts = namenode.read(rows::stripe_counts)?;
     let blocked = namenode.encodings.blocked.lock().clone().filter(|_| counts.due_chunks > 0);
-    Ok(StripeStatus { counts, degraded_chunks: namenode.board.rebuildable(), blocked })
+    Ok(StripeStatus { counts, degraded_chunks: namenode.term.board.rebuildable(), blocked })
 }
 
 /// With `only_of`, leaves out the chunks that this file does not use.
@@ -86,7 +86,7 @@ pub fn describe(
         }
     }
     let live = |node| namenode.liveness(node) == Liveness::Live;
-    let known = Known { live: &live, bad: &|chunk, node| namenode.board.is_bad(chunk, node) };
+    let known = Known { live: &live, bad: &|chunk, node| namenode.term.board.is_bad(chunk, node) };
     let mut infos = Vec::new();
     for (id, stripe) in found {
         let mut members = Vec::new();

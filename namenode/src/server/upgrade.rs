@@ -119,7 +119,7 @@ fn check_ready(processes: &[Process]) -> Result<(), WireError> {
 }
 
 async fn status(namenode: &Arc<Namenode>) -> Result<UpgradeStatus, WireError> {
-    let leading = namenode.leading().is_ok() && namenode.known_leader().await == Some(namenode.config.node);
+    let leading = namenode.leading().is_ok() && namenode.known_leader().await == Some(namenode.process.config.node);
     let mut pending = processes(namenode, leading).await?;
     let versions = count(&pending);
     pending.retain(|process| !process.program.is_current());
@@ -127,7 +127,7 @@ async fn status(namenode: &Arc<Namenode>) -> Result<UpgradeStatus, WireError> {
     let mut unready = namenode.read(|view| namenode.datanodes(view))?;
     let has_scanned = |node| namenode.nodes.seen(node).is_some_and(|seen| seen.scanned);
     unready.retain(|node| namenode.liveness(*node) != Liveness::Live || !has_scanned(*node));
-    let from = NodeId(namenode.config.node);
+    let from = NodeId(namenode.process.config.node);
     Ok(UpgradeStatus { from, leading, finalized: namenode.is_finalized(), versions, pending, unready })
 }
 

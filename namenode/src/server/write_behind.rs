@@ -27,18 +27,18 @@ pub async fn reserve(
     let accepting =
         || capacity.nodes.iter().map(|(view, _)| view).filter(|view| view.liveness == Liveness::Live && view.writable);
     let with_space = accepting().filter(|view| view.roomiest_bytes >= u64::from(CHUNK_MAX)).count();
-    let is_full = namenode.reserve.is_short() || with_space < required && accepting().count() >= required;
+    let is_full = namenode.process.reserve.is_short() || with_space < required && accepting().count() >= required;
     if is_full {
         request.wanted_bytes = 0;
     }
-    let granted = namenode.space.reserve(session, &request, &capacity, Instant::now());
+    let granted = namenode.term.space.reserve(session, &request, &capacity, Instant::now());
     Ok(MetaReply::Space(if is_full { SpaceReply::Full } else { SpaceReply::Granted(granted) }))
 }
 
 /// Refuses an allocation that could take reserved space. The caller keeps the result until the chunks are recorded.
 pub fn admit<'a>(namenode: &'a Namenode, session: SessionId, op: &Op) -> Result<Option<Allocating<'a>>, WireError> {
     let Op::AllocateChunks { count, .. } = op else { return Ok(None) };
-    match namenode.space.admit(session, u64::from(*count), capacity(namenode)?, Instant::now()) {
+    match namenode.term.space.admit(session, u64::from(*count), capacity(namenode)?, Instant::now()) {
         Some(allocating) => Ok(Some(allocating)),
         // Not `NoSpace`, because the client should try again: a nearly full cluster renews no reservations.
         None => Err(WireError::new(ErrorKind::TooFewNodes, "other clients have reserved the remaining free space")),
@@ -66,7 +66,7 @@ pub fn stat_fs(namenode: &Namenode, view: &dyn View) -> Result<StatFs, Fault> {
         rows::config(view)?.map_or((1, 1), |config| (config.default_replication, config.min_copies));
     let writable =
         writable_bytes(accepting.map(|node| node.free_bytes).collect(), replication.into(), min_copies.into());
-    stat.free_bytes = if namenode.reserve.is_short() { 0 } else { stat.free_bytes.min(writable) };
+    stat.free_bytes = if namenode.process.reserve.is_short() { 0 } else { stat.free_bytes.min(writable) };
     Ok(stat)
 }
 
@@ -78,11 +78,11 @@ pub async fn loss_reported(
 ) -> Result<MetaReply, WireError> {
     heard(namenode, holder, session).await?;
     let description = namenode.read(|view| rows::session(view, session))?.map(|row| row.description);
-    Ok(MetaReply::LossesAcknowledged(namenode.losses.report(holder, description.unwrap_or_default(), report)))
+    Ok(MetaReply::LossesAcknowledged(namenode.term.losses.report(holder, description.unwrap_or_default(), report)))
 }
 
 pub async fn losses(namenode: &Namenode, acknowledge: bool) -> Result<Vec<LostChanges>, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
-    Ok(namenode.losses.list(acknowledge))
+    Ok(namenode.term.losses.list(acknowledge))
 }

@@ -25,7 +25,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             () = tokio::time::sleep(TICK) => {}
         }
         if namenode.leading().is_err() {
-            namenode.exports.clear();
+            namenode.term.exports.clear();
         } else if let Some(Err(error)) = shutdown.run_until_cancelled(step(&namenode, &mut swept)).await {
             super::log_retry("cannot release the chunks of removed backups", &error);
         }
@@ -33,9 +33,9 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 }
 
 async fn step(namenode: &Arc<Namenode>, swept: &mut BackupsRow) -> Result<(), WireError> {
-    namenode.exports.end_idle();
+    namenode.term.exports.end_idle();
     for pin in namenode.read(rows::backups)?.pins {
-        if pin.next_chunk.is_none() && !namenode.exports.contains(&pin.name) {
+        if pin.next_chunk.is_none() && !namenode.term.exports.contains(&pin.name) {
             info!(name = ?pin.name, "removing the pin of an abandoned backup");
             namenode.propose(Body::Backup(BackupCommand::Unpin { name: pin.name, only_incomplete: true })).await?;
         }

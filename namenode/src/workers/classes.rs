@@ -14,8 +14,8 @@ use dfs_proto::msg::node::Order;
 use dfs_proto::msg::placement::ClassState;
 use dfs_proto::{ChunkId, WireError};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 
+use super::driver::{Runs, Step, Worker};
 use crate::leader::ClassAnswer;
 use crate::namenode::Namenode;
 use crate::server::placement::{load_chunks, node_views};
@@ -43,21 +43,18 @@ struct Lane {
 
 type Lanes = BTreeMap<Class, Lane>;
 
-pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    let (mut lanes, mut pause) = (Lanes::new(), IDLE_PAUSE);
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
-        }
-        let before = std::mem::take(&mut lanes);
-        pause = IDLE_PAUSE;
-        if namenode.leading().is_ok() && !namenode.in_safe_mode() {
-            match step(&namenode, before).await {
-                Ok(next) => (lanes, pause) = next,
-                Err(error) => super::log_retry("moving chunks between storage classes failed", &error),
-            }
-        }
+#[derive(Default)]
+pub struct Classes(Lanes);
+
+impl Worker for Classes {
+    const INTERVAL: Duration = IDLE_PAUSE;
+    const RUNS: Runs = Runs::OnLeaderOutsideSafeMode;
+    const FAILURE: &'static str = "moving chunks between storage classes failed";
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        let (lanes, pause) = step(namenode, std::mem::take(&mut self.0)).await?;
+        self.0 = lanes;
+        Ok(Step::After(pause))
     }
 }
 
@@ -73,7 +70,7 @@ async fn step(namenode: &Arc<Namenode>, lanes: Lanes) -> Result<(Lanes, Duration
 }
 
 fn look(namenode: &Namenode, view: &dyn View, mut lanes: Lanes) -> Result<(Lanes, Vec<ClassCommand>), Fault> {
-    let placer = &namenode.placer;
+    let placer = &namenode.term.placer;
     placer.refresh(view, &namenode.nodes, Instant::now())?;
     let mut counts = rows::class_counts(view)?;
     counts.retain(|class, count| count.pending > 0 && placer.has_class(class));
@@ -137,7 +134,7 @@ impl Lane {
             if answers.iter().all(|answer| *answer == Some(ClassAnswer::Placed))
                 && answers.len() == usize::from(chunk.target)
             {
-                namenode.placer.forget_chunk(chunk.chunk, &chunk.replicas);
+                namenode.term.placer.forget_chunk(chunk.chunk, &chunk.replicas);
                 settled.push((chunk.chunk, chunk.replicas));
                 continue;
             }
@@ -158,12 +155,12 @@ fn ask_holders(namenode: &Namenode, chunk: &ChunkView, class: &Class) -> Vec<Opt
     let ChunkView { chunk: id, epoch, ref replicas, ref placing, .. } = *chunk;
     let Placing::Class { space, .. } = placing else { return vec![None] };
     let answers = replicas.iter().map(|node| {
-        let known = namenode.placer.answer(id, *node, class);
+        let known = namenode.term.placer.answer(id, *node, class);
         if known.is_some() || !space.contains_key(node) {
             return known;
         }
-        if namenode.placer.ask(id, *node, class, Instant::now()) {
-            namenode.orders.push(*node, Order::MoveToClass { chunk: id, epoch, class: class.clone() });
+        if namenode.term.placer.ask(id, *node, class, Instant::now()) {
+            namenode.term.orders.push(*node, Order::MoveToClass { chunk: id, epoch, class: class.clone() });
         }
         Some(ClassAnswer::Awaited)
     });

@@ -126,7 +126,7 @@ async fn advance(
     }
     let next = match unfit(namenode, &row.replicas)? {
         Some(reason) => Next::GiveUp(reason),
-        None => namenode.gatherings.next(chunk, &row.replicas, Instant::now()),
+        None => namenode.term.gatherings.next(chunk, &row.replicas, Instant::now()),
     };
     match next {
         Next::Order(nodes) if nodes.is_empty() => Ok(()),
@@ -147,7 +147,7 @@ async fn advance(
 fn unfit(namenode: &Namenode, nodes: &[NodeId]) -> Result<Option<String>, WireError> {
     let duties = namenode.read(rows::duties)?;
     // What was gathered is worth waiting for a process that is being started again.
-    let patience = namenode.config.timers.patience().dead;
+    let patience = namenode.process.config.timers.patience().dead;
     let silent = |node: NodeId| {
         namenode.liveness(node) == Liveness::Dead && namenode.nodes.silent(node, Instant::now()) >= patience
     };
@@ -188,7 +188,7 @@ fn order(
         };
         let sources = sources.iter().map(source).collect();
         let pieces = compaction.pieces.clone();
-        namenode.orders.push(*node, Order::Gather { chunk, epoch: row.epoch, pieces, sources });
+        namenode.term.orders.push(*node, Order::Gather { chunk, epoch: row.epoch, pieces, sources });
     }
     Ok(())
 }
@@ -244,7 +244,7 @@ fn lengths(namenode: &Namenode, compaction: &CompactionRow) -> Result<BTreeMap<C
 /// `freed_bytes` if it has come to its end.
 async fn end(namenode: &Arc<Namenode>, chunk: ChunkId, freed_bytes: Option<u64>) -> Result<(), WireError> {
     namenode.propose(Body::EndCompaction { chunk }).await?;
-    namenode.gatherings.ended(chunk, freed_bytes);
+    namenode.term.gatherings.ended(chunk, freed_bytes);
     Ok(())
 }
 

@@ -12,26 +12,25 @@ use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{NodeId, WireError};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::driver::{Runs, Step, Worker};
 use crate::namenode::Namenode;
 
 const TICK: Duration = Duration::from_secs(1);
 /// Writers that are asked to move by one step; the next step asks the rest, and again those that have not moved.
 const WRITERS_MAX: usize = 4096;
 
-pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(TICK) => {}
-        }
-        if namenode.leading().is_ok()
-            && let Err(error) = step(&namenode).await
-        {
-            super::log_retry("cannot update datanode admin states", &error);
-        }
+#[derive(Default)]
+pub struct AdminStates;
+
+impl Worker for AdminStates {
+    const INTERVAL: Duration = TICK;
+    const RUNS: Runs = Runs::OnLeader;
+    const FAILURE: &'static str = "cannot update datanode admin states";
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        step(namenode).await.map(|()| Step::Idle)
     }
 }
 
@@ -49,7 +48,7 @@ async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
         })
         .await?;
     for (node, chunk, row) in writers {
-        namenode.orders.push(node, Order::EndAppends { chunk, epoch: row.epoch });
+        namenode.term.orders.push(node, Order::EndAppends { chunk, epoch: row.epoch });
     }
     for body in due {
         let Body::SetDuty { node, after, .. } = body else { continue };

@@ -39,32 +39,32 @@ fn act(namenode: &Namenode, event: Event) {
     let now = Instant::now();
     match event {
         Event::Sealed { chunk, epoch, len, replicas } => {
-            namenode.space.sealed(chunk, replicas.clone(), len, now);
+            namenode.term.space.sealed(chunk, replicas.clone(), len, now);
             for node in replicas {
-                namenode.orders.push(node, Order::Seal { chunk, epoch, len });
+                namenode.term.orders.push(node, Order::Seal { chunk, epoch, len });
             }
         }
         Event::Compactable(chunk) => namenode.compaction_hints.chunk_changed(chunk),
         Event::ChunkDeleted { chunk, epoch, replicas } => {
-            namenode.space.deleted(chunk);
+            namenode.term.space.deleted(chunk);
             namenode.compaction_hints.chunk_changed(chunk);
             for node in replicas {
-                namenode.board.dropped(chunk, node);
-                namenode.orders.push(node, Order::Delete { chunk, epoch });
+                namenode.term.board.dropped(chunk, node);
+                namenode.term.orders.push(node, Order::Delete { chunk, epoch });
             }
         }
         Event::ReplicaDropped { chunk, epoch, node } => {
-            namenode.board.dropped(chunk, node);
-            namenode.board.deletion_ordered(chunk, node, now);
-            namenode.orders.push(node, Order::Delete { chunk, epoch });
+            namenode.term.board.dropped(chunk, node);
+            namenode.term.board.deletion_ordered(chunk, node, now);
+            namenode.term.orders.push(node, Order::Delete { chunk, epoch });
         }
         // Its node lists it as open, and is told when it may go.
-        Event::LeftOut { chunk, node } => namenode.board.dropped(chunk, node),
+        Event::LeftOut { chunk, node } => namenode.term.board.dropped(chunk, node),
         Event::Attention(_) => namenode.repair_wanted.notify_one(),
         Event::Orphaned(_) => namenode.reclaim_wanted.notify_one(),
         // Every tick looks whether it can be decided.
         Event::Undecided(_) => {}
         Event::JournalLeft => namenode.journals_wanted.notify_one(),
-        Event::LocksReleased(inode) => namenode.lock_waits.released(inode),
+        Event::LocksReleased(inode) => namenode.term.lock_waits.released(inode),
     }
 }

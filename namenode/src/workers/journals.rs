@@ -12,9 +12,9 @@ use dfs_proto::msg::node::Order;
 use dfs_proto::{ChunkId, InodeId, WireError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::driver::{Runs, Step, Worker};
 use crate::leader::Told;
 use crate::namenode::Namenode;
 
@@ -35,35 +35,28 @@ struct Left {
     required: usize,
 }
 
-pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    repeat(&namenode.journals_wanted, &shutdown, || step(&namenode)).await;
-}
+#[derive(Default)]
+pub struct Replay;
 
-/// Runs `step` when it is `wanted`, and again soon for as long as it returns true.
-async fn repeat<F: Future<Output = bool>>(wanted: &Notify, shutdown: &CancellationToken, step: impl Fn() -> F) {
-    let mut pause = IDLE_TICK;
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = wanted.notified() => {}
-            () = tokio::time::sleep(pause) => {}
-        }
-        pause = if step().await { BUSY_TICK } else { IDLE_TICK };
-    }
-}
+impl Worker for Replay {
+    const INTERVAL: Duration = IDLE_TICK;
+    const RUNS: Runs = Runs::OnLeader;
+    const FAILURE: &'static str = "cannot read the journals";
 
-/// Returns whether a journal may still be waiting.
-async fn step(namenode: &Arc<Namenode>) -> bool {
-    if namenode.leading().is_err() {
-        return false;
+    fn wake_up(namenode: &Namenode) -> Option<&Notify> {
+        Some(&namenode.journals_wanted)
     }
-    let Ok(left) = namenode.read_long(left).await else { return true };
-    for journal in &left {
-        if let Err(error) = roll_forward(namenode, journal).await {
-            super::log_retry(&format!("cannot replay journal {} of inode {}", journal.chunk, journal.inode), &error);
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        let left = namenode.read_long(left).await?;
+        for journal in &left {
+            if let Err(error) = roll_forward(namenode, journal).await {
+                let what = format!("cannot replay journal {} of inode {}", journal.chunk, journal.inode);
+                super::log_retry(&what, &error);
+            }
         }
+        Ok(if left.is_empty() { Step::Idle } else { Step::After(BUSY_TICK) })
     }
-    !left.is_empty()
 }
 
 fn left(view: &dyn View) -> Result<Vec<Left>, Fault> {
@@ -89,11 +82,11 @@ async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError>
         Some(row) => {
             let duties = namenode.read(rows::duties)?;
             let gone = |node| matches!(duties.get(&node), Some(Duty::Removing { .. } | Duty::Removed { .. }));
-            match namenode.journals.told(chunk, &row.replicas, required, &gone, Instant::now()) {
+            match namenode.term.journals.told(chunk, &row.replicas, required, &gone, Instant::now()) {
                 Told::All(notes) => notes,
                 Told::Ask(nodes) => {
                     for node in nodes {
-                        namenode.orders.push(node, Order::EndJournal { chunk, epoch: row.epoch, version });
+                        namenode.term.orders.push(node, Order::EndJournal { chunk, epoch: row.epoch, version });
                     }
                     return Ok(());
                 }
@@ -111,34 +104,7 @@ async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError>
             "replayed the journal of a disconnected client"
         );
     }
-    namenode.journals.ended(chunk);
+    namenode.term.journals.ended(chunk);
     namenode.recalls.shared();
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn the_journals_are_read_often_only_while_one_waits() {
-        let (wanted, shutdown, looks, waiting) =
-            (Notify::new(), CancellationToken::new(), Cell::new(0), Cell::new(0_u32));
-        let step = || {
-            looks.set(looks.get() + 1);
-            std::future::ready(waiting.replace(waiting.get().saturating_sub(1)) > 0)
-        };
-        let script = async {
-            tokio::time::sleep(Duration::from_secs(100)).await;
-            assert_eq!(looks.replace(0), 3);
-            waiting.set(4);
-            wanted.notify_one();
-            tokio::time::sleep(Duration::from_secs(5)).await;
-            assert_eq!(looks.get(), 5);
-            shutdown.cancel();
-        };
-        tokio::join!(repeat(&wanted, &shutdown, step), script);
-    }
 }

@@ -5,25 +5,30 @@ use std::time::Duration;
 
 use dfs_meta::{chunk_keys, rows};
 use dfs_proto::{NodeId, WireError};
-use tokio_util::sync::CancellationToken;
 
+use super::driver::{Runs, Step, Worker};
 use crate::namenode::Namenode;
 use crate::server::keys;
 
 const TICK: Duration = Duration::from_secs(1);
 
-pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_some() {
-        if let Err(error) = step(&namenode).await {
-            super::log_retry("cannot update the credentials", &error);
-        }
+#[derive(Default)]
+pub struct Keys;
+
+impl Worker for Keys {
+    const INTERVAL: Duration = TICK;
+    const RUNS: Runs = Runs::OnEveryNamenode;
+    const FAILURE: &'static str = "cannot update the credentials";
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        step(namenode).await.map(|()| Step::Idle)
     }
 }
 
 async fn step(namenode: &Namenode) -> Result<(), WireError> {
-    namenode.credentials.set_revoked(namenode.read(rows::revoked)?);
-    let tls = &namenode.credentials.tls;
-    if let Some(pem) = keys::renewed(namenode, NodeId(namenode.config.node), tls.stored_expiry())? {
+    namenode.process.credentials.set_revoked(namenode.read(rows::revoked)?);
+    let tls = &namenode.process.credentials.tls;
+    if let Some(pem) = keys::renewed(namenode, NodeId(namenode.process.config.node), tls.stored_expiry())? {
         tls.install(pem).await;
     }
     if namenode.leading().is_ok()

@@ -47,7 +47,7 @@ async fn round(namenode: &Namenode, dead: &mut BTreeSet<NodeId>) -> Result<(), W
     let ask = |(node, addr)| async move {
         let asked = Instant::now();
         // A simulated network has no machines to ask.
-        if namenode.config.network != Network::Udp {
+        if namenode.process.config.network != Network::Udp {
             return;
         }
         match probe::is_port_closed(addr, PATIENCE).await {

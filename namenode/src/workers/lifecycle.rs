@@ -7,8 +7,8 @@ use dfs_meta::domain::{DomainCommand, WALK_MAX};
 use dfs_meta::lifecycle::{self, Batch};
 use dfs_meta::{Body, rows};
 use dfs_proto::{InodeId, WireError};
-use tokio_util::sync::CancellationToken;
 
+use super::driver::{Runs, Step, Worker};
 use crate::namenode::Namenode;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -27,24 +27,18 @@ struct Cursors {
     restarted_s: u64,
 }
 
-pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    let mut cursors = Cursors::default();
-    while shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_some() {
-        while is_active(&namenode) && !shutdown.is_cancelled() {
-            match step(&namenode, &mut cursors).await {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => {
-                    super::log_retry("cannot apply quotas and policies", &error);
-                    break;
-                }
-            }
-        }
-    }
-}
+#[derive(Default)]
+pub struct Lifecycle(Cursors);
 
-fn is_active(namenode: &Namenode) -> bool {
-    namenode.leading().is_ok() && !namenode.in_safe_mode() && matches!(namenode.read(rows::governed), Ok(Some(_)))
+impl Worker for Lifecycle {
+    const INTERVAL: Duration = TICK;
+    const RUNS: Runs = Runs::OnLeaderOutsideSafeMode;
+    const FAILURE: &'static str = "cannot apply quotas and policies";
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        let has_more = namenode.read(rows::governed)?.is_some() && step(namenode, &mut self.0).await?;
+        Ok(if has_more { Step::Busy } else { Step::Idle })
+    }
 }
 
 /// Returns whether more work is waiting.

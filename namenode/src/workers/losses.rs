@@ -9,9 +9,9 @@ use dfs_meta::{Fault, View};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ErrorKind, WireError};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::driver::{Runs, Step, Worker};
 use crate::namenode::Namenode;
 
 const TICK: Duration = Duration::from_secs(3);
@@ -21,22 +21,29 @@ const CHUNKS_MAX: usize = 1024;
 const NOT_ACCEPTED: &str = "repair cannot recover some chunks; `dfs fsck` lists them, and `dfs fsck --accept-loss` gives \
                             them up";
 
-pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(tokio::time::sleep(TICK)).await.is_some() {
-        let is_active = namenode.leading().is_ok() && namenode.is_finalized() && !namenode.in_safe_mode();
-        if is_active && let Err(error) = step(&namenode).await {
-            super::log_retry("cannot delete lost parity chunks", &error);
+#[derive(Default)]
+pub struct LostChunks;
+
+impl Worker for LostChunks {
+    const INTERVAL: Duration = TICK;
+    const RUNS: Runs = Runs::OnLeaderOutsideSafeMode;
+    const FAILURE: &'static str = "cannot delete lost parity chunks";
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        if namenode.is_finalized() {
+            step(namenode).await?;
         }
+        Ok(Step::Idle)
     }
 }
 
 async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let me = namenode.clone();
     let plan = namenode.read_long(move |view| plan(&me, view, CHUNKS_MAX, true)).await?;
-    namenode.board.job_is_stuck("losses", [(NOT_ACCEPTED, plan.with_data.len() as u64)]);
+    namenode.term.board.job_is_stuck("losses", [(NOT_ACCEPTED, plan.with_data.len() as u64)]);
     for (chunk, command) in plan.without_data {
         // Repair may be assembling a copy from the damaged replicas.
-        if !namenode.board.arriving(chunk).is_empty() {
+        if !namenode.term.board.arriving(chunk).is_empty() {
             continue;
         }
         match namenode.propose(command).await {
@@ -55,11 +62,11 @@ pub fn plan(namenode: &Namenode, view: &dyn View, limit: usize, with_damaged: bo
         return Ok(Plan::default());
     }
     let live = |node| namenode.liveness(node) == Liveness::Live;
-    let bad = |chunk, node| namenode.board.is_bad(chunk, node);
+    let bad = |chunk, node| namenode.term.board.is_bad(chunk, node);
     let losses = Losses::new(view, Known { live: &live, bad: &bad })?;
     let mut chunks = losses.on_removed_datanodes(limit)?;
     if with_damaged {
-        chunks.extend(namenode.board.troubles().iter().map(Trouble::chunk));
+        chunks.extend(namenode.term.board.troubles().iter().map(Trouble::chunk));
     }
     losses.plan(chunks)
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use dfs_meta::{Body, rows};
 use dfs_proto::WireError;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Notify;
 
+use super::driver::{Runs, Step, Worker};
 use crate::namenode::Namenode;
 
 /// How often the queue is looked at without a hint.
@@ -15,32 +16,24 @@ const TICK: Duration = Duration::from_secs(5);
 const INODES_MAX: usize = 64;
 const EXTENTS_MAX: u32 = 4096;
 
-pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = namenode.reclaim_wanted.notified() => {}
-            () = tokio::time::sleep(TICK) => {}
-        }
-        while namenode.leading().is_ok() && !shutdown.is_cancelled() {
-            match reclaim(&namenode).await {
-                Ok(true) => {}
-                Ok(false) => break,
-                Err(error) => {
-                    super::log_retry("cannot reclaim deleted data", &error);
-                    break;
-                }
-            }
-        }
-    }
-}
+#[derive(Default)]
+pub struct Reclaim;
 
-/// One step; returns whether there was anything to do.
-async fn reclaim(namenode: &Namenode) -> Result<bool, WireError> {
-    let inodes = namenode.read(|view| rows::orphans(view, rows::RECLAIM_QUEUE, INODES_MAX))?;
-    if inodes.is_empty() {
-        return Ok(false);
+impl Worker for Reclaim {
+    const INTERVAL: Duration = TICK;
+    const RUNS: Runs = Runs::OnLeader;
+    const FAILURE: &'static str = "cannot reclaim deleted data";
+
+    fn wake_up(namenode: &Namenode) -> Option<&Notify> {
+        Some(&namenode.reclaim_wanted)
     }
-    namenode.propose(Body::Reclaim { inodes, extents_max: EXTENTS_MAX }).await?;
-    Ok(true)
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        let inodes = namenode.read(|view| rows::orphans(view, rows::RECLAIM_QUEUE, INODES_MAX))?;
+        if inodes.is_empty() {
+            return Ok(Step::Idle);
+        }
+        namenode.propose(Body::Reclaim { inodes, extents_max: EXTENTS_MAX }).await?;
+        Ok(Step::Busy)
+    }
 }

@@ -75,7 +75,7 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
         return Ok(false);
     }
     raise_old_rules(namenode).await?;
-    let configured_ms = namenode.config.timers.session_lease_ms;
+    let configured_ms = namenode.process.config.timers.session_lease_ms;
     if ![config.lease_ms, Timers::default().session_lease_ms].contains(&configured_ms) {
         warn!(
             configured_ms,
@@ -87,16 +87,7 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
     let sessions = sessions.into_iter().map(|(session, row)| (session, row.holder));
     namenode.sessions.begin(sessions, lease, Instant::now());
     namenode.sessions.cut_short(&revoked);
-    namenode.orders.clear();
-    namenode.reports.clear();
-    namenode.placer.clear();
-    namenode.space.clear();
-    namenode.losses.clear();
-    namenode.board.clear();
-    namenode.gatherings.clear();
-    namenode.journals.clear();
-    namenode.exports.clear();
-    namenode.lock_waits.clear();
+    namenode.term.reset();
     let standing = namenode.consensus.standing();
     if !standing.leads() || standing.term != term {
         return Ok(false);

@@ -78,7 +78,7 @@ async fn pass(namenode: &Arc<Namenode>, progress: &mut Progress) -> Result<(), W
     let (me, mut next, started) = (namenode.clone(), *progress, Instant::now());
     (progress.is_behind, progress.is_busy) = (false, false);
     let stepped = tokio::task::spawn_blocking(move || {
-        me.board.sweep(&|node| me.nodes.liveness(node, started) == Liveness::Dead, started);
+        me.term.board.sweep(&|node| me.nodes.liveness(node, started) == Liveness::Dead, started);
         survey::step(&me, |survey, examiner, scene| {
             (next.is_behind, next.is_busy) = (survey.is_behind(), false);
             if survey.is_current() {
@@ -116,7 +116,7 @@ fn plan_and_order(
     scene: &Scene<'_>,
     progress: &mut Progress,
 ) -> Result<Plan, Fault> {
-    let (Scene { view, roster, nodes, policy }, board) = (*scene, &namenode.board);
+    let (Scene { view, roster, nodes, policy }, board) = (*scene, &namenode.term.board);
     let Window { mut chunks, others, awaited } = survey.window(examiner, board.chunks_in_flight())?;
     let found = match policy.uneven_above {
         Some(above) => balance::candidates(view, nodes, above, &|node| board.search_from(node))?,
@@ -124,7 +124,7 @@ fn plan_and_order(
     };
     let mut candidates: BTreeSet<_> = found.iter().flat_map(|found| &found.chunks).copied().collect();
     candidates.extend(survey.crowded(examiner)?);
-    candidates.extend(namenode.placer.movable());
+    candidates.extend(namenode.term.placer.movable());
     let mut movable = Vec::new();
     for id in candidates {
         if chunks.binary_search_by_key(&id, |chunk| chunk.chunk).is_err() {
@@ -132,7 +132,7 @@ fn plan_and_order(
         }
     }
     chunks.iter().for_each(|chunk| prove(namenode, chunk));
-    namenode.placer.annotate(view, nodes, chunks.iter_mut().chain(&mut movable))?;
+    namenode.term.placer.annotate(view, nodes, chunks.iter_mut().chain(&mut movable))?;
     let mut plan = repair::plan(&chunks, &movable, nodes, policy);
     // Each attempt reads the whole stripe, and a large cluster always has another target.
     plan.copies.retain(|copy| !copy.rebuild || !board.is_paused(copy.chunk, Instant::now()));
@@ -164,10 +164,11 @@ fn plan_and_order(
 fn prove(namenode: &Namenode, chunk: &ChunkView) {
     let live = |node: &NodeId| namenode.liveness(*node) == Liveness::Live;
     let (shard, now) = (digest_shard(chunk.chunk), Instant::now());
-    let is_asked = |node: &&NodeId| !chunk.bad.is_empty() || namenode.reports.goes_on_differing(**node, shard, now);
+    let is_asked =
+        |node: &&NodeId| !chunk.bad.is_empty() || namenode.term.reports.goes_on_differing(**node, shard, now);
     for node in chunk.unproven.iter().filter(|node| live(node)).filter(is_asked) {
-        if namenode.board.may_ask(chunk.chunk, *node, Instant::now()) {
-            namenode.orders.push(*node, Order::Verify { chunk: chunk.chunk, epoch: chunk.epoch, len: chunk.len });
+        if namenode.term.board.may_ask(chunk.chunk, *node, Instant::now()) {
+            namenode.term.orders.push(*node, Order::Verify { chunk: chunk.chunk, epoch: chunk.epoch, len: chunk.len });
         }
     }
 }
@@ -184,7 +185,7 @@ async fn propose(namenode: &Arc<Namenode>, plan: Plan) -> Result<(), WireError> 
     // The replicas are told by the event that comes with the command, and by their digests.
     let cuts = plan.cuts.into_iter().map(|CutPlan { chunk, epoch, len, replicas }| async move {
         namenode.propose(Body::CutChunk { chunk, epoch, len, replicas }).await?;
-        namenode.board.cut(chunk);
+        namenode.term.board.cut(chunk);
         warn!(target: "audit", %chunk, len, "data lost: no replica has the end of this chunk; truncated the chunk");
         Ok::<_, WireError>(())
     });
@@ -212,10 +213,10 @@ fn order_copy(
             .collect(),
         capability: Capability::sign(key, chunk, Access::Read, target, expires),
     };
-    if namenode.orders.push(target, Placer::with_class(order, class)) {
+    if namenode.term.orders.push(target, Placer::with_class(order, class)) {
         info!(%chunk, node = %target, reason = %copy.why, "replica copy scheduled");
         let moves = copy.why.moves();
         let flight = CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves };
-        namenode.board.copy_ordered(chunk, target, flight);
+        namenode.term.board.copy_ordered(chunk, target, flight);
     }
 }

@@ -15,7 +15,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut failed = false;
     loop {
         let me = namenode.clone();
-        let looked = tokio::task::spawn_blocking(move || me.reserve.look()).await;
+        let looked = tokio::task::spawn_blocking(move || me.process.reserve.look()).await;
         if let Ok(Err(error)) = &looked
             && !failed
         {

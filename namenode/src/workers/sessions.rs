@@ -67,7 +67,7 @@ async fn expire(namenode: &Namenode) {
                 info!(target: "audit", %session, "session expired");
                 namenode.sessions.closed(session);
                 namenode.opens.ended(session);
-                namenode.space.session_ended(session);
+                namenode.term.space.session_ended(session);
             }
             namenode.recalls.shared();
         }

@@ -7,44 +7,54 @@ use dfs_meta::past::{self, Swept};
 use dfs_meta::{Body, rows};
 use dfs_proto::WireError;
 use dfs_proto::limits::PAST_FORGOTTEN_MAX;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Notify;
 use tracing::info;
 
+use super::driver::{Runs, Step, Worker};
 use crate::namenode::Namenode;
 
 /// Whoever leads looks so often whether something was left undone.
 const TICK: Duration = Duration::from_secs(30);
 
-pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = namenode.sweep_wanted.notified() => {}
-            () = tokio::time::sleep(TICK) => {}
-        }
-        if namenode.leading().is_err() {
-            continue;
-        }
-        if let Err(error) = sweep(&namenode, &shutdown).await {
-            super::log_retry("cannot clean up after removed snapshots", &error);
-        }
-    }
+#[derive(Default)]
+pub struct Sweeper(Option<Sweep>);
+
+/// One pass over the rows that were saved for snapshots.
+struct Sweep {
+    /// How many snapshots had been removed at its start.
+    removed: u64,
+    at: Swept,
+    forgotten: usize,
 }
 
-/// Goes through everything that was noted for snapshots, if one was removed since the last time.
-async fn sweep(namenode: &Arc<Namenode>, shutdown: &CancellationToken) -> Result<(), WireError> {
-    let Some(row) = namenode.read(rows::snapshots_row)?.filter(|row| row.removed > row.swept) else { return Ok(()) };
-    let (mut swept, mut forgotten, mut is_last) = (Swept::default(), 0, false);
-    while !is_last && !shutdown.is_cancelled() {
-        let mut at = swept;
-        let found = move |view: &dyn dfs_meta::View| Ok((past::needless(view, PAST_FORGOTTEN_MAX, &mut at)?, at));
-        let keys;
-        ((keys, is_last), swept) = namenode.read_long(found).await?;
-        forgotten += keys.len();
-        if is_last || !keys.is_empty() {
-            namenode.propose(Body::ForgetPast { keys, swept: is_last.then_some(row.removed) }).await?;
-        }
+impl Worker for Sweeper {
+    const INTERVAL: Duration = TICK;
+    const RUNS: Runs = Runs::OnLeader;
+    const FAILURE: &'static str = "cannot clean up after removed snapshots";
+
+    fn wake_up(namenode: &Namenode) -> Option<&Notify> {
+        Some(&namenode.sweep_wanted)
     }
-    info!(target: "audit", rows = forgotten, "cleaned up the metadata of removed snapshots");
-    Ok(())
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        let Sweep { removed, mut at, forgotten } = match (self.0.take(), namenode.read(rows::snapshots_row)?) {
+            (Some(sweep), _) => sweep,
+            (None, Some(row)) if row.removed > row.swept => {
+                Sweep { removed: row.removed, at: Swept::default(), forgotten: 0 }
+            }
+            (None, _) => return Ok(Step::Idle),
+        };
+        let page = move |view: &dyn dfs_meta::View| Ok((past::needless(view, PAST_FORGOTTEN_MAX, &mut at)?, at));
+        let ((keys, is_last), at) = namenode.read_long(page).await?;
+        let forgotten = forgotten + keys.len();
+        if is_last || !keys.is_empty() {
+            namenode.propose(Body::ForgetPast { keys, swept: is_last.then_some(removed) }).await?;
+        }
+        if is_last {
+            info!(target: "audit", rows = forgotten, "cleaned up the metadata of removed snapshots");
+            return Ok(Step::Idle);
+        }
+        self.0 = Some(Sweep { removed, at, forgotten });
+        Ok(Step::Busy)
+    }
 }

@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use crate::leader::CopyInFlight;
+use crate::leader::TermState;
 use crate::namenode::{Agreement, Namenode};
 
 /// The time between two passes without a hint.
@@ -100,7 +101,7 @@ async fn step(namenode: &Arc<Namenode>, memory: &mut Memory) -> Result<(), WireE
     // Also true until an upgrade is finalized.
     if namenode.read(rows::stripe_counts)? == StripeCounts::default() {
         *namenode.encodings.blocked.lock() = None;
-        namenode.board.job_is_stuck(JOB, []);
+        namenode.term.board.job_is_stuck(JOB, []);
         return Ok(());
     }
     let (me, mut taken) = (namenode.clone(), std::mem::take(memory));
@@ -173,7 +174,7 @@ fn pass(
     let Some(key) = key else { return Ok(Default::default()) };
     let nodes = namenode.nodes.for_placement(&ids, &rows::duties(view)?, now);
     let live = |node| namenode.liveness(node) == Liveness::Live;
-    let bad = |chunk, node| namenode.board.is_bad(chunk, node);
+    let bad = |chunk, node| namenode.term.board.is_bad(chunk, node);
     let mut pass = Pass {
         namenode,
         view,
@@ -197,7 +198,7 @@ fn pass(
     pass.dissolve_outdated()?;
     pass.begin()?;
     pass.spread()?;
-    namenode.board.job_is_stuck(JOB, pass.stuck);
+    namenode.term.board.job_is_stuck(JOB, pass.stuck);
     Ok((pass.commands, pass.to_replicate))
 }
 
@@ -209,13 +210,13 @@ impl Pass<'_> {
     /// The one of these datanodes that the placement rule selects for a chunk.
     fn pick(&self, chunk: ChunkId, len: u32, nodes: &[NodeView]) -> Option<NodeId> {
         let wanted = Wanted { bytes: len.into(), ..Wanted::chunk(1) };
-        self.namenode.placer.chooser.lock().choose(self.rule, nodes, &wanted, chunk, rand::random()).pop()
+        self.namenode.term.placer.chooser.lock().choose(self.rule, nodes, &wanted, chunk, rand::random()).pop()
     }
 
     /// The good replicas that their datanodes have reported as sealed on their disks, or have read lately. The loss of any
     /// chunk makes its whole digest shard differ, so the datanode is then asked to read this one.
     fn confirmed(&mut self, chunk: ChunkId, row: &ChunkRow) -> Result<Vec<NodeId>, Fault> {
-        let Namenode { board, orders, reports, .. } = self.namenode;
+        let TermState { board, orders, reports, .. } = &self.namenode.term;
         let (mut confirmed, shard) = (Vec::new(), digest_shard(chunk));
         for node in row.replicas.iter().copied() {
             if !self.is_good(chunk, node) {
@@ -232,7 +233,7 @@ impl Pass<'_> {
 
     /// Orders a copy of a member, unless the target is receiving or deleting it.
     fn copy(&self, chunk: ChunkId, target: NodeId) -> Result<(), Fault> {
-        let Namenode { board, orders, .. } = self.namenode;
+        let TermState { board, orders, .. } = &self.namenode.term;
         let is_busy = board.copy_under_way(chunk, target) || board.is_being_deleted(chunk, target);
         let Some(row) = rows::chunk(self.view, chunk)?.filter(|_| !is_busy) else { return Ok(()) };
         let mut sources = Vec::new();
@@ -268,7 +269,7 @@ pub fn ticket(
     let hash = stripe.members.iter().find(|member| member.chunk == chunk).map(|member| member.hash);
     let hash = hash.filter(|_| stripe.state != StripeState::Encoding);
     let (Some(hash), Some(key)) = (hash, signing_key(namenode, view)?) else { return Ok(None) };
-    let is_good = |member, node| namenode.liveness(node) == Liveness::Live && !namenode.board.is_bad(member, node);
+    let is_good = |member, node| namenode.liveness(node) == Liveness::Live && !namenode.term.board.is_bad(member, node);
     let mut layout = stripes::layout(view, &stripe, &is_good)?;
     let sources = layout.members.iter().filter(|member| member.chunk != chunk && !member.replicas.is_empty());
     if sources.count() < stripe.data().len() {
@@ -286,10 +287,10 @@ pub fn ticket(
 pub fn order_rebuild(namenode: &Namenode, view: &dyn View, copy: &CopyPlan) -> Result<(), Fault> {
     let CopyPlan { chunk, epoch, len, target, .. } = *copy;
     let Some((stripe, hash)) = ticket(namenode, view, chunk, false)? else { return Ok(()) };
-    if namenode.orders.push(target, Order::Rebuild { chunk, epoch, stripe, hash }) {
+    if namenode.term.orders.push(target, Order::Rebuild { chunk, epoch, stripe, hash }) {
         info!(%chunk, node = %target, "rebuild from the stripe scheduled");
         let flight = CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves: false };
-        namenode.board.copy_ordered(chunk, target, flight);
+        namenode.term.board.copy_ordered(chunk, target, flight);
     }
     Ok(())
 }

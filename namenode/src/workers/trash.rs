@@ -75,7 +75,7 @@ fn is_room_scarce(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
         let nodes = namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::duties(view)?, Instant::now());
         Ok((nodes, rows::config(view)?.map_or(0, |config| config.default_replication)))
     })?;
-    Ok(trash::is_room_scarce(&nodes, copies) || namenode.reserve.is_short())
+    Ok(trash::is_room_scarce(&nodes, copies) || namenode.process.reserve.is_short())
 }
 
 /// Everything that is due now.
@@ -89,7 +89,7 @@ async fn pass(
     if let Some(row) = namenode.read(rows::trash)?.filter(|row| row.directory.is_some()) {
         let (keep_s, kept_s) = (row.wanted.keep_s, row.wanted.keep_s >> halved);
         // Every entry has rows, so any purge helps a namenode that is short of space.
-        let takes_all = halved == 0 || namenode.reserve.is_short();
+        let takes_all = halved == 0 || namenode.process.reserve.is_short();
         let (mut reached, mut last) = (Reached::default(), Vec::new());
         while !shutdown.is_cancelled() {
             let (due, entries);
@@ -110,7 +110,7 @@ async fn pass(
             last = due;
         }
     }
-    namenode.board.job_is_stuck("trash", [(HELD, early.held)]);
+    namenode.term.board.job_is_stuck("trash", [(HELD, early.held)]);
     Ok(())
 }
 

@@ -130,7 +130,7 @@ impl Search {
     ) -> Result<Vec<Start>, Fault> {
         let now = Instant::now();
         self.given_up.retain(|_, time| now < *time + GIVEN_UP);
-        let Timers { compaction_after_ms, merge_after_ms, .. } = namenode.config.timers;
+        let Timers { compaction_after_ms, merge_after_ms, .. } = namenode.process.config.timers;
         for (backlog, timer_ms) in [(&mut self.mostly_dead, compaction_after_ms), (&mut self.small, merge_after_ms)] {
             if let Some(before) = (now - self.began).checked_sub(Duration::from_millis(timer_ms) + EVICT_AFTER) {
                 backlog.evict(before);
@@ -160,7 +160,7 @@ impl Search {
             let avoid = namenode.nodes.slow(&roster.ids, now);
             let wanted = wanted(&plan, &avoid);
             // The number of datanodes chosen does not depend on the chunk's ID.
-            let chosen = namenode.placer.chooser.lock().choose(rule, &nodes, &wanted, ChunkId(0), rand::random());
+            let chosen = namenode.term.placer.chooser.lock().choose(rule, &nodes, &wanted, ChunkId(0), rand::random());
             if chosen.len() < usize::from(plan.needed) {
                 misses += 1;
                 continue;
@@ -209,7 +209,7 @@ impl Search {
         purpose: Purpose,
         now: Instant,
     ) -> Result<Option<(GatherPlan, Vec<NodeView>)>, Fault> {
-        let (timers, backups, elapsed) = (&namenode.config.timers, rows::backups(view)?, now - self.began);
+        let (timers, backups, elapsed) = (&namenode.process.config.timers, rows::backups(view)?, now - self.began);
         let mut nodes = cluster.available();
         let (ordinary, any_ripe) = (Rooms::of(&nodes), Cell::new(false));
         // The other purposes run only while there is ample free space.
@@ -227,7 +227,7 @@ impl Search {
             is_ripe
         };
         let live = |node: NodeId| cluster.live.contains(&node);
-        let bad = |chunk: ChunkId, node: NodeId| namenode.board.is_bad(chunk, node);
+        let bad = |chunk: ChunkId, node: NodeId| namenode.term.board.is_bad(chunk, node);
         let room = |copies: u8| share(ordinary.get(copies), failures);
         let conditions = Conditions {
             known: Known { live: &live, bad: &bad },

@@ -90,7 +90,7 @@ impl Pass<'_> {
                 Progress::Due => {
                     let layout = stripes::layout(*view, stripe, &|of, node| is_data(of) && self.is_good(of, node))?;
                     let stripe = StripeTicket::sign(key, layout);
-                    namenode.orders.push(home, Order::Encode { chunk, epoch: Epoch::FIRST, stripe });
+                    namenode.term.orders.push(home, Order::Encode { chunk, epoch: Epoch::FIRST, stripe });
                 }
             }
             is_ready = false;
@@ -103,7 +103,7 @@ impl Pass<'_> {
                 // Only the replicas that will stay may vouch for the stripe.
                 let is_home = |of, node| stripe.members.iter().any(|member| (member.chunk, member.home) == (of, node));
                 let stripe = StripeTicket::sign(key, stripes::layout(*view, stripe, &is_home)?);
-                namenode.orders.push(checker, Order::CheckStripe { id, stripe });
+                namenode.term.orders.push(checker, Order::CheckStripe { id, stripe });
             }
             Progress::Running => {}
             Progress::Failed(reason) => return Ok(Some(format!("node {checker}: {reason}"))),
@@ -143,7 +143,8 @@ impl Pass<'_> {
     }
 
     fn is_stalled(&mut self, id: ChunkId, stripe: &StripeRow, awaited: usize) -> bool {
-        let has_copies = stripe.members.iter().any(|member| !self.namenode.board.arriving(member.chunk).is_empty());
+        let has_copies =
+            stripe.members.iter().any(|member| !self.namenode.term.board.arriving(member.chunk).is_empty());
         let seen = self.memory.awaiting.entry(id).or_insert((awaited, self.now));
         if has_copies || awaited == 0 || seen.0 != awaited {
             *seen = (awaited, self.now);
@@ -159,7 +160,7 @@ impl Pass<'_> {
         let outdated = rows::listed_stripes(self.view, StripeList::Outdated, ChunkId(0), OUTDATED_MAX)?;
         self.memory.outdated.update(outdated.iter().copied(), self.now);
         // The rest of the stripe is often deleted soon after, and then nothing has to be copied.
-        let wait = Duration::from_millis(self.namenode.config.timers.compaction_after_ms);
+        let wait = Duration::from_millis(self.namenode.process.config.timers.compaction_after_ms);
         for id in outdated {
             if self.dissolving < self.limit
                 && self.memory.outdated.age(id, self.now) >= wait

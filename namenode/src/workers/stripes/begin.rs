@@ -57,7 +57,7 @@ impl Pass<'_> {
 
         let is_busy = self.dissolving + self.encoding > 0 || !are_all;
         let factor = if is_busy { PATIENCE_WHILE_BUSY } else { 1 };
-        let wait = Duration::from_millis(self.namenode.config.timers.stripe_wait_ms) * factor;
+        let wait = Duration::from_millis(self.namenode.process.config.timers.stripe_wait_ms) * factor;
         loose.retain(|group| group.iter().any(|chunk| self.memory.leftover.age(*chunk, self.now) >= wait));
         if groups.is_empty() && !loose.is_empty() {
             match regroup.is_empty() || self.dissolving > 0 || !self.has_space_to_dissolve(&regroup)? {

@@ -1,0 +1,35 @@
+//! The soft state that is valid for one term only.
+
+use super::{Board, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space};
+
+#[derive(Default)]
+pub struct TermState {
+    pub orders: Orders,
+    pub reports: Reports,
+    pub placer: Placer,
+    pub space: Space,
+    pub losses: Losses,
+    pub board: Board,
+    pub gatherings: Gatherings,
+    pub journals: Journals,
+    pub exports: Exports,
+    pub lock_waits: LockWaits,
+}
+
+impl TermState {
+    /// Forgets the previous term. The pattern names every field, so that a new one does not compile until it is cleared.
+    pub fn reset(&self) {
+        let TermState { orders, reports, placer, space, losses, board, gatherings, journals, exports, lock_waits } =
+            self;
+        orders.clear();
+        reports.clear();
+        placer.clear();
+        space.clear();
+        losses.clear();
+        board.clear();
+        gatherings.clear();
+        journals.clear();
+        exports.clear();
+        lock_waits.clear();
+    }
+}

@@ -1,0 +1,47 @@
+//! The parts of a namenode that belong to its process, and not to a Raft group.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use dfs_rpc::Tls;
+use tokio::sync::Semaphore;
+
+use crate::audit::Audit;
+use crate::config::Config;
+use crate::credentials::Credentials;
+use crate::fail_stop::FailStop;
+use crate::store::reserve::Reserve;
+
+pub struct Process {
+    pub config: Config,
+    pub reserve: Reserve,
+    pub fail: FailStop,
+    pub audit: Audit,
+    pub credentials: Credentials,
+    /// Limits the scans for `dfs risk` and `dfs what-if` that run at the same time.
+    pub diagnosing: Arc<Semaphore>,
+    /// Held by a running `fsck /`, which reads every row and occupies a thread.
+    pub checking: Arc<Semaphore>,
+    /// Limits the checks of single directories, which need not wait for that of the whole cluster.
+    pub checking_trees: Arc<Semaphore>,
+    /// Limits the scans of a datanode's replicas and of the chunks that backups retain.
+    pub scanning: Arc<Semaphore>,
+    /// Weak, because the console refers to the namenode.
+    pub console: OnceLock<Weak<dfs_console::Console>>,
+}
+
+impl Process {
+    pub fn new(config: Config, tls: Tls, fail: FailStop) -> Process {
+        Process {
+            reserve: Reserve::of(&config.data_dir),
+            audit: Audit::new(&config.data_dir),
+            config,
+            fail,
+            credentials: Credentials::new(tls),
+            diagnosing: Arc::new(Semaphore::new(2)),
+            checking: Arc::new(Semaphore::new(1)),
+            checking_trees: Arc::new(Semaphore::new(2)),
+            scanning: Arc::new(Semaphore::new(4)),
+            console: OnceLock::new(),
+        }
+    }
+}
