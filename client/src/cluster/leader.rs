@@ -70,6 +70,8 @@ struct Namenode {
     gone: AtomicBool,
     /// Since when it has not answered; cleared by an answer.
     silent: Mutex<Option<Instant>>,
+    /// Each scan that is running there holds a clone.
+    scans: Arc<()>,
 }
 
 impl Namenode {
@@ -81,6 +83,7 @@ impl Namenode {
             alternative: RwLock::new(None),
             gone: AtomicBool::new(false),
             silent: Mutex::new(None),
+            scans: Arc::default(),
         })
     }
 
@@ -263,8 +266,10 @@ impl Group {
                     | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
             )
         );
+        let is_long = is_scan || matches!(request, MetaRequest::Admin(AdminRequest::Diagnose(_)));
         loop {
             let at = route.at();
+            let scanning = is_long.then(|| self.at(at).scans.clone());
             let within = if is_scan { Duration::MAX } else { deadline.cap(attempt) };
             let found = tokio::select! {
                 biased;
@@ -275,6 +280,7 @@ impl Group {
                     found
                 }
             };
+            drop(scanning);
             let (at, error) = match found {
                 Found::Answer(at, Ok(reply)) => {
                     self.leader_answered(at).await;
@@ -442,10 +448,13 @@ impl Group {
     }
 
     /// Remembers that a namenode did not answer. A connection to a process that is gone would go on
-    /// swallowing requests, so the next one dials anew.
+    /// swallowing requests, so the next one dials again. While a scan is running, the connection stays open, because a busy
+    /// namenode would otherwise have to start the scan again. Its idle timeout ends it if the namenode has died.
     fn silent(&self, index: usize) {
         let namenode = self.at(index);
-        self.pool.forget(&namenode.target());
+        if Arc::strong_count(&namenode.scans) == 1 {
+            self.pool.forget(&namenode.target());
+        }
         *namenode.silent.lock() = Some(Instant::now());
     }
 

@@ -144,7 +144,8 @@ async fn scans_that_take_more_than_ten_minutes_are_answered_and_not_repeated() {
         for read in [1, 2] {
             release_until(read);
             until("three scans wait", || scans().iter().filter(|scan| is_held(scan)).count() == 3).await;
-            skip(STALL.as_secs() - 100).await;
+            // Another request of the same client times out, because the clock jumps before its answer arrives.
+            let _ = tokio::join!(biased; cluster.dfs.status_any(), skip(STALL.as_secs() - 100));
         }
         assert_eq!(scans().iter().filter(|scan| !scan.is_stopped.load(Ordering::Relaxed)).count(), 3);
         release_until(0);
