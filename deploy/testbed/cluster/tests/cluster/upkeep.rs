@@ -71,9 +71,10 @@ impl Holder {
         read(&self.dir) == read(&bed.cluster.dir().join(key))
     }
 
-    /// The files beside the key that list namenodes.
+    /// The files beside the key that list namenodes, without a temporary one that a client is still writing.
     fn lists(&self) -> Vec<PathBuf> {
         let paths = fs::read_dir(&self.dir).unwrap().map(|entry| entry.unwrap().path());
+        let paths = paths.filter(|path| path.extension().is_some_and(|extension| extension == "toml"));
         paths.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("namenodes-")).collect()
     }
 }
