@@ -98,10 +98,15 @@ fn io(path: &std::path::Path) -> impl Fn(std::io::Error) -> StoreError + '_ {
     move |source| StoreError::Io { path: path.to_owned(), source }
 }
 
+/// Makes each flush and compaction write a new MANIFEST, which a rename puts in use once it is synced. A power cut could
+/// tear an appended record, and that looks like damage to a record whose write-ahead log has already been deleted.
+const REPLACE_MANIFEST: &str = "max_manifest_file_size=1;max_manifest_space_amp_pct=0;manifest_preallocation_size=0";
+
 /// Settings that both databases share. Paranoid checks: an error while reading means damage, and a
 /// damaged node stops and is rebuilt from its peers; it never repairs itself and leads.
 fn options() -> rocksdb::Options {
-    let mut options = rocksdb::Options::default();
+    let mut options =
+        rocksdb::Options::default().get_options_from_string(REPLACE_MANIFEST).expect("RocksDB has these options");
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_paranoid_checks(true);
@@ -116,11 +121,14 @@ fn options() -> rocksdb::Options {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::{Path, PathBuf};
+
     use super::*;
 
     #[test]
     fn a_full_disk_is_told_from_a_broken_one() {
-        let of = |kind: std::io::ErrorKind| io(std::path::Path::new("/disk"))(kind.into());
+        let of = |kind: std::io::ErrorKind| io(Path::new("/disk"))(kind.into());
         assert!(of(std::io::ErrorKind::StorageFull).is_no_space());
         assert!(!of(std::io::ErrorKind::Other).is_no_space());
         assert!(!StoreError::Damaged("a row is cut off".into()).is_no_space());
@@ -138,5 +146,43 @@ mod tests {
         assert!(!is_damage(), "in use");
         drop(newer);
         assert!(!is_damage(), "an unknown table");
+    }
+
+    fn manifest_in_use(dir: &Path) -> PathBuf {
+        dir.join(fs::read_to_string(dir.join("CURRENT")).unwrap().trim())
+    }
+
+    #[test]
+    fn a_power_cut_while_a_flush_writes_the_manifest_loses_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let live = dir.path().join("live");
+        let db = rocksdb::DB::open(&options(), &live).unwrap();
+        db.set_options(&[("disable_auto_compactions", "true")]).unwrap();
+        for round in 0..3_u8 {
+            db.put([round], "acknowledged").unwrap();
+            let crashed = dir.path().join(round.to_string());
+            files::clone_database(&live, &crashed).unwrap();
+            db.flush().unwrap();
+            // The disk has the files from before the flush, and the flush's write with wrong bytes at its end.
+            let written = manifest_in_use(&live);
+            let mut torn = fs::read(&written).unwrap();
+            torn.iter_mut().rev().take(20).for_each(|byte| *byte = !*byte);
+            fs::write(crashed.join(written.file_name().unwrap()), torn).unwrap();
+            let reopened = rocksdb::DB::open(&options(), &crashed).unwrap();
+            assert!((0..=round).all(|key| reopened.get([key]).unwrap().is_some()));
+        }
+    }
+
+    #[test]
+    fn damage_to_the_last_record_of_the_manifest_in_use_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = rocksdb::DB::open(&options(), dir.path()).unwrap();
+        db.put("key", "acknowledged").and_then(|()| db.flush()).unwrap();
+        drop(db);
+        let manifest = manifest_in_use(dir.path());
+        let mut bytes = fs::read(&manifest).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(manifest, bytes).unwrap();
+        assert!(log::LogDb::open(dir.path()).err().unwrap().is_damage());
     }
 }

@@ -300,7 +300,7 @@ impl StateStore {
     pub fn has_room_for_checkpoint(&self) -> Result<bool, StoreError> {
         let generation = self.current();
         let mut needed = CHECKPOINT_MARGIN;
-        // The MANIFEST is copied too, and RocksDB lets it grow to 1 GiB.
+        // The MANIFEST is copied too.
         for entry in std::fs::read_dir(generation.db.path()).map_err(io(&self.dir))?.flatten() {
             if entry.file_name().as_encoded_bytes().starts_with(b"MANIFEST-") {
                 needed += entry.metadata().map_or(0, |file| file.len());
