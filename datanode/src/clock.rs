@@ -1,7 +1,10 @@
-//! The wall clock, read in one place.
+//! The wall clock, read in one place, and the leader's clock, against which the datanode checks it.
 
 use dfs_proto::Timestamp;
-use dfs_rpc::since_1970;
+use dfs_rpc::{Moment, since_1970};
+
+/// Clocks that differ by no more than this agree. It is far above the latency of a heartbeat.
+const TOLERANCE_S: u64 = 30;
 
 pub fn now() -> Timestamp {
     let now = since_1970();
@@ -11,4 +14,35 @@ pub fn now() -> Timestamp {
 /// Seconds since 1970.
 pub fn now_s() -> u64 {
     since_1970().as_secs()
+}
+
+/// The time in a reply of the leader, and when that arrived.
+#[derive(Clone, Copy)]
+pub struct LeaderClock {
+    sent: Timestamp,
+    arrived: Moment,
+}
+
+impl LeaderClock {
+    pub fn new(sent: Timestamp) -> LeaderClock {
+        LeaderClock { sent, arrived: Moment::now() }
+    }
+
+    /// The time by which capabilities and the trash expire, so that one clock that is ahead expires nothing.
+    pub fn earliest(self) -> Timestamp {
+        let own = now();
+        own.min(self.read(own))
+    }
+
+    /// The time from which a capability that this datanode signs must last.
+    pub fn latest(self) -> Timestamp {
+        let own = now();
+        own.max(self.read(own))
+    }
+
+    /// The leader's time, or `own` if the two agree.
+    fn read(self, own: Timestamp) -> Timestamp {
+        let secs = self.sent.secs.saturating_add_unsigned(Moment::now().since(self.arrived).as_secs());
+        if secs.abs_diff(own.secs) <= TOLERANCE_S { own } else { Timestamp { secs, nanos: 0 } }
+    }
 }

@@ -172,7 +172,7 @@ impl Link {
     /// Does what the leader says. `carried` tells which outcomes it has taken in.
     fn obey(&mut self, connection: Connection, reply: HeartbeatReply, carried: u64) {
         let node = &self.node;
-        if !node.follow(reply.term, reply.keys) {
+        if !node.follow(reply.term, reply.keys, reply.sent) {
             debug!(namenode = self.name, term = reply.term, "ignoring a reply from a leader of an earlier term");
             return;
         }

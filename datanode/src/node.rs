@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{
-    Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, PeerIdentity, Plane, Refusal, Role, WireError,
+    Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, PeerIdentity, Plane, Refusal, Role, Timestamp,
+    WireError,
 };
 use dfs_rpc::{Pool, Target};
 use parking_lot::RwLock;
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::activity::Meter;
-use crate::clock;
+use crate::clock::LeaderClock;
 use crate::config::{Config, NamenodeAddr};
 use crate::credentials::Revocations;
 use crate::heartbeat::{Outcomes, group};
@@ -76,6 +77,7 @@ struct Leader {
     keys: Vec<CapabilityKey>,
     /// When one spoke.
     heard: Option<Instant>,
+    clock: Option<LeaderClock>,
 }
 
 impl Node {
@@ -106,18 +108,24 @@ impl Node {
     }
 
     /// Takes over what a leading namenode says, unless a newer leader has spoken before; whether it was taken.
-    pub fn follow(&self, term: u64, keys: Vec<CapabilityKey>) -> bool {
+    pub fn follow(&self, term: u64, keys: Vec<CapabilityKey>, sent: Timestamp) -> bool {
         let mut leader = self.leader.write();
         if term < leader.term {
             return false;
         }
         leader.term = term;
         leader.heard = Some(Instant::now());
+        leader.clock = Some(LeaderClock::new(sent));
         // A leader that has no key yet does not take away those that are known.
         if !keys.is_empty() {
             leader.keys = keys;
         }
         true
+    }
+
+    /// `None` until a leader has answered.
+    pub fn leader_clock(&self) -> Option<LeaderClock> {
+        self.leader.read().clock
     }
 
     /// Whether no leader has spoken for so long.
@@ -140,13 +148,13 @@ impl Node {
         // Another datanode may forward the append of a revoked client.
         self.revocations.check(capability.holder)?;
         let leader = self.leader.read();
-        if leader.keys.is_empty() {
+        let Some(clock) = leader.clock.filter(|_| !leader.keys.is_empty()) else {
             return Err(WireError::new(
                 ErrorKind::Unavailable,
                 "this datanode has not yet heard from a leader namenode",
             ));
-        }
-        capability.check_from(peer, &leader.keys, chunk, access, clock::now()).map_err(|refusal| {
+        };
+        capability.check_from(peer, &leader.keys, chunk, access, clock.earliest()).map_err(|refusal| {
             let kind = match refusal {
                 Refusal::Expired | Refusal::UnknownKey => ErrorKind::CapabilityExpired,
                 Refusal::Forged | Refusal::Mismatch => ErrorKind::Forbidden,

@@ -225,6 +225,25 @@ async fn only_the_holder_of_a_valid_capability_gets_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_capability_expires_by_the_earlier_of_the_datanodes_and_the_leaders_clock() {
+    const DAY_S: i64 = 86_400;
+    let rig = Rig::start(1).await;
+    rig.write_chunk(CHUNK, &[1], &frames(CHUNK, &[1000])).await;
+    for leader_behind_s in [DAY_S, -DAY_S] {
+        rig.set_behind(leader_behind_s);
+        rig.next_heartbeats(1, 3).await;
+        let earlier_s = crate::clock::now().secs - leader_behind_s.max(0);
+        for (left_s, refusal) in [(600, None), (-600, Some(ErrorKind::CapabilityExpired))] {
+            let expires = Timestamp { secs: earlier_s + left_s, nanos: 0 };
+            let capability = Capability::sign(&rig.key(), CHUNK, Access::Read, CLIENT, expires);
+            let read = rig.read_with(1, CHUNK, FIRST, 0, 10, capability).await;
+            assert_eq!(read.err().map(|error| error.kind()), refusal, "{leader_behind_s} {left_s}");
+        }
+    }
+    rig.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn garbage_on_the_port_and_on_streams_does_no_harm() {
     let rig = Rig::start(1).await;
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();

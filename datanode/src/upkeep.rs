@@ -10,7 +10,6 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::clock;
 use crate::node::Node;
 use crate::store::Store;
 
@@ -48,7 +47,9 @@ pub async fn sync_lazily(node: Arc<Node>, stop: CancellationToken) {
 pub async fn maintain_volumes(node: Arc<Node>, stop: CancellationToken) {
     let mut rounds = Rounds::every(node.config.heartbeat_interval_ms, stop);
     while rounds.next().await {
-        let trash_before_s = clock::now_s().saturating_sub(node.config.trash_delay_s);
+        // The trash does not expire by a clock that has not been compared with the leader's.
+        let now_s = node.leader_clock().map_or(0, |clock| u64::try_from(clock.earliest().secs).unwrap_or(0));
+        let trash_before_s = now_s.saturating_sub(node.config.trash_delay_s);
         let (period_s, asked_s) = (node.config.scrub_period_s, node.scrub.asked_s());
         let config = node.config.clone();
         let maintained = node.store.blocking(move |store| {

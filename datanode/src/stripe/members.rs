@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tracing::{Instrument, Span};
 
 use super::fetch::{Miss, Range, read};
-use crate::clock;
+use crate::clock::{self, LeaderClock};
 use crate::node::Node;
 
 /// If no member has arrived for this long, one more is requested. A dead datanode would otherwise cost a timeout.
@@ -138,8 +138,8 @@ impl Members {
     fn start(&self, reads: &mut Reads, at: usize, offset: u32, len: u32, sealed_only: bool) {
         let (node, member) = (self.node.clone(), self.layout.members[at].clone());
         let range = Range { chunk: member.chunk, offset, len: len.min(member.len.saturating_sub(offset)), sealed_only };
-        let now = clock::now();
-        let expires = Timestamp { secs: now.secs + CAPABILITY_SECS, ..now };
+        let now = node.leader_clock().map_or_else(clock::now, LeaderClock::latest);
+        let expires = Timestamp { secs: now.secs.saturating_add(CAPABILITY_SECS), ..now };
         let capability = Capability::sign(&self.key, member.chunk, Access::Read, node.id(), expires);
         reads.spawn(async move { (at, read(&node, &member, range, &capability).await) }.instrument(Span::current()));
     }
