@@ -2,6 +2,8 @@
 
 #[path = "cluster/crash.rs"]
 mod crash;
+#[path = "cluster/doubt.rs"]
+mod doubt;
 #[path = "cluster/fake.rs"]
 mod fake;
 #[path = "cluster/file_delegations.rs"]

@@ -2,6 +2,7 @@
 //! leader becomes unreachable, the cache's lease expires a fraction of a second after its last reply.
 
 mod ahead;
+mod doubt;
 mod memory;
 mod paths;
 
@@ -12,7 +13,7 @@ use std::time::Duration;
 use dfs_meta::internal::Effects;
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query, RenameMode, Revocation, RevocationDone, Told};
-use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId, WireError};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, WireError};
 use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -30,9 +31,6 @@ use memory::{Concerned, Memory};
 /// Pause before the stream is opened again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// How long a change whose reply was lost may still be applied: twice the time after which the leader gives it up.
-const IN_DOUBT: Duration = Duration::from_secs(120);
-
 pub(crate) struct Watch {
     memory: Mutex<Memory>,
     /// The stream on which the session hears of changes, if there is one.
@@ -45,6 +43,8 @@ pub(crate) struct Watch {
     pub lent: Arc<Lent>,
     /// Whole paths are resolved from the cache.
     paths: AtomicBool,
+    /// A request that ends the suspension of the cache is in flight.
+    is_settling: AtomicBool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,6 +58,7 @@ impl Watch {
         Watch {
             memory: Mutex::new(Memory::new()),
             life: Mutex::new(None),
+            is_settling: AtomicBool::new(false),
             wanted: Notify::new(),
             broken: Notify::new(),
             lent: Arc::default(),
@@ -122,7 +123,7 @@ impl Watch {
         // Before the life is looked at: see `Watch::over`.
         let asked = memory.ask(Moment::now());
         let removes = effects.may_remove;
-        Changing { watch: self, concerned, asked, removes, moves_from: moves_from(op), is_in_doubt: false }
+        Changing { watch: self, concerned, asked, removes, moves_from: moves_from(op), in_doubt: None }
     }
 
     /// An own change has been done, and has touched these inodes, in directories only the names that it names.
@@ -185,8 +186,8 @@ pub(crate) struct Changing<'a> {
     asked: Asked,
     removes: bool,
     moves_from: Vec<InodeId>,
-    /// The change was sent, and its outcome is not known.
-    pub is_in_doubt: bool,
+    /// The request, from when it is sent until its outcome is known.
+    pub in_doubt: Option<RequestId>,
 }
 
 impl Changing<'_> {
@@ -217,8 +218,8 @@ impl Drop for Changing<'_> {
         memory.change_ended(&self.concerned);
         // The request timed out, or its caller dropped it. The leader may apply the change later, and would invalidate
         // this cache only through the reply.
-        if self.is_in_doubt && !self.concerned.inodes.is_empty() {
-            memory.suspend(Moment::now() + IN_DOUBT);
+        if let Some(request) = self.in_doubt.filter(|_| !self.concerned.inodes.is_empty()) {
+            memory.suspend(request);
         }
     }
 }
@@ -314,6 +315,7 @@ impl Client {
             let Some(life) = self.watch.life(session.id()) else {
                 return self.query(caller, query).await;
             };
+            self.settle_doubt_soon(&session);
             let request =
                 MetaRequest::WatchedQuery { session: session.id(), caller: caller.clone(), query: query.clone(), life };
             let (answer, valid_ms) = match self.group.call(&request, ATTEMPT, deadline).await {
@@ -464,7 +466,7 @@ mod tests {
             let watch = Watch::new();
             let op = Op::Rmdir { parent: InodeId::ROOT, name: Name::new(b"dir".to_vec()).unwrap() };
             let mut changing = watch.changing(&op);
-            changing.is_in_doubt = is_in_doubt;
+            changing.in_doubt = is_in_doubt.then_some(RequestId { session: SessionId(1), number: 1 });
             drop(changing);
             assert_eq!(watch.may_learn(watch.asked(), InodeId::ROOT), !is_in_doubt);
         }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
-use dfs_proto::{Caller, ErrorKind, SessionId};
+use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -184,14 +184,15 @@ impl Client {
             Some(life) => MetaRequest::WatchedMutate { id, acked_below, caller, op, life },
             None => MetaRequest::Mutate { id, acked_below, caller, op },
         };
-        changing.is_in_doubt = true;
+        changing.in_doubt = Some(id);
         let answered = self.ask_for_change(request, &ticket, deadline).await;
-        changing.is_in_doubt = answered.as_ref().is_err_and(|failed| failed.unknown);
+        changing.in_doubt = answered.as_ref().is_err_and(|failed| failed.unknown).then_some(id);
         let answered = answered.inspect_err(|failed| {
             if failed.unknown {
                 self.watch.anything_may_have_changed();
             }
         })?;
+        self.watch.settled_below(RequestId { number: acked_below, ..id });
         if answered.repeated {
             // What the first attempt changed is not told again.
             self.watch.anything_may_have_changed();

@@ -222,6 +222,12 @@ impl Handler for Seat {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
+        if matches!(request, MetaRequest::Mutate { op: Op::SetAttr { .. }, .. })
+            && let Some(diverted) = &*self.namenode.diverted.lock()
+        {
+            let _ = diverted.send((peer, request));
+            return send.reset();
+        }
         let watches = matches!(request, MetaRequest::Watch { .. });
         let recalls = watches.then(|| self.namenode.recalls.lock().take()).flatten();
         if let Some(recalls) = recalls {
@@ -284,6 +290,8 @@ pub struct Namenode {
     nodes: Vec<NodeId>,
     /// Mutations that are carried out and not answered.
     pub swallow: Mutex<u32>,
+    /// Receives the requests to set attributes, which are then neither applied nor answered.
+    pub diverted: Mutex<Option<UnboundedSender<(PeerIdentity, MetaRequest)>>>,
     pub reports: Mutex<Vec<(ChunkId, NodeId)>>,
     /// Inodes that a client said it has open.
     pub announced: Mutex<Vec<InodeId>>,
@@ -339,6 +347,7 @@ impl Namenode {
             rows: Mutex::new(MemoryView::new()),
             nodes: addrs.iter().map(|(node, _)| *node).collect(),
             swallow: Mutex::new(0),
+            diverted: Mutex::default(),
             reports: Mutex::default(),
             announced: Mutex::default(),
             asks_for_open: AtomicBool::new(false),
@@ -479,7 +488,7 @@ impl Namenode {
         applied.outcomes.into_iter().next().unwrap()
     }
 
-    fn answer(&self, peer: PeerIdentity, request: MetaRequest) -> Result<Option<MetaReply>, WireError> {
+    pub fn answer(&self, peer: PeerIdentity, request: MetaRequest) -> Result<Option<MetaReply>, WireError> {
         let live = |_| Liveness::Live;
         Ok(Some(match request {
             MetaRequest::OpenSession { description } => {

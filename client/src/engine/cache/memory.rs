@@ -5,7 +5,7 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use dfs_proto::msg::meta::Told;
-use dfs_proto::{Attr, FileKind, InodeId, Name};
+use dfs_proto::{Attr, FileKind, InodeId, Name, RequestId};
 use dfs_rpc::Moment;
 
 use super::ahead::Ahead;
@@ -32,8 +32,8 @@ pub(crate) struct Memory {
     /// When everything was.
     cleared: u64,
     valid_until: Moment,
-    /// Answers to queries that were sent before this moment are not cached.
-    suspended_until: Moment,
+    /// The latest change that the leader may still apply without invalidating this cache.
+    in_doubt: Option<RequestId>,
     pub ahead: Ahead,
     /// What changes of our own are about to touch: the attributes of inodes, and names in directories; and how many.
     changing: HashMap<InodeId, usize>,
@@ -74,7 +74,7 @@ impl Memory {
             marks: vec![0; MARKS],
             cleared: 0,
             valid_until: Moment::from_boot(Duration::ZERO),
-            suspended_until: Moment::from_boot(Duration::ZERO),
+            in_doubt: None,
             ahead: Ahead::default(),
             changing: HashMap::new(),
             changing_names: HashMap::new(),
@@ -267,14 +267,26 @@ impl Memory {
         self.valid_until = Moment::from_boot(Duration::ZERO);
     }
 
-    /// Empties the cache, and keeps it empty until then.
-    pub fn suspend(&mut self, until: Moment) {
+    /// Empties the cache, and keeps it empty until `request` is settled.
+    pub fn suspend(&mut self, request: RequestId) {
         self.clear();
-        self.suspended_until = until;
+        self.in_doubt = self.in_doubt.max(Some(request));
+    }
+
+    pub fn is_suspended(&self) -> bool {
+        self.in_doubt.is_some()
+    }
+
+    /// This also settles the changes of earlier sessions, for which the leader sends ordinary invalidations.
+    pub fn settled_below(&mut self, request: RequestId) {
+        if self.in_doubt.take_if(|in_doubt| *in_doubt < request).is_some() {
+            // An answer that is still on its way may be older than the change.
+            self.clear();
+        }
     }
 
     pub fn may_learn(&self, asked: Asked, inodes: &[InodeId]) -> bool {
-        asked.at >= self.suspended_until
+        !self.is_suspended()
             && asked.clock >= self.cleared
             && inodes.iter().all(|inode| self.marks[mark_of(*inode)] <= asked.clock)
     }

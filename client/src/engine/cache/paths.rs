@@ -154,10 +154,13 @@ mod tests {
     }
 
     #[test]
-    fn a_suspended_cache_learns_nothing() {
+    fn a_suspended_cache_learns_nothing_until_its_latest_change_is_settled() {
         let mut memory = cache_of(directory(DIR, 0o755));
-        memory.suspend(at(100));
-        for (ms, is_learned) in [(99, false), (100, true)] {
+        let request = |number| dfs_proto::RequestId { session: dfs_proto::SessionId(1), number };
+        memory.suspend(request(5));
+        memory.suspend(request(4));
+        for (ms, below, is_learned) in [(3_600_000, 5, false), (3_600_001, 6, true)] {
+            memory.settled_below(request(below));
             learn_at(&mut memory, ms, "dir/file", &answer(directory(DIR, 0o755)));
             assert_eq!(is_cached(&memory, &Caller::ROOT, ms), is_learned);
         }
