@@ -37,6 +37,10 @@ const REQUESTS_WINDOW: u32 = 8 * CONTROL_FRAME_MAX as u32;
 /// A congestion window to start from: inside a cluster the first megabyte need not be probed for.
 const INITIAL_WINDOW: u64 = 2 << 20;
 
+/// The round-trip time that a connection assumes until it has measured one. A lost handshake packet is sent again after
+/// three times as long, which is a second with QUIC's default for the internet.
+const INITIAL_RTT: Duration = Duration::from_millis(10);
+
 /// Requests under way on one connection. More would only queue behind the same disk.
 pub(crate) const STREAMS_MAX: u32 = 256;
 
@@ -85,6 +89,7 @@ fn transport(idle: Duration, planes: &[Plane], peer: IpAddr) -> TransportConfig 
     let mut config = TransportConfig::default();
     config
         .max_idle_timeout(Some(IdleTimeout::try_from(idle).expect("seconds fit a varint")))
+        .initial_rtt(INITIAL_RTT)
         .keep_alive_interval(Some(Duration::from_secs(1)))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW))
@@ -146,7 +151,14 @@ pub(crate) fn bind(addr: SocketAddr) -> Result<UdpSocket, RpcError> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
+    use dfs_proto::{ClusterId, NodeId, Role};
+    use quinn::crypto::rustls::QuicClientConfig;
+
     use super::*;
+    use crate::pki::Authority;
+    use crate::tls::{Tls, TlsFiles};
 
     #[test]
     fn nothing_of_a_streams_window_is_dropped_while_nobody_receives() {
@@ -161,5 +173,31 @@ mod tests {
         }
         far.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         assert_eq!((0..datagrams).take_while(|_| far.recv(&mut datagram).is_ok()).count(), datagrams);
+    }
+
+    /// Drives the protocol in virtual time, without a socket.
+    #[test]
+    fn a_lost_handshake_packet_is_sent_again_several_times_within_a_second() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::create(ClusterId([1; 16])).unwrap();
+        authority.save(dir.path()).unwrap();
+        authority.issue(Role::Client, NodeId(1)).unwrap().save(dir.path(), "client").unwrap();
+        let [ca, cert, key] = ["ca.pem", "client.pem", "client.key"].map(|name| dir.path().join(name));
+        let tls = Tls::load(&TlsFiles { ca, cert, key }).unwrap();
+        let crypto = QuicClientConfig::try_from(tls.client_config(Plane::Data).unwrap()).unwrap();
+        let (mut config, peer) = (quinn::ClientConfig::new(Arc::new(crypto)), SocketAddr::from(([192, 0, 2, 1], 1)));
+        config.transport_config(client_transport(Plane::Data, peer.ip()));
+        let (mut endpoint, start) = (quinn_proto::Endpoint::new(Arc::default(), None, true, None), Instant::now());
+        let (_, mut connection) = endpoint.connect(start, config, peer, "peer").unwrap();
+        let (mut now, mut attempts) = (start, Vec::new());
+        while now < start + Duration::from_millis(2999) {
+            connection.handle_timeout(now);
+            while connection.poll_transmit(now, 1, &mut Vec::new()).is_some() {
+                attempts.push(now - start);
+            }
+            now = connection.poll_timeout().unwrap();
+        }
+        attempts.dedup();
+        assert!(attempts.iter().filter(|at| at.as_secs() == 0).count() >= 5, "{attempts:?}");
     }
 }
