@@ -119,7 +119,10 @@ fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeI
         return Err(private::refusal(*inode, *session));
     }
     domain::require_one_quota(tx, op)?;
-    domain::require_space_for_journal(tx, op, guard.is_some())?;
+    if guard.is_some() {
+        domain::admit_journal(tx, op, client.session)?;
+        domain::admit_move(tx, op)?;
+    }
     let reply = perform(tx, client, op, placement)?;
     domain::settle(tx, Check::of(op, false, client.session, guard.is_some()))?;
     Ok(reply)

@@ -7,6 +7,7 @@
 mod allowance;
 mod limits;
 mod members;
+mod restricted;
 #[cfg(test)]
 mod tests;
 
@@ -16,9 +17,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::allowance::policy_of;
 pub(crate) use self::allowance::{allowance, describe, existing_member};
-pub(crate) use self::limits::{Check, require_one_quota, require_space_for_journal};
+pub(crate) use self::limits::{Check, require_one_quota};
 use self::members::Update;
 pub(crate) use self::members::{charge_of, inherited};
+pub(crate) use self::restricted::{admit_journal, admit_move};
 use crate::machine::command::Reply;
 use crate::machine::lifecycle::{self, Reviewed};
 use crate::machine::private::{self, Touched};

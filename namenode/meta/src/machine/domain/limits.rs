@@ -2,7 +2,7 @@
 
 use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, FILE_QUOTA_EXCEEDED, Usage};
-use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, SessionId};
+use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId};
 
 use super::chain;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -80,18 +80,12 @@ pub(super) fn enforce(
     Ok(tx.put(DomainRow::key(domain), &row)?)
 }
 
-/// Refuses a restricted key a journal under a quota that is used up. The leader cannot refuse the journal's data later,
-/// when it replays the journal of an ended session.
-pub(crate) fn require_space_for_journal(tx: &Tx<'_>, op: &Op, is_restricted: bool) -> Result<(), Failure> {
-    if let Op::BeginJournal { inode, chunk, .. } = op
-        && tx.governed
-        && is_restricted
-        && *chunk != ChunkId::NONE
-        && matches!(super::allowance(tx.view(), *inode)?.bytes, Some((_, 0)))
-    {
-        return Err(refuse(ErrorKind::QuotaExceeded, "disk quota exceeded: no space is left for a journal"));
-    }
-    Ok(())
+/// Whether a domain exceeds its quota by more than one session may add.
+pub(super) fn is_beyond_margin(row: &DomainRow) -> bool {
+    let is_beyond =
+        |limit: Option<u64>, used: u64, margin| limit.is_some_and(|limit| used.saturating_sub(limit) > margin);
+    is_beyond(row.quota.bytes, row.total.usage.bytes, OVERDRAFT_BYTES_MAX)
+        || is_beyond(row.quota.files, row.total.usage.files, OVERDRAFT_FILES_MAX)
 }
 
 /// Refuses a link or a rename that would give one file names under different quotas.

@@ -1,5 +1,7 @@
 //! `Rig` recounts every domain with `fsck` after each command.
 
+mod restricted;
+
 use dfs_proto::msg::admin::{ProblemKind, Trash};
 use dfs_proto::msg::meta::{NewNode, Op, OpReply, RenameMode, Step};
 use dfs_proto::msg::policy::Usage;
@@ -168,21 +170,6 @@ fn a_restricted_key_that_ignores_its_allowance_is_stopped_even_in_new_sessions()
     };
     assert_eq!([grow(rig.session, 100), grow(rig.session, 1)], [None, EXCEEDED]);
     assert_eq!([grow(SessionId(50), 100), grow(SessionId(51), 1)], [None, EXCEEDED]);
-}
-
-#[test]
-fn a_restricted_key_gets_no_journal_under_a_quota_that_is_used_up() {
-    let mut rig = Rig::new();
-    let team = limited(&mut rig, ROOT, "team", 11);
-    let inode = rig.write_new(team, "f", 10);
-    let op = Op::BeginJournal { inode, grant: rig.grant(inode), chunk: rig.allocate(1)[0] };
-    let begin = |rig: &Rig, is_restricted| {
-        let mut tx = Tx::open(&rig.state).unwrap();
-        kind_of(tx.attempt(|tx| require_space_for_journal(tx, &op, is_restricted)).unwrap())
-    };
-    assert_eq!(begin(&rig, true), None);
-    limit(&mut rig, team, Some(10), None);
-    assert_eq!([begin(&rig, true), begin(&rig, false)], [EXCEEDED, None]);
 }
 
 #[test]

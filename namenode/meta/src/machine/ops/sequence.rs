@@ -41,7 +41,10 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
         let caller = Guard::caller(guard, &step.caller);
         let by = Client { session: client.session, caller: &caller, now: step.at, knowledge: None, chosen: step.inode };
         let admitted = guard.map_or(Ok(()), |guard| guard.admit_step(tx, &step.op, &grants));
-        let check = Check::of(&step.op, true, client.session, guard.is_some());
+        let check = match guard.is_some() && admitted.is_ok() && domain::admit_move(tx, &step.op)? {
+            true => Check::Overdraft(client.session),
+            false => Check::of(&step.op, true, client.session, guard.is_some()),
+        };
         let performed = admitted.and_then(|()| perform(tx, &by, &step.op, &[]));
         match performed.and_then(|reply| domain::settle(tx, check).map(|()| reply)) {
             Ok(OpReply::Made { grant: Some(grant), .. } | OpReply::Opened { grant }) => grants.push(grant),
