@@ -86,6 +86,11 @@ impl Clock {
         state.witnesses.is_empty() && dfs_rpc::since_1970().saturating_sub(state.floor(Moment::now())) > TOLERANCE
     }
 
+    /// Whether a datanode's clock takes part in `agreed`.
+    pub fn has_witness(&self) -> bool {
+        self.0.lock().witnesses.values().any(|(_, then)| Moment::now().since(*then) < WITNESS_LIFE)
+    }
+
     /// Takes note of a time that has been applied.
     pub fn observe(&self, time: Timestamp) {
         self.0.lock().advance(since_1970(time), Moment::now());
@@ -166,8 +171,8 @@ mod tests {
     fn a_gap_since_the_last_timestamp_is_unconfirmed_until_a_datanode_reports() {
         let clock = Clock::default();
         clock.observe(Timestamp { secs: machine_time().secs - JUMP as i64, nanos: 0 });
-        assert!(clock.is_unconfirmed());
+        assert!(clock.is_unconfirmed() && !clock.has_witness());
         clock.witness(NodeId(1), machine_time());
-        assert!(!clock.is_unconfirmed());
+        assert!(!clock.is_unconfirmed() && clock.has_witness());
     }
 }

@@ -43,11 +43,18 @@ impl Expiry {
     }
 }
 
+/// Whether the clocks may decide that entries are older than `keep_s`. A namenode cannot tell a jump before its start from
+/// downtime, so it waits as after a jump, or until the entries from before its start are certainly that old.
+fn may_trust_clocks(keep_s: u64, uptime: Duration, has_witness: bool) -> bool {
+    keep_s == 0 || has_witness && uptime >= JUMP_ACCEPTED.min(Duration::from_secs(keep_s))
+}
+
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     // Passes one after the other that found room scarce. Each has things kept for half as long as the one before.
     let mut scarce = 0;
     let clock = namenode.consensus.clock();
-    let mut expiry = Expiry { trusted: clock.agreed(), at: Moment::now() };
+    let started = Moment::now();
+    let mut expiry = Expiry { trusted: clock.agreed(), at: started };
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -63,7 +70,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             _ => scarce = 0,
         }
         namenode.trash_is_short.store(scarce > 0, Ordering::Relaxed);
-        if let Err(error) = pass(&namenode, now, scarce, &shutdown).await {
+        if let Err(error) = pass(&namenode, now, Moment::now().since(started), scarce, &shutdown).await {
             super::log_retry("cannot purge the trash", &error);
         }
     }
@@ -82,11 +89,14 @@ fn is_room_scarce(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
 async fn pass(
     namenode: &Arc<Namenode>,
     now: Timestamp,
+    uptime: Duration,
     halved: u32,
     shutdown: &CancellationToken,
 ) -> Result<(), WireError> {
     let mut early = EarlyPurge::default();
-    if let Some(row) = namenode.read(rows::trash)?.filter(|row| row.directory.is_some()) {
+    if let Some(row) = namenode.read(rows::trash)?.filter(|row| row.directory.is_some())
+        && (halved > 0 || may_trust_clocks(row.wanted.keep_s, uptime, namenode.consensus.clock().has_witness()))
+    {
         let (keep_s, kept_s) = (row.wanted.keep_s, row.wanted.keep_s >> halved);
         // Every entry has rows, so any purge helps a namenode that is short of space.
         let takes_all = halved == 0 || namenode.process.reserve.is_short();
@@ -129,5 +139,16 @@ mod tests {
         assert_eq!(now(1090, 90), 1090);
         assert_eq!(now(1120 + 3 * DAY, 120), 1120);
         assert_eq!(now(1120 + 4 * DAY, 120 + DAY), 1120 + 4 * DAY);
+    }
+
+    #[test]
+    fn after_a_start_nothing_expires_for_the_retention_time_or_a_day_nor_without_a_datanode() {
+        let trusts = |keep_h: u64, uptime_h: u64, has_witness| {
+            may_trust_clocks(keep_h * 3600, Duration::from_secs(uptime_h * 3600), has_witness)
+        };
+        assert_eq!([trusts(2, 1, true), trusts(2, 2, true)], [false, true]);
+        assert_eq!([trusts(168, 23, true), trusts(168, 24, true)], [false, true]);
+        assert!(!trusts(2, 1000, false));
+        assert!(trusts(0, 0, false), "a trash that is turned off is emptied");
     }
 }
