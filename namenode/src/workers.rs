@@ -14,6 +14,7 @@ mod keys;
 mod knock;
 mod lifecycle;
 mod losses;
+mod peer_space;
 mod reclaim;
 mod reign;
 mod removal;
@@ -74,6 +75,7 @@ pub fn start(
     workers.spawn(driver::run::<snapshots::Sweeper>(namenode.clone(), shutdown.clone()));
     workers.spawn(backups::run(namenode.clone(), shutdown.clone()));
     workers.spawn(group::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<peer_space::PeerSpace>(namenode.clone(), shutdown.clone()));
     workers.spawn(room::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<keys::Keys>(namenode.clone(), shutdown.clone()));
     workers.spawn(crate::audit::run(namenode.clone(), shutdown.clone()));

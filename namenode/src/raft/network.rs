@@ -61,6 +61,8 @@ pub enum RaftRequest {
     },
     /// Asks for the version number of the receiver's program.
     Version,
+    /// Asks whether the receiver's disk is nearly full.
+    Space,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -72,6 +74,7 @@ pub enum RaftReply {
     Standing,
     PreVote { agreed: bool },
     Version(String),
+    Space { is_short: bool },
 }
 
 /// One request to the node, on the connection there is.
@@ -348,6 +351,7 @@ impl RaftServer {
                 Ok(RaftReply::Presence(Box::new(self.presences.meet(peer, said, &opinion))))
             }
             RaftRequest::Version => Ok(RaftReply::Version(dfs_proto::version::PROGRAM.to_owned())),
+            RaftRequest::Space => Ok(RaftReply::Space { is_short: self.presences.is_short_of_space() }),
             RaftRequest::Stand { term } => {
                 let followed = {
                     let standing = self.standing.borrow();

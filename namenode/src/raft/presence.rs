@@ -200,6 +200,8 @@ struct Known {
     /// What each said last, and when.
     said: BTreeMap<u64, (Presence, Instant)>,
     floor: Option<LogId>,
+    /// This namenode's disk is nearly full.
+    is_short_of_space: bool,
 }
 
 impl Presences {
@@ -234,6 +236,14 @@ impl Presences {
     pub fn said(&self, node: u64) -> Option<Presence> {
         let known = self.0.known.lock();
         known.said.get(&node).filter(|(_, at)| at.elapsed() < 4 * PERIOD).map(|(said, _)| said.clone())
+    }
+
+    pub fn is_short_of_space(&self) -> bool {
+        self.0.known.lock().is_short_of_space
+    }
+
+    pub fn set_short_of_space(&self, is_short: bool) {
+        self.0.known.lock().is_short_of_space = is_short;
     }
 
     pub fn own(&self) -> &Own {

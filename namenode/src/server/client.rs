@@ -344,13 +344,10 @@ fn told(
     Ok(Some(all))
 }
 
-/// Refuses what makes the state grow while this namenode's disk is nearly full. What was begun is finished, and
+/// Refuses what makes the state grow while a namenode's disk is nearly full. What was begun is finished, and
 /// whatever may make room goes on.
 fn require_room(namenode: &Namenode, grows: bool) -> Result<(), WireError> {
-    match grows && namenode.process.reserve.is_short() {
-        true => Err(WireError::new(ErrorKind::NoSpace, "the leader namenode's disk is nearly full")),
-        false => Ok(()),
-    }
+    if grows { namenode.process.reserve.admit_growth() } else { Ok(()) }
 }
 
 /// Answers a read from rows that hold everything committed before it came.

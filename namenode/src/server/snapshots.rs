@@ -16,9 +16,7 @@ use crate::namenode::Namenode;
 /// `Exists` for a name that another snapshot has, `Unavailable` while another one is being taken.
 pub async fn take(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<AdminReply, WireError> {
     namenode.leading()?;
-    if namenode.process.reserve.is_short() {
-        return Err(WireError::new(ErrorKind::NoSpace, "the leader namenode's disk is nearly full"));
-    }
+    namenode.process.reserve.admit_growth()?;
     namenode.read_barrier().await?;
     let taken = |view: &dyn View| Ok(rows::snapshot_of(view, &name, mark)?.map(|row| row.late));
     if namenode.read(taken)?.is_none() {

@@ -27,7 +27,8 @@ pub async fn reserve(
     let accepting =
         || capacity.nodes.iter().map(|(view, _)| view).filter(|view| view.liveness == Liveness::Live && view.writable);
     let with_space = accepting().filter(|view| view.roomiest_bytes >= u64::from(CHUNK_MAX)).count();
-    let is_full = namenode.process.reserve.is_short() || with_space < required && accepting().count() >= required;
+    let is_full =
+        namenode.process.reserve.admit_growth().is_err() || with_space < required && accepting().count() >= required;
     if is_full {
         request.wanted_bytes = 0;
     }
@@ -66,7 +67,7 @@ pub fn stat_fs(namenode: &Namenode, view: &dyn View) -> Result<StatFs, Fault> {
         rows::config(view)?.map_or((1, 1), |config| (config.default_replication, config.min_copies));
     let writable =
         writable_bytes(accepting.map(|node| node.free_bytes).collect(), replication.into(), min_copies.into());
-    stat.free_bytes = if namenode.process.reserve.is_short() { 0 } else { stat.free_bytes.min(writable) };
+    stat.free_bytes = if namenode.process.reserve.admit_growth().is_err() { 0 } else { stat.free_bytes.min(writable) };
     Ok(stat)
 }
 

@@ -9,8 +9,9 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dfs_proto::NodeId;
 use dfs_proto::msg::admin::NamenodeDisk;
+use dfs_proto::{ErrorKind, NodeId, WireError};
+use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 use tracing::{error, info};
@@ -29,6 +30,8 @@ const HEADROOM_PART_OF_DISK: u64 = 5;
 pub struct Reserve {
     dir: PathBuf,
     short: AtomicBool,
+    /// The name of another namenode whose disk is nearly full.
+    short_peer: Mutex<Option<String>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,10 +60,24 @@ fn lacks_headroom(free: u64, total: u64, was_short: bool) -> bool {
 impl Reserve {
     /// In a namenode's data folder. `look` takes it.
     pub fn of(dir: &Path) -> Reserve {
-        Reserve { dir: dir.to_owned(), short: AtomicBool::new(false) }
+        Reserve { dir: dir.to_owned(), short: AtomicBool::new(false), short_peer: Mutex::default() }
     }
 
-    /// Whether what makes the state grow is to be refused.
+    pub fn set_short_peer(&self, name: Option<String>) {
+        *self.short_peer.lock() = name;
+    }
+
+    /// Refuses to add metadata while the disk of any namenode is nearly full.
+    pub fn admit_growth(&self) -> Result<(), WireError> {
+        let message = match &*self.short_peer.lock() {
+            _ if self.is_short() => "the leader namenode's disk is nearly full".to_owned(),
+            Some(name) => format!("the disk of namenode {name} is nearly full"),
+            None => return Ok(()),
+        };
+        Err(WireError::new(ErrorKind::NoSpace, message))
+    }
+
+    /// Whether this namenode's own disk is nearly full.
     pub fn is_short(&self) -> bool {
         self.short.load(Ordering::Relaxed)
     }

@@ -21,6 +21,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         {
             warn!(%error, "cannot reserve emergency disk space");
         }
+        namenode.consensus.set_short_of_space(namenode.process.reserve.is_short());
         failed = matches!(looked, Ok(Err(_)));
         tokio::select! {
             () = shutdown.cancelled() => return,

@@ -169,7 +169,7 @@ pub struct NamenodeDisk {
     pub path: String,
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// There is so little left that the namenode, if it leads, refuses what makes the state grow.
+    /// There is so little left that the leader refuses what makes the state grow.
     pub full: bool,
 }
 

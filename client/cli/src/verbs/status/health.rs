@@ -106,7 +106,9 @@ impl Health {
             let percent = disk.free_bytes / (disk.total_bytes / 100).max(1);
             if disk.full && leader == Some(disk.node) {
                 self.err(format!("disk of {name}, the leader, is full: nothing can be created"), command);
-            } else if disk.full || (percent < FREE_PERCENT_MIN && disk.free_bytes < NAMENODE_FREE_MIN) {
+            } else if disk.full {
+                self.err(format!("disk of {name} is full: nothing can be created while {name} runs"), command);
+            } else if percent < FREE_PERCENT_MIN && disk.free_bytes < NAMENODE_FREE_MIN {
                 let left = units::human(disk.free_bytes);
                 self.warn(format!("disk of {name} is nearly full: {left} left"), command);
             }

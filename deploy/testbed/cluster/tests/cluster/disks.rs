@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dfs_cluster::fault::disk;
+use dfs_cluster::fault::{disk, poll_until};
 use dfs_cluster::{Verdict, check_at_rest, digest_file};
 use dfs_proto::limits::RESERVE_SHARE;
 use serde_json::Value;
@@ -95,6 +95,34 @@ fn a_namenode_whose_disk_is_full_says_so_and_makes_nothing_new_until_it_has_room
     fs::remove_file(&fill).unwrap();
     wait_for_health(&bed, "HEALTH_OK");
     fs::create_dir(bed.mount().join("dir")).unwrap();
+}
+
+#[test]
+fn the_metadata_does_not_grow_while_a_running_follower_has_a_full_disk() {
+    let bed = Bed::start(3, 1, &["--fs", "xfs:400M"]);
+    bed.cluster.run(["mkdir", "/old"]).unwrap();
+    let leader = bed.cluster.leader(DEADLINE).unwrap();
+    let follower = bed.cluster.namenodes().into_iter().find(|name| *name != leader).unwrap();
+    let mut paths = (0..).map(|number| format!("/new{number}"));
+    let mut wait_until_refused = |wanted: bool| {
+        let is_as_wanted = || match bed.cluster.run(["mkdir", &paths.next().unwrap()]) {
+            Ok(_) => Ok(!wanted),
+            Err(error) => Ok(wanted && format!("{error:#}").contains("nearly full")),
+        };
+        poll_until(DEADLINE, &format!("mkdir is refused: {wanted}"), is_as_wanted).unwrap();
+    };
+    let full = disk::fill(&bed.cluster, &follower).unwrap();
+    wait_until_refused(true);
+    wait_for_health(&bed, "HEALTH_ERR");
+    bed.cluster.run(["rm", "-r", "/old"]).unwrap();
+    full.undo().unwrap();
+    wait_until_refused(false);
+    assert!(bed.cluster.is_running(&follower));
+
+    let _full = disk::fill(&bed.cluster, &follower).unwrap();
+    wait_until_refused(true);
+    bed.cluster.kill(&follower).unwrap();
+    wait_until_refused(false);
 }
 
 fn wait_for_health(bed: &Bed, wanted: &str) {

@@ -97,7 +97,7 @@ fn a_namenode_s_disk_warns_before_it_is_full_and_is_an_error_where_it_stops_all(
     assert_eq!(judged(2, 8 << 40, 5 << 30, false).0, Word::Ok, "a small part of a large disk");
     let nearly = "disk of nn2 is nearly full: 1.0 GiB left -> df -h /meta";
     assert_eq!(judged(2, 100 << 30, 1 << 30, false), (Word::Warn, nearly.to_owned()));
-    assert_eq!(judged(2, 100 << 30, 0, true).0, Word::Warn, "the others go on");
+    assert_eq!(judged(2, 100 << 30, 0, true).0, Word::Err, "a follower");
     let (word, said) = judged(1, 100 << 30, 0, true);
     assert_eq!(word, Word::Err);
     assert!(said.contains("nn1, the leader, is full"), "{said}");
