@@ -62,8 +62,8 @@ pub struct RegistersReport {
     /// Calls that failed.
     pub errors: Vec<String>,
     /// Reads of a name that ended with ESTALE: the link had been replaced between the kernel's look-up and its read,
-    /// and again when it tried once more. They say nothing about the value, and are counted apart from errors: a local
-    /// file system does not do this, and SEMANTICS.md does not say that the mount may.
+    /// and again when it tried once more. They say nothing about the value, and are counted apart from errors:
+    /// SEMANTICS.md allows this for a call that is delayed for more than a second.
     pub outrun: u64,
     /// How long each acknowledged write took, the longest last.
     pub writes: Vec<Duration>,
