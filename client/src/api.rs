@@ -11,6 +11,7 @@ pub(crate) mod file;
 mod kernel_cache;
 pub(crate) mod keys;
 pub(crate) mod leases;
+pub(crate) mod listing;
 mod locations;
 pub(crate) mod locks;
 pub(crate) mod losses;

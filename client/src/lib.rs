@@ -114,6 +114,9 @@ pub mod admin {
 /// For the other crates of dfs. Not a stable interface.
 #[doc(hidden)]
 pub mod internal {
+    pub use dfs_meta::internal::AccessAcl;
+
+    pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
     pub use crate::engine::loss::MountInfo;
 }

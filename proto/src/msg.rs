@@ -12,6 +12,8 @@ pub mod diagnose;
 pub mod gateway;
 pub mod group;
 pub mod keys;
+#[doc(hidden)]
+pub mod listing;
 pub mod meta;
 pub mod node;
 pub mod pages;

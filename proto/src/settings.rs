@@ -20,6 +20,8 @@ pub enum Setting {
     MinCopies,
     /// The rule that chooses the datanodes of new chunks, as its position in `Rule::ALL`.
     Placement,
+    /// Whether an S3 gateway creates buckets that only their owner can access.
+    S3PrivateBuckets,
 }
 
 impl Setting {
@@ -33,6 +35,7 @@ impl Setting {
         Setting::Repair(RepairLimit::Drops),
         Setting::Repair(RepairLimit::GraceSeconds),
         Setting::Repair(RepairLimit::Moves),
+        Setting::S3PrivateBuckets,
     ];
 
     /// The key on the command line and in the state. It never changes.
@@ -43,13 +46,14 @@ impl Setting {
             Setting::Replication => "replication",
             Setting::MinCopies => "min-copies",
             Setting::Placement => "placement",
+            Setting::S3PrivateBuckets => "s3-private-buckets",
         }
     }
 
     /// The value until one is stored. It preserves the behaviour of releases without the setting.
     pub fn unset_value(self) -> u64 {
         match self {
-            Setting::DirectoryDelegations => 0,
+            Setting::DirectoryDelegations | Setting::S3PrivateBuckets => 0,
             Setting::Repair(_) => 0,
             Setting::Replication => 3,
             Setting::MinCopies => 2,
@@ -60,7 +64,7 @@ impl Setting {
     /// The value that a new cluster stores.
     pub fn initial_value(self) -> u64 {
         match self {
-            Setting::DirectoryDelegations => 1,
+            Setting::DirectoryDelegations | Setting::S3PrivateBuckets => 1,
             Setting::Repair(_) => 0,
             Setting::Replication | Setting::MinCopies => self.unset_value(),
             Setting::Placement => 0,
@@ -75,7 +79,7 @@ impl Setting {
     /// Whether the setting can have this value.
     pub fn allows(self, value: u64) -> bool {
         match self {
-            Setting::DirectoryDelegations => value <= 1,
+            Setting::DirectoryDelegations | Setting::S3PrivateBuckets => value <= 1,
             Setting::Repair(limit) => value <= limit.max(),
             Setting::Replication | Setting::MinCopies => (1..=u64::from(REPLICATION_MAX)).contains(&value),
             Setting::Placement => Rule::from_value(value).is_some(),
@@ -85,9 +89,11 @@ impl Setting {
     /// Parses a value as an administrator types it. The error names the valid values.
     pub fn parse(self, text: &str) -> Result<u64, String> {
         match (self, text.to_ascii_lowercase().as_str()) {
-            (Setting::DirectoryDelegations, "on" | "true") => Ok(1),
-            (Setting::DirectoryDelegations, "off" | "false") => Ok(0),
-            (Setting::DirectoryDelegations, _) => Err(format!("{} must be `on` or `off`", self.key())),
+            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets, "on" | "true") => Ok(1),
+            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets, "off" | "false") => Ok(0),
+            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets, _) => {
+                Err(format!("{} must be `on` or `off`", self.key()))
+            }
             (Setting::Repair(limit), text) => limit.parse(text),
             (Setting::Replication | Setting::MinCopies, text) => {
                 let value = text.parse().ok().filter(|value| self.allows(*value));
@@ -100,7 +106,9 @@ impl Setting {
     /// Formats a value so that `parse` accepts it.
     pub fn format(self, value: u64) -> String {
         match self {
-            Setting::DirectoryDelegations => if value == 0 { "off" } else { "on" }.to_owned(),
+            Setting::DirectoryDelegations | Setting::S3PrivateBuckets => {
+                if value == 0 { "off" } else { "on" }.to_owned()
+            }
             Setting::Repair(_) => RepairLimit::format(value),
             Setting::Replication | Setting::MinCopies => value.to_string(),
             Setting::Placement => Rule::from_value(value).unwrap_or_default().to_string(),

@@ -2,9 +2,11 @@
 
 pub use crate::inspect::query::domains::with_paths;
 pub use crate::inspect::query::fullest::fullest_quotas;
+pub use crate::inspect::query::keys::walk;
 pub use crate::inspect::query::{needs_grace, reserved_by};
 pub use crate::machine::effects::Effects;
 pub use crate::machine::scope::screen::{require_unreserved, screen};
+pub use crate::state::acl::access::AccessAcl;
 pub use crate::state::rows::grown;
 
 /// Which chunks must exist, and the decisions of the workers that follow from it.

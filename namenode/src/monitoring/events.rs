@@ -54,7 +54,7 @@ fn of_query(query: &Query) -> &'static Operation {
         Query::Lookup { .. } | Query::Resolve { .. } => op!("lookup"),
         Query::GetAttr { .. } => op!("getattr"),
         Query::ReadLink { .. } => op!("readlink"),
-        Query::ReadDir { .. } | Query::ListNames { .. } => op!("readdir"),
+        Query::ReadDir { .. } | Query::ListNames { .. } | Query::ListKeys { .. } => op!("readdir"),
         Query::Summarize { .. } => op!("summarize"),
         Query::Removing { .. } => op!("remove_tree"),
         Query::Lease { .. } => op!("lease"),

@@ -464,6 +464,7 @@ async fn read(
             | Query::OpenAhead { .. }
             | Query::StatFs
             | Query::ListNames { .. }
+            | Query::ListKeys { .. }
             | Query::Summarize { .. }
             | Query::Locations { .. }
             | Query::ListXattrs { .. }

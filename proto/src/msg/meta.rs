@@ -15,6 +15,7 @@ use crate::msg::delegation::{Delegation, DelegationRequest, EarlierFiles};
 use crate::msg::gateway::{
     Condition, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
+use crate::msg::listing::{KeyListing, KeyPage};
 use crate::msg::policy::{Allowance, Governance};
 use crate::msg::stripes::StripeTicket;
 use crate::msg::write_behind::{LossReport, SpaceReply, SpaceRequest};
@@ -651,6 +652,8 @@ pub enum Query {
     Allowance { inode: InodeId },
     /// The quotas and the policy that apply to an inode. Recalls no delegation. Answer: `Governance`.
     Governance { inode: InodeId },
+    /// A bounded part of the tree `inode`, in the order of whole paths. Answer: `Keys`.
+    ListKeys { inode: InodeId, listing: Box<KeyListing> },
 }
 
 impl Query {
@@ -671,6 +674,7 @@ impl Query {
             | Query::Hashes { inode }
             | Query::Resolve { start: inode, .. }
             | Query::ListNames { inode, .. }
+            | Query::ListKeys { inode, .. }
             | Query::Summarize { inode, .. }
             | Query::Lease { inode }
             | Query::Locations { inode, .. }
@@ -721,6 +725,7 @@ pub enum Answer {
     },
     Allowance(Allowance),
     Governance(Governance),
+    Keys(KeyPage),
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -34,7 +34,9 @@ Settings:
   repair-grace-seconds    auto (300) or 1 to 86400. Time from a datanode's
                           clean shutdown until its replicas are copied.
   balance-moves           auto or 1 to 16. Balancing copies of a datanode at a
-                          time."
+                          time.
+  s3-private-buckets      on or off. Only its owner can access a new S3 bucket.
+                          On for new clusters, off for upgraded ones."
 )]
 pub struct Args {
     #[command(subcommand)]

@@ -3,6 +3,7 @@
 pub mod domains;
 pub mod fullest;
 mod handles;
+pub(crate) mod keys;
 mod locate;
 mod locations;
 mod paths;
@@ -100,8 +101,9 @@ fn dispatch(
         // These handle snapshots themselves, because they can pass from the present tree into one.
         Query::Resolve { start, names, xattr } => paths::resolve(view, asker, *start, names, xattr.as_ref()),
         Query::ListNames { inode, after, prefix, limit, xattr } => {
-            paths::list(view, asker, *inode, (after, prefix), *limit, xattr.as_ref())
+            paths::list(view, asker, *inode, (after, prefix), *limit, xattr.as_ref()).map(Answer::Names)
         }
+        Query::ListKeys { inode, listing } => keys::list(view, asker, *inode, listing),
         Query::Summarize { inode, rest, removal } => summary::part(view, asker, *inode, rest, *removal),
         Query::Locations { inode, offset, len } => locations::answer(view, asker, nodes, *inode, *offset, *len),
         Query::Lease { inode } => Ok(Answer::Lease {

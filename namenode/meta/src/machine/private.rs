@@ -156,6 +156,7 @@ pub fn reached(answer: &Answer) -> Vec<InodeId> {
     match answer {
         Answer::Resolved { resolved, .. } => resolved.attrs.iter().map(|attr| attr.inode).collect(),
         Answer::Names(page) => page.entries.iter().map(|entry| entry.attr.inode).collect(),
+        Answer::Keys(page) => page.delegated.clone(),
         Answer::Summary(part) => part.delegated.clone(),
         _ => Vec::new(),
     }

@@ -3,6 +3,8 @@
 //! The rules are Linux's to the letter, because the kernel of a mount decides by the same lists: where the two
 //! differed, one of them would refuse what the other promised.
 
+pub(crate) mod access;
+
 use dfs_proto::limits::ACL_MAX;
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_proto::{Caller, ErrorKind, InodeId, WireError, XattrName, XattrValue};

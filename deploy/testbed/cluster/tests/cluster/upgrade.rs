@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use dfs_client::ClusterConfig;
+use dfs_client::{ClusterConfig, Dfs, Options, XattrName};
 use dfs_cluster::Cluster;
 use dfs_cluster::fixture::Fixture;
 use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
 use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::release::Release;
@@ -27,6 +28,19 @@ fn ask_as_previous(cluster: &Cluster, request: &MetaRequest) -> Result<MetaReply
         let connection = Endpoint::client(&tls)?.connect(&target).await?;
         assert_eq!(connection.release(), Release::Previous);
         dfs_rpc::call(&connection, request, Duration::from_secs(30)).await
+    })
+}
+
+/// The keys below `/folder`, as the S3 gateway lists them.
+fn keys(cluster: &Cluster) -> Vec<String> {
+    let (range, xattr) = (KeyRange::default(), XattrName::new("user.unset").unwrap());
+    let listing = KeyListing { range, cursor: vec![], limit: 1000, xattr, listed_mark: vec![], unlisted_mark: vec![] };
+    Runtime::new().unwrap().block_on(async {
+        let dfs = Dfs::connect(&ClusterConfig::load(&cluster.config()).unwrap(), Options::default()).await.unwrap();
+        let start = (dfs.resolve(&Caller::ROOT, "/folder").await.unwrap(), None);
+        let page = dfs_client::internal::list_keys(&dfs, &Caller::ROOT, &start, &listing).await.unwrap();
+        dfs.shutdown().await.unwrap();
+        page.items.into_iter().map(|(key, _)| key).collect()
     })
 }
 
@@ -53,6 +67,9 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     // The features of the previous release stay on.
     cluster.run(["config", "set", "repair-copies", "3"]).unwrap();
     cluster.run(["quota", "set", "/folder", "--bytes", "1G"]).unwrap();
+    cluster.run(["mkdir", "-p", "/folder/nested/empty"]).unwrap();
+    let listed_by_the_client = keys(&cluster);
+    assert!(listed_by_the_client.contains(&"nested/empty/".to_owned()), "{listed_by_the_client:?}");
     let finalize = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Finalize));
     let refusal = ask_as_previous(&cluster, &finalize).unwrap_err();
     assert_eq!(refusal.kind(), ErrorKind::NotSupported);
@@ -72,6 +89,8 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], true);
     assert_eq!(backup_version(), STATE_VERSION);
     new_feature().unwrap();
+    assert_eq!(keys(&cluster), listed_by_the_client);
+    assert_eq!(cluster.run(["config", "get", "s3-private-buckets"]).unwrap().trim(), "off");
     let refusal = ask_as_previous(&cluster, &open).unwrap_err();
     assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
     cluster.run(["namenode", "hash"]).unwrap();

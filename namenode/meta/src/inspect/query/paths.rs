@@ -50,7 +50,7 @@ pub(super) fn list(
     (after, prefix): (&[u8], &[u8]),
     limit: u32,
     xattr: Option<&XattrName>,
-) -> Result<Answer, Failure> {
+) -> Result<NamePage, Failure> {
     let limit = limit.clamp(1, READDIR_PAGE_MAX) as usize;
     let listed = past::within(view, inode, |view, inode| {
         permission::require(view, inode, &tree::directory(view, inode)?, asker.caller, READ | EXECUTE)?;
@@ -66,7 +66,7 @@ pub(super) fn list(
             break;
         }
     }
-    Ok(Answer::Names(NamePage { end: entries.len() == count, entries }))
+    Ok(NamePage { end: entries.len() == count, entries })
 }
 
 /// The row of an inode of the present tree or of a snapshot.
@@ -79,7 +79,7 @@ pub(super) fn seen_from(directory: InodeId, entry: InodeId) -> InodeId {
     directory.snapshot().map_or(entry, |(snapshot, _)| entry.in_snapshot(snapshot))
 }
 
-fn readable_xattr(
+pub(super) fn readable_xattr(
     view: &dyn View,
     asker: &Asker<'_>,
     inode: InodeId,

@@ -87,6 +87,7 @@ pub(super) fn answer(
         }
         Query::Resolve { .. }
         | Query::ListNames { .. }
+        | Query::ListKeys { .. }
         | Query::Summarize { .. }
         | Query::Lease { .. }
         | Query::Allowance { .. }

@@ -86,6 +86,7 @@ impl Needs {
             | Query::OpenAhead { inode, .. }
             | Query::Resolve { start: inode, .. }
             | Query::ListNames { inode, .. }
+            | Query::ListKeys { inode, .. }
             | Query::Lease { inode }
             | Query::Locations { inode, .. }
             | Query::Governance { inode }

@@ -11,6 +11,7 @@ use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::gateway::{Condition, LeaseChange, NewFile, Unvisited};
 use dfs_proto::msg::group::{GroupRequest, NamenodeAddr};
 use dfs_proto::msg::keys::{KeyInfo, KeyRequest, Renewal, Scope};
+use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{
     FileCommit, FileRead, LockClaim, LockMode, LockOwner, LockRange, LockSpace, MetaRequest, NewNode, Op, Query,
     RenameMode, Step,
@@ -297,6 +298,10 @@ fn queries(Scene { at, home, snapshots, past_root, .. }: &Scene) -> Rows<Query> 
         Snapshots: ListNames { inode: snapshots, after: Vec::new(), prefix: Vec::new(), limit: 9, xattr: None },
         Secret: ListNames { inode: directory, after: Vec::new(), prefix: Vec::new(), limit: 9, xattr: Some(secret()) },
         Secret: ListNames { inode: snapshots, after: Vec::new(), prefix: Vec::new(), limit: 9, xattr: Some(secret()) },
+        Reads: ListKeys { inode: directory, listing: all_keys(XattrName::new("user.test").unwrap()) },
+        Snapshots: ListKeys { inode: snapshots, listing: all_keys(XattrName::new("user.test").unwrap()) },
+        Secret: ListKeys { inode: directory, listing: all_keys(secret()) },
+        Secret: ListKeys { inode: snapshots, listing: all_keys(secret()) },
         Reads: Summarize { inode: directory, rest: Vec::new(), removal: false },
         Reads: Summarize { inode: home.directory, rest: vec![Unvisited { directory, after: 0 }], removal: false },
         Snapshots: Summarize { inode: snapshots, rest: Vec::new(), removal: false },
@@ -305,6 +310,11 @@ fn queries(Scene { at, home, snapshots, past_root, .. }: &Scene) -> Rows<Query> 
         Any: Removing { top: InodeId::LAST },
         Any: Allowance { inode },
     }
+}
+
+fn all_keys(xattr: XattrName) -> Box<KeyListing> {
+    let (range, cursor) = (KeyRange::default(), Vec::new());
+    Box::new(KeyListing { range, cursor, limit: 99, xattr, listed_mark: Vec::new(), unlisted_mark: Vec::new() })
 }
 
 fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
