@@ -1,162 +1,213 @@
-//! One request on its way through s3s: the checks before it, its body, and the corrections to its response.
+//! The stages of one request: its address, its signature, its operation and the corrections to its response.
+//!
+//! A request passes through s3s twice, first for its signature and then for its operation. In between, the gateway can
+//! change what the client has signed: the form of the address, the headers and the XML.
+
+pub mod body;
+pub mod head;
+pub mod response;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use bytes::Bytes;
 use dfs_client::Caller;
 use dfs_metrics::Operation;
 use http::request::Parts;
-use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header as names};
-use http_body_util::{BodyExt, StreamBody};
-use hyper::body::{Body as _, Frame, Incoming};
-use parking_lot::Mutex;
-use s3s::service::S3Service;
-use s3s::{Body, StdError};
-use tokio::sync::OwnedSemaphorePermit;
+use http::{Extensions, HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use s3s::auth::SimpleAuth;
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::{Body, StdError, TrailingHeaders};
 
-use crate::checksum::{Claims, Digester};
-use crate::chunked::Rechunker;
-use crate::error::{Error, Result};
-use crate::metrics;
-use crate::query::{Query, header};
+use crate::access::GUEST;
+use crate::address::{Address, Domains};
+use crate::admission::budget::Share;
+use crate::admission::signature::{self, Version};
+use crate::admission::verifier::{Verified, Verifier};
+use crate::admission::{Admission, UPLOAD_MEMORY_BYTES, unsigned};
+use crate::error::Result;
+use crate::form::{self, Form};
+use crate::ops::Operations;
+use crate::query::{Query, set};
+use crate::store::Store;
+use crate::{cors, keys, metrics};
 
-/// The URI and the headers together. S3 allows 8 KiB of headers, and an encoded key takes up to 3 KiB.
-const HEAD_BYTES_MAX: usize = 16 << 10;
-/// For the client to send more of a body.
-const BODY_IDLE_DEADLINE: Duration = Duration::from_secs(30);
-pub const BODY_IDLE: &str = "the client sent nothing for 30 s";
+/// A parsed document is larger than its text.
+const MEMORY_PER_DOCUMENT_BYTE: u64 = 8;
 
-/// What the stages of one request tell each other. It travels in the request's extensions.
-#[derive(Default)]
+/// An authenticated request. It travels through s3s in the request's extensions.
 pub struct Call {
+    pub caller: Caller,
+    /// All headers and parameters, including those that s3s does not get.
+    pub headers: HeaderMap,
+    pub query: Query,
+    pub trailers: Option<TrailingHeaders>,
     pub operation: OnceLock<&'static Operation>,
-    /// The access key's user, and the memory for the body.
-    pub admitted: OnceLock<(Caller, OwnedSemaphorePermit)>,
-    /// s3s has parsed the request and called the operation.
-    started: AtomicBool,
-    body_ended: AtomicBool,
-    /// For the body of a batch delete, which s3s parses without verifying its checksums.
-    xml: Mutex<Option<(Claims, Digester)>>,
+    /// For the body.
+    pub memory: OnceLock<Share>,
 }
 
 impl Call {
     pub fn of(extensions: &Extensions) -> Result<Arc<Call>> {
         extensions.get().cloned().ok_or_else(|| refuse!(InternalError, "The request has lost its context."))
     }
-
-    /// Returns the user for whom the operation runs.
-    pub fn start(&self) -> Result<Caller> {
-        self.started.store(true, Ordering::Relaxed);
-        let xml = self.xml.lock().take();
-        if let Some((claims, digester)) = xml {
-            claims.verify(&digester.finish(), &HeaderMap::new())?;
-        }
-        let admitted = self.admitted.get().ok_or_else(|| refuse!(AccessDenied, "The request is not signed."))?;
-        Ok(admitted.0.clone())
-    }
 }
 
-pub async fn answer(service: S3Service, region: HeaderValue, request: Request<Incoming>) -> Response<Body> {
-    let (began, call) = (Instant::now(), Arc::new(Call::default()));
-    let (head, body) = request.into_parts();
-    let (method, path) = (head.method.clone(), head.uri.path().to_owned());
-    let mut response = forward(&service, &call, head, body).await.unwrap_or_else(error_response);
-    if method == Method::HEAD && response.status() == StatusCode::OK && response.headers().contains_key("content-range")
-    {
-        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-    }
-    let (status, headers) = (response.status(), response.headers_mut());
-    headers.insert("x-amz-bucket-region", region);
-    headers.insert("x-amz-request-id", rand::random::<u64>().into());
-    if !status.is_success() && !call.body_ended.load(Ordering::Relaxed) {
-        headers.insert(names::CONNECTION, HeaderValue::from_static("close"));
-    }
-    if status == StatusCode::FORBIDDEN {
-        metrics::DENIED.increment(1);
-    }
-    let failed = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED;
-    let operation = call.operation.get().copied().unwrap_or(&metrics::OTHER);
-    let uid = call.admitted.get().map(|(caller, _)| caller.uid);
-    dfs_metrics::finish!(operation, began.elapsed(), failed, status = status.as_u16(), uid, path);
-    response
+/// What the stages have found out, even if a later one fails.
+#[derive(Default)]
+struct Progress {
+    cors: HeaderMap,
+    operation: Option<&'static Operation>,
+    /// The user's ID, and its share of the running requests.
+    user: Option<(u32, Share)>,
 }
 
-pub fn error_response(error: Error) -> Response<Body> {
-    error.0.to_http_response().unwrap_or_else(|_| {
-        let mut response = Response::new(Body::empty());
-        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-        response
-    })
+pub struct Gateway {
+    store: Store,
+    domains: Domains,
+    keys: Arc<keys::Cache>,
+    verifier: Verifier,
+    admission: Admission,
+    operations: S3Service,
 }
 
-async fn forward(service: &S3Service, call: &Arc<Call>, mut head: Parts, body: Incoming) -> Result<Response<Body>> {
-    call.body_ended.store(body.is_end_stream(), Ordering::Relaxed);
-    let headers_len: usize = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    if headers_len + head.uri.path_and_query().map_or(0, |path| path.as_str().len()) > HEAD_BYTES_MAX {
-        return Err(refuse!(RequestHeaderSectionTooLarge, "The URI and the headers are larger than 16 KiB."));
-    }
-    if head.method == Method::POST {
-        // s3s would hold the whole file in memory, even without a signature.
-        if header(&head.headers, "content-type").is_some_and(|kind| kind.to_lowercase().contains("multipart/form-data"))
-        {
-            return Err(refuse!(NotImplemented, "Uploads by HTML form are not supported; use a presigned PUT."));
-        }
-        if Query::of(&head.uri).get("delete").is_some() {
-            let claims = Claims::parse(&head.headers, None)?;
-            let digester = Digester::new(claims.algorithm);
-            *call.xml.lock() = Some((claims, digester));
+impl Gateway {
+    pub fn new(store: Store, domains: Domains) -> Gateway {
+        let (keys, admission) = (Arc::new(keys::Cache::new(store.dfs.clone())), Admission::new(store.clone()));
+        let mut operations = S3ServiceBuilder::new(Operations(store.clone()));
+        // s3s checks access only if it has a source of secrets. This one is empty, because it never sees a signature.
+        operations.set_auth(SimpleAuth::new());
+        operations.set_access(admission.clone());
+        Gateway {
+            store,
+            domains,
+            verifier: Verifier::new(keys.clone()),
+            keys,
+            admission,
+            operations: operations.build(),
         }
     }
-    let body = if body.is_end_stream() { Body::empty() } else { watched(call.clone(), &head.headers, body) };
-    head.extensions.insert(call.clone());
-    let response = service.call(Request::from_parts(head, body)).await;
-    let response = response.map_err(|error| refuse!(InternalError, "{}", StdError::from(error)))?;
-    // s3s reports every failure to read an XML body as its own fault.
-    let was_reading = call.admitted.get().is_some() && !call.started.load(Ordering::Relaxed);
-    if was_reading && response.status() == StatusCode::INTERNAL_SERVER_ERROR {
-        return Err(refuse!(IncompleteBody, "The body is incomplete or does not match x-amz-content-sha256."));
-    }
-    Ok(response)
-}
 
-struct Watched {
-    call: Arc<Call>,
-    body: Incoming,
-    chunks: Option<Rechunker>,
-}
-
-/// The body with a deadline for each read and with chunks of bounded size.
-fn watched(call: Arc<Call>, headers: &HeaderMap, body: Incoming) -> Body {
-    let streaming = header(headers, "x-amz-content-sha256").and_then(|hash| hash.strip_prefix("STREAMING-"));
-    let chunks = streaming.map(|kind| Rechunker::new(!kind.starts_with("UNSIGNED")));
-    let frames = futures::stream::try_unfold(Watched { call, body, chunks }, |mut watched| async move {
-        let bytes = watched.next().await?;
-        Ok::<_, std::io::Error>(bytes.map(|bytes| (Frame::data(bytes), watched)))
-    });
-    Body::http_body_unsync(StreamBody::new(frames))
-}
-
-impl Watched {
-    async fn next(&mut self) -> std::io::Result<Option<Bytes>> {
-        let frame = tokio::time::timeout(BODY_IDLE_DEADLINE, self.body.frame()).await;
-        let Some(frame) = frame.map_err(|_| std::io::Error::other(BODY_IDLE))? else {
-            self.call.body_ended.store(true, Ordering::Relaxed);
-            return self
-                .chunks
-                .as_ref()
-                .map_or(Ok(()), Rechunker::finish)
-                .map(|()| None)
-                .map_err(std::io::Error::other);
+    pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
+        let (began, mut progress, body_ended) = (Instant::now(), Progress::default(), Arc::new(AtomicBool::new(false)));
+        let (head, body) = request.into_parts();
+        let (method, mut path) = (head.method.clone(), head.uri.path().to_owned());
+        let body = body::watched(body_ended.clone(), &head.headers, body);
+        let served = async {
+            head::check_size(&head.uri, &head.headers)?;
+            let address = self.domains.address(&self.store, &head).await?;
+            path.clone_from(&address.path);
+            self.route(&mut progress, &address, head, body).await
         };
-        let bytes = frame.map_err(std::io::Error::other)?.into_data().unwrap_or_default();
-        if let Some((_, digester)) = &mut *self.call.xml.lock() {
-            digester.update(&bytes);
+        let mut response = served.await.unwrap_or_else(response::of_error);
+        response::correct(&mut response, &method, &self.store.region);
+        let (status, headers) = (response.status(), response.headers_mut());
+        headers.extend(progress.cors);
+        if !status.is_success() && !body_ended.load(Ordering::Relaxed) {
+            set(headers, "connection", "close");
         }
-        match &mut self.chunks {
-            Some(chunks) => chunks.push(&bytes).map(Some).map_err(std::io::Error::other),
-            None => Ok(Some(bytes)),
+        if status == StatusCode::FORBIDDEN {
+            metrics::DENIED.increment(1);
         }
+        let failed = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED;
+        let (operation, (uid, share)) = (progress.operation.unwrap_or(&metrics::OTHER), progress.user.unzip());
+        dfs_metrics::finish!(operation, began.elapsed(), failed, status = status.as_u16(), uid, path);
+        if response.body().bytes().is_some() {
+            return response;
+        }
+        // A download counts as a running request until its body is dropped.
+        let counted = move |error| {
+            let _ = &share;
+            std::io::Error::other(error)
+        };
+        response.map(|body| Body::http_body_unsync(body.map_err(counted)))
+    }
+
+    async fn route(
+        &self,
+        progress: &mut Progress,
+        address: &Address,
+        head: Parts,
+        body: Body,
+    ) -> Result<Response<Body>> {
+        let bucket = address.target.get_bucket_name();
+        let settings = match bucket.filter(|_| head.headers.contains_key("origin")) {
+            Some(bucket) => self.store.recent_settings(bucket).await?,
+            None => None,
+        };
+        let rules = settings.as_ref().map_or(&[][..], |settings| &settings.cors);
+        if head.method == Method::OPTIONS {
+            progress.cors = cors::preflight(rules, &head.headers)?;
+            return Ok(response::with_status(StatusCode::OK));
+        }
+        progress.cors = cors::response_headers(rules, &head.method, &head.headers);
+        if !form::is_form(&head) {
+            return self.authenticate(progress, address, head, body).await;
+        }
+        let bucket = address.target.as_bucket();
+        let bucket = bucket.ok_or_else(|| refuse!(MethodNotAllowed, "A form must be posted to a bucket."))?;
+        let form = Form::read(&self.keys, bucket, &head.headers, body).await?;
+        progress.operation = Some(metrics::operation("PostObject"));
+        progress.user = Some((form.caller.uid, self.admission.count_request(&form.caller)?));
+        let _memory = self.admission.reserve_memory(&form.caller, UPLOAD_MEMORY_BYTES).await?;
+        form.upload(&self.store, bucket, head.uri.path()).await
+    }
+
+    async fn authenticate(
+        &self,
+        progress: &mut Progress,
+        address: &Address,
+        mut head: Parts,
+        body: Body,
+    ) -> Result<Response<Body>> {
+        let query = Query::of(&head.uri);
+        let version = signature::check(&query, &head.headers, jiff::Timestamp::now().as_second())?;
+        // Before the verification, because version 2 signs these parameters only as headers.
+        head::add_from_query(&mut head.headers, &query)?;
+        let (caller, trailers, body) = match version {
+            Version::Unsigned if matches!(head.method, Method::GET | Method::HEAD) => (GUEST.clone(), None, body),
+            Version::Unsigned => return Err(unsigned()),
+            Version::V2 | Version::V4 => {
+                let mut response = self.verifier.verify(version, address, &head, body).await?;
+                let Some(verified) = response.extensions_mut().remove::<Verified>() else { return Ok(response) };
+                (self.keys.require(&verified.access_key).await?.caller.clone(), verified.trailers, response.into_body())
+            }
+        };
+        progress.user = Some((caller.uid, self.admission.count_request(&caller)?));
+        let headers = std::mem::take(&mut head.headers);
+        let call =
+            Arc::new(Call { caller, headers, query, trailers, operation: OnceLock::new(), memory: OnceLock::new() });
+        let response = self.dispatch(&call, address, head, body).await;
+        progress.operation = call.operation.get().copied();
+        response
+    }
+
+    async fn dispatch(
+        &self,
+        call: &Arc<Call>,
+        address: &Address,
+        mut head: Parts,
+        body: Body,
+    ) -> Result<Response<Body>> {
+        let is_upload = head.method == Method::PUT
+            && address.target.as_object().is_some()
+            && call.query.get("acl").or(call.query.get("tagging")).is_none();
+        let body = match head.method {
+            _ if is_upload => body,
+            Method::PUT | Method::POST if body::document_len(&call.headers)? > 0 => {
+                let bytes = MEMORY_PER_DOCUMENT_BYTE * body::document_len(&call.headers)?;
+                let memory = self.admission.reserve_memory(&call.caller, bytes).await?;
+                call.memory.get_or_init(|| memory);
+                body::read_document(call, body).await?
+            }
+            _ => Body::empty(),
+        };
+        head.headers = head::headers_for_s3s(&call.headers);
+        head.uri = head::uri_for_s3s(&address.path, &head.uri)?;
+        head.extensions.insert(call.clone());
+        let response = self.operations.call(Request::from_parts(head, body)).await;
+        response.map_err(|error| refuse!(InternalError, "{}", StdError::from(error)))
     }
 }

@@ -2,11 +2,12 @@
 
 use dfs_client::Condition;
 use http::HeaderMap;
-use s3s::dto::{Timestamp, TimestampFormat};
+use jiff::fmt::rfc2822::DateTimeParser;
+use s3s::dto::Timestamp;
 
 use crate::error::{Error, Result};
 use crate::query::header;
-use crate::record::Object;
+use crate::record::{Object, timestamp};
 
 #[derive(PartialEq, Eq, Debug)]
 pub enum Verdict {
@@ -31,7 +32,7 @@ pub fn names(list: &str, etag: &str) -> bool {
 /// Evaluates the four `if-` headers whose names begin with `prefix`, in the order of RFC 9110.
 pub fn of_read(headers: &HeaderMap, prefix: &str, etag: &str, modified: &Timestamp) -> Verdict {
     let text = |name: &str| header(headers, &format!("{prefix}{name}"));
-    let date = |name: &str| Timestamp::parse(TimestampFormat::HttpDate, text(name)?).ok();
+    let date = |name: &str| parse_date(text(name)?);
     let holds = match text("if-match") {
         Some(list) => names(list, etag),
         None => date("if-unmodified-since").is_none_or(|since| *modified <= since),
@@ -45,6 +46,12 @@ pub fn of_read(headers: &HeaderMap, prefix: &str, etag: &str, modified: &Timesta
         (true, true) => Verdict::NotModified,
         (true, false) => Verdict::Proceed,
     }
+}
+
+/// Also accepts a day with one digit and a numeric zone. RFC 9110 says to ignore a condition with an invalid date.
+fn parse_date(text: &str) -> Option<Timestamp> {
+    let time = DateTimeParser::new().relaxed_weekday(true).parse_timestamp(text).ok()?;
+    Some(timestamp(dfs_client::Timestamp { secs: time.as_second(), nanos: 0 }))
 }
 
 /// Checks a write against the object as it is now. The leader checks the result again when it publishes the new file.
@@ -70,7 +77,7 @@ mod tests {
     #[test]
     fn tags_take_precedence_over_dates() {
         let (before, then) = ("Wed, 31 Dec 2025 23:59:59 GMT", "Thu, 01 Jan 2026 00:00:00 GMT");
-        let modified = Timestamp::parse(TimestampFormat::HttpDate, then).unwrap();
+        let modified = parse_date(then).unwrap();
         let verdict = |pairs: &[(&str, &str)]| of_read(&headers(pairs), "", "e", &modified);
         assert_eq!(verdict(&[("if-match", "\"x\", \"e\""), ("if-unmodified-since", before)]), Verdict::Proceed);
         assert_eq!(verdict(&[("if-match", "W/\"e\"")]), Verdict::Failed);

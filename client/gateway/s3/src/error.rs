@@ -29,6 +29,10 @@ impl Error {
         self.0.code().as_str()
     }
 
+    pub fn no_such_bucket() -> Error {
+        refuse!(NoSuchBucket, "The bucket does not exist.")
+    }
+
     pub fn no_such_key() -> Error {
         refuse!(NoSuchKey, "The key does not exist.")
     }
@@ -41,6 +45,10 @@ impl Error {
     pub fn parent_is_a_file() -> Error {
         let message = "A file or symlink has the name of a directory in this key.";
         Error::custom(StatusCode::CONFLICT, "ObjectParentIsFile", message)
+    }
+
+    pub fn directory_with_content() -> Error {
+        refuse!(InvalidArgument, "A key that ends in a slash is a directory, and cannot have content.")
     }
 
     pub fn contended() -> Error {
@@ -80,6 +88,12 @@ impl From<dfs_client::Error> for Error {
                 refuse!(InternalError, "{error}")
             }
         }
+    }
+}
+
+impl From<dfs_client::WireError> for Error {
+    fn from(error: dfs_client::WireError) -> Error {
+        dfs_client::Error::from(error).into()
     }
 }
 

@@ -1,21 +1,17 @@
 //! Access keys. Each is a `trusted.` extended attribute of the root directory, which only root can read or list.
 
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use dfs_client::{Caller, Dfs, Error, ErrorKind, InodeId, Result, XattrMode, XattrName, XattrValue};
-use parking_lot::Mutex;
 use rand::Rng;
 use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
 
+use crate::recent::Recent;
+
 const XATTR_PREFIX: &str = "trusted.dfs.s3-key.";
 const ID_LEN: usize = 20;
 const SECRET_LEN: usize = 40;
-
-/// How long a gateway uses a key without asking the leader, and so how long a removed key still works.
-const CACHE_TIME: Duration = Duration::from_secs(1);
 
 /// An access key and the user that it acts as.
 #[derive(Clone, Serialize, Deserialize)]
@@ -87,28 +83,20 @@ fn unknown(id: &str) -> Error {
         .with_hint("`dfs s3 key list` shows the keys")
 }
 
-/// The keys that were used recently. It holds only keys that exist, which bounds its size.
+/// The keys that were used recently.
 pub(crate) struct Cache {
     dfs: Dfs,
-    keys: Mutex<HashMap<String, (Instant, Arc<AccessKey>)>>,
+    keys: Recent<Arc<AccessKey>>,
 }
 
 impl Cache {
     pub fn new(dfs: Dfs) -> Cache {
-        Cache { dfs, keys: Mutex::default() }
+        Cache { dfs, keys: Recent::default() }
     }
 
-    pub async fn get(&self, id: &str) -> Result<Option<Arc<AccessKey>>> {
-        let cached = self.keys.lock().get(id).filter(|(read, _)| read.elapsed() < CACHE_TIME).cloned();
-        if let Some((_, key)) = cached {
-            return Ok(Some(key));
-        }
-        let asked = Instant::now();
-        let key = get(&self.dfs, id).await?.map(Arc::new);
-        let mut keys = self.keys.lock();
-        keys.retain(|_, (read, _)| read.elapsed() < CACHE_TIME);
-        keys.extend(key.clone().map(|key| (id.to_owned(), (asked, key))));
-        Ok(key)
+    pub async fn require(&self, id: &str) -> crate::error::Result<Arc<AccessKey>> {
+        let missing = || refuse!(InvalidAccessKeyId, "The access key does not exist.");
+        self.keys.get(id, async { get(&self.dfs, id).await?.map(Arc::new).ok_or_else(missing) }).await
     }
 }
 

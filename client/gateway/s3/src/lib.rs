@@ -1,29 +1,48 @@
 //! The S3 gateway. A bucket is a directory and an object is a file; `docs/s3.md` specifies the mapping.
 //!
-//! `server` accepts a request, s3s checks its signature, `admission` makes the checks that s3s lacks, and `ops` carries
-//! it out as the access key's user. The gateway keeps no state of its own: keys, object records and unfinished uploads
-//! are in the cluster.
+//! `server` accepts a request, `call` takes it through its stages, `admission` decides whether it is served, and `ops`
+//! carries it out as the access key's user. The gateway keeps no state of its own: keys, bucket settings, object
+//! records and unfinished uploads are in the cluster.
 
 #[macro_use]
 mod error;
 
+mod access;
+mod address;
 mod admission;
 mod call;
 mod checksum;
 mod chunked;
 mod conditions;
+mod cors;
+mod form;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod keys;
-mod listing;
+mod lifecycle;
 mod metrics;
 mod object_key;
 mod ops;
 mod query;
+mod recent;
 mod record;
 mod server;
+mod settings;
 mod store;
+mod tags;
 mod transfer;
 mod uploads;
+mod xml;
 
 pub use server::{Config, Server, Tls};
+
+/// For the other crates of dfs. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    use crate::{Config, Server};
+
+    /// [`Server::bind`] for a gateway that has these host names.
+    pub async fn bind(dfs: dfs_client::Dfs, config: Config, domains: &[String]) -> std::io::Result<Server> {
+        Server::bind_domains(dfs, config, domains).await
+    }
+}

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use dfs_metrics::{Counter, Family, Gauge, Operation, counter, gauge};
 
-use crate::admission::features::OPERATIONS;
+use crate::ops;
 
 static REQUESTS: Family = Family {
     duration: ("dfs_s3_request_duration_seconds", "Time until the response to an S3 request begins."),
@@ -33,6 +33,6 @@ pub fn register() {
 
 pub fn operation(name: &str) -> &'static Operation {
     static BY_NAME: LazyLock<HashMap<&str, Operation>> =
-        LazyLock::new(|| OPERATIONS.iter().map(|(name, _)| (*name, Operation::new(&REQUESTS, name))).collect());
+        LazyLock::new(|| ops::names().map(|name| (name, Operation::new(&REQUESTS, name))).collect());
     BY_NAME.get(name).unwrap_or(&OTHER)
 }

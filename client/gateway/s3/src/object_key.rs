@@ -1,11 +1,9 @@
 //! Object keys as paths. A key that is not a plain path is refused, never normalised.
 
+use dfs_client::proto::msg::listing::KEY_MAX;
 use dfs_client::{BadName, Name};
 
 use crate::error::Result;
-
-/// S3's limit, in bytes.
-pub const KEY_MAX: usize = 1024;
 
 #[derive(Clone, Debug)]
 pub struct ObjectKey {

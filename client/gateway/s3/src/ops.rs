@@ -19,14 +19,18 @@ macro_rules! with_checksum {
     }};
 }
 
+mod acl;
 mod bucket;
 mod complete;
+mod configuration;
 mod copy;
 mod delete;
 mod get;
 mod list;
 mod multipart;
-mod put;
+pub mod put;
+mod tagging;
+mod unconfigured;
 
 use s3s::dto;
 use s3s::{S3, S3Request, S3Response, S3Result};
@@ -41,30 +45,56 @@ pub struct Operations(pub Store);
 
 macro_rules! operations {
     ($($module:ident::$name:ident($input:ident) -> $output:ident;)*) => {
+        /// The names of the supported operations.
+        pub fn names() -> impl Iterator<Item = &'static str> {
+            [$(stringify!($input)),*].iter().filter_map(|input| input.strip_suffix("Input")).chain(["PostObject"])
+        }
+
         #[async_trait::async_trait]
         impl S3 for Operations {
-            $(async fn $name(&self, request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
-                let caller = Call::of(&request.extensions)?.start()?;
-                Ok($module::$name(&self.0, &caller, request).await?)
+            $(async fn $name(&self, mut request: S3Request<dto::$input>) -> S3Result<S3Response<dto::$output>> {
+                let call = Call::of(&request.extensions)?;
+                (request.headers, request.trailing_headers) = (call.headers.clone(), call.trailers.clone());
+                Ok($module::$name(&self.0, &call.caller, request).await?)
             })*
         }
     };
 }
 
 operations! {
+    acl::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput;
+    acl::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
+    acl::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput;
+    acl::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
     bucket::create_bucket(CreateBucketInput) -> CreateBucketOutput;
     bucket::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput;
     bucket::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
-    bucket::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
     bucket::head_bucket(HeadBucketInput) -> HeadBucketOutput;
     bucket::list_buckets(ListBucketsInput) -> ListBucketsOutput;
     complete::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput;
+    configuration::delete_bucket_cors(DeleteBucketCorsInput) -> DeleteBucketCorsOutput;
+    configuration::delete_bucket_lifecycle(DeleteBucketLifecycleInput) -> DeleteBucketLifecycleOutput;
+    configuration::delete_bucket_policy(DeleteBucketPolicyInput) -> DeleteBucketPolicyOutput;
+    configuration::delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput;
+    configuration::delete_public_access_block(DeletePublicAccessBlockInput) -> DeletePublicAccessBlockOutput;
+    configuration::get_bucket_cors(GetBucketCorsInput) -> GetBucketCorsOutput;
+    configuration::get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput)
+        -> GetBucketLifecycleConfigurationOutput;
+    configuration::get_bucket_policy(GetBucketPolicyInput) -> GetBucketPolicyOutput;
+    configuration::get_bucket_policy_status(GetBucketPolicyStatusInput) -> GetBucketPolicyStatusOutput;
+    configuration::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput;
+    configuration::get_public_access_block(GetPublicAccessBlockInput) -> GetPublicAccessBlockOutput;
+    configuration::put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput;
+    configuration::put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput)
+        -> PutBucketLifecycleConfigurationOutput;
+    configuration::put_bucket_policy(PutBucketPolicyInput) -> PutBucketPolicyOutput;
+    configuration::put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput;
+    configuration::put_public_access_block(PutPublicAccessBlockInput) -> PutPublicAccessBlockOutput;
     copy::copy_object(CopyObjectInput) -> CopyObjectOutput;
     copy::upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput;
     delete::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
     delete::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
     get::get_object(GetObjectInput) -> GetObjectOutput;
-    get::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;
     get::head_object(HeadObjectInput) -> HeadObjectOutput;
     list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;
     list::list_objects(ListObjectsInput) -> ListObjectsOutput;
@@ -75,4 +105,26 @@ operations! {
     multipart::list_parts(ListPartsInput) -> ListPartsOutput;
     multipart::upload_part(UploadPartInput) -> UploadPartOutput;
     put::put_object(PutObjectInput) -> PutObjectOutput;
+    tagging::delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput;
+    tagging::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;
+    tagging::put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput;
+    unconfigured::delete_bucket_encryption(DeleteBucketEncryptionInput) -> DeleteBucketEncryptionOutput;
+    unconfigured::delete_bucket_ownership_controls(DeleteBucketOwnershipControlsInput)
+        -> DeleteBucketOwnershipControlsOutput;
+    unconfigured::delete_bucket_replication(DeleteBucketReplicationInput) -> DeleteBucketReplicationOutput;
+    unconfigured::delete_bucket_website(DeleteBucketWebsiteInput) -> DeleteBucketWebsiteOutput;
+    unconfigured::get_bucket_accelerate_configuration(GetBucketAccelerateConfigurationInput)
+        -> GetBucketAccelerateConfigurationOutput;
+    unconfigured::get_bucket_encryption(GetBucketEncryptionInput) -> GetBucketEncryptionOutput;
+    unconfigured::get_bucket_logging(GetBucketLoggingInput) -> GetBucketLoggingOutput;
+    unconfigured::get_bucket_notification_configuration(GetBucketNotificationConfigurationInput)
+        -> GetBucketNotificationConfigurationOutput;
+    unconfigured::get_bucket_ownership_controls(GetBucketOwnershipControlsInput) -> GetBucketOwnershipControlsOutput;
+    unconfigured::get_bucket_replication(GetBucketReplicationInput) -> GetBucketReplicationOutput;
+    unconfigured::get_bucket_request_payment(GetBucketRequestPaymentInput) -> GetBucketRequestPaymentOutput;
+    unconfigured::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
+    unconfigured::get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput;
+    unconfigured::get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput;
+    unconfigured::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput;
+    unconfigured::get_object_retention(GetObjectRetentionInput) -> GetObjectRetentionOutput;
 }

@@ -10,13 +10,17 @@ use http::HeaderMap;
 use s3s::dto::{ETag, Owner, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::access::Audience;
 use crate::checksum::Checksum;
 use crate::error::Result;
+use crate::tags::{self, Tags};
 
 pub static XATTR: LazyLock<XattrName> = LazyLock::new(|| XattrName::new("user.dfs.s3").expect("the name is valid"));
 
 /// The attribute's value on a directory that exists only for the objects in it.
 pub const IMPLICIT: &[u8] = b"implicit";
+/// Its value on such a directory that has outlived its objects, because it has settings of its own. It is no object.
+pub const KEPT: &[u8] = b"kept";
 
 /// The standard headers that are stored with an object.
 pub const STORED_HEADERS: [&str; 6] =
@@ -30,29 +34,61 @@ const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
 
 pub type Headers = BTreeMap<String, String>;
 
+/// What an upload says about its object.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Metadata {
+    pub headers: Headers,
+    pub tags: Tags,
+    pub acl: Audience,
+}
+
+impl Metadata {
+    pub fn of(request: &HeaderMap) -> Result<Metadata> {
+        Ok(Metadata {
+            headers: stored_headers(request)?,
+            tags: tags::of_headers(request)?,
+            acl: Audience::of_headers(request)?,
+        })
+    }
+}
+
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    /// The record is valid while the file has this inode number and version. `cp -a` copies it to another inode, and a
-    /// write through another protocol raises the version.
+    /// The record is valid while the file has this inode number and version. A write through another protocol
+    /// raises the version.
     pub inode: u64,
     pub version: u64,
+    /// The file's size, and the seconds and nanoseconds of its modification time. The record is also valid on another
+    /// inode that has all three, as a copy by `cp -a` does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stamp: Option<(u64, i64, u32)>,
     pub etag: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checksum: Option<Checksum>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: Headers,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: Tags,
     /// The ID of the multipart upload that made the object.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upload: Option<String>,
     /// The sizes of its parts, as runs of a size and a count.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<(u64, u16)>,
+    /// Only in a part that was copied: the permission bits that the completed object must not have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub withheld: Option<u16>,
 }
 
 /// The inode number that a file also has in every snapshot.
 fn own_number(attr: &Attr) -> u64 {
     attr.inode.snapshot().map_or(attr.inode, |(_, own)| own).0
+}
+
+fn stamp(attr: &Attr) -> (u64, i64, u32) {
+    (attr.size_bytes, attr.mtime.secs, attr.mtime.nanos)
 }
 
 pub fn to_xattr(value: &impl Serialize) -> Result<XattrValue> {
@@ -64,12 +100,15 @@ impl Record {
     /// The stored record, if it describes the file as it is now.
     pub fn read(attr: &Attr, xattr: Option<&XattrValue>) -> Option<Record> {
         let record: Record = serde_json::from_slice(xattr?.as_bytes()).ok()?;
-        let is_current = record.inode == own_number(attr) && record.version == attr.version;
+        let is_current = match record.inode == own_number(attr) {
+            true => record.version == attr.version,
+            false => record.stamp == Some(stamp(attr)),
+        };
         (is_current || attr.kind == FileKind::Directory).then_some(record)
     }
 
-    pub fn of_directory(headers: Headers) -> Record {
-        Record { etag: EMPTY_MD5.to_owned(), headers, ..Record::default() }
+    pub fn of_directory(Metadata { headers, tags, .. }: Metadata) -> Record {
+        Record { etag: EMPTY_MD5.to_owned(), headers, tags, ..Record::default() }
     }
 
     /// Ties the record to a file whose writes are all committed.
@@ -77,7 +116,7 @@ impl Record {
         let (inode, version) = (own_number(attr), attr.version);
         // The suffix tells clients that this is not an MD5.
         let etag = if self.etag.is_empty() { format!("{inode:016x}{version:016x}-1") } else { self.etag };
-        Record { inode, version, etag, ..self }
+        Record { inode, version, stamp: Some(stamp(attr)), etag, ..self }
     }
 
     pub fn part_runs(sizes: impl IntoIterator<Item = u64>) -> Vec<(u64, u16)> {
@@ -119,7 +158,7 @@ pub struct Object {
 impl Object {
     pub fn new(attr: Attr, xattr: Option<&XattrValue>) -> Object {
         let record = Record::read(&attr, xattr).unwrap_or_else(|| match attr.kind {
-            FileKind::Directory => Record::of_directory(Headers::new()),
+            FileKind::Directory => Record::of_directory(Metadata::default()),
             _ => Record::default().for_file(&attr),
         });
         Object { attr, record }
@@ -153,7 +192,7 @@ pub fn owner(uid: u32) -> Owner {
 }
 
 /// The headers of an upload that a download returns.
-pub fn stored_headers(request: &HeaderMap) -> Result<Headers> {
+fn stored_headers(request: &HeaderMap) -> Result<Headers> {
     let (mut stored, mut metadata_len) = (Headers::new(), 0);
     for (name, value) in request {
         let (name, mut value) = (name.as_str(), String::from_utf8_lossy(value.as_bytes()).into_owned());

@@ -13,24 +13,24 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use s3s::config::{S3Config, StaticConfigProvider};
-use s3s::service::{S3Service, S3ServiceBuilder};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info, warn};
 
-use crate::admission::{Admission, XML_BYTES_MAX};
-use crate::ops::Operations;
+use crate::address::Domains;
+use crate::call::{Gateway, response};
 use crate::store::Store;
-use crate::{call, keys, metrics, uploads};
+use crate::{lifecycle, metrics, uploads};
 
 /// Further clients wait in the kernel's backlog.
-const CONNECTIONS_MAX: usize = 2048;
+pub const CONNECTIONS_MAX: usize = 2048;
+/// While all connections are in use, those older than this are closed as soon as they are idle.
+const CROWDED_AGE: Duration = Duration::from_secs(1);
 /// Each of a connection's two buffers.
 const BUFFER_BYTES: usize = 256 << 10;
 /// Above these, hyper answers 431 without an S3 error.
@@ -52,7 +52,7 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The path of the directory that holds the buckets.
     pub root: Vec<Name>,
-    /// The region that clients must sign for.
+    /// The region that the gateway reports. Clients may sign for any region.
     pub region: String,
     /// How long a multipart upload may go without a new part before the gateway removes it.
     pub upload_expiry: Duration,
@@ -75,8 +75,9 @@ pub struct Server {
 
 #[derive(Clone)]
 struct Connections {
-    service: S3Service,
-    region: HeaderValue,
+    gateway: Arc<Gateway>,
+    /// All connections are in use.
+    crowded: Arc<Notify>,
     tls: Option<TlsAcceptor>,
     tasks: TaskTracker,
 }
@@ -84,23 +85,20 @@ struct Connections {
 impl Server {
     /// Reads the certificate and binds the port. It does not contact the cluster.
     pub async fn bind(dfs: Dfs, config: Config) -> io::Result<Server> {
+        Server::bind_domains(dfs, config, &[]).await
+    }
+
+    pub(crate) async fn bind_domains(dfs: Dfs, config: Config, domains: &[String]) -> io::Result<Server> {
         let Config { listen, root, region, upload_expiry, tls } = config;
         let tls = tls.as_ref().map(acceptor).transpose()?;
         let listener = TcpListener::bind(listen).await?;
         if tls.is_none() && !listen.ip().is_loopback() {
             warn!(%listen, "serving S3 without TLS: objects and presigned URLs cross the network unencrypted");
         }
-        let store = Store { dfs: dfs.clone(), root: root.into(), region: region.clone(), tasks: TaskTracker::new() };
-        let admission = Admission::new(keys::Cache::new(dfs), region.clone());
-        let mut limits = S3Config::default();
-        limits.xml_max_body_size = XML_BYTES_MAX;
-        limits.post_object_max_file_size = 0;
-        let mut service = S3ServiceBuilder::new(Operations(store.clone()));
-        service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(limits))));
-        service.set_auth(admission.clone());
-        service.set_access(admission);
-        let region = HeaderValue::try_from(region).map_err(io::Error::other)?;
-        let connections = Connections { service: service.build(), region, tls, tasks: store.tasks.clone() };
+        HeaderValue::try_from(&region).map_err(io::Error::other)?;
+        let store = Store::new(dfs, root, region);
+        let gateway = Arc::new(Gateway::new(store.clone(), Domains::new(domains)));
+        let connections = Connections { gateway, tls, tasks: store.tasks.clone(), crowded: Arc::default() };
         metrics::register();
         info!(%listen, tls = connections.tls.is_some(), "serving S3");
         Ok(Server { listener, connections, store, upload_expiry })
@@ -109,7 +107,11 @@ impl Server {
     /// Serves until `stop` is cancelled, then lets running requests finish.
     pub async fn serve(self, stop: CancellationToken) {
         let Server { listener, connections, store, upload_expiry } = self;
-        let work = futures::future::join(connections.accept(listener, &stop), uploads::expire(&store, upload_expiry));
+        let work = futures::future::join3(
+            connections.accept(listener, &stop),
+            uploads::expire(&store, upload_expiry),
+            lifecycle::run(&store),
+        );
         stop.run_until_cancelled(work).await;
         store.tasks.close();
         if timeout(STOP_DEADLINE, store.tasks.wait()).await.is_err() {
@@ -130,7 +132,11 @@ fn acceptor(tls: &Tls) -> io::Result<TlsAcceptor> {
 impl Connections {
     async fn accept(&self, listener: TcpListener, stop: &CancellationToken) {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        while let Ok(slot) = slots.clone().acquire_owned().await {
+        loop {
+            let Ok(Ok(slot)) = timeout(CROWDED_AGE, slots.clone().acquire_owned()).await else {
+                self.crowded.notify_waiters();
+                continue;
+            };
             let (stream, peer) = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
@@ -164,17 +170,21 @@ impl Connections {
         let this = self.clone();
         let service = service_fn(move |request| {
             // In a task of its own, so that a client that disconnects does not cancel a change halfway.
-            let answered = this.tasks.spawn(call::answer(this.service.clone(), this.region.clone(), request));
-            async move { Ok::<_, Infallible>(answered.await.unwrap_or_else(|error| call::error_response(error.into()))) }
+            let answered = this.tasks.spawn(this.gateway.clone().answer(request));
+            async move { Ok::<_, Infallible>(answered.await.unwrap_or_else(|error| response::of_error(error.into()))) }
         });
         let mut http = hyper::server::conn::http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(HEAD_DEADLINE).half_close(true);
         http.max_buf_size(BUFFER_BYTES).max_header_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
         let served = {
             let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(&mut io), service));
-            match stop.run_until_cancelled(connection.as_mut()).await {
-                Some(served) => served,
-                None => {
+            let crowded = async {
+                tokio::time::sleep(CROWDED_AGE).await;
+                self.crowded.notified().await;
+            };
+            tokio::select! {
+                served = connection.as_mut() => served,
+                _ = stop.run_until_cancelled(crowded) => {
                     connection.as_mut().graceful_shutdown();
                     connection.await
                 }

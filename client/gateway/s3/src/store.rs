@@ -1,5 +1,9 @@
 //! Buckets and objects as directories and files. No path follows a symlink.
 
+pub mod listing;
+pub mod permissions;
+mod removal;
+
 use std::sync::Arc;
 
 use dfs_client::{
@@ -9,10 +13,15 @@ use dfs_client::{
 use http::HeaderMap;
 use tokio_util::task::TaskTracker;
 
+use self::permissions::Inheritance;
+use crate::access::Audience;
 use crate::conditions;
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
-use crate::record::{Headers, IMPLICIT, Object, Record, XATTR, to_xattr};
+use crate::recent::Recent;
+use crate::record::{IMPLICIT, KEPT, Metadata, Object, Record, XATTR, to_xattr};
+use crate::settings::Settings;
+use crate::uploads::quota::{Amount, Growth};
 
 /// How often a request starts again because another one has replaced its file or pruned its directory.
 const TRIES: usize = 16;
@@ -27,6 +36,10 @@ pub struct Store {
     pub region: String,
     /// Work that the gateway waits for when it stops.
     pub tasks: TaskTracker,
+    /// By bucket; `None` for one that does not exist.
+    pub settings: Arc<Recent<Option<Arc<Settings>>>>,
+    /// The multipart uploads under each quota.
+    pub unfinished: Arc<Recent<Amount>>,
 }
 
 /// How far a path exists in a bucket.
@@ -47,7 +60,7 @@ impl Place {
     }
 
     /// The directories of the path that exist, from the bucket down.
-    fn directories(&self) -> Vec<InodeId> {
+    pub fn directories(&self) -> Vec<InodeId> {
         self.attrs.iter().filter(|attr| attr.kind == FileKind::Directory).map(|attr| attr.inode).collect()
     }
 
@@ -70,6 +83,9 @@ impl Place {
 /// An object that is being written. It has no name until it is published, and dropping it frees its space.
 pub struct Draft {
     pub file: File,
+    /// It takes the place of a multipart upload that the quotas have already counted.
+    pub is_reserved: bool,
+    metadata: Metadata,
     bucket: String,
     key: ObjectKey,
     condition: Condition,
@@ -80,12 +96,23 @@ pub fn bucket_name(bucket: &str) -> Result<Name> {
 }
 
 impl Store {
+    pub fn new(dfs: Dfs, root: Vec<Name>, region: String) -> Store {
+        Store {
+            dfs,
+            root: root.into(),
+            region,
+            tasks: TaskTracker::new(),
+            settings: Arc::default(),
+            unfinished: Arc::default(),
+        }
+    }
+
     pub async fn locate(&self, caller: &Caller, bucket: &str, names: &[Name]) -> Result<Place> {
         let path = [&self.root[..], &[bucket_name(bucket)?], names].concat();
         let found = self.dfs.resolve_from(caller, InodeId::ROOT, &path, Some(&XATTR)).await?;
         let attrs: Vec<_> = found.attrs.into_iter().skip(self.root.len() + 1).collect();
         if attrs.first().is_none_or(|bucket| bucket.kind != FileKind::Directory) {
-            return Err(refuse!(NoSuchBucket, "The bucket does not exist."));
+            return Err(Error::no_such_bucket());
         }
         Ok(Place { attrs, complete: found.complete, xattr: found.xattr })
     }
@@ -117,13 +144,14 @@ impl Store {
         }
     }
 
-    /// The object at a place. A directory is one if it was uploaded as one, or if it is empty.
+    /// The object at a place. A directory is one if it was uploaded as one, or if it is empty and was not kept.
     async fn object_at(&self, caller: &Caller, place: &Place, key: &ObjectKey) -> dfs_client::Result<Option<Object>> {
         let attr = place.last();
         if !key.is_directory {
             return Ok(place.file());
         }
-        if !place.complete || attr.kind != FileKind::Directory {
+        let is_kept = place.xattr.as_ref().is_some_and(|mark| mark.as_bytes() == KEPT);
+        if !place.complete || attr.kind != FileKind::Directory || is_kept {
             return Ok(None);
         }
         let exists = Record::read(attr, place.xattr.as_ref()).is_some() || self.is_empty(caller, attr.inode).await?;
@@ -159,37 +187,58 @@ impl Store {
         Err(Error::contended())
     }
 
-    /// Starts to write a file, after checking the permissions and the preconditions in `headers`.
-    pub async fn draft(&self, caller: &Caller, bucket: &str, key: ObjectKey, headers: &HeaderMap) -> Result<Draft> {
+    /// Starts to write a file, after checking the permissions and the preconditions in `headers`. The file does not get
+    /// the permission bits `withheld`.
+    pub async fn draft(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        key: ObjectKey,
+        headers: &HeaderMap,
+        metadata: Metadata,
+        withheld: u16,
+    ) -> Result<Draft> {
         for _ in 0..TRIES {
             let place = self.locate(caller, bucket, &key.names).await?;
             let directory = place.directory_for_file()?;
             let condition = conditions::of_write(headers, place.file().as_ref())?;
-            let new = NewFile { mode: 0o666, umask: UMASK, ..NewFile::default() };
-            match self.dfs.create_nameless(caller, directory, new).await {
-                Err(error) if is_gone(&error) => {}
-                file => return Ok(Draft { file: file?, bucket: bucket.to_owned(), key, condition }),
+            let new = NewFile { mode: 0o666 & !withheld, umask: UMASK, ..NewFile::default() };
+            let file = match self.dfs.create_nameless(caller, directory, new).await {
+                Err(error) if is_gone(&error) => continue,
+                file => file?,
+            };
+            if metadata.acl != Audience::Private {
+                Box::pin(self.set_object_acl(caller, bucket, &file.attr(), metadata.acl)).await?;
             }
+            return Ok(Draft { file, is_reserved: false, metadata, bucket: bucket.to_owned(), key, condition });
         }
         Err(Error::contended())
     }
 
     /// Makes the data durable, creates the missing directories, and gives the file its name and record atomically.
     pub async fn publish(&self, caller: &Caller, draft: Draft, record: Record) -> Result<Object> {
-        let Draft { file, bucket, key, condition } = draft;
+        let Draft { file, is_reserved, metadata, bucket, key, condition } = draft;
         file.flush().await?;
-        let record = record.for_file(&file.attr());
+        let mut attr = file.attr();
+        let record = Record { headers: metadata.headers, tags: metadata.tags, ..record }.for_file(&attr);
         let xattr = to_xattr(&record)?;
         for _ in 0..TRIES {
             // Again, because a directory may have been renamed or pruned during the upload.
             let place = self.locate(caller, &bucket, &key.names).await?;
             place.directory_for_file()?;
+            if !is_reserved {
+                self.check_quotas(&place, &key, Growth::Stored { bytes: attr.size_bytes }).await?;
+            }
             let mut directories = place.directories();
             let published = async {
                 let parent = self.make_directories(caller, &mut directories, key.parents()).await?;
-                self.dfs
-                    .publish(caller, &file, parent, key.name(), condition, vec![(XATTR.clone(), xattr.clone())])
-                    .await
+                let inheritance = match place.complete {
+                    true => self.inherit(caller, place.last(), &mut attr).await?,
+                    false => Inheritance::default(),
+                };
+                let xattrs = [(XATTR.clone(), xattr.clone())].into_iter().chain(inheritance.acl.clone()).collect();
+                let published = self.dfs.publish(caller, &file, parent, key.name(), condition, xattrs).await?;
+                self.restore_owner(published, &inheritance).await
             };
             let error = match published.await {
                 Ok(attr) => return Ok(Object { attr, record }),
@@ -213,12 +262,12 @@ impl Store {
         bucket: &str,
         key: &ObjectKey,
         request: &HeaderMap,
-        headers: Headers,
+        metadata: Metadata,
     ) -> Result<Object> {
         if request.contains_key("if-match") || request.contains_key("if-none-match") {
             return Err(refuse!(NotImplemented, "A key that ends in a slash cannot be written conditionally."));
         }
-        let record = Record::of_directory(headers);
+        let record = Record::of_directory(metadata);
         let xattr = to_xattr(&record)?;
         for _ in 0..TRIES {
             let place = self.locate(caller, bucket, &key.names).await?;
@@ -261,63 +310,5 @@ impl Store {
             }
         }
         Ok(directories[names.len()])
-    }
-
-    /// Removes an object if `check` accepts it. A key that does not exist is no error.
-    pub async fn remove(
-        &self,
-        caller: &Caller,
-        bucket: &str,
-        key: &str,
-        check: Option<impl Fn(&Object) -> bool + Send + Sync>,
-    ) -> Result {
-        let key = ObjectKey::parse(key)?;
-        let place = self.locate(caller, bucket, &key.names).await?;
-        let object = match self.object_at(caller, &place, &key).await {
-            Err(error) if is_gone(&error) => None,
-            object => object?,
-        };
-        let Some(object) = object else { return Ok(()) };
-        if check.as_ref().is_some_and(|check| !check(&object)) {
-            return Err(conditions::failed());
-        }
-        let (mut directories, Attr { inode, version, .. }) = (place.directories(), object.attr);
-        let parent = directories[key.parents().len()];
-        let removed = if key.is_directory {
-            match self.dfs.rmdir(caller, parent, key.name()).await {
-                Err(error) if error.kind == ErrorKind::NotEmpty => {
-                    let implicit = XattrValue::new(IMPLICIT).map_err(dfs_client::Error::from)?;
-                    self.dfs.set_xattr(caller, inode, &XATTR, implicit, XattrMode::Set).await.map(drop)
-                }
-                removed => {
-                    directories.pop();
-                    removed
-                }
-            }
-        } else if check.is_some() {
-            self.dfs.unlink_if(caller, parent, key.name(), inode, version).await
-        } else {
-            self.dfs.unlink(caller, parent, key.name()).await.map(drop)
-        };
-        match removed {
-            Err(error) if error.kind == ErrorKind::Exists => return Err(conditions::conflict()),
-            Err(error) if !is_gone(&error) => return Err(error.into()),
-            _ => self.prune(caller, &directories, &key.names).await,
-        }
-        Ok(())
-    }
-
-    /// Removes the empty implicit directories at the end of `directories`. One that stays is listed as an object, so a
-    /// failure hides nothing and is not reported.
-    async fn prune(&self, caller: &Caller, directories: &[InodeId], names: &[Name]) {
-        for depth in (1..directories.len()).rev() {
-            let (parent, directory) = (directories[depth - 1], directories[depth]);
-            let pruned = self.is_empty(caller, directory).await.unwrap_or(false)
-                && self.dfs.get_xattr(caller, directory, &XATTR).await.is_ok_and(|mark| mark.as_bytes() == IMPLICIT)
-                && self.dfs.rmdir(caller, parent, &names[depth - 1]).await.is_ok();
-            if !pruned {
-                return;
-            }
-        }
     }
 }

@@ -1,10 +1,11 @@
 //! Moves the bytes of objects between HTTP bodies and files, one block at a time.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::{Bytes, BytesMut};
 use dfs_client::File;
-use futures::{StreamExt, stream};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
@@ -13,7 +14,7 @@ use s3s::{Body, StdError, TrailingHeaders};
 use tokio::task::JoinHandle;
 use tracing::warn;
 
-use crate::call::BODY_IDLE;
+use crate::call::body::BODY_IDLE;
 use crate::checksum::{Algorithm, Claims, Digester, Digests};
 use crate::error::{Error, Result};
 use crate::metrics;
@@ -21,7 +22,7 @@ use crate::query::header;
 
 pub const BLOCK_BYTES: usize = 512 << 10;
 /// S3's limit for one upload or part.
-const BODY_BYTES_MAX: u64 = 5 << 30;
+pub const BODY_BYTES_MAX: u64 = 5 << 30;
 /// A smaller block takes less time to hash than to hand to another thread.
 const OFFLOAD_BYTES: usize = 32 << 10;
 
@@ -39,10 +40,12 @@ pub fn body_len(headers: &HeaderMap) -> Result<u64> {
 
 /// The body of an upload.
 pub struct Incoming {
-    body: StreamingBlob,
+    body: BoxStream<'static, Result<Bytes>>,
     trailers: Option<TrailingHeaders>,
     claims: Claims,
-    pub len: u64,
+    /// The announced length, or the lengths that a form's policy allows.
+    pub sizes: RangeInclusive<u64>,
+    is_form: bool,
 }
 
 impl Incoming {
@@ -52,38 +55,55 @@ impl Incoming {
         trailers: Option<TrailingHeaders>,
         required: Option<Algorithm>,
     ) -> Result<Incoming> {
-        let body = body.unwrap_or_else(|| Body::empty().into());
-        Ok(Incoming { body, trailers, claims: Claims::parse(headers, required)?, len: body_len(headers)? })
+        let body = body.unwrap_or_else(|| Body::empty().into()).map_err(body_error).boxed();
+        let (claims, len) = (Claims::parse(headers, required)?, body_len(headers)?);
+        Ok(Incoming { body, trailers, claims, sizes: len..=len, is_form: false })
     }
 
-    /// Writes the body to `file`, and verifies its length and checksums.
+    pub fn of_form(
+        body: BoxStream<'static, Result<Bytes>>,
+        fields: &HeaderMap,
+        sizes: RangeInclusive<u64>,
+    ) -> Result<Incoming> {
+        Ok(Incoming { body, trailers: None, claims: Claims::parse(fields, None)?, sizes, is_form: true })
+    }
+
+    /// Writes the body to `file`, and verifies its length and checksums. Without a file, the body must be empty.
     pub async fn receive(mut self, file: Option<&File>) -> Result<Digests> {
-        let wrong_len = || refuse!(IncompleteBody, "The body does not have the length that the request announced.");
+        let (min, max) = self.sizes.into_inner();
+        let wrong_len = |is_short| match (self.is_form, is_short) {
+            (false, _) => refuse!(IncompleteBody, "The body does not have the length that the request announced."),
+            (true, true) => refuse!(EntityTooSmall, "The form's file must have at least {min} bytes."),
+            (true, false) => refuse!(EntityTooLarge, "The form's file may have at most {max} bytes."),
+        };
+        let store = |hashing: Hashing, offset, block: Bytes| async move {
+            let hashing = hashing.update(block.clone()).await?;
+            file.ok_or_else(Error::directory_with_content)?.write(offset, block).await?;
+            Ok::<_, Error>(hashing)
+        };
         let mut hashing = Hashing::new(self.claims.algorithm);
         // Frames are copied into blocks, because a small frame can keep a large receive buffer alive.
         let (mut block, mut offset) = (BytesMut::new(), 0);
-        while let Some(frame) = self.body.next().await {
-            let mut frame = frame.map_err(body_error)?;
+        while let Some(mut frame) = self.body.try_next().await? {
             metrics::RECEIVED_BYTES.increment(frame.len() as u64);
             while !frame.is_empty() {
-                let block_len = (self.len - offset).min(BLOCK_BYTES as u64) as usize;
+                let block_len = (max - offset).min(BLOCK_BYTES as u64) as usize;
                 if block_len == 0 {
-                    return Err(wrong_len());
+                    return Err(wrong_len(false));
                 }
                 block.reserve(block_len - block.len());
                 block.extend_from_slice(&frame.split_to(frame.len().min(block_len - block.len())));
                 if block.len() == block_len {
-                    let full = std::mem::take(&mut block).freeze();
-                    hashing = hashing.update(full.clone()).await?;
-                    if let Some(file) = file {
-                        file.write(offset, full).await?;
-                    }
+                    hashing = store(hashing, offset, std::mem::take(&mut block).freeze()).await?;
                     offset += block_len as u64;
                 }
             }
         }
-        if offset != self.len {
-            return Err(wrong_len());
+        if offset + (block.len() as u64) < min {
+            return Err(wrong_len(true));
+        }
+        if !block.is_empty() {
+            hashing = store(hashing, offset, block.freeze()).await?;
         }
         let digests = hashing.wait().await?.finish();
         self.claims.verify(&digests, &self.trailers.and_then(|trailers| trailers.take()).unwrap_or_default())?;
@@ -92,7 +112,7 @@ impl Incoming {
 }
 
 /// s3s does not export the types of these errors, so their text tells them apart.
-fn body_error(error: StdError) -> Error {
+pub fn body_error(error: StdError) -> Error {
     let text = error.to_string();
     if text.contains("Sha256Mismatch") {
         let message = "x-amz-content-sha256 does not match the body.";

@@ -2,18 +2,26 @@
 //!
 //! Only root may enter `.uploads`, so the gateway works there as root and checks itself who owns an upload.
 
+pub mod quota;
+
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use dfs_client::{Attr, Caller, Condition, ErrorKind, File, InodeId, Name, NamedEntry, NewFile, SetAttr, XattrMode};
+use dfs_client::{
+    Attr, Caller, Condition, ErrorKind, File, FileKind, InodeId, Name, NamedEntry, NewFile, RenameMode, SetAttr,
+    XattrMode,
+};
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
+use self::quota::Growth;
 use crate::checksum::{Algorithm, Digests};
 use crate::error::{Error, Result, is_gone};
-use crate::record::{Headers, Object, Record, XATTR, to_xattr};
+use crate::object_key::ObjectKey;
+use crate::record::{Metadata, Object, Record, XATTR, to_xattr};
 use crate::store::Store;
+use crate::store::listing::Entries;
 
 /// Not a valid bucket name, so no request can reach it.
 static DIRECTORY: LazyLock<Name> = LazyLock::new(|| Name::new(".uploads").expect("the name is valid"));
@@ -28,7 +36,8 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 pub struct Description {
     pub key: String,
     pub uid: u32,
-    pub headers: Headers,
+    #[serde(flatten)]
+    pub metadata: Metadata,
     pub algorithm: Option<Algorithm>,
     /// The object's checksum is one of the parts' checksums, and not one of its bytes.
     pub composite: bool,
@@ -39,14 +48,15 @@ impl Description {
         serde_json::from_slice(entry.xattr.as_ref()?.as_bytes()).ok()
     }
 
-    pub fn is_visible_to(&self, caller: &Caller) -> bool {
-        caller.uid == self.uid || caller.uid == 0
+    pub fn is_visible_to(&self, caller: &Caller, bucket: &Attr) -> bool {
+        [0, self.uid, bucket.uid].contains(&caller.uid)
     }
 }
 
 #[derive(Clone)]
 pub struct Upload {
     pub description: Description,
+    bucket: String,
     parent: InodeId,
     name: Name,
     directory: InodeId,
@@ -54,6 +64,10 @@ pub struct Upload {
 
 pub fn no_such_upload() -> Error {
     refuse!(NoSuchUpload, "The upload does not exist. It may have been completed, been aborted or have expired.")
+}
+
+fn foreign_upload() -> Error {
+    refuse!(AccessDenied, "Another user started this upload.")
 }
 
 /// How the directories of a bucket's uploads begin. The upload's ID follows.
@@ -65,61 +79,45 @@ fn part_name(number: i32) -> String {
     format!("{number:05}")
 }
 
-/// Goes through the entries of a directory below `.uploads`.
-pub struct Entries<'a> {
-    store: &'a Store,
-    directory: Option<InodeId>,
-    prefix: String,
-    after: Vec<u8>,
-    page: std::vec::IntoIter<NamedEntry>,
-}
-
-impl Entries<'_> {
-    pub async fn next(&mut self) -> dfs_client::Result<Option<NamedEntry>> {
-        if self.page.as_slice().is_empty()
-            && let Some(directory) = self.directory
-        {
-            let (dfs, prefix) = (&self.store.dfs, self.prefix.as_bytes());
-            let page = dfs.list_by_name(&ROOT, directory, &self.after, prefix, PAGE, Some(&XATTR)).await?;
-            self.directory = self.directory.filter(|_| !page.end);
-            self.after = page.entries.last().map(|entry| entry.name.as_bytes().to_vec()).unwrap_or_default();
-            self.page = page.entries.into_iter();
-        }
-        Ok(self.page.next())
-    }
-}
-
-fn require_private(attr: &Attr) -> Result<InodeId> {
-    if attr.uid == 0 && attr.mode & 0o077 == 0 {
-        return Ok(attr.inode);
-    }
-    Err(refuse!(InternalError, "The directory .uploads beside the buckets must belong to root and have mode 0700."))
+fn is_private(attr: &Attr) -> bool {
+    attr.kind == FileKind::Directory && attr.uid == 0 && attr.mode & 0o077 == 0
 }
 
 impl Store {
-    fn entries(&self, directory: Option<InodeId>, prefix: String, after: String) -> Entries<'_> {
-        Entries { store: self, directory, prefix, after: after.into(), page: Vec::new().into_iter() }
-    }
-
     async fn find_uploads_directory(&self) -> Result<Option<InodeId>> {
         let path = [&self.root[..], std::slice::from_ref(&*DIRECTORY)].concat();
-        self.dfs.resolve_from(&ROOT, InodeId::ROOT, &path, None).await?.target().map(require_private).transpose()
+        let found = self.dfs.resolve_from(&ROOT, InodeId::ROOT, &path, None).await?;
+        Ok(found.target().filter(|attr| is_private(attr)).map(|attr| attr.inode))
+    }
+
+    /// Every user can create names beside the buckets, so this moves an entry aside that is not root's private directory.
+    async fn ensure_uploads_directory(&self) -> Result<InodeId> {
+        if let Some(directory) = self.find_uploads_directory().await? {
+            return Ok(directory);
+        }
+        let root = self.find_root(&ROOT).await?.ok_or_else(Error::contended)?;
+        let found = self.dfs.resolve_from(&ROOT, root, std::slice::from_ref(&*DIRECTORY), None).await?;
+        if let Some(other) = found.target().filter(|attr| !is_private(attr)) {
+            // The name depends on the time of the parent's last change, so a user cannot occupy it in advance. Gateways that
+            // race choose the same one, so the slower cannot move the new directory.
+            let name = format!(".uploads-displaced-{}", found.attrs[0].ctime.nanos);
+            let name = Name::new(name).map_err(dfs_client::Error::from)?;
+            if self.dfs.rename(&ROOT, root, &DIRECTORY, root, &name, RenameMode::NoReplace).await.is_ok() {
+                warn!(%name, uid = other.uid, "renamed .uploads, which was not a directory of root with mode 0700");
+            }
+        }
+        let (directory, _) = self.ensure_directory(&ROOT, root, &DIRECTORY, 0o700, 0).await?;
+        is_private(&directory).then_some(directory.inode).ok_or_else(Error::contended)
     }
 
     /// The directories of the uploads whose names begin with `prefix`.
-    pub async fn uploads(&self, prefix: String) -> Result<Entries<'_>> {
-        Ok(self.entries(self.find_uploads_directory().await?, prefix, String::new()))
+    pub async fn uploads(&self, prefix: &str) -> Result<Entries<'_>> {
+        Ok(self.entries(&ROOT, self.find_uploads_directory().await?, prefix, ""))
     }
 
     /// Returns the new upload's ID. IDs sort by time.
     pub async fn create_upload(&self, bucket: InodeId, description: &Description) -> Result<String> {
-        let parent = match self.find_uploads_directory().await? {
-            Some(parent) => parent,
-            None => {
-                let root = self.find_root(&ROOT).await?.ok_or_else(Error::contended)?;
-                require_private(&self.ensure_directory(&ROOT, root, &DIRECTORY, 0o700, 0).await?.0)?
-            }
-        };
+        let parent = self.ensure_uploads_directory().await?;
         let id = format!("{:016x}{:016x}", jiff::Timestamp::now().as_microsecond(), rand::random::<u64>());
         let name = Name::new(name_prefix(bucket) + &id).map_err(dfs_client::Error::from)?;
         let (directory, _) = self.ensure_directory(&ROOT, parent, &name, 0o700, 0).await?;
@@ -127,42 +125,82 @@ impl Store {
         Ok(id)
     }
 
-    pub async fn find_upload(&self, caller: &Caller, bucket: &str, key: &str, id: &str) -> Result<Upload> {
-        let bucket = self.locate(caller, bucket, &[]).await?.bucket();
-        let name = Name::new(name_prefix(bucket) + id).map_err(|_| no_such_upload())?;
+    pub async fn find_upload(&self, caller: &Caller, bucket_name: &str, key: &str, id: &str) -> Result<Upload> {
+        let bucket = self.locate(caller, bucket_name, &[]).await?.last().clone();
+        let name = Name::new(name_prefix(bucket.inode) + id).map_err(|_| no_such_upload())?;
         let path = [&self.root[..], &[DIRECTORY.clone(), name.clone()]].concat();
         let found = self.dfs.resolve_from(&ROOT, InodeId::ROOT, &path, Some(&XATTR)).await?;
         let description = found.xattr.as_ref().and_then(|xattr| serde_json::from_slice(xattr.as_bytes()).ok());
         let description: Description = description.ok_or_else(no_such_upload)?;
-        if description.key != key {
+        let parent = &found.attrs[self.root.len() + 1];
+        if description.key != key || !is_private(parent) {
             return Err(no_such_upload());
         }
-        if !description.is_visible_to(caller) {
-            return Err(refuse!(AccessDenied, "Another user started this upload."));
+        if !description.is_visible_to(caller, &bucket) {
+            return Err(foreign_upload());
         }
-        let parent = require_private(&found.attrs[self.root.len() + 1])?;
-        Ok(Upload { description, parent, name, directory: found.last().inode })
+        Ok(Upload {
+            description,
+            bucket: bucket_name.to_owned(),
+            parent: parent.inode,
+            name,
+            directory: found.last().inode,
+        })
     }
 
-    pub async fn draft_part(&self, upload: &Upload) -> Result<File> {
+    /// An upload that the caller may add to and complete. The bucket's owner may only list and abort those of others.
+    pub async fn find_own_upload(&self, caller: &Caller, bucket: &str, key: &str, id: &str) -> Result<Upload> {
+        let upload = self.find_upload(caller, bucket, key, id).await?;
+        if [0, upload.description.uid].contains(&caller.uid) { Ok(upload) } else { Err(foreign_upload()) }
+    }
+
+    async fn check_part(&self, upload: &Upload, growth: Growth) -> Result {
+        let key = ObjectKey::parse(&upload.description.key)?;
+        self.check_quotas(&self.locate(&ROOT, &upload.bucket, key.parents()).await?, &key, growth).await
+    }
+
+    pub async fn draft_part(&self, upload: &Upload, bytes: u64) -> Result<File> {
+        self.check_part(upload, Growth::Part { bytes }).await?;
         let new = NewFile { mode: 0o600, ..NewFile::default() };
         self.dfs.create_nameless(&ROOT, upload.directory, new).await.map_err(upload_error)
     }
 
     /// Adds a part, or replaces the one with this number.
-    pub async fn publish_part(&self, upload: &Upload, number: i32, file: &File, digests: Digests) -> Result<Object> {
+    pub async fn publish_part(
+        &self,
+        upload: &Upload,
+        number: i32,
+        file: &File,
+        digests: Digests,
+        withheld: Option<u16>,
+    ) -> Result<Object> {
         file.flush().await?;
-        let record = Record { etag: digests.etag(), checksum: digests.checksum, ..Record::default() };
+        let record = Record { etag: digests.etag(), checksum: digests.checksum, withheld, ..Record::default() };
         let record = record.for_file(&file.attr());
         let name = Name::new(part_name(number)).map_err(dfs_client::Error::from)?;
         let xattrs = vec![(XATTR.clone(), to_xattr(&record)?)];
         let attr = self.dfs.publish(&ROOT, file, upload.directory, &name, Condition::Any, xattrs).await;
-        Ok(Object { attr: attr.map_err(upload_error)?, record })
+        let attr = attr.map_err(upload_error)?;
+        // Again, because parts that arrive at the same time have all passed the first check.
+        match self.check_part(upload, Growth::Stored { bytes: attr.size_bytes }).await {
+            Err(error) if error.code() == "QuotaExceeded" => {
+                self.remove_part(upload.directory, &name, attr.inode).await.map_err(upload_error)?;
+                Err(error)
+            }
+            checked => checked.map(|()| Object { attr, record }),
+        }
+    }
+
+    async fn remove_part(&self, directory: InodeId, name: &Name, part: InodeId) -> dfs_client::Result<()> {
+        // Emptied first, so that the trash does not keep the data.
+        let emptied =
+            self.dfs.setattr(&ROOT, part, SetAttr { size_bytes: Some(0), ..SetAttr::default() }, None).await?;
+        self.dfs.unlink_if(&ROOT, directory, name, part, emptied.version).await
     }
 
     /// At most `max` parts with numbers above `after`, in order.
     pub async fn parts(&self, upload: &Upload, after: i32, max: usize) -> Result<Vec<(i32, Object)>> {
-        let mut entries = self.entries(Some(upload.directory), String::new(), part_name(after.clamp(0, 99_999)));
+        let mut entries = self.entries(&ROOT, Some(upload.directory), "", &part_name(after.clamp(0, 99_999)));
         let mut parts = Vec::new();
         while parts.len() < max
             && let Some(entry) = entries.next().await.map_err(upload_error)?
@@ -186,9 +224,9 @@ impl Store {
     }
 
     /// Removes the uploads whose names begin with `prefix` and that `is_due` selects. Returns their number.
-    pub async fn purge_uploads(&self, prefix: String, is_due: impl Fn(&NamedEntry) -> bool + Send) -> Result<usize> {
-        let (mut uploads, mut purged) = (self.uploads(prefix).await?, 0);
-        let Some(parent) = uploads.directory else { return Ok(0) };
+    pub async fn purge_uploads(&self, prefix: &str, is_due: impl Fn(&NamedEntry) -> bool + Send) -> Result<usize> {
+        let Some(parent) = self.find_uploads_directory().await? else { return Ok(0) };
+        let (mut uploads, mut purged) = (self.entries(&ROOT, Some(parent), prefix, ""), 0);
         while let Some(entry) = uploads.next().await? {
             if is_due(&entry) {
                 purged += usize::from(self.purge(parent, &entry.name, entry.attr.inode).await.is_ok());
@@ -203,12 +241,8 @@ impl Store {
             if parts.is_empty() {
                 return self.dfs.rmdir(&ROOT, parent, name).await;
             }
-            let removals = futures::stream::iter(parts).map(|part| async move {
-                // Emptied first, so that the trash does not keep the data.
-                let empty = SetAttr { size_bytes: Some(0), ..SetAttr::default() };
-                self.dfs.setattr(&ROOT, part.attr.inode, empty, None).await?;
-                self.dfs.unlink(&ROOT, directory, &part.name).await.map(drop)
-            });
+            let removals = futures::stream::iter(parts)
+                .map(|part| async move { self.remove_part(directory, &part.name, part.attr.inode).await });
             removals.buffer_unordered(REMOVALS_AT_ONCE).try_collect::<()>().await?;
         }
     }
@@ -227,7 +261,7 @@ pub async fn expire(store: &Store, expiry: Duration) {
             let kept = if entry.xattr.is_some() { expiry } else { period };
             u64::try_from(now_s.saturating_sub(entry.attr.mtime.secs)).is_ok_and(|idle_s| idle_s > kept.as_secs())
         };
-        match store.purge_uploads(String::new(), is_due).await {
+        match store.purge_uploads("", is_due).await {
             Ok(0) => {}
             Ok(uploads) => info!(uploads, "removed abandoned multipart uploads"),
             Err(Error(error)) => debug!(%error, "cannot look for abandoned multipart uploads"),

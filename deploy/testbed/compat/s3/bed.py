@@ -25,6 +25,7 @@ from botocore.exceptions import ClientError
 MIB = 1 << 20
 REGION = "us-east-1"
 DEADLINE_S = 120
+FILES = {"empty": 0, "a b+c%.txt": 10, "d/é": 70_000, "d/e/large": 11 * MIB, "d-x": 1}
 
 
 def wait_until(what: str, holds: Callable[[], Any]) -> Any:
@@ -59,6 +60,20 @@ def read(s3: Any, bucket: str, key: str, **options: Any) -> bytes:
     return s3.get_object(Bucket=bucket, Key=key, **options)["Body"].read()
 
 
+def start(s3: Any, bucket: str, key: str = "d/k", **options: Any) -> dict[str, str]:
+    """Starts a multipart upload, and returns the arguments that name it."""
+    created = s3.create_multipart_upload(Bucket=bucket, Key=key, **options)
+    return {"Bucket": bucket, "Key": key, "UploadId": created["UploadId"]}
+
+
+def part(s3: Any, upload: dict[str, str], number: int, data: bytes) -> dict[str, Any]:
+    return {"PartNumber": number, "ETag": s3.upload_part(**upload, PartNumber=number, Body=data)["ETag"]}
+
+
+def complete(s3: Any, upload: dict[str, str], parts: list[Any], **options: Any) -> Any:
+    return s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts}, **options)
+
+
 @contextmanager
 def reserved_port() -> Iterator[int]:
     """The socket does not listen, so a gateway can bind the port, but the kernel chooses it for no other socket."""
@@ -86,16 +101,16 @@ class Gateway:
             config=Config(**config),
         )
 
-    def sign(self, method: str, path: str, headers: dict[str, str]) -> dict[str, str]:
+    def sign(self, method: str, path: str, headers: dict[str, str], region: str = REGION) -> dict[str, str]:
         request = AWSRequest(method, self.url + path, headers=headers)
-        signer = SigV4Auth(Credentials(self.key["access_key"], self.key["secret_key"]), "s3", REGION)
+        signer = SigV4Auth(Credentials(self.key["access_key"], self.key["secret_key"]), "s3", region)
         # S3 signs the path as it is sent.
         signer._normalize_url_path = lambda path: path
         signer.add_auth(request)
         return dict(request.headers)
 
-    def send(self, method: str, target: str, body: bytes = b"", headers: dict[str, str] | None = None) -> Any:
-        """Sends a request as it is. Returns the status, and the error code or the body."""
+    def exchange(self, method: str, target: str, body: bytes = b"", headers: dict[str, str] | None = None) -> Any:
+        """Sends a request as it is. Returns the response and its body."""
         connection = http.client.HTTPConnection(self.host, timeout=DEADLINE_S)
         # The gateway discards the rest of a refused request only for two seconds. Its answer can still be read.
         with suppress(BrokenPipeError, ConnectionResetError):
@@ -103,6 +118,11 @@ class Gateway:
         response = connection.getresponse()
         content = response.read()
         connection.close()
+        return response, content
+
+    def send(self, method: str, target: str, body: bytes = b"", headers: dict[str, str] | None = None) -> Any:
+        """Returns the status, and the error code or the body."""
+        response, content = self.exchange(method, target, body, headers)
         code = re.search(rb"<Code>(\w+)</Code>", content) if response.status >= 300 else None
         return response.status, code[1].decode() if code else content
 

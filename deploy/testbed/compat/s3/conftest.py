@@ -3,7 +3,7 @@ import uuid
 
 import pytest
 
-from bed import Cluster, run
+from bed import FILES, Cluster, run
 
 # No client may find other credentials, another endpoint or a proxy.
 for name in [name for name in os.environ if name.startswith("AWS_") or name.lower().endswith("_proxy")]:
@@ -58,3 +58,29 @@ def bucket(s3):
 @pytest.fixture
 def mounted(cluster, bucket):
     return cluster.mount / "buckets" / bucket
+
+
+@pytest.fixture(scope="session")
+def alice(cluster, gateway):
+    return gateway.client(cluster.add_key("1601:1601", "--groups", "77"))
+
+
+@pytest.fixture(scope="session")
+def bob(cluster, gateway):
+    return gateway.client(cluster.add_key("1602:1602", "--groups", "77"))
+
+
+@pytest.fixture
+def own(alice):
+    """A bucket of the user alice."""
+    name = f"a-{uuid.uuid4().hex}"
+    alice.create_bucket(Bucket=name)
+    return name
+
+
+@pytest.fixture
+def tree(tmp_path):
+    for name, size in FILES.items():
+        (tmp_path / "tree" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "tree" / name).write_bytes(os.urandom(size))
+    return tmp_path / "tree"

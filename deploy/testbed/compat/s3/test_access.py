@@ -34,12 +34,15 @@ def test_presigned_urls(gateway, s3, bucket, version):
     wait_until("the URL expires", lambda: gateway.send("GET", expiring) == (403, "AccessDenied"))
 
 
-def test_a_signature_for_another_region_is_refused(gateway, bucket):
-    elsewhere = gateway.client(region="eu-west-1", signature_version="s3v4")
-    url = elsewhere.generate_presigned_url("list_objects_v2", {"Bucket": bucket})
-    assert gateway.send("GET", url) == (400, "AuthorizationQueryParametersError")
-    with refused("AuthorizationHeaderMalformed"):
-        elsewhere.list_objects_v2(Bucket=bucket)
+def test_any_region_is_accepted(gateway, bucket):
+    for region in "eu-west-1", "auto":
+        elsewhere = gateway.client(region=region, signature_version="s3v4")
+        elsewhere.create_bucket(Bucket=f"{bucket}-{region}", CreateBucketConfiguration={"LocationConstraint": region})
+        assert gateway.send("GET", elsewhere.generate_presigned_url("list_objects_v2", {"Bucket": bucket}))[0] == 200
+    unsigned = {"x-amz-content-sha256": "UNSIGNED-PAYLOAD"}
+    assert gateway.send("GET", "/", b"", gateway.sign("GET", "/", unsigned, ""))[0] == 200
+    response, error = gateway.exchange("GET", "/", b"", gateway.sign("GET", "/", unsigned, "US"))
+    assert f"<Region>us-east-1</Region><RequestId>{response.headers['x-amz-request-id']}<" in error.decode()
 
 
 def test_a_removed_key_stops_working(cluster, gateway):
@@ -59,6 +62,7 @@ def test_the_namenode_decides_permissions(cluster, gateway, bucket):
     owner, other = (gateway.client(cluster.add_key(f"{uid}:{uid}", "--groups", "77")) for uid in [1501, 1502])
     own = f"{bucket}-own"
     owner.create_bucket(Bucket=own)
+    cluster.dfs("chmod", "755", f"/buckets/{own}")
     owner.put_object(Bucket=own, Key="k", Body=b"x")
     upload = owner.create_multipart_upload(Bucket=own, Key="m")["UploadId"]
     assert (cluster.mount / "buckets" / own / "k").stat().st_uid == 1501

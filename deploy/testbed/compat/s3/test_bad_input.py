@@ -47,7 +47,7 @@ def test_oversized_and_malformed_requests(gateway, s3, bucket):
     assert gateway.send("GET", path, b"", {"padding": "x" * 100_000})[0] == 431
     assert b"EntityTooLarge" in gateway.begin_upload(path, 6 << 30).getresponse().read()
     form = {"content-type": "multipart/form-data; boundary=b"}
-    assert gateway.send("POST", f"/{bucket}", b"--b--", form) == (501, "NotImplemented")
+    assert gateway.send("POST", f"/{bucket}", b"--b--", form) == (400, "MalformedPOSTRequest")
     with socket.create_connection(tuple(gateway.host.split(":"))) as connection:
         connection.sendall(b"\x00\xff not HTTP\r\n\r\n")
         assert connection.recv(100).startswith(b"HTTP/1.1 400")

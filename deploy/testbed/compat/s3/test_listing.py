@@ -1,10 +1,11 @@
 """The order and the pages of listings."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from bed import keys_of, refused
+from bed import Gateway, keys_of, refused, wait_until
 
 KEYS = ["obj+", "obj-1/a", "obj.x/a/b", "obj/", "obj/a b", "obj/b/c", "obj/b%2F", "obj1", "z\x01\n&<", "é/😀"]
 KEYS.sort(key=str.encode)
@@ -43,6 +44,22 @@ def test_a_listing_starts_after_any_string(s3, filled):
     assert s3.list_objects_v2(Bucket=filled, MaxKeys=0)["KeyCount"] == 0
     with refused("InvalidArgument"):
         s3.list_objects_v2(Bucket=filled, ContinuationToken="!")
+
+
+def test_a_page_of_nested_keys_takes_few_requests_to_the_leader(cluster, s3, bucket, mounted):
+    def reads():
+        page = Gateway("//", cluster.started["namenodes"][0]["http"], 0, {}).page("/metrics")
+        return sum(map(int, re.findall(r'request_duration_seconds_count\{op="readdir"\} (\d+)', page)))
+
+    keys = [f"{number:03}/a+b/data" for number in range(100)]
+    for key in keys:
+        (mounted / key).parent.mkdir(parents=True)
+        (mounted / key).touch()
+    assert keys_of(s3, bucket) == keys, "the leader recalls the mount's delegations"
+    for delimiter in "", "+":
+        before = reads()
+        assert s3.list_objects_v2(Bucket=bucket, Delimiter=delimiter)["KeyCount"] == len(keys)
+        assert wait_until("the leader has counted the listing", lambda before=before: reads() - before) <= 8
 
 
 @pytest.mark.long

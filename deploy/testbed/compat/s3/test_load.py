@@ -2,9 +2,12 @@
 
 import base64
 import os
+import resource
 import signal
+import socket
 import zlib
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -69,3 +72,15 @@ def test_an_upload_survives_the_loss_of_the_leader_and_a_datanode(tmp_path):
         assert read(s3, "failover", "k") == data
     finally:
         cluster.dfs("down")
+
+
+def test_idle_connections_give_way_to_a_new_client(cluster, gateway):
+    def is_closed(connection):
+        with suppress(BlockingIOError):
+            return connection.recv(1, socket.MSG_DONTWAIT) == b""
+
+    resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
+    with cluster.gateway(gateway.key) as crowded, ExitStack() as stack:
+        idle = [stack.enter_context(socket.create_connection(tuple(crowded.host.split(":")))) for _ in range(2048)]
+        assert "Buckets" in crowded.client(read_timeout=20).list_buckets()
+        assert any(map(is_closed, idle))

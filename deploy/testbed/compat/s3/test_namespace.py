@@ -1,5 +1,6 @@
 """An object is the same file for a mount, and the gateway is a process like the others."""
 
+import json
 import os
 import re
 import shutil
@@ -8,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bed import Cluster, keys_of, read, refused, run
+from bed import Cluster, complete, keys_of, part, read, refused, run, start
 
 
 def test_a_mount_and_the_gateway_see_the_same_file(s3, bucket, mounted):
@@ -17,6 +18,7 @@ def test_a_mount_and_the_gateway_see_the_same_file(s3, bucket, mounted):
     (mounted / "d/k").rename(mounted / "d/moved")
     assert s3.head_object(Bucket=bucket, Key="d/moved")["ETag"] == etag
     shutil.copy2(mounted / "d/moved", mounted / "copy")
+    (mounted / "copy").write_bytes(b"from FS")
     with (mounted / "d/moved").open("r+b") as file:
         file.write(b"FROM")
     changed = s3.get_object(Bucket=bucket, Key="d/moved")
@@ -27,6 +29,63 @@ def test_a_mount_and_the_gateway_see_the_same_file(s3, bucket, mounted):
         s3.put_object(Bucket=bucket, Key="d/moved", IfMatch=etag)
     s3.put_object(Bucket=bucket, Key="d/moved", Body=b"again", IfMatch=changed["ETag"])
     assert (mounted / "d/moved").read_bytes() == b"again"
+
+
+def test_an_object_that_is_restored_from_a_snapshot_keeps_its_metadata(cluster, s3, bucket):
+    stored = {"ContentType": "a/b", "ContentEncoding": "gzip", "Metadata": {"x": "y"}}
+    s3.put_object(Bucket=bucket, Key="d/put", Body=b"data", **stored)
+    s3.put_object(Bucket=bucket, Key="d/empty", **stored)
+    s3.copy_object(Bucket=bucket, Key="d/copied", CopySource=f"{bucket}/d/put")
+    upload = start(s3, bucket, "d/joined", **stored)
+    complete(s3, upload, [part(s3, upload, 1, b"data")])
+    cluster.dfs("snapshot", "create", bucket)
+    cluster.dfs("cp", "-a", f"/.snapshots/{bucket}/buckets/{bucket}/d", f"/buckets/{bucket}/restored")
+    cluster.dfs("snapshot", "remove", bucket)
+    for name in "put", "empty", "copied", "joined":
+        original, restored = (s3.head_object(Bucket=bucket, Key=f"{top}/{name}") for top in ["d", "restored"])
+        assert {field: restored.get(field) for field in [*stored, "ETag"]} == {**stored, "ETag": original["ETag"]}, name
+
+
+def test_the_attributes_of_version_0_2_0_keep_their_meaning(cluster, s3, bucket, mounted):
+    def put(path, value):
+        os.setxattr(path, "user.dfs.s3", (value if isinstance(value, str) else json.dumps(value)).encode())
+
+    for name in "emptied", "folder", "implicit":
+        (mounted / name).mkdir()
+        (mounted / name).chmod(0o755)
+        put(mounted / name, {"inode": 0, "version": 0, "etag": "f"} if name == "folder" else "implicit")
+    s3.put_object(Bucket=bucket, Key="implicit/k", Body=b"1234")
+    current = json.loads(os.getxattr(mounted / "implicit/k", "user.dfs.s3"))
+    record = {"inode": current["inode"], "version": current["version"], "etag": "e-2", "upload": "u", "parts": [[2, 2]]}
+    record |= {"checksum": {"algorithm": "CRC32", "value": "c-2"}, "headers": {"x-amz-meta-a": "b"}}
+    put(mounted / "implicit/k", record)
+    head = s3.head_object(Bucket=bucket, Key="implicit/k", ChecksumMode="ENABLED")
+    assert (head["ETag"], head["ChecksumCRC32"], head["Metadata"]) == ('"e-2"', "c-2", {"a": "b"})
+    assert read(s3, bucket, "implicit/k", PartNumber=2) == b"34"
+    for field in "inode", "version":
+        put(mounted / "implicit/k", {**record, field: record[field] + 1})
+        assert s3.head_object(Bucket=bucket, Key="implicit/k")["Metadata"] == {}
+    s3.delete_object(Bucket=bucket, Key="implicit/k")
+    assert not (mounted / "implicit").exists()
+
+    upload = start(s3, bucket, "folder/k")
+    [directory] = (cluster.mount / "buckets/.uploads").glob(f"*-{upload['UploadId']}")
+    put(directory, '{"key":"folder/k","uid":0,"headers":{"content-type":"a/b"},"algorithm":null,"composite":true}')
+    complete(s3, upload, [part(s3, upload, 1, b"x")])
+    assert s3.head_object(Bucket=bucket, Key="folder/k")["ContentType"] == "a/b"
+    assert keys_of(s3, bucket) == ["emptied/", "folder/", "folder/k"]
+
+
+def test_a_bucket_is_deleted_with_the_empty_directories_of_a_mount(s3, bucket, mounted):
+    (mounted / "a/b/c").mkdir(parents=True)
+    (mounted / "empty").mkdir()
+    (mounted / "a/b/c/file").touch()
+    with refused("BucketNotEmpty"):
+        s3.delete_bucket(Bucket=bucket)
+    assert (mounted / "empty").exists()
+    s3.delete_object(Bucket=bucket, Key="a/b/c/file")
+    s3.delete_bucket(Bucket=bucket)
+    assert not mounted.exists()
 
 
 def test_the_addresses_that_up_prints_serve_the_same_files_over_each_protocol(cluster, gateway, s3, bucket):

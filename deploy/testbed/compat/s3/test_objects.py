@@ -185,10 +185,10 @@ def test_a_directory_object_outlives_its_contents(s3, bucket):
 
 def test_unsupported_features_are_refused(gateway, s3, bucket):
     for feature in [
-        {"ACL": "public-read"},
+        {"ACL": "public-read-write"},
         {"ServerSideEncryption": "AES256"},
         {"StorageClass": "GLACIER"},
-        {"Tagging": "a=b"},
+        {"GrantRead": "id=7"},
         {"ObjectLockLegalHoldStatus": "ON"},
         {"WriteOffsetBytes": 0},
         {"IfNoneMatch": '"etag"'},

@@ -5,19 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from bed import MIB, REGION, keys_of, run
+from bed import FILES, REGION, keys_of, run
 
 pytestmark = pytest.mark.long
-
-FILES = {"empty": 0, "a b+c%.txt": 10, "d/é": 70_000, "d/e/large": 11 * MIB, "d-x": 1}
-
-
-@pytest.fixture
-def tree(tmp_path):
-    for name, size in FILES.items():
-        (tmp_path / "tree" / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / "tree" / name).write_bytes(os.urandom(size))
-    return tmp_path / "tree"
 
 
 def settings(gateway):

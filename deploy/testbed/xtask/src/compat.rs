@@ -34,7 +34,7 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 13] = [
+const SUITES: [(&str, Suite, &str); 14] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "17 passed, 0 skipped, 0 excluded"),
@@ -46,8 +46,9 @@ const SUITES: [(&str, Suite, &str); 13] = [
     ("flink", applications::flink, "8 passed"),
     ("storm", applications::storm, "4 passed"),
     ("servers", applications::servers, "7 passed, 0 skipped"),
-    ("s3", s3::short, "50 passed, 0 skipped"),
-    ("s3-long", s3::long, "12 passed, 0 skipped"),
+    ("s3", s3::short, "98 passed, 0 skipped"),
+    ("s3-long", s3::long, "13 passed, 0 skipped"),
+    ("s3-defaults", s3::defaults, "7 passed, 0 skipped"),
 ];
 
 /// The suites of `cargo xtask test` without `--long`.

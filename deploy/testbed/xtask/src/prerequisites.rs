@@ -79,12 +79,14 @@ const FOR_SYSTEMD: [Package; 4] = [
     ("curl", &["/usr/bin/curl"]),
 ];
 
+const CHROMIUM: Package = ("chromium", &["/usr/bin/chromium"]);
+
 /// The programs that the cluster tests compare with or drive.
 const FOR_CLUSTER_TESTS: [Package; 5] = [
     ("curl", &["/usr/bin/curl"]),
     ("systemd", &["/usr/bin/systemd-analyze"]),
     ("b3sum", &["/usr/bin/b3sum"]),
-    ("chromium", &["/usr/bin/chromium"]),
+    CHROMIUM,
     ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
 ];
 
@@ -161,6 +163,10 @@ pub fn install_for_hadoop() -> Result<()> {
 
 pub fn install_for_gateway_clients() -> Result<()> {
     install_missing(&FOR_GATEWAY_CLIENTS)
+}
+
+pub fn install_browser() -> Result<()> {
+    install_missing(&[CHROMIUM])
 }
 
 fn install_missing(packages: &[Package]) -> Result<()> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dfs_client::Dfs;
-use dfs_s3::{Config, Server, Tls};
+use dfs_s3::{Config, Tls};
 use tokio_util::sync::CancellationToken;
 
 use super::{Serving, parse_listen};
@@ -26,7 +26,10 @@ pub struct Args {
     /// Directory in the cluster whose subdirectories are the buckets
     #[arg(long, value_name = "PATH", default_value = "/buckets")]
     pub(super) s3_root: DfsPath,
-    /// Region that clients must sign their requests for
+    /// Host name of the gateway, so that BUCKET.NAME addresses a bucket; can be repeated
+    #[arg(long, value_name = "NAME", value_parser = parse_domain)]
+    s3_domain: Vec<String>,
+    /// Region that the gateway reports; clients may sign for any region
     #[arg(long, value_name = "NAME", default_value = DEFAULT_REGION, value_parser = parse_region)]
     s3_region: String,
     /// Serve HTTPS instead of HTTP, with this PEM certificate chain
@@ -43,6 +46,16 @@ pub struct Args {
 fn parse_region(text: &str) -> std::result::Result<String, &'static str> {
     let is_valid = !text.is_empty() && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
     is_valid.then(|| text.to_owned()).ok_or("a region has lower-case letters, digits and hyphens, as in us-east-1")
+}
+
+fn parse_domain(text: &str) -> std::result::Result<String, &'static str> {
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    text.split('.')
+        .all(is_label)
+        .then(|| text.to_owned())
+        .ok_or("expected a host name without a port, such as s3.example.com")
 }
 
 fn parse_expiry(text: &str) -> std::result::Result<Duration, String> {
@@ -66,7 +79,7 @@ pub async fn start(args: Args, dfs: &Dfs, stop: CancellationToken) -> Result<Ser
         upload_expiry: args.s3_upload_expiry,
         tls: args.s3_cert.zip(args.s3_key).map(|(cert, key)| Tls { cert, key }),
     };
-    let server = Server::bind(dfs.clone(), config).await.map_err(|error| {
+    let server = dfs_s3::internal::bind(dfs.clone(), config, &args.s3_domain).await.map_err(|error| {
         let failure = Failure::io(format!("cannot serve S3 on {listen}"), &error);
         if error.raw_os_error().is_some() { failure.hint("choose another address with --s3") } else { failure }
     })?;

@@ -1,18 +1,23 @@
 //! Operations on buckets.
 
-use dfs_client::{Caller, ErrorKind, FileKind, InodeId};
+use dfs_client::admin::Setting;
+use dfs_client::{Caller, ErrorKind, InodeId};
 use s3s::dto::{
     Bucket, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, DeleteBucketOutput, GetBucketLocationInput,
-    GetBucketLocationOutput, GetBucketVersioningInput, GetBucketVersioningOutput, HeadBucketInput, HeadBucketOutput,
-    ListBucketsInput, ListBucketsOutput,
+    GetBucketLocationOutput, HeadBucketInput, HeadBucketOutput, ListBucketsInput, ListBucketsOutput,
+    PublicAccessBlockConfiguration,
 };
 use s3s::{S3Request, S3Response};
 
 use super::Reply;
-use crate::error::{Error, Result};
+use crate::access::Audience;
+use crate::access::policy::Action;
+use crate::error::Result;
 use crate::record::{owner, timestamp};
+use crate::settings::Kind;
 use crate::store::{Store, UMASK, bucket_name};
 use crate::uploads::name_prefix;
+use crate::xml;
 
 /// S3's limit for one page.
 const BUCKETS_MAX: i32 = 10_000;
@@ -22,18 +27,32 @@ pub async fn create_bucket(
     caller: &Caller,
     request: S3Request<CreateBucketInput>,
 ) -> Reply<CreateBucketOutput> {
-    let CreateBucketInput { bucket, create_bucket_configuration, .. } = request.input;
+    let CreateBucketInput { bucket, create_bucket_configuration, object_ownership, .. } = request.input;
     let wanted = create_bucket_configuration.unwrap_or_default();
     if wanted.bucket.is_some() || wanted.location.is_some() {
         return Err(refuse!(NotImplemented, "Directory buckets are not supported."));
     }
-    if wanted.location_constraint.is_some_and(|region| !["", store.region.as_str()].contains(&region.as_str())) {
-        return Err(refuse!(InvalidLocationConstraint, "The gateway's region is {}.", store.region));
+    let acl = Audience::of_headers(&request.headers)?;
+    let disables_acls = object_ownership.is_some_and(|kind| kind.as_str().eq_ignore_ascii_case("BucketOwnerEnforced"));
+    if disables_acls && acl != Audience::Private {
+        return Err(refuse!(InvalidRequest, "A bucket with BucketOwnerEnforced cannot have an ACL."));
     }
+    let is_private = store.dfs.settings().await?.contains(&(Setting::S3PrivateBuckets, 1));
+    let umask = if is_private { 0o077 } else { UMASK };
     let root = ensure_root(store).await?;
     let taken = || refuse!(BucketAlreadyExists, "Another user's bucket, or a file, has this name.");
-    match store.ensure_directory(caller, root, &bucket_name(&bucket)?, 0o777, UMASK).await {
-        Ok((_, true)) => Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{bucket}")) })),
+    match store.ensure_directory(caller, root, &bucket_name(&bucket)?, 0o777, umask).await {
+        Ok((attr, true)) => {
+            store.settings.forget(&bucket);
+            if disables_acls {
+                let block = PublicAccessBlockConfiguration { block_public_acls: Some(true), ..Default::default() };
+                store.set_setting(&bucket, attr.inode, Kind::PublicAccessBlock, Some(xml::encode(&block)?)).await?;
+            }
+            if acl != Audience::Private {
+                store.set_bucket_acl(caller, &bucket, acl).await?;
+            }
+            Ok(S3Response::new(CreateBucketOutput { location: Some(format!("/{bucket}")) }))
+        }
         Ok((attr, _)) if attr.uid == caller.uid => {
             Err(refuse!(BucketAlreadyOwnedByYou, "You already own this bucket."))
         }
@@ -61,16 +80,10 @@ pub async fn delete_bucket(
     caller: &Caller,
     request: S3Request<DeleteBucketInput>,
 ) -> Reply<DeleteBucketOutput> {
-    let bucket = store.locate(caller, &request.input.bucket, &[]).await?.bucket();
-    let root = store.find_root(caller).await?.ok_or_else(Error::contended)?;
-    store.dfs.rmdir(caller, root, &bucket_name(&request.input.bucket)?).await.map_err(|error| match error.kind {
-        ErrorKind::NotEmpty => refuse!(BucketNotEmpty, "The bucket has objects, or symlinks or special files."),
-        ErrorKind::NotFound => refuse!(NoSuchBucket, "The bucket does not exist."),
-        _ => error.into(),
-    })?;
+    let bucket = store.remove_bucket(caller, &request.input.bucket).await?;
     let background = store.clone();
     // What this leaves behind expires.
-    store.tasks.spawn(async move { background.purge_uploads(name_prefix(bucket), |_| true).await.is_ok() });
+    store.tasks.spawn(async move { background.purge_uploads(&name_prefix(bucket), |_| true).await.is_ok() });
     Ok(S3Response::new(DeleteBucketOutput {}))
 }
 
@@ -79,8 +92,10 @@ pub async fn head_bucket(
     caller: &Caller,
     request: S3Request<HeadBucketInput>,
 ) -> Reply<HeadBucketOutput> {
-    let bucket = store.locate(caller, &request.input.bucket, &[]).await?.bucket();
-    store.dfs.access(caller, bucket, 1).await?;
+    let bucket = &request.input.bucket;
+    let search =
+        |user| async move { Ok(store.dfs.access(user, store.locate(user, bucket, &[]).await?.bucket(), 1).await?) };
+    store.as_reader(caller, bucket, Action::List(""), search).await?;
     Ok(S3Response::new(HeadBucketOutput::default()))
 }
 
@@ -89,20 +104,11 @@ pub async fn get_bucket_location(
     caller: &Caller,
     request: S3Request<GetBucketLocationInput>,
 ) -> Reply<GetBucketLocationOutput> {
-    store.locate(caller, &request.input.bucket, &[]).await?;
+    let bucket = &request.input.bucket;
+    store.as_reader(caller, bucket, Action::Locate, |user| store.locate(user, bucket, &[])).await?;
     // S3 leaves its first region unnamed.
     let location_constraint = (store.region != "us-east-1").then(|| store.region.clone().into());
     Ok(S3Response::new(GetBucketLocationOutput { location_constraint }))
-}
-
-/// Versioning has never been enabled.
-pub async fn get_bucket_versioning(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<GetBucketVersioningInput>,
-) -> Reply<GetBucketVersioningOutput> {
-    store.locate(caller, &request.input.bucket, &[]).await?;
-    Ok(S3Response::new(GetBucketVersioningOutput::default()))
 }
 
 pub async fn list_buckets(
@@ -112,20 +118,15 @@ pub async fn list_buckets(
 ) -> Reply<ListBucketsOutput> {
     let ListBucketsInput { bucket_region, continuation_token, max_buckets, prefix } = request.input;
     let max = max_buckets.unwrap_or(BUCKETS_MAX).clamp(1, BUCKETS_MAX) as usize;
-    let mut root = store.find_root(caller).await?.filter(|_| bucket_region.is_none_or(|region| region == store.region));
-    let (mut buckets, mut after) = (Vec::new(), continuation_token.unwrap_or_default().into_bytes());
-    while let Some(directory) = root.filter(|_| buckets.len() <= max) {
-        let name_prefix = prefix.as_deref().unwrap_or_default().as_bytes();
-        let page = store.dfs.list_by_name(caller, directory, &after, name_prefix, 1000, None).await?;
-        root = root.filter(|_| !page.end);
-        for entry in page.entries {
-            after = entry.name.into();
-            let name = String::from_utf8_lossy(&after).into_owned();
-            if entry.attr.kind == FileKind::Directory && s3s::path::check_bucket_name(&name) {
-                let (creation_date, bucket_region) = (Some(timestamp(entry.attr.crtime)), Some(store.region.clone()));
-                buckets.push(Bucket { name: Some(name), creation_date, bucket_region });
-            }
-        }
+    let root = store.find_root(caller).await?.filter(|_| bucket_region.is_none_or(|region| region == store.region));
+    let mut entries =
+        store.entries(caller, root, prefix.as_deref().unwrap_or_default(), &continuation_token.unwrap_or_default());
+    let mut buckets = Vec::new();
+    while buckets.len() <= max
+        && let Some((name, attr)) = entries.next_bucket().await?
+    {
+        let (creation_date, bucket_region) = (Some(timestamp(attr.crtime)), Some(store.region.clone()));
+        buckets.push(Bucket { name: Some(name), creation_date, bucket_region });
     }
     let continuation_token = buckets.get(max).and_then(|_| buckets[max - 1].name.clone());
     buckets.truncate(max);

@@ -66,7 +66,7 @@ async fn complete(
     input: &CompleteMultipartUploadInput,
     headers: &HeaderMap,
 ) -> Result<Object> {
-    let upload = store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
+    let upload = store.find_own_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
     let wanted = input.multipart_upload.as_ref().and_then(|upload| upload.parts.as_deref()).unwrap_or_default();
     let parts = select(wanted, store.parts(&upload, 0, PARTS_MAX).await?.into_iter().collect())?;
     let size: u64 = parts.iter().map(Object::size).sum();
@@ -76,12 +76,14 @@ async fn complete(
     let record = Record {
         etag: etag(&parts),
         checksum: checksum(&upload.description, &parts, input, headers)?,
-        headers: upload.description.headers.clone(),
         upload: Some(input.upload_id.clone()),
         parts: Record::part_runs(parts.iter().map(Object::size)),
         ..Record::default()
     };
-    let draft = store.draft(caller, &input.bucket, ObjectKey::parse(&input.key)?, headers).await?;
+    let withheld = parts.iter().filter_map(|part| part.record.withheld).fold(0, |all, bits| all | bits);
+    let (key, metadata) = (ObjectKey::parse(&input.key)?, upload.description.metadata.clone());
+    let mut draft = store.draft(caller, &input.bucket, key, headers, metadata, withheld).await?;
+    draft.is_reserved = true;
     join(store, caller, parts, &draft.file).await?;
     let object = store.publish(caller, draft, record).await?;
     if let Err(Error(error)) = store.end_upload(upload).await {

@@ -12,15 +12,15 @@ use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use super::multipart::check_part_number;
-use super::put::directory_with_content;
 use crate::admission::features::check_version;
 use crate::checksum::Algorithm;
 use crate::conditions::{self, Verdict};
 use crate::error::{Error, Result};
 use crate::object_key::ObjectKey;
 use crate::query::header;
-use crate::record::{Object, Record, stored_headers};
+use crate::record::{Metadata, Object};
 use crate::store::Store;
+use crate::store::permissions::withheld_from_copy;
 use crate::transfer;
 
 pub async fn copy_object(
@@ -35,23 +35,29 @@ pub async fn copy_object(
     let source = Source::open(store, caller, &named, &headers).await?;
     let is_itself = matches!(&named,
         CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
-    let stored = match input.metadata_directive.as_ref().map_or("COPY", |directive| directive.as_str()) {
-        "COPY" if is_itself && algorithm.is_none() => {
-            return Err(refuse!(InvalidRequest, "An object can be copied to itself only to change its metadata."));
-        }
-        "COPY" => source.object.record.headers.clone(),
-        "REPLACE" => stored_headers(&headers)?,
-        _ => return Err(refuse!(InvalidArgument, "x-amz-metadata-directive must be COPY or REPLACE.")),
-    };
+    let mut metadata = Metadata::of(&headers)?;
+    let (copies_headers, copies_tags) =
+        (copies(&headers, "x-amz-metadata-directive")?, copies(&headers, "x-amz-tagging-directive")?);
+    if is_itself && copies_headers && copies_tags && algorithm.is_none() {
+        return Err(refuse!(InvalidRequest, "An object can be copied to itself only to change its metadata."));
+    }
+    if copies_headers {
+        metadata.headers.clone_from(&source.object.record.headers);
+    }
+    if copies_tags {
+        metadata.tags.clone_from(&source.object.record.tags);
+    }
     let object = if key.is_directory {
         if source.object.size() > 0 {
-            return Err(directory_with_content());
+            return Err(Error::directory_with_content());
         }
-        store.put_directory(caller, &input.bucket, &key, &headers, stored).await?
+        store.put_directory(caller, &input.bucket, &key, &headers, metadata).await?
     } else {
-        let draft = store.draft(caller, &input.bucket, key, &headers).await?;
+        let draft = store
+            .draft(caller, &input.bucket, key, &headers, metadata, withheld_from_copy(&source.object.attr))
+            .await?;
         source.copy_to(store, caller, &draft.file, 0..source.object.size()).await?;
-        let mut record = Record { headers: stored, ..source.object.record };
+        let mut record = source.object.record;
         if algorithm.is_some() && algorithm != record.checksum.as_ref().map(|checksum| checksum.algorithm) {
             record.checksum = transfer::digest(&draft.file, algorithm).await?.checksum;
         }
@@ -70,7 +76,7 @@ pub async fn upload_part_copy(
 ) -> Reply<UploadPartCopyOutput> {
     let S3Request { input, headers, .. } = request;
     check_part_number(input.part_number)?;
-    let upload = store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
+    let upload = store.find_own_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
     let source = Source::open(store, caller, &named_source(&headers)?, &headers).await?;
     let size = source.object.size();
     let range = match input.copy_source_range.as_deref().map(dto::Range::parse) {
@@ -80,15 +86,25 @@ pub async fn upload_part_copy(
             return Err(refuse!(InvalidArgument, "The source range must be bytes=FIRST-LAST within {size} bytes."));
         }
     };
-    let file = store.draft_part(&upload).await?;
+    let file = store.draft_part(&upload, range.end - range.start).await?;
     source.copy_to(store, caller, &file, range).await?;
     // The ETag of a part is its MD5, so the gateway reads the bytes although it does not write them.
     let digests = transfer::digest(&file, upload.description.algorithm).await?;
-    let part = store.publish_part(&upload, input.part_number, &file, digests).await?;
+    let part = store
+        .publish_part(&upload, input.part_number, &file, digests, Some(withheld_from_copy(&source.object.attr)))
+        .await?;
     let result =
         CopyPartResult { e_tag: Some(part.etag()), last_modified: Some(part.modified()), ..Default::default() };
     let copy_part_result = Some(with_checksum!(result, part.record.checksum));
     Ok(S3Response::new(UploadPartCopyOutput { copy_part_result, ..UploadPartCopyOutput::default() }))
+}
+
+fn copies(headers: &HeaderMap, directive: &str) -> Result<bool> {
+    match header(headers, directive) {
+        None | Some("" | "COPY") => Ok(true),
+        Some("REPLACE") => Ok(false),
+        Some(_) => Err(refuse!(InvalidArgument, "{directive} must be COPY or REPLACE.")),
+    }
 }
 
 /// S3 reads `+` in this header as a space, and s5cmd relies on that. s3s reads it as a plus.
@@ -109,7 +125,7 @@ impl Source {
             return Err(refuse!(NotImplemented, "Access points and outposts are not supported."));
         };
         check_version(version_id.as_deref())?;
-        let (object, file) = store.read(caller, bucket, key, true).await?;
+        let (object, file) = store.read_granted(caller, bucket, key, true).await?;
         match conditions::of_read(headers, "x-amz-copy-source-", &object.record.etag, &object.modified()) {
             Verdict::Proceed => Ok(Source { object, file }),
             Verdict::NotModified | Verdict::Failed => Err(conditions::failed()),

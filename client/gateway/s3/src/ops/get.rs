@@ -1,27 +1,26 @@
-//! GetObject, HeadObject and GetObjectTagging.
+//! GetObject and HeadObject.
 
 use std::ops::Range;
 
 use dfs_client::Caller;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use s3s::dto::{
-    self, GetObjectInput, GetObjectOutput, GetObjectTaggingInput, GetObjectTaggingOutput, HeadObjectInput,
-    HeadObjectOutput, TimestampFormat,
-};
+use http::{HeaderMap, StatusCode};
+use s3s::dto::{self, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, TimestampFormat};
 use s3s::{S3Request, S3Response};
 
 use super::Reply;
+use crate::access::is_guest;
+use crate::call::Call;
 use crate::checksum::checksum_type;
 use crate::conditions::{self, Verdict};
 use crate::error::{Error, Result};
-use crate::query::{Query, header};
+use crate::query::{header, set};
 use crate::record::{Object, STORED_HEADERS};
 use crate::store::Store;
 use crate::transfer;
 
 pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetObjectInput>) -> Reply<GetObjectOutput> {
     let input = &request.input;
-    let (object, file) = store.read(caller, &input.bucket, &input.key, true).await?;
+    let (object, file) = store.read_granted(caller, &input.bucket, &input.key, true).await?;
     let (range, headers) = describe(&object, &request, input.range, input.part_number)?;
     let body = match file {
         Some(file) if !range.is_empty() => Some(transfer::send(file, range).await?),
@@ -38,19 +37,9 @@ pub async fn head_object(
     request: S3Request<HeadObjectInput>,
 ) -> Reply<HeadObjectOutput> {
     let input = &request.input;
-    let (object, _) = store.read(caller, &input.bucket, &input.key, false).await?;
+    let (object, _) = store.read_granted(caller, &input.bucket, &input.key, false).await?;
     let (_, headers) = describe(&object, &request, input.range, input.part_number)?;
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
-}
-
-/// No object has tags. The AWS command line asks for them before it copies a large object.
-pub async fn get_object_tagging(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<GetObjectTaggingInput>,
-) -> Reply<GetObjectTaggingOutput> {
-    store.read(caller, &request.input.bucket, &request.input.key, false).await?;
-    Ok(S3Response::new(GetObjectTaggingOutput::default()))
 }
 
 /// Evaluates the preconditions, and returns the bytes to send and the headers of the response.
@@ -70,6 +59,11 @@ fn describe<T>(
         Verdict::Proceed => {}
         Verdict::Failed => return Err(conditions::failed()),
         Verdict::NotModified => {
+            for (name, value) in
+                ["cache-control", "expires"].iter().filter_map(|name| record.headers.get_key_value(*name))
+            {
+                set(&mut headers, name, value);
+            }
             let mut error = refuse!(NotModified, "The object has not changed.");
             error.0.set_headers(headers);
             return Err(error);
@@ -90,8 +84,16 @@ fn describe<T>(
             set(&mut headers, name, value);
         }
     }
-    for (name, value) in Query::of(&request.uri).0 {
+    if !record.tags.is_empty() {
+        set(&mut headers, "x-amz-tagging-count", record.tags.len().to_string());
+    }
+    let call = Call::of(&request.extensions)?;
+    for (name, value) in &call.query.0 {
         if let Some(name) = name.strip_prefix("response-").filter(|name| STORED_HEADERS.contains(name)) {
+            // A link could otherwise turn any public object into a web page.
+            if is_guest(&call.caller) {
+                return Err(refuse!(InvalidRequest, "Only a signed request can choose the headers of its response."));
+            }
             set(&mut headers, name, value);
         }
     }
@@ -132,11 +134,5 @@ fn select(object: &Object, range: Option<dto::Range>, part: Option<i32>) -> Resu
         range if !range.is_empty() => Ok(Some(range)),
         _ if size == 0 => Ok(None),
         _ => Err(missing()),
-    }
-}
-
-fn set(headers: &mut HeaderMap, name: &str, value: impl AsRef<[u8]>) {
-    if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_ref())) {
-        headers.insert(name, value);
     }
 }

@@ -12,13 +12,13 @@ use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use super::list::{self, Encoding, page_size};
-use super::put::directory_with_content;
 use crate::checksum::{Algorithm, checksum_type};
-use crate::error::{Result, is_gone};
+use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
-use crate::record::{owner, stored_headers, timestamp};
+use crate::record::{Metadata, owner, timestamp};
 use crate::store::Store;
 use crate::transfer::Incoming;
+use crate::uploads::quota::Growth;
 use crate::uploads::{Description, name_prefix};
 
 pub const PARTS_MAX: usize = 10_000;
@@ -42,7 +42,7 @@ pub async fn create_multipart_upload(
     let S3Request { input, headers, .. } = request;
     let key = ObjectKey::parse(&input.key)?;
     if key.is_directory {
-        return Err(directory_with_content());
+        return Err(Error::directory_with_content());
     }
     let algorithm = input.checksum_algorithm.map(|name| Algorithm::parse(name.as_str())).transpose()?;
     let composite = match (input.checksum_type.as_ref().map(|kind| kind.as_str()), algorithm) {
@@ -57,8 +57,10 @@ pub async fn create_multipart_upload(
         Err(error) if !is_gone(&error) => return Err(error.into()),
         _ => {}
     }
-    let headers = stored_headers(&headers)?;
-    let description = Description { key: input.key.clone(), uid: caller.uid, headers, algorithm, composite };
+    let metadata = Metadata::of(&headers)?;
+    store.check_quotas(&place, &key, Growth::Upload).await?;
+    store.allow_object_acl(caller, &input.bucket, metadata.acl).await?;
+    let description = Description { key: input.key.clone(), uid: caller.uid, metadata, algorithm, composite };
     Ok(S3Response::new(CreateMultipartUploadOutput {
         upload_id: Some(store.create_upload(place.bucket(), &description).await?),
         bucket: Some(input.bucket),
@@ -76,11 +78,11 @@ pub async fn upload_part(
 ) -> Reply<UploadPartOutput> {
     let S3Request { input, headers, trailing_headers, .. } = request;
     check_part_number(input.part_number)?;
-    let upload = store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
+    let upload = store.find_own_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
     let body = Incoming::new(input.body, &headers, trailing_headers, upload.description.algorithm)?;
-    let file = store.draft_part(&upload).await?;
+    let file = store.draft_part(&upload, *body.sizes.end()).await?;
     let digests = body.receive(Some(&file)).await?;
-    let part = store.publish_part(&upload, input.part_number, &file, digests).await?;
+    let part = store.publish_part(&upload, input.part_number, &file, digests, None).await?;
     let output = UploadPartOutput { e_tag: Some(part.etag()), ..UploadPartOutput::default() };
     Ok(S3Response::new(with_checksum!(output, part.record.checksum)))
 }
@@ -135,28 +137,30 @@ pub async fn list_multipart_uploads(
 ) -> Reply<ListMultipartUploadsOutput> {
     let input = request.input;
     let encoding = Encoding::parse(input.encoding_type.as_ref())?;
-    let request = list::request(&input.prefix, &input.delimiter, &input.key_marker, page_size(input.max_uploads)?);
+    let (range, max) = (list::range(&input.prefix, &input.delimiter, &input.key_marker), page_size(input.max_uploads)?);
     let id_marker = input.upload_id_marker.as_deref().filter(|id| !id.is_empty());
-    let prefix = name_prefix(store.locate(caller, &input.bucket, &[]).await?.bucket());
-    let mut entries = store.uploads(prefix.clone()).await?;
+    let place = store.locate(caller, &input.bucket, &[]).await?;
+    let prefix = name_prefix(place.bucket());
+    let mut entries = store.uploads(&prefix).await?;
     // By key and ID. A common prefix has an empty ID and no upload.
     let mut first = BTreeMap::new();
     while let Some(entry) = entries.next().await? {
         let Some(upload) = Description::read(&entry) else { continue };
         let id = String::from_utf8_lossy(&entry.name.as_bytes()[prefix.len()..]).into_owned();
-        let (key, id, details) = match request.common_prefix(&upload.key) {
+        let (key, id, details) = match range.common_prefix(&upload.key) {
             Some(common) => (common, String::new(), None),
             None => (upload.key.as_str(), id, Some((upload.uid, entry.attr.crtime))),
         };
-        let is_after = key > request.marker || (key == request.marker && id_marker.is_some_and(|marker| *id > *marker));
-        if is_after && upload.key.starts_with(request.prefix) && upload.is_visible_to(caller) {
+        let is_after = key > range.marker.as_str()
+            || (key == range.marker.as_str() && id_marker.is_some_and(|marker| *id > *marker));
+        if is_after && upload.key.starts_with(range.prefix.as_str()) && upload.is_visible_to(caller, place.last()) {
             first.insert((key.to_owned(), id), details);
         }
-        if first.len() > request.max + 1 {
+        if first.len() > max + 1 {
             first.pop_last();
         }
     }
-    let is_truncated = first.len() > request.max && first.pop_last().is_some() && request.max > 0;
+    let is_truncated = first.len() > max && first.pop_last().is_some() && max > 0;
     let next = first.keys().next_back().filter(|_| is_truncated).cloned();
     let (mut uploads, mut prefixes) = (Vec::new(), Vec::new());
     for ((key, id), details) in first {
@@ -178,9 +182,9 @@ pub async fn list_multipart_uploads(
         bucket: Some(input.bucket),
         prefix: encoding.apply(input.prefix.as_deref()),
         delimiter: encoding.apply(input.delimiter.as_deref()),
-        key_marker: encoding.apply(Some(request.marker)),
+        key_marker: encoding.apply(Some(range.marker.as_str())),
         upload_id_marker: input.upload_id_marker,
-        max_uploads: Some(request.max as i32),
+        max_uploads: Some(max as i32),
         is_truncated: Some(is_truncated),
         next_key_marker: encoding.apply(next.as_ref().map(|(key, _)| key.as_str())),
         next_upload_id_marker: next.map(|(_, id)| id),

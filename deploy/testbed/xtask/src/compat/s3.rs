@@ -1,39 +1,68 @@
 //! Runs the pytest suite in `deploy/testbed/compat/s3`, which drives S3 gateways with boto3 and other clients.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
 
-use super::{Bed, pytest_counts, python, s5cmd, sources};
+use super::{Bed, conda, installed, pytest_counts, python, s5cmd, sources};
+use crate::prerequisites;
 use crate::run::must;
 
-/// The boto3 tests without the mark `long`.
+/// From conda-forge. Debian's AWS CLI and Node.js are too old.
+const PROGRAMS: [&str; 3] = ["awscli=2.36.47", "nodejs=22", "restic=0.18.1"];
+
+/// The boto3 tests without a mark.
 pub fn short(bed: &Bed) -> Result<String> {
-    run(bed, false)
+    run(bed, &mut pytest(bed, "s3", "requirements.txt", "not long and not defaults")?)
 }
 
 /// The other clients, load and failures.
 pub fn long(bed: &Bed) -> Result<String> {
-    run(bed, true)
+    run(bed, pytest(bed, "s3-long", "requirements-long.txt", "long")?.env("PATH", path_with(s5cmd()?.parent())?))
+}
+
+/// Programs with their default settings.
+pub fn defaults(bed: &Bed) -> Result<String> {
+    prerequisites::install_browser()?;
+    let programs = conda("s3-programs", &PROGRAMS)?;
+    let mut pytest = pytest(bed, "s3-defaults", "requirements-defaults.txt", "defaults")?;
+    run(bed, pytest.env("PATH", path_with(Some(&programs))?).env("NODE_PATH", node_modules(&programs)?))
+}
+
+fn pytest(bed: &Bed, name: &str, requirements: &str, marks: &str) -> Result<Command> {
+    let suite = sources().join("s3");
+    let mut pytest = Command::new(python(name, &suite.join(requirements))?);
+    pytest.args(["-B", "-m", "pytest", "--quiet", "-m", marks, "--basetemp"]).arg(bed.dir.join(name));
+    pytest.current_dir(&suite);
+    Ok(pytest)
 }
 
 /// The suite starts its own clusters, because it counts their bytes and kills their processes.
-fn run(bed: &Bed, long: bool) -> Result<String> {
-    let (name, requirements) = if long { ("s3-long", "requirements-long.txt") } else { ("s3", "requirements.txt") };
-    let (suite, report) = (sources().join("s3"), bed.dir.join("s3.xml"));
-    let mut pytest = Command::new(python(name, &suite.join(requirements))?);
-    pytest.args(["-B", "-m", "pytest", "--quiet", "-m", if long { "long" } else { "not long" }]).current_dir(&suite);
-    pytest.arg("--junit-xml").arg(&report).arg("--basetemp").arg(bed.dir.join(name));
-    if long {
-        pytest.env("PATH", path_with_s5cmd()?);
-    }
-    must(pytest.env("DFS_TEST_PROGRAM", &bed.program))?;
+fn run(bed: &Bed, pytest: &mut Command) -> Result<String> {
+    let report = bed.dir.join("s3.xml");
+    must(pytest.arg("--junit-xml").arg(&report).env("DFS_TEST_PROGRAM", &bed.program))?;
     pytest_counts(&report)
 }
 
-fn path_with_s5cmd() -> Result<std::ffi::OsString> {
-    let mut path: Vec<_> = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
-    path.extend(s5cmd()?.parent().map(Path::to_owned));
-    Ok(std::env::join_paths(path)?)
+/// Installs the JavaScript SDK with the npm among `programs`.
+fn node_modules(programs: &Path) -> Result<PathBuf> {
+    let list = sources().join("s3/javascript/package.json");
+    let prefix = installed("s3-javascript", &list)?;
+    if !prefix.join("complete").exists() {
+        eprintln!("installing the JavaScript SDK with npm");
+        fs::create_dir_all(&prefix)?;
+        fs::copy(list, prefix.join("package.json"))?;
+        let mut npm = Command::new(programs.join("npm"));
+        npm.args(["install", "--ignore-scripts", "--no-audit", "--no-fund", "--no-update-notifier"]);
+        must(npm.env("PATH", path_with(Some(programs))?).current_dir(&prefix))?;
+        fs::write(prefix.join("complete"), "")?;
+    }
+    Ok(prefix.join("node_modules"))
+}
+
+fn path_with(first: Option<&Path>) -> Result<std::ffi::OsString> {
+    let rest = std::env::var_os("PATH").unwrap_or_default();
+    Ok(std::env::join_paths(first.map(Path::to_owned).into_iter().chain(std::env::split_paths(&rest)))?)
 }

@@ -1,0 +1,236 @@
+//! Bucket policies that allow reading. A policy with anything else is refused whole, so no part of one is ignored.
+
+use serde_json::{Map, Value};
+
+use crate::error::{Error, Result};
+
+/// S3's limit.
+const POLICY_BYTES_MAX: usize = 20 << 10;
+
+#[derive(Clone, Copy)]
+pub enum Action<'a> {
+    /// With the key.
+    Get(&'a str),
+    /// With the prefix.
+    List(&'a str),
+    Locate,
+}
+
+#[derive(Default, Debug)]
+pub struct Policy(Vec<Statement>);
+
+#[derive(Default, Debug)]
+struct Statement {
+    /// `None` stands for all callers, with or without a signature.
+    users: Vec<Option<u32>>,
+    /// Patterns of the keys that the users may read.
+    keys: Vec<String>,
+    may_list: bool,
+    may_locate: bool,
+    /// The prefix of a listing must match a value of each condition.
+    conditions: Vec<PrefixCondition>,
+}
+
+#[derive(Debug)]
+struct PrefixCondition {
+    has_wildcards: bool,
+    values: Vec<String>,
+}
+
+impl Policy {
+    pub fn parse(bucket: &str, json: &[u8]) -> Result<Policy> {
+        if json.len() > POLICY_BYTES_MAX {
+            return Err(malformed("it is larger than 20 KiB"));
+        }
+        let document: Value = serde_json::from_slice(json).map_err(malformed)?;
+        object(&document, &["Id", "Statement", "Version"])?;
+        if document.get("Version").is_some_and(|version| version != "2012-10-17" && version != "2008-10-17") {
+            return Err(malformed("Version must be 2012-10-17"));
+        }
+        list(&document, "Statement")?
+            .iter()
+            .map(|statement| Statement::parse(bucket, statement))
+            .collect::<Result<_>>()
+            .map(Policy)
+    }
+
+    pub fn is_public(&self) -> bool {
+        self.0.iter().any(|statement| statement.users.contains(&None))
+    }
+
+    /// Without `is_public_allowed`, only the statements that name the user count.
+    pub fn allows(&self, uid: u32, action: Action<'_>, is_public_allowed: bool) -> bool {
+        let is_caller = |user: &Option<u32>| user.map_or(is_public_allowed, |user| user == uid);
+        self.0.iter().any(|statement| statement.users.iter().any(is_caller) && statement.allows(action))
+    }
+}
+
+impl Statement {
+    fn parse(bucket: &str, json: &Value) -> Result<Statement> {
+        if let Some(name) = ["NotAction", "NotPrincipal", "NotResource"].iter().find(|name| json.get(name).is_some()) {
+            return Err(unsupported(name));
+        }
+        object(json, &["Action", "Condition", "Effect", "Principal", "Resource", "Sid"])?;
+        match json["Effect"].as_str() {
+            Some("Allow") => {}
+            Some("Deny") => return Err(unsupported("Deny")),
+            _ => return Err(malformed("Effect must be Allow or Deny")),
+        }
+        let (mut names_bucket, mut keys) = (false, Vec::new());
+        for resource in strings(json, "Resource")? {
+            match resource.strip_prefix("arn:aws:s3:::").and_then(|path| path.strip_prefix(bucket)) {
+                Some("") => names_bucket = true,
+                Some(rest) if rest.starts_with('/') => keys.push(rest[1..].to_owned()),
+                _ => return Err(malformed(format!("the resource {resource:?} is not in this bucket"))),
+            }
+        }
+        let mut statement =
+            Statement { users: users(&json["Principal"])?, conditions: conditions(json)?, ..Statement::default() };
+        for action in strings(json, "Action")? {
+            match action.to_ascii_lowercase().as_str() {
+                "s3:getobject" | "s3:getobjectversion" => statement.keys.append(&mut keys),
+                "s3:listbucket" => statement.may_list = names_bucket,
+                "s3:getbucketlocation" => statement.may_locate = names_bucket,
+                _ => return Err(unsupported(&action)),
+            }
+        }
+        if statement.keys.is_empty() && !statement.may_list && !statement.may_locate {
+            return Err(malformed("no action of a statement applies to its resources"));
+        }
+        Ok(statement)
+    }
+
+    fn allows(&self, action: Action<'_>) -> bool {
+        match action {
+            Action::List(prefix) => self.may_list && self.conditions.iter().all(|condition| condition.holds(prefix)),
+            // Only a listing has a prefix.
+            _ if !self.conditions.is_empty() => false,
+            Action::Get(key) => self.keys.iter().any(|pattern| matches(pattern, key)),
+            Action::Locate => self.may_locate,
+        }
+    }
+}
+
+impl PrefixCondition {
+    fn holds(&self, prefix: &str) -> bool {
+        self.values.iter().any(|value| if self.has_wildcards { matches(value, prefix) } else { value == prefix })
+    }
+}
+
+/// An account is a user ID.
+fn users(principal: &Value) -> Result<Vec<Option<u32>>> {
+    if principal == "*" {
+        return Ok(vec![None]);
+    }
+    object(principal, &["AWS"])?;
+    let user = |name: &String| {
+        let account = name.strip_prefix("arn:aws:iam::").and_then(|rest| rest.strip_suffix(":root")).unwrap_or(name);
+        let uid = (name != "*").then(|| account.parse()).transpose();
+        uid.map_err(|_| malformed(format!("the principal {name:?} is not *, UID or arn:aws:iam::UID:root")))
+    };
+    strings(principal, "AWS")?.iter().map(user).collect()
+}
+
+fn conditions(statement: &Value) -> Result<Vec<PrefixCondition>> {
+    let Some(operators) = statement.get("Condition") else { return Ok(Vec::new()) };
+    let condition = |(operator, keys): (&String, &Value)| {
+        if !["StringEquals", "StringLike"].contains(&operator.as_str()) || object(keys, &["s3:prefix"]).is_err() {
+            return Err(unsupported(&format!("{operator} {keys}")));
+        }
+        Ok(PrefixCondition { has_wildcards: operator == "StringLike", values: strings(keys, "s3:prefix")? })
+    };
+    operators.as_object().ok_or_else(|| malformed("Condition must be an object"))?.iter().map(condition).collect()
+}
+
+fn object<'a>(json: &'a Value, names: &[&str]) -> Result<&'a Map<String, Value>> {
+    let fields = json.as_object().filter(|fields| fields.keys().all(|name| names.contains(&name.as_str())));
+    fields.ok_or_else(|| malformed(format!("expected an object with no other fields than {}", names.join(", "))))
+}
+
+/// A field that has one value or several.
+fn list<'a>(json: &'a Value, name: &str) -> Result<&'a [Value]> {
+    let values = json.get(name).map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
+    values.filter(|values| !values.is_empty()).ok_or_else(|| malformed(format!("{name} is missing or empty")))
+}
+
+fn strings(json: &Value, name: &str) -> Result<Vec<String>> {
+    let string = |value: &Value| match value.as_str() {
+        Some(text) if text.contains("${") => Err(unsupported(text)),
+        Some(text) => Ok(text.to_owned()),
+        None => Err(malformed(format!("{name} must have strings"))),
+    };
+    list(json, name)?.iter().map(string).collect()
+}
+
+fn malformed(cause: impl std::fmt::Display) -> Error {
+    refuse!(MalformedPolicy, "The policy is not valid: {cause}.")
+}
+
+fn unsupported(what: &str) -> Error {
+    refuse!(
+        NotImplemented,
+        "A policy cannot use {what:?}. It can allow s3:GetObject, s3:GetBucketLocation and s3:ListBucket, the last with \
+         a condition on s3:prefix. Use `dfs setfacl` for other rights."
+    )
+}
+
+/// `*` is any text and `?` is one character. Only the last `*` is retried, so the time is at most quadratic.
+fn matches(pattern: &str, text: &str) -> bool {
+    if text.len() > dfs_client::proto::msg::listing::KEY_MAX {
+        return false;
+    }
+    let (mut pattern, mut text, mut retry) = (pattern.chars(), text.chars(), None);
+    loop {
+        let wanted = pattern.next();
+        if wanted == Some('*') {
+            retry = Some((pattern.clone(), text.clone()));
+            continue;
+        }
+        match (wanted, text.next(), &mut retry) {
+            (_, None, _) => return wanted.is_none(),
+            (Some(wanted), Some(found), _) if wanted == '?' || wanted == found => {}
+            (_, _, Some((after_star, rest))) => {
+                rest.next();
+                (pattern, text) = (after_star.clone(), rest.clone());
+            }
+            (_, _, None) => return false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_match_the_whole_text() {
+        for (pattern, text) in [("*", ""), ("a/*", "a/b/c"), ("*.png", "a.png.png"), ("?x*y*", "éxzy")] {
+            assert!(matches(pattern, text), "{pattern}");
+        }
+        for (pattern, text) in
+            [("", "a"), ("a/*", "a"), ("*.png", "a.pngx"), ("?", ""), (&"*a".repeat(500), &"a".repeat(499))]
+        {
+            assert!(!matches(pattern, text), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn no_part_of_a_policy_is_ignored() {
+        let valid = r#"{"Statement":{"Sid":"","Effect":"Allow","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::b/*"}}"#;
+        assert!(Policy::parse("b", valid.as_bytes()).unwrap().allows(7, Action::Get("k"), true));
+        for (from, to, code) in [
+            ("Allow", "Deny", "NotImplemented"),
+            ("GetObject", "*", "NotImplemented"),
+            ("Principal", "NotPrincipal", "NotImplemented"),
+            (r#""Sid":"""#, r#""Condition":{"IpAddress":{"aws:SourceIp":"10.0.0.0/8"}}"#, "NotImplemented"),
+            ("b/*", "b/${aws:username}", "NotImplemented"),
+            ("Sid", "Conditions", "MalformedPolicy"),
+            ("b/*", "bb/*", "MalformedPolicy"),
+            ("b/*", "b", "MalformedPolicy"),
+            (r#""*""#, r#"{"AWS":"alice"}"#, "MalformedPolicy"),
+            (r#""*""#, &"[".repeat(10_000), "MalformedPolicy"),
+        ] {
+            assert_eq!(Policy::parse("b", valid.replace(from, to).as_bytes()).unwrap_err().code(), code, "{to}");
+        }
+    }
+}

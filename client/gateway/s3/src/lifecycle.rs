@@ -1,0 +1,113 @@
+//! Applies the lifecycle rules of all buckets. Every gateway does this: a removal is conditional, so they need not agree.
+
+pub mod rules;
+
+use std::time::Duration;
+
+use dfs_client::proto::msg::listing::KeyRange;
+use dfs_client::{Attr, Caller, NamedEntry, XattrKinds};
+use futures::StreamExt;
+use s3s::dto::BucketLifecycleConfiguration;
+use serde::{Deserialize, Serialize};
+use tracing::{debug, info, warn};
+
+use self::rules::Rule;
+use crate::error::{Error, Result};
+use crate::record::Object;
+use crate::settings::{Kind, require_owner};
+use crate::store::Store;
+use crate::uploads::{Description, name_prefix};
+use crate::xml;
+
+/// Rules count in days, and each pass lists every key below their prefixes.
+const PERIOD: Duration = Duration::from_secs(6 * 3600);
+/// After the gateway could not list the buckets, for example because it started before the cluster.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
+const PAGE: usize = 1000;
+/// Few, so that clients keep most of the leader's time.
+const REMOVALS_AT_ONCE: usize = 8;
+
+/// The attribute of a bucket.
+#[derive(Serialize, Deserialize)]
+pub struct Stored {
+    /// The user who set the rules. Objects are removed with that user's permissions.
+    pub caller: Caller,
+    /// The bucket's inode. The rules do not act on a copy of the bucket, which may be a backup.
+    pub inode: u64,
+    pub xml: String,
+}
+
+impl Store {
+    /// The configuration that is in force, and its user. Rules lapse when that user no longer owns the bucket.
+    pub async fn lifecycle(&self, bucket: &Attr) -> Result<Option<(Caller, BucketLifecycleConfiguration)>> {
+        let stored =
+            self.setting(bucket, Kind::Lifecycle).await?.and_then(|json| serde_json::from_slice::<Stored>(&json).ok());
+        let stored =
+            stored.filter(|stored| stored.inode == bucket.inode.0 && require_owner(&stored.caller, bucket).is_ok());
+        stored.map(|stored| Ok((stored.caller, xml::decode(stored.xml.as_bytes())?))).transpose()
+    }
+}
+
+/// Never returns.
+pub async fn run(store: &Store) {
+    loop {
+        let swept = sweep(store).await.inspect_err(|Error(error)| debug!(%error, "cannot look for lifecycle rules"));
+        tokio::time::sleep(if swept.is_ok() { PERIOD } else { RETRY_PAUSE }).await;
+    }
+}
+
+async fn sweep(store: &Store) -> Result {
+    let root = Caller::ROOT;
+    let mut buckets = store.entries(&root, store.find_root(&root).await?, "", "");
+    while let Some((bucket, attr)) = buckets.next_bucket().await? {
+        if attr.xattrs.contains(XattrKinds::OTHER)
+            && let Err(Error(error)) = sweep_bucket(store, &bucket, &attr).await
+        {
+            warn!(bucket, %error, "cannot apply the lifecycle rules of a bucket");
+        }
+    }
+    Ok(())
+}
+
+async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr) -> Result {
+    let lifecycle = store.lifecycle(attr).await?;
+    let Some((caller, configuration)) = &lifecycle else { return Ok(()) };
+    let (rules, now_s) = (&rules::parse(&configuration.rules)?, jiff::Timestamp::now().as_second());
+    let is_abandoned = |entry: &NamedEntry| {
+        Description::read(entry).is_some_and(|upload| {
+            rules.iter().any(|rule| rule.expires_upload(&upload.key, entry.attr.crtime.secs, now_s))
+        })
+    };
+    let uploads = store.purge_uploads(&name_prefix(attr.inode), is_abandoned).await?;
+    let (mut objects, mut not_removed) = (0, 0);
+    'prefixes: for prefix in rules::prefixes(rules) {
+        let mut next = Some(String::new());
+        while let Some(marker) = next {
+            // As root, so that one unreadable directory does not stop the pass.
+            let range = KeyRange { prefix: prefix.clone(), delimiter: String::new(), marker };
+            let mut page = store.list(&Caller::ROOT, bucket, &range, PAGE).await?;
+            // The owner may have withdrawn the rules during a long pass.
+            if store.lifecycle(store.locate(&Caller::ROOT, bucket, &[]).await?.last()).await? != lifecycle {
+                break 'prefixes;
+            }
+            next = page.next;
+            page.items.retain(|(key, object)| object.as_ref().is_some_and(|object| is_due(rules, key, object, now_s)));
+            let removals = futures::stream::iter(page.items).map(|(key, _)| async move {
+                store.remove(caller, bucket, &key, Some(|object: &Object| is_due(rules, &key, object, now_s))).await
+            });
+            for removed in removals.buffer_unordered(REMOVALS_AT_ONCE).collect::<Vec<_>>().await {
+                *(if removed.is_ok() { &mut objects } else { &mut not_removed }) += 1;
+            }
+        }
+    }
+    if uploads + objects + not_removed > 0 {
+        info!(bucket, objects, not_removed, uploads, "applied the lifecycle rules of a bucket");
+    }
+    Ok(())
+}
+
+fn is_due(rules: &[Rule], key: &str, object: &Object, now_s: i64) -> bool {
+    // A file that was just copied in with its old modification time is still new.
+    let written_s = object.attr.mtime.max(object.attr.crtime).secs;
+    rules.iter().any(|rule| rule.expires_object(key, object.size(), &object.record.tags, written_s, now_s))
+}

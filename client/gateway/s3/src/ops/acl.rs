@@ -1,0 +1,107 @@
+//! The S3 ACLs of buckets and objects. Only those that equal a supported canned ACL can be set.
+
+use dfs_client::{Attr, Caller};
+use http::HeaderMap;
+use s3s::dto::{self, AccessControlPolicy, Grant, Grantee};
+use s3s::{S3Request, S3Response};
+
+use super::Reply;
+use crate::access::Audience;
+use crate::error::Result;
+use crate::record::owner;
+use crate::settings::Kind;
+use crate::store::Store;
+
+const GROUPS: [(Audience, &str); 2] = [
+    (Audience::AuthenticatedRead, "http://acs.amazonaws.com/groups/global/AuthenticatedUsers"),
+    (Audience::PublicRead, "http://acs.amazonaws.com/groups/global/AllUsers"),
+];
+
+pub async fn get_bucket_acl(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<dto::GetBucketAclInput>,
+) -> Reply<dto::GetBucketAclOutput> {
+    let attr = store.locate(caller, &request.input.bucket, &[]).await?.last().clone();
+    store.dfs.access(caller, attr.inode, 4).await?;
+    Ok(S3Response::new(dto::GetBucketAclOutput {
+        grants: Some(grants(store, &attr).await?),
+        owner: Some(owner(attr.uid)),
+    }))
+}
+
+pub async fn put_bucket_acl(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<dto::PutBucketAclInput>,
+) -> Reply<dto::PutBucketAclOutput> {
+    let attr = store.own_bucket(caller, &request.input.bucket).await?;
+    let acl = requested(&request.headers, request.input.access_control_policy, attr.uid)?;
+    store.set_bucket_acl(caller, &request.input.bucket, acl).await?;
+    Ok(S3Response::new(Default::default()))
+}
+
+pub async fn get_object_acl(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<dto::GetObjectAclInput>,
+) -> Reply<dto::GetObjectAclOutput> {
+    let (object, _) = store.read(caller, &request.input.bucket, &request.input.key, false).await?;
+    let (grants, owner) = (Some(grants(store, &object.attr).await?), Some(owner(object.attr.uid)));
+    Ok(S3Response::new(dto::GetObjectAclOutput { grants, owner, request_charged: None }))
+}
+
+pub async fn put_object_acl(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<dto::PutObjectAclInput>,
+) -> Reply<dto::PutObjectAclOutput> {
+    let (object, _) = store.read(caller, &request.input.bucket, &request.input.key, false).await?;
+    let acl = requested(&request.headers, request.input.access_control_policy, object.attr.uid)?;
+    if !object.is_directory() {
+        store.set_object_acl(caller, &request.input.bucket, &object.attr, acl).await?;
+    }
+    Ok(S3Response::new(Default::default()))
+}
+
+async fn grants(store: &Store, attr: &Attr) -> Result<Vec<Grant>> {
+    let acl = Audience::of_stored(store.setting(attr, Kind::Acl).await?);
+    let grant = |kind: &str, id: Option<String>, uri, permission: &str| Grant {
+        grantee: Some(Grantee {
+            display_name: id.clone(),
+            email_address: None,
+            id,
+            type_: kind.to_owned().into(),
+            uri,
+        }),
+        permission: Some(permission.to_owned().into()),
+    };
+    let groups = GROUPS
+        .into_iter()
+        .filter(|(group, _)| *group == acl)
+        .map(|(_, uri)| grant("Group", None, Some(uri.to_owned()), "READ"));
+    Ok(groups.chain([grant("CanonicalUser", Some(attr.uid.to_string()), None, "FULL_CONTROL")]).collect())
+}
+
+fn requested(headers: &HeaderMap, document: Option<AccessControlPolicy>, owner: u32) -> Result<Audience> {
+    if headers.contains_key("x-amz-acl") == document.is_some() {
+        return Err(refuse!(InvalidRequest, "The request needs either x-amz-acl or an ACL in its body."));
+    }
+    let mut acl = Audience::of_headers(headers)?;
+    for grant in document.and_then(|document| document.grants).unwrap_or_default() {
+        let incomplete = || refuse!(MalformedACLError, "A grant needs a grantee and a permission.");
+        let (grantee, permission) = grant.grantee.zip(grant.permission).ok_or_else(incomplete)?;
+        match (GROUPS.iter().find(|(_, uri)| grantee.uri.as_deref() == Some(uri)), permission.as_str()) {
+            (Some((group, _)), "READ") => acl = acl.max(*group),
+            (None, "FULL_CONTROL") if grantee.id == Some(owner.to_string()) => {}
+            _ => {
+                return Err(refuse!(
+                    NotImplemented,
+                    "An ACL can give FULL_CONTROL to the owner, and READ to AllUsers or AuthenticatedUsers. Use a \
+                     bucket policy or `dfs setfacl` for other users."
+                ));
+            }
+        }
+    }
+    Ok(acl)
+}

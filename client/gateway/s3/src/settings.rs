@@ -1,0 +1,128 @@
+//! What S3 configures on a bucket. Each kind is one `trusted.` attribute of the directory, so that a user who may write
+//! to the bucket cannot change it, and changes of different kinds do not overwrite each other.
+
+use std::sync::Arc;
+
+use dfs_client::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
+use s3s::dto::{CORSConfiguration, CORSRule, PublicAccessBlockConfiguration};
+
+use crate::access::Audience;
+use crate::access::policy::Policy;
+use crate::error::Result;
+use crate::store::Store;
+use crate::xml;
+
+#[derive(Clone, Copy)]
+pub enum Kind {
+    /// Objects have this one too.
+    Acl,
+    Cors,
+    Lifecycle,
+    /// The bucket's owner has shared an object by its ACL.
+    ObjectAcls,
+    Policy,
+    PublicAccessBlock,
+    Tags,
+}
+
+impl Kind {
+    pub fn xattr(self) -> XattrName {
+        let name = match self {
+            Kind::Acl => "acl",
+            Kind::Cors => "cors",
+            Kind::Lifecycle => "lifecycle",
+            Kind::ObjectAcls => "object-acls",
+            Kind::Policy => "policy",
+            Kind::PublicAccessBlock => "public-access-block",
+            Kind::Tags => "tags",
+        };
+        XattrName::new(format!("trusted.dfs.s3.{name}")).expect("the name is valid")
+    }
+}
+
+/// The settings that decide about requests. A stored value that is not valid allows nothing.
+#[derive(Default)]
+pub struct Settings {
+    pub acl: Audience,
+    pub block: PublicAccessBlockConfiguration,
+    pub cors: Vec<CORSRule>,
+    pub has_object_acls: bool,
+    pub policy: Policy,
+}
+
+pub fn require_owner(caller: &Caller, attr: &Attr) -> Result {
+    if [0, attr.uid].contains(&caller.uid) {
+        Ok(())
+    } else {
+        Err(refuse!(AccessDenied, "Only the owner or root may do this."))
+    }
+}
+
+impl Store {
+    /// The directory of a bucket that the caller may configure.
+    pub async fn own_bucket(&self, caller: &Caller, bucket: &str) -> Result<Attr> {
+        let attr = self.locate(caller, bucket, &[]).await?.last().clone();
+        require_owner(caller, &attr).map(|()| attr)
+    }
+
+    /// Reads an extended attribute as root.
+    pub async fn xattr(&self, attr: &Attr, name: &XattrName) -> dfs_client::Result<Option<XattrValue>> {
+        if !attr.xattrs.contains(name.kind()) {
+            return Ok(None);
+        }
+        match self.dfs.get_xattr(&Caller::ROOT, attr.inode, name).await {
+            Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
+            value => value.map(Some),
+        }
+    }
+
+    pub async fn setting(&self, attr: &Attr, kind: Kind) -> Result<Option<Vec<u8>>> {
+        Ok(self.xattr(attr, &kind.xattr()).await?.map(Vec::from))
+    }
+
+    /// Stores or removes a setting of the bucket's directory, or of an object in it.
+    pub async fn set_setting(&self, bucket: &str, inode: InodeId, kind: Kind, value: Option<Vec<u8>>) -> Result {
+        let too_large = |_| refuse!(MaxMessageLengthExceeded, "The configuration is larger than 64 KiB.");
+        let changed = match value.map(XattrValue::new).transpose().map_err(too_large)? {
+            Some(value) => self.dfs.set_xattr(&Caller::ROOT, inode, &kind.xattr(), value, XattrMode::Set).await,
+            None => self.dfs.remove_xattr(&Caller::ROOT, inode, &kind.xattr()).await,
+        };
+        self.settings.forget(bucket);
+        match changed {
+            Err(error) if error.kind != ErrorKind::NoAttribute => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// The settings as of at most a second ago, or `None` if the bucket does not exist.
+    pub async fn recent_settings(&self, bucket: &str) -> Result<Option<Arc<Settings>>> {
+        let read = async {
+            match self.locate(&Caller::ROOT, bucket, &[]).await {
+                Err(error) if error.code() == "NoSuchBucket" => Ok(None),
+                place => Ok(Some(Arc::new(self.read_settings(bucket, place?.last()).await?))),
+            }
+        };
+        self.settings.get(bucket, Box::pin(read)).await
+    }
+
+    pub async fn read_settings(&self, bucket: &str, attr: &Attr) -> Result<Settings> {
+        if !attr.xattrs.contains(XattrKinds::OTHER) {
+            return Ok(Settings::default());
+        }
+        let get = |kind| self.setting(attr, kind);
+        let (acl, block, cors, object_acls, policy) = futures::try_join!(
+            get(Kind::Acl),
+            get(Kind::PublicAccessBlock),
+            get(Kind::Cors),
+            get(Kind::ObjectAcls),
+            get(Kind::Policy)
+        )?;
+        Ok(Settings {
+            acl: Audience::of_stored(acl),
+            block: block.map(|xml| xml::decode(&xml)).transpose()?.unwrap_or_default(),
+            cors: cors.and_then(|xml| xml::decode::<CORSConfiguration>(&xml).ok()).unwrap_or_default().cors_rules,
+            has_object_acls: object_acls.is_some(),
+            policy: policy.and_then(|json| Policy::parse(bucket, &json).ok()).unwrap_or_default(),
+        })
+    }
+}

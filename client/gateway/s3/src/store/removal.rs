@@ -1,0 +1,153 @@
+//! Removes objects, the directories that existed only for them, and buckets.
+
+use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, XattrMode, XattrValue};
+
+use super::permissions::Difference;
+use super::{Store, bucket_name};
+use crate::conditions;
+use crate::error::{Error, Result, is_gone};
+use crate::object_key::ObjectKey;
+use crate::record::{IMPLICIT, KEPT, Object, Record, XATTR};
+use crate::settings::require_owner;
+
+/// The directories that the deletion of a bucket removes with it. Each takes a few requests to the leader.
+const LEFTOVER_DIRECTORIES_MAX: usize = 10_000;
+
+fn not_empty() -> Error {
+    refuse!(BucketNotEmpty, "The bucket has objects, or symlinks or special files.")
+}
+
+impl Store {
+    /// Removes an object if `check` accepts it. A key that does not exist is no error.
+    pub async fn remove(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        key: &str,
+        check: Option<impl Fn(&Object) -> bool + Send + Sync>,
+    ) -> Result {
+        let key = ObjectKey::parse(key)?;
+        let place = self.locate(caller, bucket, &key.names).await?;
+        let object = match self.object_at(caller, &place, &key).await {
+            Err(error) if is_gone(&error) => None,
+            object => object?,
+        };
+        let Some(object) = object else { return Ok(()) };
+        if check.as_ref().is_some_and(|check| !check(&object)) {
+            return Err(conditions::failed());
+        }
+        let (mut directories, parent) = (place.directories(), &place.attrs[key.parents().len()]);
+        let removed = if key.is_directory {
+            let is_gone = self.remove_directory_object(caller, parent, key.name(), &object.attr).await;
+            is_gone.map(|is_gone| directories.truncate(directories.len() - usize::from(is_gone)))
+        } else if check.is_some() {
+            self.dfs.unlink_if(caller, parent.inode, key.name(), object.attr.inode, object.attr.version).await
+        } else {
+            self.dfs.unlink(caller, parent.inode, key.name()).await.map(drop)
+        };
+        match removed {
+            Err(error) if error.kind == ErrorKind::Exists => return Err(conditions::conflict()),
+            Err(error) if !is_gone(&error) => return Err(error.into()),
+            _ => self.prune(caller, &directories, &key.names).await,
+        }
+        Ok(())
+    }
+
+    /// Returns whether the directory is gone. One that stays is no longer an object.
+    async fn remove_directory_object(
+        &self,
+        caller: &Caller,
+        parent: &Attr,
+        name: &Name,
+        directory: &Attr,
+    ) -> dfs_client::Result<bool> {
+        if self.difference(parent, directory).await? == Difference::Protects {
+            return self.mark(caller, directory.inode, KEPT).await.map(|()| false);
+        }
+        match self.dfs.rmdir(caller, parent.inode, name).await {
+            Err(error) if error.kind == ErrorKind::NotEmpty => {
+                self.mark(caller, directory.inode, IMPLICIT).await.map(|()| false)
+            }
+            removed => removed.map(|()| true),
+        }
+    }
+
+    async fn mark(&self, caller: &Caller, directory: InodeId, mark: &[u8]) -> dfs_client::Result<()> {
+        self.dfs.set_xattr(caller, directory, &XATTR, XattrValue::new(mark)?, XattrMode::Set).await.map(drop)
+    }
+
+    /// Removes the empty implicit directories at the end of `directories`. After a failure the directory is listed as an
+    /// object, so the failure hides nothing and is not reported.
+    pub(super) async fn prune(&self, caller: &Caller, directories: &[InodeId], names: &[Name]) {
+        for (pair, name) in directories.windows(2).zip(names).rev() {
+            if !self.prune_one(caller, pair[0], name, pair[1]).await.unwrap_or(false) {
+                return;
+            }
+        }
+    }
+
+    async fn prune_one(
+        &self,
+        caller: &Caller,
+        parent: InodeId,
+        name: &Name,
+        directory: InodeId,
+    ) -> dfs_client::Result<bool> {
+        if !self.is_empty(caller, directory).await? {
+            return Ok(false);
+        }
+        let found = self.dfs.resolve_from(caller, parent, std::slice::from_ref(name), Some(&XATTR)).await?;
+        let mark = found.xattr.as_ref().map_or(&[][..], XattrValue::as_bytes);
+        if found.last().inode != directory || ![IMPLICIT, KEPT].contains(&mark) {
+            return Ok(false);
+        }
+        match self.difference(&found.attrs[0], found.last()).await? {
+            Difference::None => self.dfs.rmdir(caller, parent, name).await.map(|()| true),
+            _ if mark == KEPT => Ok(false),
+            _ => self.mark(caller, directory, KEPT).await.map(|()| false),
+        }
+    }
+
+    /// Removes a bucket that has nothing but directories which were not uploaded as objects. Returns its inode.
+    pub async fn remove_bucket(&self, caller: &Caller, bucket: &str) -> Result<InodeId> {
+        let top = self.locate(caller, bucket, &[]).await?.last().clone();
+        let root = self.find_root(caller).await?.ok_or_else(Error::contended)?;
+        // The last `rmdir` checks this too, but by then the other directories are gone.
+        self.dfs.access(caller, root, 3).await?;
+        let root_attr = self.dfs.getattr(caller, root).await?;
+        if root_attr.mode & 0o1000 != 0 && root_attr.uid != caller.uid {
+            require_owner(caller, &top)?;
+        }
+        let (mut directories, mut visited) = (vec![(root, bucket_name(bucket)?, top.inode)], 0);
+        while let Some(&(_, _, directory)) = directories.get(visited) {
+            visited += 1;
+            let mut entries = self.entries(caller, Some(directory), "", "");
+            while let Some(entry) = entries.next().await? {
+                if entry.attr.kind != FileKind::Directory || Record::read(&entry.attr, entry.xattr.as_ref()).is_some() {
+                    return Err(not_empty());
+                }
+                if directories.len() > LEFTOVER_DIRECTORIES_MAX {
+                    return Err(refuse!(
+                        BucketNotEmpty,
+                        "The bucket has more than {LEFTOVER_DIRECTORIES_MAX} directories."
+                    ));
+                }
+                directories.push((directory, entry.name, entry.attr.inode));
+            }
+            if caller.uid != 0
+                && self.dfs.governance(directory).await?.own(directory).is_some_and(|own| own.quota.is_set())
+            {
+                return Err(refuse!(AccessDenied, "Only root can delete a bucket that has or contains a quota."));
+            }
+        }
+        for (parent, name, _) in directories.iter().rev() {
+            match self.dfs.rmdir(caller, *parent, name).await {
+                Err(error) if error.kind == ErrorKind::NotEmpty => return Err(not_empty()),
+                Err(error) if !is_gone(&error) => return Err(error.into()),
+                _ => {}
+            }
+        }
+        self.settings.forget(bucket);
+        Ok(top.inode)
+    }
+}

@@ -1,0 +1,52 @@
+//! The tags of objects and buckets.
+
+use std::collections::BTreeMap;
+
+use http::HeaderMap;
+use s3s::dto::Tag;
+
+use crate::error::Result;
+use crate::query::{Query, header};
+
+/// S3's limits. Lengths are in characters.
+pub const PER_OBJECT_MAX: usize = 10;
+pub const PER_BUCKET_MAX: usize = 50;
+const KEY_MAX: usize = 128;
+const VALUE_MAX: usize = 256;
+
+pub type Tags = BTreeMap<String, String>;
+
+pub fn of_headers(headers: &HeaderMap) -> Result<Tags> {
+    collect(Query::parse(header(headers, "x-amz-tagging").unwrap_or_default()).0, PER_OBJECT_MAX)
+}
+
+pub fn of_set(set: Vec<Tag>, max: usize) -> Result<Tags> {
+    collect(set.into_iter().map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())), max)
+}
+
+pub fn to_set(tags: Tags) -> Vec<Tag> {
+    tags.into_iter().map(|(key, value)| Tag { key: Some(key), value: Some(value) }).collect()
+}
+
+fn collect(pairs: impl IntoIterator<Item = (String, String)>, max: usize) -> Result<Tags> {
+    let mut tags = Tags::new();
+    for (key, value) in pairs {
+        if !(1..=KEY_MAX).contains(&key.chars().count()) || value.chars().count() > VALUE_MAX {
+            return Err(refuse!(
+                InvalidTag,
+                "A tag has a key of 1 to {KEY_MAX} characters and a value of at most {VALUE_MAX}."
+            ));
+        }
+        if key.chars().chain(value.chars()).any(char::is_control) {
+            return Err(refuse!(InvalidTag, "The tag {key:?} has a control character."));
+        }
+        if tags.contains_key(&key) {
+            return Err(refuse!(InvalidTag, "The tag {key:?} is repeated."));
+        }
+        if tags.len() == max {
+            return Err(refuse!(InvalidTag, "There can be at most {max} tags."));
+        }
+        tags.insert(key, value);
+    }
+    Ok(tags)
+}

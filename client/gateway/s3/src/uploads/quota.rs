@@ -1,0 +1,103 @@
+//! Counts unfinished multipart uploads against the quotas of their keys.
+//!
+//! The parts lie outside the bucket, so the leader does not count them there. That lets an object fill its quota: inside,
+//! the parts and the object that shares their extents would count twice.
+
+use dfs_client::admin::Governed;
+use dfs_client::{Caller, ErrorKind, InodeId};
+
+use super::{Description, name_prefix};
+use crate::error::{Result, is_gone};
+use crate::object_key::ObjectKey;
+use crate::store::{Place, Store};
+
+/// A count that is up to a second old will do while the quota has space for this much, and for `MARGIN_WRITES` more
+/// writes of the same size. An exact count takes one request to the leader for each upload.
+const MARGIN: Amount = Amount { bytes: 1 << 30, files: 10_000 };
+const MARGIN_WRITES: u64 = 128;
+
+#[derive(Clone, Copy, Default)]
+pub struct Amount {
+    pub bytes: u64,
+    /// An upload counts as one file.
+    pub files: u64,
+}
+
+impl Amount {
+    fn plus(self, other: Amount) -> Amount {
+        Amount { bytes: self.bytes.saturating_add(other.bytes), files: self.files + other.files }
+    }
+
+    fn fits(self, quota: &Governed) -> bool {
+        quota.free_bytes().is_none_or(|free| self.bytes <= free)
+            && quota.free_files().is_none_or(|free| self.files <= free)
+    }
+}
+
+/// What a request is about to add.
+#[derive(Clone, Copy)]
+pub enum Growth {
+    Upload,
+    Part {
+        bytes: u64,
+    },
+    /// A part that its upload already has, or a file that the leader already counts.
+    Stored {
+        bytes: u64,
+    },
+}
+
+impl Store {
+    /// Fails if a quota in the bucket, above `key`, lacks the space for its unfinished uploads and for `growth`.
+    pub async fn check_quotas(&self, place: &Place, key: &ObjectKey, growth: Growth) -> Result {
+        let directories = place.directories();
+        let mut quotas = Vec::new();
+        for directory in directories.iter().rev() {
+            match self.dfs.governance(*directory).await {
+                Err(error) if is_gone(&error) => continue,
+                governance => quotas = governance?.directories,
+            }
+            break;
+        }
+        let (added, write_bytes) = match growth {
+            Growth::Upload => (Amount { bytes: 0, files: 1 }, 0),
+            Growth::Part { bytes } => (Amount { bytes, files: 0 }, bytes),
+            Growth::Stored { bytes } => (Amount::default(), bytes),
+        };
+        let margin = MARGIN.plus(Amount { bytes: write_bytes.saturating_mul(MARGIN_WRITES), files: 0 });
+        for quota in quotas.iter().filter(|governed| governed.quota.is_set()) {
+            // A quota above the buckets contains the parts.
+            let Some(depth) = directories.iter().position(|directory| *directory == quota.directory) else { continue };
+            let prefix: String =
+                key.names[..depth].iter().map(|name| String::from_utf8_lossy(name.as_bytes()) + "/").collect();
+            let count = || Box::pin(self.unfinished(place.bucket(), &prefix));
+            if margin.fits(quota)
+                && self.unfinished.get(&quota.directory.to_string(), count()).await?.plus(margin).fits(quota)
+            {
+                continue;
+            }
+            let unfinished @ Amount { bytes, files } = count().await?;
+            if !unfinished.plus(added).fits(quota) {
+                let message = format!(
+                    "The request would exceed the quota of the prefix {prefix:?}, which also counts {files} unfinished \
+                     multipart uploads with {bytes} bytes."
+                );
+                return Err(dfs_client::Error::new(ErrorKind::QuotaExceeded, message).into());
+            }
+        }
+        Ok(())
+    }
+
+    async fn unfinished(&self, bucket: InodeId, key_prefix: &str) -> Result<Amount> {
+        let (mut uploads, mut total) = (self.uploads(&name_prefix(bucket)).await?, Amount::default());
+        while let Some(entry) = uploads.next().await? {
+            if Description::read(&entry).is_some_and(|upload| upload.key.starts_with(key_prefix)) {
+                match self.dfs.summarize(&Caller::ROOT, entry.attr.inode, u64::MAX).await {
+                    Err(error) if is_gone(&error) => {}
+                    parts => total = total.plus(Amount { bytes: parts?.size_bytes, files: 1 }),
+                }
+            }
+        }
+        Ok(total)
+    }
+}

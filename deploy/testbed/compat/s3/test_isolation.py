@@ -1,0 +1,141 @@
+"""No request drops a permission, escapes a quota or blocks another user."""
+
+import select
+import stat
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+
+import pytest
+from botocore.exceptions import ClientError
+
+from bed import MIB, complete, keys_of, part, read, refused, start, wait_until
+
+
+@pytest.mark.parametrize(
+    "change", ["chmod 700", "chmod 1777", "chown 1602", "setfacl -m u:1602:---", "setfacl -m d:o::---"]
+)
+def test_an_emptied_prefix_keeps_its_permissions(cluster, s3, bucket, change):
+    path = f"/buckets/{bucket}/d"
+    s3.put_object(Bucket=bucket, Key="d/old")
+    cluster.dfs(*change.split(), path)
+    before = cluster.dfs("getfacl", path)
+    for key in "d/old", "d/":
+        s3.delete_object(Bucket=bucket, Key=key)
+        assert [s3.list_objects_v2(Bucket=bucket, Delimiter=text)["KeyCount"] for text in ["", "/"]] == [0, 0]
+    s3.put_object(Bucket=bucket, Key="d/new")
+    assert (cluster.dfs("getfacl", path), keys_of(s3, bucket)) == (before, ["d/new"])
+    s3.delete_object(Bucket=bucket, Key="d/new")
+    s3.delete_bucket(Bucket=bucket)
+
+
+def test_a_prefix_with_inherited_permissions_is_pruned(cluster, s3, bucket, mounted):
+    cluster.dfs("chmod", "2770", f"/buckets/{bucket}")
+    cluster.dfs("setfacl", "-m", "d:g:77:rwx", f"/buckets/{bucket}")
+    s3.put_object(Bucket=bucket, Key="a/b/k")
+    s3.delete_object(Bucket=bucket, Key="a/b/k")
+    assert list(mounted.iterdir()) == []
+
+
+@pytest.mark.parametrize("change", ["chmod 400", "chown 1601:78", "setfacl -m u:1602:---"])
+def test_a_replaced_object_keeps_its_permissions(cluster, s3, alice, own, change):
+    path = f"/buckets/{own}/k"
+    alice.put_object(Bucket=own, Key="k")
+    cluster.dfs(*change.split(), path)
+    before = cluster.dfs("getfacl", path)
+    for client in alice, s3:
+        client.put_object(Bucket=own, Key="k", Body=b"x")
+        client.copy_object(Bucket=own, Key="k", CopySource=f"{own}/k", MetadataDirective="REPLACE")
+        upload = start(client, own, "k")
+        etag = complete(client, upload, [part(client, upload, 1, b"y")])["ETag"]
+        assert (cluster.dfs("getfacl", path), alice.head_object(Bucket=own, Key="k")["ETag"]) == (before, etag)
+
+
+def test_only_a_writer_of_a_file_replaces_it_in_the_name_of_its_owner(s3, bob, bucket, mounted):
+    mounted.chmod(0o777)
+    for mode, expected in (0o4666, (0, 0o666)), (0o4640, (1602, 0o640)):
+        s3.put_object(Bucket=bucket, Key="k")
+        (mounted / "k").chmod(mode)
+        bob.put_object(Bucket=bucket, Key="k", Body=b"x")
+        status = (mounted / "k").stat()
+        assert (status.st_uid, stat.S_IMODE(status.st_mode)) == expected
+
+
+def test_a_copy_of_a_private_file_is_private(s3, bob, bucket, mounted):
+    mounted.chmod(0o755)
+    s3.put_object(Bucket=bucket, Key="k", Body=b"x")
+    (mounted / "k").chmod(0o600)
+    s3.copy_object(Bucket=bucket, Key="whole", CopySource=f"{bucket}/k")
+    upload = start(s3, bucket, "parts")
+    etag = s3.upload_part_copy(**upload, PartNumber=1, CopySource=f"{bucket}/k")["CopyPartResult"]["ETag"]
+    complete(s3, upload, [{"PartNumber": 1, "ETag": etag}])
+    for key in "whole", "parts":
+        with refused("AccessDenied"):
+            read(bob, bucket, key)
+
+
+@pytest.mark.parametrize("key", ["d/old", "d/"])
+def test_deleting_does_not_remove_a_quota(cluster, s3, alice, own, key):
+    alice.put_object(Bucket=own, Key=key)
+    cluster.dfs("quota", "set", f"/buckets/{own}/d", "--bytes", "1K")
+    alice.delete_object(Bucket=own, Key=key)
+    with refused("AccessDenied"):
+        alice.delete_bucket(Bucket=own)
+    with refused("QuotaExceeded"):
+        alice.put_object(Bucket=own, Key="d/new", Body=bytes(4096))
+    s3.delete_bucket(Bucket=own)
+
+
+def test_parts_count_against_the_quota_of_their_key(cluster, alice, own):
+    def try_part(number):
+        with suppress(ClientError):
+            part(alice, second, number, bytes(2000))
+
+    alice.put_object(Bucket=own, Key="d/")
+    cluster.dfs("quota", "set", f"/buckets/{own}/d", "--bytes", "10K", "--files", 4)
+    part(alice, start(alice, own, "elsewhere"), 1, bytes(20_000))
+    first, second = start(alice, own, "d/e/first"), start(alice, own, "d/second")
+    parts = [part(alice, first, 1, bytes(7000))]
+    with refused("QuotaExceeded"):
+        part(alice, second, 1, bytes(7000))
+    list(ThreadPoolExecutor(6).map(try_part, range(1, 7)))
+    assert len(alice.list_parts(**second).get("Parts", [])) <= 1
+    complete(alice, first, parts)
+    with refused("QuotaExceeded"):
+        start(alice, own, "d/one-too-many")
+    alice.abort_multipart_upload(**second)
+    cluster.dfs("quota", "set", f"/buckets/{own}/d", "--files", "none")
+    part(alice, start(alice, own, "d/third"), 1, bytes(2000))
+    with refused("QuotaExceeded"):
+        alice.put_object(Bucket=own, Key="d/small", Body=bytes(2000))
+
+
+def test_the_owner_of_a_bucket_lists_and_aborts_the_uploads_of_others(cluster, alice, bob, own):
+    cluster.dfs("chmod", "777", f"/buckets/{own}")
+    upload = start(bob, own)
+    assert [item["UploadId"] for item in alice.list_multipart_uploads(Bucket=own)["Uploads"]] == [upload["UploadId"]]
+    with refused("AccessDenied"):
+        complete(alice, upload, [part(bob, upload, 1, b"x")])
+    alice.abort_multipart_upload(**upload)
+    assert "Uploads" not in bob.list_multipart_uploads(Bucket=own)
+
+
+def test_a_user_cannot_occupy_the_directory_of_the_uploads(cluster, gateway):
+    cluster.dfs("mkdir", "-p", "/occupied/.uploads/own", "/occupied/bucket")
+    cluster.dfs("chown", "1602", "/occupied/.uploads")
+    with cluster.gateway(gateway.key, "--s3-root", "/occupied") as other:
+        s3 = other.client()
+        upload = start(s3, "bucket")
+        complete(s3, upload, [part(s3, upload, 1, b"x")])
+    assert len(list(cluster.mount.glob("occupied/.uploads-displaced-*/own"))) == 1
+
+
+def test_the_slow_uploads_of_one_user_leave_memory_for_another(gateway, alice, bucket, own):
+    def admitted():
+        return len(select.select([connection.sock for connection in slow], [], [], 0)[0])
+
+    with ExitStack() as stack:
+        begun = (gateway.begin_upload(f"/{bucket}/k", 8 * MIB, {"expect": "100-continue"}) for _ in range(110))
+        slow = [stack.enter_context(closing(connection)) for connection in begun]
+        wait_until("the gateway asks for the bodies", lambda: admitted() >= 80)
+        alice.put_object(Bucket=own, Key="k", Body=b"small")
+        assert admitted() < len(slow), "the upload did not wait behind the others"

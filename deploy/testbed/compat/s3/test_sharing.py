@@ -1,0 +1,124 @@
+"""Private buckets, bucket policies and S3 ACLs."""
+
+import json
+
+from bed import complete, keys_of, part, read, refused, start, wait_until
+
+DENIED = (403, "AccessDenied")
+
+
+def policy(bucket, principal="*", prefix=""):
+    allow, arn = {"Effect": "Allow", "Principal": principal}, f"arn:aws:s3:::{bucket}"
+    get = {**allow, "Action": "s3:GetObject", "Resource": f"{arn}/{prefix}*"}
+    condition = {"StringLike": {"s3:prefix": f"{prefix}*"}}
+    listing = {**allow, "Action": ["s3:ListBucket"], "Resource": [arn], "Condition": condition}
+    return json.dumps({"Version": "2012-10-17", "Statement": [get, listing]})
+
+
+def test_a_setting_decides_whether_new_buckets_are_private(cluster, gateway, alice, bob, own):
+    with refused("AccessDenied"):
+        keys_of(bob, own)
+    cluster.dfs("config", "set", "s3-private-buckets", "off")
+    alice.create_bucket(Bucket=(readable := f"{own}-2"), ACL="private")
+    cluster.dfs("config", "set", "s3-private-buckets", "on")
+    alice.put_object(Bucket=readable, Key="k", Body=b"x")
+    assert (read(bob, readable, "k"), gateway.send("GET", f"/{readable}/k")) == (b"x", DENIED)
+    alice.put_bucket_acl(Bucket=readable, ACL="private")
+    with refused("AccessDenied"):
+        read(bob, readable, "k")
+
+
+def test_a_policy_makes_only_its_prefix_public(gateway, tls, alice, bob, own):
+    for key in "public/k", "secret":
+        alice.put_object(Bucket=own, Key=key, Body=b"x")
+    alice.put_bucket_policy(Bucket=own, Policy=policy(own, prefix="public/"))
+    assert alice.get_bucket_policy(Bucket=own)["Policy"] == policy(own, prefix="public/")
+    assert alice.get_bucket_policy_status(Bucket=own)["PolicyStatus"]["IsPublic"]
+    assert gateway.send("GET", f"/{own}/public/k") == (200, b"x")
+    assert gateway.send("GET", f"/{own}/public/k?response-content-type=text/html") == (400, "InvalidRequest")
+    assert (read(bob, own, "public/k"), keys_of(bob, own, Prefix="public/")) == (b"x", ["public/k"])
+    for path in "/secret", "/missing", "", "?prefix=s", "?policy", "?uploads", "?acl", "/public/k?tagging":
+        assert gateway.send("GET", f"/{own}{path}") == DENIED, path
+    assert gateway.send("PUT", f"/{own}/public/k") == gateway.send("DELETE", f"/{own}/public/k") == DENIED
+    with refused("AccessDenied"):
+        read(bob, own, "secret")
+    tls.delete_bucket_policy(Bucket=own)
+    wait_until("the other gateway refuses", lambda: gateway.send("GET", f"/{own}/public/k") == DENIED)
+
+
+def test_a_grant_does_not_override_the_permissions_of_files(gateway, s3, bucket, mounted):
+    s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket))
+    for key, closed in ("a", "a"), ("d/b", "d"), ("c", ""):
+        s3.put_object(Bucket=bucket, Key=key)
+        assert gateway.send("GET", f"/{bucket}/{key}")[0] == 200
+        (mounted / closed).chmod(0o700)
+        assert gateway.send("GET", f"/{bucket}/{key}") == DENIED
+
+
+def test_a_policy_lets_one_user_read(gateway, s3, alice, bob, bucket, own):
+    s3.put_object(Bucket=bucket, Key="k", Body=b"x")
+    s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"AWS": "arn:aws:iam::1601:root"}))
+    for code, text in ("MalformedPolicy", "{"), ("NotImplemented", policy(bucket).replace("GetObject", "PutObject")):
+        with refused(code):
+            s3.put_bucket_policy(Bucket=bucket, Policy=text)
+    alice.head_bucket(Bucket=bucket)
+    alice.copy_object(Bucket=own, Key="k", CopySource=f"{bucket}/k")
+    assert (read(alice, own, "k"), gateway.send("GET", f"/{bucket}/k")) == (b"x", DENIED)
+    with refused("AccessDenied"):
+        read(bob, bucket, "k")
+
+
+def test_an_acl_shares_one_object_or_the_listing(gateway, alice, bob, own):
+    def public():
+        return [key for key in keys_of(alice, own) if gateway.send("GET", f"/{own}/{key}") != DENIED]
+
+    alice.put_object(Bucket=own, Key="all", ACL="public-read")
+    alice.put_object(Bucket=own, Key="signed", ACL="authenticated-read")
+    alice.copy_object(Bucket=own, Key="copy", CopySource=f"{own}/all")
+    upload = start(alice, own, "parts", ACL="public-read")
+    complete(alice, upload, [part(alice, upload, 1, b"x")])
+    assert (public(), read(bob, own, "signed")) == (["all", "parts"], b"")
+    assert gateway.send("GET", f"/{own}/missing") == gateway.send("GET", f"/{own}") == DENIED
+    grants = alice.get_object_acl(Bucket=own, Key="all")["Grants"]
+    alice.put_object_acl(Bucket=own, Key="copy", AccessControlPolicy={"Grants": grants})
+    alice.put_object_acl(Bucket=own, Key="parts", ACL="private")
+    alice.put_object(Bucket=own, Key="all")
+    alice.put_bucket_acl(Bucket=own, ACL="public-read")
+    assert (public(), gateway.send("GET", f"/{own}")[0]) == (["copy"], 200)
+
+
+def test_a_writer_cannot_share_or_configure_the_bucket_of_another_user(cluster, alice, bob, own):
+    cluster.dfs("chmod", "777", f"/buckets/{own}")
+    for denied in [
+        lambda: bob.put_bucket_policy(Bucket=own, Policy=policy(own)),
+        lambda: bob.put_bucket_acl(Bucket=own, ACL="public-read"),
+        lambda: bob.put_object(Bucket=own, Key="k", ACL="public-read"),
+        lambda: bob.delete_bucket_cors(Bucket=own),
+    ]:
+        with refused("AccessDenied"):
+            denied()
+    alice.put_object(Bucket=own, Key="k", ACL="authenticated-read")
+    with refused("AccessDenied"):
+        bob.put_object_acl(Bucket=own, Key="k", ACL="public-read")
+
+
+def test_a_public_access_block_suspends_and_refuses_grants(gateway, s3, bucket):
+    grants = [
+        lambda: s3.put_object(Bucket=bucket, Key="k", ACL="public-read"),
+        lambda: s3.put_bucket_acl(Bucket=bucket, ACL="public-read"),
+        lambda: s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket)),
+    ]
+    for grant in grants:
+        grant()
+    block = dict.fromkeys(["BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"], True)
+    s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=block)
+    assert s3.get_public_access_block(Bucket=bucket)["PublicAccessBlockConfiguration"] == block
+    assert gateway.send("GET", f"/{bucket}/k") == gateway.send("GET", f"/{bucket}") == DENIED
+    for grant in grants:
+        with refused("AccessDenied"):
+            grant()
+    s3.delete_public_access_block(Bucket=bucket)
+    assert gateway.send("GET", f"/{bucket}/k")[0] == 200
+    s3.create_bucket(Bucket=f"{bucket}-2", ObjectOwnership="BucketOwnerEnforced")
+    with refused("AccessDenied"):
+        s3.put_object(Bucket=f"{bucket}-2", Key="k", ACL="public-read")
