@@ -82,7 +82,7 @@ pub fn is_root() -> bool {
 #[test]
 fn an_fstab_line_is_mounted_remounted_and_unmounted_by_the_usual_commands() {
     promised("`mount -t dfs` and lines of `/etc/fstab` work");
-    promised("A mount with `ro` refuses every change with `EROFS`.");
+    promised("With `ro`, the mount refuses every change with `EROFS`.");
     if !is_root() {
         return;
     }
@@ -135,7 +135,7 @@ fn an_fstab_line_is_mounted_remounted_and_unmounted_by_the_usual_commands() {
 #[test]
 fn a_subdir_is_all_that_its_mount_shows() {
     promised(
-        "nothing outside of it can be reached through the mount, and `..` at the top is the directory that holds the mount point.",
+        "nothing outside that directory can be reached through the mount, and `..` at the top is the directory that holds the mount point.",
     );
     let bed = Bed::start(1, 3, &[]);
     let whole = bed.mount();
@@ -178,7 +178,7 @@ fn a_subdir_is_all_that_its_mount_shows() {
 
 #[test]
 fn squashed_users_are_somebody_else_to_the_cluster() {
-    promised("`root_squash` maps root and root's group to an anonymous user and group; `all_squash` maps all users");
+    promised("`root_squash` maps root and root's group, and `all_squash` maps all users");
     if !is_root() {
         return;
     }
