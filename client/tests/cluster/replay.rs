@@ -67,6 +67,18 @@ async fn expect(cluster: &Cluster, files: &[(&str, &str)]) {
     }
 }
 
+/// Ignores the mount until its session has expired.
+async fn disconnect(cluster: &Cluster) {
+    *cluster.namenode.unheard.lock() = Some(SessionId(1));
+    // The leader would not end the session earlier.
+    tokio::time::sleep(LEASE).await;
+    cluster.namenode.expire(SessionId(1));
+}
+
+async fn chmod(dfs: &Dfs, inode: InodeId, mode: u16) {
+    dfs.setattr(&ROOT, inode, SetAttr { mode: Some(mode), ..SetAttr::default() }, None).await.unwrap();
+}
+
 #[tokio::test]
 async fn every_kind_of_pending_change_is_stored() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
@@ -134,10 +146,7 @@ async fn changes_of_another_client_win_and_the_recovery_folder_has_the_rest() {
     mount.write("both", "our file").await;
     mount.write("alone", "alone").await;
     mount.dfs.unlink(&ROOT, mount.directory, &name("removed")).await.unwrap();
-    *cluster.namenode.unheard.lock() = Some(SessionId(1));
-    // The leader would not end the session earlier.
-    tokio::time::sleep(LEASE).await;
-    cluster.namenode.expire(SessionId(1));
+    disconnect(&cluster).await;
     drop(held);
     let other = cluster.client().await;
     for file in ["saved", "both", "removed"] {
@@ -170,4 +179,49 @@ async fn open_files_are_not_written_after_the_mount_has_lost_a_lock() {
     assert!(mount.dfs.store_all().await.is_err());
     expect(&cluster, &[("database", "database"), ("closed", "closed")]).await;
     assert_eq!(mount.kept()["/mnt/own/database"], "late");
+}
+
+#[tokio::test]
+async fn data_is_not_stored_without_the_permissions_that_protect_it() {
+    let check = async |on_directory: bool, mode: u16, stored: &str| {
+        let cluster = Cluster::start_with_lease(3, LEASE).await;
+        let mount = Mount::start(&cluster, &["public"], false).await;
+        let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+        let file = mount.dfs.lookup(&ROOT, mount.directory, &name("public")).await.unwrap().inode;
+        let changed = if on_directory { mount.directory } else { file };
+        chmod(&mount.dfs, changed, mode).await;
+        let open = mount.dfs.open(&ROOT, file, OpenMode::WRITE).await.unwrap();
+        open.write(0, Bytes::from("secret")).await.unwrap();
+        disconnect(&cluster).await;
+        drop(held);
+        chmod(&cluster.client().await, changed, 0o775).await;
+        *cluster.namenode.unheard.lock() = None;
+
+        assert!(mount.dfs.sync_names().await.is_err() && mount.dfs.store_all().await.is_err());
+        expect(&cluster, &[("public", stored)]).await;
+        assert_eq!(mount.kept().values().any(|kept| kept == "secret"), stored != "secret");
+    };
+    futures::future::join_all([
+        check(false, 0o600, "public"),
+        check(true, 0o700, "public"),
+        check(true, 0o777, "secret"),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn a_file_is_not_replaced_after_its_backup_link_was_lost() {
+    let cluster = Cluster::start_with_lease(3, LEASE).await;
+    let mount = Mount::start(&cluster, &["old", "new"], false).await;
+    let held = cluster.namenode.sequences.write().await;
+    let old = mount.dfs.lookup(&ROOT, mount.directory, &name("old")).await.unwrap().inode;
+    mount.dfs.link(&ROOT, old, mount.directory, &name("backup")).await.unwrap();
+    mount.rename("new", "old").await;
+    disconnect(&cluster).await;
+    drop(held);
+    write(&cluster.client().await, mount.directory, "backup", &Bytes::from("theirs")).await.unwrap();
+    *cluster.namenode.unheard.lock() = None;
+
+    assert!(mount.dfs.sync_names().await.is_err());
+    expect(&cluster, &[("old", "old"), ("new", "new"), ("backup", "theirs")]).await;
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use dfs_proto::limits::SEQUENCE_MAX;
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
-use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name};
+use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 use futures::future::join_all;
 use tracing::info;
 
@@ -136,9 +137,11 @@ struct Replay<'a> {
     numbers: HashMap<InodeId, Option<InodeId>>,
     /// Whether no other client had changed the inode when the replay first looked at it.
     untouched: HashMap<InodeId, bool>,
+    /// Files that did not get a new hard link. The replay does not replace them, because the link may be their backup.
+    lost_links: HashSet<InodeId>,
     written: Vec<(InodeId, Handle)>,
     failed: Failed,
-    /// The cluster has stopped answering, so nothing more is tried.
+    /// Why nothing more is tried: the cluster has stopped answering, or a directory has lost its new permissions.
     outage: Option<Error>,
 }
 
@@ -150,10 +153,29 @@ fn dependent() -> Error {
     Error::new(ErrorKind::Stale, "an earlier change could not be stored")
 }
 
+fn unprotected() -> Error {
+    Error::new(ErrorKind::Stale, "a change of permissions conflicts with another client's change")
+}
+
+/// Whether `op` may take access to an inode with these attributes away from any user.
+fn restricts(op: &Op, attr: &Attr) -> bool {
+    match op {
+        Op::SetAttr { set, .. } => {
+            set.mode.is_some_and(|mode| attr.mode & !mode & 0o777 != 0)
+                || set.uid.is_some_and(|uid| uid != attr.uid)
+                || set.gid.is_some_and(|gid| gid != attr.gid)
+        }
+        Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => {
+            [ACCESS_ACL, DEFAULT_ACL].contains(&name.as_bytes())
+        }
+        _ => false,
+    }
+}
+
 impl<'a> Replay<'a> {
     fn new(client: &'a Arc<Client>, files: &'a BTreeMap<InodeId, Unsaved>, foreign_from_ms: i64) -> Replay<'a> {
-        let (numbers, untouched, written, failed, outage) = Default::default();
-        Replay { client, files, foreign_from_ms, numbers, untouched, written, failed, outage }
+        let (numbers, untouched, lost_links, written, failed, outage) = Default::default();
+        Replay { client, files, foreign_from_ms, numbers, untouched, lost_links, written, failed, outage }
     }
 
     async fn run(mut self, steps: &[Unsent], holds_locks: bool) -> Failed {
@@ -164,6 +186,7 @@ impl<'a> Replay<'a> {
         let made = steps[applied..].iter().filter(|unsent| matches!(unsent.step.op, Op::MakeMasked { .. }));
         let made: HashSet<InodeId> = made.filter_map(|unsent| unsent.step.inode).collect();
         self.numbers = made.iter().map(|inode| (*inode, None)).collect();
+        self.withhold_unprotected(&steps[applied..]).await;
         for (inode, unsaved) in self.files {
             if unsaved.is_removed && unsaved.is_open {
                 self.failed.files.insert(*inode, Error::new(ErrorKind::Stale, "the file has no name"));
@@ -171,6 +194,7 @@ impl<'a> Replay<'a> {
                 // A lock on any file may protect this one, and another client may have that lock now.
                 self.failed.files.insert(*inode, Error::new(ErrorKind::NoLocks, "the mount has lost its locks"));
             } else if !made.contains(inode)
+                && !self.failed.files.contains_key(inode)
                 && let Err(error) = self.write_existing(unsaved).await
             {
                 self.note_outage(&error);
@@ -180,6 +204,9 @@ impl<'a> Replay<'a> {
         for (index, unsent) in steps.iter().enumerate().skip(applied) {
             let Err(error) = self.step(unsent).await else { continue };
             self.note_outage(&error);
+            if let Op::Link { inode, .. } = unsent.step.op {
+                self.lost_links.insert(inode);
+            }
             // The recovery folder gets the data of a file that does not reach its name.
             let file = match unsent.step.op {
                 Op::MakeMasked { .. } => unsent.step.inode,
@@ -206,6 +233,25 @@ impl<'a> Replay<'a> {
             }
         }
         Ok(0)
+    }
+
+    /// Withholds the data that a conflicting change of permissions was to protect. Any pending change may lie below a
+    /// directory, so such a conflict on a directory stops the whole replay.
+    async fn withhold_unprotected(&mut self, steps: &[Unsent]) {
+        for Unsent { step: Step { caller, op, .. }, .. } in steps {
+            let (Op::SetAttr { inode, .. } | Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. }) = *op else {
+                continue;
+            };
+            if self.outage.is_some() || self.numbers.contains_key(&inode) || self.untouched.get(&inode) == Some(&true) {
+                continue;
+            }
+            match self.attr(caller, Query::GetAttr { inode }).await {
+                Ok(attr) if self.judge(inode, &attr) || !restricts(op, &attr) => {}
+                Ok(attr) if attr.kind == FileKind::Directory => self.outage = Some(unprotected()),
+                Ok(_) => self.failed.files.extend(self.files.contains_key(&inode).then(|| (inode, unprotected()))),
+                Err(error) => self.note_outage(&error),
+            }
+        }
     }
 
     async fn write_existing(&mut self, unsaved: &Unsaved) -> Result<()> {
@@ -375,7 +421,7 @@ impl<'a> Replay<'a> {
                 return Err(conflict());
             }
             self.commit().await;
-            if self.failed.files.contains_key(&source) {
+            if self.failed.files.contains_key(&source) || self.lost_links.contains(&target) {
                 return Err(dependent());
             }
         }
