@@ -16,5 +16,5 @@ pub use mount::{MountOptions, fusermount, mountinfo, run};
 /// For the `dfs` command. Not a stable interface.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::losses::{LOSSES_ATTRIBUTE, set_recovery_directory};
+    pub use crate::losses::{EXIT_REPORT, LOSSES_ATTRIBUTE, set_recovery_directory};
 }

@@ -6,6 +6,9 @@ use std::sync::OnceLock;
 /// A virtual extended attribute that describes the mount's losses. It is empty if there are none, and is not listed.
 pub const LOSSES_ATTRIBUTE: &str = "system.dfs.losses";
 
+/// Precedes the same description in the error with which the mount exits. `dfs down` looks for it in the mount's log.
+pub const EXIT_REPORT: &str = "the mount has lost changes: ";
+
 static RECOVERY: OnceLock<PathBuf> = OnceLock::new();
 
 /// Sets the local directory in which the mounts of this process create their recovery folders. Only the first call has

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use dfs_client::Dfs;
-use dfs_client::internal::{MountInfo, abandon_pending, serve_mount};
+use dfs_client::internal::{MountInfo, abandon_pending, loss_summary, serve_mount};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
 use futures::future::BoxFuture;
@@ -149,9 +149,12 @@ async fn finish(dfs: Dfs, fs: &Fs) -> anyhow::Result<()> {
     if !matches!(closed, Ok(Ok(()))) {
         abandon_pending(&dfs).await;
     }
-    closed
-        .context("cannot reach the cluster: the session was not closed cleanly, and unsynced data may be lost")?
-        .context("written data could not be stored; the log names the files")
+    let closed = closed
+        .context("cannot reach the cluster: the session was not closed cleanly, and unsynced data may be lost")
+        .and_then(|closed| closed.context("written data could not be stored; the log names the files"));
+    let Some(losses) = loss_summary(&dfs) else { return closed };
+    let report = format!("{}{losses}", crate::losses::EXIT_REPORT);
+    closed.context(report.clone()).and(Err(anyhow::anyhow!(report)))
 }
 
 /// Best effort: in a container `/sys` is often read-only.

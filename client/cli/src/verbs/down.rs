@@ -1,7 +1,9 @@
-use std::path::PathBuf;
+use std::io::{BufRead, BufReader, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use dfs_client::ClusterConfig;
+use dfs_fuse::internal::EXIT_REPORT;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -96,11 +98,13 @@ async fn stop_all(
 ) -> Result<usize> {
     let running: Vec<_> =
         members.iter().filter_map(|member| Some((*member, Process::find(layout, *member)?))).collect();
+    let log_lengths: Vec<u64> =
+        running.iter().map(|(member, _)| layout.log(*member).metadata().map_or(0, |log| log.len())).collect();
     for (_, process) in &running {
         context.out.keep_going(tally, process.signal(Signal::TERM))?;
     }
     let deadline = Instant::now() + grace;
-    for (member, process) in &running {
+    for ((member, process), log_length) in running.iter().zip(log_lengths) {
         if !process.ended(deadline.saturating_duration_since(Instant::now())).await {
             let late = format!("{} did not stop within {} s and was killed", member.name(), grace.as_secs());
             match member.kind {
@@ -117,10 +121,24 @@ async fn stop_all(
                 continue;
             }
         }
+        let log = layout.log(*member);
+        if member.kind == Kind::Mount
+            && let Some(losses) = reported_losses(&log, log_length)
+        {
+            let failure = Failure::failed(format!("mount {} has lost changes", member.name())).cause(losses);
+            context.out.keep_going(tally, Err(failure.hint(format!("{} names the files", log.display()))))?;
+        }
         // A file that stays would only name a number that is somebody else's one day.
         let _ = std::fs::remove_file(layout.pid(*member));
     }
     Ok(running.len())
+}
+
+/// The losses that a mount has reported in its log after `offset`. Only its parent process could get its exit code.
+fn reported_losses(log: &Path, offset: u64) -> Option<String> {
+    let mut log = BufReader::new(std::fs::File::open(log).ok()?);
+    log.seek(SeekFrom::Start(offset)).ok()?;
+    log.lines().map_while(|line| line.ok()).find_map(|line| Some(line.split_once(EXIT_REPORT)?.1.to_owned()))
 }
 
 /// A mount whose process was killed stays in the mount table and answers nobody.

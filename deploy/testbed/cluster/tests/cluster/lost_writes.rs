@@ -152,3 +152,22 @@ fn a_paused_mount_stores_what_no_other_client_changed_and_reports_the_rest() {
     cluster.run(["clients", "--clear-losses"]).unwrap();
     assert_eq!(cluster.status().unwrap()["lost_changes"], serde_json::json!([]));
 }
+
+#[test]
+fn down_fails_if_a_mount_has_lost_changes() {
+    let recovery = tempfile::tempdir().unwrap();
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &["-o", &format!("recovery={}", recovery.path().display())]);
+    let directory = bed.mount().join("d");
+    fs::create_dir(&directory).unwrap();
+    fs::write(directory.join("stored"), "stored").unwrap();
+    sync(&bed.mount()).unwrap();
+    let datanodes = pause_datanodes(&bed.cluster);
+    fs::write(directory.join("pending"), "pending").unwrap();
+    bed.cluster.run(["cluster", "revoke", "m1"]).unwrap();
+    datanodes.into_iter().for_each(|fault| fault.undo().unwrap());
+
+    let down = bed.cluster.output(["down"]).unwrap();
+    let said = String::from_utf8_lossy(&down.stderr);
+    assert!(down.status.code() == Some(1) && said.contains("mount m1 has lost changes"), "{}: {said}", down.status);
+    assert!(said.contains(recovery.path().to_str().unwrap()), "{said}");
+}
