@@ -119,4 +119,5 @@ pub mod internal {
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
     pub use crate::engine::loss::MountInfo;
+    pub use dfs_meta::internal::is_secret_xattr;
 }

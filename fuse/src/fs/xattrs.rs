@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+use dfs_client::internal::is_secret_xattr;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
 
 use super::Fs;
@@ -35,7 +36,9 @@ impl Fs {
         if self.kinds(inode).await?.is_empty() {
             return Ok(Vec::new());
         }
-        let names = self.dfs.list_xattrs(&who.caller(), inode).await?;
+        let mut names = self.dfs.list_xattrs(&who.caller(), inode).await?;
+        // Programs such as `rsync -X` copy or remove every attribute that they find.
+        names.retain(|name| !is_secret_xattr(name.as_bytes()));
         Ok(names.iter().flat_map(|name| name.as_bytes().iter().copied().chain([0])).collect())
     }
 

@@ -3,6 +3,7 @@
 //! A target that refuses an owner or an extended attribute gets a warning, as an ordinary user must be able to use `-a`.
 //! A refused mode or time is an error.
 
+use dfs_client::internal::is_secret_xattr;
 use dfs_proto::FileKind;
 use dfs_proto::xattr::{ACCESS_ACL, CAPABILITY, DEFAULT_ACL};
 
@@ -35,6 +36,11 @@ type Xattrs = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
 fn is_acl(name: &[u8]) -> bool {
     name == ACCESS_ACL || name == DEFAULT_ACL
+}
+
+/// The gateways' secrets belong to the cluster and not to a tree, so a copy neither reads, sets nor removes them.
+fn xattr_names(tree: &dyn Tree, node: &Node) -> Result<Vec<Vec<u8>>> {
+    Ok(tree.xattr_names(node)?.into_iter().filter(|name| !is_secret_xattr(name)).collect())
 }
 
 /// Whether a file that looks unchanged needs a comparison of extended attributes.
@@ -116,11 +122,11 @@ fn xattr_changes(
     let keep = engine.options.keep;
     let from_source = |name: &[u8]| keep >= if is_acl(name) { Keep::Permissions } else { Keep::Everything };
     let (mut changes, mut wanted) = (Xattrs::new(), Vec::new());
-    let present = engine.target.xattr_names(target)?;
+    let present = xattr_names(&*engine.target, target)?;
     let origins = [(&*engine.source, Some(source), true), (&*engine.target, replaced, false)];
     for (tree, node, is_source) in origins {
         let Some(node) = node else { continue };
-        for name in tolerate(engine, "extended attributes", tree.xattr_names(node))?.unwrap_or_default() {
+        for name in tolerate(engine, "extended attributes", xattr_names(tree, node))?.unwrap_or_default() {
             if from_source(&name) != is_source || !is_source && name == CAPABILITY {
                 continue;
             }
@@ -146,7 +152,7 @@ fn count_omissions(engine: &Engine, source: &Node) {
         add(&engine.counts.omitted_links, 1);
     }
     let is_omitted = |name: &Vec<u8>| name != LABEL && !(is_acl(name) && engine.options.keep >= Keep::Permissions);
-    if engine.source.xattr_names(source).is_ok_and(|names| names.iter().any(is_omitted)) {
+    if xattr_names(&*engine.source, source).is_ok_and(|names| names.iter().any(is_omitted)) {
         add(&engine.counts.omitted_xattrs, 1);
     }
 }

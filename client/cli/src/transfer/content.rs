@@ -189,6 +189,9 @@ fn pour(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader, writer: &
             written = at;
         }
     };
+    if reader.was_truncated(size) {
+        return Err(Failure::failed("the file was truncated during the copy").at(item.source().path.display()));
+    }
     if size > written { writer.extend(size) } else { Ok(()) }
 }
 

@@ -152,6 +152,8 @@ pub trait Reader {
     fn data_from(&mut self, offset: u64) -> Result<Option<Range<u64>>>;
     /// The front of the range; empty at the end of the file.
     fn read(&mut self, range: Range<u64>) -> Result<Bytes>;
+    /// Whether a truncation since the file was opened has spoiled a copy that ends at `end`.
+    fn was_truncated(&self, end: u64) -> bool;
     fn cluster_file(&self) -> Option<&File> {
         None
     }

@@ -51,7 +51,7 @@ pub fn require_supported(op: &Op) -> Result<(), WireError> {
 
 /// Whether an extended attribute does not exist for this key, whichever user it acts as.
 pub(crate) fn hides(key: NodeId, name: &XattrName) -> bool {
-    is_restricted(key) && screen::is_secret(name)
+    is_restricted(key) && screen::is_secret_xattr(name.as_bytes())
 }
 
 /// Whether a key may name this inode in a request that is neither an operation nor a query.

@@ -71,6 +71,10 @@ impl Reader for ClusterReader {
         Ok(bytes)
     }
 
+    fn was_truncated(&self, end: u64) -> bool {
+        end.min(self.file.attr().size_bytes) < self.meta.size_bytes
+    }
+
     fn cluster_file(&self) -> Option<&File> {
         Some(&self.file)
     }

@@ -94,6 +94,14 @@ impl Reader for LocalReader {
         Some(blake3::hash(version.as_bytes()).into())
     }
 
+    fn was_truncated(&self, end: u64) -> bool {
+        let size = self.node.meta.size_bytes;
+        // The lost end of a sparse file looks like a hole. Files in /sys end early without a change.
+        let Some(ctime) = self.ctime.filter(|_| end < size || self.sparse) else { return false };
+        let Ok(now) = self.file.metadata() else { return end < size };
+        now.size() < size || end < size && (now.ctime(), now.ctime_nsec()) != ctime
+    }
+
     fn data_from(&mut self, offset: u64) -> Result<Option<Range<u64>>> {
         if !self.sparse {
             // The size does not limit the read: files in /proc report 0.

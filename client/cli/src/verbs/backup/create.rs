@@ -1,5 +1,6 @@
 //! `dfs backup create`: writes a backup, verifies it, and only then removes older ones.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -25,17 +26,24 @@ const ATTEMPTS: usize = 3;
 const UNPIN_DEADLINE: Duration = Duration::from_secs(2);
 
 pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
+    if dir.starts_with("dfs:") {
+        let failure = Failure::usage("a backup needs a local directory, not a path in the cluster");
+        return Err(failure.at(dir.display()));
+    }
     let config = context.config()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let failed = |error: io::Error| Failure::local(dir, &error);
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
     let dir = &dir.canonicalize().map_err(failed)?;
     if mounts::is_mounted(dir) {
-        context
-            .out
-            .warning("the directory is on a dfs mount; a backup inside its own cluster is lost with the cluster");
+        context.out.warning(
+            "the directory is on a dfs mount; a backup inside its own cluster is lost with the cluster, \
+             and shows the cluster's secrets to read-only keys",
+        );
     }
     let location = format!("{}:{}", host_name(), dir.display());
+    // Listed before the new backup begins, so that concurrent runs cannot remove each other's backups.
+    let earlier = if keep.is_some() { complete(&dfs, config.cluster, dir, &location).await? } else { BTreeSet::new() };
     let mut attempts = 0;
     let manifest = loop {
         attempts += 1;
@@ -60,7 +68,8 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
         context.out.flush()?;
         context.out.note(format!("backed up {}", super::contents(&manifest)));
     }
-    rotate(context, &dfs, config.cluster, dir, &location, &manifest.name, keep).await
+    let surplus = keep.map_or_else(Vec::new, |keep| files::surplus(earlier, &manifest.name, keep as usize));
+    rotate(context, &dfs, config.cluster, dir, &manifest.name, surplus).await
 }
 
 /// Leaves either a verified file with a complete pin, or neither.
@@ -100,15 +109,23 @@ async fn attempt(context: &Context, dfs: &Dfs, dir: &Path, location: &str, name:
     written
 }
 
-/// Removes what killed commands left in `dir`, and with `keep` the oldest backups.
+/// The cluster's complete backups of this directory. One whose file was moved to other storage still counts.
+async fn complete(dfs: &Dfs, cluster: ClusterId, dir: &Path, location: &str) -> Result<BTreeSet<String>> {
+    let pinned = dfs.backups().await?.list;
+    let mut names = files::names(dir, COMPLETE)?;
+    names.extend(pinned.into_iter().filter(|pin| pin.complete && pin.location == location).map(|pin| pin.name));
+    names.retain(|name| files::belongs_to(name, cluster));
+    Ok(names)
+}
+
+/// Removes the partial files of earlier runs that failed, and the `surplus` backups.
 async fn rotate(
     context: &Context,
     dfs: &Dfs,
     cluster: ClusterId,
     dir: &Path,
-    location: &str,
     new: &str,
-    keep: Option<u32>,
+    surplus: Vec<String>,
 ) -> Result {
     let delete = |name: &str, suffix: &str| {
         let path = files::path(dir, name, suffix);
@@ -118,21 +135,13 @@ async fn rotate(
         }
     };
     let partial = files::names(dir, PARTIAL)?;
-    if partial.is_empty() && keep.is_none() {
-        return Ok(());
-    }
-    let pinned = dfs.backups().await?.list;
+    let pinned = if partial.is_empty() { Vec::new() } else { dfs.backups().await?.list };
     for name in partial.iter().filter(|name| files::belongs_to(name, cluster) && name.as_str() < new) {
         if pinned.iter().all(|backup| backup.name != *name) {
             delete(name, PARTIAL)?;
         }
     }
-    let Some(keep) = keep else { return Ok(()) };
-    // A backup whose file was moved to other storage still counts.
-    let mut names = files::names(dir, COMPLETE)?;
-    names.extend(pinned.into_iter().filter(|pin| pin.complete && pin.location == location).map(|pin| pin.name));
-    names.retain(|name| files::belongs_to(name, cluster));
-    for name in files::surplus(names, new, keep as usize) {
+    for name in surplus {
         // The file goes first, so that no file is left whose chunks are gone.
         delete(&name, COMPLETE)?;
         dfs.remove_backup(&name).await?;

@@ -105,15 +105,12 @@ impl MountWishes {
         }
         let sloppy = list.contains(&"sloppy");
         for option in list {
-            match wishes.take(option) {
-                Err(_) if sloppy => {}
-                other => other?,
-            }
+            wishes.take(option, sloppy)?;
         }
         Ok(wishes)
     }
 
-    fn take(&mut self, option: &str) -> Result {
+    fn take(&mut self, option: &str, sloppy: bool) -> Result {
         let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
         match (name, value) {
             ("ro", None) => self.read_only = true,
@@ -150,11 +147,11 @@ impl MountWishes {
             ("slow", Some("0")) => self.slow = Some(Duration::ZERO),
             ("slow", Some(time)) => self.slow = Some(deadline(option, time)?),
             ("deadline_ms", Some(number)) => self.deadline = Some(Duration::from_millis(parse(option, number)?.max(1))),
+            _ if sloppy => {}
             ("uid" | "gid", Some(_)) => {
                 return Err(Failure::usage(format!("unknown mount option `{option}`"))
                     .hint("to map all users to one, use `-o all_squash,anonuid=N,anongid=N`"));
             }
-            ("sloppy", None) => {}
             (name, None) if IGNORED.contains(&name) => {}
             (name, _) if name.starts_with("x-") || name == "comment" => {}
             _ => {
@@ -242,6 +239,9 @@ const NOBODY: u32 = 65534;
 
 /// An absolute path in the cluster that does not climb.
 fn subdir(dir: &str) -> Result<PathBuf> {
+    if dir.is_empty() {
+        return Err(Failure::usage("-o subdir=: the path is empty").hint("for the whole cluster, write subdir=/"));
+    }
     let path = Path::new("/").join(dir);
     if path.components().any(|component| component == std::path::Component::ParentDir) {
         return Err(Failure::usage(format!("-o subdir={dir}: the path must not contain `..`")));

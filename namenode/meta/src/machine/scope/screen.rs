@@ -13,16 +13,17 @@ use crate::state::rows;
 use crate::state::view::{Fault, View};
 
 /// Gateways keep their secrets in attributes of `/` with this prefix. It is reserved on every inode, because a copy of
-/// the tree by root has these attributes too.
+/// the tree by root may have these attributes too.
 const SECRET_PREFIX: &[u8] = b"trusted.dfs.";
 
-pub(super) fn is_secret(name: &XattrName) -> bool {
-    name.as_bytes().starts_with(SECRET_PREFIX)
+/// Whether an extended attribute of this name holds a secret of the gateways.
+pub fn is_secret_xattr(name: &[u8]) -> bool {
+    name.starts_with(SECRET_PREFIX)
 }
 
 /// Refuses a restricted key's change of an attribute that is reserved for secrets.
 pub fn require_unreserved(name: &XattrName) -> Result<(), WireError> {
-    match is_secret(name) {
+    match is_secret_xattr(name.as_bytes()) {
         true => Err(WireError::new(ErrorKind::NotPermitted, "a restricted key cannot change `trusted.dfs` attributes")),
         false => Ok(()),
     }

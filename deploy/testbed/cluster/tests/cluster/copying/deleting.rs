@@ -86,6 +86,35 @@ dfs sync -a --delete --exclude /copy $M/s/ dfs:/s/copy
 is 'copy copy/f copy/g f g' names $M/s
 "#;
 
+const SECRETS: &str = r#"
+dfs s3 key add; keys=$(dfs s3 key list); mkdir empty
+dfs sync -a empty/ dfs:/
+is "$keys" dfs s3 key list
+rsync -aX empty/ $M/
+is "$keys" dfs s3 key list
+dfs sync -a --exclude '*' dfs:/ dfs:/root_copy
+test -z "$(dfs getfattr -m - /root_copy)"
+"#;
+
+const EMPTY_SUBDIR: &str = r#"
+mkdir sub; trap "! mountpoint -q $PWD/sub || dfs umount $PWD/sub" EXIT
+says 2 'the path is empty' dfs mount -o subdir= sub
+says 2 'must not contain' dfs mount -o sloppy,subdir=/p/../q sub
+"#;
+
+/// The paused mount delays a backup, and meanwhile the file of another run appears.
+const CONCURRENT_BACKUPS: &str = r#"
+mkdir backups $M/delegated; mount=$(cat $(dirname $DFS_CLUSTER)/m1.pid)
+kill -STOP $mount; trap "kill -CONT $mount" EXIT
+dfs backup create backups --keep 1 & running=$!
+until name=$(ls backups | grep -om1 'Z-[0-9a-f]*'); do kill -0 $running || test -n "$(ls backups)"; sleep 0.01; done
+other=backups/2999-01-01T00.00.00.000$name.dfsbackup; touch $other
+kill -CONT $mount; wait $running
+test -e $other
+dfs backup create backups --keep 1
+test $(ls backups | wc -l) = 1
+"#;
+
 const ROOT: &str = r#"
 files src/a $M/precious $M/r/src/a; ln -s / $M/r/top; ln -s $M here
 for root in dfs:/ dfs:/r/.. dfs:/r/top dfs:/// $(dfs df | grep -o 'dfs://[0-9a-f]*') $M $N/r/.. here/; do
@@ -114,6 +143,10 @@ fn nothing_is_deleted_on_doubt() {
         ("overlap", OVERLAP),
         ("mount_inside", MOUNT_INSIDE),
         ("no_overlap", NO_OVERLAP),
+        ("secrets", SECRETS),
+        ("empty_subdir", EMPTY_SUBDIR),
+        ("backup_path", "says 2 'needs a local directory' dfs backup create dfs:/backups"),
+        ("concurrent_backups", CONCURRENT_BACKUPS),
         ("root", ROOT),
     ];
     run_cases(&Bed::start_with_default_mounts(1, 3, 2, &[]), &cases);
@@ -184,4 +217,17 @@ fn a_source_that_goes_to_the_trash_is_not_taken_for_empty() {
     let (exit, messages) = interrupted_by(sync, "update copy", swap);
     let kept = (1..=200).map(|dir| fs::read_dir(shell.path(&format!("copy/{dir}"))).unwrap().count()).sum::<usize>();
     assert_eq!((exit, kept), (Some(1), 400), "{messages}");
+}
+
+#[test]
+fn a_source_that_is_truncated_does_not_replace_its_copy() {
+    let shell = Shell::start();
+    shell.sh("head -c 8M /dev/zero >dense; cp --sparse=never dense sparse; truncate -s 16M sparse");
+    for name in ["dense", "sparse"] {
+        shell.sh(&format!("mkdir mnt1/{name}; echo good >mnt1/{name}/{name}"));
+        let mut sync = shell.begin(&format!("sync {name} dfs:/{name}/"), &format!("mnt1/{name}"));
+        fs::write(shell.path(name), "").unwrap();
+        assert_eq!(sync.wait().unwrap().code(), Some(1), "{name}");
+        assert_eq!(shell.sh(&format!("cat mnt1/{name}/*")), "good\n");
+    }
 }
