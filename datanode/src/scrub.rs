@@ -97,7 +97,9 @@ fn next_step(queue: &Queue, period_s: u64, asked_s: u64, now_s: u64) -> Step {
     let half = Duration::from_secs(period_s) / 2;
     let look = Duration::from_secs(LOOK_INTERVAL_S).min(half / 4);
     let Some((verified_s, chunk)) = queue.oldest.last() else { return Step::Rest(look) };
-    if *verified_s < asked_s {
+    // A verification before `asked_s` would not count, and would be repeated without a pause until then.
+    let look = if now_s < asked_s { look.min(Duration::from_secs(asked_s - now_s)) } else { look };
+    if *verified_s < asked_s && asked_s <= now_s {
         return Step::Verify(*chunk, Duration::ZERO);
     }
     // A clock that was set back makes a replica young, not old.
@@ -303,6 +305,12 @@ mod tests {
             Step::Verify(ChunkId(2), Duration::ZERO)
         );
         assert!(matches!(next_step(&Queue::of(replicas[2..].to_vec(), 0), 1 << 20, 1000, 1000), Step::Rest(_)));
+    }
+
+    #[test]
+    fn a_requested_scrub_waits_until_its_verifications_count() {
+        let queue = Queue::of(vec![(999, ChunkId(1))], 0);
+        assert_eq!(next_step(&queue, 1 << 20, 1000, 999), Step::Rest(Duration::from_secs(1)));
     }
 
     #[test]
