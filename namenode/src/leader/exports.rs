@@ -42,6 +42,7 @@ impl Frozen {
         read: impl FnOnce(&dyn View) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, WireError> {
         let (reply, result) = oneshot::channel();
+        let _working = dfs_rpc::OtherThread::begins();
         let queued = self.0.try_send(Box::new(move |view: &dyn View| drop(reply.send(read(view))))).is_ok();
         match result.await {
             Ok(result) => result.map_err(|fault| WireError::new(ErrorKind::Internal, fault.to_string())),

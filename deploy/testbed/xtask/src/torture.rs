@@ -101,7 +101,7 @@ pub fn run(options: &Options) -> Result<()> {
 /// Needs neither root nor the program: the nodes are part of the test.
 fn simulate(seed: u64, seeds: u64) -> Result<()> {
     let mut tests = cargo(["test", "--release", "--workspace", "--test", "simulation"]);
-    tests.args(["--", "--nocapture"]);
+    tests.args(["--", "--nocapture", "model::"]);
     must(tests.env("DFS_SIM_SEED", seed.to_string()).env("DFS_SIM_SEEDS", seeds.to_string()))
 }
 

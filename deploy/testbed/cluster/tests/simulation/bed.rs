@@ -1,15 +1,14 @@
 //! The machines: each node of the cluster on one of its own, and each client.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
-use dfs_cluster::{Invariant, Verdict};
 use dfs_proto::msg::admin::Member;
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
+use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
 use dfs_rpc::pki::Authority;
 use dfs_rpc::{Fabric, TlsFiles};
@@ -18,8 +17,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::disk::Disk;
+
 const NAMENODES: u64 = 3;
-const DATANODES: u64 = 4;
 const CLIENTS: u64 = 3;
 
 /// Few enough that a namenode that was away for long gets a snapshot.
@@ -37,17 +37,24 @@ const STOP: Duration = Duration::from_secs(60);
 /// A namenode that was away has everything and leads after that long.
 const HAND_OVER: Duration = Duration::from_secs(30);
 
+#[derive(Clone, Copy)]
+pub struct Hardware {
+    pub datanodes: u64,
+    /// The classes of the disks of the datanode with this number. Without any, the datanode uses a plain directory.
+    pub disks: fn(u64) -> &'static [&'static str],
+    /// Multiplies Raft's timers. Heartbeats take most of an idle cluster's processor time.
+    pub raft_slowdown: u64,
+}
+
 pub struct Bed {
     pub fabric: Fabric,
     pub nodes: Vec<Node>,
     pub clients: Vec<Client>,
     /// Sees everything, from a machine that nothing is done to.
     pub observer: Dfs,
-    /// That were inflicted.
-    pub faults: u64,
-    /// In which somebody was seen to lead.
-    pub terms: BTreeSet<u64>,
-    begun: Instant,
+    hardware: Hardware,
+    seed: u64,
+    datanodes_added: u64,
     ended: Vec<String>,
     config: ClusterConfig,
     authority: Authority,
@@ -56,7 +63,9 @@ pub struct Bed {
 
 /// A namenode or datanode.
 pub struct Node {
+    pub id: NodeId,
     pub name: String,
+    pub disks: Vec<Disk>,
     pub ip: IpAddr,
     config: Config,
     running: Option<(CancellationToken, JoinHandle<Result<()>>)>,
@@ -76,6 +85,10 @@ pub struct Client {
 impl Node {
     pub fn is_namenode(&self) -> bool {
         matches!(self.config, Config::Namenode(_))
+    }
+
+    pub fn data_address(&self) -> ReplicaAt {
+        ReplicaAt { node: self.id, addr: SocketAddr::new(self.ip, 7100) }
     }
 
     fn start(&mut self) {
@@ -104,6 +117,10 @@ impl Node {
 impl Bed {
     /// A cluster that has been formed, with its clients.
     pub async fn start(seed: u64) -> Result<Bed> {
+        Bed::start_on(Hardware { datanodes: 4, disks: |_| &[], raft_slowdown: 1 }, seed).await
+    }
+
+    pub async fn start_on(hardware: Hardware, seed: u64) -> Result<Bed> {
         // What is synced there costs nothing, and a simulated power cut is not among the faults.
         let memory = Path::new("/dev/shm");
         let dir = if memory.is_dir() { TempDir::new_in(memory)? } else { TempDir::new()? };
@@ -127,9 +144,9 @@ impl Bed {
             nodes: Vec::new(),
             clients: Vec::new(),
             observer,
-            faults: 0,
-            terms: BTreeSet::new(),
-            begun: Instant::now(),
+            hardware,
+            seed,
+            datanodes_added: 0,
             ended: Vec::new(),
             config,
             authority,
@@ -138,17 +155,57 @@ impl Bed {
         for id in 1..=NAMENODES {
             bed.nodes.push(bed.namenode(id)?);
         }
-        for id in 1..=DATANODES {
-            bed.nodes.push(bed.datanode(id)?);
+        for _ in 0..hardware.datanodes {
+            bed.add_datanode()?;
         }
         bed.nodes.iter_mut().for_each(Node::start);
         let members = bed.config.namenodes.iter().map(|node| Member { node: node.id, addr: node.addr }).collect();
         bed.observer.initialize(members, 3, 2).await.map_err(|error| anyhow!("form the cluster: {error}"))?;
-        for id in 1..=CLIENTS {
-            let dfs = bed.client(id, id != 2, id == 1 || (id == 3 && seed.is_multiple_of(2))).await?;
-            bed.clients.push(Client { ip: ip(3, id), dfs });
-        }
+        bed.connect_clients().await?;
         Ok(bed)
+    }
+
+    pub async fn connect_clients(&mut self) -> Result<()> {
+        for id in 1..=CLIENTS {
+            let dfs = self.client(id, id != 2, id == 1 || (id == 3 && self.seed.is_multiple_of(2))).await?;
+            self.clients.push(Client { ip: ip(3, id), dfs });
+        }
+        Ok(())
+    }
+
+    pub fn add_datanode(&mut self) -> Result<()> {
+        self.datanodes_added += 1;
+        let mut node = self.datanode(self.datanodes_added)?;
+        node.start();
+        self.nodes.push(node);
+        Ok(())
+    }
+
+    /// The positions of the datanodes in `nodes`.
+    pub fn datanodes(&self) -> Vec<usize> {
+        (NAMENODES as usize..self.nodes.len()).collect()
+    }
+
+    /// Wipes all namenodes, restores a backup into the first, and starts them. The observer gets a new session.
+    pub async fn restore(&mut self, backup: &[u8]) -> Result<()> {
+        let options = Options { network: self.fabric.host(ip(4, 1)), ..Options::default() };
+        let observer = Dfs::connect(&self.config, options).await?;
+        std::mem::replace(&mut self.observer, observer).shutdown().await?;
+        for node in &mut self.nodes[..NAMENODES as usize] {
+            node.stop().await?;
+        }
+        // The last tasks of a namenode close its store after it has stopped.
+        sleep(Duration::from_secs(1)).await;
+        for node in &mut self.nodes {
+            let Config::Namenode(config) = &mut node.config else { continue };
+            std::fs::remove_dir_all(&config.data_dir)?;
+            config.data_dir.as_mut_os_string().push("+");
+            if config.node == 1 {
+                dfs_namenode::backup::restore(config, backup, false)?;
+            }
+        }
+        self.make_whole();
+        Ok(())
     }
 
     fn namenode(&self, id: u64) -> Result<Node> {
@@ -159,6 +216,7 @@ impl Bed {
             raft_addr: addr(1, id, 7001),
         };
         let name = format!("nn{id}");
+        let (timers, slowdown) = (dfs_namenode::Timers::default(), self.hardware.raft_slowdown);
         let config = dfs_namenode::Config {
             node: id,
             name: name.clone(),
@@ -171,14 +229,25 @@ impl Bed {
             timers: dfs_namenode::Timers {
                 compaction_after_ms: COMPACTION_AFTER_MS,
                 merge_after_ms: COMPACTION_AFTER_MS,
-                ..Default::default()
+                stripe_wait_ms: COMPACTION_AFTER_MS,
+                heartbeat_interval_ms: timers.heartbeat_interval_ms * slowdown,
+                election_timeout_min_ms: timers.election_timeout_min_ms * slowdown,
+                election_timeout_max_ms: timers.election_timeout_max_ms * slowdown,
+                ..timers
             },
             snapshot_log_entries: SNAPSHOT_ENTRIES,
             log_keep_entries: KEPT_ENTRIES,
             store: dfs_namenode::StoreSettings::default(),
             network: self.fabric.host(ip(1, id)),
         };
-        Ok(Node { name, ip: ip(1, id), config: Config::Namenode(Box::new(config)), running: None })
+        Ok(Node {
+            id: NodeId(id),
+            name,
+            disks: Vec::new(),
+            ip: ip(1, id),
+            config: Config::Namenode(Box::new(config)),
+            running: None,
+        })
     }
 
     fn datanode(&self, id: u64) -> Result<Node> {
@@ -192,7 +261,11 @@ impl Bed {
         let data_dir = self.dir.path().join(&name);
         let mut config = dfs_datanode::Config::new(me, name.clone(), data_dir, addr(2, id, 7100), namenodes, tls);
         config.network = self.fabric.host(ip(2, id));
-        Ok(Node { name, ip: ip(2, id), config: Config::Datanode(Box::new(config)), running: None })
+        config.trash_delay_s = 2;
+        let mount = |class: &&'static str| Disk::mount(self.dir.path().join(format!("{name}-{class}")), class);
+        let disks = (self.hardware.disks)(id).iter().map(mount).collect::<Result<Vec<_>>>()?;
+        config.volumes = disks.iter().map(Disk::volume).collect();
+        Ok(Node { id: me.id, name, disks, ip: ip(2, id), config: Config::Datanode(Box::new(config)), running: None })
     }
 
     /// A client of a machine of its own. One that remembers names is like a mount; one that writes behind is like a
@@ -206,22 +279,16 @@ impl Bed {
         Ok(Dfs::connect(&config, options).await?)
     }
 
-    /// Virtual time since the beginning.
-    pub fn elapsed(&self) -> Duration {
-        self.begun.elapsed()
-    }
-
     /// Every machine but the observer's.
     pub fn machines(&self) -> Vec<IpAddr> {
         self.nodes.iter().map(|node| node.ip).chain(self.clients.iter().map(|client| client.ip)).collect()
     }
 
     /// The namenode that leads; another one while nobody does.
-    pub async fn leader(&mut self) -> usize {
+    pub async fn leader(&self) -> usize {
         let answers = self.observer.each_namenode().await;
         let leader =
             answers.iter().filter(|answer| answer.leader == Some(answer.from)).max_by_key(|answer| answer.term);
-        self.terms.extend(leader.map(|leader| leader.term));
         leader.map_or(0, |leader| leader.from.0 as usize - 1)
     }
 
@@ -257,17 +324,13 @@ impl Bed {
         self.nodes.iter_mut().for_each(Node::start);
     }
 
-    /// No node has ended by itself, nor badly.
-    pub fn check_nodes(&self, verdict: &mut Verdict) {
-        verdict.fine(Invariant::OneLeader, self.nodes.len() as u64);
-        for why in &self.ended {
-            verdict.broken(Invariant::OneLeader, why.clone());
-        }
+    /// Fails if a node has ended by itself or with an error.
+    pub fn check_nodes(&self) -> Result<()> {
+        ensure!(self.ended.is_empty(), "{:?}", self.ended);
         for node in &self.nodes {
-            if node.running.as_ref().is_some_and(|(_, task)| task.is_finished()) {
-                verdict.broken(Invariant::OneLeader, format!("{} has ended by itself", node.name));
-            }
+            ensure!(!node.running.as_ref().is_some_and(|(_, task)| task.is_finished()), "{} has exited", node.name);
         }
+        Ok(())
     }
 
     /// Ends everything in order.
@@ -312,7 +375,7 @@ pub fn log() {
     if std::env::var_os("RUST_LOG").is_some() {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_timer(Uptime(Instant::now()));
-        // Of several seeds the first one sets it.
+        // The first test of a process sets it.
         let _ = subscriber.with_ansi(false).with_writer(std::io::stderr).try_init();
     }
 }

@@ -8,11 +8,8 @@ use tokio::time::sleep;
 
 use crate::bed::Bed;
 
-/// Faults of one run.
-const FAULTS: usize = 8;
-
-#[derive(Clone, Copy, Debug)]
-enum Shape {
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Shape {
     /// Nobody hears it and it hears nobody.
     LeaderAlone,
     /// As before, but one client is with it.
@@ -41,7 +38,7 @@ enum Shape {
     NamenodesStop,
 }
 
-const SHAPES: [Shape; 16] = [
+pub const SHAPES: [Shape; 16] = [
     Shape::LeaderAlone,
     Shape::LeaderAndClient,
     Shape::LeaderDeaf,
@@ -60,29 +57,16 @@ const SHAPES: [Shape; 16] = [
     Shape::NamenodesStop,
 ];
 
-/// One fault after the other, with pauses.
-pub async fn inflict(bed: &mut Bed, seed: u64) {
-    let mut dice = Dice::apart(seed, "faults");
-    let mut shapes = SHAPES;
-    dice.shuffle(&mut shapes);
-    for shape in shapes.into_iter().take(FAULTS) {
-        sleep(Duration::from_millis(dice.between(500, 12_000))).await;
-        // Mostly as long as a lease or a silence, now and then minutes.
-        let hold = match dice.between(0, 7) {
-            0 => dice.between(60_000, 150_000),
-            1..=3 => dice.between(8_000, 30_000),
-            _ => dice.between(300, 8_000),
-        };
-        let hold = Duration::from_millis(hold);
-        let leader = bed.leader().await;
-        let text = format!("{:6.1} s: {shape:?} for {hold:.1?}, nn{} leads", bed.elapsed().as_secs_f64(), leader + 1);
-        println!("  {text}");
-        bed.faults += 1;
-        one(bed, shape, hold, leader, &mut dice).await;
+impl Shape {
+    pub fn stops_nodes(self) -> bool {
+        use Shape::*;
+        matches!(self, NamenodeStops | DatanodeStops | LeaderVanishes | DatanodeVanishes | NamenodesStop)
     }
 }
 
-async fn one(bed: &mut Bed, shape: Shape, hold: Duration, leader: usize, dice: &mut Dice) {
+/// Injects a fault, and undoes it after `hold`.
+pub async fn inflict(bed: &mut Bed, shape: Shape, hold: Duration, dice: &mut Dice) {
+    let leader = bed.leader().await;
     let leading = bed.nodes[leader].ip;
     let all = bed.machines();
     let clients: Vec<IpAddr> = bed.clients.iter().map(|client| client.ip).collect();

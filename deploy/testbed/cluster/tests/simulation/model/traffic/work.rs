@@ -17,8 +17,9 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::locking::{self, Held};
 use crate::bed::Bed;
-use crate::locking::{self, Held};
+use crate::model::state::content;
 
 const ROOT: Caller = Caller::ROOT;
 const FOLDER: InodeId = InodeId::ROOT;
@@ -34,8 +35,9 @@ const LOCKED: &str = "locked";
 /// Of each client. The first one writes its register, so that there is one write of it at a time. The last three have one
 /// thing to do each: they take a lock, sync another register again and again, and read names.
 const TASKS: usize = 5;
-/// Between two operations of one task, in milliseconds.
-const PAUSE_MS: (u64, u64) = (10, 600);
+/// The longest pause of each task between two operations. Commits take most of the processor time, so the tasks that
+/// work in bursts pause longest.
+const PAUSE_MAX_MS: [u64; TASKS] = [2000, 6000, 20_000, 20_000, 1000];
 
 /// An operation is a few calls, each with a deadline of 30 s.
 const STUCK: Duration = Duration::from_secs(240);
@@ -71,13 +73,7 @@ pub struct Synced {
 
 impl Synced {
     fn bytes(&self) -> Bytes {
-        let mut dice = Dice::apart(self.number, "content");
-        let mut bytes = Vec::with_capacity(self.len + 8);
-        while bytes.len() < self.len {
-            bytes.extend_from_slice(&dice.throw().to_le_bytes());
-        }
-        bytes.truncate(self.len);
-        bytes.into()
+        content(self.number, self.len)
     }
 }
 
@@ -167,11 +163,6 @@ impl Work {
 }
 
 impl Report {
-    /// Operations that are known to have happened.
-    pub fn operations(&self) -> usize {
-        self.operations.iter().filter(|(_, operation)| operation.end.is_some()).count()
-    }
-
     pub fn check(&self, verdict: &mut Verdict) {
         judge(&self.operations, verdict);
         locking::check(self.locked.clone(), verdict);
@@ -219,7 +210,7 @@ impl Worker {
             let begun = Instant::now();
             let outcome = timeout(STUCK, self.operate()).await;
             self.note(begun, outcome);
-            let pause = Duration::from_millis(self.dice.between(PAUSE_MS.0, PAUSE_MS.1));
+            let pause = Duration::from_millis(self.dice.between(10, PAUSE_MAX_MS[self.task]));
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = sleep(pause) => {}
@@ -364,7 +355,7 @@ impl Worker {
         let number = self.shared.next.fetch_add(1, Ordering::Relaxed);
         // Small ones, some of many frames, and a few of megabytes.
         let len = match self.dice.between(0, 9) {
-            0 => self.dice.between(1 << 20, 4 << 20),
+            0 => self.dice.between(1 << 20, 2 << 20),
             1..=3 => self.dice.between(64 << 10, 512 << 10),
             _ => self.dice.between(1, 32 << 10),
         };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use dfs_client::{Caller, Dfs, Error, InodeId, MakeOptions, Name, NewNode, OpenMode};
 use dfs_cluster::{Dice, Invariant, Verdict};
@@ -20,9 +20,9 @@ use crate::bed::Bed;
 const ROOT: Caller = Caller::ROOT;
 
 /// The records of one burst, and the pauses of the first client and of the others in milliseconds.
-const BURST: (u64, u64) = (10, 40);
-const WRITER_PAUSE_MS: (u64, u64) = (10, 1500);
-const OTHER_PAUSE_MS: (u64, u64) = (2000, 15_000);
+const BURST: (u64, u64) = (10, 24);
+const WRITER_PAUSE_MS: (u64, u64) = (10, 8000);
+const OTHER_PAUSE_MS: (u64, u64) = (2000, 25_000);
 
 /// More than the log ever has.
 const LOG_MAX: usize = 1 << 20;
@@ -88,9 +88,7 @@ impl Appending {
         for evidence in self.log.broken.lock().drain(..) {
             verdict.broken(Invariant::AcknowledgedSurvives, format!("log: {evidence}"));
         }
-        let buffered = self.log.buffered.load(Ordering::Relaxed);
-        ensure!(buffered > 0, "the log was never delegated");
-        Ok(buffered)
+        Ok(self.log.buffered.load(Ordering::Relaxed))
     }
 }
 

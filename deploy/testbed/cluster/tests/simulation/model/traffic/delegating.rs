@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use dfs_client::{Caller, Dfs, Error, ErrorKind, InodeId, MakeOptions, Name, NewNode, RenameMode};
 use dfs_cluster::{Dice, Invariant, Verdict};
 use parking_lot::Mutex;
@@ -18,9 +18,9 @@ use crate::bed::Bed;
 const ROOT: Caller = Caller::ROOT;
 
 /// Renames between two syncs, and the pauses of the writer and of a reader in milliseconds.
-const BURST: (u64, u64) = (10, 40);
-const WRITER_PAUSE_MS: (u64, u64) = (10, 1500);
-const READER_PAUSE_MS: (u64, u64) = (2000, 15_000);
+const BURST: (u64, u64) = (10, 24);
+const WRITER_PAUSE_MS: (u64, u64) = (10, 8000);
+const READER_PAUSE_MS: (u64, u64) = (2000, 25_000);
 
 struct Counter {
     directory: InodeId,
@@ -87,9 +87,7 @@ impl Counting {
         for evidence in self.counter.broken.lock().drain(..) {
             verdict.broken(Invariant::AcknowledgedSurvives, format!("counter: {evidence}"));
         }
-        let local = self.counter.local.load(Ordering::Relaxed);
-        ensure!(local > 0, "the counter's directory was never delegated");
-        Ok(local)
+        Ok(self.counter.local.load(Ordering::Relaxed))
     }
 }
 

@@ -1,0 +1,81 @@
+//! A datanode's disk: a tmpfs of its own, so that it has its own free space. The process needs a mount namespace.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use dfs_proto::ChunkId;
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
+/// Large enough that clients get reservations and buffer their writes. Only the used part takes memory.
+const SIZE_BYTES: u64 = 2 << 30;
+/// Another program's data on a crowded disk.
+const BALLAST_BYTES: u64 = 16 << 20;
+
+pub struct Disk {
+    pub class: &'static str,
+    root: PathBuf,
+}
+
+impl Disk {
+    pub fn mount(root: PathBuf, class: &'static str) -> Result<Disk> {
+        fs::create_dir(&root)?;
+        mount_tmpfs(&root, &format!("size={SIZE_BYTES}"))?;
+        Ok(Disk { class, root })
+    }
+
+    pub fn volume(&self) -> PathBuf {
+        self.root.join("volume")
+    }
+
+    /// Adds ballast, and shrinks the disk until this percentage of it is used.
+    pub fn crowd(&self, percent: u64) -> Result<()> {
+        fallocate(File::create(self.root.join("ballast"))?, FallocateFlags::empty(), 0, BALLAST_BYTES)?;
+        let shrink = || {
+            let stat = statvfs(&self.root)?;
+            let used_bytes = (stat.f_blocks - stat.f_bfree) * stat.f_frsize;
+            mount_tmpfs(&self.root, &format!("remount,size={}", used_bytes * 100 / percent))
+        };
+        // The kernel refuses the size if a write in progress has exceeded it.
+        shrink().or_else(|_| shrink()).or_else(|_| shrink())
+    }
+
+    /// Undoes `crowd`.
+    pub fn relieve(&self) -> Result<()> {
+        File::create(self.root.join("ballast"))?;
+        mount_tmpfs(&self.root, &format!("remount,size={SIZE_BYTES}"))
+    }
+
+    pub fn wipe(&self) -> Result<()> {
+        fs::remove_dir_all(self.volume())?;
+        Ok(fs::create_dir(self.volume())?)
+    }
+
+    pub fn replicas(&self) -> Result<Vec<(ChunkId, PathBuf)>> {
+        let mut replicas = Vec::new();
+        for directory in fs::read_dir(self.volume().join("chunks"))? {
+            for file in fs::read_dir(directory?.path())? {
+                let path = file?.path();
+                let digits = path.file_stem().unwrap_or_default().to_string_lossy();
+                replicas.push((ChunkId(u64::from_str_radix(&digits, 16)?), path));
+            }
+        }
+        replicas.sort();
+        Ok(replicas)
+    }
+
+    /// Deleted replicas and unfinished copies.
+    pub fn leftovers(&self) -> Result<Vec<PathBuf>> {
+        let files = fs::read_dir(self.volume().join("trash"))?.chain(fs::read_dir(self.volume().join("incoming"))?);
+        let paths = files.map(|file| Ok(file?.path())).collect::<Result<Vec<_>>>()?;
+        Ok(paths.into_iter().filter(|path| !path.ends_with("REPLICAS")).collect())
+    }
+}
+
+pub fn mount_tmpfs(at: &Path, options: &str) -> Result<()> {
+    let output = Command::new("mount").args(["-n", "-t", "tmpfs", "-o", options, "tmpfs"]).arg(at).output();
+    let output = output.context("run mount")?;
+    ensure!(output.status.success(), "mount -o {options}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}

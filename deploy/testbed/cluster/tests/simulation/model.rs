@@ -1,0 +1,114 @@
+//! The model test: a seed mixes features and faults, and the cluster must agree with a model in memory.
+//! `docs/testing.md` says what a seed fixes, and how a feature joins.
+//!
+//! * `plan`: the features and steps of a seed.
+//! * `state`: the model.
+//! * `user`, `admin`: operations, which change the cluster and the model alike.
+//! * `events`, `disasters`: faults, and the operator's responses.
+//! * `traffic`: concurrent clients that run during outages and check their own histories.
+//! * `layout`, `checks`: where the data is, and what must hold after each round.
+//! * `coverage`, `runner`: the counts of features, and one process for each seed.
+
+mod admin;
+mod checks;
+mod coverage;
+mod disasters;
+mod events;
+mod layout;
+mod plan;
+mod runner;
+mod state;
+mod traffic;
+mod user;
+
+use anyhow::{Context, Result};
+use dfs_client::admin::Setting;
+use dfs_client::{Caller, Name, NodeId};
+use dfs_cluster::Dice;
+use dfs_proto::placement::Rule;
+use tracing::info;
+
+use crate::bed::{Bed, Hardware};
+use plan::{Feature, Plan, Round};
+use user::User;
+
+const ROOT: Caller = Caller::ROOT;
+
+/// The cluster, the model, and what the current round has left to undo.
+struct World {
+    bed: Bed,
+    user: User,
+    features: Vec<Feature>,
+    decommissioning: Option<NodeId>,
+    /// The position of the datanode that the balancer is relieving.
+    crowded: Option<usize>,
+    needs_scrub: bool,
+    /// The term, and the compactions and moves of its leader, at the last check.
+    counted: (u64, u64, u64),
+}
+
+/// Returns the features that each round has exercised.
+async fn run(seed: u64, without: Vec<Feature>) -> Result<Vec<Vec<Feature>>> {
+    let Plan { features, rounds } = Plan::of(seed, &without);
+    info!("features: {features:?}");
+    let mut world = World::start(seed, features).await.context("start the cluster")?;
+    let mut exercised = Vec::new();
+    for (number, round) in (1..).zip(&rounds) {
+        info!("round {number}");
+        world.play(round).await.with_context(|| format!("round {number}"))?;
+        exercised.push(std::mem::take(&mut world.user.exercised));
+    }
+    info!("deleting everything");
+    world.user.delete_everything().await.context("delete everything")?;
+    checks::nothing_is_left(&world.bed).await?;
+    world.user.disconnect().await?;
+    world.bed.stop().await?;
+    info!("passed");
+    Ok(exercised)
+}
+
+impl World {
+    async fn start(seed: u64, features: Vec<Feature>) -> Result<World> {
+        let mut hardware = Hardware { datanodes: 6, disks: |_| &["hdd"], raft_slowdown: 3 };
+        if features.contains(&Feature::Classes) {
+            // The first datanode has to send chunks to the others, which can move them between their own disks.
+            hardware.disks = |number| if number == 1 { &["hdd"] } else { &["hdd", "ssd"] };
+        }
+        let bed = Bed::start_on(hardware, seed).await?;
+        let rule = *Dice::apart(seed, "placement").pick(&Rule::ALL);
+        info!("placement: {rule}");
+        bed.observer.set_setting(Setting::Placement, rule as u64).await?;
+        let user = User::start(&bed, features.contains(&Feature::Trash)).await?;
+        let mut world =
+            World { bed, user, features, decommissioning: None, crowded: None, needs_scrub: false, counted: (0, 0, 0) };
+        world.label_disks().await?;
+        if world.features.contains(&Feature::Erasure) {
+            // Stripes then exist from the first round on.
+            let mut dice = Dice::apart(seed, "schemes");
+            for directory in 1..state::DIRECTORIES {
+                world.user.encode(directory, &mut dice).await?;
+            }
+        }
+        Ok(world)
+    }
+
+    async fn play(&mut self, round: &Round) -> Result<()> {
+        self.user.perform_all(&round.operations).await?;
+        for (event, operations) in &round.events {
+            info!("{:?}", event.kind);
+            self.inject(event, operations).await.with_context(|| format!("{:?}", event.kind))?;
+        }
+        self.finish_events().await?;
+        self.check().await?;
+        for disaster in &round.disasters {
+            info!("{:?}", disaster.kind);
+            self.survive(disaster).await.with_context(|| format!("{:?}", disaster.kind))?;
+            self.check().await.with_context(|| format!("after {:?}", disaster.kind))?;
+        }
+        Ok(())
+    }
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text).expect("a valid name")
+}

@@ -1,0 +1,76 @@
+//! Compares files, snapshots, the trash, policies and quota usage with the model.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, ensure};
+use dfs_client::Dfs;
+use dfs_client::admin::Usage;
+use tokio::time::Instant;
+
+use crate::model::ROOT;
+use crate::model::layout::files_below;
+use crate::model::state::{DIRECTORIES, State, Tree, Version, file_of, folder, top};
+use crate::model::user::User;
+
+/// Returns the current tree, in which no file is uncertain any more.
+pub async fn compare(dfs: &Dfs, state: &State) -> Result<Tree> {
+    let tree = compare_tree(dfs, "", &state.tree).await.context("check `contents`")?;
+    let names: Vec<_> = dfs.snapshots().await?.list.iter().map(|snapshot| snapshot.name.to_string()).collect();
+    ensure!(names.iter().eq(state.snapshots.keys()), "check `contents`: the snapshots are {names:?}");
+    for (name, snapshot) in &state.snapshots {
+        let root = format!("/.snapshots/{name}");
+        compare_tree(dfs, &root, &snapshot.tree).await.with_context(|| format!("check `contents` of {root}"))?;
+    }
+    compare_trash(dfs, state).await.context("check `trash`")?;
+    Ok(tree)
+}
+
+async fn compare_tree(dfs: &Dfs, root: &str, tree: &Tree) -> Result<Tree> {
+    let mut files = BTreeMap::new();
+    for directory in 0..DIRECTORIES {
+        for path in files_below(dfs, &format!("{root}{}", folder(directory))).await?.into_keys() {
+            let file = file_of(&path).with_context(|| format!("no operation has created {path}"))?;
+            let bytes = dfs.read_file(&ROOT, &path).await.with_context(|| format!("read {path}"))?;
+            ensure!(files.insert(file, Version { directory, bytes }).is_none(), "{path} has a second name");
+        }
+    }
+    for file in files.keys().chain(tree.files.keys()).chain(tree.uncertain.keys()) {
+        let [found, expected] =
+            [&files, &tree.files].map(|files| files.get(file).map(|it| (it.directory, it.bytes.len())));
+        ensure!(
+            tree.allows(*file, files.get(file)),
+            "file {file} differs; its directory and size are {found:?}, and {expected:?} in the model"
+        );
+    }
+    Ok(Tree { files, ..Tree::default() })
+}
+
+pub async fn compare_trash(dfs: &Dfs, state: &State) -> Result<()> {
+    let entries = files_below(dfs, "/.trash").await?;
+    for (file, expected) in &state.trash {
+        let read = async {
+            let path = entries.keys().find(|path| file_of(path) == Some(*file)).context("it was purged early")?;
+            anyhow::Ok(dfs.read_file(&ROOT, path).await?)
+        };
+        match read.await {
+            Ok(bytes) => ensure!(bytes == expected.bytes, "file {file} differs from the model"),
+            Err(error) => ensure!(Instant::now() >= expected.expires, "file {file}: {error}"),
+        }
+    }
+    Ok(())
+}
+
+impl User {
+    /// Returns the usage of a directory that has a quota or a policy.
+    pub async fn check_usage(&self, directory: usize) -> Result<Option<Usage>> {
+        let inode = self.admin.resolve(&ROOT, top(directory)).await?.inode;
+        let governance = self.admin.governance(inode).await?;
+        ensure!(governance.policy == self.state.policies[directory], "check `contents`: {governance:?}");
+        let Some(own) = governance.own(inode) else { return Ok(None) };
+        let files = self.state.tree.files.values().filter(|version| version.directory == directory);
+        let expected = (files.clone().count() as u64, files.map(|version| version.bytes.len() as u64).sum());
+        let found = (own.usage.files - own.usage.directories, own.usage.size_bytes);
+        ensure!(!own.counting && found == expected, "check `quota`: {own:?}, but files and bytes are {expected:?}");
+        Ok(Some(own.usage))
+    }
+}

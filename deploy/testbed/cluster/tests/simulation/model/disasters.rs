@@ -1,0 +1,153 @@
+//! Faults at and beyond the limit of what the cluster tolerates, and the procedures that recover from them.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use dfs_client::admin::{Duty, DutyChange, ProblemKind};
+use dfs_client::{InodeId, NodeId};
+use dfs_cluster::Dice;
+use tracing::info;
+
+use super::checks::disks::Replicas;
+use super::checks::{contents, eventually, health};
+use super::plan::{Disaster, Feature, Operation, Step};
+use super::state::{Backup, path};
+use super::{ROOT, World};
+use crate::faults::part;
+
+impl World {
+    pub async fn survive(&mut self, disaster: &Step<Disaster>) -> Result<()> {
+        let dice = &mut disaster.dice.clone();
+        match disaster.kind {
+            Disaster::DamageStripes => self.damage_stripes(dice).await,
+            Disaster::LoseDatanodes => self.lose_datanodes(dice).await,
+            Disaster::LoseNamenodes => self.lose_namenodes(dice).await,
+        }
+    }
+
+    /// Damages every replica of as many members as each stripe can lose. Half of the time, the policies then change.
+    async fn damage_stripes(&mut self, dice: &mut Dice) -> Result<()> {
+        let (layout, replicas) = (self.user.layout().await?, Replicas::list(&self.bed)?);
+        let converts = self.features.contains(&Feature::Erasure) && dice.one_in(2);
+        for stripe in layout.stripes().values() {
+            let mut members = stripe.members.clone();
+            // A conversion trusts the replicas that exist, and two replicas do not tolerate damage to both.
+            members.retain(|member| !converts || member.replicas.len() == 1);
+            dice.shuffle(&mut members);
+            for member in members.iter().take(usize::from(stripe.scheme.parity)) {
+                replicas.of(member.chunk).try_for_each(|replica| self.flip_bit(replica, dice))?;
+            }
+        }
+        if converts {
+            for kind in [Operation::Replicate, Operation::Encode, Operation::Encode] {
+                self.user.perform(&Step { kind, dice: Dice::new(dice.throw()) }).await?;
+            }
+        } else {
+            contents::compare(&self.bed.observer, &self.user.state).await?;
+        }
+        self.finish_events().await
+    }
+
+    /// Two datanodes fail for good. The operator adds two others, deletes the lost files and accepts the loss.
+    async fn lose_datanodes(&mut self, dice: &mut Dice) -> Result<()> {
+        let layout = self.user.layout().await?;
+        let mut nodes: Vec<_> = self.bed.datanodes().into_iter().map(|index| self.bed.nodes[index].id).collect();
+        dice.shuffle(&mut nodes);
+        let pairs = nodes.iter().flat_map(|a| nodes.iter().filter(move |b| a < *b).map(move |b| [*a, *b]));
+        let worst = pairs.max_by_key(|pair| layout.0.values().filter(|chunk| !chunk.survives(pair)).count());
+        let failed = &worst.context("there are too few datanodes")?;
+        let lost = layout.0.values().filter(|chunk| !chunk.survives(failed)).flat_map(|chunk| &chunk.uses);
+        let lost: BTreeSet<_> = lost.map(|used| used.file).collect();
+        info!("  {failed:?} fail with the files {lost:?}");
+        let ips: Vec<_> = self.bed.nodes.iter().filter(|node| failed.contains(&node.id)).map(|node| node.ip).collect();
+        part(&self.bed, &ips, &self.bed.machines(), true, true);
+        while let Some(index) = self.bed.nodes.iter().position(|node| failed.contains(&node.id)) {
+            self.bed.stop_node(index).await;
+            self.bed.nodes.remove(index);
+            self.bed.add_datanode()?;
+        }
+        self.label_disks().await?;
+        for file in self.user.state.tree.files.clone().into_keys().filter(|file| lost.contains(file)) {
+            self.user.remove(file).await?;
+        }
+        eventually(async || self.files_are_redundant(failed).await).await.context("check `survivors`")?;
+        for node in failed {
+            eventually(async || Ok(self.bed.observer.accept_loss(Some(*node)).await?)).await?;
+        }
+        self.user.empty_trash().await?;
+        eventually(async || health::is_healthy(&self.bed.observer).await).await.context("check `health`")?;
+        // The snapshots and backups may have lost data too, but must not return wrong data.
+        for (name, snapshot) in &self.user.state.snapshots {
+            for (file, version) in &snapshot.tree.files {
+                let path = format!("/.snapshots/{name}{}", path(version.directory, *file));
+                let read = self.bed.observer.read_file(&ROOT, &path).await;
+                ensure!(read.ok().is_none_or(|bytes| bytes == version.bytes), "check `contents`: {path} differs");
+            }
+        }
+        self.user.exercised.push(Feature::Losses);
+        self.user.remove_snapshots_and_backups().await
+    }
+
+    /// Every file outside the trash would survive the failure of one more datanode.
+    async fn files_are_redundant(&self, failed: &[NodeId]) -> Result<()> {
+        let layout = self.user.layout().await?;
+        for chunk in layout.0.values().filter(|chunk| chunk.uses.iter().any(|used| used.directory.is_some())) {
+            let is_redundant = self.bed.nodes.iter().all(|node| chunk.survives(&[failed, &[node.id]].concat()));
+            ensure!(is_redundant, "{chunk:?} has no redundancy");
+        }
+        Ok(())
+    }
+
+    /// Restores every kept backup in safe mode, and continues from one of them.
+    async fn lose_namenodes(&mut self, dice: &mut Dice) -> Result<()> {
+        let mut backups = std::mem::take(&mut self.user.backups);
+        if backups.is_empty() {
+            return Ok(());
+        }
+        self.user.disconnect().await?;
+        for client in self.bed.clients.drain(..) {
+            client.dfs.shutdown().await?;
+        }
+        dice.shuffle(&mut backups);
+        for backup in backups {
+            self.restore(&backup, dice).await.with_context(|| format!("restore backup {}", backup.name))?;
+            self.user.exercised.push(Feature::Restores);
+            self.user.state = backup.state;
+        }
+        let admin = &self.bed.observer;
+        info!("  leaving safe mode");
+        admin.leave_safe_mode().await?;
+        // The operator repeats the administrative changes since the backup.
+        for node in admin.status_any().await?.datanodes.iter().filter(|node| node.duty != Duty::Serving) {
+            admin.change_duty(node.node, DutyChange::Recommission, false).await?;
+        }
+        for backup in admin.backups().await?.list {
+            admin.remove_backup(&backup.name).await?;
+        }
+        self.bed.connect_clients().await?;
+        self.user.connect(&self.bed).await
+    }
+
+    async fn restore(&mut self, backup: &Backup, dice: &mut Dice) -> Result<()> {
+        // A restore must survive the loss of one machine.
+        let absent = Some(*dice.pick(&self.bed.datanodes())).filter(|_| dice.one_in(2));
+        info!("  restoring {} without {:?}", backup.name, absent.map(|index| self.bed.nodes[index].id));
+        self.bed.restore(&backup.file).await?;
+        let admin = self.bed.observer.clone();
+        let may_leave = async || {
+            let state = admin.safe_mode().await?.context("the cluster is not in safe mode")?;
+            ensure!(state.unreported.is_empty(), "{state:?}");
+            let report = admin.fsck(InodeId::ROOT).await?;
+            let is_whole = report.problems.iter().all(|problem| problem.kind == ProblemKind::UnderReplicated);
+            ensure!(is_whole && report.chunks.missing == 0, "{report:?}");
+            Ok(())
+        };
+        eventually(may_leave).await.context("check `backups`")?;
+        if let Some(index) = absent {
+            self.bed.stop_node(index).await;
+        }
+        contents::compare(&admin, &backup.state).await?;
+        self.bed.make_whole();
+        Ok(())
+    }
+}

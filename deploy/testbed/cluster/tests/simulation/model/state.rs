@@ -1,0 +1,130 @@
+//! The model: what the cluster must contain.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dfs_client::ChunkId;
+use dfs_client::admin::{Coding, Policy};
+use dfs_proto::erasure::Scheme;
+use tokio::time::Instant;
+
+pub const DIRECTORIES: usize = 3;
+pub const TRASH_RETENTION: Duration = Duration::from_secs(120);
+
+/// A file keeps its number, which is part of its name, when it moves. Numbers are not reused.
+pub type FileId = u64;
+
+#[derive(Clone, PartialEq)]
+pub struct Version {
+    pub directory: usize,
+    pub bytes: Bytes,
+}
+
+#[derive(Clone, Default)]
+pub struct Tree {
+    pub files: BTreeMap<FileId, Version>,
+    /// Files whose last operation failed, with their state before and after it. `None` means absent.
+    pub uncertain: BTreeMap<FileId, [Option<Version>; 2]>,
+}
+
+#[derive(Clone)]
+pub struct Trashed {
+    pub bytes: Bytes,
+    /// From this time on, the leader may purge the file.
+    pub expires: Instant,
+}
+
+#[derive(Clone)]
+pub struct Snapshot {
+    pub tree: Tree,
+    pub chunks: BTreeMap<FileId, BTreeSet<ChunkId>>,
+}
+
+/// Everything that a restore brings back.
+#[derive(Clone, Default)]
+pub struct State {
+    pub tree: Tree,
+    pub trash: BTreeMap<FileId, Trashed>,
+    pub snapshots: BTreeMap<String, Snapshot>,
+    pub policies: [Policy; DIRECTORIES],
+    /// Files whose data no policy has ever allowed to be encoded.
+    pub never_encoded: BTreeSet<FileId>,
+}
+
+pub struct Backup {
+    pub name: String,
+    pub file: Vec<u8>,
+    pub state: State,
+    /// The chunks of its files, and the other members of their stripes.
+    pub chunks: BTreeSet<ChunkId>,
+}
+
+impl Tree {
+    /// Whether the file may be in this state. A failed write may have stored any part of its data.
+    pub fn allows(&self, file: FileId, found: Option<&Version>) -> bool {
+        let Some(states) = self.uncertain.get(&file) else { return self.files.get(&file) == found };
+        if states.iter().any(|state| state.as_ref() == found) {
+            return true;
+        }
+        let (Some(found), [before, Some(after)]) = (found, states) else { return false };
+        let old = before.as_ref().map_or(&[][..], |before| &before.bytes);
+        let is_written =
+            |(at, byte): (usize, &u8)| byte == old.get(at).unwrap_or(&0) || Some(byte) == after.bytes.get(at);
+        found.directory == after.directory
+            && (old.len()..=after.bytes.len()).contains(&found.bytes.len())
+            && found.bytes.iter().enumerate().all(is_written)
+    }
+}
+
+impl State {
+    /// Updates `never_encoded` after an operation.
+    pub fn note_policies(&mut self) {
+        let is_replicated = |version: &Version| scheme_of(&self.policies[version.directory]).is_none();
+        let Tree { files, uncertain } = &self.tree;
+        self.never_encoded.retain(|file| !uncertain.contains_key(file) && files.get(file).is_none_or(is_replicated));
+    }
+}
+
+pub fn scheme_of(policy: &Policy) -> Option<Scheme> {
+    match policy.coding {
+        Some(Coding::Erasure { scheme, .. }) => Some(scheme),
+        _ => None,
+    }
+}
+
+/// The directory that has the policy and the quota.
+pub fn top(directory: usize) -> String {
+    format!("/d{directory}")
+}
+
+/// The directory that has the files. Unlike its parent, it can be delegated.
+pub fn folder(directory: usize) -> String {
+    format!("{}/in", top(directory))
+}
+
+pub fn path(directory: usize, file: FileId) -> String {
+    format!("{}/model-{file}", folder(directory))
+}
+
+/// Also accepts the name that the file has in the trash.
+pub fn file_of(path: &str) -> Option<FileId> {
+    path.rsplit_once("model-")?.1.parse().ok()
+}
+
+/// Pseudorandom bytes. A shorter result for the same key is a prefix of a longer one.
+pub fn content(key: u64, len: usize) -> Bytes {
+    let mut bytes = vec![0; len];
+    blake3::Hasher::new().update(&key.to_le_bytes()).finalize_xof().fill(&mut bytes);
+    bytes.into()
+}
+
+#[test]
+fn a_failed_write_may_be_partial_but_keeps_the_other_bytes() {
+    let version = |text: &'static str| Some(Version { directory: 0, bytes: text.into() });
+    let tree = Tree { uncertain: [(1, [version("abc"), version("aXYZ")])].into(), ..Tree::default() };
+    for (text, is_allowed) in [("abc", true), ("aXc", true), ("aXYZ", true), ("ab", false), ("\0XYZ", false)] {
+        assert_eq!(tree.allows(1, version(text).as_ref()), is_allowed, "{text}");
+    }
+    assert!(!tree.allows(1, None) && !tree.allows(2, version("").as_ref()));
+}
