@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cache_resumes_once_an_abandoned_change_can_no_longer_be_applied() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_with_lease(1, Duration::from_secs(600)).await;
     let namenode = &cluster.namenode;
     let _recalls = namenode.recalls();
     namenode.believed_ms.store(600_000, Ordering::SeqCst);

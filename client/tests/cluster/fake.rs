@@ -222,11 +222,12 @@ impl Handler for Seat {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
+        let diverted = self.namenode.diverted.lock().clone();
         if matches!(request, MetaRequest::Mutate { op: Op::SetAttr { .. }, .. })
-            && let Some(diverted) = &*self.namenode.diverted.lock()
+            && let Some(diverted) = diverted
         {
             let _ = diverted.send((peer, request));
-            return send.reset();
+            return diverted.closed().await;
         }
         let watches = matches!(request, MetaRequest::Watch { .. });
         let recalls = watches.then(|| self.namenode.recalls.lock().take()).flatten();
