@@ -15,7 +15,7 @@ use dfs_proto::msg::placement::ClassState;
 use dfs_proto::{ChunkId, WireError};
 use tokio::time::Instant;
 
-use super::driver::{Runs, Step, Worker};
+use super::driver::{RunsOn, Step, Worker};
 use crate::leader::ClassAnswer;
 use crate::namenode::Namenode;
 use crate::server::placement::{load_chunks, node_views};
@@ -48,7 +48,7 @@ pub struct Classes(Lanes);
 
 impl Worker for Classes {
     const INTERVAL: Duration = IDLE_PAUSE;
-    const RUNS: Runs = Runs::OnLeaderOutsideSafeMode;
+    const RUNS_ON: RunsOn = RunsOn::LeaderOutsideSafeMode;
     const FAILURE: &'static str = "moving chunks between storage classes failed";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {

@@ -13,7 +13,7 @@ use crate::namenode::Namenode;
 pub trait Worker: Default + Send {
     /// The pause after an idle or a failed step.
     const INTERVAL: Duration;
-    const RUNS: Runs;
+    const RUNS_ON: RunsOn;
     /// The log message for a failed step.
     const FAILURE: &'static str;
 
@@ -25,18 +25,18 @@ pub trait Worker: Default + Send {
     fn step(&mut self, namenode: &Arc<Namenode>) -> impl Future<Output = Result<Step, WireError>> + Send;
 }
 
-pub enum Runs {
-    OnEveryNamenode,
-    OnLeader,
-    OnLeaderOutsideSafeMode,
+pub enum RunsOn {
+    EveryNamenode,
+    Leader,
+    LeaderOutsideSafeMode,
 }
 
-impl Runs {
+impl RunsOn {
     fn now(&self, namenode: &Namenode) -> bool {
         match self {
-            Runs::OnEveryNamenode => true,
-            Runs::OnLeader => namenode.leading().is_ok(),
-            Runs::OnLeaderOutsideSafeMode => namenode.leading().is_ok() && !namenode.in_safe_mode(),
+            RunsOn::EveryNamenode => true,
+            RunsOn::Leader => namenode.leading().is_ok(),
+            RunsOn::LeaderOutsideSafeMode => namenode.leading().is_ok() && !namenode.in_safe_mode(),
         }
     }
 }
@@ -54,7 +54,7 @@ pub enum Step {
 pub async fn run<W: Worker>(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let (mut worker, mut last) = (W::default(), Step::Idle);
     while pause(last, W::INTERVAL, W::wake_up(&namenode), &shutdown).await {
-        if !W::RUNS.now(&namenode) {
+        if !W::RUNS_ON.now(&namenode) {
             (worker, last) = (W::default(), Step::Idle);
             continue;
         }

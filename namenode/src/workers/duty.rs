@@ -14,7 +14,7 @@ use dfs_proto::{NodeId, WireError};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::driver::{Runs, Step, Worker};
+use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ pub struct AdminStates;
 
 impl Worker for AdminStates {
     const INTERVAL: Duration = TICK;
-    const RUNS: Runs = Runs::OnLeader;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     const FAILURE: &'static str = "cannot update datanode admin states";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {

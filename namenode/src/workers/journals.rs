@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::info;
 
-use super::driver::{Runs, Step, Worker};
+use super::driver::{RunsOn, Step, Worker};
 use crate::leader::Told;
 use crate::namenode::Namenode;
 
@@ -40,7 +40,7 @@ pub struct Replay;
 
 impl Worker for Replay {
     const INTERVAL: Duration = IDLE_TICK;
-    const RUNS: Runs = Runs::OnLeader;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     const FAILURE: &'static str = "cannot read the journals";
 
     fn wake_up(namenode: &Namenode) -> Option<&Notify> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_meta::{chunk_keys, rows};
 use dfs_proto::{NodeId, WireError};
 
-use super::driver::{Runs, Step, Worker};
+use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 use crate::server::keys;
 
@@ -17,7 +17,7 @@ pub struct Keys;
 
 impl Worker for Keys {
     const INTERVAL: Duration = TICK;
-    const RUNS: Runs = Runs::OnEveryNamenode;
+    const RUNS_ON: RunsOn = RunsOn::EveryNamenode;
     const FAILURE: &'static str = "cannot update the credentials";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {

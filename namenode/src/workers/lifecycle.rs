@@ -8,7 +8,7 @@ use dfs_meta::lifecycle::{self, Batch};
 use dfs_meta::{Body, rows};
 use dfs_proto::{InodeId, WireError};
 
-use super::driver::{Runs, Step, Worker};
+use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -32,7 +32,7 @@ pub struct Lifecycle(Cursors);
 
 impl Worker for Lifecycle {
     const INTERVAL: Duration = TICK;
-    const RUNS: Runs = Runs::OnLeaderOutsideSafeMode;
+    const RUNS_ON: RunsOn = RunsOn::LeaderOutsideSafeMode;
     const FAILURE: &'static str = "cannot apply quotas and policies";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {

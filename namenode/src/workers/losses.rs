@@ -11,7 +11,7 @@ use dfs_proto::{ErrorKind, WireError};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::driver::{Runs, Step, Worker};
+use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
 const TICK: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ pub struct LostChunks;
 
 impl Worker for LostChunks {
     const INTERVAL: Duration = TICK;
-    const RUNS: Runs = Runs::OnLeaderOutsideSafeMode;
+    const RUNS_ON: RunsOn = RunsOn::LeaderOutsideSafeMode;
     const FAILURE: &'static str = "cannot delete lost parity chunks";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dfs_proto::WireError;
 
-use super::driver::{Runs, Step, Worker};
+use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
 #[derive(Default)]
@@ -16,7 +16,7 @@ impl Worker for PeerSpace {
     /// The metadata grows by far less than a disk's headroom in this time.
     const INTERVAL: Duration = Duration::from_secs(1);
     /// A new leader then knows the answers already.
-    const RUNS: Runs = Runs::OnEveryNamenode;
+    const RUNS_ON: RunsOn = RunsOn::EveryNamenode;
     const FAILURE: &'static str = "cannot check the disks of the other namenodes";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {

@@ -7,7 +7,7 @@ use dfs_meta::{Body, rows};
 use dfs_proto::WireError;
 use tokio::sync::Notify;
 
-use super::driver::{Runs, Step, Worker};
+use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
 /// How often the queue is looked at without a hint.
@@ -21,7 +21,7 @@ pub struct Reclaim;
 
 impl Worker for Reclaim {
     const INTERVAL: Duration = TICK;
-    const RUNS: Runs = Runs::OnLeader;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     const FAILURE: &'static str = "cannot reclaim deleted data";
 
     fn wake_up(namenode: &Namenode) -> Option<&Notify> {

@@ -10,7 +10,7 @@ use dfs_proto::limits::PAST_FORGOTTEN_MAX;
 use tokio::sync::Notify;
 use tracing::info;
 
-use super::driver::{Runs, Step, Worker};
+use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
 /// Whoever leads looks so often whether something was left undone.
@@ -29,7 +29,7 @@ struct Sweep {
 
 impl Worker for Sweeper {
     const INTERVAL: Duration = TICK;
-    const RUNS: Runs = Runs::OnLeader;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     const FAILURE: &'static str = "cannot clean up after removed snapshots";
 
     fn wake_up(namenode: &Namenode) -> Option<&Notify> {
