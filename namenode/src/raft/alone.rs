@@ -19,7 +19,7 @@ const READ_BYTES: usize = 4 << 20;
 
 /// Terms that are passed over: the others may have had many since this one heard of them, and datanodes obey no leader of an
 /// older one than they have seen.
-pub(super) const TERMS_PASSED_OVER: u64 = 1 << 32;
+const TERMS_PASSED_OVER: u64 = 1 << 32;
 
 /// Who was in the group, and where its log ended here.
 #[derive(Clone, PartialEq, Eq, Debug)]
