@@ -4,7 +4,7 @@ use dfs_proto::{CapabilityKey, ChunkId, Epoch, InodeId, NodeId, SessionId, Times
 
 use crate::machine::chunk_keys::ChunkKeys;
 use crate::machine::domain::{self, Check};
-use crate::machine::ops::{compact, lock, recover};
+use crate::machine::ops::{compact, recover};
 use crate::machine::tx::{Failure, Tx};
 use crate::state::rows::{
     self, BackupsRow, CapabilityKeys, ChunkKeysRow, ChunkRow, FencingRow, JournalRow, NamenodeIds, Pin, SafeModeRow,
@@ -43,6 +43,15 @@ fn seconds(now: Timestamp) -> u64 {
     now.secs.saturating_sub(TIME_ORIGIN_S).clamp(0, i64::from(i32::MAX)) as u64
 }
 
+/// Where a counter of the backup continues. A fixed skip alone would give every restore of that backup the same numbers.
+fn unused_from(counter: u64, wanted: &Restore<'_>) -> u64 {
+    let floor = time_floor(wanted.now);
+    let since_backup = floor.saturating_sub(time_floor(wanted.taken));
+    // A recovery of the quorum or a wrong clock can put a counter ahead of the time.
+    let time_is_ahead = since_backup > 0 && counter >> FLOOR_SHIFT <= seconds(wanted.taken);
+    if time_is_ahead { floor } else { counter.saturating_add(recover::PASSED_OVER + since_backup).max(floor) }
+}
+
 /// The changes to the rows of a backup that put the cluster into safe mode.
 pub fn restore(view: &dyn View, wanted: &Restore<'_>) -> Result<Vec<Change>, Fault> {
     let mut tx = Tx::open(view)?;
@@ -66,16 +75,18 @@ fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failure> {
     for chunk in rows::compactions(tx.view())?.into_keys() {
         compact::end(tx, chunk)?;
     }
+    let fencing = tx.get(&FencingRow::key())?.unwrap_or_default().0;
+    let [chunk, session, fencing] =
+        [tx.totals.next_chunk.0, tx.totals.next_session.0, fencing].map(|counter| unused_from(counter, wanted));
     end_sessions(tx, Epoch(floor))?;
     tx.put(BackupsRow::key(), &BackupsRow { last: backups.last, pins: vec![own] })?;
 
-    let fencing = tx.get(&FencingRow::key())?.unwrap_or_default().0;
-    lock::advance_fencing(tx, floor.saturating_sub(fencing))?;
+    tx.put(FencingRow::key(), &FencingRow(fencing))?;
     let age_s = u64::try_from(wanted.now.secs.saturating_sub(wanted.taken.secs)).unwrap_or(0);
     let totals = &mut tx.totals;
     totals.next_inode = InodeId(totals.next_inode.0 + age_s.saturating_mul(INODES_PER_S).min(INODES_SKIPPED_MAX));
-    totals.next_chunk = totals.next_chunk.max(ChunkId(floor));
-    totals.next_session = totals.next_session.max(SessionId(floor));
+    totals.next_chunk = ChunkId(chunk);
+    totals.next_session = SessionId(session);
 
     // The old secrets are in the backup file, and clients of the lost cluster hold capabilities signed with them.
     let number = ChunkKeys::read(tx.view())?.next_number().max(seconds(wanted.now) as u32);

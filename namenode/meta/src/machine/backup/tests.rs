@@ -197,6 +197,23 @@ fn a_second_restore_of_one_backup_repeats_no_number_of_the_first() {
 }
 
 #[test]
+fn restores_of_a_backup_from_a_restored_cluster_repeat_no_number() {
+    let numbers = |rig: &Rig| {
+        let fencing = rows::get(&rig.state, &rows::FencingRow::key()).unwrap().unwrap().0;
+        [rig.totals().next_chunk.0, rig.totals().next_session.0, fencing]
+    };
+    let at = |later: i64| Timestamp { secs: NOW.secs + later, ..NOW };
+    // The clock of the earlier restore was right, or a day ahead.
+    for earlier_restore in [-7200, 86_400] {
+        let rig = restored(&back_up(&mut Rig::new(), "b"), "b", at(earlier_restore));
+        let [first, second] = [0, 100].map(|later| numbers(&restored(&rig.state, "b", at(later))));
+        for (earlier, later) in [(numbers(&rig), first), (first, second)] {
+            assert!(earlier.into_iter().zip(later).all(|(earlier, later)| later > earlier + 1_000_000));
+        }
+    }
+}
+
+#[test]
 fn a_chunk_that_was_shortened_after_the_backup_is_shortened_only_in_safe_mode() {
     let mut rig = Rig::new();
     let chunk = write(&mut rig, "a");

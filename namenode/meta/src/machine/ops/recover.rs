@@ -12,7 +12,7 @@ use crate::state::rows::{self, ChunkRow, NamenodeIds};
 
 /// Numbers of chunks, sessions and fencing tokens that are passed over: many more than a group gives out while one of it is behind, however
 /// long.
-const PASSED_OVER: u64 = 1 << 40;
+pub(crate) const PASSED_OVER: u64 = 1 << 40;
 
 /// The same for inodes, of which old programs want numbers with 32 bits.
 const INODES_PASSED_OVER: u64 = 1 << 28;
