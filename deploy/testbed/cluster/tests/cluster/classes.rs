@@ -50,13 +50,14 @@ fn chunks_move_between_classes_although_nodes_are_killed_during_the_moves() {
 
     cluster.run(["config", "set", "placement", "rendezvous"]).unwrap();
     cluster.run(["mkdir", "/hot"]).unwrap();
-    for number in 0..FILES {
-        cluster.run(["put", &input, &format!("/hot/f{number}")]).unwrap();
-    }
-    for chunk in chunks(cluster, "/hot/*") {
-        let reason = &chunk["placement"]["reason"];
-        assert_eq!(reason, "rendezvous hashing; on the datanodes that the hash selects", "{chunk}");
-    }
+    // The leader avoids a datanode while it is slow. Another rule would match all files in one of 65,536 attempts.
+    wait_until("all new chunks are on the datanodes that the hash selects", || {
+        for number in 0..FILES {
+            cluster.run(["put", "-f", &input, &format!("/hot/f{number}")]).unwrap();
+        }
+        let by_hash = "rendezvous hashing; on the datanodes that the hash selects";
+        chunks(cluster, "/hot/*").iter().all(|chunk| chunk["placement"]["reason"] == by_hash)
+    });
     cluster.run(["config", "set", "placement", "weighted"]).unwrap();
 
     // Only dn1 and dn2 get a volume of the class, so the third replica has nowhere to go.
