@@ -70,7 +70,7 @@ impl Acl {
         Acl(BASE.into_iter().zip([6, 3, 0].map(|shift| (mode >> shift & 7) as u8)).collect())
     }
 
-    fn decode(bytes: &[u8]) -> Option<Acl> {
+    pub fn decode(bytes: &[u8]) -> Option<Acl> {
         let entry = |&[tag, _, permissions, _, id @ ..]: &[u8; 8]| {
             let id = u32::from_le_bytes(id);
             let tags = [Tag::Owner, Tag::User(id), Tag::OwningGroup, Tag::Group(id), Tag::Mask, Tag::Other];
@@ -94,6 +94,21 @@ impl Acl {
             bytes.extend(id.to_le_bytes());
         }
         bytes
+    }
+
+    /// Reduces a file's mode so that, without this ACL, it gives no user more access than the ACL did.
+    pub fn restrict(&self, mode: u16) -> u16 {
+        let mask = self.0.get(&Tag::Mask).copied().unwrap_or(7);
+        self.0.iter().fold(mode, |mode, (tag, permissions)| {
+            let denied = u16::from(!(permissions & mask) & 7);
+            mode & !match tag {
+                // The user may or may not be in the owning group.
+                Tag::User(_) => (denied << 3) | denied,
+                Tag::OwningGroup => denied << 3,
+                Tag::Group(_) => denied,
+                Tag::Owner | Tag::Mask | Tag::Other => 0,
+            }
+        })
     }
 
     /// Whether it has entries that a mode cannot express.

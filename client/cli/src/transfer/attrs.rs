@@ -12,6 +12,7 @@ use super::engine::Engine;
 use super::progress::add;
 use super::tree::{Change, Node, Tree};
 use super::work::Item;
+use crate::attributes::acl::Acl;
 use crate::error::{Exit, Failure, Result};
 
 const SET_ID: u16 = 0o6000;
@@ -106,7 +107,13 @@ pub fn copy(engine: &Engine, source: &Node, target: &Node, age: Age<'_>) -> Resu
             engine.target.change(target, Change { mode: Some(target.meta.mode & 0o777 | 0o200), ..Change::default() });
     }
     for (name, value) in xattrs {
-        tolerate(engine, &describe(&name), engine.target.set_xattr(target, &name, value.as_deref()))?;
+        let kept = tolerate(engine, &describe(&name), engine.target.set_xattr(target, &name, value.as_deref()))?;
+        if kept.is_none()
+            && name == ACCESS_ACL
+            && let Some(acl) = value.as_deref().and_then(Acl::decode)
+        {
+            change.mode = change.mode.map(|mode| acl.restrict(mode));
+        }
     }
     engine.target.change(target, change)
 }

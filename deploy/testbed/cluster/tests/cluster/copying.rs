@@ -300,3 +300,19 @@ fn an_ordinary_user(shell: &Shell) {
         shell.sh("echo 2 >>u/ro/f");
     }
 }
+
+#[test]
+fn a_copy_that_loses_its_acl_gives_no_user_more_access() {
+    let shell = Shell::start();
+    shell.sh("mkdir plain mnt1/d; cd mnt1/d; touch group shared user; chmod 644 group user; chmod 600 shared");
+    for change in ["g:7:- /d/group", "u:7:rw /d/shared", "u:7:- /d/user"] {
+        shell.says(&format!("setfacl -m {change}"), 0, "");
+    }
+    // ramfs has no ACLs. The second copy finds the files in place.
+    let copy =
+        format!("{} --cluster {} -q sync -a dfs:/d/ plain", program().display(), shell.0.cluster.config().display());
+    let modes = shell.sh(&format!(
+        "mount -t ramfs none plain; trap 'umount -l plain' EXIT; for n in 1 2; do {copy}; stat -c %a plain/*; done"
+    ));
+    assert_eq!(modes, "640\n600\n600\n".repeat(2));
+}
