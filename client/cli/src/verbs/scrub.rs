@@ -143,6 +143,7 @@ fn row(node: &DatanodeStatus, names: &NodeNames) -> [String; 7] {
     let Some(scrub) = node.scrub else { return [name.as_str(), "-", "-", "-", "-", "-", "-"].map(str::to_owned) };
     let oldest = match scrub.chunks {
         0 => "-".to_owned(),
+        _ if scrub.oldest_s == 0 => "unverified".to_owned(),
         _ => format!("{} ago", units::duration(Duration::from_secs(ago_s(scrub.oldest_s)))),
     };
     let (chunks, left, damaged) =

@@ -39,9 +39,10 @@ fn table(status: &Status, names: &NodeNames, now: Timestamp) -> Table {
         let good = || node.volumes.iter().filter(|volume| volume.failed.is_none());
         let total: u64 = good().map(|volume| volume.total_bytes).sum();
         let free: u64 = good().map(|volume| volume.free_bytes).sum();
-        let checked = node.scrub.filter(|scrub| scrub.chunks > 0).map_or("-".to_owned(), |scrub| {
-            units::duration(Duration::from_secs((now.secs.max(0) as u64).saturating_sub(scrub.oldest_s)))
-        });
+        let checked =
+            node.scrub.filter(|scrub| scrub.chunks > 0 && scrub.oldest_s > 0).map_or("-".to_owned(), |scrub| {
+                units::duration(Duration::from_secs((now.secs.max(0) as u64).saturating_sub(scrub.oldest_s)))
+            });
         let row: [&str; 8] = [
             &names.of(node.node),
             liveness_name(node.liveness),

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, NamenodeStatus, Status};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::{GroupStatus, MemberRole};
@@ -231,7 +232,12 @@ impl Health {
             }
             if let Some(scrub) = node.scrub.filter(|scrub| scrub.chunks > 0 && node.liveness == Liveness::Live) {
                 let age_s = super::ago_s(scrub.oldest_s);
-                if age_s > scrub.period_s + scrub.period_s / SCRUB_SLACK {
+                if scrub.oldest_s == 0 {
+                    self.warn(
+                        format!("{name} has not yet verified the replicas of a volume that returned"),
+                        format!("dfs scrub --now {name}"),
+                    );
+                } else if age_s > scrub.period_s + scrub.period_s / SCRUB_SLACK {
                     let age = units::duration(Duration::from_secs(age_s));
                     self.warn(
                         format!("scrub of {name} is overdue: a replica was last verified {age} ago"),
@@ -261,12 +267,20 @@ impl Health {
             self.warn(format!("only {few} for {} replicas", status.default_replication), command);
         }
         let (total, free) = super::capacity(status);
-        if total > 0 && free * 100 / total < FREE_PERCENT_MIN {
+        let (is_low, is_full) = (total > 0 && free * 100 / total < FREE_PERCENT_MIN, is_full(status));
+        if is_low {
             self.warn(format!("only {} of free space left", units::human(free)), "dfs du -sh /");
-            if status.snapshots > 0 {
-                let kept = units::human(status.kept_bytes);
-                self.warn(format!("snapshots hold up to {kept} of deleted data"), "dfs snapshot");
-            }
+        }
+        if is_full {
+            let (nodes, space) = (plural(u64::from(status.min_copies), "datanode"), units::human(CHUNK_MAX.into()));
+            self.warn(
+                format!("the cluster is full: a write needs {nodes} with {space} free on a volume"),
+                "dfs volume list",
+            );
+        }
+        if (is_low || is_full) && status.snapshots > 0 {
+            let kept = units::human(status.kept_bytes);
+            self.warn(format!("snapshots hold up to {kept} of deleted data"), "dfs snapshot");
         }
     }
 
@@ -333,6 +347,17 @@ impl Health {
     fn err(&mut self, text: impl Into<String>, command: impl Into<String>) {
         self.reasons.push(Reason { word: Word::Err, text: text.into(), command: command.into(), if_lost: None });
     }
+}
+
+/// Whether too few datanodes have space for a new chunk. With unequal disks, most of the capacity can be free even then.
+fn is_full(status: &Status) -> bool {
+    let serving = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live && node.duty == Duty::Serving);
+    let largest = serving.filter_map(|node| {
+        let writable = node.volumes.iter().filter(|volume| volume.failed.is_none() && !volume.draining);
+        writable.map(|volume| volume.free_bytes).max()
+    });
+    let (largest, needed) = (largest.collect::<Vec<_>>(), usize::from(status.min_copies));
+    largest.len() >= needed && largest.iter().filter(|free| **free >= u64::from(CHUNK_MAX)).count() < needed
 }
 
 /// Why a datanode is not live.

@@ -107,6 +107,7 @@ fn scrub_summary(status: &Status) -> String {
     let oldest_s = scrubs().map(|scrub| scrub.oldest_s).min();
     match (left, oldest_s) {
         (1.., _) => format!("{} to verify", plural(left, "replica")),
+        (0, Some(0)) => "some replicas not yet verified".to_owned(),
         (0, Some(oldest_s)) => {
             format!("all verified in the last {}", units::duration(Duration::from_secs(ago_s(oldest_s))))
         }

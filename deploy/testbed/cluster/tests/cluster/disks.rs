@@ -79,6 +79,14 @@ fn a_full_cluster_says_so_keeps_what_it_has_and_takes_writes_again_once_somethin
 }
 
 #[test]
+fn the_status_says_when_only_one_datanode_has_free_space() {
+    let bed = Bed::start(1, 3, &["--fs", "xfs:400M"]);
+    let _full = ["dn1", "dn2"].map(|node| disk::fill(&bed.cluster, node).unwrap());
+    let says_so = || Ok(bed.cluster.run(["status"])?.contains("the cluster is full"));
+    poll_until(DEADLINE, "the status says that the cluster is full", says_so).unwrap();
+}
+
+#[test]
 fn a_namenode_whose_disk_is_full_says_so_and_makes_nothing_new_until_it_has_room() {
     let bed = Bed::start(1, 3, &["--fs", "xfs:400M"]);
     wait_for_health(&bed, "HEALTH_OK");

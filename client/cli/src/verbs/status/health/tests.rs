@@ -234,6 +234,7 @@ fn clocks_scrubs_and_damage_that_nobody_sees_to_warn() {
     assert_eq!(scrub(super::super::ago_s(900)).0, Word::Ok);
     let (_, reasons, _) = scrub(super::super::ago_s(1200));
     assert!(reasons.contains("scrub of dn3 is overdue"), "{reasons}");
+    assert!(scrub(0).1.contains("dn3 has not yet verified the replicas of a volume that returned"));
     let (_, reasons, _) = judged(|status| status.repair.damaged = 2);
     assert!(reasons.contains("2 missing or damaged replicas not yet repaired"), "{reasons}");
 }
@@ -269,6 +270,20 @@ fn too_few_datanodes_for_the_copies_is_said_aloud() {
     let (word, reasons, _) = judged(|status| status.default_replication = 5);
     assert_eq!(word, Word::Warn);
     assert!(reasons.contains("only 3 live datanodes for 5 replicas"));
+}
+
+#[test]
+fn one_large_disk_does_not_hide_that_writes_fail() {
+    let with = |free_mib: [u64; 3]| {
+        judged(|status| {
+            for (node, mib) in status.datanodes.iter_mut().zip(free_mib) {
+                node.volumes = vec![volume()];
+                (node.volumes[0].total_bytes, node.volumes[0].free_bytes) = (1 << 40, mib << 20);
+            }
+        })
+    };
+    assert!(with([900_000, 63, 10]).1.contains("the cluster is full: a write needs 2 datanodes"));
+    assert_eq!(with([900_000, 64, 10]).0, Word::Ok);
 }
 
 #[test]
