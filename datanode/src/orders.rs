@@ -288,7 +288,15 @@ async fn delete(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch) -> Option<Outcom
 }
 
 async fn end_journal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, version: u64) -> Option<Outcome> {
-    let left = node.store.blocking(move |store| store.end_journal(chunk, epoch, version)).await.and_then(|left| left);
+    // The leader gives up the records that no answer contains, so the datanode does not answer for a disk that may return.
+    let left = node.store.blocking(move |store| {
+        if store.may_be_offline(chunk) {
+            return None;
+        }
+        let left = store.end_journal(chunk, epoch, version);
+        (!store.may_be_offline(chunk)).then_some(left)
+    });
+    let left = left.await.unwrap_or_else(|error| Some(Err(error)))?;
     let LeftNotes { notes, fault } = match left {
         Ok(left) => left,
         // A replica of an earlier epoch never becomes a better one.

@@ -7,7 +7,7 @@ mod audit;
 mod backups;
 mod check;
 mod client;
-mod datanode;
+pub(crate) mod datanode;
 mod delegations;
 mod diagnose;
 mod duties;

@@ -19,6 +19,7 @@ mod reclaim;
 mod reign;
 mod removal;
 mod repair;
+mod returned;
 mod room;
 mod sessions;
 mod snapshots;
@@ -67,6 +68,7 @@ pub fn start(
     workers.spawn_on(stripes::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(driver::run::<duty::AdminStates>(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(driver::run::<losses::LostChunks>(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(driver::run::<returned::ReturnedReplicas>(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(driver::run::<classes::Classes>(namenode.clone(), shutdown.clone()), background);
     workers.spawn(driver::run::<reclaim::Reclaim>(namenode.clone(), shutdown.clone()));
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));

@@ -68,6 +68,7 @@ impl Store {
             }
         }
         volume.index.scanned(files.len() as u64);
+        volume.set_scanned();
         // If it has failed on the way, what was found after that does not count either.
         if volume.check().is_err() {
             self.chunks.lose_volume(volume.number);

@@ -45,6 +45,8 @@ pub struct Volume {
     identity: Option<(u64, u64)>,
     /// It was not there when the node started.
     is_absent: bool,
+    /// All its replicas have been entered into the table.
+    scanned: AtomicBool,
     /// Out of use: emptied, or replaced by another disk. Keeps its number.
     retired: AtomicBool,
     failed: OnceLock<String>,
@@ -116,6 +118,7 @@ impl Volume {
             home: Mutex::new(None),
             identity: None,
             is_absent: false,
+            scanned: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             failed: OnceLock::new(),
             bulk: Arc::default(),
@@ -168,6 +171,14 @@ impl Volume {
             }
         }
         Ok(chunks)
+    }
+
+    pub fn is_scanned(&self) -> bool {
+        self.scanned.load(Ordering::Acquire)
+    }
+
+    pub fn set_scanned(&self) {
+        self.scanned.store(true, Ordering::Release);
     }
 
     /// Whether it accepts new chunks.

@@ -14,6 +14,7 @@ use tracing::{info, warn};
 use super::choice::Target;
 use super::chunk_file::{BATCH_BYTES, ChunkFile, ReadFault};
 use super::format::State;
+use super::register::Register;
 use super::volume::{Purpose, Volume, is_on_system_disk};
 use super::{Replica, Store, StoreError, open_volume};
 use crate::config::Config;
@@ -166,7 +167,7 @@ impl Store {
     pub fn scan_late(&self, late: Late) {
         self.scan_added(late.number);
         let volume = self.volumes.read().get(late.number).cloned();
-        if let Some(volume) = volume.filter(|_| late.draining)
+        if let Some(volume) = volume.filter(|volume| late.draining && volume.check().is_ok())
             && let Err(error) = self.drain_volume(volume.path())
         {
             warn!(volume = %volume.path().display(), %error, "cannot resume draining a newly mounted volume");
@@ -183,15 +184,30 @@ impl Store {
         }
     }
 
+    /// Whether the chunk may be on a volume that has failed, is not mounted or has not been scanned yet.
+    pub fn may_be_offline(&self, chunk: ChunkId) -> bool {
+        // `add_volume` holds this lock while it exchanges a failed volume for its successor.
+        let register = self.register.lock();
+        let Some(replica) = self.chunks.get(chunk) else {
+            return self.volumes().iter().any(|volume| volume.is_in_use() && !volume.is_scanned());
+        };
+        drop(register);
+        let volume = self.volume_of(&replica);
+        volume.check().is_err() || volume.probe().is_err()
+    }
+
     /// Has a volume emptied: it takes nothing new, and `drain` moves its replicas elsewhere.
+    /// A failed volume has nothing to move, and is retired at once.
     pub fn drain_volume(&self, dir: &Path) -> Result<(), VolumeError> {
         require_absolute(dir)?;
         let mut register = self.register.lock();
         let volume = self.volume_at(dir).ok_or_else(|| VolumeError::Unknown(dir.to_owned()))?;
-        volume.check().map_err(|error| VolumeError::Open(error.to_string()))?;
         let takes = |other: &Arc<Volume>| other.number != volume.number && other.is_writable();
         if !self.volumes().iter().any(takes) {
             return Err(VolumeError::Only(dir.to_owned()));
+        }
+        if volume.check().is_err() {
+            return self.retire(&mut register, &volume);
         }
         register.change(dir, |known| known.draining = true)?;
         volume.set_draining(true);
@@ -251,11 +267,16 @@ impl Store {
         if !volume.is_draining() || !self.chunks.on_volume(number).is_empty() {
             return Ok(false);
         }
+        self.retire(&mut register, &volume).map(|()| true)
+    }
+
+    fn retire(&self, register: &mut Register, volume: &Volume) -> Result<(), VolumeError> {
         register.change(volume.path(), |known| (known.draining, known.retired) = (false, true))?;
         volume.retire();
+        self.chunks.forget_volume(volume.number);
         self.labels.write().store(volume.path(), None)?;
         info!(volume = %volume.path().display(), "volume drained and retired");
-        Ok(true)
+        Ok(())
     }
 
     /// Moves a sealed replica to another volume of this node. Every frame is verified on the way; the new file is

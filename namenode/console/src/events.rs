@@ -152,7 +152,10 @@ fn replicas(before: &Lead, now: &Lead, seen: &Observation) -> Vec<Change> {
     let damaged = now.repair.damaged_found.saturating_sub(before.repair.damaged_found);
     let named = &now.damage[now.damage.len().saturating_sub(damaged as usize)..];
     for (chunk, node) in named {
-        found.push((Level::Error, format!("The replica of chunk {chunk} on {} is damaged", seen.name(*node))));
+        found.push((
+            Level::Error,
+            format!("The replica of chunk {chunk} on {} is missing or damaged", seen.name(*node)),
+        ));
     }
     if damaged > named.len() as u64 {
         found.push((Level::Error, format!("Further damaged replicas: {}", damaged - named.len() as u64)));
@@ -194,7 +197,7 @@ mod tests {
             lead_of(now).repair.damaged_found = 3;
             lead_of(now).damage = vec![(ChunkId(9), NodeId(103))];
         });
-        assert_eq!(damage, ["The replica of chunk 9 on dn3 is damaged", "Further damaged replicas: 2"]);
+        assert_eq!(damage, ["The replica of chunk 9 on dn3 is missing or damaged", "Further damaged replicas: 2"]);
     }
 
     #[test]

@@ -10,12 +10,15 @@ use tokio::time::Instant;
 
 /// A node that has not answered gets the order again after so long: it may have been lost.
 const ORDER_AGAIN: Duration = Duration::from_secs(3);
+/// A recovery that takes this long waits for a datanode or a disk; it normally takes one or two heartbeats.
+const OVERDUE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub struct Journals(Mutex<BTreeMap<ChunkId, Left>>);
 
 #[derive(Default)]
 struct Left {
+    since: Option<Instant>,
     ordered: BTreeMap<NodeId, Instant>,
     answers: BTreeMap<NodeId, JournalAnswer>,
 }
@@ -64,6 +67,7 @@ impl Journals {
     ) -> Told {
         let mut journals = self.0.lock();
         let left = journals.entry(chunk).or_default();
+        left.since.get_or_insert(now);
         let answers = || replicas.iter().filter_map(|node| left.answers.get(node));
         // Then one of them is among those that have synced the last promise. All have the same notes, up to some point.
         let whole = answers().filter(|answer| answer.whole).count();
@@ -80,6 +84,11 @@ impl Journals {
         let due: Vec<NodeId> = replicas.iter().filter(due).copied().collect();
         left.ordered.extend(due.iter().map(|node| (*node, now)));
         Told::Ask(due)
+    }
+
+    pub fn is_overdue(&self, chunk: ChunkId, now: Instant) -> bool {
+        let since = self.0.lock().get(&chunk).and_then(|left| left.since);
+        since.is_some_and(|since| now.saturating_duration_since(since) >= OVERDUE)
     }
 
     /// The journal is over.

@@ -187,6 +187,11 @@ impl Nodes {
         self.table.lock().seen.iter().filter(|(_, seen)| !seen.scanned).map(|(node, _)| *node).collect()
     }
 
+    pub fn with_failed_volume(&self) -> Vec<NodeId> {
+        let has_failed = |seen: &Seen| seen.volumes.iter().any(|volume| volume.failed.is_some());
+        self.table.lock().seen.iter().filter(|(_, seen)| has_failed(seen)).map(|(node, _)| *node).collect()
+    }
+
     /// A datanode whose last heartbeat showed replicas.
     pub fn any_with_replicas(&self) -> Option<NodeId> {
         let has_replicas = |seen: &Seen| seen.volumes.iter().any(|volume| volume.chunks > 0);

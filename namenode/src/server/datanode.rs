@@ -23,6 +23,8 @@ use crate::raft::machine_time;
 const ITEMS_MAX: usize = 4096;
 /// Disks of one node.
 const VOLUMES_MAX: usize = 256;
+/// Bad replicas that one block report has verified again. The report is repeated while its shard differs.
+const RETURNED_MAX: usize = 4;
 
 /// How long a datanode is left waiting for orders before it is to ask again.
 const AWAIT_ORDERS: Duration = Duration::from_secs(10);
@@ -168,7 +170,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
 }
 
 /// Has nodes read replicas of which it is not clear whether they have them.
-fn ask_to_verify(namenode: &Namenode, doubtful: Vec<(NodeId, ChunkId, Epoch)>) {
+pub fn ask_to_verify(namenode: &Namenode, doubtful: Vec<(NodeId, ChunkId, Epoch)>) {
     for (node, chunk, epoch) in doubtful {
         if namenode.term.board.may_ask(chunk, node, Instant::now()) {
             verify(namenode, node, chunk, epoch);
@@ -302,7 +304,9 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome) {
         Outcome::Bad { chunk, epoch, reason } => {
             namenode.term.board.damaged_before_commit(chunk, node, epoch, None);
             if counts(namenode, node, chunk, epoch) {
-                warn!(%chunk, %node, reason, "datanode reported a bad replica");
+                if !namenode.term.board.is_bad(chunk, node) {
+                    warn!(%chunk, %node, reason, "datanode reported a bad replica");
+                }
                 namenode.term.board.found_bad(chunk, node, epoch, None);
             }
         }
@@ -388,6 +392,8 @@ async fn report_came(
     }
     // The rows must be at least as new as what the node was told by anybody.
     namenode.read_barrier().await?;
+    let returned = report.iter().filter(|replica| replica.sealed && namenode.term.board.is_bad(replica.chunk, node));
+    ask_to_verify(namenode, returned.take(RETURNED_MAX).map(|replica| (node, replica.chunk, replica.epoch)).collect());
     if namenode.in_safe_mode() {
         return super::safe_mode::reconcile(namenode, node, shard, report).await;
     }

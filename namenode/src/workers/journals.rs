@@ -23,6 +23,9 @@ const BUSY_TICK: Duration = Duration::from_millis(500);
 /// The same otherwise. A look reads every file delegation, and the end of a session that leaves a journal wakes the worker.
 const IDLE_TICK: Duration = Duration::from_secs(30);
 
+const UNREADABLE: &str = "files that a disconnected client synced are unavailable until their journals can be read; \
+                          start or remove stopped datanodes, and remount or replace failed volumes";
+
 /// A journal that was left.
 struct Left {
     inode: InodeId,
@@ -55,6 +58,8 @@ impl Worker for Replay {
                 super::log_retry(&what, &error);
             }
         }
+        let overdue = left.iter().filter(|journal| namenode.term.journals.is_overdue(journal.chunk, Instant::now()));
+        namenode.term.board.job_is_stuck("journals", [(UNREADABLE, overdue.count() as u64)]);
         Ok(if left.is_empty() { Step::Idle } else { Step::After(BUSY_TICK) })
     }
 }

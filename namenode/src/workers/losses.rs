@@ -63,7 +63,8 @@ pub fn plan(namenode: &Namenode, view: &dyn View, limit: usize, with_damaged: bo
     }
     let live = |node| namenode.liveness(node) == Liveness::Live;
     let bad = |chunk, node| namenode.term.board.is_bad(chunk, node);
-    let losses = Losses::new(view, Known { live: &live, bad: &bad })?;
+    let losses =
+        Losses::new(view, Known { live: &live, bad: &bad })?.with_failed_volumes(namenode.nodes.with_failed_volume());
     let mut chunks = losses.on_removed_datanodes(limit)?;
     if with_damaged {
         chunks.extend(namenode.term.board.troubles().iter().map(Trouble::chunk));

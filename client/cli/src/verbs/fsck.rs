@@ -66,7 +66,10 @@ pub fn report_loss(context: &Context, accepted: &AcceptedLoss) {
     out.note(format!("gave up {} ({})", plural(accepted.chunks, "chunk"), units::human(accepted.bytes)));
     if accepted.may_return > 0 {
         let chunks = plural(accepted.may_return, "unreadable chunk");
-        out.warning(format!("kept {chunks} that other datanodes can bring back; start those, or remove them too"));
+        out.warning(format!(
+            "kept {chunks} that other datanodes or failed volumes can bring back; start or remove those datanodes, and \
+             see `dfs volume list`"
+        ));
     }
     if accepted.in_files > 0 {
         out.warning(format!(

@@ -1,4 +1,4 @@
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use dfs_client::{Dfs, Options};
 use dfs_proto::ErrorKind;
@@ -48,7 +48,13 @@ enum Task {
         class: Option<Class>,
     },
     /// Move a volume's chunks to other volumes or datanodes, then stop using it; `add` cancels the drain
-    Drain(Where),
+    Drain {
+        #[command(flatten)]
+        place: Where,
+        /// Retire a failed volume, and give up any data that exists only there
+        #[arg(long)]
+        accept_loss: bool,
+    },
     /// Replace a failed volume with a new, empty disk mounted at the same path
     Replace(Where),
 }
@@ -69,20 +75,33 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let status = status::ask_leader(&dfs).await?;
     let names = NodeNames::new(&config).with_datanodes(&status);
     let mut label = None;
+    let mut may_lose = false;
     let (place, make): (Where, fn(String) -> Manage) = match args.task {
         Task::List { node } => return list(context, &status, node.as_deref(), &names, &Labels::ask(&dfs).await),
         Task::Add { place, class } => {
             label = class;
             (place, |path| Manage::AddVolume { path })
         }
-        Task::Drain(place) => (place, |path| Manage::DrainVolume { path }),
+        Task::Drain { place, accept_loss } => {
+            may_lose = accept_loss;
+            (place, |path| Manage::DrainVolume { path })
+        }
         Task::Replace(place) => (place, |path| Manage::ReplaceVolume { path }),
     };
     let node = find(&status, &place.node, &names)?;
     let name = names.of(node.node);
     let path = path_of(&place)?;
     let request = make(path.clone());
+    let has_failed =
+        node.volumes.iter().any(|volume| volume.failed.is_some() && Path::new(&volume.path) == Path::new(&path));
     let mut said = match &request {
+        Manage::DrainVolume { .. } if has_failed && !may_lose => {
+            let failure = Failure::failed(format!("{} has failed, so its chunks cannot be moved", escape(&path)));
+            return Err(
+                failure.hint("check `dfs fsck`; --accept-loss retires the volume with any data that only it has")
+            );
+        }
+        Manage::DrainVolume { .. } if has_failed => format!("{name} has retired {}", escape(&path)),
         Manage::DrainVolume { .. } => {
             format!("{name} is draining {}; `dfs volume list {name}` shows the progress", escape(&path))
         }
@@ -223,6 +242,7 @@ fn advice(node: &str, state: &str, volume: &VolumeStatus) -> Vec<(String, String
                 format!("dfs volume replace {node} {path}"),
             ),
             ("If the same disk works again, run:".to_owned(), format!("dfs volume add {node} {path}")),
+            ("To continue without the disk, run:".to_owned(), format!("dfs volume drain {node} {path} --accept-loss")),
         ],
         (None, "full") => {
             vec![(format!("{shown} of {node} is full. Free some space, or run:"), format!("dfs volume add {node} DIR"))]

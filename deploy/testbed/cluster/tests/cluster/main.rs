@@ -32,6 +32,7 @@ mod manual;
 mod memory;
 mod monitoring;
 mod mounting;
+mod offline_disks;
 mod operator;
 mod operator_input;
 mod procedures;

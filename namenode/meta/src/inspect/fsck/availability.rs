@@ -97,7 +97,9 @@ fn report_missing(
     let mut why = match damaged.is_empty() {
         true => format!("none of its nodes ({}) is reachable", list(&row.replicas)),
         // A frame that is good in any of them is still served; the rest is an error, never zeros.
-        false => format!("its replicas on nodes {} are damaged and no other replica is reachable", list(&damaged)),
+        false => {
+            format!("its replicas on nodes {} are missing or damaged and no other replica is reachable", list(&damaged))
+        }
     };
     if let Some((id, _)) = stripes::of_chunk(view, chunk)?.filter(|(_, stripe)| stripe.state != StripeState::Encoding) {
         why += &format!("; stripe {id} has lost too many chunks to decode it");

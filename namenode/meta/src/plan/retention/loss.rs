@@ -18,7 +18,7 @@ use crate::state::view::{Fault, View};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Fate {
     Good,
-    /// Its datanode is down.
+    /// Its datanode is down, or it may be on a failed volume.
     MayReturn,
     /// Its datanode is live, and has reported it damaged or missing.
     Damaged,
@@ -31,17 +31,25 @@ pub struct Losses<'a> {
     pub view: &'a dyn View,
     pub known: Known<'a>,
     duties: BTreeMap<NodeId, Duty>,
+    with_failed_volume: BTreeSet<NodeId>,
 }
 
 impl<'a> Losses<'a> {
     pub fn new(view: &'a dyn View, known: Known<'a>) -> Result<Losses<'a>, Fault> {
-        Ok(Losses { view, known, duties: rows::duties(view)? })
+        Ok(Losses { view, known, duties: rows::duties(view)?, with_failed_volume: BTreeSet::new() })
+    }
+
+    /// The bad replicas of these datanodes may be intact, on a disk that is only unmounted.
+    #[must_use]
+    pub fn with_failed_volumes(self, nodes: Vec<NodeId>) -> Losses<'a> {
+        Losses { with_failed_volume: nodes.into_iter().collect(), ..self }
     }
 
     fn fate_on(&self, chunk: ChunkId, node: NodeId) -> Fate {
         match (self.known.live)(node) {
-            true if (self.known.bad)(chunk, node) => Fate::Damaged,
-            true => Fate::Good,
+            true if !(self.known.bad)(chunk, node) => Fate::Good,
+            true if self.with_failed_volume.contains(&node) => Fate::MayReturn,
+            true => Fate::Damaged,
             false if matches!(self.duties.get(&node), Some(Duty::Removing { .. })) => Fate::Gone,
             false => Fate::MayReturn,
         }
@@ -135,6 +143,6 @@ pub struct Plan {
     pub drops: Vec<Body>,
     /// Chunks that stay until the damaged files are deleted.
     pub in_files: u64,
-    /// Chunks that datanodes which are down can still bring back.
+    /// Chunks that stopped datanodes or failed volumes can still bring back.
     pub may_return: u64,
 }
