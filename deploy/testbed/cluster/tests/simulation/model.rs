@@ -3,7 +3,7 @@
 //!
 //! * `plan`: the features and steps of a seed.
 //! * `state`: the model.
-//! * `user`, `admin`: operations, which change the cluster and the model alike.
+//! * `user`, `gateway`, `admin`: operations, which change the cluster and the model alike.
 //! * `events`, `disasters`: faults, and the operator's responses.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
@@ -14,6 +14,7 @@ mod checks;
 mod coverage;
 mod disasters;
 mod events;
+mod gateway;
 mod layout;
 mod plan;
 mod runner;
@@ -101,6 +102,9 @@ impl World {
         self.finish_events().await?;
         self.check().await?;
         for disaster in &round.disasters {
+            if !self.can_strike(disaster.kind) {
+                continue;
+            }
             info!("{:?}", disaster.kind);
             self.survive(disaster).await.with_context(|| format!("{:?}", disaster.kind))?;
             self.check().await.with_context(|| format!("after {:?}", disaster.kind))?;

@@ -76,11 +76,12 @@ impl User {
         if self.excuse != Excuse::None || !self.state.tree.uncertain.is_empty() {
             return Ok(());
         }
+        self.draft = None;
         let usage = eventually(async || self.check_usage(directory).await).await?.context("the quota is missing")?;
         limit(usage.bytes + len).await?;
         sleep(QUOTA_DELAY).await;
         let excess = content(0, len as usize + 1);
-        let refusal = self.clients[0].write_file(&ROOT, path(directory, self.number), excess).await;
+        let refusal = self.dfs().write_file(&ROOT, path(directory, self.number), excess).await;
         let is_refused = refusal.as_ref().is_err_and(|error| error.kind == ErrorKind::QuotaExceeded);
         ensure!(is_refused, "check `quota`: a write beyond the limit returned {refusal:?}");
         self.create(directory, len).await?;

@@ -37,6 +37,8 @@ pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Resul
 impl World {
     pub async fn check(&mut self) -> Result<()> {
         info!("checking");
+        // The checks know only the chunks of named files.
+        self.user.draft = None;
         let layout = eventually(async || self.is_at_rest().await).await?;
         self.bed.check_nodes()?;
         // A new client has nothing in its caches.

@@ -10,16 +10,27 @@ use tracing::info;
 
 use super::checks::disks::Replicas;
 use super::checks::{contents, eventually, health};
+use super::layout::Chunk;
 use super::plan::{Disaster, Feature, Operation, Step};
 use super::state::{Backup, path};
 use super::{ROOT, World};
 use crate::faults::part;
 
 impl World {
+    pub fn can_strike(&self, disaster: Disaster) -> bool {
+        match disaster {
+            Disaster::DamageStripes => self.features.contains(&Feature::Erasure),
+            Disaster::ExpireBackup => self.user.backups.len() > 1,
+            Disaster::LoseDatanodes => true,
+            Disaster::LoseNamenodes => !self.user.backups.is_empty(),
+        }
+    }
+
     pub async fn survive(&mut self, disaster: &Step<Disaster>) -> Result<()> {
         let dice = &mut disaster.dice.clone();
         match disaster.kind {
             Disaster::DamageStripes => self.damage_stripes(dice).await,
+            Disaster::ExpireBackup => self.user.remove_backup(0).await,
             Disaster::LoseDatanodes => self.lose_datanodes(dice).await,
             Disaster::LoseNamenodes => self.lose_namenodes(dice).await,
         }
@@ -28,12 +39,16 @@ impl World {
     /// Damages every replica of as many members as each stripe can lose. Half of the time, the policies then change.
     async fn damage_stripes(&mut self, dice: &mut Dice) -> Result<()> {
         let (layout, replicas) = (self.user.layout().await?, Replicas::list(&self.bed)?);
-        let converts = self.features.contains(&Feature::Erasure) && dice.one_in(2);
+        let converts = dice.one_in(2);
         for stripe in layout.stripes().values() {
             let mut members = stripe.members.clone();
             // A conversion trusts the replicas that exist, and two replicas do not tolerate damage to both.
             members.retain(|member| !converts || member.replicas.len() == 1);
             dice.shuffle(&mut members);
+            if dice.one_in(2) {
+                // A backup knows a member with a spare replica only as its writer left it.
+                members.sort_by_key(|member| member.replicas.len() == 1);
+            }
             for member in members.iter().take(usize::from(stripe.scheme.parity)) {
                 replicas.of(member.chunk).try_for_each(|replica| self.flip_bit(replica, dice))?;
             }
@@ -54,7 +69,11 @@ impl World {
         let mut nodes: Vec<_> = self.bed.datanodes().into_iter().map(|index| self.bed.nodes[index].id).collect();
         dice.shuffle(&mut nodes);
         let pairs = nodes.iter().flat_map(|a| nodes.iter().filter(move |b| a < *b).map(move |b| [*a, *b]));
-        let worst = pairs.max_by_key(|pair| layout.0.values().filter(|chunk| !chunk.survives(pair)).count());
+        // The worst pair affects the most chunks, including the survivors of broken stripes.
+        let worst = pairs.max_by_key(|pair| {
+            let lost = layout.0.values().filter(|chunk| !chunk.survives(pair));
+            lost.flat_map(Chunk::members).filter(|member| layout.0.contains_key(&member.chunk)).count()
+        });
         let failed = &worst.context("there are too few datanodes")?;
         let lost = layout.0.values().filter(|chunk| !chunk.survives(failed)).flat_map(|chunk| &chunk.uses);
         let lost: BTreeSet<_> = lost.map(|used| used.file).collect();
@@ -101,9 +120,6 @@ impl World {
     /// Restores every kept backup in safe mode, and continues from one of them.
     async fn lose_namenodes(&mut self, dice: &mut Dice) -> Result<()> {
         let mut backups = std::mem::take(&mut self.user.backups);
-        if backups.is_empty() {
-            return Ok(());
-        }
         self.user.disconnect().await?;
         for client in self.bed.clients.drain(..) {
             client.dfs.shutdown().await?;

@@ -120,12 +120,12 @@ impl World {
     async fn end_excuse(&mut self) -> Result<()> {
         for client in &self.user.clients {
             if let Err(error) = client.store_all().await {
-                ensure!(
-                    !self.user.state.tree.uncertain.is_empty(),
-                    "no operation failed, but a client reports: {error}"
-                );
+                ensure!(self.user.has_failed, "no operation failed, but a client reports: {error}");
             }
         }
+        // Its session may have expired.
+        self.user.draft = None;
+        self.user.has_failed = false;
         self.user.excuse = Excuse::None;
         Ok(())
     }

@@ -6,7 +6,7 @@ use dfs_cluster::Dice;
 
 use crate::faults::{SHAPES, Shape};
 
-const ROUNDS: usize = 4;
+const ROUNDS: usize = 3;
 
 macro_rules! features {
     ($($name:ident),*) => {
@@ -19,13 +19,31 @@ macro_rules! features {
 
 features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
-    Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses
+    Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens
+}
+
+impl Feature {
+    /// How many of eight seeds have it. Some features hide the faults of others: a snapshot prevents compaction.
+    fn share(self) -> u64 {
+        use Feature::*;
+        match self {
+            Writes => 8,
+            Erasure | Backups => 7,
+            // These take the most processor time.
+            Delegations | Contention | FullDisks | Kills | Partitions => 3,
+            _ => 6,
+        }
+    }
 }
 
 /// A request of a user or an administrator. It can run during any event.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Operation {
     Create,
+    /// Gives chunks of equal length, which fill a stripe.
+    CreateOnEachClient,
+    /// Gives a chunk whose files have different policies.
+    CreateInEachDirectory,
     CreateLarge,
     Overwrite,
     Append,
@@ -33,7 +51,11 @@ pub enum Operation {
     ShrinkLarge,
     Move,
     Remove,
+    Purge,
     Read,
+    ReadBatch,
+    BeginDraft,
+    Publish,
     Pause,
     Clone,
     Undelete,
@@ -50,28 +72,53 @@ pub enum Operation {
 
 /// Each operation with its feature and its weight.
 const OPERATIONS: &[(Operation, Feature, usize)] = &[
-    (Operation::Create, Feature::Writes, 8),
+    (Operation::Create, Feature::Writes, 3),
+    (Operation::CreateOnEachClient, Feature::Writes, 3),
+    (Operation::CreateInEachDirectory, Feature::Writes, 2),
     (Operation::Overwrite, Feature::Writes, 2),
     (Operation::Append, Feature::Writes, 3),
     (Operation::Truncate, Feature::Writes, 1),
     (Operation::Move, Feature::Writes, 2),
-    (Operation::Remove, Feature::Writes, 6),
+    (Operation::Remove, Feature::Writes, 4),
+    (Operation::Purge, Feature::Writes, 2),
     (Operation::Read, Feature::Writes, 2),
     (Operation::Pause, Feature::Writes, 2),
+    (Operation::ReadBatch, Feature::BatchedOpens, 2),
+    (Operation::BeginDraft, Feature::Publishing, 2),
+    (Operation::Publish, Feature::Publishing, 2),
     (Operation::CreateLarge, Feature::Compaction, 2),
     (Operation::ShrinkLarge, Feature::Compaction, 2),
-    (Operation::Clone, Feature::Clones, 4),
+    (Operation::Clone, Feature::Clones, 2),
     (Operation::Undelete, Feature::Trash, 1),
     (Operation::ProbeQuota, Feature::Quotas, 1),
     (Operation::Replicate, Feature::Policies, 2),
     (Operation::ClearPolicy, Feature::Policies, 1),
-    (Operation::Encode, Feature::Erasure, 4),
+    (Operation::Encode, Feature::Erasure, 3),
     (Operation::SetClass, Feature::Classes, 2),
     (Operation::TakeSnapshot, Feature::Snapshots, 2),
     (Operation::RemoveSnapshot, Feature::Snapshots, 1),
-    (Operation::BackUp, Feature::Backups, 2),
+    (Operation::BackUp, Feature::Backups, 3),
     (Operation::RemoveBackup, Feature::Backups, 1),
 ];
+
+impl Operation {
+    /// Operations that disturb or capture what this one has just done. One of them follows it two times out of three.
+    fn follow_ups(self) -> &'static [Operation] {
+        use Operation::*;
+        match self {
+            CreateOnEachClient => &[BackUp, Pause],
+            CreateInEachDirectory => &[TakeSnapshot, Pause],
+            CreateLarge => &[Clone, ShrinkLarge],
+            Clone => &[ShrinkLarge, Overwrite],
+            ShrinkLarge => &[Move, ClearPolicy, Pause],
+            BeginDraft => &[Overwrite, Publish, BackUp],
+            Purge => &[BackUp, BackUp, Replicate],
+            TakeSnapshot => &[Purge, Purge, Overwrite],
+            BackUp => &[Append, Append, Purge, Purge, Remove, Encode],
+            _ => &[],
+        }
+    }
+}
 
 /// A fault that the cluster tolerates, or maintenance. It begins while background work is in progress.
 #[derive(Clone, Debug)]
@@ -90,10 +137,11 @@ const EVENTS: &[&[(Event, Feature)]] = &[
     &[(Event::Unbalance, Feature::Balancing), (Event::Decommission, Feature::Decommissioning)],
 ];
 
-/// A fault whose expected outcome depends on where the chunks are. It strikes a cluster at rest.
+/// A step whose expected outcome depends on where the chunks are. It strikes a cluster at rest.
 #[derive(Clone, Copy, Debug)]
 pub enum Disaster {
     DamageStripes,
+    ExpireBackup,
     LoseDatanodes,
     LoseNamenodes,
 }
@@ -101,8 +149,9 @@ pub enum Disaster {
 /// Each disaster with its feature, and the mean number of rounds between two of them.
 const DISASTERS: &[(Disaster, Feature, u64)] = &[
     (Disaster::DamageStripes, Feature::BitFlips, 2),
-    (Disaster::LoseDatanodes, Feature::Losses, 5),
-    (Disaster::LoseNamenodes, Feature::Restores, 5),
+    (Disaster::ExpireBackup, Feature::Backups, 2),
+    (Disaster::LoseDatanodes, Feature::Losses, 4),
+    (Disaster::LoseNamenodes, Feature::Restores, 8),
 ];
 
 /// A step has its own random numbers, so that its outcome does not change those of later steps.
@@ -126,8 +175,7 @@ pub struct Plan {
 impl Plan {
     pub fn of(seed: u64, without: &[Feature]) -> Plan {
         let mut dice = Dice::apart(seed, "plan");
-        // Some features hide the faults of others. A snapshot, for example, prevents compaction.
-        let is_chosen = |feature: &Feature| *feature == Feature::Writes || !dice.one_in(4);
+        let is_chosen = |feature: &Feature| dice.between(1, 8) <= feature.share();
         let features =
             FEATURES.iter().copied().filter(is_chosen).filter(|feature| !without.contains(feature)).collect();
         let mut planner = Planner { features, dice };
@@ -197,7 +245,13 @@ impl Planner {
     fn operations(&mut self, count: usize) -> Vec<Step<Operation>> {
         let chosen = OPERATIONS.iter().filter(|(_, feature, _)| self.features.contains(feature));
         let weighted: Vec<_> = chosen.flat_map(|(operation, _, weight)| vec![*operation; *weight]).collect();
-        let kinds: Vec<_> = (0..count).map(|_| *self.dice.pick(&weighted)).collect();
+        let mut kinds: Vec<Operation> = Vec::new();
+        for _ in 0..count {
+            let mut next = kinds.last().map_or(Vec::new(), |last| last.follow_ups().to_vec());
+            next.retain(|operation| weighted.contains(operation));
+            let is_free = next.is_empty() || self.dice.one_in(3);
+            kinds.push(*self.dice.pick(if is_free { &weighted } else { &next }));
+        }
         kinds.into_iter().map(|kind| self.step(kind)).collect()
     }
 

@@ -57,7 +57,7 @@ fn the_cluster_agrees_with_the_model() {
 fn the_fixed_seeds_have_every_shape_of_outage() {
     let shapes: Vec<_> = SEEDS.iter().flat_map(|seed| Plan::of(*seed, &[]).shapes()).collect();
     let missing: Vec<_> = SHAPES.iter().filter(|shape| !shapes.contains(shape)).collect();
-    let choices = (1..=100).map(|seed| (seed, Plan::of(seed, &[])));
+    let choices = (1..=200).map(|seed| (seed, Plan::of(seed, &[])));
     let choices: Vec<_> =
         choices.map(|(seed, plan)| format!("{seed} {:?} {:?}", plan.shapes(), plan.features)).collect();
     assert!(missing.is_empty(), "the fixed seeds lack {missing:?}; choose from:\n{}", choices.join("\n"));

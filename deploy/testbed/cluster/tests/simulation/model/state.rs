@@ -24,8 +24,15 @@ pub struct Version {
 #[derive(Clone, Default)]
 pub struct Tree {
     pub files: BTreeMap<FileId, Version>,
-    /// Files whose last operation failed, with their state before and after it. `None` means absent.
-    pub uncertain: BTreeMap<FileId, [Option<Version>; 2]>,
+    /// Files whose last operation failed.
+    pub uncertain: BTreeMap<FileId, Uncertain>,
+}
+
+#[derive(Clone)]
+pub struct Uncertain {
+    /// Before and after the operation. `None` means absent.
+    pub states: [Option<Version>; 2],
+    pub is_atomic: bool,
 }
 
 #[derive(Clone)]
@@ -63,11 +70,13 @@ pub struct Backup {
 impl Tree {
     /// Whether the file may be in this state. A failed write may have stored any part of its data.
     pub fn allows(&self, file: FileId, found: Option<&Version>) -> bool {
-        let Some(states) = self.uncertain.get(&file) else { return self.files.get(&file) == found };
+        let Some(Uncertain { states, is_atomic }) = self.uncertain.get(&file) else {
+            return self.files.get(&file) == found;
+        };
         if states.iter().any(|state| state.as_ref() == found) {
             return true;
         }
-        let (Some(found), [before, Some(after)]) = (found, states) else { return false };
+        let (Some(found), [before, Some(after)], false) = (found, states, is_atomic) else { return false };
         let old = before.as_ref().map_or(&[][..], |before| &before.bytes);
         let is_written =
             |(at, byte): (usize, &u8)| byte == old.get(at).unwrap_or(&0) || Some(byte) == after.bytes.get(at);
@@ -122,7 +131,9 @@ pub fn content(key: u64, len: usize) -> Bytes {
 #[test]
 fn a_failed_write_may_be_partial_but_keeps_the_other_bytes() {
     let version = |text: &'static str| Some(Version { directory: 0, bytes: text.into() });
-    let tree = Tree { uncertain: [(1, [version("abc"), version("aXYZ")])].into(), ..Tree::default() };
+    let failed = |is_atomic| Uncertain { states: [version("abc"), version("aXYZ")], is_atomic };
+    let tree = Tree { uncertain: [(1, failed(false)), (3, failed(true))].into(), ..Tree::default() };
+    assert!(tree.allows(3, version("aXYZ").as_ref()) && !tree.allows(3, version("aXc").as_ref()));
     for (text, is_allowed) in [("abc", true), ("aXc", true), ("aXYZ", true), ("ab", false), ("\0XYZ", false)] {
         assert_eq!(tree.allows(1, version(text).as_ref()), is_allowed, "{text}");
     }

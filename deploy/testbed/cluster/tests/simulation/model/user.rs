@@ -1,16 +1,18 @@
 //! Operations on files. One runs at a time, on any of three clients, and changes the model when it is acknowledged.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use dfs_client::{Dfs, Error, ErrorKind, OpenMode, RenameMode};
+use dfs_client::{Dfs, Error, ErrorKind, OpenMode, RemoveOptions, RenameMode};
 use dfs_cluster::Dice;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
+use super::gateway::Draft;
 use super::plan::{Feature, Operation, Step};
 use super::state::{
-    Backup, DIRECTORIES, FileId, State, TRASH_RETENTION, Trashed, Version, content, file_of, folder, path,
+    Backup, DIRECTORIES, FileId, State, TRASH_RETENTION, Trashed, Uncertain, Version, content, file_of, folder, path,
 };
 use super::{ROOT, layout};
 use crate::bed::Bed;
@@ -19,6 +21,8 @@ use crate::bed::Bed;
 const STUCK: Duration = Duration::from_secs(600);
 /// Compaction ignores smaller gains than half of this.
 const LARGE_BYTES: u64 = 2 << 20;
+/// The position of the client that neither caches names nor writes behind.
+pub const GATEWAY: usize = 1;
 
 /// The errors that the current faults excuse.
 #[derive(Clone, Copy, PartialEq)]
@@ -33,11 +37,17 @@ pub struct User {
     /// Oldest first.
     pub backups: Vec<Backup>,
     pub excuse: Excuse,
+    /// Whether an operation has needed the current excuse.
+    pub has_failed: bool,
     /// Has one entry for each time that a feature took effect in this round.
     pub exercised: Vec<Feature>,
     pub admin: Dfs,
-    /// The first one performs the next operation.
     pub clients: Vec<Dfs>,
+    /// The position of the client that performs the next operation.
+    pub client: usize,
+    /// The directory in which the next operation works.
+    directory: usize,
+    pub draft: Option<Draft>,
     pub has_trash: bool,
     /// The number of the current operation, which also names what it creates.
     pub number: u64,
@@ -49,9 +59,13 @@ impl User {
             state: State::default(),
             backups: Vec::new(),
             excuse: Excuse::None,
+            has_failed: false,
             exercised: Vec::new(),
             admin: bed.observer.clone(),
             clients: Vec::new(),
+            client: 0,
+            directory: 1,
+            draft: None,
             has_trash,
             number: 0,
         };
@@ -63,13 +77,17 @@ impl User {
         Ok(user)
     }
 
-    /// Two mounts and a command. They share the machines of the bed's clients, and so their partitions.
+    /// Two mounts and a gateway. They share the machines of the bed's clients, and so their partitions.
     pub async fn connect(&mut self, bed: &Bed) -> Result<()> {
         self.admin = bed.observer.clone();
-        for id in 1..=3 {
-            self.clients.push(bed.client(id, id != 2, id != 2).await?);
+        for at in 0..3 {
+            self.clients.push(bed.client(at as u64 + 1, at != GATEWAY, at != GATEWAY).await?);
         }
         Ok(())
+    }
+
+    pub fn dfs(&self) -> &Dfs {
+        &self.clients[self.client]
     }
 
     pub async fn disconnect(&mut self) -> Result<()> {
@@ -92,7 +110,11 @@ impl User {
         info!("operation {}: {:?}", self.number, step.kind);
         // Consecutive operations of one client share chunks and earn delegations.
         if dice.one_in(4) {
-            dice.shuffle(&mut self.clients);
+            self.client = dice.throw() as usize % self.clients.len();
+        }
+        // A chunk is encoded only if the directories of all its files ask for that.
+        if dice.one_in(4) {
+            self.directory = dice.throw() as usize % DIRECTORIES;
         }
         let outcome = timeout(STUCK, Box::pin(self.dispatch(step.kind, &mut dice))).await;
         self.state.note_policies();
@@ -103,7 +125,7 @@ impl User {
     }
 
     async fn dispatch(&mut self, operation: Operation, dice: &mut Dice) -> Result<()> {
-        let directory = dice.between(0, DIRECTORIES as u64 - 1) as usize;
+        let (directory, anywhere) = (self.directory, dice.throw() as usize % DIRECTORIES);
         let len = if dice.one_in(4) { dice.between(60_000, 200_000) } else { dice.between(1, 20_000) };
         let file = self.pick_file(dice);
         let size = file.map_or(0, |file| self.state.tree.files[&file].bytes.len() as u64);
@@ -111,7 +133,7 @@ impl User {
             (Operation::Pause, _) => sleep(Duration::from_millis(dice.between(500, 6000))).await,
             (Operation::CreateLarge, _) => self.create(directory, LARGE_BYTES + len).await?,
             (Operation::ShrinkLarge, _) => self.shrink_large(dice).await?,
-            (Operation::Undelete, _) => self.undelete(directory).await?,
+            (Operation::Undelete, _) => self.undelete(anywhere).await?,
             (Operation::ProbeQuota, _) => self.probe_quota(directory, len).await?,
             (Operation::Replicate, _) => self.replicate(directory, dice).await?,
             (Operation::ClearPolicy, _) => self.set_policy(directory, Default::default()).await?,
@@ -120,21 +142,35 @@ impl User {
             (Operation::TakeSnapshot, _) => self.take_snapshot().await?,
             (Operation::RemoveSnapshot, _) => self.remove_snapshot(dice.throw() as usize).await?,
             (Operation::BackUp, _) => self.back_up().await?,
-            (Operation::RemoveBackup, _) => self.remove_backup(dice.throw() as usize).await?,
+            (Operation::RemoveBackup, _) => self.remove_backup(dice.one_in(4).into()).await?,
+            (Operation::CreateOnEachClient, _) => {
+                for client in 0..self.clients.len() {
+                    (self.client, self.number) = (client, self.number + 1);
+                    self.create(directory, len).await?;
+                }
+            }
+            (Operation::CreateInEachDirectory, _) => {
+                for directory in 0..DIRECTORIES {
+                    self.number += 1;
+                    self.create(directory, len).await?;
+                }
+            }
+            (Operation::Purge, _) => self.purge(dice).await?,
+            (Operation::BeginDraft, _) => self.begin_draft(directory, file, len).await?,
+            (Operation::Publish, _) => {
+                if self.draft.is_none() {
+                    self.begin_draft(directory, file, len).await?;
+                }
+                self.publish(directory, dice).await?;
+            }
             (Operation::Create, _) | (_, None) => self.create(directory, len).await?,
             (Operation::Overwrite, Some(file)) => self.write(file, Some(dice.between(0, size)), len).await?,
             (Operation::Append, Some(file)) => self.write(file, None, len).await?,
             (Operation::Truncate, Some(file)) => self.truncate(file, dice.between(0, size + size / 4)).await?,
-            (Operation::Move, Some(file)) => self.move_to(file, directory).await?,
-            (Operation::Remove, Some(first)) if dice.one_in(3) => {
-                // Files of the same age share chunks, so this frees whole chunks.
-                let files: Vec<FileId> = self.state.tree.files.range(first..).map(|(file, _)| *file).take(3).collect();
-                for file in files {
-                    self.remove(file).await?;
-                }
-            }
+            (Operation::Move, Some(file)) => self.move_to(file, anywhere).await?,
             (Operation::Remove, Some(file)) => self.remove(file).await?,
             (Operation::Read, Some(file)) => self.read(file).await?,
+            (Operation::ReadBatch, Some(file)) => self.read_batch(file).await?,
             (Operation::Clone, Some(file)) => {
                 let largest = self.state.tree.files.iter().max_by_key(|(_, version)| version.bytes.len());
                 let source = largest.filter(|_| dice.one_in(2)).map_or(file, |(largest, _)| *largest);
@@ -144,20 +180,24 @@ impl User {
         Ok(())
     }
 
-    /// Prefers recent files, so that several operations meet on one.
+    /// Prefers the recent files of the current directory, so that several operations meet on one.
     fn pick_file(&self, dice: &mut Dice) -> Option<FileId> {
-        let files = &self.state.tree.files;
-        let among = if dice.one_in(2) { files.len().min(3) } else { files.len() };
-        files.keys().rev().nth(dice.throw() as usize % among.max(1)).copied()
+        let all = self.state.tree.files.iter().rev();
+        let mut files: Vec<_> =
+            all.clone().filter(|(_, version)| version.directory == self.directory).take(3).collect();
+        if files.is_empty() || dice.one_in(3) {
+            files = all.collect();
+        }
+        (!files.is_empty()).then(|| *dice.pick(&files).0)
     }
 
-    fn current(&self, file: FileId) -> (String, Version) {
+    pub fn current(&self, file: FileId) -> (String, Version) {
         let version = self.state.tree.files[&file].clone();
         (path(version.directory, file), version)
     }
 
     /// Runs the calls that take a file to the state `after`, and returns whether they were acknowledged.
-    async fn change(
+    pub async fn change(
         &mut self,
         feature: Feature,
         file: FileId,
@@ -165,9 +205,13 @@ impl User {
         calls: impl AsyncFnOnce(&Dfs) -> Result<(), Error>,
     ) -> Result<bool> {
         info!("  file {file} becomes {:?}", after.as_ref().map(|new| (folder(new.directory), new.bytes.len())));
-        let (dfs, before) = (&self.clients[0], self.state.tree.files.remove(&file));
+        let (dfs, before) = (&self.clients[self.client], self.state.tree.files.remove(&file));
+        if let Some(draft) = &mut self.draft {
+            draft.note_change(file, before.as_ref(), after.as_ref());
+        }
         if let Err(error) = calls(dfs).await.and(dfs.sync_names().await) {
-            self.state.tree.uncertain.insert(file, [before, after]);
+            let is_atomic = feature == Feature::Publishing;
+            self.state.tree.uncertain.insert(file, Uncertain { states: [before, after], is_atomic });
             return self.tolerate(error).map(|()| false);
         }
         self.state.tree.files.extend(after.map(|after| (file, after)));
@@ -175,7 +219,8 @@ impl User {
         Ok(true)
     }
 
-    fn tolerate(&self, error: Error) -> Result<()> {
+    pub fn tolerate(&mut self, error: Error) -> Result<()> {
+        self.has_failed = true;
         info!("  failed: {error}");
         match (self.excuse, error.kind) {
             (Excuse::FullDisks, ErrorKind::NoSpace) => Ok(()),
@@ -263,6 +308,40 @@ impl User {
         Ok(())
     }
 
+    /// Deletes the files that one directory has in one chunk, bypassing the trash. That frees the chunk or changes the
+    /// form that it needs. It prefers a chunk on which other directories, chunks, snapshots and backups depend.
+    async fn purge(&mut self, dice: &mut Dice) -> Result<()> {
+        let layout = self.layout().await?;
+        let mut choices = Vec::new();
+        for (id, chunk) in &layout.0 {
+            let directories: BTreeSet<_> = chunk.uses.iter().filter_map(|used| used.directory).collect();
+            let mut in_snapshots = self.state.snapshots.values().flat_map(|snapshot| snapshot.chunks.values());
+            let ties = [
+                directories.len() > 1,
+                chunk.members().iter().any(|member| member.chunk != *id && layout.0.contains_key(&member.chunk)),
+                in_snapshots.any(|chunks| chunks.contains(id)),
+                self.backups.iter().any(|backup| backup.chunks.contains(id)),
+            ];
+            let weight = ties.iter().map(|is_tied| if *is_tied { 4 } else { 1 }).product();
+            choices.extend(directories.first().map_or(Vec::new(), |directory| vec![(chunk, *directory); weight]));
+        }
+        if choices.is_empty() {
+            return Ok(());
+        }
+        let (chunk, directory) = *dice.pick(&choices);
+        (self.client, self.directory) = (GATEWAY, directory);
+        for used in chunk.uses.iter().filter(|used| used.directory == Some(directory)) {
+            let calls = async |dfs: &Dfs| {
+                let (parent, name) = dfs.parent_and_name(&ROOT, path(directory, used.file)).await?;
+                dfs.remove_tree_with(&ROOT, parent, &name, RemoveOptions { skip_trash: true, wait: true }).await
+            };
+            if self.state.tree.files.contains_key(&used.file) {
+                self.change(Feature::Writes, used.file, None, calls).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn undelete(&mut self, directory: usize) -> Result<()> {
         let entries = self.retry(async || layout::files_below(&self.admin, "/.trash").await).await?;
         // The file must not expire while the rename waits for an outage to end.
@@ -276,9 +355,9 @@ impl User {
         self.change(Feature::Trash, file, Some(Version { directory, bytes }), calls).await.map(drop)
     }
 
-    pub async fn read(&self, file: FileId) -> Result<()> {
+    pub async fn read(&mut self, file: FileId) -> Result<()> {
         let (path, version) = self.current(file);
-        match self.clients[0].read_file(&ROOT, &path).await {
+        match self.dfs().read_file(&ROOT, &path).await {
             Ok(bytes) => ensure!(bytes == version.bytes, "check `contents`: {path} differs from the model"),
             Err(error) => self.tolerate(error).context(path)?,
         }

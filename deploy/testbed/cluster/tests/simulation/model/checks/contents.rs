@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::Dfs;
+use bytes::Bytes;
 use dfs_client::admin::Usage;
+use dfs_client::{Attr, Dfs, Error};
 use tokio::time::Instant;
 
 use crate::model::ROOT;
@@ -28,9 +29,10 @@ pub async fn compare(dfs: &Dfs, state: &State) -> Result<Tree> {
 async fn compare_tree(dfs: &Dfs, root: &str, tree: &Tree) -> Result<Tree> {
     let mut files = BTreeMap::new();
     for directory in 0..DIRECTORIES {
-        for path in files_below(dfs, &format!("{root}{}", folder(directory))).await?.into_keys() {
-            let file = file_of(&path).with_context(|| format!("no operation has created {path}"))?;
-            let bytes = dfs.read_file(&ROOT, &path).await.with_context(|| format!("read {path}"))?;
+        let found = files_below(dfs, &format!("{root}{}", folder(directory))).await?;
+        for (path, read) in found.keys().zip(read_all(dfs, found.values()).await) {
+            let file = file_of(path).with_context(|| format!("no operation has created {path}"))?;
+            let bytes = read.with_context(|| format!("read {path}"))?;
             ensure!(files.insert(file, Version { directory, bytes }).is_none(), "{path} has a second name");
         }
     }
@@ -43,6 +45,16 @@ async fn compare_tree(dfs: &Dfs, root: &str, tree: &Tree) -> Result<Tree> {
         );
     }
     Ok(Tree { files, ..Tree::default() })
+}
+
+/// Opens the files with one request, and reads each of them.
+pub async fn read_all(dfs: &Dfs, files: impl Iterator<Item = &Attr>) -> Vec<Result<Bytes, Error>> {
+    let (inodes, sizes): (Vec<_>, Vec<_>) = files.map(|attr| (attr.inode, attr.size_bytes as usize)).unzip();
+    let mut contents = Vec::new();
+    for (file, size) in dfs.open_all(&ROOT, &inodes).await.into_iter().zip(sizes) {
+        contents.push(async { file?.read(0, size + 1).await }.await);
+    }
+    contents
 }
 
 pub async fn compare_trash(dfs: &Dfs, state: &State) -> Result<()> {
