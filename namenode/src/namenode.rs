@@ -138,8 +138,10 @@ impl Namenode {
         if self.safe_mode_is_off.load(Ordering::Relaxed) {
             return false;
         }
+        // An empty namenode can still receive a restored state as a Raft snapshot.
+        let has_state = matches!(self.read(rows::config), Ok(Some(_)));
         let is_off = matches!(self.read(rows::safe_mode), Ok(None));
-        self.safe_mode_is_off.fetch_or(is_off, Ordering::Relaxed);
+        self.safe_mode_is_off.fetch_or(is_off && has_state, Ordering::Relaxed);
         !is_off
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::{Duty, DutyChange, ProblemKind};
-use dfs_client::{InodeId, NodeId};
+use dfs_client::{ErrorKind, InodeId, NodeId};
 use dfs_cluster::Dice;
 use tracing::info;
 
@@ -150,6 +150,13 @@ impl World {
         info!("  restoring {} without {:?}", backup.name, absent.map(|index| self.bed.nodes[index].id));
         self.bed.restore(&backup.file).await?;
         let admin = self.bed.observer.clone();
+        // This namenode started empty, and has the restored state from a Raft snapshot.
+        self.bed.hand_over(1).await?;
+        let refusal = admin.mkdir_all(&ROOT, "/refused", 0o755).await.err().map(|error| error.kind);
+        ensure!(
+            refusal == Some(ErrorKind::ReadOnly),
+            "check `backups`: a change in safe mode had the error {refusal:?}"
+        );
         let may_leave = async || {
             let state = admin.safe_mode().await?.context("the cluster is not in safe mode")?;
             ensure!(state.unreported.is_empty(), "{state:?}");
