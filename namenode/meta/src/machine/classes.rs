@@ -90,6 +90,14 @@ fn label(tx: &mut Tx<'_>, node: NodeId, labels: &[VolumeLabel]) -> Result<(), Fa
     Ok(())
 }
 
+/// Starts a review of every datanode that has labels.
+pub(crate) fn review_all(tx: &mut Tx<'_>) -> Result<(), Fault> {
+    for node in rows::labels(tx.view())?.into_keys() {
+        tx.put(ReviewRow::key(node), &ReviewRow { next: None })?;
+    }
+    Ok(())
+}
+
 fn review(tx: &mut Tx<'_>, node: NodeId) -> Result<(), Fault> {
     let Some(ReviewRow { next }) = tx.get(&ReviewRow::key(node))? else { return Ok(()) };
     let chunks = rows::node_chunks_from(tx.view(), node, next, BATCH_MAX + 1)?;

@@ -3,6 +3,7 @@
 use dfs_proto::{CapabilityKey, ChunkId, Epoch, InodeId, NodeId, SessionId, Timestamp};
 
 use crate::machine::chunk_keys::ChunkKeys;
+use crate::machine::classes;
 use crate::machine::domain::{self, Check};
 use crate::machine::ops::{compact, recover};
 use crate::machine::tx::{Failure, Tx};
@@ -75,6 +76,8 @@ fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failure> {
     for chunk in rows::compactions(tx.view())?.into_keys() {
         compact::end(tx, chunk)?;
     }
+    // The lost cluster may have moved replicas between the volumes of a datanode.
+    classes::review_all(tx)?;
     let fencing = tx.get(&FencingRow::key())?.unwrap_or_default().0;
     let [chunk, session, fencing] =
         [tx.totals.next_chunk.0, tx.totals.next_session.0, fencing].map(|counter| unused_from(counter, wanted));

@@ -8,7 +8,7 @@ use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{admin_state, chunks};
+use crate::machine::{admin_state, chunks, classes};
 use crate::state::rows::{self, ChunkRow, DutyRow};
 
 /// A copy on `node` was verified against `epoch` and `len`. It counts only if the chunk is still that.
@@ -39,6 +39,9 @@ pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node:
     }
     if !row.replicas.contains(&node) {
         chunks::add_replica(tx, chunk, row, node)?;
+    } else if crate::machine::rules::hold(tx.view(), 6)? {
+        // The copy has replaced a damaged replica, perhaps on another volume.
+        classes::make_pending(tx, chunk)?;
     }
     Ok(Reply::Done)
 }
