@@ -116,6 +116,7 @@ pub mod admin {
 pub mod internal {
     pub use dfs_meta::internal::AccessAcl;
 
+    pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
     pub use crate::engine::loss::MountInfo;

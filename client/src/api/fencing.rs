@@ -1,15 +1,27 @@
-//! Locks that protect work outside the cluster.
+//! Fencing: keeps a client that has lost a lock from continuing the work that the lock protected.
 
 use std::time::Duration;
 
 use dfs_proto::msg::meta::{LockClaim, Op, OpReply};
-use dfs_proto::{InodeId, SessionId};
+use dfs_proto::{Caller, InodeId, SessionId};
 
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
 
 /// How often `lock_at_risk` looks at the lease.
 const POLL: Duration = Duration::from_millis(50);
+
+/// Makes a change only while `session`, and therefore its locks, lasts. The methods of [`Dfs`] would continue in a new
+/// session. It is for clients without `write_behind`, and fails with `NoLocks` if the session has ended.
+pub async fn mutate_in_session(dfs: &Dfs, session: SessionId, caller: &Caller, op: Op) -> Result<()> {
+    let current = dfs.current(session)?;
+    let reply = dfs.client.mutate_in(&current, caller, op.clone(), dfs.client.deadline()).await;
+    let reply = reply.map_err(|failed| dfs.lock_error(session, failed.error))?;
+    if let (Op::UnlinkIf { parent, .. }, OpReply::Removed { inode }) = (op, reply) {
+        dfs.client.free_quota(parent, inode.as_ref()).await;
+    }
+    Ok(())
+}
 
 impl Dfs {
     /// Takes a lock like [`Dfs::lock`], and returns a fencing token: a number that is higher than every token that the

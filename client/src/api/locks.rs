@@ -212,7 +212,7 @@ impl Dfs {
         }
     }
 
-    fn lock_error(&self, session: SessionId, error: Error) -> Error {
+    pub(super) fn lock_error(&self, session: SessionId, error: Error) -> Error {
         if error.kind != ErrorKind::SessionExpired {
             return error;
         }

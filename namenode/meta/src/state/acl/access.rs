@@ -1,6 +1,6 @@
 //! Edits the permissions of an inode as one ACL, for the S3 gateway.
 
-use dfs_proto::{ErrorKind, WireError, XattrValue};
+use dfs_proto::{Caller, ErrorKind, WireError, XattrValue};
 
 use super::{Acl, Entry, Who};
 
@@ -23,6 +23,32 @@ impl AccessAcl {
     pub fn includes(&self, other: &AccessAcl) -> bool {
         let includes = |(own, other): (&Entry, &Entry)| own.who == other.who && other.rights & !own.rights == 0;
         self.0.entries.len() == other.0.entries.len() && self.0.entries.iter().zip(&other.0.entries).all(includes)
+    }
+
+    /// Whether the caller has `rights` to an inode with this owner and group. Root has all.
+    pub fn permits(&self, (uid, gid): (u32, u32), caller: &Caller, rights: u8) -> bool {
+        caller.uid == 0
+            || if caller.uid == uid {
+                self.0.of(Who::Owner) & rights == rights
+            } else {
+                self.0.permits(gid, caller, rights)
+            }
+    }
+
+    /// Whether every user has `rights`.
+    pub fn permits_all(&self, rights: u8) -> bool {
+        self.0.entries.iter().all(|entry| entry.rights & rights == rights)
+    }
+
+    /// The rights in the entry that names this user.
+    pub fn user(&self, uid: u32) -> Option<u8> {
+        self.0.entries.iter().find(|entry| entry.who == Who::User(uid)).map(|entry| entry.rights)
+    }
+
+    #[must_use]
+    pub fn without_user(mut self, uid: u32) -> AccessAcl {
+        self.0.entries.retain(|entry| entry.who != Who::User(uid));
+        self
     }
 
     /// Gives a user these rights. Although the mask grows, no other entry gains a right.
@@ -51,8 +77,6 @@ impl AccessAcl {
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::Caller;
-
     use super::*;
 
     #[test]
