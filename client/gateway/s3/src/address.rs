@@ -1,13 +1,16 @@
 //! Which bucket a request addresses: the one in its host name, or the first component of its path.
 
 use std::net::Ipv4Addr;
+use std::sync::Once;
 
+use http::Uri;
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
 use s3s::path::{ParseS3PathError, S3Path, check_bucket_name, parse_path_style};
+use tracing::warn;
 
 use crate::error::Result;
-use crate::query::header;
+use crate::query::{Query, header};
 use crate::store::Store;
 
 /// The most labels of an unknown host name that are tried as a bucket's name. Each costs a lookup.
@@ -58,14 +61,23 @@ impl Domains {
         let host = host_name(header(&head.headers, "host").unwrap_or_default());
         let path = match self.style(&host) {
             Style::Hosted(bucket) => format!("/{bucket}{}", head.uri.path()),
-            Style::Unknown if self.is_complete || begins_with_bucket(store, &host).await? => {
+            Style::Unknown
+                if self.is_complete || lacks_bucket(&head.uri) || begins_with_bucket(store, &host).await? =>
+            {
                 return Err(refuse!(
                     InvalidRequest,
                     "The gateway cannot tell whether the host name {host:?} names a bucket. Use its IP address, or \
                      start it with --s3-domain and its own name."
                 ));
             }
-            Style::Path | Style::Unknown => head.uri.path().to_owned(),
+            Style::Unknown => {
+                static WARNED: Once = Once::new();
+                WARNED.call_once(|| {
+                    warn!(?host, "assuming that this host name has no bucket in it; set --s3-domain to be sure")
+                });
+                head.uri.path().to_owned()
+            }
+            Style::Path => head.uri.path().to_owned(),
         };
         let decoded =
             percent_decode_str(&path).decode_utf8().map_err(|_| refuse!(InvalidURI, "The path is not UTF-8."))?;
@@ -81,6 +93,19 @@ impl Domains {
 /// A `Host` header in lower case, without its port and its final dot.
 pub fn host_name(host: &str) -> String {
     host.split(':').next().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase()
+}
+
+/// Whether the parameters belong to an operation that needs a longer path, so that the bucket must be in the host name.
+fn lacks_bucket(uri: &Uri) -> bool {
+    let (path, query) = (uri.path().trim_matches('/'), Query::of(uri));
+    let has = |names: &[&str]| names.iter().any(|name| query.get(name).is_some());
+    if path.is_empty() {
+        return has(&["delete", "encoding-type", "list-type", "location", "uploads", "versions"]);
+    }
+    // The AWS SDKs name some operations in `x-id`.
+    !path.contains('/')
+        && (has(&["partNumber", "uploadId", "versionId"])
+            || query.get("x-id").is_some_and(|name| name.ends_with("Object")))
 }
 
 async fn begins_with_bucket(store: &Store, host: &str) -> Result<bool> {

@@ -30,6 +30,9 @@ def test_an_unknown_host_name_that_may_name_a_bucket_is_refused(cluster, gateway
         return through.signed("PUT", f"/{own}/{host}", b"", {"host": host})[0]
 
     assert (put(gateway, f"{bucket}.files.test"), put(gateway, "unlisted.test")) == (400, 200)
+    for method, path in ("GET", "/?list-type=2"), ("DELETE", f"/{bucket}?x-id=DeleteObject"):
+        assert gateway.signed(method, path, b"", {"host": "misspelt.files.test"}) == (400, "InvalidRequest")
+    assert gateway.signed("GET", "/?x-id=ListBuckets", b"", {"host": "files.test"})[0] == 200
     with cluster.gateway(gateway.key, "--s3-domain", "files.test") as named:
         hosts = [f"{bucket}.files.test", "files.test", "missing.files.test", "other.test"]
         assert [put(named, host) for host in hosts] == [200, 200, 404, 400]
