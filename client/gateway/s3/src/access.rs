@@ -1,22 +1,23 @@
-//! Reading by a grant of a bucket's policy or of an S3 ACL.
+//! Access by a grant of a bucket's policy or of an S3 ACL.
 //!
-//! A granted request runs as [`GUEST`], so the namenode still checks every directory and file. A grant adds that user to
-//! the POSIX ACL of the bucket's directory, and changes no other permission.
+//! A granted read runs as [`GUEST`] and a granted write as the bucket's owner, so the namenode still checks every directory
+//! and file. A grant adds the guest to the POSIX ACL of the bucket's directory, and a denial adds its user without rights.
 
 pub mod policy;
 
 use std::sync::Arc;
 
-use dfs_client::{Attr, Caller, File};
+use dfs_client::{Attr, Caller};
 use http::HeaderMap;
 use serde::{Deserialize, Serialize};
 
-use self::policy::Action;
-use crate::error::{Error, Result};
+use self::policy::{Action, Policy};
+use crate::error::{Error, Result, is_gone};
+use crate::object_key::ObjectKey;
 use crate::query::header;
-use crate::record::Object;
 use crate::settings::{Kind, Settings, require_owner};
-use crate::store::Store;
+use crate::store::object::Found;
+use crate::store::{Store, Target};
 
 /// Stored in ACLs. It is not that of `nobody`, which other protocols use for unknown users.
 const GUEST_ID: u32 = 4_294_967_290;
@@ -61,13 +62,19 @@ impl Audience {
 
 impl Settings {
     fn grants(&self, caller: &Caller, action: Action<'_>) -> bool {
-        self.policy.allows(caller.uid, action, self.block.restrict_public_buckets != Some(true))
-            || (!matches!(action, Action::Get(_)) && self.acl_grants(caller, self.acl))
+        (self.policy.allows(caller.uid, action, self.block.restrict_public_buckets != Some(true))
+            && !self.denies(caller))
+            || (matches!(action, Action::List(_) | Action::ListVersions(_) | Action::Locate)
+                && self.acl_grants(caller, self.acl))
     }
 
     fn acl_grants(&self, caller: &Caller, acl: Audience) -> bool {
         let needed = if is_guest(caller) { Audience::PublicRead } else { Audience::AuthenticatedRead };
-        acl >= needed && self.block.ignore_public_acls != Some(true)
+        acl >= needed && self.block.ignore_public_acls != Some(true) && !self.denies(caller)
+    }
+
+    fn denies(&self, caller: &Caller) -> bool {
+        self.policy.denied_users().contains(&caller.uid)
     }
 
     fn require_acls_unblocked(&self) -> Result {
@@ -84,6 +91,10 @@ fn denied() -> Error {
 
 fn is_denied<T>(result: &Result<T>) -> bool {
     result.as_ref().is_err_and(|error| error.code() == "AccessDenied")
+}
+
+fn is_missing(error: &Error) -> bool {
+    ["MethodNotAllowed", "NoSuchKey", "NoSuchVersion"].contains(&error.code())
 }
 
 impl Store {
@@ -104,15 +115,65 @@ impl Store {
         if self.existing_settings(bucket).await?.grants(caller, action) { read(&GUEST).await } else { Err(denied()) }
     }
 
-    /// [`Store::read`] by the caller's own permissions, the bucket's policy or the object's ACL.
-    pub async fn read_granted(
+    /// Runs `write` as the caller, or else as the bucket's owner if the policy grants `action` on `key` to the caller.
+    pub async fn as_writer<T, F: Future<Output = Result<T>>>(
         &self,
         caller: &Caller,
-        bucket: &str,
-        key: &str,
-        open: bool,
-    ) -> Result<(Object, Option<File>)> {
-        let result = self.as_reader(caller, bucket, Action::Get(key), |user| self.read(user, bucket, key, open)).await;
+        (bucket, key): (&str, &ObjectKey),
+        action: Action<'_>,
+        write: impl Fn(Caller) -> F,
+    ) -> Result<T> {
+        let result = write(caller.clone()).await;
+        if !is_denied(&result) || !self.existing_settings(bucket).await?.grants(caller, action) {
+            return result;
+        }
+        // The owner may be root, so the grant must end at private files and at those of other users.
+        let place = self.locate(&GUEST, bucket, &key.names).await?;
+        let Attr { uid, gid, .. } = place.attrs[0];
+        if place.attrs.iter().any(|attr| attr.uid != uid) {
+            return Err(refuse!(AccessDenied, "A grant to write covers only the files of the bucket's owner."));
+        }
+        match self.dfs.access(&GUEST, place.last().inode, 4).await {
+            Err(error) if !is_gone(&error) => Err(error.into()),
+            _ => write(Caller { uid, gid, groups: Vec::new() }).await,
+        }
+    }
+
+    /// Stores or removes a bucket's policy, and brings the POSIX ACL of its directory in line.
+    pub async fn set_policy(&self, caller: &Caller, bucket: &str, json: Option<Vec<u8>>) -> Result {
+        let directory = self.own_bucket(caller, bucket).await?;
+        let policy = json.as_ref().map(|json| Policy::parse(bucket, json)).transpose()?.unwrap_or_default();
+        let (settings, acl) = (self.read_settings(bucket, &directory).await?, self.access_acl(&directory).await?);
+        if policy.is_public() && settings.block.block_public_policy == Some(true) {
+            return Err(refuse!(AccessDenied, "The bucket blocks public policies."));
+        }
+        let mut edited = acl.clone();
+        for uid in settings.policy.denied_users().into_iter().filter(|uid| acl.user(*uid) == Some(0)) {
+            edited = edited.without_user(uid);
+        }
+        let denied = policy.denied_users();
+        // Removing the policy could not bring the user's entry back.
+        if let Some(uid) =
+            denied.iter().find(|uid| [0, directory.uid, GUEST_ID].contains(uid) || edited.user(**uid).is_some())
+        {
+            return Err(refuse!(
+                NotImplemented,
+                "A policy cannot deny user {uid}, who is root, owns the bucket or has an entry in its POSIX ACL."
+            ));
+        }
+        if json.is_some() {
+            edited = denied.into_iter().fold(edited.with_user(GUEST_ID, 5), |acl, uid| acl.with_user(uid, 0));
+        }
+        // In this order, so that a policy which `chmod` has suspended does not come back in between.
+        self.set_setting(bucket, directory.inode, Kind::Policy, json).await?;
+        if edited == acl { Ok(()) } else { self.edit_acl(caller, &directory, |_| edited).await }
+    }
+
+    /// [`Store::read`] by the caller's own permissions, the bucket's policy or the object's ACL.
+    pub async fn read_granted(&self, caller: &Caller, target: Target<'_>, open: bool) -> Result<Found> {
+        let Target { bucket, key, version } = target;
+        let action = if version.is_some() { Action::GetVersion(key) } else { Action::Get(key) };
+        let result = self.as_reader(caller, bucket, action, |user| self.read(user, target, open)).await;
         if !is_denied(&result) {
             return result;
         }
@@ -120,13 +181,13 @@ impl Store {
         if !settings.has_object_acls {
             return result;
         }
-        let found = match self.read(&GUEST, bucket, key, open).await {
+        let found = match self.read(&GUEST, target, open).await {
             // Only a caller who may list the bucket learns which keys exist.
-            Err(error) if error.code() == "NoSuchKey" && !settings.grants(caller, Action::List(key)) => return result,
+            Err(error) if is_missing(&error) && !settings.grants(caller, Action::List(key)) => return result,
             Err(error) if error.code() == "AccessDenied" => return result,
             found => found?,
         };
-        let acl = Audience::of_stored(self.setting(&found.0.attr, Kind::Acl).await?);
+        let acl = Audience::of_stored(self.setting(&found.object.attr, Kind::Acl).await?);
         if settings.acl_grants(caller, acl) { Ok(found) } else { result }
     }
 
@@ -135,7 +196,7 @@ impl Store {
     }
 
     /// Lets the guest list and search a bucket's directory.
-    pub async fn admit_guest(&self, caller: &Caller, directory: &Attr) -> Result {
+    async fn admit_guest(&self, caller: &Caller, directory: &Attr) -> Result {
         self.edit_acl(caller, directory, |acl| acl.with_user(GUEST_ID, 5)).await
     }
 

@@ -32,8 +32,15 @@ const BODY_MEMORY_DEADLINE: Duration = Duration::from_secs(20);
 pub const UPLOAD_MEMORY_BYTES: u64 = 3 * transfer::BLOCK_BYTES as u64;
 
 /// The operations that check a bucket's grants, and so can serve a request without a signature.
-const ANONYMOUS: [&str; 6] =
-    ["GetBucketLocation", "GetObject", "HeadBucket", "HeadObject", "ListObjects", "ListObjectsV2"];
+const ANONYMOUS: [&str; 7] = [
+    "GetBucketLocation",
+    "GetObject",
+    "HeadBucket",
+    "HeadObject",
+    "ListObjectVersions",
+    "ListObjects",
+    "ListObjectsV2",
+];
 
 pub fn unsigned() -> Error {
     refuse!(AccessDenied, "The request is not signed.")

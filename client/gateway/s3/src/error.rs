@@ -72,7 +72,7 @@ impl From<dfs_client::Error> for Error {
             ErrorKind::NameTooLong => refuse!(KeyTooLongError, "{error}"),
             ErrorKind::FileTooLarge => refuse!(EntityTooLarge, "{error}"),
             ErrorKind::Stale => Error::contended(),
-            ErrorKind::TooManyOpen => refuse!(SlowDown, "{error}"),
+            ErrorKind::TooManyOpen | ErrorKind::NoLocks => refuse!(SlowDown, "{error}"),
             ErrorKind::NoSpace => Error::custom(StatusCode::INSUFFICIENT_STORAGE, "InsufficientStorage", error.message),
             ErrorKind::QuotaExceeded => Error::custom(StatusCode::FORBIDDEN, "QuotaExceeded", error.message),
             ErrorKind::NotLeader

@@ -72,7 +72,11 @@ impl Form {
         let body = Incoming::of_form(frames.boxed(), &headers, sizes)?;
         let (object, _) = put::upload(store, &caller, (bucket, key), &headers, metadata, body).await?;
         let location = format!("{}/{}", path.trim_end_matches('/'), encode(key));
-        Ok(success(&fields, (bucket, key), &format!("\"{}\"", object.record.etag), location))
+        let mut response = success(&fields, (bucket, key), &format!("\"{}\"", object.record.etag), location);
+        if let Some(id) = object.new_version_header() {
+            set(response.headers_mut(), "x-amz-version-id", id);
+        }
+        Ok(response)
     }
 }
 

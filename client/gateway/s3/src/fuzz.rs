@@ -19,6 +19,7 @@ use crate::form::reader::{Fields, Reader};
 use crate::object_key::ObjectKey;
 use crate::query::Query;
 use crate::record::Metadata;
+use crate::versions::id::VersionId;
 use crate::{conditions, cors, form, lifecycle, tags, xml};
 
 /// Gives the input to each of the gateway's own parsers: as a document, a form, a chunked body, a key, a host name, and
@@ -41,6 +42,10 @@ pub fn request(input: &[u8]) {
         let names: Vec<_> = key.names.iter().map(|name| name.as_bytes()).collect();
         assert!(!names.contains(&&b".."[..]));
         assert_eq!(names.join(&b'/'), text.strip_suffix('/').unwrap_or(&text).as_bytes());
+    }
+
+    if let Ok(Some(id)) = VersionId::of_request(Some(&text)) {
+        assert_eq!(id.to_string(), text, "a version must have only one ID");
     }
 
     if let Style::Hosted(bucket) = Domains::new(&[]).style(&host_name(&text)) {
@@ -105,7 +110,7 @@ fn read_form(input: &[u8], frame_len: usize) -> Option<(Fields, Vec<u8>)> {
 
 #[test]
 fn damaged_requests_do_not_break_the_parsers() {
-    let samples: [&[u8]; 9] = [
+    let samples: [&[u8]; 10] = [
         b"--b\r\nContent-Disposition: form-data; name=\"Key\"\r\n\r\nk\r\n\
           --b\r\nContent-Disposition: form-data; name=file; filename=\"a;b\"\r\n\r\n1\r\n--a\r\n\r\n--b--\r\n",
         br#"{"Statement":{"Effect":"Allow","Principal":{"AWS":["7"]},"Action":"s3:ListBucket",
@@ -115,6 +120,7 @@ fn damaged_requests_do_not_break_the_parsers() {
           <Expiration><Date>2030-01-01T00:00:00Z</Date></Expiration></Rule></LifecycleConfiguration>",
         b"<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod>\
           <AllowedOrigin>http://*a</AllowedOrigin></CORSRule></CORSConfiguration>",
+        b"00000000000000020000000000000009",
         b"bucket.localhost:9000",
         b"3;chunk-signature=a\r\nabc\r\n0\r\nx:y\r\n\r\n",
         b"a/../b//c/",

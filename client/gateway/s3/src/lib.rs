@@ -18,6 +18,8 @@ mod cors;
 mod form;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+#[doc(hidden)]
+pub mod internal;
 pub mod keys;
 mod lifecycle;
 mod metrics;
@@ -32,17 +34,7 @@ mod store;
 mod tags;
 mod transfer;
 mod uploads;
+mod versions;
 mod xml;
 
 pub use server::{Config, Server, Tls};
-
-/// For the other crates of dfs. Not a stable interface.
-#[doc(hidden)]
-pub mod internal {
-    use crate::{Config, Server};
-
-    /// [`Server::bind`] for a gateway that has these host names.
-    pub async fn bind(dfs: dfs_client::Dfs, config: Config, domains: &[String]) -> std::io::Result<Server> {
-        Server::bind_domains(dfs, config, domains).await
-    }
-}

@@ -1,6 +1,7 @@
 //! Applies the lifecycle rules of all buckets. Every gateway does this: a removal is conditional, so they need not agree.
 
 pub mod rules;
+mod selection;
 
 use std::time::Duration;
 
@@ -11,11 +12,12 @@ use s3s::dto::BucketLifecycleConfiguration;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
 
-use self::rules::Rule;
+use self::selection::Selection;
 use crate::error::{Error, Result};
 use crate::record::Object;
 use crate::settings::{Kind, require_owner};
-use crate::store::Store;
+use crate::store::removal::Rank;
+use crate::store::{Store, Target};
 use crate::uploads::{Description, name_prefix};
 use crate::xml;
 
@@ -29,15 +31,28 @@ const REMOVALS_AT_ONCE: usize = 8;
 
 /// The attribute of a bucket.
 #[derive(Serialize, Deserialize)]
-pub struct Stored {
+struct Stored {
     /// The user who set the rules. Objects are removed with that user's permissions.
-    pub caller: Caller,
+    caller: Caller,
     /// The bucket's inode. The rules do not act on a copy of the bucket, which may be a backup.
-    pub inode: u64,
-    pub xml: String,
+    inode: u64,
+    xml: String,
 }
 
 impl Store {
+    pub async fn set_lifecycle(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        configuration: &BucketLifecycleConfiguration,
+    ) -> Result {
+        let xml = String::from_utf8_lossy(&xml::encode(configuration)?).into_owned();
+        let inode = self.own_bucket(caller, bucket).await?.inode;
+        let json = serde_json::to_vec(&Stored { caller: caller.clone(), inode: inode.0, xml });
+        self.set_setting(bucket, inode, Kind::Lifecycle, Some(json.map_err(|error| refuse!(InternalError, "{error}"))?))
+            .await
+    }
+
     /// The configuration that is in force, and its user. Rules lapse when that user no longer owns the bucket.
     pub async fn lifecycle(&self, bucket: &Attr) -> Result<Option<(Caller, BucketLifecycleConfiguration)>> {
         let stored =
@@ -61,7 +76,7 @@ async fn sweep(store: &Store) -> Result {
     let mut buckets = store.entries(&root, store.find_root(&root).await?, "", "");
     while let Some((bucket, attr)) = buckets.next_bucket().await? {
         if attr.xattrs.contains(XattrKinds::OTHER)
-            && let Err(Error(error)) = sweep_bucket(store, &bucket, &attr).await
+            && let Err(Error(error)) = sweep_bucket(store, &bucket, &attr, jiff::Timestamp::now().as_second()).await
         {
             warn!(bucket, %error, "cannot apply the lifecycle rules of a bucket");
         }
@@ -69,10 +84,10 @@ async fn sweep(store: &Store) -> Result {
     Ok(())
 }
 
-async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr) -> Result {
+pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) -> Result {
     let lifecycle = store.lifecycle(attr).await?;
     let Some((caller, configuration)) = &lifecycle else { return Ok(()) };
-    let (rules, now_s) = (&rules::parse(&configuration.rules)?, jiff::Timestamp::now().as_second());
+    let rules = &rules::parse(&configuration.rules)?;
     let is_abandoned = |entry: &NamedEntry| {
         Description::read(entry).is_some_and(|upload| {
             rules.iter().any(|rule| rule.expires_upload(&upload.key, entry.attr.crtime.secs, now_s))
@@ -81,19 +96,19 @@ async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr) -> Result {
     let uploads = store.purge_uploads(&name_prefix(attr.inode), is_abandoned).await?;
     let (mut objects, mut not_removed) = (0, 0);
     'prefixes: for prefix in rules::prefixes(rules) {
-        let mut next = Some(String::new());
-        while let Some(marker) = next {
+        let (mut next, mut selection) = (Some((String::new(), None)), Selection::new(rules, now_s));
+        while let Some((marker, after)) = next {
             // As root, so that one unreadable directory does not stop the pass.
             let range = KeyRange { prefix: prefix.clone(), delimiter: String::new(), marker };
-            let mut page = store.list(&Caller::ROOT, bucket, &range, PAGE).await?;
+            let page = store.list_versions(&Caller::ROOT, bucket, (&range, after), PAGE).await?;
             // The owner may have withdrawn the rules during a long pass.
             if store.lifecycle(store.locate(&Caller::ROOT, bucket, &[]).await?.last()).await? != lifecycle {
                 break 'prefixes;
             }
             next = page.next;
-            page.items.retain(|(key, object)| object.as_ref().is_some_and(|object| is_due(rules, key, object, now_s)));
-            let removals = futures::stream::iter(page.items).map(|(key, _)| async move {
-                store.remove(caller, bucket, &key, Some(|object: &Object| is_due(rules, &key, object, now_s))).await
+            let removals = futures::stream::iter(selection.of_page(page.items)).map(|expired| async move {
+                let check = |object: &Object, rank: Rank| expired.still_holds(object, rank);
+                store.remove(caller, Target { bucket, key: &expired.key, version: expired.version }, Some(&check)).await
             });
             for removed in removals.buffer_unordered(REMOVALS_AT_ONCE).collect::<Vec<_>>().await {
                 *(if removed.is_ok() { &mut objects } else { &mut not_removed }) += 1;
@@ -104,10 +119,4 @@ async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr) -> Result {
         info!(bucket, objects, not_removed, uploads, "applied the lifecycle rules of a bucket");
     }
     Ok(())
-}
-
-fn is_due(rules: &[Rule], key: &str, object: &Object, now_s: i64) -> bool {
-    // A file that was just copied in with its old modification time is still new.
-    let written_s = object.attr.mtime.max(object.attr.crtime).secs;
-    rules.iter().any(|rule| rule.expires_object(key, object.size(), &object.record.tags, written_s, now_s))
 }

@@ -7,6 +7,7 @@ use crate::error::Result;
 
 #[derive(Clone, Debug)]
 pub struct ObjectKey {
+    pub text: String,
     /// The components; never empty.
     pub names: Vec<Name>,
     /// The key ends in a slash.
@@ -28,7 +29,7 @@ impl ObjectKey {
             })
         };
         let names = path.unwrap_or(key).split('/').map(name).collect::<Result<_>>()?;
-        Ok(ObjectKey { names, is_directory: path.is_some() })
+        Ok(ObjectKey { text: key.to_owned(), names, is_directory: path.is_some() })
     }
 
     pub fn parents(&self) -> &[Name] {

@@ -19,6 +19,13 @@ macro_rules! with_checksum {
     }};
 }
 
+/// The object or version that an operation's input names.
+macro_rules! target {
+    ($input:expr) => {
+        $crate::store::Target::new(&$input.bucket, &$input.key, $input.version_id.as_deref())
+    };
+}
+
 mod acl;
 mod bucket;
 mod complete;
@@ -83,12 +90,14 @@ operations! {
     configuration::get_bucket_policy(GetBucketPolicyInput) -> GetBucketPolicyOutput;
     configuration::get_bucket_policy_status(GetBucketPolicyStatusInput) -> GetBucketPolicyStatusOutput;
     configuration::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput;
+    configuration::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
     configuration::get_public_access_block(GetPublicAccessBlockInput) -> GetPublicAccessBlockOutput;
     configuration::put_bucket_cors(PutBucketCorsInput) -> PutBucketCorsOutput;
     configuration::put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput)
         -> PutBucketLifecycleConfigurationOutput;
     configuration::put_bucket_policy(PutBucketPolicyInput) -> PutBucketPolicyOutput;
     configuration::put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput;
+    configuration::put_bucket_versioning(PutBucketVersioningInput) -> PutBucketVersioningOutput;
     configuration::put_public_access_block(PutPublicAccessBlockInput) -> PutPublicAccessBlockOutput;
     copy::copy_object(CopyObjectInput) -> CopyObjectOutput;
     copy::upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput;
@@ -122,7 +131,6 @@ operations! {
     unconfigured::get_bucket_ownership_controls(GetBucketOwnershipControlsInput) -> GetBucketOwnershipControlsOutput;
     unconfigured::get_bucket_replication(GetBucketReplicationInput) -> GetBucketReplicationOutput;
     unconfigured::get_bucket_request_payment(GetBucketRequestPaymentInput) -> GetBucketRequestPaymentOutput;
-    unconfigured::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
     unconfigured::get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput;
     unconfigured::get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput;
     unconfigured::get_object_lock_configuration(GetObjectLockConfigurationInput) -> GetObjectLockConfigurationOutput;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::{Duration, SystemTime};
 
-use dfs_client::{Attr, FileKind, XattrName, XattrValue};
+use dfs_client::{Attr, ErrorKind, FileKind, XattrName, XattrValue};
 use http::HeaderMap;
 use s3s::dto::{ETag, Owner, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use crate::access::Audience;
 use crate::checksum::Checksum;
 use crate::error::Result;
 use crate::tags::{self, Tags};
+use crate::versions::id::VersionId;
 
 pub static XATTR: LazyLock<XattrName> = LazyLock::new(|| XattrName::new("user.dfs.s3").expect("the name is valid"));
 
@@ -66,6 +67,8 @@ pub struct Record {
     pub stamp: Option<(u64, i64, u32)>,
     pub etag: String,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub version_id: Option<VersionId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub checksum: Option<Checksum>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: Headers,
@@ -83,7 +86,7 @@ pub struct Record {
 }
 
 /// The inode number that a file also has in every snapshot.
-fn own_number(attr: &Attr) -> u64 {
+pub fn own_number(attr: &Attr) -> u64 {
     attr.inode.snapshot().map_or(attr.inode, |(_, own)| own).0
 }
 
@@ -91,15 +94,22 @@ fn stamp(attr: &Attr) -> (u64, i64, u32) {
     (attr.size_bytes, attr.mtime.secs, attr.mtime.nanos)
 }
 
+pub fn encode(value: &impl Serialize) -> dfs_client::Result<XattrValue> {
+    let json =
+        serde_json::to_vec(value).map_err(|error| dfs_client::Error::new(ErrorKind::Internal, error.to_string()))?;
+    Ok(XattrValue::new(json)?)
+}
+
 pub fn to_xattr(value: &impl Serialize) -> Result<XattrValue> {
-    let json = serde_json::to_vec(value).map_err(|error| refuse!(InternalError, "{error}"))?;
-    XattrValue::new(json).map_err(|_| refuse!(MetadataTooLarge, "The object's headers are too large."))
+    encode(value).map_err(|_| refuse!(MetadataTooLarge, "The object's headers are too large."))
 }
 
 impl Record {
     /// The stored record, if it describes the file as it is now.
     pub fn read(attr: &Attr, xattr: Option<&XattrValue>) -> Option<Record> {
-        let record: Record = serde_json::from_slice(xattr?.as_bytes()).ok()?;
+        let mut record: Record = serde_json::from_slice(xattr?.as_bytes()).ok()?;
+        // A copy is another version.
+        record.version_id = record.version_id.filter(|_| record.inode == own_number(attr));
         let is_current = match record.inode == own_number(attr) {
             true => record.version == attr.version,
             false => record.stamp == Some(stamp(attr)),
@@ -174,6 +184,20 @@ impl Object {
 
     pub fn etag(&self) -> ETag {
         ETag::Strong(self.record.etag.clone())
+    }
+
+    pub fn version_id(&self) -> VersionId {
+        self.record.version_id.unwrap_or(VersionId::Null)
+    }
+
+    /// For the response to a read. A bucket without versioning names no version.
+    pub fn version_header(&self) -> Option<String> {
+        self.record.version_id.map(String::from)
+    }
+
+    /// For the response to an upload, which does not name the version `null`.
+    pub fn new_version_header(&self) -> Option<String> {
+        self.version_header().filter(|_| self.version_id() != VersionId::Null)
     }
 
     pub fn modified(&self) -> Timestamp {

@@ -23,6 +23,9 @@ pub enum Kind {
     Policy,
     PublicAccessBlock,
     Tags,
+    /// Only the files of a history have this one.
+    Version,
+    Versioning,
 }
 
 impl Kind {
@@ -35,6 +38,8 @@ impl Kind {
             Kind::Policy => "policy",
             Kind::PublicAccessBlock => "public-access-block",
             Kind::Tags => "tags",
+            Kind::Version => "version",
+            Kind::Versioning => "versioning",
         };
         XattrName::new(format!("trusted.dfs.s3.{name}")).expect("the name is valid")
     }

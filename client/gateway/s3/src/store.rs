@@ -1,20 +1,22 @@
 //! Buckets and objects as directories and files. No path follows a symlink.
 
 pub mod listing;
+pub mod object;
 pub mod permissions;
-mod removal;
+pub mod removal;
 
 use std::sync::Arc;
 
 use dfs_client::{
-    Attr, Caller, Condition, Dfs, ErrorKind, File, FileKind, InodeId, MakeOptions, Name, NewFile, NewNode, OpenMode,
-    XattrMode, XattrValue,
+    Attr, Caller, Condition, Dfs, ErrorKind, File, FileKind, InodeId, MakeOptions, Name, NewFile, NewNode, XattrMode,
+    XattrValue,
 };
 use http::HeaderMap;
 use tokio_util::task::TaskTracker;
 
 use self::permissions::Inheritance;
 use crate::access::Audience;
+use crate::access::policy::Action;
 use crate::conditions;
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
@@ -22,9 +24,11 @@ use crate::recent::Recent;
 use crate::record::{IMPLICIT, KEPT, Metadata, Object, Record, XATTR, to_xattr};
 use crate::settings::Settings;
 use crate::uploads::quota::{Amount, Growth};
+use crate::versions::Unversioned;
+use crate::versions::id::VersionId;
 
 /// How often a request starts again because another one has replaced its file or pruned its directory.
-const TRIES: usize = 16;
+pub const TRIES: usize = 16;
 /// It does not apply below a default ACL.
 pub const UMASK: u16 = 0o022;
 
@@ -40,10 +44,28 @@ pub struct Store {
     pub settings: Arc<Recent<Option<Arc<Settings>>>>,
     /// The multipart uploads under each quota.
     pub unfinished: Arc<Recent<Amount>>,
+    pub unversioned: Arc<Unversioned>,
+}
+
+/// An object, or one of its versions.
+#[derive(Clone, Copy)]
+pub struct Target<'a> {
+    pub bucket: &'a str,
+    pub key: &'a str,
+    pub version: Option<VersionId>,
+}
+
+impl<'a> Target<'a> {
+    pub fn new(bucket: &'a str, key: &'a str, version: Option<&str>) -> Result<Target<'a>> {
+        Ok(Target { bucket, key, version: VersionId::of_request(version)? })
+    }
 }
 
 /// How far a path exists in a bucket.
+#[derive(Clone)]
 pub struct Place {
+    /// The directory that holds the buckets.
+    pub root: Attr,
     /// The bucket, then each component that was found.
     pub attrs: Vec<Attr>,
     pub complete: bool,
@@ -85,6 +107,8 @@ pub struct Draft {
     pub file: File,
     /// It takes the place of a multipart upload that the quotas have already counted.
     pub is_reserved: bool,
+    /// The caller, or the bucket's owner if a policy allows the write.
+    writer: Caller,
     metadata: Metadata,
     bucket: String,
     key: ObjectKey,
@@ -104,17 +128,17 @@ impl Store {
             tasks: TaskTracker::new(),
             settings: Arc::default(),
             unfinished: Arc::default(),
+            unversioned: Arc::default(),
         }
     }
 
     pub async fn locate(&self, caller: &Caller, bucket: &str, names: &[Name]) -> Result<Place> {
         let path = [&self.root[..], &[bucket_name(bucket)?], names].concat();
         let found = self.dfs.resolve_from(caller, InodeId::ROOT, &path, Some(&XATTR)).await?;
-        let attrs: Vec<_> = found.attrs.into_iter().skip(self.root.len() + 1).collect();
-        if attrs.first().is_none_or(|bucket| bucket.kind != FileKind::Directory) {
-            return Err(Error::no_such_bucket());
-        }
-        Ok(Place { attrs, complete: found.complete, xattr: found.xattr })
+        let mut attrs = found.attrs.into_iter().skip(self.root.len());
+        let (root, attrs) = (attrs.next(), attrs.collect::<Vec<_>>());
+        let root = root.filter(|_| attrs.first().is_some_and(|bucket| bucket.kind == FileKind::Directory));
+        Ok(Place { root: root.ok_or_else(Error::no_such_bucket)?, attrs, complete: found.complete, xattr: found.xattr })
     }
 
     /// The directory that holds the buckets, if it exists.
@@ -162,31 +186,6 @@ impl Store {
         Ok(self.dfs.list_by_name(caller, directory, b"", b"", 1, None).await?.entries.is_empty())
     }
 
-    /// Finds an object that the caller may read. With `open`, it also opens the object if that is a file.
-    pub async fn read(&self, caller: &Caller, bucket: &str, key: &str, open: bool) -> Result<(Object, Option<File>)> {
-        let key = ObjectKey::parse(key)?;
-        for _ in 0..TRIES {
-            let place = self.locate(caller, bucket, &key.names).await?;
-            let opened = async {
-                let Some(object) = self.object_at(caller, &place, &key).await? else { return Ok(None) };
-                if open && !key.is_directory {
-                    let file = self.dfs.open(caller, object.attr.inode, OpenMode::READ).await?;
-                    return Ok(Some((Object::new(file.attr(), place.xattr.as_ref()), Some(file))));
-                }
-                // The leader returns the record only to a caller who may read the file.
-                if place.xattr.is_none() {
-                    self.dfs.access(caller, object.attr.inode, 4).await?;
-                }
-                Ok::<_, dfs_client::Error>(Some((object, None)))
-            };
-            match opened.await {
-                Err(error) if is_gone(&error) => {}
-                opened => return opened?.ok_or_else(Error::no_such_key),
-            }
-        }
-        Err(Error::contended())
-    }
-
     /// Starts to write a file, after checking the permissions and the preconditions in `headers`. The file does not get
     /// the permission bits `withheld`.
     pub async fn draft(
@@ -198,33 +197,42 @@ impl Store {
         metadata: Metadata,
         withheld: u16,
     ) -> Result<Draft> {
-        for _ in 0..TRIES {
-            let place = self.locate(caller, bucket, &key.names).await?;
-            let directory = place.directory_for_file()?;
-            let condition = conditions::of_write(headers, place.file().as_ref())?;
-            let new = NewFile { mode: 0o666 & !withheld, umask: UMASK, ..NewFile::default() };
-            let file = match self.dfs.create_nameless(caller, directory, new).await {
-                Err(error) if is_gone(&error) => continue,
-                file => file?,
-            };
-            if metadata.acl != Audience::Private {
-                Box::pin(self.set_object_acl(caller, bucket, &file.attr(), metadata.acl)).await?;
+        let names = &key.names;
+        let create = |writer: Caller| async move {
+            for _ in 0..TRIES {
+                let place = self.locate(&writer, bucket, names).await?;
+                let directory = place.directory_for_file()?;
+                let condition = conditions::of_write(headers, place.file().as_ref())?;
+                let new = NewFile { mode: 0o666 & !withheld, umask: UMASK, ..NewFile::default() };
+                match self.dfs.create_nameless(&writer, directory, new).await {
+                    Err(error) if is_gone(&error) => {}
+                    file => return Ok((file?, writer, condition)),
+                }
             }
-            return Ok(Draft { file, is_reserved: false, metadata, bucket: bucket.to_owned(), key, condition });
+            Err(Error::contended())
+        };
+        let (file, writer, condition) = self.as_writer(caller, (bucket, &key), Action::Put(&key.text), create).await?;
+        if metadata.acl != Audience::Private {
+            Box::pin(self.set_object_acl(caller, bucket, &file.attr(), metadata.acl)).await?;
         }
-        Err(Error::contended())
+        Ok(Draft { file, is_reserved: false, writer, metadata, bucket: bucket.to_owned(), key, condition })
     }
 
     /// Makes the data durable, creates the missing directories, and gives the file its name and record atomically.
-    pub async fn publish(&self, caller: &Caller, draft: Draft, record: Record) -> Result<Object> {
-        let Draft { file, is_reserved, metadata, bucket, key, condition } = draft;
+    pub async fn publish(&self, draft: Draft, record: Record) -> Result<Object> {
+        let Draft { file, is_reserved, writer: ref caller, metadata, bucket, key, condition } = draft;
         file.flush().await?;
         let mut attr = file.attr();
-        let record = Record { headers: metadata.headers, tags: metadata.tags, ..record }.for_file(&attr);
-        let xattr = to_xattr(&record)?;
+        let mut record = Record { headers: metadata.headers, tags: metadata.tags, ..record }.for_file(&attr);
         for _ in 0..TRIES {
             // Again, because a directory may have been renamed or pruned during the upload.
-            let place = self.locate(caller, &bucket, &key.names).await?;
+            let (mut place, mut change) = (self.locate(caller, &bucket, &key.names).await?, None);
+            if let Some(versioning) = self.versioning(&place).await? {
+                let begun = Box::pin(self.begin_change(caller, (&bucket, place.bucket()), &key, versioning)).await?;
+                (place, change) = (begun.place.clone(), Some(begun));
+            }
+            record.version_id = change.as_ref().map(|change| change.new_id(&attr));
+            let xattr = to_xattr(&record)?;
             place.directory_for_file()?;
             if !is_reserved {
                 self.check_quotas(&place, &key, Growth::Stored { bytes: attr.size_bytes }).await?;
@@ -237,7 +245,13 @@ impl Store {
                     false => Inheritance::default(),
                 };
                 let xattrs = [(XATTR.clone(), xattr.clone())].into_iter().chain(inheritance.acl.clone()).collect();
-                let published = self.dfs.publish(caller, &file, parent, key.name(), condition, xattrs).await?;
+                let published = match &mut change {
+                    Some(change) => {
+                        Box::pin(change.publish(caller, (&file, &record), (parent, key.name()), condition, xattrs))
+                            .await?
+                    }
+                    None => self.dfs.publish(caller, &file, parent, key.name(), condition, xattrs).await?,
+                };
                 self.restore_owner(published, &inheritance).await
             };
             let error = match published.await {
@@ -248,6 +262,8 @@ impl Store {
             match (error.kind, condition) {
                 (ErrorKind::Exists, Condition::Absent) => return Err(conditions::failed()),
                 (ErrorKind::Exists | ErrorKind::NotFound, Condition::Is { .. }) => return Err(conditions::conflict()),
+                // Another protocol has changed the version that was to be kept.
+                (ErrorKind::Exists, Condition::Any) => {}
                 _ if is_gone(&error) => {}
                 _ => return Err(error.into()),
             }
@@ -267,7 +283,12 @@ impl Store {
         if request.contains_key("if-match") || request.contains_key("if-none-match") {
             return Err(refuse!(NotImplemented, "A key that ends in a slash cannot be written conditionally."));
         }
-        let record = Record::of_directory(metadata);
+        let record = &Record::of_directory(metadata);
+        let mark = |writer| async move { self.mark_directory(&writer, bucket, key, record.clone()).await };
+        self.as_writer(caller, (bucket, key), Action::Put(&key.text), mark).await
+    }
+
+    async fn mark_directory(&self, caller: &Caller, bucket: &str, key: &ObjectKey, record: Record) -> Result<Object> {
         let xattr = to_xattr(&record)?;
         for _ in 0..TRIES {
             let place = self.locate(caller, bucket, &key.names).await?;
@@ -291,7 +312,7 @@ impl Store {
     }
 
     /// Extends `directories`, which begins with the bucket, until it covers `names`. Returns the last one.
-    async fn make_directories(
+    pub async fn make_directories(
         &self,
         caller: &Caller,
         directories: &mut Vec<InodeId>,

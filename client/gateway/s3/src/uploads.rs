@@ -8,8 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use dfs_client::{
-    Attr, Caller, Condition, ErrorKind, File, FileKind, InodeId, Name, NamedEntry, NewFile, RenameMode, SetAttr,
-    XattrMode,
+    Attr, Caller, Condition, ErrorKind, File, InodeId, Name, NamedEntry, NewFile, RenameMode, SetAttr, XattrMode,
 };
 use futures::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
@@ -22,6 +21,7 @@ use crate::object_key::ObjectKey;
 use crate::record::{Metadata, Object, Record, XATTR, to_xattr};
 use crate::store::Store;
 use crate::store::listing::Entries;
+use crate::store::permissions::is_private_to_root;
 
 /// Not a valid bucket name, so no request can reach it.
 static DIRECTORY: LazyLock<Name> = LazyLock::new(|| Name::new(".uploads").expect("the name is valid"));
@@ -79,15 +79,11 @@ fn part_name(number: i32) -> String {
     format!("{number:05}")
 }
 
-fn is_private(attr: &Attr) -> bool {
-    attr.kind == FileKind::Directory && attr.uid == 0 && attr.mode & 0o077 == 0
-}
-
 impl Store {
     async fn find_uploads_directory(&self) -> Result<Option<InodeId>> {
         let path = [&self.root[..], std::slice::from_ref(&*DIRECTORY)].concat();
         let found = self.dfs.resolve_from(&ROOT, InodeId::ROOT, &path, None).await?;
-        Ok(found.target().filter(|attr| is_private(attr)).map(|attr| attr.inode))
+        Ok(found.target().filter(|attr| is_private_to_root(attr)).map(|attr| attr.inode))
     }
 
     /// Every user can create names beside the buckets, so this moves an entry aside that is not root's private directory.
@@ -97,7 +93,7 @@ impl Store {
         }
         let root = self.find_root(&ROOT).await?.ok_or_else(Error::contended)?;
         let found = self.dfs.resolve_from(&ROOT, root, std::slice::from_ref(&*DIRECTORY), None).await?;
-        if let Some(other) = found.target().filter(|attr| !is_private(attr)) {
+        if let Some(other) = found.target().filter(|attr| !is_private_to_root(attr)) {
             // The name depends on the time of the parent's last change, so a user cannot occupy it in advance. Gateways that
             // race choose the same one, so the slower cannot move the new directory.
             let name = format!(".uploads-displaced-{}", found.attrs[0].ctime.nanos);
@@ -107,7 +103,7 @@ impl Store {
             }
         }
         let (directory, _) = self.ensure_directory(&ROOT, root, &DIRECTORY, 0o700, 0).await?;
-        is_private(&directory).then_some(directory.inode).ok_or_else(Error::contended)
+        is_private_to_root(&directory).then_some(directory.inode).ok_or_else(Error::contended)
     }
 
     /// The directories of the uploads whose names begin with `prefix`.
@@ -133,7 +129,7 @@ impl Store {
         let description = found.xattr.as_ref().and_then(|xattr| serde_json::from_slice(xattr.as_bytes()).ok());
         let description: Description = description.ok_or_else(no_such_upload)?;
         let parent = &found.attrs[self.root.len() + 1];
-        if description.key != key || !is_private(parent) {
+        if description.key != key || !is_private_to_root(parent) {
             return Err(no_such_upload());
         }
         if !description.is_visible_to(caller, &bucket) {

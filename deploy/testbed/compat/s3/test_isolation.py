@@ -109,6 +109,18 @@ def test_parts_count_against_the_quota_of_their_key(cluster, alice, own):
         alice.put_object(Bucket=own, Key="d/small", Body=bytes(2000))
 
 
+def test_a_completion_can_be_repeated_after_a_mount_has_taken_its_quota(cluster, s3, bucket, mounted):
+    cluster.dfs("quota", "set", f"/buckets/{bucket}", "--bytes", "10K")
+    upload = start(s3, bucket)
+    parts = [part(s3, upload, 1, bytes(7000))]
+    (mounted / "file").write_bytes(bytes(7000))
+    assert len(read(s3, bucket, "file")) == 7000
+    with refused("QuotaExceeded"):
+        complete(s3, upload, parts)
+    cluster.dfs("quota", "set", f"/buckets/{bucket}", "--bytes", "20K")
+    complete(s3, upload, parts)
+
+
 def test_the_owner_of_a_bucket_lists_and_aborts_the_uploads_of_others(cluster, alice, bob, own):
     cluster.dfs("chmod", "777", f"/buckets/{own}")
     upload = start(bob, own)

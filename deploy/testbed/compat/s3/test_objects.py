@@ -196,8 +196,6 @@ def test_unsupported_features_are_refused(gateway, s3, bucket):
         with refused("NotImplemented"):
             s3.put_object(Bucket=bucket, Key="k", Body=b"x", **feature)
     with refused("NotImplemented"):
-        s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
-    with refused("NotImplemented"):
-        read(s3, bucket, "k", VersionId="3")
+        s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled", "MFADelete": "Enabled"})
     assert gateway.signed("PUT", f"/{bucket}/k?renameObject=") == (501, "NotImplemented")
     assert keys_of(s3, bucket) == []

@@ -122,3 +122,57 @@ def test_a_public_access_block_suspends_and_refuses_grants(gateway, s3, bucket):
     s3.create_bucket(Bucket=f"{bucket}-2", ObjectOwnership="BucketOwnerEnforced")
     with refused("AccessDenied"):
         s3.put_object(Bucket=f"{bucket}-2", Key="k", ACL="public-read")
+
+
+def statement(bucket, effect, action, keys="*", user="1602"):
+    resources = [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/{keys}"]
+    return {"Effect": effect, "Principal": {"AWS": user}, "Action": action, "Resource": resources}
+
+
+def set_policy(s3, bucket, *statements):
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": statements}))
+
+
+def test_a_policy_lets_one_user_write_below_a_prefix(cluster, s3, alice, bob, bucket, mounted):
+    set_policy(s3, bucket, statement(bucket, "Allow", "s3:PutObject", "d/*"))
+    for key in "d/private", "d/closed/k", "d/foreign", "d/folder/":
+        bob.put_object(Bucket=bucket, Key=key)
+    upload = start(bob, bucket)
+    complete(bob, upload, [part(bob, upload, 1, b"x")])
+    assert (mounted / "d/k").stat().st_uid == mounted.stat().st_uid
+    for call in bob.get_object, bob.delete_object, alice.put_object:
+        with refused("AccessDenied"):
+            call(Bucket=bucket, Key="d/k")
+    set_policy(s3, bucket, statement(bucket, "Allow", "s3:*", "d/*"))
+    bob.copy_object(Bucket=bucket, Key="d/copy", CopySource=f"{bucket}/d/k")
+    bob.delete_object(Bucket=bucket, Key="d/k")
+    assert (read(bob, bucket, "d/copy"), keys_of(bob, bucket, Prefix="d/k")) == (b"x", [])
+    for name in "private", "closed":
+        (mounted / "d" / name).chmod(0o700)
+    cluster.dfs("chown", "1601", f"/buckets/{bucket}/d/foreign")
+    for key in "outside", "d/private", "d/closed/k", "d/foreign":
+        for call in bob.put_object, bob.delete_object:
+            with refused("AccessDenied"):
+                call(Bucket=bucket, Key=key)
+    with refused("AccessDenied"):
+        bob.put_object(Bucket=bucket, Key="d/k", ACL="public-read")
+    with refused("AccessDenied"):
+        bob.delete_bucket_policy(Bucket=bucket)
+
+
+def test_a_policy_denies_a_user_the_whole_bucket(cluster, s3, alice, bob, bucket, mounted):
+    mounted.chmod(0o777)
+    s3.put_object(Bucket=bucket, Key="k", Body=b"x", ACL="public-read")
+    for _ in range(2):
+        set_policy(s3, bucket, statement(bucket, "Allow", "s3:*"), statement(bucket, "Deny", "s3:*"))
+    assert "user:1602:---" in cluster.dfs("getfacl", f"/buckets/{bucket}")
+    for call in bob.get_object, bob.put_object:
+        with refused("AccessDenied"):
+            call(Bucket=bucket, Key="k")
+    cluster.dfs("setfacl", "-m", "u:1601:rx", f"/buckets/{bucket}")
+    for narrower in ["s3:PutObject"], ["s3:*", "d/*"], *(["s3:*", "*", user] for user in ("*", "0", "1601")):
+        with refused("NotImplemented"):
+            set_policy(s3, bucket, statement(bucket, "Deny", *narrower))
+    assert read(alice, bucket, "k") == b"x"
+    s3.delete_bucket_policy(Bucket=bucket)
+    assert read(bob, bucket, "k") == b"x"

@@ -1,4 +1,4 @@
-//! Bucket policies that allow reading. A policy with anything else is refused whole, so no part of one is ignored.
+//! Bucket policies that map onto file permissions. Any other is refused whole, so no part of one is ignored.
 
 use serde_json::{Map, Value};
 
@@ -7,13 +7,25 @@ use crate::error::{Error, Result};
 /// S3's limit.
 const POLICY_BYTES_MAX: usize = 20 << 10;
 
+/// The actions that a policy can allow, in lower case.
+const OBJECT_READS: [&str; 2] = ["s3:getobject", "s3:getobjectversion"];
+const OBJECT_WRITES: [&str; 3] = ["s3:deleteobject", "s3:deleteobjectversion", "s3:putobject"];
+const BUCKET_READS: [&str; 3] = ["s3:getbucketlocation", "s3:listbucket", "s3:listbucketversions"];
+/// Every user can already do these to their own uploads. Policies for writers usually list them.
+const OWN_UPLOADS: [&str; 3] =
+    ["s3:abortmultipartupload", "s3:listbucketmultipartuploads", "s3:listmultipartuploadparts"];
+
+/// With the key, or the prefix of a listing.
 #[derive(Clone, Copy)]
 pub enum Action<'a> {
-    /// With the key.
+    Delete(&'a str),
+    DeleteVersion(&'a str),
     Get(&'a str),
-    /// With the prefix.
+    GetVersion(&'a str),
     List(&'a str),
+    ListVersions(&'a str),
     Locate,
+    Put(&'a str),
 }
 
 #[derive(Default, Debug)]
@@ -23,10 +35,12 @@ pub struct Policy(Vec<Statement>);
 struct Statement {
     /// `None` stands for all callers, with or without a signature.
     users: Vec<Option<u32>>,
-    /// Patterns of the keys that the users may read.
+    /// It denies the users everything, and has no actions.
+    is_denial: bool,
+    /// Only those that apply to its resources.
+    actions: Vec<&'static str>,
+    /// Patterns of keys.
     keys: Vec<String>,
-    may_list: bool,
-    may_locate: bool,
     /// The prefix of a listing must match a value of each condition.
     conditions: Vec<PrefixCondition>,
 }
@@ -58,6 +72,17 @@ impl Policy {
         self.0.iter().any(|statement| statement.users.contains(&None))
     }
 
+    /// The users who may not use the bucket at all.
+    pub fn denied_users(&self) -> Vec<u32> {
+        self.0
+            .iter()
+            .filter(|statement| statement.is_denial)
+            .flat_map(|statement| &statement.users)
+            .flatten()
+            .copied()
+            .collect()
+    }
+
     /// Without `is_public_allowed`, only the statements that name the user count.
     pub fn allows(&self, uid: u32, action: Action<'_>, is_public_allowed: bool) -> bool {
         let is_caller = |user: &Option<u32>| user.map_or(is_public_allowed, |user| user == uid);
@@ -71,11 +96,11 @@ impl Statement {
             return Err(unsupported(name));
         }
         object(json, &["Action", "Condition", "Effect", "Principal", "Resource", "Sid"])?;
-        match json["Effect"].as_str() {
-            Some("Allow") => {}
-            Some("Deny") => return Err(unsupported("Deny")),
+        let is_denial = match json["Effect"].as_str() {
+            Some("Allow") => false,
+            Some("Deny") => true,
             _ => return Err(malformed("Effect must be Allow or Deny")),
-        }
+        };
         let (mut names_bucket, mut keys) = (false, Vec::new());
         for resource in strings(json, "Resource")? {
             match resource.strip_prefix("arn:aws:s3:::").and_then(|path| path.strip_prefix(bucket)) {
@@ -84,31 +109,65 @@ impl Statement {
                 _ => return Err(malformed(format!("the resource {resource:?} is not in this bucket"))),
             }
         }
-        let mut statement =
-            Statement { users: users(&json["Principal"])?, conditions: conditions(json)?, ..Statement::default() };
-        for action in strings(json, "Action")? {
-            match action.to_ascii_lowercase().as_str() {
-                "s3:getobject" | "s3:getobjectversion" => statement.keys.append(&mut keys),
-                "s3:listbucket" => statement.may_list = names_bucket,
-                "s3:getbucketlocation" => statement.may_locate = names_bucket,
-                _ => return Err(unsupported(&action)),
+        let (users, conditions, patterns) = (users(&json["Principal"])?, conditions(json)?, strings(json, "Action")?);
+        if is_denial {
+            let is_total = names_bucket
+                && conditions.is_empty()
+                && keys.iter().any(|key| key == "*")
+                && patterns.iter().any(|action| action == "*" || action.eq_ignore_ascii_case("s3:*"));
+            if !is_total || users.contains(&None) {
+                return Err(refuse!(
+                    NotImplemented,
+                    "A Deny must name its users, and cover s3:* on the bucket and on all its keys without a condition. \
+                     Use `dfs setfacl` or `dfs chmod` to deny less."
+                ));
             }
+            return Ok(Statement { users, is_denial, ..Statement::default() });
         }
-        if statement.keys.is_empty() && !statement.may_list && !statement.may_locate {
+        let mut actions = actions(&patterns)?;
+        if users.contains(&None) && actions.iter().any(|action| OBJECT_WRITES.contains(action)) {
+            return Err(refuse!(NotImplemented, "A policy can allow writing only to named users, not to `*`."));
+        }
+        actions.retain(|action| if action.contains("bucket") { names_bucket } else { !keys.is_empty() });
+        if actions.is_empty() {
             return Err(malformed("no action of a statement applies to its resources"));
         }
-        Ok(statement)
+        Ok(Statement { users, is_denial, actions, keys, conditions })
     }
 
     fn allows(&self, action: Action<'_>) -> bool {
+        let may = |name| self.actions.contains(&name);
+        let on_prefix = |name, prefix| may(name) && self.conditions.iter().all(|condition| condition.holds(prefix));
+        let on_key = |name, key| may(name) && self.keys.iter().any(|pattern| matches(pattern, key));
         match action {
-            Action::List(prefix) => self.may_list && self.conditions.iter().all(|condition| condition.holds(prefix)),
+            Action::List(prefix) => on_prefix("s3:listbucket", prefix),
+            Action::ListVersions(prefix) => on_prefix("s3:listbucketversions", prefix),
             // Only a listing has a prefix.
             _ if !self.conditions.is_empty() => false,
-            Action::Get(key) => self.keys.iter().any(|pattern| matches(pattern, key)),
-            Action::Locate => self.may_locate,
+            Action::Delete(key) => on_key("s3:deleteobject", key),
+            Action::DeleteVersion(key) => on_key("s3:deleteobjectversion", key),
+            Action::Get(key) => on_key("s3:getobject", key),
+            Action::GetVersion(key) => on_key("s3:getobjectversion", key),
+            Action::Locate => may("s3:getbucketlocation"),
+            Action::Put(key) => on_key("s3:putobject", key),
         }
     }
+}
+
+/// The supported actions that the patterns match. Each pattern must match one.
+fn actions(patterns: &[String]) -> Result<Vec<&'static str>> {
+    let mut actions = Vec::new();
+    for pattern in patterns {
+        let mut matched = [&OBJECT_READS[..], &OBJECT_WRITES, &BUCKET_READS, &OWN_UPLOADS].concat();
+        matched.retain(|action| matches(&pattern.to_ascii_lowercase(), action));
+        if matched.is_empty() {
+            return Err(unsupported(pattern));
+        }
+        actions.extend(matched);
+    }
+    actions.sort_unstable();
+    actions.dedup();
+    Ok(actions)
 }
 
 impl PrefixCondition {
@@ -169,8 +228,8 @@ fn malformed(cause: impl std::fmt::Display) -> Error {
 fn unsupported(what: &str) -> Error {
     refuse!(
         NotImplemented,
-        "A policy cannot use {what:?}. It can allow s3:GetObject, s3:GetBucketLocation and s3:ListBucket, the last with \
-         a condition on s3:prefix. Use `dfs setfacl` for other rights."
+        "A policy cannot use {what:?}. It can allow getting, putting, deleting and listing objects and versions, the \
+         last with a condition on s3:prefix. Use `dfs setfacl` for other rights."
     )
 }
 

@@ -7,6 +7,7 @@ use crate::checksum::Algorithm;
 use crate::error::Result;
 use crate::ops;
 use crate::query::{Query, header};
+use crate::versions::id::VersionId;
 
 /// How the names of such headers begin, each with the values that ask for nothing. An empty value never does.
 const UNSUPPORTED: [(&str, &[&str]); 13] = [
@@ -56,6 +57,8 @@ const SUBRESOURCES: [(&str, &str); 23] = [
     ("website", "Website"),
 ];
 
+const VERSIONED_WRITES: [&str; 4] = ["DeleteObject", "DeleteObjectTagging", "PutObjectAcl", "PutObjectTagging"];
+
 pub fn check(operation: &str, method: &Method, query: &Query, headers: &HeaderMap) -> Result {
     if !ops::names().any(|name| name == operation) {
         return Err(refuse!(NotImplemented, "The operation {operation} is not supported."));
@@ -85,7 +88,12 @@ pub fn check(operation: &str, method: &Method, query: &Query, headers: &HeaderMa
             return Err(refuse!(NotImplemented, "{operation} does not support the parameter {name:?}."));
         }
     }
-    check_version(query.get("versionId"))
+    match VersionId::of_request(query.get("versionId"))? {
+        Some(VersionId::Numbered { .. }) if !is_read && !VERSIONED_WRITES.contains(&operation) => {
+            Err(refuse!(InvalidArgument, "{operation} does not accept a version ID."))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn is_unsupported(name: &str, value: &str) -> bool {
@@ -103,14 +111,6 @@ fn is_unchecked_condition(operation: &str, name: &str) -> bool {
         _ => &[],
     };
     (name.starts_with("if-") || name.starts_with("x-amz-if-")) && !checked.contains(&name)
-}
-
-/// A bucket without versioning has one version of each object, called `null`.
-pub fn check_version(id: Option<&str>) -> Result {
-    match id {
-        None | Some("null") => Ok(()),
-        Some(_) => Err(refuse!(NotImplemented, "Versioning is not supported.")),
-    }
 }
 
 #[cfg(test)]

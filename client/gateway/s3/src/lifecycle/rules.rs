@@ -1,8 +1,8 @@
-//! Which objects and multipart uploads the lifecycle rules of a bucket expire.
+//! Which objects, versions and multipart uploads the lifecycle rules of a bucket expire.
 
 use std::collections::HashSet;
 
-use s3s::dto::{LifecycleRule, LifecycleRuleAndOperator, Timestamp, TimestampFormat};
+use s3s::dto::{LifecycleRule, LifecycleRuleAndOperator, NoncurrentVersionExpiration, Timestamp, TimestampFormat};
 
 use crate::error::Result;
 use crate::tags::{self, Tags};
@@ -19,6 +19,10 @@ pub struct Rule {
     larger_than: Option<i64>,
     smaller_than: Option<i64>,
     objects: Option<Expiry>,
+    /// With the number of newest noncurrent versions that stay.
+    noncurrent: Option<(Expiry, usize)>,
+    /// Delete markers expire as soon as their key has no other version.
+    markers: bool,
     uploads: Option<Expiry>,
 }
 
@@ -52,15 +56,17 @@ pub fn parse(rules: &[LifecycleRule]) -> Result<Vec<Rule>> {
 
 /// The prefixes below which objects can expire. None of them begins with another.
 pub fn prefixes(rules: &[Rule]) -> Vec<String> {
-    let mut prefixes: Vec<_> =
-        rules.iter().filter(|rule| rule.objects.is_some()).map(|rule| rule.prefix.clone()).collect();
+    let mut prefixes: Vec<_> = rules
+        .iter()
+        .filter(|rule| rule.objects.is_some() || rule.noncurrent.is_some() || rule.markers)
+        .map(|rule| rule.prefix.clone())
+        .collect();
     prefixes.sort();
     prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter.as_str()));
     prefixes
 }
 
 impl Rule {
-    /// An action on noncurrent versions or delete markers is valid and has no effect, as in any bucket without them.
     fn parse(rule: &LifecycleRule) -> Result<Rule> {
         if rule.transitions.is_some() || rule.noncurrent_version_transitions.is_some() {
             return Err(refuse!(
@@ -79,29 +85,60 @@ impl Rule {
             .as_ref()
             .map(|abort| Expiry::after(abort.days_after_initiation))
             .transpose()?;
-        if rule.expiration.is_none() && uploads.is_none() && rule.noncurrent_version_expiration.is_none() {
+        let noncurrent = rule.noncurrent_version_expiration.as_ref().map(noncurrent).transpose()?;
+        let markers =
+            rule.expiration.as_ref().and_then(|expiration| expiration.expired_object_delete_marker) == Some(true);
+        if rule.expiration.is_none() && uploads.is_none() && noncurrent.is_none() {
             return Err(refuse!(InvalidRequest, "A rule needs an action."));
         }
         let filter = filter(rule)?;
         let (larger_than, smaller_than) = (filter.object_size_greater_than, filter.object_size_less_than);
         let tags = tags::of_set(filter.tags.unwrap_or_default(), tags::PER_OBJECT_MAX)?;
-        if uploads.is_some() && (!tags.is_empty() || larger_than.or(smaller_than).is_some()) {
-            return Err(refuse!(InvalidRequest, "A rule that aborts uploads can filter only by prefix."));
+        if (uploads.is_some() || markers) && (!tags.is_empty() || larger_than.or(smaller_than).is_some()) {
+            return Err(refuse!(InvalidRequest, "A rule for uploads or delete markers can filter only by prefix."));
         }
-        Ok(Rule { prefix: filter.prefix.unwrap_or_default(), tags, larger_than, smaller_than, objects, uploads })
+        Ok(Rule {
+            prefix: filter.prefix.unwrap_or_default(),
+            tags,
+            larger_than,
+            smaller_than,
+            objects,
+            noncurrent,
+            markers,
+            uploads,
+        })
     }
 
-    pub fn expires_object(&self, key: &str, size: u64, tags: &Tags, written_s: i64, now_s: i64) -> bool {
+    pub fn selects(&self, key: &str, size: u64, tags: &Tags) -> bool {
         key.starts_with(&self.prefix)
             && self.tags.iter().all(|(name, value)| tags.get(name) == Some(value))
             && self.larger_than.is_none_or(|bound| size as i64 > bound)
             && self.smaller_than.is_none_or(|bound| (size as i64) < bound)
-            && self.objects.is_some_and(|expiry| expiry.is_due(written_s, now_s))
+    }
+
+    pub fn expires_object(&self, key: &str, size: u64, tags: &Tags, written_s: i64, now_s: i64) -> bool {
+        self.selects(key, size, tags) && self.objects.is_some_and(|expiry| expiry.is_due(written_s, now_s))
+    }
+
+    /// For a selected version that has `newer` noncurrent versions above it.
+    pub fn expires_noncurrent(&self, newer: usize, replaced_s: i64, now_s: i64) -> bool {
+        self.noncurrent.is_some_and(|(expiry, kept)| newer >= kept && expiry.is_due(replaced_s, now_s))
+    }
+
+    /// For a delete marker that is the only version of its key.
+    pub fn expires_marker(&self, key: &str, written_s: i64, now_s: i64) -> bool {
+        (self.markers && key.starts_with(&self.prefix)) || self.expires_object(key, 0, &Tags::new(), written_s, now_s)
     }
 
     pub fn expires_upload(&self, key: &str, started_s: i64, now_s: i64) -> bool {
         key.starts_with(&self.prefix) && self.uploads.is_some_and(|expiry| expiry.is_due(started_s, now_s))
     }
+}
+
+fn noncurrent(action: &NoncurrentVersionExpiration) -> Result<(Expiry, usize)> {
+    let kept = usize::try_from(action.newer_noncurrent_versions.unwrap_or(0))
+        .map_err(|_| refuse!(InvalidArgument, "NewerNoncurrentVersions cannot be negative."))?;
+    Ok((Expiry::after(action.noncurrent_days)?, kept))
 }
 
 /// The conditions of a rule, in whichever of S3's three forms it has them.

@@ -11,6 +11,7 @@ use crate::error::Result;
 use crate::record::owner;
 use crate::settings::Kind;
 use crate::store::Store;
+use crate::store::object::Found;
 
 const GROUPS: [(Audience, &str); 2] = [
     (Audience::AuthenticatedRead, "http://acs.amazonaws.com/groups/global/AuthenticatedUsers"),
@@ -46,7 +47,7 @@ pub async fn get_object_acl(
     caller: &Caller,
     request: S3Request<dto::GetObjectAclInput>,
 ) -> Reply<dto::GetObjectAclOutput> {
-    let (object, _) = store.read(caller, &request.input.bucket, &request.input.key, false).await?;
+    let object = store.read(caller, target!(request.input)?, false).await?.object;
     let (grants, owner) = (Some(grants(store, &object.attr).await?), Some(owner(object.attr.uid)));
     Ok(S3Response::new(dto::GetObjectAclOutput { grants, owner, request_charged: None }))
 }
@@ -56,7 +57,7 @@ pub async fn put_object_acl(
     caller: &Caller,
     request: S3Request<dto::PutObjectAclInput>,
 ) -> Reply<dto::PutObjectAclOutput> {
-    let (object, _) = store.read(caller, &request.input.bucket, &request.input.key, false).await?;
+    let (Found { object, .. }, _lock) = store.read_to_edit(caller, target!(request.input)?).await?;
     let acl = requested(&request.headers, request.input.access_control_policy, object.attr.uid)?;
     if !object.is_directory() {
         store.set_object_acl(caller, &request.input.bucket, &object.attr, acl).await?;

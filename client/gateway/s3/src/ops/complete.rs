@@ -16,7 +16,7 @@ use crate::checksum::{Algorithm, Checksum, Digester, checksum_type};
 use crate::error::{Error, Result};
 use crate::object_key::ObjectKey;
 use crate::record::{Object, Record};
-use crate::store::Store;
+use crate::store::{Store, Target};
 use crate::uploads::{Description, no_such_upload, upload_error};
 
 /// S3's minimum for every part but the last.
@@ -36,8 +36,8 @@ pub async fn complete_multipart_upload(
         let object = match complete(&store, &caller, &input, &headers).await {
             Ok(object) => object,
             // A client that has lost the response sends the request again.
-            Err(error) => match store.read(&caller, &input.bucket, &input.key, false).await {
-                Ok((object, _)) if object.record.upload.as_ref() == Some(&input.upload_id) => object,
+            Err(error) => match store.read(&caller, Target::new(&input.bucket, &input.key, None)?, false).await {
+                Ok(found) if found.object.record.upload.as_ref() == Some(&input.upload_id) => found.object,
                 _ => return Err(error),
             },
         };
@@ -45,6 +45,7 @@ pub async fn complete_multipart_upload(
             location: Some(format!("/{}/{}", input.bucket, input.key)),
             bucket: Some(input.bucket),
             key: Some(input.key),
+            version_id: object.new_version_header(),
             e_tag: Some(object.etag()),
             checksum_type: object.record.checksum.as_ref().map(|checksum| checksum_type(checksum.is_composite())),
             ..CompleteMultipartUploadOutput::default()
@@ -85,7 +86,7 @@ async fn complete(
     let mut draft = store.draft(caller, &input.bucket, key, headers, metadata, withheld).await?;
     draft.is_reserved = true;
     join(store, caller, parts, &draft.file).await?;
-    let object = store.publish(caller, draft, record).await?;
+    let object = store.publish(draft, record).await?;
     if let Err(Error(error)) = store.end_upload(upload).await {
         debug!(%error, "cannot end a completed upload; it will expire");
     }

@@ -1,4 +1,4 @@
-//! The CORS rules, lifecycle rules, policy, public access block and tags of a bucket. They are for its owner and root.
+//! The CORS rules, lifecycle rules, policy, public access block, tags and versioning of a bucket.
 
 use dfs_client::Caller;
 use http::StatusCode;
@@ -6,7 +6,6 @@ use s3s::{S3Request, S3Response, dto};
 
 use super::Reply;
 use crate::access::Audience;
-use crate::access::policy::Policy;
 use crate::error::{Error, Result};
 use crate::settings::Kind;
 use crate::store::Store;
@@ -76,11 +75,8 @@ pub async fn put_bucket_lifecycle_configuration(
     for rule in &mut configuration.rules {
         rule.id.get_or_insert_with(|| format!("{:016x}", rand::random::<u64>()));
     }
-    let xml = String::from_utf8_lossy(&xml::encode(&configuration)?).into_owned();
-    let stored =
-        lifecycle::Stored { caller: caller.clone(), inode: store.own_bucket(caller, &bucket).await?.inode.0, xml };
-    let json = serde_json::to_vec(&stored).map_err(|error| refuse!(InternalError, "{error}"))?;
-    set(store, caller, &bucket, Kind::Lifecycle, Some(json)).await
+    store.set_lifecycle(caller, &bucket, &configuration).await?;
+    Ok(S3Response::new(Default::default()))
 }
 
 pub async fn delete_bucket_lifecycle(
@@ -116,15 +112,7 @@ pub async fn put_bucket_policy(
     caller: &Caller,
     request: S3Request<dto::PutBucketPolicyInput>,
 ) -> Reply<dto::PutBucketPolicyOutput> {
-    let (bucket, json) = (&request.input.bucket, request.input.policy.into_bytes());
-    let directory = store.own_bucket(caller, bucket).await?;
-    let is_public = Policy::parse(bucket, &json)?.is_public();
-    if is_public && store.read_settings(bucket, &directory).await?.block.block_public_policy == Some(true) {
-        return Err(refuse!(AccessDenied, "The bucket blocks public policies."));
-    }
-    // In this order, so that a policy which `chmod` has suspended does not come back in between.
-    store.set_setting(bucket, directory.inode, Kind::Policy, Some(json)).await?;
-    store.admit_guest(caller, &directory).await?;
+    store.set_policy(caller, &request.input.bucket, Some(request.input.policy.into_bytes())).await?;
     Ok(S3Response::new(Default::default()))
 }
 
@@ -133,7 +121,8 @@ pub async fn delete_bucket_policy(
     caller: &Caller,
     request: S3Request<dto::DeleteBucketPolicyInput>,
 ) -> Reply<dto::DeleteBucketPolicyOutput> {
-    set(store, caller, &request.input.bucket, Kind::Policy, None).await
+    store.set_policy(caller, &request.input.bucket, None).await?;
+    Ok(S3Response::new(Default::default()))
 }
 
 pub async fn get_public_access_block(
@@ -190,4 +179,34 @@ pub async fn delete_bucket_tagging(
     request: S3Request<dto::DeleteBucketTaggingInput>,
 ) -> Reply<dto::DeleteBucketTaggingOutput> {
     set(store, caller, &request.input.bucket, Kind::Tags, None).await
+}
+
+/// Unlike the other settings, every user may read this one, because clients ask for it before they list or delete.
+pub async fn get_bucket_versioning(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<dto::GetBucketVersioningInput>,
+) -> Reply<dto::GetBucketVersioningOutput> {
+    let versioning = store.versioning(&store.locate(caller, &request.input.bucket, &[]).await?).await?;
+    let status = versioning.map(|versioning| if versioning.enabled { "Enabled" } else { "Suspended" });
+    let status = status.map(dto::BucketVersioningStatus::from_static);
+    Ok(S3Response::new(dto::GetBucketVersioningOutput { status, mfa_delete: None }))
+}
+
+pub async fn put_bucket_versioning(
+    store: &Store,
+    caller: &Caller,
+    request: S3Request<dto::PutBucketVersioningInput>,
+) -> Reply<dto::PutBucketVersioningOutput> {
+    let wanted = request.input.versioning_configuration;
+    if wanted.mfa_delete.is_some_and(|mfa| mfa.as_str() != "Disabled") {
+        return Err(refuse!(NotImplemented, "MFA delete is not supported."));
+    }
+    let enabled = match wanted.status.as_ref().map(|status| status.as_str()) {
+        Some("Enabled") => true,
+        Some("Suspended") => false,
+        _ => return Err(refuse!(MalformedXML, "The status of versioning must be Enabled or Suspended.")),
+    };
+    store.set_versioning(caller, &request.input.bucket, enabled).await?;
+    Ok(S3Response::new(Default::default()))
 }

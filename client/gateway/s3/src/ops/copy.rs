@@ -12,15 +12,15 @@ use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use super::multipart::check_part_number;
-use crate::admission::features::check_version;
 use crate::checksum::Algorithm;
 use crate::conditions::{self, Verdict};
 use crate::error::{Error, Result};
 use crate::object_key::ObjectKey;
 use crate::query::header;
 use crate::record::{Metadata, Object};
-use crate::store::Store;
+use crate::store::object::Found;
 use crate::store::permissions::withheld_from_copy;
+use crate::store::{Store, Target};
 use crate::transfer;
 
 pub async fn copy_object(
@@ -34,7 +34,7 @@ pub async fn copy_object(
     let named = named_source(&headers)?;
     let source = Source::open(store, caller, &named, &headers).await?;
     let is_itself = matches!(&named,
-        CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
+        CopySource::Bucket { bucket, key, version_id: None } if **bucket == input.bucket && **key == input.key);
     let mut metadata = Metadata::of(&headers)?;
     let (copies_headers, copies_tags) =
         (copies(&headers, "x-amz-metadata-directive")?, copies(&headers, "x-amz-tagging-directive")?);
@@ -47,6 +47,7 @@ pub async fn copy_object(
     if copies_tags {
         metadata.tags.clone_from(&source.object.record.tags);
     }
+    let copy_source_version_id = source.object.version_header();
     let object = if key.is_directory {
         if source.object.size() > 0 {
             return Err(Error::directory_with_content());
@@ -61,12 +62,18 @@ pub async fn copy_object(
         if algorithm.is_some() && algorithm != record.checksum.as_ref().map(|checksum| checksum.algorithm) {
             record.checksum = transfer::digest(&draft.file, algorithm).await?.checksum;
         }
-        store.publish(caller, draft, record).await?
+        store.publish(draft, record).await?
     };
     let result =
         CopyObjectResult { e_tag: Some(object.etag()), last_modified: Some(object.modified()), ..Default::default() };
+    let version_id = object.new_version_header();
     let copy_object_result = Some(with_checksum!(result, object.record.checksum));
-    Ok(S3Response::new(CopyObjectOutput { copy_object_result, ..CopyObjectOutput::default() }))
+    Ok(S3Response::new(CopyObjectOutput {
+        copy_object_result,
+        copy_source_version_id,
+        version_id,
+        ..CopyObjectOutput::default()
+    }))
 }
 
 pub async fn upload_part_copy(
@@ -96,7 +103,11 @@ pub async fn upload_part_copy(
     let result =
         CopyPartResult { e_tag: Some(part.etag()), last_modified: Some(part.modified()), ..Default::default() };
     let copy_part_result = Some(with_checksum!(result, part.record.checksum));
-    Ok(S3Response::new(UploadPartCopyOutput { copy_part_result, ..UploadPartCopyOutput::default() }))
+    Ok(S3Response::new(UploadPartCopyOutput {
+        copy_part_result,
+        copy_source_version_id: source.object.version_header(),
+        ..UploadPartCopyOutput::default()
+    }))
 }
 
 fn copies(headers: &HeaderMap, directive: &str) -> Result<bool> {
@@ -124,8 +135,13 @@ impl Source {
         let CopySource::Bucket { bucket, key, version_id } = source else {
             return Err(refuse!(NotImplemented, "Access points and outposts are not supported."));
         };
-        check_version(version_id.as_deref())?;
-        let (object, file) = store.read_granted(caller, bucket, key, true).await?;
+        let Found { object, file, .. } =
+            match store.read_granted(caller, Target::new(bucket, key, version_id.as_deref())?, true).await {
+                Err(error) if error.code() == "MethodNotAllowed" => {
+                    return Err(refuse!(InvalidRequest, "The source of a copy cannot be a delete marker."));
+                }
+                found => found?,
+            };
         match conditions::of_read(headers, "x-amz-copy-source-", &object.record.etag, &object.modified()) {
             Verdict::Proceed => Ok(Source { object, file }),
             Verdict::NotModified | Verdict::Failed => Err(conditions::failed()),

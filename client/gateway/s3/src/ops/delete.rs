@@ -9,12 +9,14 @@ use s3s::dto::{
 use s3s::{S3Request, S3Response};
 
 use super::Reply;
-use crate::admission::features::check_version;
+use crate::access::policy::Action;
 use crate::conditions;
 use crate::error::Result;
+use crate::object_key::ObjectKey;
 use crate::query::header;
 use crate::record::Object;
-use crate::store::Store;
+use crate::store::removal::{Check, Rank, Removed};
+use crate::store::{Store, Target};
 
 /// S3's limit.
 const KEYS_MAX: usize = 1000;
@@ -34,8 +36,12 @@ pub async fn delete_object(
         size: input.if_match_size,
         version_id: input.version_id,
     };
-    remove(store, caller, &input.bucket, &target).await?;
-    Ok(S3Response::new(DeleteObjectOutput::default()))
+    let Removed { version, is_marker } = remove(store, caller, &input.bucket, &target).await?;
+    Ok(S3Response::new(DeleteObjectOutput {
+        delete_marker: is_marker.then_some(true),
+        version_id: version.map(String::from),
+        request_charged: None,
+    }))
 }
 
 pub async fn delete_objects(
@@ -54,8 +60,13 @@ pub async fn delete_objects(
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (outcome, ObjectIdentifier { key, version_id, .. }) in outcomes {
         match outcome {
-            Ok(()) if delete.quiet == Some(true) => {}
-            Ok(()) => deleted.push(DeletedObject { key: Some(key), version_id, ..DeletedObject::default() }),
+            Ok(_) if delete.quiet == Some(true) => {}
+            Ok(Removed { version, is_marker }) => deleted.push(DeletedObject {
+                key: Some(key),
+                version_id,
+                delete_marker: is_marker.then_some(true),
+                delete_marker_version_id: version.filter(|_| is_marker).map(String::from),
+            }),
             Err(error) => {
                 let (code, message) = (Some(error.code().to_owned()), error.0.message().map(str::to_owned));
                 errors.push(dto::Error { code, key: Some(key), message, version_id });
@@ -65,14 +76,17 @@ pub async fn delete_objects(
     Ok(S3Response::new(DeleteObjectsOutput { deleted: Some(deleted), errors: Some(errors), request_charged: None }))
 }
 
-async fn remove(store: &Store, caller: &Caller, bucket: &str, target: &ObjectIdentifier) -> Result {
+async fn remove(store: &Store, caller: &Caller, bucket: &str, target: &ObjectIdentifier) -> Result<Removed> {
     let ObjectIdentifier { e_tag, key, last_modified_time, size, version_id } = target;
-    check_version(version_id.as_deref())?;
-    let matches = |object: &Object| {
+    let target = Target::new(bucket, key, version_id.as_deref())?;
+    let matches = |object: &Object, _: Rank| {
         e_tag.as_ref().is_none_or(|tags| conditions::names(tags.value(), &object.record.etag))
             && last_modified_time.as_ref().is_none_or(|time| *time == object.modified())
             && size.is_none_or(|size| u64::try_from(size) == Ok(object.size()))
     };
     let is_conditional = e_tag.is_some() || last_modified_time.is_some() || size.is_some();
-    store.remove(caller, bucket, key, is_conditional.then_some(matches)).await
+    let check = is_conditional.then_some::<Check<'_>>(&matches);
+    let action = if target.version.is_some() { Action::DeleteVersion(key) } else { Action::Delete(key) };
+    let remove = |writer| async move { store.remove(&writer, target, check).await };
+    store.as_writer(caller, (bucket, &ObjectKey::parse(key)?), action, remove).await
 }

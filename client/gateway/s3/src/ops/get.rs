@@ -16,11 +16,12 @@ use crate::error::{Error, Result};
 use crate::query::{header, set};
 use crate::record::{Object, STORED_HEADERS};
 use crate::store::Store;
+use crate::store::object::Found;
 use crate::transfer;
 
 pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetObjectInput>) -> Reply<GetObjectOutput> {
     let input = &request.input;
-    let (object, file) = store.read_granted(caller, &input.bucket, &input.key, true).await?;
+    let Found { object, file, .. } = store.read_granted(caller, target!(input)?, true).await?;
     let (range, headers) = describe(&object, &request, input.range, input.part_number)?;
     let body = match file {
         Some(file) if !range.is_empty() => Some(transfer::send(file, range).await?),
@@ -37,7 +38,7 @@ pub async fn head_object(
     request: S3Request<HeadObjectInput>,
 ) -> Reply<HeadObjectOutput> {
     let input = &request.input;
-    let (object, _) = store.read_granted(caller, &input.bucket, &input.key, false).await?;
+    let object = store.read_granted(caller, target!(input)?, false).await?.object;
     let (_, headers) = describe(&object, &request, input.range, input.part_number)?;
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
 }
@@ -55,6 +56,9 @@ fn describe<T>(
     formatted.map_err(|error| refuse!(InternalError, "{error}"))?;
     set(&mut headers, "last-modified", modified);
     set(&mut headers, "etag", format!("\"{}\"", record.etag));
+    if let Some(id) = object.version_header() {
+        set(&mut headers, "x-amz-version-id", id);
+    }
     match conditions::of_read(&request.headers, "", &record.etag, &object.modified()) {
         Verdict::Proceed => {}
         Verdict::Failed => return Err(conditions::failed()),

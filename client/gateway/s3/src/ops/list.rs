@@ -5,8 +5,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dfs_client::Caller;
 use dfs_client::proto::msg::listing::KeyRange;
 use s3s::dto::{
-    self, CommonPrefix, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput, ListObjectsInput,
-    ListObjectsOutput, ListObjectsV2Input, ListObjectsV2Output, ObjectVersion,
+    self, CommonPrefix, DeleteMarkerEntry, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput,
+    ListObjectsInput, ListObjectsOutput, ListObjectsV2Input, ListObjectsV2Output, ObjectVersion,
 };
 use s3s::{S3Request, S3Response};
 
@@ -15,8 +15,9 @@ use crate::access::policy::Action;
 use crate::checksum::checksum_type;
 use crate::error::Result;
 use crate::query::encode;
-use crate::record::owner;
+use crate::record::{Object, owner};
 use crate::store::Store;
+use crate::versions::id::VersionId;
 
 /// S3's limit for one page of keys, uploads or parts.
 const PAGE_MAX: i32 = 1000;
@@ -76,20 +77,24 @@ async fn list(
             listed.prefixes.push(CommonPrefix { prefix: key });
             continue;
         };
-        let checksum = object.record.checksum.as_ref();
-        listed.objects.push(dto::Object {
-            checksum_algorithm: checksum.map(|checksum| vec![checksum.algorithm.dto()]),
-            checksum_type: checksum.map(|checksum| checksum_type(checksum.is_composite())),
-            e_tag: Some(object.etag()),
-            key,
-            last_modified: Some(object.modified()),
-            owner: Some(owner(object.attr.uid)),
-            restore_status: None,
-            size: Some(object.size() as i64),
-            storage_class: Some("STANDARD".to_owned().into()),
-        });
+        listed.objects.push(describe(key, &object));
     }
     Ok(listed)
+}
+
+fn describe(key: Option<String>, object: &Object) -> dto::Object {
+    let checksum = object.record.checksum.as_ref();
+    dto::Object {
+        checksum_algorithm: checksum.map(|checksum| vec![checksum.algorithm.dto()]),
+        checksum_type: checksum.map(|checksum| checksum_type(checksum.is_composite())),
+        e_tag: Some(object.etag()),
+        key,
+        last_modified: Some(object.modified()),
+        owner: Some(owner(object.attr.uid)),
+        restore_status: None,
+        size: Some(object.size() as i64),
+        storage_class: Some("STANDARD".to_owned().into()),
+    }
 }
 
 pub async fn list_objects(store: &Store, caller: &Caller, s3: S3Request<ListObjectsInput>) -> Reply<ListObjectsOutput> {
@@ -148,7 +153,6 @@ pub async fn list_objects_v2(
     }))
 }
 
-/// Lists each object as its only version. Tools call this to empty a bucket.
 pub async fn list_object_versions(
     store: &Store,
     caller: &Caller,
@@ -157,31 +161,52 @@ pub async fn list_object_versions(
     let input = s3.input;
     let encoding = Encoding::parse(input.encoding_type.as_ref())?;
     let (range, max) = (range(&input.prefix, &input.delimiter, &input.key_marker), page_size(input.max_keys)?);
-    let listed = list(store, caller, &input.bucket, &range, max, encoding).await?;
-    let versions = listed.objects.into_iter().map(|object| ObjectVersion {
-        checksum_algorithm: object.checksum_algorithm,
-        checksum_type: object.checksum_type,
-        e_tag: object.e_tag,
-        is_latest: Some(true),
-        key: object.key,
-        last_modified: object.last_modified,
-        owner: object.owner,
-        restore_status: None,
-        size: object.size,
-        storage_class: Some("STANDARD".to_owned().into()),
-        version_id: Some("null".to_owned()),
-    });
+    let after = VersionId::of_request(input.version_id_marker.as_deref().filter(|id| !id.is_empty()))?;
+    if after.is_some_and(|id| id != VersionId::Null) && range.marker.is_empty() {
+        return Err(refuse!(InvalidArgument, "version-id-marker needs a key-marker."));
+    }
+    let list = |user| store.list_versions(user, &input.bucket, (&range, after), max);
+    let page = store.as_reader(caller, &input.bucket, Action::ListVersions(&range.prefix), list).await?;
+    let (mut versions, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
+    for (key, version) in page.items {
+        let key = encoding.apply(Some(&key));
+        let Some(version) = version else {
+            prefixes.push(CommonPrefix { prefix: key });
+            continue;
+        };
+        let (is_latest, version_id) = (Some(version.is_latest), Some(version.object.version_id().into()));
+        let dto::Object { checksum_algorithm, checksum_type, e_tag, key, last_modified, owner, size, .. } =
+            describe(key, &version.object);
+        match version.is_marker {
+            true => markers.push(DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id }),
+            false => versions.push(ObjectVersion {
+                checksum_algorithm,
+                checksum_type,
+                e_tag,
+                is_latest,
+                key,
+                last_modified,
+                owner,
+                restore_status: None,
+                size,
+                storage_class: Some("STANDARD".to_owned().into()),
+                version_id,
+            }),
+        }
+    }
+    let (next_key, next_id) = page.next.unzip();
     Ok(S3Response::new(ListObjectVersionsOutput {
         name: Some(input.bucket),
         prefix: encoding.apply(Some(range.prefix.as_str())),
         key_marker: encoding.apply(Some(range.marker.as_str())),
         version_id_marker: input.version_id_marker,
         max_keys: Some(max as i32),
-        is_truncated: Some(listed.next.is_some()),
-        next_key_marker: encoding.apply(listed.next.as_deref()),
-        next_version_id_marker: listed.next.map(|_| "null".to_owned()),
-        versions: Some(versions.collect()),
-        common_prefixes: Some(listed.prefixes),
+        is_truncated: Some(next_key.is_some()),
+        next_key_marker: encoding.apply(next_key.as_deref()),
+        next_version_id_marker: next_id.flatten().map(String::from),
+        versions: Some(versions),
+        delete_markers: Some(markers),
+        common_prefixes: Some(prefixes),
         delimiter: encoding.apply(Some(range.delimiter.as_str()).filter(|text| !text.is_empty())),
         encoding_type: input.encoding_type,
         ..ListObjectVersionsOutput::default()

@@ -12,6 +12,7 @@ use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use super::list::{self, Encoding, page_size};
+use crate::access::policy::Action;
 use crate::checksum::{Algorithm, checksum_type};
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
@@ -51,12 +52,16 @@ pub async fn create_multipart_upload(
         (Some("FULL_OBJECT"), Some(algorithm)) if algorithm.polynomial().is_some() => false,
         _ => return Err(refuse!(InvalidRequest, "The checksum type does not fit the checksum algorithm.")),
     };
-    let place = store.locate(caller, &input.bucket, &key.names).await?;
-    match store.dfs.access(caller, place.directory_for_file()?, 3).await {
-        // A directory that was just pruned is no obstacle: the completion checks the permissions again.
-        Err(error) if !is_gone(&error) => return Err(error.into()),
-        _ => {}
-    }
+    let (bucket, names) = (&input.bucket, &key.names);
+    let locate = |writer| async move {
+        let place = store.locate(&writer, bucket, names).await?;
+        match store.dfs.access(&writer, place.directory_for_file()?, 3).await {
+            // A directory that was just pruned is no obstacle: the completion checks the permissions again.
+            Err(error) if !is_gone(&error) => Err(error.into()),
+            _ => Ok(place),
+        }
+    };
+    let place = store.as_writer(caller, (bucket, &key), Action::Put(&input.key), locate).await?;
     let metadata = Metadata::of(&headers)?;
     store.check_quotas(&place, &key, Growth::Upload).await?;
     store.allow_object_acl(caller, &input.bucket, metadata.acl).await?;

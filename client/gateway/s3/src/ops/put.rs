@@ -18,7 +18,12 @@ pub async fn put_object(store: &Store, caller: &Caller, request: S3Request<PutOb
     let (metadata, body) = (Metadata::of(&headers)?, Incoming::new(input.body, &headers, trailing_headers, None)?);
     let (object, checksum) = upload(store, caller, (&input.bucket, &input.key), &headers, metadata, body).await?;
     let checksum_type = checksum.as_ref().map(|_| checksum_type(false));
-    let output = PutObjectOutput { e_tag: Some(object.etag()), checksum_type, ..PutObjectOutput::default() };
+    let output = PutObjectOutput {
+        e_tag: Some(object.etag()),
+        version_id: object.new_version_header(),
+        checksum_type,
+        ..PutObjectOutput::default()
+    };
     Ok(S3Response::new(with_checksum!(output, checksum)))
 }
 
@@ -38,5 +43,5 @@ pub async fn upload(
     let draft = store.draft(caller, bucket, key, headers, metadata, 0).await?;
     let digests = body.receive(Some(&draft.file)).await?;
     let record = Record { etag: digests.etag(), checksum: digests.checksum.clone(), ..Record::default() };
-    Ok((store.publish(caller, draft, record).await?, digests.checksum))
+    Ok((store.publish(draft, record).await?, digests.checksum))
 }

@@ -1,11 +1,9 @@
-//! The tags of objects. They are part of the record, so changing them needs the permission to write to the file.
+//! The tags of objects.
 
-use dfs_client::{Caller, XattrMode};
+use dfs_client::Caller;
 use s3s::{S3Request, S3Response, dto};
 
 use super::Reply;
-use crate::error::Result;
-use crate::record::{Record, XATTR, to_xattr};
 use crate::store::Store;
 use crate::tags::{self, Tags};
 
@@ -15,8 +13,11 @@ pub async fn get_object_tagging(
     caller: &Caller,
     request: S3Request<dto::GetObjectTaggingInput>,
 ) -> Reply<dto::GetObjectTaggingOutput> {
-    let (object, _) = store.read_granted(caller, &request.input.bucket, &request.input.key, false).await?;
-    Ok(S3Response::new(dto::GetObjectTaggingOutput { tag_set: tags::to_set(object.record.tags), version_id: None }))
+    let object = store.read_granted(caller, target!(request.input)?, false).await?.object;
+    Ok(S3Response::new(dto::GetObjectTaggingOutput {
+        version_id: object.version_header(),
+        tag_set: tags::to_set(object.record.tags),
+    }))
 }
 
 pub async fn put_object_tagging(
@@ -25,8 +26,8 @@ pub async fn put_object_tagging(
     request: S3Request<dto::PutObjectTaggingInput>,
 ) -> Reply<dto::PutObjectTaggingOutput> {
     let tags = tags::of_set(request.input.tagging.tag_set, tags::PER_OBJECT_MAX)?;
-    replace(store, caller, &request.input.bucket, &request.input.key, tags).await?;
-    Ok(S3Response::new(Default::default()))
+    let version_id = store.set_tags(caller, target!(request.input)?, tags).await?.version_header();
+    Ok(S3Response::new(dto::PutObjectTaggingOutput { version_id }))
 }
 
 pub async fn delete_object_tagging(
@@ -34,13 +35,6 @@ pub async fn delete_object_tagging(
     caller: &Caller,
     request: S3Request<dto::DeleteObjectTaggingInput>,
 ) -> Reply<dto::DeleteObjectTaggingOutput> {
-    replace(store, caller, &request.input.bucket, &request.input.key, Tags::new()).await?;
-    Ok(S3Response::new(Default::default()))
-}
-
-async fn replace(store: &Store, caller: &Caller, bucket: &str, key: &str, tags: Tags) -> Result {
-    let (object, _) = store.read(caller, bucket, key, false).await?;
-    let record = Record { tags, ..object.record }.for_file(&object.attr);
-    store.dfs.set_xattr(caller, object.attr.inode, &XATTR, to_xattr(&record)?, XattrMode::Set).await?;
-    Ok(())
+    let version_id = store.set_tags(caller, target!(request.input)?, Tags::new()).await?.version_header();
+    Ok(S3Response::new(dto::DeleteObjectTaggingOutput { version_id }))
 }

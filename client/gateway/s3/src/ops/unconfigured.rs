@@ -42,8 +42,6 @@ answers! {
         Err(not_configured("ReplicationConfigurationNotFoundError"));
     get_bucket_request_payment(GetBucketRequestPaymentInput) -> GetBucketRequestPaymentOutput:
         Ok(dto::GetBucketRequestPaymentOutput { payer: Some(dto::Payer::from_static("BucketOwner")) });
-    get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput:
-        Ok(Default::default());
     get_bucket_website(GetBucketWebsiteInput) -> GetBucketWebsiteOutput:
         Err(not_configured("NoSuchWebsiteConfiguration"));
     get_object_legal_hold(GetObjectLegalHoldInput) -> GetObjectLegalHoldOutput:

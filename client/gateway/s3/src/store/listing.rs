@@ -4,7 +4,7 @@ use dfs_client::internal::list_keys;
 use dfs_client::proto::msg::listing::{KeyListing, KeyRange};
 use dfs_client::{Caller, Dfs, FileKind, InodeId, NamedEntry};
 
-use super::Store;
+use super::{Place, Store};
 use crate::error::{Result, is_gone};
 use crate::object_key::ObjectKey;
 use crate::record::{KEPT, Object, XATTR};
@@ -76,15 +76,26 @@ impl Store {
 
     /// The first `max` keys and common prefixes of a range.
     pub async fn list(&self, caller: &Caller, bucket: &str, range: &KeyRange, max: usize) -> Result<Page> {
+        Ok(self.list_with_place(caller, bucket, range, max).await?.1)
+    }
+
+    /// Also returns the place of the range's directory.
+    pub async fn list_with_place(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        range: &KeyRange,
+        max: usize,
+    ) -> Result<(Place, Page)> {
         let mut page = Page::default();
         // No key begins with a directory that is not a valid key.
         let names = ObjectKey::parse(range.directory()).map(|key| key.names).unwrap_or_default();
         let place = self.locate(caller, bucket, &names).await?;
         let exists = place.complete && place.last().kind == FileKind::Directory;
         if max == 0 || !exists || names.is_empty() != range.directory().is_empty() {
-            return Ok(page);
+            return Ok((place, page));
         }
-        let (start, mut next) = ((place.last().clone(), place.xattr), Some(Vec::new()));
+        let (start, mut next) = ((place.last().clone(), place.xattr.clone()), Some(Vec::new()));
         while let Some(cursor) = next.filter(|_| page.items.len() <= max) {
             let listing = KeyListing {
                 range: range.clone(),
@@ -106,6 +117,6 @@ impl Store {
         }
         page.next = (page.items.len() > max).then(|| page.items[max - 1].0.clone());
         page.items.truncate(max);
-        Ok(page)
+        Ok((place, page))
     }
 }

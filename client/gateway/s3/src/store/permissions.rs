@@ -2,14 +2,14 @@
 
 use dfs_client::internal::AccessAcl;
 use dfs_client::proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
-use dfs_client::{Attr, Caller, Result, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
+use dfs_client::{Attr, Caller, FileKind, Result, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
 
 use super::{Store, UMASK};
 use crate::error::is_gone;
 use crate::record::XATTR;
 
 const SET_GID: u16 = 0o2000;
-const STICKY: u16 = 0o1000;
+pub const STICKY: u16 = 0o1000;
 
 /// How a directory compares with the one that an upload would create in its place.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,8 +41,12 @@ pub fn withheld_from_copy(source: &Attr) -> u16 {
     }
 }
 
+pub fn is_private_to_root(attr: &Attr) -> bool {
+    attr.kind == FileKind::Directory && attr.uid == 0 && attr.mode & 0o077 == 0
+}
+
 impl Store {
-    async fn access_acl(&self, attr: &Attr) -> Result<AccessAcl> {
+    pub async fn access_acl(&self, attr: &Attr) -> Result<AccessAcl> {
         Ok(AccessAcl::new(attr.mode, self.xattr(attr, &XattrName::new(ACCESS_ACL)?).await?.as_ref())?)
     }
 

@@ -2,38 +2,57 @@
 
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, XattrMode, XattrValue};
 
-use super::permissions::Difference;
-use super::{Store, bucket_name};
+use super::permissions::{Difference, is_private_to_root};
+use super::{Store, Target, bucket_name};
 use crate::conditions;
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
 use crate::record::{IMPLICIT, KEPT, Object, Record, XATTR};
 use crate::settings::require_owner;
+use crate::versions::history;
+use crate::versions::id::VersionId;
 
 /// The directories that the deletion of a bucket removes with it. Each takes a few requests to the leader.
 const LEFTOVER_DIRECTORIES_MAX: usize = 10_000;
 
+/// A condition on the version that a request deletes.
+pub type Check<'a> = &'a (dyn Fn(&Object, Rank) -> bool + Sync);
+
+/// Where a version stands among those of its key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Rank {
+    Only,
+    Latest,
+    Noncurrent,
+}
+
+/// The marker that a delete has added, or the version that it has removed.
+#[derive(Default)]
+pub struct Removed {
+    pub version: Option<VersionId>,
+    pub is_marker: bool,
+}
+
 fn not_empty() -> Error {
-    refuse!(BucketNotEmpty, "The bucket has objects, or symlinks or special files.")
+    refuse!(BucketNotEmpty, "The bucket has objects, old versions, delete markers, symlinks or special files.")
 }
 
 impl Store {
-    /// Removes an object if `check` accepts it. A key that does not exist is no error.
-    pub async fn remove(
-        &self,
-        caller: &Caller,
-        bucket: &str,
-        key: &str,
-        check: Option<impl Fn(&Object) -> bool + Send + Sync>,
-    ) -> Result {
-        let key = ObjectKey::parse(key)?;
-        let place = self.locate(caller, bucket, &key.names).await?;
+    /// Removes an object or a version if `check` accepts it. One that does not exist is no error.
+    pub async fn remove(&self, caller: &Caller, target: Target<'_>, check: Option<Check<'_>>) -> Result<Removed> {
+        let key = ObjectKey::parse(target.key)?;
+        let place = self.locate(caller, target.bucket, &key.names).await?;
+        if let Some(versioning) = self.versioning(&place).await?.filter(|_| !key.is_directory) {
+            return Box::pin(self.remove_versioned(caller, target, (&place, versioning), check)).await;
+        }
         let object = match self.object_at(caller, &place, &key).await {
             Err(error) if is_gone(&error) => None,
             object => object?,
         };
-        let Some(object) = object else { return Ok(()) };
-        if check.as_ref().is_some_and(|check| !check(&object)) {
+        let Some(object) = object.filter(|_| target.version.is_none_or(|id| id == VersionId::Null)) else {
+            return Ok(Removed::default());
+        };
+        if check.is_some_and(|check| !check(&object, Rank::Only)) {
             return Err(conditions::failed());
         }
         let (mut directories, parent) = (place.directories(), &place.attrs[key.parents().len()]);
@@ -50,7 +69,7 @@ impl Store {
             Err(error) if !is_gone(&error) => return Err(error.into()),
             _ => self.prune(caller, &directories, &key.names).await,
         }
-        Ok(())
+        Ok(Removed::default())
     }
 
     /// Returns whether the directory is gone. One that stays is no longer an object.
@@ -78,7 +97,7 @@ impl Store {
 
     /// Removes the empty implicit directories at the end of `directories`. After a failure the directory is listed as an
     /// object, so the failure hides nothing and is not reported.
-    pub(super) async fn prune(&self, caller: &Caller, directories: &[InodeId], names: &[Name]) {
+    pub async fn prune(&self, caller: &Caller, directories: &[InodeId], names: &[Name]) {
         for (pair, name) in directories.windows(2).zip(names).rev() {
             if !self.prune_one(caller, pair[0], name, pair[1]).await.unwrap_or(false) {
                 return;
@@ -118,10 +137,11 @@ impl Store {
         if root_attr.mode & 0o1000 != 0 && root_attr.uid != caller.uid {
             require_owner(caller, &top)?;
         }
-        let (mut directories, mut visited) = (vec![(root, bucket_name(bucket)?, top.inode)], 0);
-        while let Some(&(_, _, directory)) = directories.get(visited) {
+        let superuser = Caller::ROOT;
+        let (mut directories, mut visited) = (vec![(root, bucket_name(bucket)?, top.inode, caller)], 0);
+        while let Some(&(_, _, directory, user)) = directories.get(visited) {
             visited += 1;
-            let mut entries = self.entries(caller, Some(directory), "", "");
+            let mut entries = self.entries(user, Some(directory), "", "");
             while let Some(entry) = entries.next().await? {
                 if entry.attr.kind != FileKind::Directory || Record::read(&entry.attr, entry.xattr.as_ref()).is_some() {
                     return Err(not_empty());
@@ -132,7 +152,8 @@ impl Store {
                         "The bucket has more than {LEFTOVER_DIRECTORIES_MAX} directories."
                     ));
                 }
-                directories.push((directory, entry.name, entry.attr.inode));
+                let is_history = visited == 1 && entry.name == *history::DIRECTORY && is_private_to_root(&entry.attr);
+                directories.push((directory, entry.name, entry.attr.inode, if is_history { &superuser } else { user }));
             }
             if caller.uid != 0
                 && self.dfs.governance(directory).await?.own(directory).is_some_and(|own| own.quota.is_set())
@@ -140,8 +161,8 @@ impl Store {
                 return Err(refuse!(AccessDenied, "Only root can delete a bucket that has or contains a quota."));
             }
         }
-        for (parent, name, _) in directories.iter().rev() {
-            match self.dfs.rmdir(caller, *parent, name).await {
+        for (parent, name, _, user) in directories.iter().rev() {
+            match self.dfs.rmdir(user, *parent, name).await {
                 Err(error) if error.kind == ErrorKind::NotEmpty => return Err(not_empty()),
                 Err(error) if !is_gone(&error) => return Err(error.into()),
                 _ => {}

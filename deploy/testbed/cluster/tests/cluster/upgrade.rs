@@ -13,6 +13,7 @@ use dfs_proto::release::Release;
 use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use dfs_proto::{Caller, ErrorKind, Plane, RequestId, Role};
 use dfs_rpc::{Endpoint, RpcError, Target, Tls};
+use dfs_s3::internal::Bucket;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -44,7 +45,17 @@ fn keys(cluster: &Cluster) -> Vec<String> {
     })
 }
 
-fn expect_error(result: anyhow::Result<String>, text: &str) {
+/// Treats `/folder` as an S3 bucket.
+fn enable_versioning(cluster: &Cluster) -> anyhow::Result<()> {
+    Runtime::new()?.block_on(async {
+        let dfs = Dfs::connect(&ClusterConfig::load(&cluster.config())?, Options::default()).await?;
+        let enabled = Bucket::new(dfs.clone(), Vec::new(), "folder", Caller::ROOT).set_versioning(true).await;
+        dfs.shutdown().await?;
+        Ok(enabled?)
+    })
+}
+
+fn expect_error(result: anyhow::Result<impl std::fmt::Debug>, text: &str) {
     let error = result.unwrap_err().to_string();
     assert!(error.contains(text), "{error}");
 }
@@ -64,6 +75,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
 
     let new_feature = || cluster.run(["fsck", "--accept-loss"]);
     expect_error(new_feature(), "`dfs upgrade finalize`");
+    expect_error(enable_versioning(&cluster), "`dfs upgrade finalize`");
     // The features of the previous release stay on.
     cluster.run(["config", "set", "repair-copies", "3"]).unwrap();
     cluster.run(["quota", "set", "/folder", "--bytes", "1G"]).unwrap();
@@ -89,6 +101,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], true);
     assert_eq!(backup_version(), STATE_VERSION);
     new_feature().unwrap();
+    enable_versioning(&cluster).unwrap();
     assert_eq!(keys(&cluster), listed_by_the_client);
     assert_eq!(cluster.run(["config", "get", "s3-private-buckets"]).unwrap().trim(), "off");
     let refusal = ask_as_previous(&cluster, &open).unwrap_err();

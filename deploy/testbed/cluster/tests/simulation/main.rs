@@ -4,6 +4,7 @@
 //! * `faults`: partitions, slow links and stopped nodes.
 //! * `model`: the seeded test of all features together.
 //! * `commits`: how many Raft commits everyday work needs.
+//! * `versions`: the S3 gateway's versioning, with interrupted requests.
 //! * `returning`, `moved`, `rewritten`, `sessions`: fixed scenarios that a seed is unlikely to produce.
 
 mod bed;
@@ -15,6 +16,7 @@ mod moved;
 mod returning;
 mod rewritten;
 mod sessions;
+mod versions;
 
 use std::sync::{Arc, OnceLock};
 
@@ -59,6 +61,22 @@ fn changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fift
 #[test]
 fn two_mounts_in_one_directory_need_one_commit_per_small_file() {
     in_virtual_time(commits::of_two_mounts_in_one_directory()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn s3_versions_follow_the_model_when_gateways_race_and_stop() {
+    let seed = std::env::var("DFS_VERSIONS_SEED").map_or(1, |seed| seed.parse().expect("the seed is a number"));
+    in_virtual_time(versions::racing(seed)).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn s3_versions_survive_a_gateway_that_loses_its_session_at_any_step() {
+    in_virtual_time(versions::paused_at_every_step()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn s3_versions_expire_by_lifecycle_rules() {
+    in_virtual_time(versions::expiring()).unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 /// Runs a future on a thread whose time passes only when nobody has anything to do.

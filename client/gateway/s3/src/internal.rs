@@ -1,0 +1,116 @@
+//! For the other crates of dfs. Not a stable interface.
+
+use bytes::Bytes;
+use dfs_client::proto::msg::listing::KeyRange;
+use dfs_client::{Caller, Dfs, Name};
+use http::HeaderMap;
+
+use crate::error::Error;
+use crate::object_key::ObjectKey;
+use crate::record::{Metadata, Record};
+use crate::store::{Store, Target};
+use crate::versions::id::VersionId;
+use crate::{Config, Server, lifecycle, xml};
+
+/// [`Server::bind`] for a gateway that has these host names.
+pub async fn bind(dfs: Dfs, config: Config, domains: &[String]) -> std::io::Result<Server> {
+    Server::bind_domains(dfs, config, domains).await
+}
+
+/// One user's requests to one bucket, without HTTP. They read no clock but tokio's, so they run in a simulation.
+pub struct Bucket {
+    store: Store,
+    name: String,
+    caller: Caller,
+}
+
+/// S3's error code and message.
+#[derive(Debug)]
+pub struct Refusal {
+    pub code: String,
+    pub message: String,
+}
+
+/// An item of a listing. A common prefix has no ID.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Listed {
+    pub key: String,
+    pub id: Option<String>,
+    pub is_marker: bool,
+    pub is_latest: bool,
+    pub size: u64,
+}
+
+type Result<T = ()> = std::result::Result<T, Refusal>;
+
+impl Bucket {
+    /// The bucket is the existing directory `name` in `root`. `dfs` must not write behind.
+    pub fn new(dfs: Dfs, root: Vec<Name>, name: &str, caller: Caller) -> Bucket {
+        Bucket { store: Store::new(dfs, root, String::new()), name: name.to_owned(), caller }
+    }
+
+    pub async fn set_versioning(&self, enabled: bool) -> Result {
+        Ok(Box::pin(self.store.set_versioning(&self.caller, &self.name, enabled)).await?)
+    }
+
+    /// Returns the version's ID.
+    pub async fn put(&self, key: &str, content: Bytes) -> Result<String> {
+        let (key, headers) = (ObjectKey::parse(key)?, HeaderMap::new());
+        let draft = Box::pin(self.store.draft(&self.caller, &self.name, key, &headers, Metadata::default(), 0)).await?;
+        draft.file.write(0, content).await.map_err(Error::from)?;
+        Ok(Box::pin(self.store.publish(draft, Record::default())).await?.version_id().into())
+    }
+
+    pub async fn get(&self, key: &str, id: Option<&str>) -> Result<Bytes> {
+        let found = Box::pin(self.store.read(&self.caller, Target::new(&self.name, key, id)?, true)).await?;
+        let Some(file) = found.file else { return Ok(Bytes::new()) };
+        Ok(file.read(0, found.object.size() as usize).await.map_err(Error::from)?)
+    }
+
+    /// Returns the ID of the new marker or of the deleted version.
+    pub async fn delete(&self, key: &str, id: Option<&str>) -> Result<String> {
+        let removed = Box::pin(self.store.remove(&self.caller, Target::new(&self.name, key, id)?, None)).await?;
+        Ok(removed.version.unwrap_or(VersionId::Null).into())
+    }
+
+    /// All versions of a range, read in pages of `page_len`.
+    pub async fn versions(&self, mut range: KeyRange, page_len: usize) -> Result<Vec<Listed>> {
+        let (mut listed, mut after) = (Vec::new(), None);
+        loop {
+            let page = Box::pin(self.store.list_versions(&self.caller, &self.name, (&range, after), page_len)).await?;
+            listed.extend(page.items.into_iter().map(|(key, version)| match version {
+                None => Listed { key, ..Listed::default() },
+                Some(version) => Listed {
+                    key,
+                    id: Some(version.object.version_id().into()),
+                    is_marker: version.is_marker,
+                    is_latest: version.is_latest,
+                    size: version.object.size(),
+                },
+            }));
+            let Some(next) = page.next else { return Ok(listed) };
+            (range.marker, after) = next;
+        }
+    }
+
+    /// Stores a lifecycle configuration, and applies it once as if the time were `now_s`.
+    pub async fn expire(&self, configuration: &str, now_s: i64) -> Result {
+        self.store.set_lifecycle(&self.caller, &self.name, &xml::decode(configuration.as_bytes())?).await?;
+        let directory = self.store.own_bucket(&self.caller, &self.name).await?;
+        Ok(Box::pin(lifecycle::sweep_bucket(&self.store, &self.name, &directory, now_s)).await?)
+    }
+}
+
+impl From<Error> for Refusal {
+    fn from(error: Error) -> Refusal {
+        Refusal { code: error.code().to_owned(), message: error.0.message().unwrap_or_default().to_owned() }
+    }
+}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{}: {}", self.code, self.message)
+    }
+}
+
+impl std::error::Error for Refusal {}

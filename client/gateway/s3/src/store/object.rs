@@ -1,0 +1,153 @@
+//! Finds an existing object, or one of its versions, to read it or to change its attributes.
+
+use dfs_client::{Caller, File, InodeId, OpenMode, XattrMode};
+use http::HeaderMap;
+
+use super::{Store, TRIES, Target};
+use crate::error::{Error, Result, is_gone};
+use crate::object_key::ObjectKey;
+use crate::query::set;
+use crate::record::{Object, Record, XATTR, to_xattr};
+use crate::tags::Tags;
+use crate::versions::Versioning;
+use crate::versions::change::Change;
+use crate::versions::entry::{Entry, READ, SEARCH, WRITE};
+use crate::versions::id::VersionId;
+
+pub struct Found {
+    /// Its record has a version ID exactly if the key is versioned.
+    pub object: Object,
+    pub file: Option<File>,
+    /// For an old version.
+    entry: Option<Entry>,
+    bucket: InodeId,
+    versioning: Option<Versioning>,
+}
+
+impl Store {
+    /// With `open`, it also opens the object if that is a file.
+    pub async fn read(&self, caller: &Caller, target: Target<'_>, open: bool) -> Result<Found> {
+        let (key, mut missed) = (ObjectKey::parse(target.key)?, None);
+        for _ in 0..TRIES {
+            let place = self.locate(caller, target.bucket, &key.names).await?;
+            let (bucket, versioning) = (place.bucket(), self.versioning(&place).await?.filter(|_| !key.is_directory));
+            let opened = async {
+                let Some(object) = self.object_at(caller, &place, &key).await? else { return Ok((None, None)) };
+                if open && !key.is_directory {
+                    let file = self.dfs.open(caller, object.attr.inode, OpenMode::READ).await?;
+                    return Ok((Some(Object::new(file.attr(), place.xattr.as_ref())), Some(file)));
+                }
+                // The leader returns the record only to a caller who may read the file.
+                if place.xattr.is_none() {
+                    self.dfs.access(caller, object.attr.inode, READ).await?;
+                }
+                Ok::<_, dfs_client::Error>((Some(object), None))
+            };
+            let (mut current, file) = match opened.await {
+                Err(error) if is_gone(&error) => continue,
+                opened => opened?,
+            };
+            if let Some(object) = &mut current {
+                object.record.version_id = versioning.map(|versioning| versioning.id_of(object));
+            }
+            if let Some(object) = current.take_if(|object| target.version.is_none_or(|id| id == object.version_id())) {
+                return Ok(Found { object, file, entry: None, bucket, versioning });
+            }
+            if versioning.is_none() {
+                return Err(missing(target.version.filter(|id| *id != VersionId::Null)));
+            }
+            match Box::pin(self.read_old(caller, bucket, target, current.as_ref(), open)).await? {
+                Ok(found) => return Ok(Found { versioning, ..found }),
+                // The version may have left the history to become the file, unless the key is as it was at the last miss.
+                Err(state) if missed.replace(state) == Some(state) => break,
+                Err(_) => {}
+            }
+        }
+        Err(if missed.is_some() { missing(target.version) } else { Error::contended() })
+    }
+
+    /// If the history lacks the version, returns the inodes of the key's file and of its newest entry.
+    async fn read_old(
+        &self,
+        caller: &Caller,
+        bucket: InodeId,
+        target: Target<'_>,
+        current: Option<&Object>,
+        open: bool,
+    ) -> Result<std::result::Result<Found, [Option<InodeId>; 2]>> {
+        let history = self.history(bucket).await?;
+        let newest = history.newest(target.key, current, |_| true).await?;
+        let Some(id) = target.version else {
+            return Err(match newest.filter(|old| old.entry.marker && old.entry.parents_permit(caller, SEARCH)) {
+                Some(marker) => about_marker(Error::no_such_key(), marker.entry.id()),
+                None => Error::no_such_key(),
+            });
+        };
+        let state = [current.map(|object| object.attr.inode), newest.map(|old| old.attr.inode)];
+        let Some(old) = history.find(target.key, current, id).await? else { return Ok(Err(state)) };
+        if !old.entry.parents_permit(caller, SEARCH) {
+            return Err(refuse!(AccessDenied, "The version was in a directory that the user could not search."));
+        }
+        if old.entry.marker {
+            return Err(about_marker(refuse!(MethodNotAllowed, "The version is a delete marker."), id));
+        }
+        let file = match open {
+            true => self.dfs.open(caller, old.attr.inode, OpenMode::READ).await.map(Some),
+            false => self.dfs.access(caller, old.attr.inode, READ).await.map(|()| None),
+        };
+        match file {
+            Err(error) if is_gone(&error) => Ok(Err(state)),
+            file => Ok(Ok(Found {
+                file: file?,
+                object: old.object_for(caller),
+                entry: Some(old.entry),
+                bucket,
+                versioning: None,
+            })),
+        }
+    }
+
+    /// Finds an object whose attributes are to change. In a versioned bucket it also locks the key, because a clone that
+    /// another request is making would lack the change.
+    pub async fn read_to_edit(&self, caller: &Caller, target: Target<'_>) -> Result<(Found, Option<Change<'_>>)> {
+        let found = self.read(caller, target, false).await?;
+        let Some(versioning) = found.versioning else { return Ok((found, None)) };
+        if found.object.attr.uid != caller.uid {
+            self.dfs.access(caller, found.object.attr.inode, WRITE).await?;
+        }
+        let change = self
+            .begin_change(caller, (target.bucket, found.bucket), &ObjectKey::parse(target.key)?, versioning)
+            .await?;
+        Ok((self.read(caller, target, false).await?, Some(change)))
+    }
+
+    /// Tags are part of the record, so changing them needs the permission to write to the file.
+    pub async fn set_tags(&self, caller: &Caller, target: Target<'_>, tags: Tags) -> Result<Object> {
+        let (Found { object: Object { attr, record }, entry, .. }, change) = self.read_to_edit(caller, target).await?;
+        let record = Record { tags, ..record }.for_file(&attr);
+        match (change, entry) {
+            (Some(mut change), Some(entry)) => {
+                self.dfs.access(caller, attr.inode, WRITE).await?;
+                change.rewrite(attr.inode, &Entry { record: record.clone(), ..entry }).await?;
+            }
+            (Some(mut change), None) => change.set_xattr(caller, attr.inode, XATTR.clone(), to_xattr(&record)?).await?,
+            (None, _) => {
+                self.dfs.set_xattr(caller, attr.inode, &XATTR, to_xattr(&record)?, XattrMode::Set).await.map(drop)?
+            }
+        }
+        Ok(Object { attr, record })
+    }
+}
+
+fn missing(version: Option<VersionId>) -> Error {
+    version.map_or_else(Error::no_such_key, |id| refuse!(NoSuchVersion, "The key has no version {id}."))
+}
+
+fn about_marker(mut error: Error, id: VersionId) -> Error {
+    let mut headers = HeaderMap::new();
+    set(&mut headers, "content-type", "application/xml");
+    set(&mut headers, "x-amz-delete-marker", "true");
+    set(&mut headers, "x-amz-version-id", id.to_string());
+    error.0.set_headers(headers);
+    error
+}

@@ -1,0 +1,110 @@
+//! Versioning. The current version of a key is its file, and the others are in the bucket's history. `docs/s3.md`
+//! specifies the promises, the format and the steps of each change.
+
+pub mod change;
+pub mod entry;
+pub mod history;
+pub mod id;
+pub mod listing;
+mod lock;
+mod names;
+pub mod removal;
+
+use std::collections::HashMap;
+
+use dfs_client::{Caller, ErrorKind, InodeId, SetAttr, SetTime, Timestamp, XattrKinds, XattrMode};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use self::id::VersionId;
+use crate::error::Result;
+use crate::record::{Object, XATTR, to_xattr};
+use crate::settings::{Kind, require_owner};
+use crate::store::{Place, Store};
+
+static ROOT: Caller = Caller::ROOT;
+
+/// Users choose how many buckets there are. The cache starts again at this size.
+const UNVERSIONED_MAX: usize = 65_536;
+
+/// The setting of a bucket whose versioning is enabled or suspended.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct Versioning {
+    pub enabled: bool,
+    since: Timestamp,
+}
+
+/// The buckets that had no such setting, each with the change time that their parent had before the gateway asked.
+#[derive(Default)]
+pub struct Unversioned(Mutex<HashMap<InodeId, Timestamp>>);
+
+impl Versioning {
+    /// The ID of the version that is a key's file.
+    pub fn id_of(self, object: &Object) -> VersionId {
+        object.record.version_id.unwrap_or_else(|| match object.attr.crtime < self.since {
+            true => VersionId::Null,
+            false => VersionId::of_file(&object.attr, 0),
+        })
+    }
+}
+
+impl Store {
+    /// The setting of the place's bucket. It is never older than the place.
+    pub async fn versioning(&self, place: &Place) -> Result<Option<Versioning>> {
+        let bucket = &place.attrs[0];
+        if !bucket.xattrs.contains(XattrKinds::OTHER)
+            || self.unversioned.0.lock().get(&bucket.inode) == Some(&place.root.ctime)
+        {
+            return Ok(None);
+        }
+        if let Some(json) = Box::pin(self.setting(bucket, Kind::Versioning)).await? {
+            return serde_json::from_slice(&json)
+                .map_err(|error| refuse!(InvalidBucketState, "The bucket's versioning setting is damaged: {error}."));
+        }
+        let mut unversioned = self.unversioned.0.lock();
+        if unversioned.len() >= UNVERSIONED_MAX {
+            unversioned.clear();
+        }
+        unversioned.insert(bucket.inode, place.root.ctime);
+        Ok(None)
+    }
+
+    pub async fn set_versioning(&self, caller: &Caller, bucket: &str, enabled: bool) -> Result {
+        let place = self.locate(caller, bucket, &[]).await?;
+        require_owner(caller, place.last())?;
+        let since = match self.versioning(&place).await? {
+            Some(versioning) => versioning.since,
+            None => self.prepare_versioning(&place).await?,
+        };
+        let json = to_xattr(&Versioning { enabled, since })?;
+        self.set_setting(bucket, place.bucket(), Kind::Versioning, Some(json.into())).await
+    }
+
+    /// Makes all gateways read the bucket's setting for each request. Returns the time from which files are not `null`.
+    async fn prepare_versioning(&self, place: &Place) -> Result<Timestamp> {
+        if !self.dfs.upgrade_status().await?.is_some_and(|status| status.finalized) {
+            return Err(refuse!(
+                InvalidBucketState,
+                "Versioning needs `dfs upgrade finalize`, because gateways of the previous release keep no versions."
+            ));
+        }
+        self.ensure_history(place.bucket()).await?;
+        let (name, unset) = (Kind::Versioning.xattr(), to_xattr(&None::<Versioning>)?);
+        match self.dfs.set_xattr(&ROOT, place.bucket(), &name, unset, XattrMode::Create).await {
+            Err(error) if error.kind != ErrorKind::Exists => return Err(error.into()),
+            _ => {}
+        }
+        let touch = SetAttr { mtime: Some(SetTime::Now), ..SetAttr::default() };
+        Ok(self.dfs.setattr(&ROOT, place.root.inode, touch, None).await?.ctime)
+    }
+
+    /// A key's file with its whole record and its version ID. The leader gives the record only to a user who may read it.
+    async fn identify(&self, versioning: Versioning, seen: &Object) -> dfs_client::Result<Object> {
+        let mut object = match seen.record.etag == Object::new(seen.attr.clone(), None).record.etag {
+            true => Object::new(seen.attr.clone(), self.xattr(&seen.attr, &XATTR).await?.as_ref()),
+            false => seen.clone(),
+        };
+        object.record.version_id = Some(versioning.id_of(&object));
+        Ok(object)
+    }
+}

@@ -1,0 +1,283 @@
+//! The steps that add a version to a key. Each leaves a valid history, so a gateway can stop after any of them.
+
+use dfs_client::proto::msg::meta::Op;
+use dfs_client::proto::xattr::ACCESS_ACL;
+use dfs_client::{
+    Attr, Caller, Condition, ErrorKind, File, FileKind, InodeId, Name, NewFile, OpenMode, SetAttr, SetTime, XattrMode,
+    XattrName, XattrValue,
+};
+use tracing::debug;
+
+use super::entry::{Content, Entry, Filter, Permissions, READ, SEARCH};
+use super::history::{Archived, History};
+use super::id::VersionId;
+use super::lock::KeyLock;
+use super::{ROOT, Versioning, names};
+use crate::error::{Error, Result, is_gone};
+use crate::object_key::ObjectKey;
+use crate::record::{Object, Record, encode};
+use crate::settings::Kind;
+use crate::store::{Place, Store, TRIES};
+
+/// One change of a key, with the key's lock.
+pub struct Change<'a> {
+    pub(super) store: &'a Store,
+    pub(super) lock: KeyLock<'a>,
+    pub(super) key: String,
+    /// As the caller saw it once the lock was held.
+    pub place: Place,
+    pub(super) current: Option<Object>,
+    /// The newest entry of the history.
+    pub(super) newest: Option<Archived>,
+    is_enabled: bool,
+    /// The entries that this change has added.
+    prepared: Vec<Archived>,
+}
+
+impl Store {
+    /// Locks a key, and removes what an unfinished change has left of it.
+    pub async fn begin_change(
+        &self,
+        caller: &Caller,
+        (bucket, inode): (&str, InodeId),
+        key: &ObjectKey,
+        versioning: Versioning,
+    ) -> Result<Change<'_>> {
+        let lock = KeyLock::take(self, self.ensure_history(inode).await?, &key.text).await?;
+        for _ in 0..TRIES {
+            let place = self.locate(caller, bucket, &key.names).await?;
+            if place.bucket() != inode {
+                break;
+            }
+            let current = match place.file() {
+                None => None,
+                Some(seen) => match self.identify(versioning, &seen).await {
+                    Err(error) if is_gone(&error) => continue,
+                    object => Some(object?),
+                },
+            };
+            let (key, is_enabled) = (key.text.clone(), versioning.enabled);
+            let mut change =
+                Change { store: self, lock, key, place, current, newest: None, is_enabled, prepared: Vec::new() };
+            change.clean_up().await?;
+            return Ok(change);
+        }
+        Err(Error::contended())
+    }
+
+    async fn permissions(&self, attr: &Attr) -> dfs_client::Result<Permissions> {
+        Ok(Permissions::new(attr, self.xattr(attr, &XattrName::new(ACCESS_ACL)?).await?))
+    }
+
+    /// The directories below the bucket, of a path with `depth` of them, that some user may not list or search.
+    pub(super) async fn closed_parents(
+        &self,
+        path: &[Attr],
+        depth: usize,
+    ) -> dfs_client::Result<Vec<(usize, Permissions)>> {
+        let mut closed = Vec::new();
+        for (at, attr) in path.iter().enumerate().skip(1).take(depth) {
+            let permissions = self.permissions(attr).await?;
+            if attr.kind == FileKind::Directory && !permissions.acl()?.permits_all(READ | SEARCH) {
+                closed.push((at, permissions));
+            }
+        }
+        Ok(closed)
+    }
+}
+
+pub(super) fn unchanged(attr: &Attr) -> Condition {
+    Condition::Is { inode: attr.inode, version: attr.version }
+}
+
+fn changed() -> dfs_client::Error {
+    dfs_client::Error::new(ErrorKind::Exists, "another client has changed the file")
+}
+
+impl<'a> Change<'a> {
+    /// The ID for a new version of the key.
+    pub fn new_id(&self, file: &Attr) -> VersionId {
+        if self.is_enabled { VersionId::of_file(file, self.latest_position()) } else { VersionId::Null }
+    }
+
+    /// Like `Dfs::publish`, but keeps the file that it replaces. `record` is that of the new file.
+    pub async fn publish(
+        &mut self,
+        caller: &Caller,
+        (file, record): (&File, &Record),
+        (parent, name): (InodeId, &Name),
+        condition: Condition,
+        xattrs: Vec<(XattrName, XattrValue)>,
+    ) -> dfs_client::Result<Attr> {
+        let actual = self.current.as_ref().map_or(Condition::Absent, |current| unchanged(&current.attr));
+        if ![Condition::Any, actual].contains(&condition) {
+            return Err(changed());
+        }
+        self.keep_current().await?;
+        let published = self.store.dfs.publish(caller, file, parent, name, actual, xattrs).await;
+        let attr = self.undo_if_refused(published).await?;
+        self.committed(Some(Object { attr: attr.clone(), record: record.clone() })).await;
+        Ok(attr)
+    }
+
+    /// Makes a delete marker the latest version, and returns its ID.
+    pub(super) async fn add_marker(&mut self, caller: &Caller, key: &ObjectKey) -> dfs_client::Result<VersionId> {
+        self.keep_current().await?;
+        let marked = async {
+            let file = self.new_file(None).await?;
+            let id = self.new_id(&file.attr());
+            let record = Record { version_id: Some(id), ..Record::default() };
+            let entry = self.entry(record, self.latest_position(), Permissions::of_marker(caller)).await?;
+            self.add(&file, Entry { marker: true, ..entry }, SetTime::Now, Vec::new()).await?;
+            self.remove_current(caller, key).await.map(|()| id)
+        };
+        let marked = marked.await;
+        let id = self.undo_if_refused(marked).await?;
+        self.committed(None).await;
+        Ok(id)
+    }
+
+    /// Sets an attribute of one of the key's versions.
+    pub async fn set_xattr(
+        &mut self,
+        caller: &Caller,
+        inode: InodeId,
+        name: XattrName,
+        value: XattrValue,
+    ) -> dfs_client::Result<()> {
+        self.lock.mutate(caller, Op::SetXattr { inode, name, value, mode: XattrMode::Set }).await
+    }
+
+    pub async fn rewrite(&mut self, inode: InodeId, entry: &Entry) -> dfs_client::Result<()> {
+        self.set_xattr(&ROOT, inode, Kind::Version.xattr(), encode(entry)?).await
+    }
+
+    pub(super) fn history(&self) -> History<'a> {
+        History::new(&self.store.dfs, Some(self.lock.history))
+    }
+
+    pub(super) async fn remove_current(&mut self, caller: &Caller, key: &ObjectKey) -> dfs_client::Result<()> {
+        let Some(current) = &self.current else { return Ok(()) };
+        let (parent, condition) = (self.place.attrs[key.parents().len()].inode, unchanged(&current.attr));
+        self.lock
+            .mutate(caller, Op::UnlinkIf { parent, name: key.name().clone(), condition, skip_trash: true })
+            .await?;
+        self.store.prune(caller, &self.place.directories(), &key.names).await;
+        Ok(())
+    }
+
+    /// It skips the trash, where the file's owner could read it whatever the permissions of its directories.
+    pub(super) async fn remove_old(&mut self, old: &Archived) -> dfs_client::Result<()> {
+        let (parent, name, condition) = (old.directory, old.name.clone(), unchanged(&old.attr));
+        self.lock.mutate(&ROOT, Op::UnlinkIf { parent, name, condition, skip_trash: true }).await
+    }
+
+    /// Removes the entries that do not count, and finds the newest that does.
+    async fn clean_up(&mut self) -> dfs_client::Result<()> {
+        let (mut scan, mut filter) =
+            (self.history().scan(names::of_key(&self.key)), Filter::new(self.current.as_ref()));
+        self.newest = None;
+        // Pending entries are the newest, but a replaced version `null` can be anywhere.
+        while (self.newest.is_none() || filter.has_null)
+            && let Some(old) = scan.next_if(|_| true).await?
+        {
+            if filter.counts(&old.entry) {
+                self.newest.get_or_insert(old);
+            } else {
+                self.remove_old(&old).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn newest_position(&self) -> u64 {
+        self.newest.as_ref().map_or(0, |old| old.entry.position)
+    }
+
+    fn latest_position(&self) -> u64 {
+        let newest = self.newest_position();
+        self.current.as_ref().map_or(newest, |current| current.version_id().position_above(newest))
+    }
+
+    /// Clones the key's file into the history, unless it is a version `null` that the new one replaces.
+    async fn keep_current(&mut self) -> dfs_client::Result<()> {
+        let current = self.current.clone().filter(|current| self.is_enabled || current.version_id() != VersionId::Null);
+        let Some(Object { attr, record }) = current else { return Ok(()) };
+        let (store, acl_name) = (self.store, Kind::Acl.xattr());
+        let source = store.dfs.open(&ROOT, attr.inode, OpenMode::READ).await?;
+        let file = self.new_file(Some(attr.replication)).await?;
+        let copied = file.copy_all_from(&ROOT, &source, 0, 0, attr.size_bytes).await?;
+        file.flush().await?;
+        let now = store.dfs.getattr(&ROOT, attr.inode).await?;
+        if copied != attr.size_bytes || now.version != attr.version {
+            return Err(changed());
+        }
+        let entry = self.entry(record, self.newest_position(), store.permissions(&now).await?).await?;
+        let acl = store.xattr(&now, &acl_name).await?.map(|acl| (acl_name, acl));
+        self.add(&file, entry, SetTime::At(attr.mtime), Vec::from_iter(acl)).await
+    }
+
+    async fn new_file(&self, replication: Option<u8>) -> dfs_client::Result<File> {
+        let new = NewFile { mode: 0o600, umask: 0, replication };
+        let file = self.store.dfs.create_nameless(&ROOT, self.lock.history, new).await?;
+        self.lock.require_held().await.map(|()| file)
+    }
+
+    async fn entry(&self, record: Record, above: u64, permissions: Permissions) -> dfs_client::Result<Entry> {
+        Ok(Entry {
+            key: self.key.clone(),
+            position: record.version_id.unwrap_or(VersionId::Null).position_above(above),
+            record,
+            marker: false,
+            pending: self.current.as_ref().map(|current| Content::of(&current.attr)),
+            permissions,
+            parents: self.store.closed_parents(&self.place.attrs, self.key.matches('/').count()).await?,
+        })
+    }
+
+    async fn add(
+        &mut self,
+        file: &File,
+        entry: Entry,
+        mtime: SetTime,
+        mut xattrs: Vec<(XattrName, XattrValue)>,
+    ) -> dfs_client::Result<()> {
+        let (store, Permissions { uid, gid, .. }) = (self.store, &entry.permissions);
+        let set = SetAttr { uid: Some(*uid), gid: Some(*gid), mtime: Some(mtime), ..SetAttr::default() };
+        store.dfs.setattr(&ROOT, file.inode(), set, None).await?;
+        xattrs.push((XattrName::new(ACCESS_ACL)?, entry.permissions.acl()?.encode()?));
+        xattrs.push((Kind::Version.xattr(), encode(&entry)?));
+        let ((path, name), mut directory) =
+            (names::path(&names::of_version(&self.key, entry.position))?, self.lock.history);
+        for name in &path {
+            directory = store.ensure_directory(&ROOT, directory, name, 0o700, 0).await?.0.inode;
+        }
+        let attr =
+            self.lock.observe(store.dfs.publish(&ROOT, file, directory, &name, Condition::Absent, xattrs).await)?;
+        self.prepared.push(Archived { entry, attr, directory, name });
+        Ok(())
+    }
+
+    /// Removes the prepared entries if the commit has certainly not happened. Otherwise the key's file decides about them.
+    async fn undo_if_refused<T>(&mut self, commit: dfs_client::Result<T>) -> dfs_client::Result<T> {
+        use ErrorKind::{AccessDenied, Exists, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale};
+        let commit = self.lock.observe(commit);
+        let refusals = [AccessDenied, Exists, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale];
+        if commit.as_ref().is_err_and(|error| refusals.contains(&error.kind)) {
+            while let Some(old) = self.prepared.pop() {
+                self.remove_old(&old).await?;
+            }
+        }
+        commit
+    }
+
+    /// Frees the version `null` that a new one has replaced.
+    async fn committed(&mut self, current: Option<Object>) {
+        self.current = current;
+        if !self.is_enabled
+            && let Err(error) = self.clean_up().await
+        {
+            debug!(%error, "cannot remove a replaced version; the next change of its key does");
+        }
+    }
+}

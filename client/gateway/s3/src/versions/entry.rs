@@ -1,0 +1,126 @@
+//! What a history records about an old version or a delete marker, and which of its entries count.
+
+use dfs_client::internal::AccessAcl;
+use dfs_client::{Attr, Caller, Timestamp, XattrValue};
+use serde::{Deserialize, Serialize};
+
+use super::id::VersionId;
+use crate::record::{Object, Record, own_number};
+
+pub const READ: u8 = 4;
+pub const WRITE: u8 = 2;
+pub const SEARCH: u8 = 1;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Entry {
+    pub key: String,
+    pub position: u64,
+    pub record: Record,
+    pub marker: bool,
+    /// The entry does not count while this is the key's file.
+    pub pending: Option<Content>,
+    pub permissions: Permissions,
+    /// The directories of the key that were not open to all, by their depth below the bucket.
+    pub parents: Vec<(usize, Permissions)>,
+}
+
+/// A file with certain bytes. The creation time tells it from the same inode number in another cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Content(u64, Timestamp, u64);
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Permissions {
+    inode: u64,
+    pub uid: u32,
+    pub gid: u32,
+    mode: u16,
+    acl: Vec<u8>,
+}
+
+/// Tells the entries of one key from those that an unfinished change has left. It must see the newest first.
+pub struct Filter {
+    current: Option<Content>,
+    pub has_null: bool,
+}
+
+impl Entry {
+    pub fn id(&self) -> VersionId {
+        self.record.version_id.unwrap_or(VersionId::Null)
+    }
+
+    pub fn parents_permit(&self, caller: &Caller, rights: u8) -> bool {
+        self.parents.iter().all(|(_, parent)| parent.permit(caller, rights))
+    }
+
+    /// Whether the directories `now` keep out every user that the recorded ones did. `caller` was not kept out.
+    pub fn is_protected_by(&self, now: &[(usize, Permissions)], directories: &[Attr], caller: &Caller) -> bool {
+        self.parents.iter().all(|(depth, then)| {
+            let is_as_strict = |now: &Permissions| {
+                [then.uid, caller.uid].contains(&now.uid)
+                    && now.gid == then.gid
+                    && then.acl().is_ok_and(|then| now.acl().is_ok_and(|now| then.includes(&now)))
+            };
+            // The owner of the same directory has chosen its present permissions for all that it holds.
+            directories.get(*depth).is_some_and(|attr| own_number(attr) == then.inode)
+                || now.iter().any(|(at, now)| at == depth && is_as_strict(now))
+        })
+    }
+}
+
+impl Content {
+    pub fn of(attr: &Attr) -> Content {
+        Content(own_number(attr), attr.crtime, attr.version)
+    }
+}
+
+impl Permissions {
+    pub fn new(attr: &Attr, acl: Option<XattrValue>) -> Permissions {
+        let acl = acl.map(Vec::from).unwrap_or_default();
+        Permissions { inode: own_number(attr), uid: attr.uid, gid: attr.gid, mode: attr.mode, acl }
+    }
+
+    pub fn of_marker(caller: &Caller) -> Permissions {
+        Permissions { inode: 0, uid: caller.uid, gid: caller.gid, mode: 0o444, acl: Vec::new() }
+    }
+
+    pub fn acl(&self) -> dfs_client::Result<AccessAcl> {
+        Ok(AccessAcl::new(self.mode, Some(&XattrValue::new(self.acl.clone())?))?)
+    }
+
+    pub fn permit(&self, caller: &Caller, rights: u8) -> bool {
+        self.acl().is_ok_and(|acl| acl.permits((self.uid, self.gid), caller, rights))
+    }
+}
+
+impl Filter {
+    pub fn new(current: Option<&Object>) -> Filter {
+        Filter {
+            current: current.map(|object| Content::of(&object.attr)),
+            has_null: current.is_some_and(|object| object.version_id() == VersionId::Null),
+        }
+    }
+
+    pub fn counts(&mut self, entry: &Entry) -> bool {
+        if self.current.is_some() && entry.pending == self.current {
+            return false;
+        }
+        entry.id() != VersionId::Null || !std::mem::replace(&mut self.has_null, true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_format_is_read() {
+        let json = r#"{"key":"d/k","position":2,"record":{"etag":"e","version_id":"00000000000000020000000000000009"},
+            "marker":false,"pending":[9,{"secs":1,"nanos":2},3],"later":1,
+            "permissions":{"inode":9,"uid":7,"gid":8,"mode":420,"acl":[]},
+            "parents":[[1,{"inode":5,"uid":7,"gid":8,"mode":456,"acl":[]}]]}"#;
+        let entry: Entry = serde_json::from_str(json).unwrap();
+        assert_eq!(entry.id(), VersionId::Numbered { position: 2, unique: 9 });
+        let may = |(uid, gid, rights)| entry.parents_permit(&Caller { uid, gid, groups: Vec::new() }, rights);
+        assert_eq!([(7, 1, READ), (6, 8, SEARCH), (6, 8, READ), (6, 1, SEARCH)].map(may), [true, true, false, false]);
+    }
+}

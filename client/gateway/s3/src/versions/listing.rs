@@ -1,0 +1,167 @@
+//! Lists versions, by merging the bucket's files with its history.
+//!
+//! The files are listed first and as the caller. So the leader checks the present directories of all keys in the page,
+//! and a version that is replaced meanwhile is found in the history.
+
+use dfs_client::Caller;
+use dfs_client::proto::msg::listing::KeyRange;
+
+use super::entry::{Entry, Filter, READ, SEARCH};
+use super::history::{History, Scan};
+use super::id::VersionId;
+use super::{Versioning, names};
+use crate::error::{Result, is_gone};
+use crate::record::Object;
+use crate::store::Store;
+
+/// A page cannot end at a version that the caller may not see, so this bounds its work.
+const HIDDEN_MAX: usize = 100_000;
+
+pub struct Version {
+    pub object: Object,
+    pub is_marker: bool,
+    pub is_latest: bool,
+    /// Continues a listing after this version.
+    cursor: VersionId,
+}
+
+pub struct VersionPage {
+    /// Keys with a version each, and common prefixes without.
+    pub items: Vec<(String, Option<Version>)>,
+    /// The markers for the next page, if more follow.
+    pub next: Option<(String, Option<VersionId>)>,
+}
+
+struct Merge<'a> {
+    store: &'a Store,
+    caller: &'a Caller,
+    versioning: Option<Versioning>,
+    scan: Scan<'a>,
+    items: Vec<(String, Option<Version>)>,
+    max: usize,
+    hidden: usize,
+}
+
+impl Store {
+    /// The first `max` versions and common prefixes of a range. With `after`, it begins within the marker's key.
+    pub async fn list_versions(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        (range, after): (&KeyRange, Option<VersionId>),
+        max: usize,
+    ) -> Result<VersionPage> {
+        let (place, page) = self.list_with_place(caller, bucket, range, max).await?;
+        let versioning = self.versioning(&place).await?.filter(|_| max > 0);
+        let history = match versioning {
+            Some(_) => self.history(place.bucket()).await?,
+            None => History::new(&self.dfs, None),
+        };
+        let scan = history.scan(names::of_prefix(&range.prefix));
+        let mut merge = Merge { store: self, caller, versioning, scan, items: Vec::new(), max, hidden: 0 };
+        let key = &range.marker;
+        if let Some(after) = after.filter(|_| versioning.is_some())
+            && key.starts_with(&range.prefix)
+            && range.common_prefix(key).is_none()
+            && !key.ends_with('/')
+        {
+            merge.resume(bucket, history, key, after).await?;
+        }
+        merge.scan.skip(names::beyond(names::of_key(key)));
+        let (mut files, has_more_files) = (page.items.into_iter().peekable(), page.next.is_some());
+        while merge.items.len() <= max && (files.peek().is_some() || !has_more_files) {
+            let old = merge.scan.peek().await?.map(|entry| range.common_prefix(&entry.key).unwrap_or(&entry.key));
+            let name = old.into_iter().chain(files.peek().map(|(name, _)| name.as_str())).min().map(str::to_owned);
+            let Some(name) = name else { break };
+            let file = files.next_if(|(other, _)| *other == name);
+            if range.common_prefix(&name).is_none() {
+                let current = merge.with_id(file.and_then(|(_, object)| object)).await?;
+                merge.add_key(&name, current, u64::MAX).await?;
+                continue;
+            }
+            let is_listed = file.is_some() || (name > range.marker && merge.has_visible(&name).await?);
+            merge.scan.skip(names::beyond(names::of_prefix(&name)));
+            merge.items.extend(is_listed.then_some((name, None)));
+        }
+        let (has_more, mut items) = (merge.items.len() > max || has_more_files, merge.items);
+        items.truncate(max);
+        let last = items.last().map(|(key, version)| (key.clone(), version.as_ref().map(|version| version.cursor)));
+        Ok(VersionPage { items, next: last.or(page.next.map(|key| (key, None))).filter(|_| has_more) })
+    }
+}
+
+impl Merge<'_> {
+    /// Adds the versions of `key` that are older than `after`.
+    async fn resume(&mut self, bucket: &str, history: History<'_>, key: &str, after: VersionId) -> Result {
+        let range = KeyRange { prefix: key.to_owned(), delimiter: "/".to_owned(), marker: String::new() };
+        let first = self.store.list(self.caller, bucket, &range, 1).await?.items.pop();
+        let current = self.with_id(first.filter(|(name, _)| name == key).and_then(|(_, object)| object)).await?;
+        let below = match after {
+            _ if current.as_ref().is_some_and(|current| current.version_id() == after) => {
+                history.newest(key, current.as_ref(), |_| true).await?.map_or(0, |old| old.entry.position + 1)
+            }
+            VersionId::Numbered { position, .. } => position,
+            VersionId::Null => {
+                history.find(key, current.as_ref(), after).await?.map_or(u64::MAX, |old| old.entry.position)
+            }
+        };
+        self.scan.skip(names::of_key(key));
+        self.add_key(key, current, below).await
+    }
+
+    async fn with_id(&self, file: Option<Object>) -> Result<Option<Object>> {
+        let Some(mut object) = file else { return Ok(None) };
+        object.record.version_id = match self.versioning.filter(|_| !object.is_directory()) {
+            None => None,
+            Some(versioning) => match self.store.identify(versioning, &object).await {
+                Err(error) if is_gone(&error) => return Ok(None),
+                whole => whole?.record.version_id,
+            },
+        };
+        Ok(Some(object))
+    }
+
+    /// Adds the versions of a key that have positions below `below`.
+    async fn add_key(&mut self, key: &str, mut current: Option<Object>, below: u64) -> Result {
+        let (mut filter, mut is_first) = (Filter::new(current.as_ref()), current.is_none());
+        while self.items.len() <= self.max {
+            let old = self.scan.next_if(|entry| entry.key == key).await?;
+            if old.as_ref().is_some_and(|old| !filter.counts(&old.entry)) {
+                continue;
+            }
+            if let Some(object) = current.take() {
+                let position = object.version_id().position_above(old.as_ref().map_or(0, |old| old.entry.position));
+                let cursor = object.record.version_id.map_or(VersionId::Null, |id| id.at(position));
+                let version = Version { object, is_marker: false, is_latest: true, cursor };
+                self.items.extend((position < below).then(|| (key.to_owned(), Some(version))));
+            }
+            let Some(old) = old else { break };
+            let (is_marker, is_latest) = (old.entry.marker, std::mem::take(&mut is_first) && old.entry.marker);
+            if old.entry.position >= below {
+                self.scan.skip(names::of_version(key, below));
+            } else if self.is_visible(&old.entry)? {
+                let (object, cursor) = (old.object_for(self.caller), old.entry.id().at(old.entry.position));
+                self.items.push((key.to_owned(), Some(Version { object, is_marker, is_latest, cursor })));
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_visible(&mut self, prefix: &str) -> Result<bool> {
+        while let Some(old) = self.scan.next_if(|entry| entry.key.starts_with(prefix)).await? {
+            if self.is_visible(&old.entry)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn is_visible(&mut self, entry: &Entry) -> Result<bool> {
+        let is_visible = entry.parents_permit(self.caller, READ | SEARCH);
+        self.hidden += usize::from(!is_visible);
+        if self.hidden > HIDDEN_MAX {
+            return Err(refuse!(AccessDenied, "The range has over {HIDDEN_MAX} versions that the user may not list."));
+        }
+        Ok(is_visible)
+    }
+}

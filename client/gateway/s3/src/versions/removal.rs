@@ -1,0 +1,179 @@
+//! Deletes in a versioned bucket: a key gets a marker, and a version goes for good.
+
+use dfs_client::proto::msg::meta::Op;
+use dfs_client::{Attr, Caller, ErrorKind, FileKind, RenameMode, SetAttr};
+use tracing::debug;
+
+use super::change::Change;
+use super::entry::{Content, Entry, SEARCH, WRITE};
+use super::history::Archived;
+use super::id::VersionId;
+use super::{ROOT, Versioning};
+use crate::conditions;
+use crate::error::{Error, Result, is_gone};
+use crate::object_key::ObjectKey;
+use crate::record::{Object, XATTR, encode};
+use crate::settings::{Kind, require_owner};
+use crate::store::permissions::STICKY;
+use crate::store::removal::{Check, Rank, Removed};
+use crate::store::{Place, Store, TRIES, Target};
+
+/// The version that a request is about.
+struct Selected {
+    /// As the caller may see it.
+    object: Object,
+    rank: Rank,
+    /// `None` for the key's file.
+    old: Option<Archived>,
+    /// The version below it, if it is the latest.
+    previous: Option<Archived>,
+}
+
+impl Store {
+    pub async fn remove_versioned(
+        &self,
+        caller: &Caller,
+        target: Target<'_>,
+        (place, versioning): (&Place, Versioning),
+        check: Option<Check<'_>>,
+    ) -> Result<Removed> {
+        let key = ObjectKey::parse(target.key)?;
+        for _ in 0..TRIES {
+            // Before the lock, so that a user who may not delete cannot delay those who may.
+            match self.require_may_delete(caller, &self.locate(caller, target.bucket, &key.names).await?, &key).await {
+                Err(error) if is_gone(&error) => continue,
+                allowed => allowed?,
+            }
+            let mut change = self.begin_change(caller, (target.bucket, place.bucket()), &key, versioning).await?;
+            let selected = change.select(caller, target.version).await?;
+            if check.zip(selected.as_ref()).is_some_and(|(check, selected)| !check(&selected.object, selected.rank)) {
+                return Err(conditions::failed());
+            }
+            let removed = match (target.version, selected) {
+                (None, _) if check.is_some() && change.current.is_none() => Ok(Removed::default()),
+                (None, _) => {
+                    change.add_marker(caller, &key).await.map(|id| Removed { version: Some(id), is_marker: true })
+                }
+                (version, None) => Ok(Removed { version, is_marker: false }),
+                (version, Some(selected)) => {
+                    require_owner(caller, &selected.object.attr).or(require_owner(caller, &place.attrs[0])).map_err(
+                        |_| {
+                            refuse!(
+                                AccessDenied,
+                                "Only root and the owner of a version or of its bucket can delete it by its ID."
+                            )
+                        },
+                    )?;
+                    let is_marker = selected.old.as_ref().is_some_and(|old| old.entry.marker);
+                    change.remove_version(caller, &key, selected).await.map(|()| Removed { version, is_marker })
+                }
+            };
+            match removed {
+                Err(error) if is_gone(&error) || error.kind == ErrorKind::Exists => {}
+                removed => return Ok(removed?),
+            }
+        }
+        Err(Error::contended())
+    }
+
+    /// The leader's checks for an unlink, in the deepest directory of the key that exists.
+    async fn require_may_delete(&self, caller: &Caller, place: &Place, key: &ObjectKey) -> dfs_client::Result<()> {
+        let directory = &place.attrs[(place.directories().len() - 1).min(key.parents().len())];
+        let is_foreign = |attr: &Attr| require_owner(caller, attr).is_err();
+        if directory.mode & STICKY != 0 && is_foreign(directory) && place.complete && is_foreign(place.last()) {
+            let message = "the directory is sticky and the file belongs to another user";
+            return Err(dfs_client::Error::new(ErrorKind::NotPermitted, message));
+        }
+        self.dfs.access(caller, directory.inode, WRITE | SEARCH).await
+    }
+}
+
+impl Change<'_> {
+    /// The version with this ID, or else the latest.
+    async fn select(&self, caller: &Caller, id: Option<VersionId>) -> dfs_client::Result<Option<Selected>> {
+        let (current, history) = (self.current.as_ref(), self.history());
+        let latest = |object, old, previous: Option<Archived>| Selected {
+            object,
+            rank: if previous.is_some() { Rank::Latest } else { Rank::Only },
+            old,
+            previous,
+        };
+        if current.is_some_and(|current| id.is_none_or(|id| id == current.version_id())) {
+            return Ok(self.place.file().map(|seen| latest(seen, None, self.newest.clone())));
+        }
+        if let Some(marker) = self.newest.as_ref().filter(|old| old.entry.marker && current.is_none())
+            && id.is_none_or(|id| id == marker.entry.id())
+        {
+            let previous = history.newest(&self.key, None, |entry| entry.position < marker.entry.position).await?;
+            return Ok(Some(latest(marker.object_for(caller), Some(marker.clone()), previous)));
+        }
+        let Some(id) = id else { return Ok(None) };
+        let old = history.find(&self.key, current, id).await?;
+        Ok(old.map(|old| Selected {
+            object: old.object_for(caller),
+            rank: Rank::Noncurrent,
+            old: Some(old),
+            previous: None,
+        }))
+    }
+
+    async fn remove_version(&mut self, caller: &Caller, key: &ObjectKey, selected: Selected) -> dfs_client::Result<()> {
+        let has_place = self.place.directory_for_file().is_ok();
+        let restored =
+            selected.previous.filter(|old| has_place && !old.entry.marker && old.entry.parents_permit(caller, SEARCH));
+        if let Some(restored) = &restored {
+            if let Some(marker) = &selected.old {
+                let pending = Some(Content::of(&restored.attr));
+                self.rewrite(marker.attr.inode, &Entry { pending, ..marker.entry.clone() }).await?;
+            }
+            self.restore(caller, key, restored).await?;
+        }
+        match &selected.old {
+            Some(old) => self.remove_old(old).await?,
+            None if restored.is_none() => self.remove_current(caller, key).await?,
+            None => {}
+        }
+        let tidied = async {
+            if let Some(restored) = restored {
+                self.lock
+                    .mutate(&ROOT, Op::RemoveXattr { inode: restored.attr.inode, name: Kind::Version.xattr() })
+                    .await?;
+            }
+            self.history().prune(&self.key).await
+        };
+        if let Err(error) = tidied.await {
+            debug!(%error, "cannot remove an unused attribute or directory of a bucket's history");
+        }
+        Ok(())
+    }
+
+    /// Makes an old version the key's file.
+    async fn restore(&mut self, caller: &Caller, key: &ObjectKey, old: &Archived) -> dfs_client::Result<()> {
+        let (store, inode, mut directories) = (self.store, old.attr.inode, self.place.directories());
+        self.set_xattr(&ROOT, inode, XATTR.clone(), encode(&old.entry.record.clone().for_file(&old.attr))?).await?;
+        let moved = async {
+            store.make_directories(caller, &mut directories, key.parents()).await?;
+            let path = store.dfs.resolve_from(caller, directories[0], key.parents(), None).await?;
+            let parent = path.target().filter(|attr| attr.kind == FileKind::Directory);
+            let to_parent =
+                parent.ok_or_else(|| dfs_client::Error::new(ErrorKind::Stale, "the directory was removed"))?.inode;
+            store.dfs.access(caller, to_parent, WRITE | SEARCH).await?;
+            if !old.entry.is_protected_by(
+                &store.closed_parents(&path.attrs, key.parents().len()).await?,
+                &path.attrs,
+                caller,
+            ) {
+                let set = SetAttr { mode: Some(old.attr.mode & 0o700), ..SetAttr::default() };
+                self.lock.mutate(&ROOT, Op::SetAttr { inode, set, grant: None }).await?;
+            }
+            let mode = if self.current.is_some() { RenameMode::Replace } else { RenameMode::NoReplace };
+            let (from_parent, from_name, to_name) = (old.directory, old.name.clone(), key.name().clone());
+            self.lock.mutate(&ROOT, Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold: None }).await
+        };
+        let moved = moved.await;
+        if moved.is_err() {
+            store.prune(caller, &directories, &key.names).await;
+        }
+        moved
+    }
+}

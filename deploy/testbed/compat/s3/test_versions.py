@@ -1,0 +1,178 @@
+"""Versioning. The simulation's `versions` covers interrupted requests and lifecycle rules."""
+
+import json
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from bed import MIB, complete, keys_of, part, read, refused, start
+
+HISTORY = os.fsdecode(b".s3-versions\xff")
+
+
+def set_versioning(s3, bucket, status="Enabled"):
+    s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": status})
+
+
+def put(s3, bucket, key, body=b"x", **options):
+    return s3.put_object(Bucket=bucket, Key=key, Body=body, **options).get("VersionId")
+
+
+def versions(s3, bucket, **options):
+    """The IDs of versions and markers. Pages of one item keep their order."""
+    paginator = s3.get_paginator("list_object_versions")
+    pages = paginator.paginate(Bucket=bucket, PaginationConfig={"PageSize": 1}, **options)
+    return [item["VersionId"] for page in pages for item in page.get("Versions", page.get("DeleteMarkers", []))]
+
+
+@pytest.fixture
+def top(cluster, alice, own):
+    """Enables versioning in alice's bucket, and returns its directory."""
+    set_versioning(alice, own)
+    return cluster.mount / "buckets" / own
+
+
+def test_every_gateway_follows_the_status_at_once(s3, tls, bob, bucket):
+    s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+    assert put(tls, bucket, "k", b"before") is None
+    for client, status, code in (bob, "Enabled", "AccessDenied"), (s3, "On", "MalformedXML"):
+        with refused(code):
+            set_versioning(client, bucket, status)
+    set_versioning(s3, bucket)
+    kept = put(tls, bucket, "k")
+    assert (versions(s3, bucket), read(s3, bucket, "k", VersionId="null")) == ([kept, "null"], b"before")
+    set_versioning(s3, bucket, "Suspended")
+    assert (put(tls, bucket, "k", b"after"), tls.get_bucket_versioning(Bucket=bucket)["Status"]) == (None, "Suspended")
+    assert (versions(s3, bucket), read(s3, bucket, "k", VersionId="null")) == (["null", kept], b"after")
+
+
+def test_a_version_keeps_its_metadata_and_returns_with_it(gateway, alice, own, top):
+    def head(**options):
+        return {**alice.head_object(**target, **options), "ResponseMetadata": None}
+
+    target = {"Bucket": own, "Key": "d/k"}
+    first = put(alice, own, "d/k", b"first", Metadata={"a": "b"}, ContentType="a/b", Tagging="t=1")
+    (top / "d/k").chmod(0o640)
+    before, upload = head(), start(alice, own)
+    second = complete(alice, upload, [part(alice, upload, 1, b"second")])["VersionId"]
+    copied = alice.copy_object(**target, CopySource={**target, "VersionId": first})
+    assert (copied["CopySourceVersionId"], read(alice, own, "d/k"), head(VersionId=first)) == (first, b"first", before)
+    tags = [{"Key": "t", "Value": "2"}]
+    assert alice.put_object_tagging(**target, VersionId=first, Tagging={"TagSet": tags})["VersionId"] == first
+    assert alice.get_object_tagging(**target)["TagSet"] != tags
+    marker = alice.delete_object(**target)["VersionId"]
+    assert alice.list_objects_v2(Bucket=own, Delimiter="/")["KeyCount"] == 0
+    assert versions(alice, own) == [marker, copied["VersionId"], second, first]
+    for version, code in (marker, "MethodNotAllowed"), ("0" * 32, "NoSuchVersion"), ("3", "InvalidArgument"):
+        with refused(code):
+            read(alice, own, "d/k", VersionId=version)
+    response, _ = gateway.exchange("GET", alice.generate_presigned_url("get_object", target))
+    assert (response.status, response.headers["x-amz-delete-marker"]) == (404, "true")
+    for version in versions(alice, own)[:-1]:
+        assert alice.delete_object(**target, VersionId=version).get("DeleteMarker", False) == (version == marker)
+    assert (head(), alice.get_object_tagging(**target)["TagSet"]) == (before, tags)
+    assert ((top / "d/k").stat().st_mode & 0o777, (top / "d/k").stat().st_uid) == (0o640, 1601)
+
+
+def test_a_bucket_can_be_emptied_while_it_is_listed(alice, own, top):
+    for key in "a", "a/b", "l" * 250:
+        put(alice, own, key)
+        put(alice, own, key)
+        alice.delete_object(Bucket=own, Key=key)
+    with refused("BucketNotEmpty"):
+        alice.delete_bucket(Bucket=own)
+    put(alice, own, "a/b")
+    for page in alice.get_paginator("list_object_versions").paginate(Bucket=own, PaginationConfig={"PageSize": 2}):
+        items = page.get("Versions", []) + page.get("DeleteMarkers", [])
+        batch = [{"Key": item["Key"], "VersionId": item["VersionId"]} for item in items]
+        assert "Errors" not in alice.delete_objects(Bucket=own, Delete={"Objects": batch})
+    alice.delete_bucket(Bucket=own)
+    assert not top.exists()
+
+
+def test_racing_gateways_keep_every_version(s3, tls, own, top):
+    ids = list(ThreadPoolExecutor(6).map(lambda size: put([s3, tls][size % 2], own, "k", bytes(size)), range(12)))
+    assert [len(read(s3, own, "k", VersionId=version)) for version in ids] == list(range(12))
+    with refused("PreconditionFailed"):
+        put(s3, own, "k", IfNoneMatch="*")
+    assert (versions(s3, own), len(os.listdir(top / HISTORY))) == (sorted(ids, reverse=True), 11)
+
+
+def test_an_old_version_is_as_private_as_its_object(alice, bob, own, top):
+    top.chmod(0o777)
+    ids = {key: put(alice, own, key) for key in ("open", "file", "later", "gone/k", "closed/k")}
+    for name in "file", "gone":
+        (top / name).chmod(0o700)
+    markers = {key: alice.delete_object(Bucket=own, Key=key)["VersionId"] for key in ("open", "file", "gone/k")}
+    (top / "gone").rmdir()
+    for key in "later", "closed/k":
+        put(alice, own, key)
+        (top / key.split("/")[0]).chmod(0o700)
+    assert read(bob, own, "open", VersionId=ids["open"]) == b"x"
+    for key in ids.keys() - {"open"}:
+        assert read(alice, own, key, VersionId=ids[key]) == b"x"
+        with refused("AccessDenied"):
+            read(bob, own, key, VersionId=ids[key])
+    assert versions(bob, own, Prefix="g") == []
+    assert versions(bob, own, Prefix="later") == versions(alice, own, Prefix="later")
+    assert bob.list_object_versions(Bucket=own, Prefix="file")["Versions"][0]["ETag"].endswith('-1"')
+    for denied in [
+        lambda: versions(bob, own, Prefix="c"),
+        lambda: bob.delete_object(Bucket=own, Key="open", VersionId=ids["open"]),
+        lambda: bob.delete_object_tagging(Bucket=own, Key="open", VersionId=ids["open"]),
+    ]:
+        with refused("AccessDenied"):
+            denied()
+    alice.delete_object(Bucket=own, Key="gone/k", VersionId=markers["gone/k"])
+    with refused("AccessDenied"):
+        read(bob, own, "gone/k")
+    for path, status in ("gone/k", 0), (f"{HISTORY}/{max(os.listdir(top / HISTORY))}", 1):
+        assert subprocess.run(["cat", path], cwd=top, user=1601, capture_output=True, check=False).returncode == status
+
+
+def test_a_grant_covers_old_versions_only_if_it_names_them(gateway, alice, own, top):
+    old, _ = put(alice, own, "k"), put(alice, own, "k")
+    grant = {"Effect": "Allow", "Principal": "*", "Resource": [f"arn:aws:s3:::{own}", f"arn:aws:s3:::{own}/*"]}
+    for actions, status in ("s3:GetObject s3:ListBucket", 403), ("s3:GetObjectVersion s3:ListBucketVersions", 200):
+        alice.put_bucket_policy(Bucket=own, Policy=json.dumps({"Statement": {**grant, "Action": actions.split()}}))
+        assert [gateway.send("GET", f"/{own}{path}")[0] for path in (f"/k?versionId={old}", "?versions")] == [
+            status
+        ] * 2
+
+
+def test_a_mount_changes_only_the_current_version(alice, own, top):
+    first = put(alice, own, "k", b"first")
+    with (top / "k").open("r+b") as stale:
+        lost = put(alice, own, "k")
+        stale.write(b"stale")
+    (top / "k").write_bytes(b"mount")
+    written = alice.head_object(Bucket=own, Key="k")["VersionId"]
+    put(alice, own, "k")
+    (top / "k").unlink()
+    assert (versions(alice, own), keys_of(alice, own)) == ([written, first], [])
+    assert written != lost
+    assert [read(alice, own, "k", VersionId=version) for version in (written, first)] == [b"mount", b"first"]
+    (top / HISTORY).chmod(0o755)
+    with refused("InvalidBucketState"):
+        put(alice, own, "k")
+
+
+def test_old_versions_share_extents_and_count_against_the_quota(cluster, alice, own, top):
+    def chunks():
+        return [item["chunk"] for item in json.loads(cluster.dfs("--json", "info", f"/buckets/{own}/k"))["extents"]]
+
+    cluster.dfs("quota", "set", f"/buckets/{own}", "--bytes", "2500K")
+    old, before = put(alice, own, "k", os.urandom(MIB)), chunks()
+    marker = alice.delete_object(Bucket=own, Key="k")["VersionId"]
+    with refused("QuotaExceeded"):
+        put(alice, own, "other", bytes(2 * MIB))
+    cluster.dfs("quota", "set", f"/buckets/{own}", "--bytes", "1K")
+    alice.delete_object(Bucket=own, Key="k", VersionId=marker)
+    assert chunks() == before
+    with refused("QuotaExceeded"):
+        alice.delete_object(Bucket=own, Key="k")
+    assert versions(alice, own) == [old]
+    alice.delete_object(Bucket=own, Key="k", VersionId=old)
+    assert os.listdir(top / HISTORY) == versions(alice, own) == []
