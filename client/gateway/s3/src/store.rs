@@ -182,7 +182,7 @@ impl Store {
         Ok(exists.then(|| Object::new(attr.clone(), place.xattr.as_ref())))
     }
 
-    async fn is_empty(&self, caller: &Caller, directory: InodeId) -> dfs_client::Result<bool> {
+    pub async fn is_empty(&self, caller: &Caller, directory: InodeId) -> dfs_client::Result<bool> {
         Ok(self.dfs.list_by_name(caller, directory, b"", b"", 1, None).await?.entries.is_empty())
     }
 

@@ -88,7 +88,13 @@ impl Store {
                 "Versioning needs `dfs upgrade finalize`, because gateways of the previous release keep no versions."
             ));
         }
-        self.ensure_history(place.bucket()).await?;
+        // A copy of a versioned bucket has the files of its history without their entries, and they would occupy names.
+        if !self.is_empty(&ROOT, self.ensure_history(place.bucket()).await?).await? {
+            return Err(refuse!(
+                InvalidBucketState,
+                "The bucket has the history of another one, .s3-versions\\xff. Root must remove it first."
+            ));
+        }
         let (name, unset) = (Kind::Versioning.xattr(), to_xattr(&None::<Versioning>)?);
         match self.dfs.set_xattr(&ROOT, place.bucket(), &name, unset, XattrMode::Create).await {
             Err(error) if error.kind != ErrorKind::Exists => return Err(error.into()),

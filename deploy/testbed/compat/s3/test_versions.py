@@ -142,7 +142,7 @@ def test_a_grant_covers_old_versions_only_if_it_names_them(gateway, alice, own, 
         ] * 2
 
 
-def test_a_mount_changes_only_the_current_version(alice, own, top):
+def test_a_mount_changes_only_the_current_version(cluster, alice, own, top):
     first = put(alice, own, "k", b"first")
     with (top / "k").open("r+b") as stale:
         lost = put(alice, own, "k")
@@ -154,6 +154,9 @@ def test_a_mount_changes_only_the_current_version(alice, own, top):
     assert (versions(alice, own), keys_of(alice, own)) == ([written, first], [])
     assert written != lost
     assert [read(alice, own, "k", VersionId=version) for version in (written, first)] == [b"mount", b"first"]
+    cluster.dfs("cp", "-a", f"/buckets/{own}", f"/buckets/{own}-copy")
+    with refused("InvalidBucketState"):
+        set_versioning(alice, f"{own}-copy")
     (top / HISTORY).chmod(0o755)
     with refused("InvalidBucketState"):
         put(alice, own, "k")
