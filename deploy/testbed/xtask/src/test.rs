@@ -28,6 +28,7 @@ const LONG_TESTS: &[&str] = &[
     "engine::private::state::tests::grants::a_flat_directory_of_300_000_files_stays_delegated_in_bounded_memory",
     "disks::a_datanode_leaves_although_a_mount_is_idle",
     "disks::a_datanode_that_joins_gets_its_share",
+    "s3_versions_survive_a_lost_session_at_any_step_of_the_other_changes",
     "disks::dead_bytes_give_their_room_back_on_disks_that_are_full_to_the_last_byte",
     "disks::room_of_dead_bytes_comes_back_although_something_in_each_chunk_lives",
     "erasure::damaged_lost_and_decommissioned_members_are_replaced_apart_from_each_other",

@@ -70,8 +70,13 @@ fn s3_versions_follow_the_model_when_gateways_race_and_stop() {
 }
 
 #[test]
-fn s3_versions_survive_a_gateway_that_loses_its_session_at_any_step() {
-    in_virtual_time(versions::paused_at_every_step()).unwrap_or_else(|error| panic!("{error:?}"));
+fn s3_versions_survive_a_lost_session_at_any_step_of_a_delete() {
+    in_virtual_time(versions::paused_at_every_step(|case| case == 0)).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn s3_versions_survive_a_lost_session_at_any_step_of_the_other_changes() {
+    in_virtual_time(versions::paused_at_every_step(|case| case > 0)).unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 #[test]

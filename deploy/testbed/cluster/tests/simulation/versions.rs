@@ -22,8 +22,8 @@ use crate::bed::Bed;
 
 const ROOT: Caller = Caller::ROOT;
 const ROUNDS: u64 = 120;
-/// A little more than the waits of the longest request.
-const STEPS_MAX: u64 = 28;
+/// The longest request waits about 28 times, and more often for a contended lock.
+const STEPS_MAX: u64 = 40;
 /// The message that an interrupted request has sent arrives within this time.
 const IN_FLIGHT: Duration = Duration::from_millis(100);
 const LEASE_EXPIRY: Duration = Duration::from_secs(20);
@@ -79,22 +79,22 @@ pub async fn racing(seed: u64) -> Result<()> {
     bed.stop().await
 }
 
-/// For each kind of change and each of its steps, one gateway stops there until its session has ended. Another cleans
+/// For each step of the selected `cases` below, one gateway stops there until its session has ended. Another cleans
 /// up after it, and then the first continues.
-pub async fn paused_at_every_step() -> Result<()> {
+pub async fn paused_at_every_step(selected: impl Fn(usize) -> bool) -> Result<()> {
     use Request::{Delete, Put};
     let bed = Bed::start(1).await?;
     let (gateways, mut model) = (gateways(&bed, STEPS_MAX).await?, Model::new(&bed.observer).await?);
     // The requests before, whether versioning is enabled, and the request, by default the deletion of the latest version.
     let cases = [
-        (vec![], true, Some(Put(2))),
         (vec![], true, Some(Delete)),
+        (vec![], true, Some(Put(2))),
         (vec![Put(2)], true, None),
         (vec![Delete], true, None),
         (vec![Put(2)], false, Some(Put(3))),
         (vec![Put(2)], false, Some(Delete)),
     ];
-    for (case, (before, is_enabled, request)) in cases.into_iter().enumerate() {
+    for (case, (before, is_enabled, request)) in cases.into_iter().enumerate().filter(|(case, _)| selected(*case)) {
         let (mut paused, mut has_finished) = (Vec::new(), false);
         for (steps, gateway) in (1..).zip(&gateways) {
             let key = format!("{case}-{steps}");
