@@ -24,3 +24,4 @@ pub(crate) mod stream;
 mod stripes;
 pub(crate) mod trees;
 mod upgrade;
+pub mod urls;

@@ -1,5 +1,6 @@
 //! `cluster.toml`, which tells a client how to reach and authenticate its cluster, and the options of one `Dfs`.
 
+pub mod discovery;
 pub(crate) mod remembered;
 
 use std::collections::BTreeSet;

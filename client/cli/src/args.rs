@@ -1,13 +1,11 @@
 //! The command line as typed. Each verb declares its own flags beside its code.
 
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches, Parser};
 
 use crate::global::Global;
-use crate::operands::mounts;
 use crate::units;
 use crate::verbs::Verb;
 
@@ -40,9 +38,6 @@ pub fn command() -> Command {
     with_help(Cli::command())
 }
 
-/// Where `dfs cluster key` tells the administrator to install a machine's cluster file.
-const SYSTEM_CLUSTER_FILE: &str = "/etc/dfs/cluster.toml";
-
 pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
     let typed = with_rules_joined(with_no_dereference(with_long_names(typed)));
     let mut command = command();
@@ -53,9 +48,8 @@ pub fn parse(typed: Vec<OsString>) -> Result<Cli, clap::Error> {
     let is_default = matches.value_source("cluster") == Some(ValueSource::DefaultValue);
     let mut cli = Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))?;
     cli.global.cluster_is_default = is_default;
-    if is_default && !cli.verb.manages_directory() && !cli.global.cluster.exists() {
-        let system = || Some(PathBuf::from(SYSTEM_CLUSTER_FILE)).filter(|file| file.exists());
-        cli.global.cluster = mounts::cluster_file_here().or_else(system).unwrap_or(cli.global.cluster);
+    if is_default && !cli.verb.manages_directory() {
+        cli.global.cluster = dfs_client::internal::discovery::default_cluster_file();
     }
     Ok(cli)
 }

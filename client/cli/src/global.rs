@@ -6,6 +6,7 @@ use anstream::stream::RawStream;
 use anstream::{AutoStream, ColorChoice};
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
+use dfs_client::internal::discovery::{CLUSTER_VARIABLE, LOCAL_CLUSTER_FILE, cluster_file};
 
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Global options")]
@@ -13,7 +14,7 @@ pub struct Global {
     /// Cluster file written by `dfs up` or `dfs cluster`, or its directory; if the default does not exist,
     /// the cluster of the current mount or /etc/dfs/cluster.toml is used
     #[arg(value_parser = PathBufValueParser::new().map(cluster_file))]
-    #[arg(long, global = true, env = "DFS_CLUSTER", value_name = "FILE", default_value = "./dfs-data/cluster.toml")]
+    #[arg(long, global = true, env = CLUSTER_VARIABLE, value_name = "FILE", default_value = LOCAL_CLUSTER_FILE)]
     pub cluster: PathBuf,
     /// Neither `--cluster` nor `DFS_CLUSTER` was given.
     #[arg(skip)]
@@ -36,11 +37,6 @@ pub struct Global {
     /// Log format; `json` writes one object per line
     #[arg(long, global = true, env = "DFS_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
     pub log_format: crate::logging::Format,
-}
-
-/// The cluster file that `path` names: `path` itself, or `cluster.toml` in it if it is a directory.
-pub fn cluster_file(path: PathBuf) -> PathBuf {
-    if path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir() { path.join("cluster.toml") } else { path }
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,6 +7,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use dfs_client::internal::urls;
 use dfs_proto::{Name, limits};
 
 use crate::error::{Failure, Result};
@@ -54,13 +55,8 @@ impl DfsPath {
     /// Reads `/a/b`, `dfs:/a/b`, `dfs://CLUSTER/a/b`, or a relative path that leads into a mount.
     pub fn parse(text: &OsStr) -> Result<DfsPath> {
         let bytes = text.as_bytes();
-        if let Some(rest) = bytes.strip_prefix(b"dfs://") {
-            let (authority, path) = rest.split_at(rest.iter().position(|b| *b == b'/').unwrap_or(rest.len()));
-            let authority = (!authority.is_empty()).then(|| String::from_utf8_lossy(authority).into_owned());
+        if let Some((authority, path)) = urls::split(bytes) {
             return DfsPath::operand(Form::Cluster, authority, path);
-        }
-        if bytes.starts_with(b"dfs:/") {
-            return DfsPath::operand(Form::Cluster, None, &bytes[b"dfs:".len()..]);
         }
         if bytes.starts_with(b"/") {
             return DfsPath::operand(Form::Absolute, None, bytes);
@@ -90,16 +86,7 @@ impl DfsPath {
             let message = format!("path is longer than {} bytes", limits::PATH_MAX);
             return Err(Failure::of(dfs_proto::ErrorKind::NameTooLong, message));
         }
-        let mut names = Vec::new();
-        for part in bytes.split(|b| *b == b'/') {
-            match part {
-                b"" | b"." => {}
-                b".." => {
-                    names.pop();
-                }
-                name => names.push(parse_name(name).map_err(|failure| failure.at(&shown))?),
-            }
-        }
+        let names = urls::names(bytes).map_err(|error| Failure::from(error).at(&shown))?;
         let last = bytes.split(|b| *b == b'/').rfind(|part| !part.is_empty());
         Ok(DfsPath {
             trailing_slash: bytes.len() > 1 && bytes.ends_with(b"/"),
@@ -187,15 +174,7 @@ impl DfsPath {
 
     /// The bytes as typed, normalised.
     pub fn to_bytes(&self) -> Vec<u8> {
-        if self.names.is_empty() {
-            return b"/".to_vec();
-        }
-        let mut bytes = Vec::new();
-        for name in &self.names {
-            bytes.push(b'/');
-            bytes.extend_from_slice(name.as_bytes());
-        }
-        bytes
+        urls::join(&self.names)
     }
 }
 

@@ -3,19 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use dfs_proto::{Caller, limits};
+pub use dfs_client::internal::discovery::caller;
 use nix::unistd::{Gid, Group, Uid, User};
 use parking_lot::Mutex;
 
 use crate::error::{Failure, Result};
-
-/// The effective user, group and supplementary groups of this process.
-pub fn caller() -> Caller {
-    let mut groups: Vec<u32> =
-        rustix::process::getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
-    groups.truncate(limits::GROUPS_MAX);
-    Caller { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw(), groups }
-}
 
 /// Permission bits that new files of this process do not get.
 pub fn umask() -> u16 {

@@ -5,8 +5,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::sync::Arc;
 use std::{fs, io};
 
 use dfs_fuse::mountinfo::{self, Mounted};
@@ -15,9 +14,6 @@ use rustix::io::Errno;
 
 use crate::error::{Failure, Result};
 use crate::local::mounts::FUSE_TYPE;
-
-/// For calls that do not depend on a cluster, so that only a stopped process or a hung file system takes this long.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
 
 /// As in Linux.
 const SYMLINKS_MAX: usize = 40;
@@ -42,13 +38,6 @@ impl Table {
     pub fn dfs_mounts(&self) -> impl Iterator<Item = &Mounted> {
         self.0.iter().filter(|mount| mount.fs_type == FUSE_TYPE && self.covering(&mount.mountpoint) == Some(*mount))
     }
-}
-
-/// Runs a call that cannot be cancelled, and gives up on it after a while.
-pub fn unless_stuck<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    let (done, answer) = mpsc::channel();
-    std::thread::spawn(move || done.send(call()));
-    answer.recv_timeout(ANSWER_WAIT).ok()
 }
 
 /// Runs calls that may wait for a cluster, so that the command can still be interrupted.

@@ -6,13 +6,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use dfs_client::internal::discovery::unless_stuck;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_fuse::mountinfo::Mounted;
 use dfs_proto::{ErrorKind, Name};
 
 use super::ambiguity;
 use super::kernel::{self, Entrance, Table};
-use super::mounts::Origin;
+use super::mounts::{Origin, origin_of};
 use super::view::{self, View};
 use crate::context::{Context, load_config};
 use crate::error::{Failure, Result};
@@ -49,7 +50,7 @@ fn entrances(table: &Table, paths: &[&mut DfsPath]) -> Vec<Option<Entrance>> {
         let text = |path: &&mut DfsPath| path.typed().filter(|it| it.form != Form::Cluster).map(|it| it.text.clone());
         let (table, texts) = (table.clone(), some.iter().map(text).collect::<Vec<_>>());
         let find = move || texts.iter().map(|text| kernel::entrance(&table, text.as_ref()?)).collect::<Vec<_>>();
-        let found = if is_stuck { None } else { kernel::unless_stuck(find) };
+        let found = if is_stuck { None } else { unless_stuck(find) };
         is_stuck = found.is_none();
         entrances.extend(found.unwrap_or_else(|| some.iter().map(|_| None).collect()));
     }
@@ -168,7 +169,7 @@ impl Finder<'_> {
     }
 
     fn origin(&mut self, mount: &Mounted) -> Result<Origin> {
-        self.origins.entry(mount.mountpoint.clone()).or_insert_with(|| Origin::of(mount)).clone()
+        self.origins.entry(mount.mountpoint.clone()).or_insert_with(|| origin_of(mount)).clone()
     }
 
     fn is_selected(&self, origin: &Origin) -> bool {

@@ -10,7 +10,7 @@ use dfs_proto::limits::PATH_MAX;
 use dfs_proto::{ErrorKind, InodeId};
 
 use super::kernel::{self, Table};
-use super::mounts::Origin;
+use super::mounts::{Origin, origin_of};
 use crate::error::{Exit, Failure, Result};
 use crate::path::{DfsPath, parse_name};
 use crate::remote::Remote;
@@ -75,7 +75,7 @@ impl View {
         match self.table.covering(&resolved.path) {
             Some(mount) if *mount == self.mount => return self.cluster_path(&resolved.path),
             Some(mount) => {
-                let origin = Origin::of(mount)?;
+                let origin = origin_of(mount)?;
                 if origin.cluster == self.cluster {
                     return View::open(remote, &self.table, mount, &origin).await?.cluster_path(&resolved.path);
                 }

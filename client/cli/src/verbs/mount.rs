@@ -12,13 +12,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use dfs_client::Options;
+use dfs_client::internal::discovery::cluster_file;
 use rustix::process::{Pid, Signal, kill_process};
 
 use self::monitoring::Endpoints;
 use self::options::MountWishes;
 use crate::context::{Context, host_name};
 use crate::error::{Failure, Result};
-use crate::global::cluster_file;
 use crate::local::mounts;
 use crate::local::process::{log_tail, with_causes_from};
 use crate::operands::mounts::Origin;
