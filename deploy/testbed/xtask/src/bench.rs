@@ -12,6 +12,7 @@ mod heal;
 mod leader;
 mod moosefs;
 mod peers;
+mod python;
 mod rows;
 mod s3;
 mod scale;
@@ -61,6 +62,8 @@ enum With {
     Hdfs(hdfs::Options),
     /// Compare the S3 gateway with that of SeaweedFS, through s5cmd
     S3(s3::Options),
+    /// Compare the Python package with a mount and with s3fs, on shuffled reads of small files
+    Python(python::Options),
 }
 
 /// With what and where a benchmark runs.
@@ -113,6 +116,7 @@ pub fn run(options: &Options) -> Result<()> {
         Some(With::Copy(options)) => copy::run(options),
         Some(With::Hdfs(options)) => hdfs::run(options),
         Some(With::S3(options)) => s3::run(options),
+        Some(With::Python(options)) => python::run(options),
         None => run_own(&options.own),
     }
 }

@@ -6,6 +6,7 @@ mod bed;
 mod clients;
 mod hadoop;
 pub mod java;
+pub mod package;
 mod s3;
 
 use std::fs;
@@ -34,7 +35,7 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 14] = [
+const SUITES: [(&str, Suite, &str); 16] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "17 passed, 0 skipped, 0 excluded"),
@@ -42,6 +43,8 @@ const SUITES: [(&str, Suite, &str); 14] = [
     ("hdfs-clients", clients::run, "17 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
+    ("python", package::short, "201 passed, 0 skipped"),
+    ("python-long", package::long, "207 passed, 0 skipped"),
     ("spark", applications::spark, "12 passed"),
     ("flink", applications::flink, "8 passed"),
     ("storm", applications::storm, "4 passed"),
@@ -52,7 +55,7 @@ const SUITES: [(&str, Suite, &str); 14] = [
 ];
 
 /// The suites of `cargo xtask test` without `--long`.
-const SHORT: [&str; 4] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "s3"];
+const SHORT: [&str; 5] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "python", "s3"];
 
 pub fn run(options: &Options) -> Result<()> {
     let only = &options.only;
@@ -64,9 +67,11 @@ pub fn run_for_test(program: &Path, long: bool) -> Result<()> {
     run_suites(program, |name| long || SHORT.contains(&name))
 }
 
-/// Runs ruff on the Python tests.
+/// Runs ruff on the Python code, and mypy on the package.
 pub fn lint() -> Result<()> {
-    let mut ruff = Command::new(python("ruff", &sources().join("lint-requirements.txt"))?);
+    let python = python("lint", &sources().join("lint-requirements.txt"))?;
+    package::lint(&python)?;
+    let mut ruff = Command::new(python);
     ruff.args(["-m", "ruff", "check", "--no-cache", "compat", "cluster/tests/cluster/procedures/bin/systemctl"]);
     must(ruff.current_dir(workspace().join("deploy/testbed")))
 }

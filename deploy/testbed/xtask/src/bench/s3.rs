@@ -68,11 +68,8 @@ pub fn run(options: &Options) -> Result<()> {
     }
     let ours = {
         let cluster = Cluster::up(&program, &dir.join("dfs"), Layout { datanodes: 3, ..Layout::default() })?;
-        let started: Value = serde_json::from_str(&cluster.run(["up", "--gateway", "--json"])?)?;
-        let [url, id, secret] =
-            ["s3", "access_key", "secret_key"].map(|field| started["gateway"][field].as_str().unwrap_or_default());
-        ensure!(!url.is_empty(), "`dfs up` reported no gateway");
-        let client = || connect(Command::new(&s5cmd), url, id, secret);
+        let [url, id, secret] = start_gateway(&cluster)?;
+        let client = || connect(Command::new(&s5cmd), &url, &id, &secret);
         output(client().args(["mb", "s3://bench"]))?;
         measure(&dir, &workloads, client)?
     };
@@ -99,11 +96,24 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(fs::remove_dir_all(&dir)?)
 }
 
+/// Returns the gateway's URL, an access key and its secret.
+pub(super) fn start_gateway(cluster: &Cluster) -> Result<[String; 3]> {
+    let started: Value = serde_json::from_str(&cluster.run(["up", "--gateway", "--json"])?)?;
+    let fields = ["s3", "access_key", "secret_key"].map(|field| started["gateway"][field].as_str().unwrap_or_default());
+    ensure!(!fields[0].is_empty(), "`dfs up` reported no gateway");
+    Ok(fields.map(str::to_owned))
+}
+
+/// Clears the client's environment, so that it uses only this key.
+pub(super) fn use_key<'a>(client: &'a mut Command, id: &str, secret: &str) -> &'a mut Command {
+    client.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    client.envs([("AWS_ACCESS_KEY_ID", id), ("AWS_SECRET_ACCESS_KEY", secret), ("AWS_REGION", "us-east-1")]);
+    client.env("AWS_EC2_METADATA_DISABLED", "true")
+}
+
 fn connect(mut s5cmd: Command, url: &str, id: &str, secret: &str) -> Command {
-    s5cmd.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-    s5cmd.envs([("AWS_ACCESS_KEY_ID", id), ("AWS_SECRET_ACCESS_KEY", secret), ("AWS_REGION", "us-east-1")]);
     // s5cmd reports its retries only at this level.
-    s5cmd.env("AWS_EC2_METADATA_DISABLED", "true").args(["--log", "debug", "--endpoint-url", url]);
+    use_key(&mut s5cmd, id, secret).args(["--log", "debug", "--endpoint-url", url]);
     s5cmd
 }
 

@@ -1,0 +1,7 @@
+"""An fsspec file system for dfs, a distributed file system. `dfs.torch` has a PyTorch dataset."""
+
+from ._filesystem import DfsFileSystem
+from ._reader import Reader
+from ._writer import TextWriter, Writer
+
+__all__ = ["DfsFileSystem", "Reader", "TextWriter", "Writer"]

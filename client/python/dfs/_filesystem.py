@@ -1,0 +1,239 @@
+"""The file system class, and its methods that read, write and copy data."""
+
+import errno
+import io
+import os
+import stat
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Literal, overload
+
+from fsspec.callbacks import DEFAULT_CALLBACK, Callback
+from fsspec.compression import compr
+from fsspec.core import get_compression
+
+from . import _paths, _process
+from ._namespace import Info, Namespace, Paths
+from ._paths import StrPath, encode, error, normalize
+from ._reader import Reader
+from ._writer import Deferred, TextWriter, Writer
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+Offsets = Iterable[int | None] | int | None
+
+# The leader opens so many files for one request.
+_BATCH_FILES = 64
+_TIMEOUT_MAX_S = 86_400
+
+
+class _ClusterVariable:
+    """Makes `DFS_CLUSTER` part of the key by which fsspec caches instances."""
+
+    def __get__(self, *_: object) -> str | None:
+        return os.environ.get("DFS_CLUSTER")
+
+
+class DfsFileSystem(Namespace):
+    """The fsspec file system for `dfs://`. It can be shared by threads, inherited by `fork`, and pickled.
+
+    `cluster` is the cluster file or its directory; by default it is found as the `dfs` command finds it. `timeout` is
+    the number of seconds for which a request is retried while nodes are unreachable.
+    """
+
+    protocol = "dfs"
+    _cluster_variable = _ClusterVariable()
+    _extra_tokenize_attributes = ("_cluster_variable",)
+
+    def __init__(self, cluster: StrPath | None = None, timeout: float = 30) -> None:
+        if not 0 < timeout <= _TIMEOUT_MAX_S:
+            raise ValueError(f"timeout must be more than 0 and at most {_TIMEOUT_MAX_S} seconds, not {timeout}")
+        super().__init__(use_listings_cache=False)
+        self.cluster, self.timeout = _process.find_cluster(cluster), timeout
+        # Reports a bad cluster file now. It does not contact the cluster.
+        self._client()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.cluster, self.timeout)
+
+    @overload
+    def open(self, path: StrPath, mode: Literal["rb"] = "rb") -> Reader: ...
+    @overload
+    def open(self, path: StrPath, mode: Literal["wb", "xb"], **kwargs: Any) -> Writer: ...
+    @overload
+    def open(self, path: StrPath, mode: Literal["w", "wt", "x", "xt"], **kwargs: Any) -> TextWriter: ...
+    @overload
+    def open(self, path: StrPath, mode: str = "rb", *args: Any, **kwargs: Any) -> Any: ...
+
+    def open(self, path: StrPath, mode: str = "rb", *args: Any, **kwargs: Any) -> Any:
+        """Opens a file with the mode `r`, `w` or `x`. fsspec's options for blocks and caches have no effect."""
+        kwargs.update(zip(("block_size", "cache_options", "compression"), args, strict=False))
+        if mode in ("r", "rt", "rb"):
+            return super().open(path, mode, **kwargs)
+        compression = get_compression(os.fspath(path), kwargs.get("compression"))
+        writer = self._create(path, mode, autocommit=kwargs.get("autocommit"))
+        try:
+            if compression:
+                writer._compress(compr[compression])
+            if "b" in mode:
+                return writer
+            return TextWriter(writer, kwargs.get("encoding"), kwargs.get("errors"), kwargs.get("newline"))
+        except BaseException:
+            writer.discard()
+            raise
+
+    def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **kwargs: Any) -> Reader | Writer:
+        return Reader(self._client, path) if mode == "rb" else self._create(path, mode, autocommit=autocommit)
+
+    def _create(
+        self, path: StrPath, how: str, autocommit: bool | None = None, *, mode: int = 0o666, umask: int = 0
+    ) -> Writer:
+        if how not in ("w", "wt", "wb", "x", "xt", "xb"):
+            raise io.UnsupportedOperation(f"dfs writes whole files, so the mode must be r, w or x, and not {how!r}")
+        if _paths.wants_directory(path):
+            raise error(errno.EISDIR, path)
+        create = partial(self._client().create, encode(path), mode, umask | _process.umask(), "x" in how)
+        autocommit = not self._intrans if autocommit is None else autocommit
+        writer = None
+        with suppress(FileNotFoundError):
+            writer = Writer(create(), normalize(path), autocommit)
+        if writer is None:
+            self.makedirs(_paths.parent(path), exist_ok=True)
+            writer = Writer(create(), normalize(path), autocommit)
+        if self._intrans and not writer.autocommit:
+            self.transaction.files.append(Deferred(writer))
+        return writer
+
+    def cat_file(self, path: StrPath, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
+        return self._client().open(encode(path), None).read(start or 0, end)
+
+    def cat(self, path: Paths, recursive: bool = False, on_error: str = "raise", **kwargs: Any) -> Any:
+        """The content of one file, or a dictionary for a list, a pattern or a tree."""
+        paths, start, end = self.expand_path(path, recursive), kwargs.get("start"), kwargs.get("end")
+        if isinstance(path, str | os.PathLike) and paths == [normalize(path)]:
+            return self.cat_file(path, start, end)
+        contents = {}
+        for one, content in zip(paths, self.cat_ranges(paths, start, end), strict=True):
+            if recursive and isinstance(content, IsADirectoryError):
+                continue
+            if isinstance(content, bytes) or on_error == "return":
+                contents[one] = content
+            elif on_error != "omit":
+                raise content
+        return contents
+
+    def cat_ranges(
+        self,
+        paths: list[str],
+        starts: Offsets,
+        ends: Offsets,
+        max_gap: int | None = None,
+        on_error: str = "return",
+        **kwargs: Any,
+    ) -> list[Any]:
+        """Reads one range for each path, in batches. A timeout is always raised, since each batch would repeat it."""
+        starts, ends = (some if isinstance(some, Iterable) else [some] * len(paths) for some in (starts, ends))
+        keys = [encode(path) for path in paths]
+        ranges: dict[bytes, list[tuple[int | None, int | None]]] = {}
+        for key, start, end in zip(keys, starts, ends, strict=True):
+            ranges.setdefault(key, []).append((start, end))
+        requests, results = list(ranges.items()), {}
+        for first in range(0, len(requests), _BATCH_FILES):
+            batch = requests[first : first + _BATCH_FILES]
+            for (key, wanted), result in zip(batch, self._client().read_all(batch), strict=True):
+                if isinstance(result, OSError) and (on_error != "return" or isinstance(result, TimeoutError)):
+                    raise result
+                results[key] = iter([result] * len(wanted) if isinstance(result, OSError) else result)
+        return [next(results[key]) for key in keys]
+
+    def pipe_file(self, path: StrPath, value: "ReadableBuffer", mode: str = "overwrite", **kwargs: Any) -> None:
+        with self.open(path, _write_mode(mode), **kwargs) as writer:
+            writer.write(value)
+
+    def cp_file(self, path1: StrPath, path2: StrPath, **kwargs: Any) -> None:
+        """The copy shares the data of the source."""
+        info = self.info(path1)
+        if info["type"] == "directory":
+            self.makedirs(path2, exist_ok=True, **_permissions_of_copy(info))
+            return
+        with self._create(path2, "wb", **_permissions_of_copy(info)) as writer:
+            writer._copy_from(self._client().open(encode(path1), None))
+
+    def put_file(
+        self,
+        lpath: StrPath,
+        rpath: StrPath,
+        callback: Callback = DEFAULT_CALLBACK,
+        mode: str = "overwrite",
+        **kwargs: Any,
+    ) -> None:
+        info = _local_info(lpath)
+        if info["type"] == "directory":
+            self.makedirs(rpath, exist_ok=True, **_permissions_of_copy(info))
+            return
+        with (
+            open(lpath, "rb") as source,
+            self._create(rpath, _write_mode(mode), **_permissions_of_copy(info)) as writer,
+        ):
+            callback.set_size(info["size"])
+            while data := source.read(self.blocksize):
+                callback.relative_update(writer.write(data))
+            if writer.tell() < info["size"]:
+                raise error(errno.ESTALE, lpath, "the source was truncated during the copy")
+
+    def get_file(
+        self,
+        rpath: StrPath,
+        lpath: Any = None,
+        callback: Callback = DEFAULT_CALLBACK,
+        outfile: Any = None,
+        **kwargs: Any,
+    ) -> None:
+        if outfile is not None or not isinstance(lpath, str | os.PathLike):
+            super().get_file(rpath, lpath, callback, outfile, **kwargs)
+            return
+        info = self.info(rpath)
+        permissions = _permissions_of_copy(info)
+        mode = permissions["mode"] & ~permissions["umask"]
+        if info["type"] == "directory":
+            os.makedirs(lpath, mode, exist_ok=True)
+            return
+        os.makedirs(os.path.dirname(lpath) or ".", exist_ok=True)
+        # The target is truncated last, because it can be the source itself on a mount.
+        with (
+            self.open(rpath, "rb", **kwargs) as source,
+            open(os.open(lpath, os.O_WRONLY | os.O_CREAT, mode), "wb") as target,
+        ):
+            callback.set_size(info["size"])
+            data = source.read(self.blocksize)
+            try:
+                while data:
+                    callback.relative_update(target.write(data))
+                    data = source.read(self.blocksize)
+            finally:
+                if os.path.isfile(lpath):
+                    target.truncate()
+
+
+def _write_mode(mode: str) -> str:
+    if mode not in ("create", "overwrite"):
+        raise ValueError(f"mode must be 'create' or 'overwrite', not {mode!r}")
+    return "xb" if mode == "create" else "wb"
+
+
+def _local_info(path: StrPath) -> Info:
+    found = os.stat(path)
+    try:
+        has_acl = "system.posix_acl_access" in os.listxattr(path)
+    except OSError:
+        has_acl = False
+    kind = "directory" if stat.S_ISDIR(found.st_mode) else "file"
+    return {"type": kind, "size": found.st_size, "mode": found.st_mode, "acl": has_acl}
+
+
+def _permissions_of_copy(source: Info) -> dict[str, Any]:
+    """A copy does not get the source's ACL, and without it the mode could admit users that the ACL excludes."""
+    writable = 0o700 if source["type"] == "directory" else 0
+    return {"mode": source["mode"] & 0o777 | writable, "umask": 0o077 if source["acl"] else 0}

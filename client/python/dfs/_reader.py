@@ -1,0 +1,76 @@
+"""Files that are open for reading."""
+
+import errno
+import io
+import operator
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from . import _native, _paths
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+# One frame. The client prefetches by itself, so this buffer only saves calls for lines and other small reads.
+_BUFFER_BYTES = 64 << 10
+# Limits the temporary copy of a large read.
+_READ_MAX_BYTES = 4 << 20
+
+
+class Reader(io.BufferedReader):
+    """A seekable file. It keeps reading the same file if its path is replaced or removed."""
+
+    def __init__(self, connect: Callable[[], _native.Client], path: str) -> None:
+        raw = _RawReader(connect, path)
+        super().__init__(raw, _BUFFER_BYTES)
+        self.path = path
+        self.details: dict[str, Any] = raw.details
+        self.size: int = raw.details["size"]
+
+
+class _RawReader(io.RawIOBase):
+    # There is no `name`, because libraries would open it as a local path.
+    mode = "rb"
+
+    def __init__(self, connect: Callable[[], _native.Client], path: str) -> None:
+        handle = connect().open(os.fsencode(path), None)
+        self._connect, self._path, self._position, self._process = connect, path, 0, os.getpid()
+        self._handle: _native.ReadHandle | None = handle
+        self.details: dict[str, Any] = handle.info() | {"name": path}
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
+        starts: dict[int, int] = {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self.details["size"]}
+        if whence not in starts or (position := starts[whence] + operator.index(offset)) < 0:
+            raise _paths.error(errno.EINVAL, self._path, "invalid seek position")
+        self._position = position
+        return position
+
+    def readinto(self, buffer: "WriteableBuffer", /) -> int:
+        with memoryview(buffer).cast("B") as view:
+            data = self._read_to(self._position + min(len(view), _READ_MAX_BYTES))
+            view[: len(data)] = data
+        return len(data)
+
+    def readall(self) -> bytes:
+        return self._read_to(self.details["size"])
+
+    def close(self) -> None:
+        self._handle = None
+        super().close()
+
+    def _read_to(self, end: int) -> bytes:
+        if self._handle is None:
+            raise ValueError("I/O operation on closed file")
+        if self._process != os.getpid():
+            self._handle = self._connect().open(os.fsencode(self._path), self.details["ino"])
+            self._process = os.getpid()
+        data = self._handle.read(self._position, min(end, self.details["size"]))
+        self._position += len(data)
+        return data

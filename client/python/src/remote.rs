@@ -1,0 +1,153 @@
+//! The cluster by paths, on behalf of the process's user.
+
+use std::sync::Arc;
+
+use dfs_client::internal::{discovery, urls};
+use dfs_client::proto::limits::{PATH_MAX, READDIR_PAGE_MAX};
+use dfs_client::{Attr, Caller, ClusterConfig, Dfs, Error, ErrorKind, File, FileKind, InodeId, Name, OpenMode, Result};
+use parking_lot::Mutex;
+
+/// How often a call starts again because another client has replaced its file between two requests.
+pub const RACES_MAX: usize = 32;
+
+#[derive(Clone)]
+pub struct Remote {
+    pub dfs: Dfs,
+    pub caller: Caller,
+    config: Arc<ClusterConfig>,
+    /// The last accepted word of `dfs://WORD` with the result of `urls::names_node`, which can take a DNS lookup.
+    word: Arc<Mutex<Option<(String, bool)>>>,
+}
+
+impl Remote {
+    pub fn new(dfs: Dfs, config: ClusterConfig) -> Remote {
+        Remote { dfs, caller: discovery::caller(), config: Arc::new(config), word: Arc::default() }
+    }
+
+    /// The process may have changed its user since it connected.
+    pub fn for_current_user(self) -> Remote {
+        Remote { caller: discovery::caller(), ..self }
+    }
+
+    /// Reads a path or a URL, and refuses an ambiguous one.
+    pub async fn names(&self, text: &[u8]) -> Result<Vec<Name>> {
+        let (word, path) = urls::split(text)
+            .or_else(|| text.starts_with(b"/").then_some((None, text)))
+            .ok_or_else(|| invalid("a path in the cluster starts with `/` or `dfs:///`"))?;
+        if path.len() > PATH_MAX {
+            return Err(Error::new(ErrorKind::NameTooLong, format!("the path is longer than {PATH_MAX} bytes")));
+        }
+        if let Some(word) = word {
+            Box::pin(self.check_word(word)).await?;
+        }
+        if urls::has_dots(path)
+            && let Some(problem) = Box::pin(urls::ambiguous_dots(&self.dfs, &self.caller, path)).await?
+        {
+            return Err(invalid(problem));
+        }
+        urls::names(path)
+    }
+
+    async fn check_word(&self, word: String) -> Result<()> {
+        let refusal = |problem| invalid(problem).with_hint(format!("for the directory, write dfs:///{word}"));
+        let known = self.word.lock().clone().filter(|(known, _)| *known == word);
+        let is_node = match known {
+            Some((_, is_node)) => is_node,
+            None => urls::names_node(&self.config, &word).await.map_err(refusal)?,
+        };
+        if is_node && let Some(problem) = urls::ambiguous_node(&self.dfs, &self.caller, &word).await? {
+            return Err(refusal(problem));
+        }
+        *self.word.lock() = Some((word, is_node));
+        Ok(())
+    }
+
+    pub async fn stat(&self, path: &[u8], follow: bool) -> Result<Attr> {
+        self.resolve(&self.names(path).await?, follow).await
+    }
+
+    /// Takes one request unless the path has a symbolic link.
+    async fn resolve(&self, names: &[Name], follow: bool) -> Result<Attr> {
+        let Remote { dfs, caller, .. } = self;
+        let resolved = dfs.resolve_from(caller, dfs.root().await?, names, None).await?;
+        match (resolved.last().kind, resolved.complete) {
+            (FileKind::Symlink, _) if follow => Box::pin(dfs.resolve(caller, urls::join(names))).await,
+            (FileKind::Symlink, false) => Box::pin(dfs.resolve_nofollow(caller, urls::join(names))).await,
+            (_, true) => Ok(resolved.last().clone()),
+            (FileKind::Directory, false) => Err(Error::new(ErrorKind::NotFound, "no such file or directory")),
+            (_, false) => Err(Error::new(ErrorKind::NotADirectory, "not a directory")),
+        }
+    }
+
+    /// The inode that holds the path's last name, and that name.
+    pub async fn place(&self, path: &[u8]) -> Result<(InodeId, Name)> {
+        let mut names = self.names(path).await?;
+        let name = names.pop().ok_or_else(|| invalid("this operation cannot be applied to the root directory"))?;
+        Ok((self.resolve(&names, true).await?.inode, name))
+    }
+
+    pub async fn lookup(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
+        match self.dfs.lookup(&self.caller, parent, name).await {
+            Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    pub async fn list(&self, path: &[u8]) -> Result<Vec<(Name, Attr)>> {
+        let directory = self.stat(path, true).await?.inode;
+        let (mut entries, mut after) = (Vec::new(), 0);
+        loop {
+            // Unlike `scan_dir`, this makes the trash keep new files that are listed and then removed.
+            let page = self.dfs.read_dir(&self.caller, directory, after, READDIR_PAGE_MAX, true).await?;
+            let is_last = page.end || page.entries.is_empty();
+            for entry in page.entries {
+                after = entry.cookie;
+                let attr = match entry.attr {
+                    None => self.lookup(directory, &entry.name).await?,
+                    attr => attr,
+                };
+                entries.extend(attr.map(|attr| (entry.name, attr)));
+            }
+            if is_last {
+                return Ok(entries);
+            }
+        }
+    }
+
+    pub async fn find_file(&self, path: &[u8]) -> Result<InodeId> {
+        let attr = self.stat(path, true).await?;
+        require_file(&attr).map(|()| attr.inode)
+    }
+
+    pub async fn open(&self, path: &[u8]) -> Result<File> {
+        let inode = self.find_file(path).await?;
+        self.follow_replacement(path, inode, self.dfs.open(&self.caller, inode, OpenMode::READ).await).await
+    }
+
+    /// If `inode` could not be opened and the path leads to another file by now, opens that file.
+    pub async fn follow_replacement(&self, path: &[u8], mut inode: InodeId, mut opened: Result<File>) -> Result<File> {
+        for _ in 0..RACES_MAX {
+            if !opened.as_ref().is_err_and(|error| !error.kind.retryable()) {
+                break;
+            }
+            let current = Box::pin(self.find_file(path)).await?;
+            if std::mem::replace(&mut inode, current) == current {
+                break;
+            }
+            opened = Box::pin(self.dfs.open(&self.caller, inode, OpenMode::READ)).await;
+        }
+        opened
+    }
+}
+
+pub fn require_file(attr: &Attr) -> Result<()> {
+    match attr.kind {
+        FileKind::File => Ok(()),
+        FileKind::Directory => Err(Error::new(ErrorKind::IsADirectory, "is a directory")),
+        _ => Err(invalid("not a regular file")),
+    }
+}
+
+fn invalid(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidArgument, message)
+}

@@ -1,0 +1,110 @@
+import errno
+
+import pytest
+
+from bed import command, fails, python, report, with_key
+
+
+@pytest.fixture(scope="module")
+def user():
+    return with_key("--user=1000:1000")
+
+
+@pytest.fixture(autouse=True)
+def owned_by_the_user(top):
+    command("chown", "1000:1000", top)
+
+
+def test_a_new_file_gets_the_current_user_and_umask_or_the_default_acl(fs, top, path):
+    python(f"import dfs, os; fs = dfs.DfsFileSystem(); os.seteuid(1000); os.umask(0o027); fs.touch('{path}')")
+    assert (fs.info(path)["uid"], fs.info(path)["mode"]) == (1000, 0o640)
+    command("setfacl", "-m", "d:u:2000:rw,d:o::-", top)
+    fs.touch(f"{top}/shared")
+    fs.cp(f"{top}/shared", f"{top}/copy")
+    for name in ("shared", "copy"):
+        assert {"user:2000:rw-", "mask::rw-", "other::---"} <= set(command("getfacl", f"{top}/{name}").split())
+
+
+@pytest.mark.parametrize("acl", ["o::-", "u:3000:r,g::-,o::-"])
+def test_a_replacement_keeps_owner_acl_attributes_and_replication(fs, user, top, path, acl):
+    user.touch(path)
+    command("setfacl", "-m", acl, path)
+    command("setfattr", "-n", "user.origin", "-v", "camera", path)
+    command("setrep", "2", path)
+    command("setfacl", "-m", "d:u:2000:rw", top)
+
+    def attributes():
+        return command("getfacl", path), command("getfattr", "-d", path), report("info", path)["replication"]
+
+    before = attributes()
+    for writer, content in ((user, b"user"), (fs, b"root")):
+        writer.pipe(path, content)
+        assert (user.cat(path), attributes()) == (content, before)
+
+
+@pytest.mark.parametrize("exists", [False, True])
+def test_permissions_that_change_during_the_write_apply(user, path, exists):
+    if exists:
+        user.touch(path)
+    with user.open(path, "wb") as file:
+        file.write(b"new")
+        user.touch(path)
+        command("chmod", "600", path)
+    assert (user.cat(path), user.info(path)["mode"]) == (b"new", 0o600)
+
+
+@pytest.mark.parametrize(
+    ("owner", "mode", "number"),
+    [("1000:1000", "444", errno.EACCES), ("2000:1000", "666", errno.EPERM), ("1000:2000", "640", errno.EPERM)],
+)
+def test_a_replacement_needs_write_permission_and_the_same_owner(user, path, owner, mode, number):
+    user.pipe(path, b"old")
+    with fails(number), user.open(path, "wb"):
+        command("chown", owner, path)
+        command("chmod", mode, path)
+    with fails(number):
+        user.open(path, "wb")
+    assert user.cat(path) == b"old"
+
+
+def test_a_write_replaces_the_target_of_a_symbolic_link(user, top, path):
+    user.mkdir(f"{top}/sub")
+    command("ln", "-s", "../file", f"{top}/sub/link")
+    command("ln", "-s", f"{top}/sub/link", link := f"{top}/link")
+    with fails(errno.ENOENT, "symbolic link"):
+        user.pipe(link, b"new")
+    user.touch(path)
+    user.pipe(link, b"new")
+    assert (user.cat(path), user.info(link)["islink"]) == (b"new", True)
+
+
+def test_copies_of_a_private_tree_are_private(fs, top, path, tmp_path):
+    fs.touch(path)
+    command("chmod", "700", top)
+    command("setfacl", "-m", "u:3000:r,g::-,o::-", path)
+    fs.cp(top, f"{top}-copy", recursive=True)
+    fs.get(top, f"{tmp_path}/tree", recursive=True)
+    fs.put(f"{tmp_path}/tree", f"{top}-back", recursive=True)
+    for copy in (f"{top}-copy", f"{top}-back"):
+        assert (fs.info(copy)["mode"], fs.info(f"{copy}/file")["mode"]) == (0o700, 0o600)
+
+
+def test_a_forbidden_directory_is_not_taken_for_an_empty_one(fs, user, top):
+    fs.mkdir(f"{top}/private", mode=0o700)
+    fs.touch(secret := f"{top}/private/file")
+    for call, argument in ((user.find, top), (user.exists, secret), (user.cat, [secret])):
+        with fails(errno.EACCES):
+            call(argument)
+    assert user.glob(f"{top}/*/*") == []
+
+
+def test_restricted_keys_apply(fs, top, path):
+    confined, reader = with_key("--subtree", top), with_key("--read-only")
+    for content in (b"old", b"new"):
+        confined.pipe("/../file", content)
+        command("chmod", "600", path)
+    assert confined.cat("/", recursive=True) == {"/file": b"new"}
+    for call in (reader.touch, reader.rm):
+        with fails(errno.EROFS):
+            call(path)
+    assert reader.cat([path]) == {path: b"new"}

@@ -1,0 +1,124 @@
+import errno
+import io
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+import fsspec
+import pytest
+
+from bed import MIB, command, fails, python, report, wait_until
+
+OPENERS = {
+    "binary": lambda fs, path: fs.open(path, "wb"),
+    "text": lambda fs, path: fs.open(path, "w"),
+    "gzip": lambda fs, path: fs.open(path, "wb", compression="gzip"),
+    "zip text": lambda fs, path: fs.open(path, "w", compression="zip"),
+    "wrapped": lambda fs, path: io.TextIOWrapper(io.BufferedWriter(fs.open(path, "wb"))),
+    "url": lambda _, path: fsspec.open(f"dfs://{path}", "wb"),
+    "url text": lambda _, path: fsspec.open(f"dfs://{path}", "w"),
+    "gzip url text": lambda _, path: fsspec.open(f"dfs://{path}", "w", compression="gzip"),
+}
+
+
+def write(file):
+    file.write("new" if isinstance(file, io.TextIOBase) else b"new")
+    file.flush()
+
+
+@pytest.mark.parametrize("kind", OPENERS)
+def test_only_a_block_that_succeeds_publishes(fs, top, path, kind):
+    fs.pipe(path, b"old")
+    with pytest.raises(KeyError), OPENERS[kind](fs, path) as file:
+        write(file)
+        raise KeyError
+    with pytest.warns(RuntimeWarning, match="never closed"):
+        write(OPENERS[kind](fs, path).__enter__())
+    with OPENERS[kind](fs, path) as file:
+        write(file)
+        assert fs.cat(top, recursive=True) == {path: b"old"}
+    assert fs.read_text(path, compression=kind.split()[0] if "zip" in kind else None) == "new"
+
+
+@pytest.mark.parametrize("mode", ["wb", "w"])
+def test_close_in_an_exception_handler_publishes_or_raises(fs, top, mode):
+    closed, committed = fs.open(f"{top}/closed", mode), fs.open(f"{top}/committed", mode)
+    try:
+        raise KeyError
+    except KeyError:
+        with pytest.raises(KeyError, match="discarded"):
+            closed.close()
+        committed.commit()
+        fs.open(f"{top}/rescued", mode).close()
+    with fails(errno.ECANCELED):
+        closed.close()
+    assert fs.ls(top) == [f"{top}/committed", f"{top}/rescued"]
+
+
+@pytest.mark.parametrize("ending", ["pass", "os._exit(0)"])
+def test_a_process_that_ends_publishes_only_closed_files(fs, top, path, ending):
+    python(f"""
+import dfs, os
+fs = dfs.DfsFileSystem()
+file = fs.open("{top}/open", "w")
+file.write("x" * 3_000_000)
+fs.pipe("{path}", b"closed")
+{ending}""")
+    assert fs.cat(top, recursive=True) == {path: b"closed"}
+
+
+def test_a_write_beyond_the_quota_cannot_be_published_and_frees_its_share(fs, top, path):
+    command("quota", "set", top, "--bytes=3M")
+    fs.pipe(path, b"old")
+    file = fs.open(path, "wb")
+    for call in (lambda: file.write(bytes(8 * MIB)), lambda: file.write(b"x"), file.close, file.close):
+        with fails(errno.EDQUOT):
+            call()
+    wait_until(lambda: report("quota", "get", top)["quotas"][0]["used_files"] == 2)
+    assert fs.cat(path) == b"old"
+
+
+def test_of_two_exclusive_writers_the_first_to_close_wins(fs, path):
+    with fails(errno.EEXIST), fs.open(path, "xb"):
+        fs.pipe(path, b"first", mode="create")
+    assert fs.cat(path) == b"first"
+
+
+def test_concurrent_writers_and_readers_see_whole_files(fs, path):
+    versions = [bytes([number]) * (1000 + number) for number in range(40)]
+
+    def replace(content):
+        fs.pipe(path, content)
+        return {fs.cat(path), fs.cat([path])[path]}
+
+    with ThreadPoolExecutor(4) as pool:
+        assert set().union(*pool.map(replace, versions)) <= set(versions)
+
+
+def test_a_transaction_publishes_at_its_end_unless_it_fails(fs, top, path):
+    with pytest.raises(KeyError), fs.transaction:
+        fs.pipe(f"{top}/failed", b"x")
+        raise KeyError
+    with fails(errno.ECANCELED), fs.transaction:
+        fs.open(f"{top}/abandoned", "wb").write(b"x")
+    with fs.transaction:
+        fs.write_text(path, "text")
+        assert fs.ls(top) == []
+    assert fs.cat(top, recursive=True) == {path: b"text"}
+
+
+def test_a_copy_shares_the_extents(fs, top, path):
+    fs.pipe(path, content := os.urandom(3 * MIB))
+    fs.cp(path, copy := f"{top}/copy")
+    assert report("info", copy)["extents"] == report("info", path)["extents"]
+    assert fs.cat(copy) == content
+
+
+def test_a_writer_whose_directory_was_removed_fails(fs, top, path):
+    with fails(errno.ESTALE), fs.open(path, "wb"):
+        fs.rmdir(top)
+
+
+@pytest.mark.parametrize("mode", ["ab", "r+b", "w+"])
+def test_modes_that_change_a_file_in_place_are_refused(fs, path, mode):
+    with pytest.raises(io.UnsupportedOperation):
+        fs.open(path, mode)

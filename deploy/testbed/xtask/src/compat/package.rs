@@ -1,0 +1,81 @@
+//! Builds, checks and tests the Python package in `client/python`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::{Bed, conda, pytest_counts, python};
+use crate::run::{cargo, must, target_dir, without_cargo_variables, workspace};
+
+/// From conda-forge, because PyPI's build of PyTorch brings gigabytes of GPU libraries.
+const TORCH: [&str; 3] = ["python=3.12", "pip", "pytorch-cpu=2.13.0"];
+
+pub fn sources() -> PathBuf {
+    workspace().join("client/python")
+}
+
+pub(super) fn lint(python: &Path) -> Result<()> {
+    let checks = ["ruff check --no-cache", "ruff format --check --no-cache", "mypy --cache-dir=/dev/null dfs"];
+    checks
+        .iter()
+        .try_for_each(|check| must(Command::new(python).arg("-m").args(check.split(' ')).current_dir(sources())))
+}
+
+/// Everything but PyTorch and the installation.
+pub(super) fn short(bed: &Bed) -> Result<String> {
+    let mut python = Command::new(python("python", &sources().join("tests/requirements.txt"))?);
+    python.env("PYTHONPATH", assemble(&bed.dir.join("python-package"))?);
+    pytest(bed, "python", &mut python, &[&format!("--ignore={}/tests/long", sources().display())])
+}
+
+/// All tests, with the package as pip installs it.
+pub(super) fn long(bed: &Bed) -> Result<String> {
+    let python = conda("python-torch", &TORCH)?.join("python");
+    install(&python, &sources().join("tests/requirements.txt"))?;
+    pytest(bed, "python-long", &mut builder(&python)?, &[])
+}
+
+/// The interpreter of an environment that has the optimised package and s3fs.
+pub fn for_benchmark() -> Result<PathBuf> {
+    let requirements = sources().join("bench/requirements.txt");
+    let python = python("python-bench", &requirements)?;
+    install(&python, &requirements)?;
+    Ok(python)
+}
+
+fn pytest(bed: &Bed, name: &str, python: &mut Command, options: &[&str]) -> Result<String> {
+    let report = bed.dir.join(name).join("report.xml");
+    python.args(["-m", "pytest", "--basetemp=files", "--junit-xml"]).arg(&report).args(options);
+    python.arg(sources().join("tests")).env("DFS_TEST_PROGRAM", &bed.program);
+    // As in `.cargo/quick.toml`.
+    python.env("RUST_MIN_STACK", "67108864");
+    bed.start_suite(name, python)?.finish()?;
+    pytest_counts(&report)
+}
+
+/// Lays out the package in `site` as pip would, but compiles only the extension's own crate, without optimisation.
+fn assemble(site: &Path) -> Result<&Path> {
+    // With the default members selected, the dependencies are those that the program was built with.
+    let mut build = cargo(["build", "--release", "--lib", "--package=dfs", "--package=xtask", "--package=dfs-python"]);
+    must(build.arg("--config=profile.release.package.dfs-python.opt-level=0"))?;
+    let metadata = site.join("dfs_fsspec-0.dist-info");
+    fs::create_dir_all(&metadata)?;
+    fs::write(metadata.join("entry_points.txt"), "[fsspec.specs]\ndfs = dfs:DfsFileSystem\n")?;
+    must(Command::new("cp").arg("-r").arg(sources().join("dfs")).arg(site))?;
+    fs::copy(target_dir()?.join("release/libdfs_python.so"), site.join("dfs/_native.abi3.so"))?;
+    Ok(site)
+}
+
+fn install(python: &Path, requirements: &Path) -> Result<()> {
+    eprintln!("installing the Python package with pip");
+    must(builder(python)?.args(["-m", "pip", "install", "--quiet", "-r"]).arg(requirements).arg(sources()))
+}
+
+/// An interpreter whose pip keeps the compiled crates between runs.
+fn builder(python: &Path) -> Result<Command> {
+    let mut command = Command::new(python);
+    without_cargo_variables(&mut command).env("CARGO_TARGET_DIR", target_dir()?.join("tools/python-build"));
+    Ok(command)
+}
