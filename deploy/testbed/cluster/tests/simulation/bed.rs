@@ -110,6 +110,10 @@ impl Node {
         let Some((stop, task)) = self.running.take() else { return Ok(()) };
         stop.cancel();
         let ended = timeout(STOP, task).await.with_context(|| format!("{} does not stop", self.name))?;
+        if matches!(self.config, Config::Namenode(_)) {
+            // The last tasks of a namenode close its store after it has stopped.
+            sleep(Duration::from_secs(1)).await;
+        }
         ended.map_err(anyhow::Error::from).flatten().with_context(|| format!("{} ended badly", self.name))
     }
 }
@@ -194,8 +198,6 @@ impl Bed {
         for node in &mut self.nodes[..NAMENODES as usize] {
             node.stop().await?;
         }
-        // The last tasks of a namenode close its store after it has stopped.
-        sleep(Duration::from_secs(1)).await;
         for node in &mut self.nodes {
             let Config::Namenode(config) = &mut node.config else { continue };
             std::fs::remove_dir_all(&config.data_dir)?;
