@@ -81,7 +81,8 @@ function background({ balance, scrub, compaction }, now) {
   const rows = [
     ["Balance", balance.on ? `On: keeps disk use within ${plural(balance.threshold_points, "percentage point")}` : "Off",
       `${bytes(balance.moved_bytes)} moved`, "dfs balance"],
-    ["Scrub", scrub.oldest_ms ? `Every replica was written or verified within ${duration(Math.max(1000, now - scrub.oldest_ms))}` : "No replicas to verify",
+    ["Scrub", scrub.oldest_ms ? `Every replica was written or verified within ${duration(Math.max(1000, now - scrub.oldest_ms))}`
+      : scrub.oldest_ms === 0 ? "The replicas of a volume that returned are not verified yet" : "No replicas to verify",
       `${plural(scrub.damaged_found, "damaged replica")} found`, "dfs scrub"],
     ["Compaction", `${bytes(compaction.dead_bytes)} of dead data in chunks`, `${bytes(compaction.freed_bytes)} freed`, "dfs status"],
   ];
