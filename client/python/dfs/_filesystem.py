@@ -12,11 +12,14 @@ from typing import TYPE_CHECKING, Any, Literal, overload
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.compression import compr
 from fsspec.core import get_compression
+from fsspec.implementations.local import LocalFileSystem
 
-from . import _paths, _process
+from . import _operands, _paths, _process
+from ._mapper import Mapper
 from ._namespace import Info, Namespace, Paths
 from ._paths import StrPath, encode, error, normalize
 from ._reader import Reader
+from ._transaction import Transactions
 from ._writer import Deferred, TextWriter, Writer
 
 if TYPE_CHECKING:
@@ -36,7 +39,7 @@ class _ClusterVariable:
         return os.environ.get("DFS_CLUSTER")
 
 
-class DfsFileSystem(Namespace):
+class DfsFileSystem(Namespace, Transactions):
     """The fsspec file system for `dfs://`. It can be shared by threads, inherited by `fork`, and pickled.
 
     `cluster` is the cluster file or its directory; by default it is found as the `dfs` command finds it. `timeout` is
@@ -151,6 +154,22 @@ class DfsFileSystem(Namespace):
     def pipe_file(self, path: StrPath, value: "ReadableBuffer", mode: str = "overwrite", **kwargs: Any) -> None:
         with self.open(path, _write_mode(mode), **kwargs) as writer:
             writer.write(value)
+
+    def get_mapper(self, root: str = "/", *args: Any, **kwargs: Any) -> Mapper:
+        return Mapper(root, self, *args, **kwargs)
+
+    def copy(
+        self, path1: Paths, path2: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
+    ) -> None:
+        super().copy(*_operands.of_copy(self, path1, self, path2, recursive, maxdepth), recursive, maxdepth, **kwargs)
+
+    def put(self, lpath: Paths, rpath: Paths, recursive: bool = False, *args: Any, **kwargs: Any) -> None:
+        operands = _operands.of_copy(LocalFileSystem(), lpath, self, rpath, recursive, kwargs.get("maxdepth"))
+        super().put(*operands, recursive, *args, **kwargs)
+
+    def get(self, rpath: Paths, lpath: Paths, recursive: bool = False, *args: Any, **kwargs: Any) -> None:
+        operands = _operands.of_copy(self, rpath, LocalFileSystem(), lpath, recursive, kwargs.get("maxdepth"))
+        super().get(*operands, recursive, *args, **kwargs)
 
     def cp_file(self, path1: StrPath, path2: StrPath, **kwargs: Any) -> None:
         """The copy shares the data of the source."""

@@ -11,7 +11,7 @@ from typing import Any
 
 from fsspec import AbstractFileSystem
 
-from . import _native, _paths, _process
+from . import _native, _operands, _paths, _process
 from ._paths import StrPath, encode, error, normalize
 
 Info = dict[str, Any]
@@ -71,7 +71,7 @@ class Namespace(AbstractFileSystem):
         except _MISSING:
             return {}
 
-    def ls(self, path: StrPath, detail: bool = False, **kwargs: Any) -> list[Any]:
+    def ls(self, path: StrPath, detail: bool = True, **kwargs: Any) -> list[Any]:
         """Sorted paths, or their attributes. A symbolic link has the type `file` if it leads to one, or else `link`."""
         path = normalize(path)
         try:
@@ -181,8 +181,7 @@ class Namespace(AbstractFileSystem):
             moves = self._moves_to(path1, path2)
         else:
             moves = list(zip(map(self._entry, _as_list(path1)), map(normalize, path2), strict=True))
-        if len({target for _, target in moves}) < len(moves):
-            raise error(errno.EINVAL, moves[0][1], "several sources would be moved to the same path")
+        _operands.refuse_collisions(moves, is_one_namespace=True)
         for source, target in moves:
             if self._stat(source, follow=False).get("islink"):
                 with suppress(KeyError):
@@ -206,6 +205,8 @@ class Namespace(AbstractFileSystem):
             _paths.require_entry(one)
             if not (matches := self.glob(one) if self._is_pattern(one) else [one]):
                 raise error(errno.ENOENT, one)
+            if matches != [one] and "*" not in os.fspath(one):
+                raise error(errno.EINVAL, one, "ambiguous: a missing name or a pattern; for a pattern, call `glob`")
             entries.update(map(self._entry, matches))
         return sorted(entries)
 

@@ -43,6 +43,14 @@ def test_duckdb_writes_replaces_and_queries_files(fs, top):
         assert database.sql(f"SELECT count(*) FROM 'dfs://{top}/*.parquet'").fetchall() == [(1100,)]
 
 
+def test_duckdb_overwrites_a_partitioned_directory(fs, top):
+    with duckdb.connect(config={"autoinstall_known_extensions": False}) as database:
+        database.register_filesystem(fs)
+        for part in (1, 2):
+            database.sql(f"COPY (SELECT {part} a, 0 b) TO 'dfs://{top}' (PARTITION_BY a, OVERWRITE)")
+    assert fs.find(top) == [f"{top}/a=2/data_0.csv"]
+
+
 def test_the_examples_of_the_manual_run():
     blocks = [block for block in examples() if "torch" not in block]
     assert len(blocks) == 4

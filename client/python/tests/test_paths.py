@@ -59,7 +59,7 @@ def test_a_link_to_a_directory_is_not_entered(fs, top, path):
     with pytest.warns(RuntimeWarning, match="does not follow"):
         fs.cp(top, f"{top}-copy", recursive=True)
     fs.rm(f"{top}/link", recursive=True)
-    assert fs.ls(top) == [path]
+    assert fs.ls(top, detail=False) == [path]
 
 
 def test_names_are_literal_and_can_be_any_bytes(fs, top):

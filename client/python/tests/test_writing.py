@@ -1,12 +1,13 @@
 import errno
 import io
+import multiprocessing
 import os
 from concurrent.futures import ThreadPoolExecutor
 
 import fsspec
 import pytest
 
-from bed import MIB, command, fails, python, report, wait_until
+from bed import DEADLINE_S, MIB, command, fails, python, report, wait_until
 
 OPENERS = {
     "binary": lambda fs, path: fs.open(path, "wb"),
@@ -51,7 +52,7 @@ def test_close_in_an_exception_handler_publishes_or_raises(fs, top, mode):
         fs.open(f"{top}/rescued", mode).close()
     with fails(errno.ECANCELED):
         closed.close()
-    assert fs.ls(top) == [f"{top}/committed", f"{top}/rescued"]
+    assert fs.ls(top, detail=False) == [f"{top}/committed", f"{top}/rescued"]
 
 
 @pytest.mark.parametrize("ending", ["pass", "os._exit(0)"])
@@ -122,3 +123,19 @@ def test_a_writer_whose_directory_was_removed_fails(fs, top, path):
 def test_modes_that_change_a_file_in_place_are_refused(fs, path, mode):
     with pytest.raises(io.UnsupportedOperation):
         fs.open(path, mode)
+
+
+def test_a_second_transaction_is_refused_and_leaves_the_first_intact(fs, path):
+    with fs.transaction:
+        fs.pipe(path, b"first")
+        with fails(errno.EBUSY), fs.transaction:
+            pass
+    assert fs.cat(path) == b"first"
+
+
+def test_a_forked_child_does_not_inherit_a_transaction(fs, path):
+    with fs.transaction:
+        child = multiprocessing.get_context("fork").Process(target=fs.pipe, args=(path, b"child"))
+        child.start()
+        child.join(DEADLINE_S)
+    assert fs.cat(path) == b"child"

@@ -1,0 +1,32 @@
+"""The mapping that `get_mapper` returns."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from fsspec import FSMap
+
+
+class Mapper(FSMap):
+    """A key is never a pattern, and `clear` keeps the directory with its permissions and quota."""
+
+    def __getitem__(self, key: str) -> bytes:
+        try:
+            return bytes(self.fs.cat_file(self._key_to_str(key)))
+        except self.missing_exceptions as missing:
+            raise KeyError(key) from missing
+
+    def __delitem__(self, key: str) -> None:
+        try:
+            self.delitems([key])
+        except self.missing_exceptions as missing:
+            raise KeyError(key) from missing
+
+    def delitems(self, keys: Iterable[str]) -> None:
+        for key in keys:
+            self.fs.rm_file(self._key_to_str(key))
+
+    def clear(self) -> None:
+        entries = []
+        with suppress(FileNotFoundError):
+            entries = self.fs.ls(self.root, detail=False)
+        self.fs.rm(entries, recursive=True)
