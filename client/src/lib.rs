@@ -51,6 +51,7 @@
 #![warn(missing_docs)]
 
 mod api;
+mod boxed;
 mod chunk;
 mod clock;
 mod cluster;

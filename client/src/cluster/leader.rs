@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::cluster::check_in::CheckIns;
 use crate::config::remembered::Remembered;
 use crate::config::{ClusterConfig, NodeAddr};
@@ -247,78 +248,83 @@ impl Group {
     /// As `call`, and says whether the request may have been carried out by an earlier attempt. Its future is large,
     /// and better in a box: otherwise it is a part of every operation that may come to ask, of those too that are
     /// answered here. What it seldom needs is in boxes of its own, as it is copied for each request.
-    pub async fn call_noting(
-        &self,
-        request: &MetaRequest,
+    pub fn call_noting<'a>(
+        &'a self,
+        request: &'a MetaRequest,
         attempt: Duration,
         deadline: Deadline,
-    ) -> Result<Answered, CallError> {
-        let mut route = Route::new(self.len(), *self.leader.borrow());
-        let mut unknown = false;
-        // The leader fails a scan that makes no progress, and the connection ends if the leader dies. So the deadline
-        // limits only the search for a leader that runs the scan.
-        let is_scan = matches!(
-            request,
-            MetaRequest::Admin(
-                AdminRequest::Fsck { .. }
-                    | AdminRequest::ChangeDuty { .. }
-                    | AdminRequest::Backup(BackupRequest::List)
-                    | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
-            )
-        );
-        let is_long = is_scan || matches!(request, MetaRequest::Admin(AdminRequest::Diagnose(_)));
-        loop {
-            let at = route.at();
-            let scanning = is_long.then(|| self.at(at).scans.clone());
-            let within = if is_scan { Duration::MAX } else { deadline.cap(attempt) };
-            let found = tokio::select! {
-                biased;
-                answer = self.ask(at, request, within) => Found::Answer(at, answer),
-                found = self.look_round(at, request, deadline) => {
-                    // The attempt that is given up may yet be carried out.
-                    unknown = true;
-                    found
+    ) -> Boxed<'a, Result<Answered, CallError>> {
+        Box::pin(async move {
+            let mut route = Route::new(self.len(), *self.leader.borrow());
+            let mut unknown = false;
+            // The leader fails a scan that makes no progress, and the connection ends if the leader dies. So the
+            // deadline limits only the search for a leader that runs the scan.
+            let is_scan = matches!(
+                request,
+                MetaRequest::Admin(
+                    AdminRequest::Fsck { .. }
+                        | AdminRequest::ChangeDuty { .. }
+                        | AdminRequest::Backup(BackupRequest::List)
+                        | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
+                )
+            );
+            let is_long = is_scan || matches!(request, MetaRequest::Admin(AdminRequest::Diagnose(_)));
+            loop {
+                let at = route.at();
+                let scanning = is_long.then(|| self.at(at).scans.clone());
+                let within = if is_scan { Duration::MAX } else { deadline.cap(attempt) };
+                let found = tokio::select! {
+                    biased;
+                    answer = self.ask(at, request, within) => Found::Answer(at, answer),
+                    found = self.look_round(at, request, deadline) => {
+                        // The attempt that is given up may yet be carried out.
+                        unknown = true;
+                        found
+                    }
+                };
+                drop(scanning);
+                let (at, error) = match found {
+                    Found::Answer(at, Ok(reply)) => {
+                        self.leader_answered(at).await;
+                        return Ok(Answered { reply, repeated: unknown });
+                    }
+                    Found::Answer(at, Err(error)) => (at, error),
+                    Found::Moved => continue,
+                    Found::Leader(index) => {
+                        debug!(silent = %self.name(at), next = %self.name(index), "the leader has changed");
+                        self.silent(at);
+                        route.go(index);
+                        continue;
+                    }
+                };
+                route.go(at);
+                if self.names_a_leader_out_of_reach(&error) {
+                    Box::pin(self.learn_from(at)).await;
                 }
-            };
-            drop(scanning);
-            let (at, error) = match found {
-                Found::Answer(at, Ok(reply)) => {
-                    self.leader_answered(at).await;
-                    return Ok(Answered { reply, repeated: unknown });
+                route.count = self.len();
+                let turn = match Turn::after(&error, |id| self.index_of(id)) {
+                    Some(turn) => turn,
+                    None => return Err(CallError { error: error.into(), unknown }),
+                };
+                unknown |= may_have_arrived(&error);
+                let pause = route.turn(turn, |index| self.is_silent(index));
+                debug!(
+                    node = %self.name(at), %error, next = %self.name(route.at()),
+                    "the namenode did not serve the request"
+                );
+                if deadline.cap(Duration::MAX) <= pause {
+                    return Err(CallError { error: gave_up(&self.name(at), error), unknown });
                 }
-                Found::Answer(at, Err(error)) => (at, error),
-                Found::Moved => continue,
-                Found::Leader(index) => {
-                    debug!(silent = %self.name(at), next = %self.name(index), "the leader has changed");
-                    self.silent(at);
-                    route.go(index);
-                    continue;
+                if !pause.is_zero() {
+                    tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..=1.0))).await;
+                    // Somebody else may have found the leader meanwhile.
+                    let leader = *self.leader.borrow();
+                    if !self.is_silent(leader) && self.is_silent(route.at()) {
+                        route.go(leader);
+                    }
                 }
-            };
-            route.go(at);
-            if self.names_a_leader_out_of_reach(&error) {
-                Box::pin(self.learn_from(at)).await;
             }
-            route.count = self.len();
-            let turn = match Turn::after(&error, |id| self.index_of(id)) {
-                Some(turn) => turn,
-                None => return Err(CallError { error: error.into(), unknown }),
-            };
-            unknown |= may_have_arrived(&error);
-            let pause = route.turn(turn, |index| self.is_silent(index));
-            debug!(node = %self.name(at), %error, next = %self.name(route.at()), "the namenode did not serve the request");
-            if deadline.cap(Duration::MAX) <= pause {
-                return Err(CallError { error: gave_up(&self.name(at), error), unknown });
-            }
-            if !pause.is_zero() {
-                tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..=1.0))).await;
-                // Somebody else may have found the leader meanwhile.
-                let leader = *self.leader.borrow();
-                if !self.is_silent(leader) && self.is_silent(route.at()) {
-                    route.go(leader);
-                }
-            }
-        }
+        })
     }
 
     /// Returns when somebody other than the namenode at `at`, which is being asked, serves the request or
@@ -420,18 +426,20 @@ impl Group {
         Ok(connection.unwrap_or(Err(RpcError::Timeout(within.as_millis())))?.release())
     }
 
-    pub(super) async fn attempt(
-        &self,
+    pub(super) fn attempt<'a>(
+        &'a self,
         index: usize,
-        request: &MetaRequest,
+        request: &'a MetaRequest,
         within: Duration,
-    ) -> Result<MetaReply, RpcError> {
-        tokio::time::timeout(within, async {
-            let connection = self.connect(index).await?;
-            dfs_rpc::ask(&connection, request).await
+    ) -> Boxed<'a, Result<MetaReply, RpcError>> {
+        Box::pin(async move {
+            tokio::time::timeout(within, async {
+                let connection = self.connect(index).await?;
+                dfs_rpc::ask(&connection, request).await
+            })
+            .await
+            .unwrap_or(Err(RpcError::Timeout(within.as_millis())))
         })
-        .await
-        .unwrap_or(Err(RpcError::Timeout(within.as_millis())))
     }
 
     async fn connect(&self, index: usize) -> Result<Connection, RpcError> {

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
+use crate::boxed::Boxed;
 use crate::chunk::reader::Reader;
 use crate::cluster::datanodes::Datanodes;
 use crate::cluster::key::Key;
@@ -134,36 +135,38 @@ impl Client {
 
     /// A change of the namespace, done exactly once. If the session has expired before anything was sent
     /// out it is done in a new one.
-    pub async fn mutate(self: &Arc<Self>, caller: &Caller, mut op: Op) -> Result<OpReply> {
-        self.commit_closed_before(&op).await;
-        self.commit_created_before(&op).await;
-        let mut asking = match self.change_privately(caller, &mut op).await? {
-            Change::Done(reply) => return Ok(reply),
-            Change::Ask(asking) => asking,
-        };
-        let deadline = self.deadline();
-        loop {
-            let session = self.session(deadline).await?;
-            let asked = Moment::now();
-            asking.is_in_doubt = true;
-            let outcome = self.mutate_in(&session, caller, op.clone(), deadline).await;
-            asking.is_in_doubt = outcome.as_ref().is_err_and(|failed| failed.unknown);
-            match outcome {
-                Err(failed) if failed.error.kind == ErrorKind::SessionExpired && !failed.unknown => {
-                    self.session_expired(session.id());
-                }
-                Err(failed) => {
-                    if failed.error.kind == ErrorKind::SessionExpired {
+    pub fn mutate<'a>(self: &'a Arc<Self>, caller: &'a Caller, mut op: Op) -> Boxed<'a, Result<OpReply>> {
+        Box::pin(async move {
+            self.commit_closed_before(&op).await;
+            self.commit_created_before(&op).await;
+            let mut asking = match self.change_privately(caller, &mut op).await? {
+                Change::Done(reply) => return Ok(reply),
+                Change::Ask(asking) => asking,
+            };
+            let deadline = self.deadline();
+            loop {
+                let session = self.session(deadline).await?;
+                let asked = Moment::now();
+                asking.is_in_doubt = true;
+                let outcome = self.mutate_in(&session, caller, op.clone(), deadline).await;
+                asking.is_in_doubt = outcome.as_ref().is_err_and(|failed| failed.unknown);
+                match outcome {
+                    Err(failed) if failed.error.kind == ErrorKind::SessionExpired && !failed.unknown => {
                         self.session_expired(session.id());
                     }
-                    return Err(failed.error);
-                }
-                Ok(reply) => {
-                    self.changed_there(&session, &op, &reply, asked);
-                    return Ok(reply);
+                    Err(failed) => {
+                        if failed.error.kind == ErrorKind::SessionExpired {
+                            self.session_expired(session.id());
+                        }
+                        return Err(failed.error);
+                    }
+                    Ok(reply) => {
+                        self.changed_there(&session, &op, &reply, asked);
+                        return Ok(reply);
+                    }
                 }
             }
-        }
+        })
     }
 
     /// One mutation of this very session, retried under its request number until the deadline.
@@ -255,18 +258,20 @@ impl Client {
     }
 
     /// A linearizable read.
-    pub async fn query(self: &Arc<Self>, caller: &Caller, query: Query) -> Result<Answer> {
-        if let Some(answer) = self.answer_privately(caller, &query).await? {
-            return Ok(answer);
-        }
-        let deadline = self.deadline();
-        loop {
-            let session = self.session(deadline).await?;
-            match self.query_in(&session, caller, query.clone(), deadline).await {
-                Err(error) if error.kind == ErrorKind::SessionExpired => self.session_expired(session.id()),
-                other => return other,
+    pub fn query<'a>(self: &'a Arc<Self>, caller: &'a Caller, query: Query) -> Boxed<'a, Result<Answer>> {
+        Box::pin(async move {
+            if let Some(answer) = self.answer_privately(caller, &query).await? {
+                return Ok(answer);
             }
-        }
+            let deadline = self.deadline();
+            loop {
+                let session = self.session(deadline).await?;
+                match self.query_in(&session, caller, query.clone(), deadline).await {
+                    Err(error) if error.kind == ErrorKind::SessionExpired => self.session_expired(session.id()),
+                    other => return other,
+                }
+            }
+        })
     }
 
     /// A read that names a grant of this very session.

@@ -10,6 +10,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, Grant, InodeId};
 use parking_lot::Mutex;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::cluster::session::session_lost;
 use crate::engine::client::Client;
 use crate::error::{Error, Result, unexpected_answer};
@@ -60,31 +61,38 @@ impl Drop for Handle {
 
 impl Client {
     /// Opens a regular file.
-    pub async fn open(self: &Arc<Self>, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<Handle> {
-        let leader_decides = self.private.unless_held(inode);
-        if leader_decides.is_none() {
-            let mask = mode.mask();
-            if let Answer::Attr(attr) = self.query(caller, Query::Access { inode, mask }).await?
-                && let Some(handle) = self.opened_privately(caller, &attr, mode, false)?
-            {
+    pub fn open<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        inode: InodeId,
+        mode: OpenMode,
+    ) -> Boxed<'a, Result<Handle>> {
+        Box::pin(async move {
+            let leader_decides = self.private.unless_held(inode);
+            if leader_decides.is_none() {
+                let mask = mode.mask();
+                if let Answer::Attr(attr) = self.query(caller, Query::Access { inode, mask }).await?
+                    && let Some(handle) = self.opened_privately(caller, &attr, mode, false)?
+                {
+                    return Ok(handle);
+                }
+            }
+            let only_read = mode.read && !mode.write;
+            if only_read && let Some(handle) = self.open_from_ahead(caller, inode, mode) {
                 return Ok(handle);
             }
-        }
-        let only_read = mode.read && !mode.write;
-        if only_read && let Some(handle) = self.open_from_ahead(caller, inode, mode) {
-            return Ok(handle);
-        }
-        let _opening = self.opening(inode).await;
-        let OpenedFile { attr, grant, front } = match only_read {
-            true => self.open_with_next(caller, inode).await?,
-            false => match self.query(caller, Query::Open { inode, read: mode.read, write: mode.write }).await? {
-                Answer::Opened(opened) => opened,
-                _ => return Err(unexpected_answer("Open")),
-            },
-        };
-        let handle = self.opened(caller, &attr, &grant, mode);
-        self.learn_front(&handle.file, front);
-        Ok(handle)
+            let _opening = self.opening(inode).await;
+            let OpenedFile { attr, grant, front } = match only_read {
+                true => self.open_with_next(caller, inode).await?,
+                false => match self.query(caller, Query::Open { inode, read: mode.read, write: mode.write }).await? {
+                    Answer::Opened(opened) => opened,
+                    _ => return Err(unexpected_answer("Open")),
+                },
+            };
+            let handle = self.opened(caller, &attr, &grant, mode);
+            self.learn_front(&handle.file, front);
+            Ok(handle)
+        })
     }
 
     /// A handle on a file that the namenode has just opened for us.

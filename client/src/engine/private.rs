@@ -25,6 +25,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -316,53 +317,55 @@ impl Opens for Files {
 
 impl Client {
     /// Carries out a change if all that it touches is private, or waits until the namenode knows enough to do it.
-    pub async fn change_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op) -> Result<Change> {
-        let mut deadline = self.deadline();
-        self.require_lease(deadline).await?;
-        self.prefer_delegation_to_waiting(op);
-        loop {
-            if self.need(op).is_some() {
-                Box::pin(self.acquire_for(op, deadline)).await?;
-            }
-            let admission = match self.is_governed() {
-                true => Box::pin(self.admit_change(op)).await?,
-                false => Admission::default(),
-            };
-            let progress = self.private.progress.notified();
-            tokio::pin!(progress);
-            // From here on nothing is missed.
-            progress.as_mut().enable();
-            let decided = self.decide_privately(caller, op, admission);
-            match decided {
-                Decided::Done(reply) => return Ok(Change::Done(reply)),
-                Decided::Refused(error) => return Err(error.into()),
-                Decided::Wait => self.await_sender(&mut deadline, progress).await?,
-                Decided::Numbers => Box::pin(self.reserve_numbers(deadline)).await?,
-                Decided::Ask { after, busy, left, open } => {
-                    let busy = Busy { private: self.private.clone(), inodes: busy };
-                    // Others may be about to see and to change files, and this client has asked nobody to tell it.
-                    // Names stay as they are until the directory is shared: nobody else comes to them before.
-                    self.watch.lent.take_back(&left).await;
-                    // A change of a name must not overtake anything that the client did before it. Nor may a truncation:
-                    // the queue may have a backup copy of the file.
-                    let truncates = matches!(&*op, Op::SetAttr { set, .. } if set.size_bytes.is_some());
-                    let is_ordered = truncates || !Touched::by_op(op).names.is_empty();
-                    let after = if is_ordered { self.private.state.read().last() } else { after };
-                    self.sent(after, deadline).await?;
-                    let open = [&left[..], &open].concat();
-                    if let Some(session) = self.sessions.current().filter(|_| !open.is_empty()) {
-                        Box::pin(self.announce_open(session.id(), &open, deadline)).await?;
+    pub fn change_privately<'a>(self: &'a Arc<Self>, caller: &'a Caller, op: &'a mut Op) -> Boxed<'a, Result<Change>> {
+        Box::pin(async move {
+            let mut deadline = self.deadline();
+            self.require_lease(deadline).await?;
+            self.prefer_delegation_to_waiting(op);
+            loop {
+                if self.need(op).is_some() {
+                    Box::pin(self.acquire_for(op, deadline)).await?;
+                }
+                let admission = match self.is_governed() {
+                    true => Box::pin(self.admit_change(op)).await?,
+                    false => Admission::default(),
+                };
+                let progress = self.private.progress.notified();
+                tokio::pin!(progress);
+                // From here on nothing is missed.
+                progress.as_mut().enable();
+                let decided = self.decide_privately(caller, op, admission);
+                match decided {
+                    Decided::Done(reply) => return Ok(Change::Done(reply)),
+                    Decided::Refused(error) => return Err(error.into()),
+                    Decided::Wait => self.await_sender(&mut deadline, progress).await?,
+                    Decided::Numbers => Box::pin(self.reserve_numbers(deadline)).await?,
+                    Decided::Ask { after, busy, left, open } => {
+                        let busy = Busy { private: self.private.clone(), inodes: busy };
+                        // Others may be about to see and to change files, and this client has asked nobody to tell it.
+                        // Names stay as they are until the directory is shared: nobody else comes to them before.
+                        self.watch.lent.take_back(&left).await;
+                        // A change of a name must not overtake anything that the client did before it. Nor may a
+                        // truncation: the queue may have a backup copy of the file.
+                        let truncates = matches!(&*op, Op::SetAttr { set, .. } if set.size_bytes.is_some());
+                        let is_ordered = truncates || !Touched::by_op(op).names.is_empty();
+                        let after = if is_ordered { self.private.state.read().last() } else { after };
+                        self.sent(after, deadline).await?;
+                        let open = [&left[..], &open].concat();
+                        if let Some(session) = self.sessions.current().filter(|_| !open.is_empty()) {
+                            Box::pin(self.announce_open(session.id(), &open, deadline)).await?;
+                        }
+                        // Others wait for this too, and may not be as patient as programs on a `hard` mount.
+                        Box::pin(self.store_all_of(&left, Deadline::after(self.options.op_deadline))).await;
+                        self.private.state.write().settled(&left);
+                        if let Op::MakeMasked { node: NewNode::Directory, private, .. } = op {
+                            *private = self.private.wanted;
+                        }
+                        return Ok(Change::Ask(Asking { busy, is_in_doubt: false }));
                     }
-                    // Others wait for this too, and may not be as patient as programs on a `hard` mount.
-                    Box::pin(self.store_all_of(&left, Deadline::after(self.options.op_deadline))).await;
-                    self.private.state.write().settled(&left);
-                    if let Op::MakeMasked { node: NewNode::Directory, private, .. } = op {
-                        *private = self.private.wanted;
-                    }
-                    return Ok(Change::Ask(Asking { busy, is_in_doubt: false }));
                 }
             }
-        }
+        })
     }
 
     fn decide_privately(self: &Arc<Self>, caller: &Caller, op: &mut Op, admission: Admission) -> Decided {
@@ -471,43 +474,45 @@ impl Client {
 
     /// A rename is about to give a file another name. If that may be the name of an older file, the bytes of the new
     /// one are stored first: a client that dies a moment later would otherwise leave neither the old ones nor these.
-    pub async fn store_replacement(
-        self: &Arc<Self>,
-        caller: &Caller,
-        from: (InodeId, &Name),
-        to: (InodeId, &Name),
-    ) -> Result<()> {
-        self.await_replay(self.deadline()).await?;
-        let (moved, known, is_new) = {
-            let state = self.private.state.read();
-            let is_new = state.knows(to.0, to.1) && state.entry(to.0, to.1).is_none();
-            (state.entry(from.0, from.1), state.knows(from.0, from.1), is_new)
-        };
-        if is_new {
-            return Ok(());
-        }
-        // Its directory may have been given up a moment ago, and the bytes in it may be on their way.
-        let is_closed = |file: &Arc<FileState>| file.inner.lock().handles == 0;
-        let moved = match known || !self.writes.dirty_files().iter().any(is_closed) {
-            true => moved,
-            false => self.lookup(caller, from.0, from.1).await.ok().map(|attr| attr.inode),
-        };
-        let Some(file) = moved.and_then(|inode| self.files.get(inode)) else { return Ok(()) };
-        let stored = {
+    pub fn store_replacement<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        from: (InodeId, &'a Name),
+        to: (InodeId, &'a Name),
+    ) -> Boxed<'a, Result<()>> {
+        Box::pin(async move {
+            self.await_replay(self.deadline()).await?;
+            let (moved, known, is_new) = {
+                let state = self.private.state.read();
+                let is_new = state.knows(to.0, to.1) && state.entry(to.0, to.1).is_none();
+                (state.entry(from.0, from.1), state.knows(from.0, from.1), is_new)
+            };
+            if is_new {
+                return Ok(());
+            }
+            // Its directory may have been given up a moment ago, and the bytes in it may be on their way.
+            let is_closed = |file: &Arc<FileState>| file.inner.lock().handles == 0;
+            let moved = match known || !self.writes.dirty_files().iter().any(is_closed) {
+                true => moved,
+                false => self.lookup(caller, from.0, from.1).await.ok().map(|attr| attr.inode),
+            };
+            let Some(file) = moved.and_then(|inode| self.files.get(inode)) else { return Ok(()) };
+            let stored = {
+                let mut inner = file.inner.lock();
+                // As whoever opens the file now and closes it.
+                let heard = inner.failures.heard();
+                inner.failures.tell_close(&heard).map_or(Ok(()), Err)?;
+                inner.writes.is_empty()
+            };
+            if stored || Box::pin(self.queue_replacement(&file)).await {
+                return Ok(());
+            }
+            self.flush(&file, self.deadline()).await?;
+            // Bytes may have been lost before the flush began.
             let mut inner = file.inner.lock();
-            // As whoever opens the file now and closes it.
             let heard = inner.failures.heard();
-            inner.failures.tell_close(&heard).map_or(Ok(()), Err)?;
-            inner.writes.is_empty()
-        };
-        if stored || Box::pin(self.queue_replacement(&file)).await {
-            return Ok(());
-        }
-        self.flush(&file, self.deadline()).await?;
-        // Bytes may have been lost before the flush began.
-        let mut inner = file.inner.lock();
-        let heard = inner.failures.heard();
-        inner.failures.tell_close(&heard).map_or(Ok(()), Err)
+            inner.failures.tell_close(&heard).map_or(Ok(()), Err)
+        })
     }
 
     /// Commits what was written to these files.

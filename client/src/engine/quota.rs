@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
 use crate::error::{Error, Result, unexpected_answer};
@@ -205,35 +206,41 @@ impl Client {
     }
 
     /// `stored` says how many of an account's admitted bytes the caller has had committed.
-    async fn ask_terms(self: &Arc<Self>, inode: InodeId, stored: Option<&(Arc<Account>, u64)>) -> Result<Terms> {
-        let mut expected = self.quotas.latest.lock().clone();
-        loop {
-            let expires = Instant::now() + Duration::from_millis(ALLOWANCE_MS);
-            let committed = expected.as_ref().map_or(0, |account| self.committed_bytes(account));
-            let sent = self.quotas.created.load(Ordering::Relaxed).saturating_sub(self.private.unsent_inodes());
-            let allowance = match self.query_when_sent(Query::Allowance { inode }).await {
-                Ok(Answer::Allowance(allowance)) => allowance,
-                Ok(_) => return Err(unexpected_answer("Allowance")),
-                // The change itself reports that.
-                Err(error) if error.kind == ErrorKind::Stale => Allowance::default(),
-                Err(error) => return Err(error),
-            };
-            let mut limit = None;
-            if let Some((directory, free)) = allowance.bytes {
-                let account = self.quotas.account(directory);
-                // What was buffered must be known from before the question.
-                if !expected.as_ref().is_some_and(|expected| Arc::ptr_eq(expected, &account)) {
-                    *self.quotas.latest.lock() = Some(account.clone());
-                    expected = Some(account);
-                    continue;
+    fn ask_terms<'a>(
+        self: &'a Arc<Self>,
+        inode: InodeId,
+        stored: Option<&'a (Arc<Account>, u64)>,
+    ) -> Boxed<'a, Result<Terms>> {
+        Box::pin(async move {
+            let mut expected = self.quotas.latest.lock().clone();
+            loop {
+                let expires = Instant::now() + Duration::from_millis(ALLOWANCE_MS);
+                let committed = expected.as_ref().map_or(0, |account| self.committed_bytes(account));
+                let sent = self.quotas.created.load(Ordering::Relaxed).saturating_sub(self.private.unsent_inodes());
+                let allowance = match self.query_when_sent(Query::Allowance { inode }).await {
+                    Ok(Answer::Allowance(allowance)) => allowance,
+                    Ok(_) => return Err(unexpected_answer("Allowance")),
+                    // The change itself reports that.
+                    Err(error) if error.kind == ErrorKind::Stale => Allowance::default(),
+                    Err(error) => return Err(error),
+                };
+                let mut limit = None;
+                if let Some((directory, free)) = allowance.bytes {
+                    let account = self.quotas.account(directory);
+                    // What was buffered must be known from before the question.
+                    if !expected.as_ref().is_some_and(|expected| Arc::ptr_eq(expected, &account)) {
+                        *self.quotas.latest.lock() = Some(account.clone());
+                        expected = Some(account);
+                        continue;
+                    }
+                    let stored = stored.filter(|(of, _)| Arc::ptr_eq(of, &account));
+                    let committed = stored.map_or(committed, |(_, bytes)| committed.max(i128::from(*bytes)));
+                    limit = Some((account, u64::try_from(committed + i128::from(free)).unwrap_or(0)));
                 }
-                let stored = stored.filter(|(of, _)| Arc::ptr_eq(of, &account));
-                let committed = stored.map_or(committed, |(_, bytes)| committed.max(i128::from(*bytes)));
-                limit = Some((account, u64::try_from(committed + i128::from(free)).unwrap_or(0)));
+                let created_max = allowance.files.map_or(u64::MAX, |free| sent + free);
+                return Ok(Terms { allowance, bytes: ByteAllowance { expires, limit }, created_max });
             }
-            let created_max = allowance.files.map_or(u64::MAX, |free| sent + free);
-            return Ok(Terms { allowance, bytes: ByteAllowance { expires, limit }, created_max });
-        }
+        })
     }
 
     /// Asks about an inode whose creation may still be queued.

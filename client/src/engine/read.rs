@@ -24,6 +24,7 @@ use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::boxed::Boxed;
 use crate::chunk::read_order::Turn;
 use crate::chunk::reader::Reader;
 use crate::config::Options;
@@ -273,8 +274,13 @@ impl Client {
 
     /// The committed bytes of exactly `[start, end)`, or those in front of what cannot be read; zeros where nothing was
     /// ever written.
-    pub(crate) async fn read_committed(self: &Arc<Self>, file: &Arc<FileState>, start: u64, end: u64) -> Result<Front> {
-        self.read_in_turn(file, start, end, None).await
+    pub(crate) fn read_committed<'a>(
+        self: &'a Arc<Self>,
+        file: &'a Arc<FileState>,
+        start: u64,
+        end: u64,
+    ) -> Boxed<'a, Result<Front>> {
+        Box::pin(async move { self.read_in_turn(file, start, end, None).await })
     }
 
     /// As `read_committed`, for who reads one piece behind the other.

@@ -16,6 +16,7 @@ use futures::future::join_all;
 use tracing::debug;
 
 use super::{Miss, Reader, receive_header, receive_reply, within_progress};
+use crate::boxed::Boxed;
 
 /// Ranges at most this far apart are read as one: the bytes between them cost less than a second look-up and hash.
 const GAP_MAX: u32 = 16 << 10;
@@ -63,25 +64,27 @@ fn merged(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
 
 impl Reader {
     /// Reads as much as one attempt delivers. There may be at most `READ_RANGES_MAX` ranges in all.
-    pub async fn fetch_ranges(&self, reads: &mut [ChunkRead]) {
-        let mut requests: Vec<(ReplicaAt, Vec<&mut ChunkRead>)> = Vec::new();
-        for read in reads {
-            let mut order = self.datanodes.read_order(read.chunk(), read.ranges[0].0, &read.location.replicas);
-            let Some(&best) = order.first() else { continue };
-            if self.read_locally(&best, read).await {
-                continue;
+    pub fn fetch_ranges<'a>(&'a self, reads: &'a mut [ChunkRead]) -> Boxed<'a, ()> {
+        Box::pin(async move {
+            let mut requests: Vec<(ReplicaAt, Vec<&mut ChunkRead>)> = Vec::new();
+            for read in reads {
+                let mut order = self.datanodes.read_order(read.chunk(), read.ranges[0].0, &read.location.replicas);
+                let Some(&best) = order.first() else { continue };
+                if self.read_locally(&best, read).await {
+                    continue;
+                }
+                order.retain(|replica| *replica == best || !self.datanodes.health.is_suspect(replica.node));
+                match requests.iter_mut().find(|(replica, _)| order.contains(replica)) {
+                    Some((_, reads)) => reads.push(read),
+                    None => requests.push((best, vec![read])),
+                }
             }
-            order.retain(|replica| *replica == best || !self.datanodes.health.is_suspect(replica.node));
-            match requests.iter_mut().find(|(replica, _)| order.contains(replica)) {
-                Some((_, reads)) => reads.push(read),
-                None => requests.push((best, vec![read])),
+            let mut running = Vec::new();
+            for (replica, reads) in requests {
+                running.push(self.read_remotely(replica, reads));
             }
-        }
-        let mut running = Vec::new();
-        for (replica, reads) in requests {
-            running.push(self.read_remotely(replica, reads));
-        }
-        join_all(running).await;
+            join_all(running).await;
+        })
     }
 
     /// Reads from the replica's file. `false` if this machine does not have it.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dfs_proto::{ErrorKind, Extent};
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::chunk::read_order::Turn;
 use crate::chunk::reader::Round;
 use crate::deadline::Deadline;
@@ -31,91 +32,94 @@ pub(crate) struct Moved;
 impl Client {
     /// The extent's bytes, as many of them as can be had. Goes on trying until the deadline: a node may come back. But
     /// where all that count have said that they are bad, nobody is waited for.
-    pub(super) async fn fetch(
-        self: &Arc<Self>,
-        file: &Arc<FileState>,
-        extent: &Extent,
+    pub(super) fn fetch<'a>(
+        self: &'a Arc<Self>,
+        file: &'a Arc<FileState>,
+        extent: &'a Extent,
         deadline: Deadline,
         mut turn: Option<Turn>,
-    ) -> Result<Front, Moved> {
-        let chunk = extent.chunk;
-        let mut left = *extent;
-        let mut parts: Vec<Bytes> = Vec::new();
-        // With whether it is the namenode's latest word.
-        let mut known = self.reads.location_of(extent).map(|location| (location, false));
-        if let Some((location, _)) = &known
-            && !location.is_partial()
-            && !self.reads.reader.stripes.is_degraded(chunk)
-            && let Some(bytes) = self.read_with_neighbours(file, location, extent, deadline).await
-        {
-            self.count_read(file.inode, bytes.len());
-            return Ok(Front::all(bytes));
-        }
-        let mut pause = PAUSE_MIN;
-        let mut bad_rounds = 0;
-        // Of the last round in which every replica had its say.
-        let mut verdict = None;
-        let rest = loop {
-            let (location, fresh) = match known.take() {
-                Some(known) => known,
-                None => match self.relocate(file, &left).await {
-                    Ok(location) => (location.ok_or(Moved)?, true),
-                    Err(error) => break Some(verdict.unwrap_or(error)),
-                },
-            };
-            // What is asked about now was committed before.
-            if fresh && left.chunk_end() > location.len {
-                self.reads.ends_at(chunk, location.len);
-            }
-            let end = self.reads.end_of(chunk).map_or(left.len, |end| end.saturating_sub(left.chunk_offset));
-            let Some(there) = left.clip(left.file_offset, left.file_offset + u64::from(end)) else {
-                break Some(lost(&left));
-            };
-            let round = match self.reads.reader.fetch_or_decode(&location, &there, deadline, turn.take(), fresh).await {
-                Ok(bytes) => {
-                    parts.push(bytes);
-                    match left.clip(there.file_end(), u64::MAX) {
-                        None => break None,
-                        Some(behind) => break Some(lost(&behind)),
-                    }
-                }
-                Err(round) => round,
-            };
-            debug!(%chunk, reason = round.last, "failed to read from any replica");
-            // What was remembered may be older than the chunk's end, or than the replicas.
-            if fresh {
-                self.reads.reader.report(&location, &round);
-            }
-            if let Some(behind) = left.clip(left.file_offset + round.front.len() as u64, u64::MAX)
-                && !round.front.is_empty()
+    ) -> Boxed<'a, Result<Front, Moved>> {
+        Box::pin(async move {
+            let chunk = extent.chunk;
+            let mut left = *extent;
+            let mut parts: Vec<Bytes> = Vec::new();
+            // With whether it is the namenode's latest word.
+            let mut known = self.reads.location_of(extent).map(|location| (location, false));
+            if let Some((location, _)) = &known
+                && !location.is_partial()
+                && !self.reads.reader.stripes.is_degraded(chunk)
+                && let Some(bytes) = self.read_with_neighbours(file, location, extent, deadline).await
             {
-                // What one has damaged another may have: it is asked for what is missing now.
-                left = behind;
-                parts.push(round.front);
-                (known, pause, bad_rounds, verdict) = (Some((location, fresh)), PAUSE_MIN, 0, None);
-                continue;
+                self.count_read(file.inode, bytes.len());
+                return Ok(Front::all(bytes));
             }
-            if verdict.is_none() || !round.cut_short {
-                verdict = Some(gave_up(&left, &round));
-            }
-            bad_rounds = if round.all_bad && fresh { bad_rounds + 1 } else { 0 };
-            if deadline.passed() || bad_rounds == BAD_ROUNDS {
-                break verdict;
-            }
-            if round.all_bad {
-                let wait = if fresh { BAD_PAUSE } else { Duration::ZERO };
-                tokio::time::sleep(deadline.cap(wait)).await;
-                continue;
-            }
-            // The remembered location may just be old.
-            if !round.outdated || pause > PAUSE_MIN {
-                tokio::time::sleep(deadline.cap(pause)).await;
-            }
-            pause = (pause * 2).min(PAUSE_MAX);
-        };
-        let bytes = if parts.len() == 1 { parts.swap_remove(0) } else { Bytes::from(parts.concat()) };
-        self.count_read(file.inode, bytes.len());
-        Ok(Front { bytes, rest })
+            let mut pause = PAUSE_MIN;
+            let mut bad_rounds = 0;
+            // Of the last round in which every replica had its say.
+            let mut verdict = None;
+            let rest = loop {
+                let (location, fresh) = match known.take() {
+                    Some(known) => known,
+                    None => match self.relocate(file, &left).await {
+                        Ok(location) => (location.ok_or(Moved)?, true),
+                        Err(error) => break Some(verdict.unwrap_or(error)),
+                    },
+                };
+                // What is asked about now was committed before.
+                if fresh && left.chunk_end() > location.len {
+                    self.reads.ends_at(chunk, location.len);
+                }
+                let end = self.reads.end_of(chunk).map_or(left.len, |end| end.saturating_sub(left.chunk_offset));
+                let Some(there) = left.clip(left.file_offset, left.file_offset + u64::from(end)) else {
+                    break Some(lost(&left));
+                };
+                let round =
+                    match self.reads.reader.fetch_or_decode(&location, &there, deadline, turn.take(), fresh).await {
+                        Ok(bytes) => {
+                            parts.push(bytes);
+                            match left.clip(there.file_end(), u64::MAX) {
+                                None => break None,
+                                Some(behind) => break Some(lost(&behind)),
+                            }
+                        }
+                        Err(round) => round,
+                    };
+                debug!(%chunk, reason = round.last, "failed to read from any replica");
+                // What was remembered may be older than the chunk's end, or than the replicas.
+                if fresh {
+                    self.reads.reader.report(&location, &round);
+                }
+                if let Some(behind) = left.clip(left.file_offset + round.front.len() as u64, u64::MAX)
+                    && !round.front.is_empty()
+                {
+                    // What one has damaged another may have: it is asked for what is missing now.
+                    left = behind;
+                    parts.push(round.front);
+                    (known, pause, bad_rounds, verdict) = (Some((location, fresh)), PAUSE_MIN, 0, None);
+                    continue;
+                }
+                if verdict.is_none() || !round.cut_short {
+                    verdict = Some(gave_up(&left, &round));
+                }
+                bad_rounds = if round.all_bad && fresh { bad_rounds + 1 } else { 0 };
+                if deadline.passed() || bad_rounds == BAD_ROUNDS {
+                    break verdict;
+                }
+                if round.all_bad {
+                    let wait = if fresh { BAD_PAUSE } else { Duration::ZERO };
+                    tokio::time::sleep(deadline.cap(wait)).await;
+                    continue;
+                }
+                // The remembered location may just be old.
+                if !round.outdated || pause > PAUSE_MIN {
+                    tokio::time::sleep(deadline.cap(pause)).await;
+                }
+                pause = (pause * 2).min(PAUSE_MAX);
+            };
+            let bytes = if parts.len() == 1 { parts.swap_remove(0) } else { Bytes::from(parts.concat()) };
+            self.count_read(file.inode, bytes.len());
+            Ok(Front { bytes, rest })
+        })
     }
 }
 

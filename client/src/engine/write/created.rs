@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -123,33 +124,35 @@ struct Request {
 impl Client {
     /// Creates and opens a file with a delegation, if `op` is a create in a contended directory. `None` if nothing was
     /// created; the caller then sends `op` itself, which also yields the right error.
-    pub(crate) async fn create_delegated(
-        self: &Arc<Self>,
-        caller: &Caller,
-        op: &Op,
+    pub(crate) fn create_delegated<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        op: &'a Op,
         mode: OpenMode,
-    ) -> Result<Option<(Attr, Handle)>> {
-        let Op::MakeMasked { parent, name, node: NewNode::File, mode: bits, umask, replication, .. } = op else {
-            return Ok(None);
-        };
-        if !mode.write || mode.append || self.key.is_restricted() || !self.is_contended(op, *parent) {
-            return Ok(None);
-        }
-        let Some((session, creating)) = self.sessions.current().zip(Creating::begin(self)) else { return Ok(None) };
-        self.commit_closed_before(op).await;
-        let deadline = self.deadline();
-        let Some(busy) = self.leave_to_leader(op, *parent, deadline).await? else { return Ok(None) };
-        let new = NewFile { mode: *bits, umask: *umask, replication: *replication };
-        let request = Request { caller: caller.clone(), parent: *parent, name: name.clone(), new, mode };
-        // Like every commit, it goes on until the leader answers, even if the caller stops waiting.
-        let sending = tokio::spawn(async move {
-            let (Creating(client), _busy) = (&creating, busy);
-            client.stopped.run_until_cancelled(client.send_create(&session, request)).await
-        });
-        match deadline.bound("creating the file", sending).await? {
-            Ok(Some(created)) => created,
-            Ok(None) | Err(_) => Err(Error::new(ErrorKind::Unavailable, "the client has been shut down")),
-        }
+    ) -> Boxed<'a, Result<Option<(Attr, Handle)>>> {
+        Box::pin(async move {
+            let Op::MakeMasked { parent, name, node: NewNode::File, mode: bits, umask, replication, .. } = op else {
+                return Ok(None);
+            };
+            if !mode.write || mode.append || self.key.is_restricted() || !self.is_contended(op, *parent) {
+                return Ok(None);
+            }
+            let Some((session, creating)) = self.sessions.current().zip(Creating::begin(self)) else { return Ok(None) };
+            self.commit_closed_before(op).await;
+            let deadline = self.deadline();
+            let Some(busy) = self.leave_to_leader(op, *parent, deadline).await? else { return Ok(None) };
+            let new = NewFile { mode: *bits, umask: *umask, replication: *replication };
+            let request = Request { caller: caller.clone(), parent: *parent, name: name.clone(), new, mode };
+            // Like every commit, it goes on until the leader answers, even if the caller stops waiting.
+            let sending = tokio::spawn(async move {
+                let (Creating(client), _busy) = (&creating, busy);
+                client.stopped.run_until_cancelled(client.send_create(&session, request)).await
+            });
+            match deadline.bound("creating the file", sending).await? {
+                Ok(Some(created)) => created,
+                Ok(None) | Err(_) => Err(Error::new(ErrorKind::Unavailable, "the client has been shut down")),
+            }
+        })
     }
 
     async fn send_create(self: &Arc<Self>, session: &Arc<Session>, request: Request) -> Result<Option<(Attr, Handle)>> {

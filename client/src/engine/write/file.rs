@@ -9,6 +9,7 @@ use dfs_proto::msg::meta::{Op, OpReply, Query};
 use dfs_proto::{Attr, Caller, ErrorKind, Extent, SetAttr, Timestamp};
 use tokio::sync::oneshot;
 
+use crate::boxed::Boxed;
 use crate::chunk::writer::{Owner, Piece, Stored};
 use crate::clock::now;
 use crate::deadline::{Deadline, timed_out};
@@ -89,84 +90,90 @@ impl Client {
 
     /// Everything written so far survives a power cut, and so do the file's names. The bytes are committed too, unless the
     /// file has a journal: then the commit follows later.
-    pub async fn sync(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
-        if !self.sync_by_note(file).await? {
-            // The commit of a new file waits until the namenode knows its name.
-            self.private.tell_soon();
-            let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
-            let syncing = Syncing::start(file);
-            self.flush(file, self.deadline()).await?;
-            drop(syncing);
-            if little {
-                self.synced_by_commit(file).await;
+    pub fn sync<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>) -> Boxed<'a, Result<()>> {
+        Box::pin(async move {
+            if !self.sync_by_note(file).await? {
+                // The commit of a new file waits until the namenode knows its name.
+                self.private.tell_soon();
+                let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
+                let syncing = Syncing::start(file);
+                self.flush(file, self.deadline()).await?;
+                drop(syncing);
+                if little {
+                    self.synced_by_commit(file).await;
+                }
             }
-        }
-        self.told_of_all().await
+            self.told_of_all().await
+        })
     }
 
     /// Appends at the end of the file, across all clients. Returns where.
-    pub async fn append(self: &Arc<Self>, file: &Arc<FileState>, bytes: Bytes) -> Result<u64> {
-        require_size(0, bytes.len() as u64)?;
-        let deadline = self.deadline();
-        let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
-        let _one = deadline.bound("waiting for another append to the file", file.appending.lock()).await?;
-        self.end_journal(file, deadline).await?;
-        self.grant(file, true).await?;
-        if bytes.is_empty() {
-            return Ok(file.inner.lock().merged_attr().size_bytes);
-        }
-        // What this client wrote before has to be in front of it.
-        if !file.inner.lock().writes.is_empty() {
-            self.flush(file, deadline).await?;
-        }
-        let len = bytes.len() as u64;
-        loop {
-            let attr = self.append_once(file, &bytes, deadline).await;
-            match attr {
-                Ok(attr) => return Ok(attr.size_bytes.saturating_sub(len)),
-                // The chunk was not ours any more: nothing has been committed.
-                Err(error) if error.kind == ErrorKind::StaleEpoch && !deadline.passed() => {}
-                Err(error) => return Err(error),
+    pub fn append<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>, bytes: Bytes) -> Boxed<'a, Result<u64>> {
+        Box::pin(async move {
+            require_size(0, bytes.len() as u64)?;
+            let deadline = self.deadline();
+            let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
+            let _one = deadline.bound("waiting for another append to the file", file.appending.lock()).await?;
+            self.end_journal(file, deadline).await?;
+            self.grant(file, true).await?;
+            if bytes.is_empty() {
+                return Ok(file.inner.lock().merged_attr().size_bytes);
             }
-        }
+            // What this client wrote before has to be in front of it.
+            if !file.inner.lock().writes.is_empty() {
+                self.flush(file, deadline).await?;
+            }
+            let len = bytes.len() as u64;
+            loop {
+                let attr = self.append_once(file, &bytes, deadline).await;
+                match attr {
+                    Ok(attr) => return Ok(attr.size_bytes.saturating_sub(len)),
+                    // The chunk was not ours any more: nothing has been committed.
+                    Err(error) if error.kind == ErrorKind::StaleEpoch && !deadline.passed() => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        })
     }
 
     /// Cuts or extends the file.
-    pub async fn set_size(
-        self: &Arc<Self>,
-        caller: &Caller,
-        file: &Arc<FileState>,
+    pub fn set_size<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        file: &'a Arc<FileState>,
         set: SetAttr,
         through_handle: bool,
-    ) -> Result<Attr> {
-        let deadline = self.deadline();
-        let _alone = deadline.bound("waiting for writes to the file to finish", file.resize.write()).await?;
-        self.end_journal(file, deadline).await?;
-        let mut dropped = 0;
-        if let Some(size) = set.size_bytes {
-            if !through_handle && file.inner.lock().writes.end() > size {
-                // Bytes are dropped only for somebody who may do that.
-                self.query(caller, Query::Access { inode: file.inode, mask: 2 }).await?;
+    ) -> Boxed<'a, Result<Attr>> {
+        Box::pin(async move {
+            let deadline = self.deadline();
+            let _alone = deadline.bound("waiting for writes to the file to finish", file.resize.write()).await?;
+            self.end_journal(file, deadline).await?;
+            let mut dropped = 0;
+            if let Some(size) = set.size_bytes {
+                if !through_handle && file.inner.lock().writes.end() > size {
+                    // Bytes are dropped only for somebody who may do that.
+                    self.query(caller, Query::Access { inode: file.inode, mask: 2 }).await?;
+                }
+                dropped = {
+                    let mut inner = file.inner.lock();
+                    inner.cut |= inner.merged_attr().size_bytes > size;
+                    let dropped = inner.writes.truncate(size);
+                    self.unlist_if_clean(file, &mut inner);
+                    dropped
+                };
+                self.free(dropped);
             }
-            dropped = {
-                let mut inner = file.inner.lock();
-                inner.cut |= inner.merged_attr().size_bytes > size;
-                let dropped = inner.writes.truncate(size);
-                self.unlist_if_clean(file, &mut inner);
-                dropped
-            };
-            self.free(dropped);
-        }
-        let changed = self.change_attr(caller, file, set, through_handle, deadline).await;
-        if let Err(error) = &changed
-            && dropped > 0
-        {
-            // The file was perhaps not cut, and whoever wrote these bytes believes that they are in it.
-            let error = error.clone().context("written data was discarded for a truncation that then failed");
-            self.record_cut_data(file, &error);
-            file.inner.lock().failures.note(error);
-        }
-        changed
+            let changed = self.change_attr(caller, file, set, through_handle, deadline).await;
+            if let Err(error) = &changed
+                && dropped > 0
+            {
+                // The file was perhaps not cut, and whoever wrote these bytes believes that they are in it.
+                let error = error.clone().context("written data was discarded for a truncation that then failed");
+                self.record_cut_data(file, &error);
+                file.inner.lock().failures.note(error);
+            }
+            changed
+        })
     }
 
     /// Commits what was written, and then has the namenode change attributes, by whoever has the file's `resize`.

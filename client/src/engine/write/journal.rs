@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use crate::boxed::Boxed;
 use crate::chunk::writer::{ChunkWriter, Shape};
 use crate::clock::now;
 use crate::cluster::session::Session;
@@ -219,15 +220,21 @@ impl Client {
 
     /// Returns the file's delegation, after committing its journaled writes and its buffered appends and extensions. Must
     /// be called before this client changes the file in any other way than by writing.
-    pub(super) async fn end_journal(self: &Arc<Self>, file: &Arc<FileState>, deadline: Deadline) -> Result<()> {
-        if !self.writes.journals.has(file.inode) {
-            return Ok(());
-        }
-        // Goes on when nobody waits for it any more.
-        let (client, file) = (self.clone(), file.clone());
-        let ended = tokio::spawn(async move { client.give_up_journal(&file).await });
-        let ended = deadline.bound("committing the file's journal", ended).await?;
-        ended.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
+    pub(super) fn end_journal<'a>(
+        self: &'a Arc<Self>,
+        file: &'a Arc<FileState>,
+        deadline: Deadline,
+    ) -> Boxed<'a, Result<()>> {
+        Box::pin(async move {
+            if !self.writes.journals.has(file.inode) {
+                return Ok(());
+            }
+            // Goes on when nobody waits for it any more.
+            let (client, file) = (self.clone(), file.clone());
+            let ended = tokio::spawn(async move { client.give_up_journal(&file).await });
+            let ended = deadline.bound("committing the file's journal", ended).await?;
+            ended.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
+        })
     }
 
     /// Somebody else wants to see these files.

@@ -11,6 +11,7 @@ use dfs_rpc::Moment;
 use parking_lot::Mutex;
 use tracing::debug;
 
+use crate::boxed::Boxed;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::error::{Error, Result, unexpected_answer};
@@ -176,32 +177,37 @@ impl Client {
         }
     }
 
-    async fn request_space(self: &Arc<Self>, replication: u8, wants_more: bool) -> Result<SpaceReply> {
-        let no_session = || Error::new(ErrorKind::SessionExpired, "the client has no session");
-        let (session, balance) = (self.sessions.current().ok_or_else(no_session)?, &self.writes.reservation.balance);
-        let asked = Moment::now();
-        let wanted_bytes = if wants_more { balance.lock().begin_request(asked) } else { 0 };
-        let unused_bytes = balance.lock().left_bytes;
-        let (held_bytes, unreserved_bytes) = self.unsent_bytes();
-        let request = SpaceRequest { held_bytes, unreserved_bytes, unused_bytes, wanted_bytes, replication };
-        let message = MetaRequest::ReserveSpace { session: session.id(), request };
-        let MetaReply::Space(reply) = self.group.call(&message, ASK, Deadline::after(ASK)).await? else {
-            return Err(unexpected_answer("ReserveSpace"));
-        };
-        let bytes = if let SpaceReply::Granted(bytes) = reply { bytes } else { 0 };
-        let must_close = {
-            let (mut balance, is_registered) = (balance.lock(), held_bytes + bytes > 0);
-            balance.granted(bytes, asked);
-            std::mem::replace(&mut balance.is_registered, is_registered) && !is_registered && balance.is_active(asked)
-        };
-        if must_close {
-            // The leader allocated these chunks for reserved data only.
-            self.give_back(self.writes.stock.take_all());
-            for writer in self.writes.open_writers() {
-                tokio::spawn(async move { writer.close().await });
+    fn request_space(self: &Arc<Self>, replication: u8, wants_more: bool) -> Boxed<'_, Result<SpaceReply>> {
+        Box::pin(async move {
+            let no_session = || Error::new(ErrorKind::SessionExpired, "the client has no session");
+            let (session, balance) =
+                (self.sessions.current().ok_or_else(no_session)?, &self.writes.reservation.balance);
+            let asked = Moment::now();
+            let wanted_bytes = if wants_more { balance.lock().begin_request(asked) } else { 0 };
+            let unused_bytes = balance.lock().left_bytes;
+            let (held_bytes, unreserved_bytes) = self.unsent_bytes();
+            let request = SpaceRequest { held_bytes, unreserved_bytes, unused_bytes, wanted_bytes, replication };
+            let message = MetaRequest::ReserveSpace { session: session.id(), request };
+            let MetaReply::Space(reply) = self.group.call(&message, ASK, Deadline::after(ASK)).await? else {
+                return Err(unexpected_answer("ReserveSpace"));
+            };
+            let bytes = if let SpaceReply::Granted(bytes) = reply { bytes } else { 0 };
+            let must_close = {
+                let (mut balance, is_registered) = (balance.lock(), held_bytes + bytes > 0);
+                balance.granted(bytes, asked);
+                std::mem::replace(&mut balance.is_registered, is_registered)
+                    && !is_registered
+                    && balance.is_active(asked)
+            };
+            if must_close {
+                // The leader allocated these chunks for reserved data only.
+                self.give_back(self.writes.stock.take_all());
+                for writer in self.writes.open_writers() {
+                    tokio::spawn(async move { writer.close().await });
+                }
             }
-        }
-        Ok(reply)
+            Ok(reply)
+        })
     }
 
     /// The bytes that the datanodes do not have yet: those with a reservation, and those without one.
