@@ -18,7 +18,7 @@ use anyhow::{Context, Result, ensure};
 
 use self::bed::Bed;
 use crate::prerequisites;
-use crate::programs::PYTHON;
+use crate::prerequisites::PYTHON;
 use crate::run::{must, program, target_dir, workspace};
 
 #[derive(clap::Args)]

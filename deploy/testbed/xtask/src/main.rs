@@ -2,16 +2,13 @@
 
 mod bench;
 mod compat;
-mod demo;
 mod fixture;
 mod fuzz;
 #[cfg(test)]
 mod layers;
 mod manual;
 mod package;
-mod prerequisites;
 mod programs;
-mod run;
 mod systemd;
 mod test;
 mod tools;
@@ -21,6 +18,7 @@ mod upgrade;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use dfs_demo::{demo, prerequisites, run};
 
 #[derive(Parser)]
 #[command(name = "cargo xtask", about = "Build, demonstrate, test and benchmark dfs")]
@@ -31,7 +29,6 @@ struct Args {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run a demo on a local cluster: copy files in, kill nodes and watch the cluster recover
     Demo(demo::Options),
     /// Check formatting and lints, and run the unit, property, cluster and mount tests
     Test(test::Options),
@@ -75,6 +72,5 @@ fn main() -> ExitCode {
         Task::Systemd(options) => systemd::run(&options),
         Task::Fuzz(options) => fuzz::run(&options),
     };
-    // Returning the error would print a backtrace whenever RUST_BACKTRACE is set.
-    result.inspect_err(|error| eprintln!("error: {error:#}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+    run::exit_code(result)
 }

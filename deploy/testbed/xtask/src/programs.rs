@@ -19,8 +19,6 @@ use dfs_cluster::{Cluster, Layout, MountHelper};
 
 use crate::{prerequisites, run::program};
 
-pub use python::PYTHON;
-
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
     /// Use this dfs binary instead of building one

@@ -11,9 +11,7 @@ use anyhow::{Context, Result, ensure};
 use super::Place;
 use super::run::run;
 use crate::prerequisites;
-
-/// Debian's, which its tests are packaged for; there may be others in the path.
-pub const PYTHON: &str = "/usr/bin/python3";
+use crate::prerequisites::PYTHON;
 
 const RUNNER: &str = include_str!("python_tests.py");
 

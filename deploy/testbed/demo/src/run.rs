@@ -1,7 +1,7 @@
 //! Running other programs, and where the project's own are.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail};
 
@@ -23,6 +23,11 @@ pub fn output(command: &mut Command) -> Result<String> {
         bail!("{line}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Prints the error of a task. Returning it from `main` would print a backtrace whenever `RUST_BACKTRACE` is set.
+pub fn exit_code(result: Result<()>) -> ExitCode {
+    result.inspect_err(|error| eprintln!("error: {error:#}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 /// The program and its arguments, for an error message. `Debug` would also list every change to the environment.

@@ -14,6 +14,7 @@ use crate::prerequisites;
 use crate::run::program;
 pub use input::Input;
 
+/// Run a demo on a local cluster: copy files in, kill nodes and watch the cluster recover
 #[derive(clap::Args)]
 pub struct Options {
     /// Use this dfs binary instead of building one

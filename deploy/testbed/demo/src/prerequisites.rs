@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use crate::programs::PYTHON;
 use crate::run::output;
+
+/// Debian's, which its tests are packaged for; there may be others in the path.
+pub const PYTHON: &str = "/usr/bin/python3";
 
 /// Debian packages, and a file or program that shows that each is there.
 type Package = (&'static str, &'static [&'static str]);
