@@ -7,6 +7,7 @@ use crate::content_hash::FileHashes;
 use crate::ids::InodeId;
 use crate::msg::meta::{ChunkCommit, DirEntry, FileCommit};
 use crate::name::Name;
+use crate::xattr::{XattrName, XattrValue};
 
 /// What `Op::MakeDelegated` does for the files that the session has closed before it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -42,6 +43,9 @@ pub struct Delegation {
     /// The requested directory first. Every other one follows its parent.
     pub directories: Vec<DelegatedDirectory>,
 }
+
+/// All extended attributes of the inodes that a reply delegates, in the order of the inodes.
+pub type DelegatedXattrs = Vec<(InodeId, XattrName, XattrValue)>;
 
 /// A delegated directory and one page of its entries.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -11,7 +11,7 @@ use crate::chunk::Extent;
 use crate::content_hash::FileHashes;
 use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, InodeId, NodeId, RequestId, SessionId};
-use crate::msg::delegation::{Delegation, DelegationRequest, EarlierFiles};
+use crate::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest, EarlierFiles};
 use crate::msg::gateway::{
     Condition, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
@@ -382,7 +382,7 @@ pub enum Op {
     RenewLeases { holder: String },
     /// Delegates an existing directory to this session, which then treats it as private. Refused with `NotSupported` while
     /// the setting `directory-delegations` is off, and with `NotPermitted` if the directory is not available. Reply:
-    /// `Delegated`.
+    /// `Delegated` or `DelegatedWithXattrs`.
     Delegate(Box<DelegationRequest>),
     /// Returns the delegations of these files, at most `limits::DELEGATED_MAX`. Unlike `Share`, it leaves their journals
     /// alone. Reply: `Done`.
@@ -600,6 +600,7 @@ pub enum OpReply {
         grant: Grant,
         files: Vec<Attr>,
     },
+    DelegatedWithXattrs(Box<Delegation>, DelegatedXattrs),
 }
 
 /// A linearizable read.

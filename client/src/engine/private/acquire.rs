@@ -147,9 +147,13 @@ impl Client {
         let mut state = self.private.state.write();
         // Checked under the lock, which the end of the session takes afterwards.
         let is_current = self.sessions.current().is_some_and(|current| current.id() == session.id());
+        let reply = reply.map(|reply| match reply {
+            OpReply::Delegated(delegation) => OpReply::DelegatedWithXattrs(delegation, Vec::new()),
+            reply => reply,
+        });
         match reply.map_err(|failed| failed.error) {
-            Ok(OpReply::Delegated(delegation)) if is_current => {
-                let new = state.install(&session.grant, began, held, &delegation);
+            Ok(OpReply::DelegatedWithXattrs(delegation, xattrs)) if is_current => {
+                let new = state.install(&session.grant, began, held, &delegation, &xattrs);
                 debug!(%directory, new = new.len(), "received a directory delegation");
                 self.watch.lent.directories_delegated(&new);
             }

@@ -2,12 +2,12 @@
 
 use std::collections::HashSet;
 
-use dfs_proto::msg::delegation::{DelegatedDirectory, DelegatedEntry};
+use dfs_proto::msg::delegation::{DelegatedDirectory, DelegatedEntry, DelegatedXattrs};
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, FileKind, InodeId, Name};
 
 use super::{LocalTree, Partial, row_of};
-use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow};
+use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, XattrRow};
 use crate::state::view::Fault;
 
 impl LocalTree {
@@ -20,6 +20,18 @@ impl LocalTree {
         held: bool,
         is_outdated: &dyn Fn(InodeId) -> bool,
     ) -> Result<(Vec<InodeId>, Vec<InodeId>), Fault> {
+        self.install_with_xattrs(pages, &Vec::new(), held, is_outdated)
+    }
+
+    /// As `install`, for a reply that has extended attributes.
+    #[doc(hidden)]
+    pub fn install_with_xattrs(
+        &mut self,
+        pages: &[DelegatedDirectory],
+        xattrs: &DelegatedXattrs,
+        held: bool,
+        is_outdated: &dyn Fn(InodeId) -> bool,
+    ) -> Result<(Vec<InodeId>, Vec<InodeId>), Fault> {
         let (mut installed, mut directories, mut files) = (HashSet::new(), Vec::new(), Vec::new());
         for (index, page) in pages.iter().enumerate() {
             let directory = page.attr.inode;
@@ -27,7 +39,7 @@ impl LocalTree {
             // A change in the parent may have renamed or removed it.
             let is_in_place = if index == 0 { !is_outdated(page.parent) } else { installed.contains(&page.parent) };
             if !extends && is_in_place && !is_outdated(directory) && !self.is_directory(directory) {
-                self.add_directory(page, index > 0)?;
+                self.add_directory(page, xattrs, index > 0)?;
             } else if !extends || !self.is_directory(directory) {
                 directories.extend((!extends).then_some(directory));
                 files.extend(page.files());
@@ -35,7 +47,7 @@ impl LocalTree {
             }
             installed.insert(directory);
             for listed in &page.entries {
-                self.add_entry(directory, listed, is_outdated)?;
+                self.add_entry(directory, listed, xattrs, is_outdated)?;
             }
             files.extend(page.files().filter(|file| !self.is_delegated(*file)));
             if self.partial.get_mut(&directory).is_some_and(|partial| partial.load(page.from..page.to)) {
@@ -46,7 +58,12 @@ impl LocalTree {
     }
 
     /// `is_listed` says that its entry came with the same reply.
-    fn add_directory(&mut self, page: &DelegatedDirectory, is_listed: bool) -> Result<(), Fault> {
+    fn add_directory(
+        &mut self,
+        page: &DelegatedDirectory,
+        xattrs: &DelegatedXattrs,
+        is_listed: bool,
+    ) -> Result<(), Fault> {
         let directory = page.attr.inode;
         let has_entry = is_listed
             || self.entry_of(directory)?.is_some()
@@ -56,7 +73,7 @@ impl LocalTree {
         }
         let parent = if has_entry { page.parent } else { InodeId::ROOT };
         let content = Content::Directory { parent, next_cookie: page.next_cookie, private: Some(self.session) };
-        self.put(InodeRow::key(directory), &row_of(&page.attr, content))?;
+        self.add_inode(&page.attr, content, xattrs)?;
         self.directories.insert(directory);
         self.hints.remove(&directory);
         self.set_partial(directory, Some(Partial::default()));
@@ -67,6 +84,7 @@ impl LocalTree {
         &mut self,
         directory: InodeId,
         listed: &DelegatedEntry,
+        xattrs: &DelegatedXattrs,
         is_outdated: &dyn Fn(InodeId) -> bool,
     ) -> Result<(), Fault> {
         let DirEntry { ref name, inode, kind, cookie, ref attr } = listed.entry;
@@ -84,13 +102,21 @@ impl LocalTree {
                 self.hints.insert(inode, (directory, cookie));
                 return Ok(());
             };
-            self.put(InodeRow::key(inode), &row_of(attr, content_of(attr, &listed.target)))?;
+            self.add_inode(attr, content_of(attr, &listed.target), xattrs)?;
             self.hints.remove(&inode);
         }
         if attr.is_some() {
             self.delegated.insert(inode, directory);
         }
         Ok(())
+    }
+
+    fn add_inode(&mut self, attr: &Attr, content: Content, xattrs: &DelegatedXattrs) -> Result<(), Fault> {
+        let first = xattrs.partition_point(|(inode, ..)| *inode < attr.inode);
+        for (inode, name, value) in xattrs[first..].iter().take_while(|(inode, ..)| *inode == attr.inode) {
+            self.put(XattrRow::key(*inode, name), &XattrRow { value: value.clone() })?;
+        }
+        self.put(InodeRow::key(attr.inode), &row_of(attr, content))
     }
 
     /// The entry of a directory that was a top is here now.

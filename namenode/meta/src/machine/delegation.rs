@@ -4,9 +4,9 @@
 use dfs_proto::limits::{DELEGATED_MAX, NAME_MAX};
 use dfs_proto::msg::delegation::{DelegatedDirectory, DelegatedEntry, DelegationRequest};
 use dfs_proto::msg::meta::DirEntry;
-use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError, XattrKinds};
+use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 
-use crate::machine::{private, removal};
+use crate::machine::{private, removal, rules};
 use crate::state::rows::{self, Content, DirIndexRow, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -19,10 +19,22 @@ const TARGET_MAX: usize = 256;
 /// An upper bound of the encoded size of an entry or a directory, without name and target.
 const FIXED_BYTES: usize = 192;
 
+/// The most that an entry's name, target and extended attributes can take together.
+const ENTRY_BYTES: usize = NAME_MAX + TARGET_MAX;
+
+/// Directories with larger extended attributes are not delegated. This bounds the client's memory.
+const DIRECTORY_XATTR_BYTES: usize = 4096;
+
+/// The encoded size of an extended attribute, without name and value.
+const XATTR_FIXED_BYTES: usize = 24;
+
 /// The reply must fit in a control frame.
 const REPLY_BYTES: usize = 768 << 10;
 
-const _: () = assert!((PAGE + 1) * (FIXED_BYTES + NAME_MAX + TARGET_MAX) <= REPLY_BYTES, "the first page is never cut");
+const _: () = assert!(
+    (PAGE + 1) * (FIXED_BYTES + ENTRY_BYTES) + DIRECTORY_XATTR_BYTES <= REPLY_BYTES,
+    "the first page is never cut"
+);
 
 /// The directories and files that the session can have now. `is_unopened` says whether no other session has a file open.
 pub fn select(
@@ -36,18 +48,18 @@ pub fn select(
     }
     let directory = request.directory;
     let row = match request.held {
-        true => rows::inode(view, directory)?.filter(|row| row.private() == Some(session)),
+        true => rows::inode(view, directory)?.filter(|row| row.private() == Some(session)).map(|row| (row, 0)),
         false => available_directory(view, directory)?,
     };
     let is_detached = removal::lies_in(view, directory, &rows::removals(view)?)?;
-    let Some(row) = row.filter(|_| !is_detached) else {
+    let Some((row, xattr_bytes)) = row.filter(|_| !is_detached) else {
         return Ok(Err(WireError::new(ErrorKind::NotPermitted, format!("directory {directory} cannot be delegated"))));
     };
     let named = match &request.name {
         Some(name) => rows::dentry(view, directory, name)?,
         None => None,
     };
-    let mut selection = Selection { view, session, is_unopened, room: DELEGATED_MAX, bytes: REPLY_BYTES };
+    let mut selection = Selection { view, session, is_unopened, room: DELEGATED_MAX, bytes: REPLY_BYTES - xattr_bytes };
     let from = named.map_or(request.from, |entry| entry.cookie - entry.cookie % PAGE as u64);
     let first = selection.page(directory, &row, from, named.is_some())?;
     let wanted =
@@ -56,7 +68,11 @@ pub fn select(
     let mut selected = vec![first];
     // Depth first and in listing order, which is how `rm -r` goes through a tree.
     while let Some(directory) = stack.pop().filter(|_| selection.has_room()) {
-        let Some(row) = available_directory(view, directory)? else { continue };
+        let Some((row, xattr_bytes)) = available_directory(view, directory)? else { continue };
+        if selection.bytes < FIXED_BYTES + xattr_bytes {
+            break;
+        }
+        selection.bytes -= xattr_bytes;
         let page = selection.page(directory, &row, 0, request.subtrees)?;
         stack.extend(subdirectories(&page, |_| request.subtrees));
         selected.push(page);
@@ -70,12 +86,12 @@ fn subdirectories(page: &DelegatedDirectory, wanted: impl Fn(u64) -> bool) -> Ve
     entries.filter(|entry| entry.kind == FileKind::Directory && wanted(entry.cookie)).map(|entry| entry.inode).collect()
 }
 
-/// The row of a directory that can be delegated. The namenodes add names to the root and the trash on their own, and the
-/// client's copy would lack the extended attributes, which may be ACLs.
-fn available_directory(view: &dyn View, directory: InodeId) -> Result<Option<InodeRow>, Fault> {
+/// The row of a directory that can be delegated, and the size of its extended attributes. The namenodes add names to the
+/// root and the trash on their own.
+fn available_directory(view: &dyn View, directory: InodeId) -> Result<Option<(InodeRow, usize)>, Fault> {
     let Some(row) = rows::inode(view, directory)? else { return Ok(None) };
     let Content::Directory { parent, private, .. } = row.content else { return Ok(None) };
-    if directory == InodeId::ROOT || row.xattrs != XattrKinds::NONE {
+    if directory == InodeId::ROOT {
         return Ok(None);
     }
     // A client assumes that a tree of delegated directories has one quota and one policy.
@@ -93,7 +109,27 @@ fn available_directory(view: &dyn View, directory: InodeId) -> Result<Option<Ino
             return Ok(None);
         }
     }
-    Ok(Some(row))
+    with_xattr_bytes(view, directory, row, DIRECTORY_XATTR_BYTES)
+}
+
+/// The row and the encoded size of its inode's extended attributes, if a reply can carry them in `limit` bytes.
+fn with_xattr_bytes(
+    view: &dyn View,
+    inode: InodeId,
+    row: InodeRow,
+    limit: usize,
+) -> Result<Option<(InodeRow, usize)>, Fault> {
+    let mut bytes = 0;
+    if !row.xattrs.is_empty() {
+        if !rules::hold(view, 6)? {
+            return Ok(None);
+        }
+        rows::xattrs(view, inode, &mut |name, value| {
+            bytes += XATTR_FIXED_BYTES + name.as_bytes().len() + value.as_bytes().len();
+            bytes <= limit
+        })?;
+    }
+    Ok((bytes <= limit).then_some((row, bytes)))
 }
 
 struct Selection<'a> {
@@ -107,7 +143,7 @@ struct Selection<'a> {
 
 impl Selection<'_> {
     fn has_room(&self) -> bool {
-        self.room > 0 && self.bytes >= FIXED_BYTES + NAME_MAX + TARGET_MAX
+        self.room > 0 && self.bytes >= FIXED_BYTES + ENTRY_BYTES
     }
 
     fn spend(&mut self, bytes: usize) {
@@ -132,14 +168,14 @@ impl Selection<'_> {
                 to = cookie;
                 break;
             }
-            let file = if files { self.available_file(&listed)? } else { None };
+            let (file, xattr_bytes) = if files { self.available_file(&listed)?.unzip() } else { (None, None) };
             let DirIndexRow { name, inode, kind } = listed;
             let attr = file.as_ref().map(|row| row.attr(inode));
             let target = match file.map(|row| row.content) {
                 Some(Content::Symlink { target }) => target,
                 _ => Vec::new(),
             };
-            self.spend(name.as_bytes().len() + target.len());
+            self.spend(name.as_bytes().len() + target.len() + xattr_bytes.unwrap_or(0));
             entries.push(DelegatedEntry { entry: DirEntry { name, inode, kind, cookie, attr }, target });
         }
         let is_first = from == 0 || rows::list_dir(self.view, directory, 0, 1)?.iter().all(|(first, _)| *first >= from);
@@ -147,9 +183,9 @@ impl Selection<'_> {
         Ok(DelegatedDirectory { attr: row.attr(directory), parent, next_cookie, from, to, entries })
     }
 
-    /// The row of a file that can be delegated. With a second name it could be removed through another directory, and
+    /// As `available_directory`, for a file. With a second name it could be removed through another directory, and
     /// the removal of a file that another session has open needs the leader's list of holders.
-    fn available_file(&self, listed: &DirIndexRow) -> Result<Option<InodeRow>, Fault> {
+    fn available_file(&self, listed: &DirIndexRow) -> Result<Option<(InodeRow, usize)>, Fault> {
         let inode = listed.inode;
         if listed.kind == FileKind::Directory
             || !(self.is_unopened)(inode)
@@ -158,8 +194,11 @@ impl Selection<'_> {
         {
             return Ok(None);
         }
-        let is_long = |row: &InodeRow| matches!(&row.content, Content::Symlink { target } if target.len() > TARGET_MAX);
-        let is_plain = |row: &InodeRow| row.nlink == 1 && row.xattrs == XattrKinds::NONE && !is_long(row);
-        Ok(rows::inode(self.view, inode)?.filter(is_plain))
+        let Some(row) = rows::inode(self.view, inode)? else { return Ok(None) };
+        let target_bytes = if let Content::Symlink { target } = &row.content { target.len() } else { 0 };
+        if row.nlink != 1 || target_bytes > TARGET_MAX {
+            return Ok(None);
+        }
+        with_xattr_bytes(self.view, inode, row, ENTRY_BYTES - listed.name.as_bytes().len() - target_bytes)
     }
 }

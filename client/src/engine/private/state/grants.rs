@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_meta::private::Touched;
 use dfs_meta::{Fault, LocalTree, Missing};
 use dfs_proto::limits::DELEGATED_MAX;
-use dfs_proto::msg::delegation::{Delegation, DelegationRequest};
+use dfs_proto::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest};
 use dfs_proto::msg::meta::{Op, SessionGrant};
 use dfs_proto::{InodeId, Name};
 use dfs_rpc::Moment;
@@ -199,12 +199,13 @@ impl State {
         (token, asked): (u64, Moment),
         held: bool,
         delegation: &Delegation,
+        xattrs: &DelegatedXattrs,
     ) -> Vec<InodeId> {
         // The leader recalls what the client does not know of.
         if token != self.losses || self.owner().is_some_and(|owner| owner != session.session) {
             return Vec::new();
         }
-        self.try_install(session, asked, held, delegation).unwrap_or_else(|fault| {
+        self.try_install(session, asked, held, delegation, xattrs).unwrap_or_else(|fault| {
             self.damaged(&fault);
             Vec::new()
         })
@@ -216,6 +217,7 @@ impl State {
         asked: Moment,
         held: bool,
         delegation: &Delegation,
+        xattrs: &DelegatedXattrs,
     ) -> Result<Vec<InodeId>, Fault> {
         let now = Moment::now();
         self.clock.learn(delegation.at, now.since(asked), now, wall_clock());
@@ -232,7 +234,7 @@ impl State {
                 || self.outdated.as_ref().is_some_and(|outdated| outdated.contains(&inode))
                 || is_leaving && Some(inode) != parent
         };
-        let (directories, files) = tree.install(&delegation.directories, held, &is_outdated)?;
+        let (directories, files) = tree.install_with_xattrs(&delegation.directories, xattrs, held, &is_outdated)?;
         self.tree = Some(tree);
         let new = delegation.directories.iter().skip(usize::from(held)).map(|page| page.attr.inode);
         let new: Vec<_> = new.filter(|directory| !directories.contains(directory)).collect();

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, MakeOptions, Name, NewNode, OpenMode, RenameMode};
 use dfs_proto::msg::admin::ProblemKind;
-use dfs_proto::{FileKind, SetAttr};
+use dfs_proto::{FileKind, SetAttr, XattrMode, XattrName, XattrValue};
 use tokio::time::sleep;
 
 use crate::bed::Bed;
@@ -58,6 +58,25 @@ pub async fn of_one_mount() -> Result<()> {
     empty(mount, top).await?;
     mount.rmdir(&ROOT, InodeId::ROOT, &name("tree")).await?;
     require_batched("rm -r", log_index(&bed).await? - before, directories * (files + 1))?;
+    bed.stop().await
+}
+
+/// The S3 gateway marks the directories that it creates with this attribute.
+pub async fn in_a_directory_made_by_s3() -> Result<()> {
+    const FILES: usize = 800;
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let mount = &bed.clients[0].dfs;
+    let dir = mkdir(&bed.observer, InodeId::ROOT, "prefix").await?;
+    let (attribute, value) = (XattrName::new("user.dfs.s3")?, XattrValue::new("implicit")?);
+    bed.observer.set_xattr(&ROOT, dir, &attribute, value.clone(), XattrMode::Set).await?;
+    sleep(IDLE).await;
+    let before = log_index(&bed).await?;
+    for number in 0..FILES {
+        create(mount, dir, &number.to_string()).await?;
+    }
+    ensure!(mount.get_xattr(&ROOT, dir, &attribute).await? == value, "the mount has another attribute");
+    mount.store_all().await?;
+    require_batched("create", log_index(&bed).await? - before, FILES)?;
     bed.stop().await
 }
 

@@ -59,6 +59,11 @@ fn changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fift
 }
 
 #[test]
+fn creates_in_a_directory_made_by_s3_need_one_commit_per_fifty_files() {
+    in_virtual_time(commits::in_a_directory_made_by_s3()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
 fn two_mounts_in_one_directory_need_one_commit_per_small_file() {
     in_virtual_time(commits::of_two_mounts_in_one_directory()).unwrap_or_else(|error| panic!("{error:?}"));
 }

@@ -7,10 +7,17 @@ use dfs_proto::settings::Setting;
 use super::*;
 use crate::Missing;
 use crate::machine::delegation;
+use crate::state::acl::tests::acl;
+
+const ACCESS: &str = "system.posix_acl_access";
+const DEFAULT: &str = "system.posix_acl_default";
 
 /// A cluster in which another session has made `/top`, and an empty copy.
 fn existing() -> Pair {
-    let mut rig = Rig::new();
+    existing_in(Rig::new())
+}
+
+fn existing_in(mut rig: Rig) -> Pair {
     rig.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: 1 }).unwrap();
     let top = rig.mkdir(InodeId::ROOT, "top").inode;
     rig.open_session();
@@ -37,8 +44,12 @@ impl Pair {
         let selected = delegation::select(&self.rig.state, self.rig.session, &request, &|_| true).unwrap()?;
         request.unopened = selected.iter().flat_map(DelegatedDirectory::files).collect();
         request.unopened.sort_unstable();
-        let OpReply::Delegated(granted) = self.rig.op(Op::Delegate(Box::new(request)))? else { panic!() };
-        self.tree.install(&granted.directories, held, &|_| false).unwrap();
+        let (granted, xattrs) = match self.rig.op(Op::Delegate(Box::new(request)))? {
+            OpReply::Delegated(granted) => (granted, Vec::new()),
+            OpReply::DelegatedWithXattrs(granted, xattrs) => (granted, xattrs),
+            other => panic!("{other:?}"),
+        };
+        self.tree.install_with_xattrs(&granted.directories, &xattrs, held, &|_| false).unwrap();
         Ok(granted.directories)
     }
 
@@ -54,7 +65,7 @@ impl Pair {
         for (table, key, value) in self.tree.view.rows() {
             match InodeRow::inode_of_key(key).filter(|_| table == Table::Inodes) {
                 Some(inode) => assert_eq!(self.tree.attr(inode).unwrap(), Some(self.rig.attr(inode))),
-                None if matches!(table, Table::Dentries | Table::DirIndex) => {
+                None if matches!(table, Table::Dentries | Table::DirIndex | Table::Xattrs) => {
                     assert_eq!(self.rig.state.get(table, key).unwrap().as_deref(), Some(value));
                 }
                 None => {}
@@ -76,6 +87,9 @@ fn a_partial_copy_that_loads_and_evicts_entries_decides_as_the_cluster_does() {
     for seed in 1..=6 {
         let (mut pair, mut dice) = (existing(), Dice(seed));
         pair.rig.apply(Body::SetTrash(Trash { keep_s: 100 * (seed % 2), min_age_s: 0 })).unwrap();
+        if seed > 4 {
+            pair.rig.set_xattr(pair.top, DEFAULT, &acl("u::rwx,u:5:rwx,g::r,m::rwx,o::")).unwrap();
+        }
         let mut directories = vec![pair.top];
         for text in &names[8..] {
             directories.push(pair.rig.mkdir(*dice.pick(&directories), text).inode);
@@ -159,17 +173,47 @@ fn delegated_files_are_closed_to_other_sessions_until_they_are_returned_or_the_s
 }
 
 #[test]
-fn files_that_are_open_elsewhere_or_have_links_or_extended_attributes_are_not_delegated() {
+fn files_that_are_open_elsewhere_or_have_links_or_large_extended_attributes_are_not_delegated() {
     let mut pair = existing();
     let top = pair.top;
     let [plain, _open, linked, tagged] =
         ["plain", "open", "linked", "tagged"].map(|text| pair.rig.create(top, text).inode);
     pair.rig.op(Op::Link { inode: linked, parent: InodeId::ROOT, name: name("link") }).unwrap();
-    pair.rig.set_xattr(tagged, "user.x", b"1").unwrap();
+    pair.rig.set_xattr(tagged, "user.x", &[1; 500]).unwrap();
     let wanted = DelegationRequest { unopened: vec![plain, linked, tagged], ..request(top, "open") };
     let Ok(OpReply::Delegated(granted)) = pair.rig.op(Op::Delegate(Box::new(wanted))) else { panic!() };
     assert_eq!(granted.directories[0].files().collect::<Vec<_>>(), [plain]);
     assert_eq!(granted.directories[0].entries.len(), 4);
+}
+
+#[test]
+fn the_copy_enforces_and_inherits_the_acls_of_a_delegated_directory() {
+    let mut pair = existing();
+    let top = pair.top;
+    pair.rig.set_xattr(top, ACCESS, &acl("u::rwx,u:5:rwx,u:6:x,g::,m::rwx,o::rwx")).unwrap();
+    pair.rig.set_xattr(top, DEFAULT, &acl("u::rwx,u:7:r,g::,m::r,o::")).unwrap();
+    let old = pair.rig.create(top, "old").inode;
+    pair.rig.set_xattr(old, "user.x", b"1").unwrap();
+    pair.acquire(request(top, "old")).unwrap();
+    let user = |uid| Caller { uid, gid: uid, groups: Vec::new() };
+    assert_eq!(kind_of(pair.here(&user(6), make(top, "new", NewNode::File))), Some(ErrorKind::AccessDenied));
+    pair.here(&user(5), make(top, "new", NewNode::File)).unwrap();
+    pair.here(&user(5), rename(top, "old", top, "renamed")).unwrap();
+    let read = Query::GetXattr { inode: old, name: XattrName::new("user.x").unwrap() };
+    assert!(matches!(pair.tree.answer(&user(7), &read).unwrap(), Ok(Answer::Xattr(value)) if value.as_bytes() == b"1"));
+    assert_eq!(kind_of(pair.tree.answer(&user(5), &read).unwrap()), Some(ErrorKind::AccessDenied));
+    pair.send();
+    pair.compare_known(&[]);
+    assert_eq!(pair.tree.view.rows().filter(|(table, ..)| *table == Table::Xattrs).count(), 5);
+}
+
+#[test]
+fn a_directory_is_not_delegated_with_large_extended_attributes_or_with_any_during_an_upgrade() {
+    for (in_force, bytes) in [(rules::NEWEST, 4096), (rules::PREVIOUS, 1)] {
+        let mut pair = existing_in(Rig::under_rules(in_force));
+        pair.rig.set_xattr(pair.top, "user.x", &vec![1; bytes]).unwrap();
+        assert_eq!(kind_of(pair.acquire(request(pair.top, "a"))), Some(ErrorKind::NotPermitted));
+    }
 }
 
 #[test]

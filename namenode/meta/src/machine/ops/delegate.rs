@@ -1,7 +1,7 @@
 //! Delegate and Return: a session gets and returns existing directories and files.
 
 use dfs_proto::limits::DELEGATED_MAX;
-use dfs_proto::msg::delegation::{Delegation, DelegationRequest};
+use dfs_proto::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest};
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 
@@ -14,17 +14,30 @@ use crate::state::view::Fault;
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, request: &DelegationRequest) -> Result<OpReply, Failure> {
     let is_unopened = |inode: InodeId| request.unopened.binary_search(&inode).is_ok();
     let directories = delegation::select(tx.view(), client.session, request, &is_unopened)??;
+    let mut xattrs = Vec::new();
     for (index, page) in directories.iter().enumerate() {
         let directory = (index > 0 || !request.held).then_some(page.attr.inode);
         for inode in directory.into_iter().chain(page.files()) {
-            grant(tx, client.session, inode)?;
+            grant(tx, client.session, inode, &mut xattrs)?;
         }
     }
-    Ok(OpReply::Delegated(Box::new(Delegation { at: client.now, directories })))
+    xattrs.sort_by_key(|(inode, ..)| *inode);
+    let delegation = Box::new(Delegation { at: client.now, directories });
+    Ok(if xattrs.is_empty() {
+        OpReply::Delegated(delegation)
+    } else {
+        OpReply::DelegatedWithXattrs(delegation, xattrs)
+    })
 }
 
-fn grant(tx: &mut Tx<'_>, session: SessionId, inode: InodeId) -> Result<(), Fault> {
+fn grant(tx: &mut Tx<'_>, session: SessionId, inode: InodeId, xattrs: &mut DelegatedXattrs) -> Result<(), Fault> {
     let mut row = tree::existing(tx.view(), inode)?;
+    if !row.xattrs.is_empty() {
+        rows::xattrs(tx.view(), inode, &mut |name, value| {
+            xattrs.push((inode, name, value));
+            true
+        })?;
+    }
     if let Content::Directory { private, .. } = &mut row.content {
         *private = Some(session);
     }

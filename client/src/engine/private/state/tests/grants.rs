@@ -26,7 +26,7 @@ fn granted(meanwhile: impl FnOnce(&mut State)) -> State {
         entries: vec![DelegatedEntry { entry, target: Vec::new() }],
     };
     let delegation = Delegation { at: Timestamp::default(), directories: vec![page] };
-    state.install(&SESSION, (token, Moment::now()), false, &delegation);
+    state.install(&SESSION, (token, Moment::now()), false, &delegation, &Vec::new());
     state.request_ended();
     state
 }
