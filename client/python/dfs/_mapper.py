@@ -15,6 +15,16 @@ class Mapper(FSMap):
         except self.missing_exceptions as missing:
             raise KeyError(key) from missing
 
+    def getitems(self, keys: Iterable[str], on_error: str = "raise") -> dict[str, bytes | Exception]:
+        keys, items = list(keys), {}
+        for key, value in zip(keys, self.fs.cat_ranges(list(map(self._key_to_str, keys)), None, None), strict=True):
+            item = KeyError(key) if isinstance(value, self.missing_exceptions) else value
+            if isinstance(item, bytes) or on_error == "return":
+                items[key] = item
+            elif on_error == "raise":
+                raise item
+        return items
+
     def __delitem__(self, key: str) -> None:
         try:
             self.delitems([key])

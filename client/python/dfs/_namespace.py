@@ -18,6 +18,8 @@ Info = dict[str, Any]
 Paths = StrPath | Iterable[StrPath]
 
 _MISSING = (FileNotFoundError, NotADirectoryError)
+# The directory in which the S3 gateway keeps a bucket's old versions. Libraries must not take them for data.
+_S3_HISTORY = b".s3-versions\xff"
 
 
 class Namespace(AbstractFileSystem):
@@ -75,7 +77,7 @@ class Namespace(AbstractFileSystem):
         """Sorted paths, or their attributes. A symbolic link has the type `file` if it leads to one, or else `link`."""
         path = normalize(path)
         try:
-            entries = self._client().entries(encode(path))
+            entries = [entry for entry in self._client().entries(encode(path)) if entry[0] != _S3_HISTORY]
         except NotADirectoryError:
             infos = [self.info(path)]
         else:
@@ -182,6 +184,7 @@ class Namespace(AbstractFileSystem):
         else:
             moves = list(zip(map(self._entry, _as_list(path1)), map(normalize, path2), strict=True))
         _operands.refuse_collisions(moves, is_one_namespace=True)
+        _operands.refuse_nested(source for source, _ in moves)
         for source, target in moves:
             if self._stat(source, follow=False).get("islink"):
                 with suppress(KeyError):

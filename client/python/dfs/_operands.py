@@ -2,7 +2,9 @@
 
 import errno
 import os
+from collections.abc import Iterable
 from glob import has_magic
+from pathlib import PurePosixPath
 from typing import Any
 
 from fsspec import AbstractFileSystem
@@ -20,6 +22,15 @@ def refuse_collisions(pairs: list[tuple[str, str]], is_one_namespace: bool) -> N
         if is_one_namespace and source in written:
             raise error(errno.EINVAL, source, "an earlier source would replace this source")
         written.add(target)
+
+
+def refuse_nested(sources: Iterable[str]) -> None:
+    """The sources are moved in this order."""
+    moved: set[PurePosixPath] = set()
+    for source in map(PurePosixPath, sources):
+        if not moved.isdisjoint(source.parents):
+            raise error(errno.EINVAL, source, "an earlier source contains this source")
+        moved.add(source)
 
 
 def of_copy(

@@ -2,12 +2,37 @@
 
 import errno
 import os
+from typing import Self
 
 from fsspec import AbstractFileSystem
 from fsspec.transaction import Transaction
 
 
 class _Exclusive(Transaction):
+    """Ends if Ctrl-C interrupts its start or its end, because later writes would otherwise never be published."""
+
+    def __enter__(self) -> Self:
+        running = self.fs._running
+        was_running = running.get(os.getpid()) is self
+        try:
+            self.start()
+        except BaseException:
+            if not was_running:
+                self._leave(running)
+            raise
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        running = self.fs._running
+        try:
+            super().__exit__(*exception)
+        finally:
+            self._leave(running)
+
+    def _leave(self, running: dict[int, Transaction]) -> None:
+        if running.get(os.getpid()) is self:
+            del running[os.getpid()]
+
     def start(self) -> None:
         running = self.fs._running
         if os.getpid() in running or running.setdefault(os.getpid(), self) is not self:

@@ -89,6 +89,8 @@ class Writer(io.BufferedIOBase):
             self._finish(self.autocommit)
 
     def __del__(self) -> None:
+        if not hasattr(self, "_process"):  # Ctrl-C has interrupted `__init__`.
+            return
         is_lost = self._sink.handle is not None and self._process == os.getpid()
         self.discard()
         if is_lost:

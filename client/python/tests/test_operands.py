@@ -1,4 +1,5 @@
 import errno
+import os
 
 import pytest
 
@@ -35,7 +36,20 @@ def test_a_missing_name_does_not_remove_another_file(fs, top):
         fs.rm(f"{top}/a[1]", recursive=True)
     mapper = fs.get_mapper(top)
     assert [mapper.pop(key, None) for key in ("a[1]", "*")] == [None, None]
-    assert dict(mapper) == {"a1": b"kept"}
+    assert dict(mapper) == mapper.getitems(["a1", "a[1]", "*"], on_error="omit") == {"a1": b"kept"}
+
+
+def test_a_move_of_a_directory_and_its_content_changes_nothing(fs, top):
+    fs.pipe(files := {f"{top}/from/d/f": b"a", f"{top}/to/g": b"b"})
+    with fails(errno.EINVAL, "contains this source"):
+        fs.mv(f"{top}/from/**", f"{top}/to/")
+    assert fs.cat(top, recursive=True) == files
+
+
+def test_listings_leave_out_the_old_versions_of_a_bucket(fs, top, path):
+    history = os.fsdecode(b".s3-versions\xff")
+    fs.pipe({path: b"new", f"{top}/{history}/file 1": b"old"})
+    assert fs.find(top) == fs.glob(f"{top}/*") == [path]
 
 
 def test_clearing_a_mapper_keeps_its_directory_private(fs, path):

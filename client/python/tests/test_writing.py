@@ -2,6 +2,7 @@ import errno
 import io
 import multiprocessing
 import os
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import fsspec
@@ -139,3 +140,18 @@ def test_a_forked_child_does_not_inherit_a_transaction(fs, path):
         child.start()
         child.join(DEADLINE_S)
     assert fs.cat(path) == b"child"
+
+
+@pytest.mark.parametrize("moment", [("start", "return"), ("complete", "call")])
+def test_an_interrupted_transaction_does_not_hold_back_later_writes(fs, path, moment):
+    def interrupt(frame, event, _):
+        if (frame.f_code.co_name, event) == moment:
+            raise KeyboardInterrupt
+
+    fs = type(fs)(skip_instance_cache=True)
+    # Python removes the function when it raises.
+    sys.setprofile(interrupt)
+    with pytest.raises(KeyboardInterrupt), fs.transaction:
+        pass
+    fs.pipe(path, b"later")
+    assert fs.cat(path) == b"later"
