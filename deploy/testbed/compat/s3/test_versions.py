@@ -2,7 +2,9 @@
 
 import json
 import os
+import signal
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -179,3 +181,21 @@ def test_old_versions_share_extents_and_count_against_the_quota(cluster, alice, 
     assert versions(alice, own) == [old]
     alice.delete_object(Bucket=own, Key="k", VersionId=old)
     assert os.listdir(top / HISTORY) == versions(alice, own) == []
+
+
+@pytest.mark.long
+def test_a_slow_completion_names_its_version(cluster, alice, own, top):
+    def signal_namenodes(number):
+        for node in cluster.started["namenodes"]:
+            os.kill(node["pid"], number)
+
+    upload = start(alice, own)
+    parts = [part(alice, upload, 1, b"x")]
+    signal_namenodes(signal.SIGSTOP)
+    try:
+        completion = ThreadPoolExecutor(1).submit(complete, alice, upload, parts)
+        # Without versioning, the gateway sends its headers after 10 s.
+        time.sleep(11)
+    finally:
+        signal_namenodes(signal.SIGCONT)
+    assert [completion.result().get("VersionId")] == versions(alice, own)

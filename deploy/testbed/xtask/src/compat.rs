@@ -43,14 +43,14 @@ const SUITES: [(&str, Suite, &str); 16] = [
     ("hdfs-clients", clients::run, "17 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
-    ("python", package::short, "208 passed, 0 skipped"),
-    ("python-long", package::long, "214 passed, 0 skipped"),
+    ("python", package::short, "212 passed, 0 skipped"),
+    ("python-long", package::long, "218 passed, 0 skipped"),
     ("spark", applications::spark, "12 passed"),
     ("flink", applications::flink, "8 passed"),
     ("storm", applications::storm, "4 passed"),
     ("servers", applications::servers, "7 passed, 0 skipped"),
     ("s3", s3::short, "109 passed, 0 skipped"),
-    ("s3-long", s3::long, "13 passed, 0 skipped"),
+    ("s3-long", s3::long, "14 passed, 0 skipped"),
     ("s3-defaults", s3::defaults, "7 passed, 0 skipped"),
 ];
 

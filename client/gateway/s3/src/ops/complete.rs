@@ -30,6 +30,7 @@ pub async fn complete_multipart_upload(
     caller: &Caller,
     request: S3Request<CompleteMultipartUploadInput>,
 ) -> Reply<CompleteMultipartUploadOutput> {
+    let may_answer_early = wait_for_early_answer(store, request.input.bucket.clone());
     let (tasks, store, caller) = (&store.tasks, store.clone(), caller.clone());
     let mut task = tasks.spawn(async move {
         let S3Request { input, headers, .. } = request;
@@ -52,13 +53,20 @@ pub async fn complete_multipart_upload(
         };
         Ok(with_checksum!(output, object.record.checksum))
     });
-    Ok(S3Response::new(match tokio::time::timeout(QUIET_TIME, &mut task).await {
-        Ok(output) => output??,
-        Err(_) => CompleteMultipartUploadOutput {
+    Ok(S3Response::new(tokio::select! {
+        output = &mut task => output??,
+        Ok(true) = may_answer_early => CompleteMultipartUploadOutput {
             future: Some(Box::pin(async move { Ok(task.await.map_err(Error::from)??) })),
             ..CompleteMultipartUploadOutput::default()
         },
     }))
+}
+
+/// Waits for `QUIET_TIME`, and returns whether the headers can go before the result. A version ID is a header.
+async fn wait_for_early_answer(store: &Store, bucket: String) -> Result<bool> {
+    tokio::time::sleep(QUIET_TIME).await;
+    let place = store.locate(&Caller::ROOT, &bucket, &[]).await?;
+    Ok(store.versioning(&place).await?.is_none_or(|versioning| !versioning.enabled))
 }
 
 async fn complete(
