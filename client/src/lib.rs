@@ -120,6 +120,7 @@ pub mod internal {
     pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
+    pub use crate::api::publish::publish_over;
     pub use crate::api::urls;
     pub use crate::config::discovery;
     pub use crate::engine::loss::MountInfo;

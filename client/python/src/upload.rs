@@ -1,6 +1,7 @@
 //! A file that is written without a name and then published. Replacing a file changes no user's access to its path.
 
-use dfs_client::internal::{AccessAcl, urls};
+use dfs_client::internal::{AccessAcl, publish_over, urls};
+use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::xattr::ACCESS_ACL;
 use dfs_client::{
     Attr, Condition, Error, ErrorKind, File, FileKind, InodeId, Name, NewFile, Result, SetAttr, XattrKinds, XattrMode,
@@ -14,6 +15,9 @@ const SYMLINKS_MAX: usize = 40;
 
 const WRITE_PERMISSION: u8 = 2;
 
+/// The S3 gateway describes the content in this attribute.
+const S3_RECORD: &[u8] = b"user.dfs.s3";
+
 #[derive(Clone)]
 pub struct Upload {
     pub remote: Remote,
@@ -22,7 +26,7 @@ pub struct Upload {
     name: Name,
     exclusive: bool,
     /// The file whose permissions `file` has taken over.
-    model: Option<Attr>,
+    model: Option<(Attr, FilePermissions)>,
 }
 
 impl Upload {
@@ -52,40 +56,42 @@ impl Upload {
         let mut races = 0;
         loop {
             let expects_file = self.model.is_some() || races > 0;
-            let condition = if expects_file { self.prepare().await? } else { Condition::Absent };
+            let expected = if expects_file { self.prepare().await? } else { None };
+            let condition = (if expected.is_some() { Condition::Any } else { Condition::Absent }, expected);
             let Remote { dfs, caller, .. } = &self.remote;
-            match dfs.publish(caller, &self.file, self.parent, &self.name, condition, Vec::new()).await {
+            match publish_over(dfs, caller, &self.file, (self.parent, &self.name), condition, Vec::new()).await {
                 Err(error) if error.kind == ErrorKind::Exists && !self.exclusive && races < RACES_MAX => races += 1,
                 published => return published.map(drop),
             }
         }
     }
 
-    /// Takes over the permissions of the file that has the name now, and returns the condition for publishing.
-    async fn prepare(&mut self) -> Result<Condition> {
+    /// Takes over the permissions of the file that has the name now, and returns them.
+    async fn prepare(&mut self) -> Result<Option<FilePermissions>> {
         let mut failure: Option<(Attr, Error)> = None;
         for _ in 0..RACES_MAX {
-            let Some(old) = self.remote.lookup(self.parent, &self.name).await? else { return Ok(Condition::Absent) };
+            let Some(old) = self.remote.lookup(self.parent, &self.name).await? else { return Ok(None) };
             if failure.as_ref().is_some_and(|(tried, _)| *tried == old) {
                 break;
             }
-            if self.model.take().as_ref() != Some(&old)
-                && let Err(error) = Box::pin(self.inherit(&old)).await
-            {
-                if error.kind.retryable() {
-                    return Err(error);
+            let inherited = match self.model.take() {
+                Some((model, permissions)) if model == old => Ok(permissions),
+                _ => Box::pin(self.inherit(&old)).await,
+            };
+            match inherited {
+                Ok(permissions) => {
+                    self.model = Some((old, permissions.clone()));
+                    return Ok(Some(permissions));
                 }
+                Err(error) if error.kind.retryable() => return Err(error),
                 // Another client may have replaced the file meanwhile.
-                failure = Some((old, error));
-                continue;
+                Err(error) => failure = Some((old, error)),
             }
-            self.model = Some(old);
-            return Ok(Condition::Any);
         }
         Err(failure.expect("only a failure ends the loop").1)
     }
 
-    async fn inherit(&self, old: &Attr) -> Result<()> {
+    async fn inherit(&self, old: &Attr) -> Result<FilePermissions> {
         let Remote { dfs, caller, .. } = &self.remote;
         require_file(old)?;
         dfs.access(caller, old.inode, WRITE_PERMISSION).await?;
@@ -99,25 +105,25 @@ impl Upload {
                 _ => error,
             })?;
         }
+        let name = XattrName::new(ACCESS_ACL)?;
+        let stored = match old.xattrs.contains(XattrKinds::ACCESS_ACL) {
+            true => Some(dfs.get_xattr(caller, old.inode, &name).await?),
+            false => None,
+        };
         if old.mode != new.mode || old.xattrs.with(new.xattrs).contains(XattrKinds::ACCESS_ACL) {
-            let name = XattrName::new(ACCESS_ACL)?;
-            let stored = match old.xattrs.contains(XattrKinds::ACCESS_ACL) {
-                true => Some(dfs.get_xattr(caller, old.inode, &name).await?),
-                false => None,
-            };
             // This also sets the mode, and drops the entries of the directory's default ACL.
             let acl = AccessAcl::new(old.mode, stored.as_ref())?.encode()?;
             dfs.set_xattr(caller, new.inode, &name, acl, XattrMode::Set).await?;
         }
         if old.xattrs.contains(XattrKinds::OTHER) {
             for name in dfs.list_xattrs(caller, old.inode).await? {
-                if name.as_bytes().starts_with(b"user.") {
+                if name.as_bytes().starts_with(b"user.") && name.as_bytes() != S3_RECORD {
                     let value = dfs.get_xattr(caller, old.inode, &name).await?;
                     dfs.set_xattr(caller, new.inode, &name, value, XattrMode::Set).await?;
                 }
             }
         }
-        Ok(())
+        Ok(FilePermissions::new(old, stored))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Changes that other clients see all at once: publishing a finished file, conditional removal and concatenation.
 
 use dfs_proto::limits::{CONCAT_SOURCES_MAX, XATTR_OVERHEAD, XATTRS_MAX};
-use dfs_proto::msg::gateway::{Condition, NewFile};
+use dfs_proto::msg::gateway::{Condition, FilePermissions, NewFile};
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrName, XattrValue};
 
@@ -47,15 +47,7 @@ impl Dfs {
         condition: Condition,
         xattrs: Vec<(XattrName, XattrValue)>,
     ) -> Result<Attr> {
-        let sizes = xattrs.iter().map(|(name, value)| name.as_bytes().len() + value.as_bytes().len() + XATTR_OVERHEAD);
-        if sizes.sum::<usize>() > XATTRS_MAX {
-            return Err(Error::new(ErrorKind::TooBig, format!("the extended attributes exceed {XATTRS_MAX} bytes")));
-        }
-        file.flush().await?;
-        let op = Op::Publish { inode: file.inode(), parent, name: name.clone(), condition, xattrs };
-        let attr = self.attr_at_leader(caller, op).await?;
-        file.handle.file.inner.lock().nameless = false;
-        Ok(attr)
+        publish_over(self, caller, file, (parent, name), (condition, None), xattrs).await
     }
 
     /// Like [`Dfs::unlink`], but only if the name refers to `inode` and that has this [`Attr::version`].
@@ -99,4 +91,34 @@ impl Dfs {
             _ => Err(unexpected_answer("a change of a file")),
         }
     }
+}
+
+/// Like [`Dfs::publish`], but fails with `Exists` if it would replace a file with other permissions than `expected`. The
+/// leader cannot check that until an upgrade from 0.2.0 is finalized.
+pub async fn publish_over(
+    dfs: &Dfs,
+    caller: &Caller,
+    file: &File,
+    (parent, name): (InodeId, &Name),
+    (condition, mut expected): (Condition, Option<FilePermissions>),
+    xattrs: Vec<(XattrName, XattrValue)>,
+) -> Result<Attr> {
+    let sizes = xattrs.iter().map(|(name, value)| name.as_bytes().len() + value.as_bytes().len() + XATTR_OVERHEAD);
+    if sizes.sum::<usize>() > XATTRS_MAX {
+        return Err(Error::new(ErrorKind::TooBig, format!("the extended attributes exceed {XATTRS_MAX} bytes")));
+    }
+    file.flush().await?;
+    let attr = loop {
+        let (inode, name, xattrs, compares) = (file.inode(), name.clone(), xattrs.clone(), expected.is_some());
+        let op = match expected.take().map(Box::new) {
+            Some(expected) => Op::PublishOver { inode, parent, name, condition, xattrs, expected },
+            None => Op::Publish { inode, parent, name, condition, xattrs },
+        };
+        match dfs.attr_at_leader(caller, op).await {
+            Err(error) if compares && error.kind == ErrorKind::NotSupported => {}
+            attr => break attr?,
+        }
+    };
+    file.handle.file.inner.lock().nameless = false;
+    Ok(attr)
 }

@@ -72,7 +72,7 @@ fn of_mutation(op: &Op) -> &'static Operation {
     match op {
         Op::Make { .. } | Op::MakeMasked { .. } | Op::MakeDelegated { .. } => op!("create"),
         Op::MakeNameless { .. } | Op::MakeLeased { .. } => op!("create"),
-        Op::Publish { .. } => op!("publish"),
+        Op::Publish { .. } | Op::PublishOver { .. } => op!("publish"),
         Op::Concat { .. } => op!("concat"),
         Op::RemoveTree { .. } => op!("remove_tree"),
         Op::Lease { .. } | Op::RenewLeases { .. } => op!("lease"),

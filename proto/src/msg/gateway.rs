@@ -75,6 +75,22 @@ pub enum Condition {
     },
 }
 
+/// All that decides who may access a file.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct FilePermissions {
+    pub uid: u32,
+    pub gid: u32,
+    pub mode: u16,
+    /// The stored access ACL.
+    pub acl: Option<XattrValue>,
+}
+
+impl FilePermissions {
+    pub fn new(attr: &Attr, acl: Option<XattrValue>) -> FilePermissions {
+        FilePermissions { uid: attr.uid, gid: attr.gid, mode: attr.mode, acl }
+    }
+}
+
 /// The settings of a new regular file.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NewFile {

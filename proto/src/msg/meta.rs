@@ -13,7 +13,7 @@ use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, InodeId, NodeId, RequestId, SessionId};
 use crate::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest, EarlierFiles};
 use crate::msg::gateway::{
-    Condition, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
+    Condition, FilePermissions, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
 use crate::msg::listing::{KeyListing, KeyPage};
 use crate::msg::policy::{Allowance, Governance};
@@ -391,6 +391,15 @@ pub enum Op {
     /// it to the session. All of it or nothing. Refused with `NotSupported` while the setting `directory-delegations` is
     /// off, and with `Private` instead of waiting for a recall. Reply: `MadeDelegated`.
     MakeDelegated { parent: InodeId, name: Name, new: NewFile, read: bool, earlier: Box<EarlierFiles> },
+    /// As `Publish`, but refused with `Exists` if it would replace a file with other permissions than `expected`.
+    PublishOver {
+        inode: InodeId,
+        parent: InodeId,
+        name: Name,
+        condition: Condition,
+        xattrs: Vec<(XattrName, XattrValue)>,
+        expected: Box<FilePermissions>,
+    },
 }
 
 /// A change that a session has made in a directory of its own, and has answered to its programs already.

@@ -7,6 +7,7 @@ pub mod removal;
 
 use std::sync::Arc;
 
+use dfs_client::internal::publish_over;
 use dfs_client::{
     Attr, Caller, Condition, Dfs, ErrorKind, File, FileKind, InodeId, MakeOptions, Name, NewFile, NewNode, XattrMode,
     XattrValue,
@@ -245,12 +246,15 @@ impl Store {
                     false => Inheritance::default(),
                 };
                 let xattrs = [(XATTR.clone(), xattr.clone())].into_iter().chain(inheritance.acl.clone()).collect();
+                // A file that has appeared meanwhile has permissions to keep.
+                let is_new = !place.complete && condition == Condition::Any;
+                let condition = (if is_new { Condition::Absent } else { condition }, inheritance.expected.clone());
                 let published = match &mut change {
                     Some(change) => {
                         Box::pin(change.publish(caller, (&file, &record), (parent, key.name()), condition, xattrs))
                             .await?
                     }
-                    None => self.dfs.publish(caller, &file, parent, key.name(), condition, xattrs).await?,
+                    None => publish_over(&self.dfs, caller, &file, (parent, key.name()), condition, xattrs).await?,
                 };
                 self.restore_owner(published, &inheritance).await
             };
@@ -262,7 +266,7 @@ impl Store {
             match (error.kind, condition) {
                 (ErrorKind::Exists, Condition::Absent) => return Err(conditions::failed()),
                 (ErrorKind::Exists | ErrorKind::NotFound, Condition::Is { .. }) => return Err(conditions::conflict()),
-                // Another protocol has changed the version that was to be kept.
+                // Another client has changed the permissions or the version that were to be kept.
                 (ErrorKind::Exists, Condition::Any) => {}
                 _ if is_gone(&error) => {}
                 _ => return Err(error.into()),

@@ -1,6 +1,7 @@
 //! Keeps the permissions and quotas that were set on files and directories, although S3 replaces and removes them.
 
 use dfs_client::internal::AccessAcl;
+use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_client::{Attr, Caller, FileKind, Result, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
 
@@ -28,6 +29,8 @@ pub struct Inheritance {
     pub acl: Option<(XattrName, XattrValue)>,
     /// To be set after the publication, which only the file's owner can do.
     owner: Option<u32>,
+    /// What the old file must still have at the publication.
+    pub expected: Option<FilePermissions>,
 }
 
 /// The permission bits that a copy of this file must not have. As with `cp`, a private file has private copies.
@@ -64,9 +67,11 @@ impl Store {
 
     /// Gives the nameless file `new` the group of `old`, and returns the rest of its permissions.
     pub(super) async fn inherit(&self, caller: &Caller, old: &Attr, new: &mut Attr) -> Result<Inheritance> {
-        let mut inheritance = Inheritance::default();
+        let acl = self.xattr(old, &XattrName::new(ACCESS_ACL)?).await?;
+        let mut inheritance =
+            Inheritance { expected: Some(FilePermissions::new(old, acl.clone())), ..Inheritance::default() };
         if old.mode != new.mode || old.xattrs.with(new.xattrs).contains(XattrKinds::ACCESS_ACL) {
-            inheritance.acl = Some((XattrName::new(ACCESS_ACL)?, self.access_acl(old).await?.encode()?));
+            inheritance.acl = Some((XattrName::new(ACCESS_ACL)?, AccessAcl::new(old.mode, acl.as_ref())?.encode()?));
         }
         if old.gid != new.gid {
             let group = SetAttr { gid: Some(old.gid), ..SetAttr::default() };

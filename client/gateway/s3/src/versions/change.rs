@@ -1,5 +1,7 @@
 //! The steps that add a version to a key. Each leaves a valid history, so a gateway can stop after any of them.
 
+use dfs_client::internal::publish_over;
+use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::xattr::ACCESS_ACL;
 use dfs_client::{
@@ -100,13 +102,13 @@ impl<'a> Change<'a> {
         if self.is_enabled { VersionId::of_file(file, self.latest_position()) } else { VersionId::Null }
     }
 
-    /// Like `Dfs::publish`, but keeps the file that it replaces. `record` is that of the new file.
+    /// Like `publish_over`, but keeps the file that it replaces. `record` is that of the new file.
     pub async fn publish(
         &mut self,
         caller: &Caller,
         (file, record): (&File, &Record),
         (parent, name): (InodeId, &Name),
-        condition: Condition,
+        (condition, expected): (Condition, Option<FilePermissions>),
         xattrs: Vec<(XattrName, XattrValue)>,
     ) -> dfs_client::Result<Attr> {
         let actual = self.current.as_ref().map_or(Condition::Absent, |current| unchanged(&current.attr));
@@ -114,7 +116,7 @@ impl<'a> Change<'a> {
             return Err(changed());
         }
         self.keep_current().await?;
-        let published = self.store.dfs.publish(caller, file, parent, name, actual, xattrs).await;
+        let published = publish_over(&self.store.dfs, caller, file, (parent, name), (actual, expected), xattrs).await;
         let attr = self.undo_if_refused(published).await?;
         self.committed(Some(Object { attr: attr.clone(), record: record.clone() })).await;
         Ok(attr)

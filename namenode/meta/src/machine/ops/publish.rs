@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::msg::gateway::{Condition, NewFile};
+use dfs_proto::msg::gateway::{Condition, FilePermissions, NewFile};
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, FileKind, Grant, InodeId, Name, XattrMode, XattrName, XattrValue};
 
@@ -12,6 +12,7 @@ use crate::machine::ops::{reclaim, trash, xattr};
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::acl::Which;
 use crate::state::rows::{self, DentryRow, HolderRow, InodeRow, OrphanRow};
 
 /// Extended attributes in one command. Setting each one adds up the sizes of all others.
@@ -40,6 +41,7 @@ pub(crate) fn apply(
     (parent, name): (InodeId, &Name),
     condition: Condition,
     xattrs: &[(XattrName, XattrValue)],
+    expected: Option<&FilePermissions>,
 ) -> Result<OpReply, Failure> {
     if xattrs.len() > XATTRS_MAX {
         return Err(refuse(ErrorKind::TooBig, format!("cannot set more than {XATTRS_MAX} attributes at once")));
@@ -67,6 +69,12 @@ pub(crate) fn apply(
             let replaced = tree::named_inode(tx.view(), &old)?;
             require(condition, name, Some((old.inode, replaced.version)))?;
             permission::require_remove(tx.view(), parent, &directory, &replaced, client.caller)?;
+            if let Some(expected) = expected {
+                let acl = rows::xattr(tx.view(), old.inode, &Which::Access.name()?)?;
+                if FilePermissions::new(&replaced.attr(old.inode), acl) != *expected {
+                    return Err(refuse(ErrorKind::Exists, format!("the permissions of `{name}` have been changed")));
+                }
+            }
             tree::drop_link(tx, old.inode, client, None)?;
             tree::redirect(tx, parent, name, &old, &DentryRow { inode, kind: row.kind(), ..old }, client.now)?;
         }

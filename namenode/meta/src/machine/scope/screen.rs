@@ -38,7 +38,9 @@ fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
     require_supported(op)?;
     match op {
         Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => Ok(require_unreserved(name)?),
-        Op::Publish { xattrs, .. } => Ok(xattrs.iter().try_for_each(|(name, _)| require_unreserved(name))?),
+        Op::Publish { xattrs, .. } | Op::PublishOver { xattrs, .. } => {
+            Ok(xattrs.iter().try_for_each(|(name, _)| require_unreserved(name))?)
+        }
         // A client of version 0.2 may have acknowledged such a step in a delegated directory, and a refusal would lose
         // its whole batch. Gateways read only the attributes of `/`, which is never delegated to a restricted key.
         Op::Sequence { steps } => steps.iter().try_for_each(|step| match step.op {

@@ -8,7 +8,7 @@ use dfs_proto::msg::console::ConsoleRequest;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, Manage};
 use dfs_proto::msg::delegation::{DelegationRequest, EarlierFiles};
 use dfs_proto::msg::diagnose::DiagnoseRequest;
-use dfs_proto::msg::gateway::{Condition, LeaseChange, NewFile, Unvisited};
+use dfs_proto::msg::gateway::{Condition, FilePermissions, LeaseChange, NewFile, Unvisited};
 use dfs_proto::msg::group::{GroupRequest, NamenodeAddr};
 use dfs_proto::msg::keys::{KeyInfo, KeyRequest, Renewal, Scope};
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
@@ -176,6 +176,7 @@ fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
     let commit = |to: &Target| {
         vec![FileCommit { inode: to.file, grant: to.grant.clone(), extents: Vec::new(), mtime: None, append: false }]
     };
+    let old = || Box::new(FilePermissions { uid: 0, gid: 0, mode: 0o644, acl: None });
     let earlier = |files| Box::new(EarlierFiles { files, ..EarlierFiles::default() });
     rows! { Op:
         Writes: Make {
@@ -197,6 +198,11 @@ fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
         Writes: Publish { inode, parent: home.directory, name: file(), condition, xattrs: Vec::new() },
         Writes: Publish { inode: home.file, parent, name: file(), condition, xattrs: Vec::new() },
         Never: Publish { inode, parent, name: file(), condition, xattrs: vec![(secret(), value())] },
+        Writes: PublishOver {
+            inode, parent: home.directory, name: file(), condition, xattrs: Vec::new(), expected: old()
+        },
+        Writes: PublishOver { inode: home.file, parent, name: file(), condition, xattrs: Vec::new(), expected: old() },
+        Never: PublishOver { inode, parent, name: file(), condition, xattrs: vec![(secret(), value())], expected: old() },
         Writes: Unlink { parent, name: absent(), hold: None },
         Writes: UnlinkIf { parent, name: absent(), condition, skip_trash: true },
         Writes: Rmdir { parent, name: absent() },

@@ -101,3 +101,31 @@ fn a_conditional_unlink_compares_the_version_and_can_skip_the_trash() {
         assert_eq!(rig.try_attr(inode).is_err(), skip_trash);
     }
 }
+
+#[test]
+fn a_file_whose_permissions_have_changed_is_not_replaced() {
+    let mut rig = Rig::new();
+    let (old, inode) = (rig.create(ROOT, "f").inode, nameless(&mut rig, ROOT));
+    let share = |rig: &mut Rig, uid: u32| {
+        let acl = crate::state::acl::tests::acl(&format!("u::rw,u:{uid}:r,g::,m::r,o::"));
+        let attr = rig.set_xattr(old, "system.posix_acl_access", &acl).unwrap();
+        FilePermissions::new(&attr, Some(XattrValue::new(acl).unwrap()))
+    };
+    let replace = |rig: &mut Rig, expected| {
+        let (condition, expected) = (Condition::Any, Box::new(expected));
+        kind_of(rig.op(Op::PublishOver {
+            inode,
+            parent: ROOT,
+            name: name("f"),
+            condition,
+            xattrs: Vec::new(),
+            expected,
+        }))
+    };
+    let plain = FilePermissions::new(&rig.attr(old), None);
+    rig.chmod(old, 0o400).unwrap();
+    assert_eq!(replace(&mut rig, plain), Some(ErrorKind::Exists));
+    let (earlier, current) = (share(&mut rig, 5), share(&mut rig, 6));
+    assert_eq!(replace(&mut rig, earlier), Some(ErrorKind::Exists));
+    assert_eq!(replace(&mut rig, current), None);
+}
