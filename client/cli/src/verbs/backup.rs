@@ -168,7 +168,7 @@ async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool
     context.out.command("dfs safe-mode")?;
     context.out.warning(
         "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke` as soon as the \
-         namenodes run",
+         namenodes run, and each `dfs s3 key remove` before the gateways do",
     );
     Ok(())
 }

@@ -224,7 +224,10 @@ impl Store {
         }
         require_owner(caller, &directory)
             .map_err(|_| refuse!(AccessDenied, "Only the bucket's owner can share its first object by an ACL."))?;
-        self.admit_guest(caller, &directory).await?;
+        // Any other grant has admitted the guest already. If `chmod` has suspended it, it must not come back.
+        if settings.acl == Audience::Private && self.setting(&directory, Kind::Policy).await?.is_none() {
+            self.admit_guest(caller, &directory).await?;
+        }
         self.set_setting(bucket, directory.inode, Kind::ObjectAcls, Some(b"true".into())).await
     }
 

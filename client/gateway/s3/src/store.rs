@@ -204,6 +204,8 @@ impl Store {
                 let place = self.locate(&writer, bucket, names).await?;
                 let directory = place.directory_for_file()?;
                 let condition = conditions::of_write(headers, place.file().as_ref())?;
+                // A write by a grant has another group than the caller's own.
+                let withheld = if withheld == 0 || writer.gid == caller.gid { withheld } else { 0o077 };
                 let new = NewFile { mode: 0o666 & !withheld, umask: UMASK, ..NewFile::default() };
                 match self.dfs.create_nameless(&writer, directory, new).await {
                     Err(error) if is_gone(&error) => {}

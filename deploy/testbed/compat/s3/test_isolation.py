@@ -1,5 +1,6 @@
 """No request drops a permission, escapes a quota or blocks another user."""
 
+import json
 import select
 import stat
 from concurrent.futures import ThreadPoolExecutor
@@ -60,10 +61,13 @@ def test_only_a_writer_of_a_file_replaces_it_in_the_name_of_its_owner(s3, bob, b
         assert (status.st_uid, stat.S_IMODE(status.st_mode)) == expected
 
 
-def test_a_copy_of_a_private_file_is_private(s3, bob, bucket, mounted):
+@pytest.mark.parametrize("change", ["chmod 600", "setfacl -m u:1602:---", "setfacl -m u:5:r,g::-,o::-", "chmod 640"])
+def test_a_copy_of_a_private_file_is_private(cluster, s3, bob, bucket, mounted, change):
     mounted.chmod(0o755)
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-    (mounted / "k").chmod(0o600)
+    # The copies get bob's group.
+    for command, name in (change, "k"), ("chown 0:77", ""), ("chmod 2755", ""):
+        cluster.dfs(*command.split(), f"/buckets/{bucket}/{name}")
     s3.copy_object(Bucket=bucket, Key="whole", CopySource=f"{bucket}/k")
     upload = start(s3, bucket, "parts")
     etag = s3.upload_part_copy(**upload, PartNumber=1, CopySource=f"{bucket}/k")["CopyPartResult"]["ETag"]
@@ -151,3 +155,20 @@ def test_the_slow_uploads_of_one_user_leave_memory_for_another(gateway, alice, b
         wait_until("the gateway asks for the bodies", lambda: admitted() >= 80)
         alice.put_object(Bucket=own, Key="k", Body=b"small")
         assert admitted() < len(slow), "the upload did not wait behind the others"
+
+
+def test_a_copy_within_a_shared_bucket_stays_shared(cluster, alice, bob, own):
+    cluster.dfs("setfacl", "-m", "g:77:rwx,d:g:77:rwx", f"/buckets/{own}")
+    alice.put_object(Bucket=own, Key="k", Body=b"x")
+    bob.copy_object(Bucket=own, Key="d/copy", CopySource=f"{own}/k")
+    assert read(alice, own, "d/copy") == b"x"
+
+
+def test_a_public_upload_does_not_revive_a_suspended_policy(cluster, alice, bob, own):
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{own}/*"}
+    alice.put_bucket_policy(Bucket=own, Policy=json.dumps({"Statement": statement}))
+    cluster.dfs("chmod", "700", f"/buckets/{own}")
+    for acl in "private", "public-read":
+        alice.put_object(Bucket=own, Key=acl, ACL=acl)
+    with refused("AccessDenied"):
+        read(bob, own, "private")

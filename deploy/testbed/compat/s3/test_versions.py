@@ -120,8 +120,10 @@ def test_an_old_version_is_as_private_as_its_object(alice, bob, own, top):
     assert versions(bob, own, Prefix="g") == []
     assert versions(bob, own, Prefix="later") == versions(alice, own, Prefix="later")
     assert bob.list_object_versions(Bucket=own, Prefix="file")["Versions"][0]["ETag"].endswith('-1"')
+    alice.delete_object(Bucket=own, Key="later")
     for denied in [
         lambda: versions(bob, own, Prefix="c"),
+        lambda: read(bob, own, "later", VersionId=ids["later"]),
         lambda: bob.delete_object(Bucket=own, Key="open", VersionId=ids["open"]),
         lambda: bob.delete_object_tagging(Bucket=own, Key="open", VersionId=ids["open"]),
     ]:

@@ -19,7 +19,6 @@ use crate::object_key::ObjectKey;
 use crate::query::header;
 use crate::record::{Metadata, Object};
 use crate::store::object::Found;
-use crate::store::permissions::withheld_from_copy;
 use crate::store::{Store, Target};
 use crate::transfer;
 
@@ -54,9 +53,8 @@ pub async fn copy_object(
         }
         store.put_directory(caller, &input.bucket, &key, &headers, metadata).await?
     } else {
-        let draft = store
-            .draft(caller, &input.bucket, key, &headers, metadata, withheld_from_copy(&source.object.attr))
-            .await?;
+        let withheld = store.withheld_from_copy(caller, &source.object.attr, (&input.bucket, &key)).await?;
+        let draft = store.draft(caller, &input.bucket, key, &headers, metadata, withheld).await?;
         source.copy_to(store, caller, &draft.file, 0..source.object.size()).await?;
         let mut record = source.object.record;
         if algorithm.is_some() && algorithm != record.checksum.as_ref().map(|checksum| checksum.algorithm) {
@@ -97,9 +95,9 @@ pub async fn upload_part_copy(
     source.copy_to(store, caller, &file, range).await?;
     // The ETag of a part is its MD5, so the gateway reads the bytes although it does not write them.
     let digests = transfer::digest(&file, upload.description.algorithm).await?;
-    let part = store
-        .publish_part(&upload, input.part_number, &file, digests, Some(withheld_from_copy(&source.object.attr)))
-        .await?;
+    let key = ObjectKey::parse(&input.key)?;
+    let withheld = store.withheld_from_copy(caller, &source.object.attr, (&input.bucket, &key)).await?;
+    let part = store.publish_part(&upload, input.part_number, &file, digests, Some(withheld)).await?;
     let result =
         CopyPartResult { e_tag: Some(part.etag()), last_modified: Some(part.modified()), ..Default::default() };
     let copy_part_result = Some(with_checksum!(result, part.record.checksum));

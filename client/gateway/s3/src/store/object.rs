@@ -91,6 +91,13 @@ impl Store {
         if old.entry.marker {
             return Err(about_marker(refuse!(MethodNotAllowed, "The version is a delete marker."), id));
         }
+        // A delete marker must not open the versions that the key's file kept closed.
+        if current.is_none()
+            && let Some(last) = history.newest(target.key, None, |entry| !entry.marker).await?
+            && !last.entry.permissions.permit(caller, READ)
+        {
+            return Err(refuse!(AccessDenied, "The user may not read the key's newest version."));
+        }
         let file = match open {
             true => self.dfs.open(caller, old.attr.inode, OpenMode::READ).await.map(Some),
             false => self.dfs.access(caller, old.attr.inode, READ).await.map(|()| None),

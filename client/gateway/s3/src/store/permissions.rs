@@ -7,7 +7,9 @@ use dfs_client::{Attr, Caller, FileKind, Result, SetAttr, XattrKinds, XattrMode,
 
 use super::{Store, UMASK};
 use crate::error::is_gone;
+use crate::object_key::ObjectKey;
 use crate::record::XATTR;
+use crate::versions::entry::READ;
 
 const SET_GID: u16 = 0o2000;
 pub const STICKY: u16 = 0o1000;
@@ -33,17 +35,6 @@ pub struct Inheritance {
     pub expected: Option<FilePermissions>,
 }
 
-/// The permission bits that a copy of this file must not have. As with `cp`, a private file has private copies.
-pub fn withheld_from_copy(source: &Attr) -> u16 {
-    if source.mode & 0o004 != 0 {
-        0
-    } else if source.mode & 0o040 != 0 {
-        0o007
-    } else {
-        0o077
-    }
-}
-
 pub fn is_private_to_root(attr: &Attr) -> bool {
     attr.kind == FileKind::Directory && attr.uid == 0 && attr.mode & 0o077 == 0
 }
@@ -63,6 +54,27 @@ impl Store {
         let acl = edit(self.access_acl(attr).await?).encode()?;
         self.dfs.set_xattr(caller, attr.inode, &name, acl, XattrMode::Set).await?;
         Ok(())
+    }
+
+    /// The permission bits that a copy of `source` must not have. A file that not all may read has private copies,
+    /// unless the copy gets the same group, or from a default ACL the same entries.
+    pub async fn withheld_from_copy(
+        &self,
+        caller: &Caller,
+        source: &Attr,
+        (bucket, key): (&str, &ObjectKey),
+    ) -> crate::error::Result<u16> {
+        let acl = self.access_acl(source).await?;
+        if acl.permits_all(READ) {
+            return Ok(0);
+        }
+        let place = self.locate(&Caller::ROOT, bucket, key.parents()).await?;
+        let directory = place.last();
+        let default_acl = self.xattr(directory, &XattrName::new(DEFAULT_ACL).map_err(dfs_client::Error::from)?).await?;
+        let group = if directory.mode & SET_GID == 0 { caller.gid } else { directory.gid };
+        let has_same_readers = (default_acl.is_some() || group == source.gid)
+            && acl.has_group_class_of(&AccessAcl::new(0o666 & !UMASK, default_acl.as_ref())?, READ);
+        Ok(if has_same_readers { !source.mode & 0o007 } else { 0o077 })
     }
 
     /// Gives the nameless file `new` the group of `old`, and returns the rest of its permissions.

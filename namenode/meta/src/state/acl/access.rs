@@ -40,6 +40,15 @@ impl AccessAcl {
         self.0.entries.iter().all(|entry| entry.rights & rights == rights)
     }
 
+    /// Whether both name the same users and groups, and give `rights` to the same of them and of the owning group.
+    pub fn has_group_class_of(&self, other: &AccessAcl, rights: u8) -> bool {
+        let class = |AccessAcl(acl): &AccessAcl| -> Vec<_> {
+            let entries = acl.entries.iter().filter(|entry| !matches!(entry.who, Who::Owner | Who::Mask | Who::Others));
+            entries.map(|entry| (entry.who, entry.rights & acl.group_class() & rights)).collect()
+        };
+        class(self) == class(other)
+    }
+
     /// The rights in the entry that names this user.
     pub fn user(&self, uid: u32) -> Option<u8> {
         self.0.entries.iter().find(|entry| entry.who == Who::User(uid)).map(|entry| entry.rights)
