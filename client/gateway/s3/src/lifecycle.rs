@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use dfs_client::proto::msg::listing::KeyRange;
 use dfs_client::{Attr, Caller, NamedEntry, XattrKinds};
-use futures::StreamExt;
 use s3s::dto::BucketLifecycleConfiguration;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
@@ -101,17 +100,28 @@ pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) 
             // As root, so that one unreadable directory does not stop the pass.
             let range = KeyRange { prefix: prefix.clone(), delimiter: String::new(), marker };
             let page = store.list_versions(&Caller::ROOT, bucket, (&range, after), PAGE).await?;
-            // The owner may have withdrawn the rules during a long pass.
-            if store.lifecycle(store.locate(&Caller::ROOT, bucket, &[]).await?.last()).await? != lifecycle {
-                break 'prefixes;
-            }
             next = page.next;
-            let removals = futures::stream::iter(selection.of_page(page.items)).map(|expired| async move {
-                let check = |object: &Object, rank: Rank| expired.still_holds(object, rank);
-                store.remove(caller, Target { bucket, key: &expired.key, version: expired.version }, Some(&check)).await
-            });
-            for removed in removals.buffer_unordered(REMOVALS_AT_ONCE).collect::<Vec<_>>().await {
-                *(if removed.is_ok() { &mut objects } else { &mut not_removed }) += 1;
+            for batch in selection.of_page(page.items).chunks(REMOVALS_AT_ONCE) {
+                // The owner may have withdrawn the rules during a long pass.
+                if store.lifecycle(store.locate(&Caller::ROOT, bucket, &[]).await?.last()).await? != lifecycle {
+                    break 'prefixes;
+                }
+                let mut removals = Vec::new();
+                for expired in batch {
+                    removals.push(async move {
+                        let check = |object: &Object, rank: Rank| expired.still_holds(object, rank);
+                        store
+                            .remove(
+                                caller,
+                                Target { bucket, key: &expired.key, version: expired.version },
+                                Some(&check),
+                            )
+                            .await
+                    });
+                }
+                for removed in futures::future::join_all(removals).await {
+                    *(if removed.is_ok() { &mut objects } else { &mut not_removed }) += 1;
+                }
             }
         }
     }

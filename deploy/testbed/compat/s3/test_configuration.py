@@ -1,6 +1,7 @@
 """Tags, lifecycle rules, and the answers for what a bucket does not have."""
 
 import os
+import signal
 
 from bed import complete, keys_of, part, refused, start, wait_until
 
@@ -108,3 +109,21 @@ def test_bad_lifecycle_rules_are_refused(s3, bucket):
     ]:
         with refused(code):
             s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": rules})
+
+
+def test_a_lifecycle_pass_stops_when_its_rules_are_deleted(cluster, gateway, s3, bucket, mounted):
+    for number in range(900):
+        (mounted / str(number)).touch()
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01T00:00:00Z"}}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+    with cluster.gateway(gateway.key) as started:
+        wait_until("the pass has begun", lambda: not (mounted / "0").exists())
+        os.kill(started.pid, signal.SIGSTOP)
+        try:
+            s3.delete_bucket_lifecycle(Bucket=bucket)
+            left = len(keys_of(s3, bucket))
+        finally:
+            os.kill(started.pid, signal.SIGCONT)
+        log = cluster.home / f"gateway-{started.host.split(':')[1]}.log"
+        wait_until("the pass has ended", lambda: bucket in log.read_text())
+    assert len(keys_of(s3, bucket)) >= left - 8
