@@ -107,6 +107,7 @@ class DfsFileSystem(Namespace, Transactions):
             writer = Writer(create(), normalize(path), autocommit)
         if self._intrans and not writer.autocommit:
             self.transaction.files.append(Deferred(writer))
+            self.transaction.paths.add(writer.path)
         return writer
 
     def cat_file(self, path: StrPath, start: int | None = None, end: int | None = None, **kwargs: Any) -> bytes:
@@ -173,6 +174,8 @@ class DfsFileSystem(Namespace, Transactions):
 
     def cp_file(self, path1: StrPath, path2: StrPath, **kwargs: Any) -> None:
         """The copy shares the data of the source."""
+        if self._intrans and normalize(path1) in self.transaction.paths:
+            raise error(errno.EBUSY, path1, "the transaction has not published the new content of this source yet")
         info = self.info(path1)
         if info["type"] == "directory":
             self.makedirs(path2, exist_ok=True, **_permissions_of_copy(info))

@@ -214,6 +214,8 @@ class Namespace(AbstractFileSystem):
         return sorted(entries)
 
     def _entry(self, path: StrPath) -> str:
+        if self._intrans:
+            raise error(errno.EBUSY, path, "a transaction cannot move or remove, because it could not undo that")
         _paths.require_entry(path)
         if _paths.wants_directory(path) and self._client().stat(encode(path), False)["type"] != "directory":
             raise error(errno.ENOTDIR, path)

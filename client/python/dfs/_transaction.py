@@ -11,6 +11,10 @@ from fsspec.transaction import Transaction
 class _Exclusive(Transaction):
     """Ends if Ctrl-C interrupts its start or its end, because later writes would otherwise never be published."""
 
+    def __init__(self, fs: AbstractFileSystem) -> None:
+        super().__init__(fs)
+        self.paths: set[str] = set()
+
     def __enter__(self) -> Self:
         running = self.fs._running
         was_running = running.get(os.getpid()) is self

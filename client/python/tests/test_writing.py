@@ -155,3 +155,12 @@ def test_an_interrupted_transaction_does_not_hold_back_later_writes(fs, path, mo
         pass
     fs.pipe(path, b"later")
     assert fs.cat(path) == b"later"
+
+
+def test_a_transaction_neither_removes_nor_copies_what_it_is_replacing(fs, top, path):
+    fs.pipe(path, b"old")
+    for call in lambda: fs.rm(path), lambda: fs.mv(path, f"{path}2"), lambda: fs.cp(path, f"{path}2"):
+        with fails(errno.EBUSY), fs.transaction:
+            fs.pipe(path, b"new")
+            call()
+    assert fs.cat(top, recursive=True) == {path: b"old"}
