@@ -19,7 +19,7 @@ pub(crate) mod namespace;
 pub(crate) mod paths;
 mod placement;
 pub(crate) mod policy;
-mod publish;
+pub(crate) mod publish;
 pub(crate) mod stream;
 mod stripes;
 pub(crate) mod trees;

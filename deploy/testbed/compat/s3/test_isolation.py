@@ -1,8 +1,10 @@
 """No request drops a permission, escapes a quota or blocks another user."""
 
 import json
+import os
 import select
 import stat
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 
@@ -172,3 +174,16 @@ def test_a_public_upload_does_not_revive_a_suspended_policy(cluster, alice, bob,
         alice.put_object(Bucket=own, Key=acl, ACL=acl)
     with refused("AccessDenied"):
         read(bob, own, "private")
+
+
+def test_an_overwrite_does_not_undo_a_concurrent_chmod(s3, bucket, mounted):
+    path, pool = mounted / "k", ThreadPoolExecutor(1)
+    s3.put_object(Bucket=bucket, Key="k")
+    for step, mode in enumerate([0o600, 0o640] * 30):
+        with path.open() as file:
+            upload = pool.submit(s3.put_object, Bucket=bucket, Key="k")
+            time.sleep(step / 2000)
+            os.fchmod(file.fileno(), mode)
+            was_in_time = os.fstat(file.fileno()).st_nlink == 1
+        upload.result()
+        assert stat.S_IMODE(path.stat().st_mode) == mode or not was_in_time

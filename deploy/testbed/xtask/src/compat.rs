@@ -49,7 +49,7 @@ const SUITES: [(&str, Suite, &str); 16] = [
     ("flink", applications::flink, "8 passed"),
     ("storm", applications::storm, "4 passed"),
     ("servers", applications::servers, "7 passed, 0 skipped"),
-    ("s3", s3::short, "115 passed, 0 skipped"),
+    ("s3", s3::short, "116 passed, 0 skipped"),
     ("s3-long", s3::long, "14 passed, 0 skipped"),
     ("s3-defaults", s3::defaults, "7 passed, 0 skipped"),
 ];

@@ -70,7 +70,7 @@ pub(crate) fn apply(
             require(condition, name, Some((old.inode, replaced.version)))?;
             permission::require_remove(tx.view(), parent, &directory, &replaced, client.caller)?;
             if let Some(expected) = expected {
-                let acl = rows::xattr(tx.view(), old.inode, &Which::Access.name()?)?;
+                let acl = rows::xattr(tx.view(), old.inode, &Which::Access.name()?)?.map(|row| row.value);
                 if FilePermissions::new(&replaced.attr(old.inode), acl) != *expected {
                     return Err(refuse(ErrorKind::Exists, format!("the permissions of `{name}` have been changed")));
                 }
