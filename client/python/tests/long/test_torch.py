@@ -33,7 +33,7 @@ def test_a_checkpoint_with_a_killed_process_does_not_load_and_the_earlier_one_do
         for rank in ranks:
             rank.kill()
     assert codes[0] != 0 and codes[1] == -signal.SIGKILL
-    assert fs.ls(f"{top}/killed") == [f"{top}/killed/__0_0.distcp"]
+    assert fs.ls(f"{top}/killed", detail=False) == [f"{top}/killed/__0_0.distcp"]
     state = {f"{rank}.{layer}": torch.empty(1 << 20) for rank in range(2) for layer in range(4)}
     with pytest.raises(dcp.CheckpointException):
         dcp.load(state, checkpoint_id=f"dfs://{top}/killed")
