@@ -8,6 +8,7 @@
 //! release, so that release can open it and its checkpoints.
 
 mod bulk;
+mod creation;
 mod feed;
 mod statistics;
 mod tables;
@@ -94,17 +95,25 @@ impl Generation {
         options.set_max_background_jobs(resources.background_jobs());
         options.set_db_write_buffer_size(WRITE_BUFFERS_BYTES);
         options.set_max_total_wal_size(WAL_BYTES_MAX);
-        // A new database has no list. If the list is unreadable, opening fails and reports why.
-        let mut names: BTreeSet<String> = Db::list_cf(&options, path).unwrap_or_default().into_iter().collect();
-        names.extend(rules::tables(rules::PREVIOUS).iter().map(|table| table.name().to_owned()));
-        names.insert(rocksdb::DEFAULT_COLUMN_FAMILY_NAME.to_owned());
         let (table_options, replica_lists) = (tables::options(resources)?, tables::replica_lists(resources)?);
-        let descriptors = names.into_iter().map(|name| {
-            let options = if name == Table::NodeChunks.name() { &replica_lists } else { &table_options };
-            ColumnFamilyDescriptor::new(name, options.clone())
-        });
-        let db_handle =
-            Db::open_cf_descriptors(&options, path, descriptors).map_err(db("cannot open the metadata store"))?;
+        let options_of = |name: &str| if name == Table::NodeChunks.name() { &replica_lists } else { &table_options };
+        let required = || rules::tables(rules::PREVIOUS).iter().map(|table| table.name());
+        let open = |path: &Path| {
+            // A new database has no list. If the list is unreadable, opening fails and reports why.
+            let names = Db::list_cf(&options, path).unwrap_or_else(|_| required().map(str::to_owned).collect());
+            let names: BTreeSet<_> =
+                names.iter().map(String::as_str).chain([rocksdb::DEFAULT_COLUMN_FAMILY_NAME]).collect();
+            let descriptors = names.into_iter().map(|name| ColumnFamilyDescriptor::new(name, options_of(name).clone()));
+            Db::open_cf_descriptors(&options, path, descriptors).map_err(db("cannot open the metadata store"))
+        };
+        if !path.try_exists().map_err(io(path))? {
+            creation::create_database(path, open)?;
+        }
+        creation::undo_interrupted(path)?;
+        let db_handle = open(path)?;
+        for name in required().filter(|name| db_handle.cf_handle(name).is_none()) {
+            creation::create_table(&db_handle, name, options_of(name))?;
+        }
         let generation = Generation::new(db_handle, table_options, path);
         generation.check_version()?;
         let hashes = generation.read_hashes()?;
@@ -139,7 +148,7 @@ impl Generation {
     /// Creates the tables of the newest rules. The previous release cannot open the database afterwards.
     fn finalize(&self) -> Result<(), StoreError> {
         for table in Table::ALL.into_iter().filter(|table| self.find(*table).is_none()) {
-            self.db.create_cf(table.name(), &self.table_options).map_err(db("cannot create a metadata table"))?;
+            creation::create_table(&self.db, table.name(), &self.table_options)?;
         }
         self.is_finalized.store(true, Ordering::Release);
         Ok(())
