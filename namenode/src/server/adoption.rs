@@ -60,6 +60,8 @@ pub async fn replicas_found(namenode: &Namenode, node: NodeId, replicas: Vec<Rep
 /// it has been read.
 async fn adopt(namenode: &Namenode, node: NodeId, (chunk, epoch, len): Replica) -> bool {
     let _turn = namenode.adopting.acquire().await;
+    // An earlier answer about the storage class was for another copy, perhaps on another volume.
+    namenode.term.placer.forget_chunk(chunk, &[node]);
     match namenode.propose(Body::AddReplica { chunk, epoch, len, node }).await {
         Ok(_) => {
             info!(%chunk, %node, len, "replica added");

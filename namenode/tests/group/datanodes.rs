@@ -26,7 +26,7 @@ pub struct Datanode<'g> {
     port: UdpSocket,
     client: Client<'g>,
     pub sealed: BTreeMap<ChunkId, (Epoch, u32)>,
-    outcomes: Vec<Outcome>,
+    pub outcomes: Vec<Outcome>,
     /// What its disk has kept of each chunk that it has not sealed.
     kept: u32,
     /// What it answers when it is to gather a chunk; nothing if that is `None`.
@@ -154,7 +154,8 @@ impl<'g> Datanode<'g> {
                 }
                 Order::EndAppends { .. } | Order::Scrub { .. } => {}
                 Order::Encode { .. } | Order::CheckStripe { .. } | Order::Rebuild { .. } => {}
-                Order::CopyToClass { .. } | Order::MoveToClass { .. } => panic!("these datanodes have no classes"),
+                // The test answers these.
+                Order::CopyToClass { .. } | Order::MoveToClass { .. } => {}
             }
         }
         self.orders.extend(reply.orders);

@@ -3,6 +3,7 @@
 mod backlog;
 mod balance;
 mod catching_up;
+mod classes;
 mod compaction;
 mod datanodes;
 mod identity;

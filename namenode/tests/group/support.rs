@@ -124,11 +124,15 @@ impl Group {
 
     /// The client library, with a certificate of this number.
     pub fn dfs(&self, id: u64, options: Options) -> Dfs {
+        self.dfs_as(Role::Client, id, options)
+    }
+
+    pub fn dfs_as(&self, role: Role, id: u64, options: Options) -> Dfs {
         let addr = |node: &Node| NodeAddr { id: NodeId(node.id), name: format!("nn{}", node.id), addr: node.addr() };
         let config = ClusterConfig {
             cluster: CLUSTER,
             replication: 3,
-            tls: self.certificate(Role::Client, id),
+            tls: self.certificate(role, id),
             namenodes: self.nodes.iter().map(addr).collect(),
             datanodes: Vec::new(),
             mounts: Vec::new(),

@@ -244,6 +244,7 @@ mod tests {
     use dfs_proto::settings::Setting;
 
     use super::*;
+    use crate::machine::backup::{self, BackupCommand, Restore};
     use crate::machine::command::Body;
     use crate::testing::{NODES, Rig, kind_of};
 
@@ -288,6 +289,40 @@ mod tests {
         assert_eq!((pending(&rig, "ssd"), pending(&rig, "ssd2")), (vec![], vec![chunk]));
     }
 
+    fn write_settled(rig: &mut Rig) -> ChunkId {
+        let chunk = write(rig, "a");
+        set(rig, &[chunk], Some("ssd"));
+        settle(rig, "ssd", chunk, &NODES[..3]);
+        assert!(pending(rig, "ssd").is_empty());
+        chunk
+    }
+
+    #[test]
+    fn a_copy_that_replaces_a_replica_on_its_datanode_makes_the_chunk_pending_under_rules_6() {
+        for (mut rig, is_pending) in [(Rig::under_rules(5), false), (Rig::new(), true)] {
+            let chunk = write_settled(&mut rig);
+            let epoch = rows::chunk(&rig.state, chunk).unwrap().unwrap().epoch;
+            rig.apply(Body::AddReplica { chunk, epoch, len: 10, node: NODES[0] }).unwrap();
+            assert_eq!(pending(&rig, "ssd").contains(&chunk), is_pending);
+        }
+    }
+
+    #[test]
+    fn a_restore_makes_the_chunks_of_labelled_datanodes_pending() {
+        let mut rig = Rig::new();
+        let chunk = write_settled(&mut rig);
+        let labels = vec![VolumeLabel { path: "/a".into(), class: class("ssd"), writable: true }];
+        rig.apply(Body::Classes(ClassCommand::Label { node: NODES[0], labels })).unwrap();
+        rig.apply(Body::Backup(BackupCommand::Pin { name: "b".into(), location: "here".into() })).unwrap();
+        let now = dfs_proto::Timestamp { secs: 1_800_000_000, nanos: 0 };
+        let wanted = Restore { name: "b", taken: now, now, namenodes: &[NodeId(1)], secret: [1; 32] };
+        let mut restored = Rig::empty();
+        restored.state = rig.state.clone();
+        restored.state.write(backup::restore(&rig.state, &wanted).unwrap());
+        restored.apply(Body::Classes(ClassCommand::Review { node: NODES[0] })).unwrap();
+        assert_eq!(pending(&restored, "ssd"), [chunk]);
+    }
+
     #[test]
     fn a_deleted_chunk_and_one_without_a_class_leave_no_rows() {
         let mut rig = Rig::new();
@@ -302,9 +337,7 @@ mod tests {
     #[test]
     fn a_changed_label_makes_the_chunks_of_its_datanode_pending() {
         let mut rig = Rig::new();
-        let chunk = write(&mut rig, "a");
-        set(&mut rig, &[chunk], Some("ssd"));
-        settle(&mut rig, "ssd", chunk, &NODES[..3]);
+        let chunk = write_settled(&mut rig);
         let node = NODES[0];
         for (name, review) in [("ssd", None), ("ssd", None), ("hdd", Some(node))] {
             let labels = vec![VolumeLabel { path: "/a".into(), class: class(name), writable: true }];
