@@ -301,6 +301,7 @@ impl Client {
             self.watch.session_over();
             self.private.session_over(session, &session_lost());
             self.abandon_writes(&session_lost(), |file| self.fail_file(file, &session_lost()));
+            self.files.session_over();
         }
     }
 

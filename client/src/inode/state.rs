@@ -68,6 +68,8 @@ pub(crate) struct Inner {
     pub handles: usize,
     /// How often a version was seen that this client has not made, or not alone.
     pub foreign_changes: u64,
+    /// `attr` and the cached content come from a session that has expired.
+    pub is_from_expired_session: bool,
     /// Without a name and held for us by the namenode: to be released at the last close.
     pub nameless: bool,
     /// The session that opened the file under a write lease. A later session is unknown to the lease, and must not write.
@@ -157,6 +159,7 @@ impl Inner {
 
     /// Takes newer attributes; what was cached of older content is dropped.
     pub fn observe(&mut self, attr: &Attr) {
+        self.revalidate(attr);
         if attr.version < self.attr.version {
             return;
         }
@@ -168,12 +171,26 @@ impl Inner {
         self.attr = attr.clone();
     }
 
+    /// Accepts the first attributes after an expired session whatever their version, and drops the cached content. The
+    /// session may have ended with a restore, after which versions go back and repeat.
+    fn revalidate(&mut self, attr: &Attr) {
+        if std::mem::take(&mut self.is_from_expired_session) {
+            self.foreign_changes += u64::from((attr.version, attr.mtime) != (self.attr.version, self.attr.mtime));
+            self.map.clear();
+            self.blocks.clear();
+            self.hashing = Hashing::default();
+            self.stored_version = self.stored_version.min(attr.version);
+            self.attr = attr.clone();
+        }
+    }
+
     /// Takes the attributes after a commit of our own. The map is kept if nobody else changed the file.
     pub fn observe_own(&mut self, attr: &Attr, extents: &[Extent]) {
         // Read before it was committed is read before it changed; that this client has read it stays true.
         if let Some(note) = self.read_note.as_mut().filter(|note| note.seen_ctime == self.attr.ctime) {
             note.seen_ctime = attr.ctime;
         }
+        self.revalidate(attr);
         if attr.version == self.attr.version + 1 {
             self.map.overwrite(self.attr.version, attr.version, extents);
             self.blocks.clear();
@@ -309,6 +326,7 @@ impl FileState {
                 closed_early: None,
                 handles: 0,
                 foreign_changes: 0,
+                is_from_expired_session: false,
                 nameless: false,
                 leased_in: None,
                 read: Permit::default(),

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use dfs_proto::{Attr, Caller, Grant, InodeId};
 use parking_lot::Mutex;
@@ -22,6 +22,7 @@ pub(crate) struct Files {
     table: Mutex<HashMap<InodeId, Arc<FileState>>>,
     /// Handles that are open.
     open: AtomicUsize,
+    expired_sessions: AtomicU64,
 }
 
 impl Files {
@@ -96,6 +97,16 @@ impl Files {
         inner.blocks.clear();
         inner.cut = false;
         true
+    }
+
+    /// Makes every file drop its cached content when its attributes next arrive.
+    pub fn session_over(&self) {
+        self.table.lock().values().for_each(|file| file.inner.lock().is_from_expired_session = true);
+        self.expired_sessions.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn expired_sessions(&self) -> u64 {
+        self.expired_sessions.load(Ordering::Relaxed)
     }
 
     /// Forgets a file unless it is open.

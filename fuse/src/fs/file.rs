@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use dfs_client::internal::content_tag;
 use dfs_client::{Dfs, File, MakeOptions, OpenMode};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, Caller, InodeId, Name};
@@ -103,7 +104,7 @@ impl Fs {
             self.open_inodes.changed(file.inode());
             self.drop_privilege(who, &file.set_size(0).await?).await?;
         }
-        let keep_cache = self.open_inodes.opened(file.inode(), file.attr().version, file.mode().write);
+        let keep_cache = self.open_inodes.opened(file.inode(), content_tag(&file), file.mode().write);
         // The kernel writes where it believes the file to end, into its cache as well; the bytes may land elsewhere.
         let direct = file.mode().append;
         let file = OpenFile {

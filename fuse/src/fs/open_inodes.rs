@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 /// one more read from the cluster.
 const CLOSED_MAX: usize = 65_536;
 
-/// Decides at each open whether the kernel may keep the pages it has.
+/// Decides at each open whether the kernel may keep the pages it has. A version here is the client's `content_tag`.
 ///
 /// The pages of a file are *of version v* if each of them was read through handles that were opened at
 /// version v. A handle may go on reading what it saw when it was opened, so while handles of two versions

@@ -45,6 +45,7 @@ impl Client {
         let steps = self.private.take_unsent(session.id());
         let mut files = BTreeMap::new();
         self.abandon_writes(&session_lost(), |file| drop(files.insert(file.inode, self.take_unsaved(file))));
+        self.files.session_over();
         files.retain(|_, unsaved| !unsaved.pieces.is_empty());
         if steps.is_empty() && files.is_empty() {
             return;
