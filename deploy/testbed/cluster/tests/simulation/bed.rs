@@ -5,10 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use dfs_client::admin::BackupCursor;
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
+use dfs_namenode::backup::Writer;
 use dfs_proto::msg::admin::Member;
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
 use dfs_proto::msg::meta::ReplicaAt;
+use dfs_proto::version::STATE_VERSION;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
 use dfs_rpc::pki::Authority;
 use dfs_rpc::{Fabric, TlsFiles};
@@ -349,6 +352,22 @@ impl Bed {
             None => Ok(()),
         }
     }
+}
+
+pub async fn download_backup(admin: &Dfs, name: &str) -> Result<Vec<u8>> {
+    // An earlier attempt may have left its pin.
+    admin.remove_backup(name).await?;
+    let mut writer = Writer::new(Vec::new(), &admin.begin_backup(name, "memory").await?, STATE_VERSION)?;
+    let mut next = Some(BackupCursor::default());
+    while let Some(from) = next {
+        let page;
+        (page, next) = admin.backup_page(name, &from).await?;
+        if !page.rows.is_empty() {
+            writer.page(&page)?;
+        }
+    }
+    admin.finish_backup(name).await?;
+    Ok(writer.finish()?)
 }
 
 fn ip(kind: u8, id: u64) -> IpAddr {

@@ -25,6 +25,24 @@ impl Disk {
         Ok(Disk { class, root })
     }
 
+    /// An empty disk of the same class, at another path.
+    pub fn mount_another(&self) -> Result<Disk> {
+        let mut root = self.root.clone();
+        root.as_mut_os_string().push("+");
+        let disk = Disk::mount(root, self.class)?;
+        fs::create_dir(disk.volume())?;
+        Ok(disk)
+    }
+
+    /// Hides the volume, as if the disk were not mounted.
+    pub fn detach(&self) -> Result<()> {
+        Ok(fs::rename(self.volume(), self.root.join("detached"))?)
+    }
+
+    pub fn attach(&self) -> Result<()> {
+        Ok(fs::rename(self.root.join("detached"), self.volume())?)
+    }
+
     pub fn volume(&self) -> PathBuf {
         self.root.join("volume")
     }

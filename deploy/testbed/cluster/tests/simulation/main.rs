@@ -5,7 +5,7 @@
 //! * `model`: the seeded test of all features together.
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `versions`: the S3 gateway's versioning, with interrupted requests.
-//! * `returning`, `moved`, `rewritten`, `sessions`: fixed scenarios that a seed is unlikely to produce.
+//! * `returning`, `moved`, `restored`, `rewritten`, `sessions`: fixed scenarios that a seed is unlikely to produce.
 
 mod bed;
 mod commits;
@@ -13,6 +13,7 @@ mod disk;
 mod faults;
 mod model;
 mod moved;
+mod restored;
 mod returning;
 mod rewritten;
 mod sessions;
@@ -26,6 +27,11 @@ use dfs_rpc::VirtualTime;
 #[test]
 fn a_leader_that_comes_back_by_a_snapshot_serves_when_it_leads_again() {
     in_virtual_time(returning::by_a_snapshot()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn a_client_that_stays_connected_across_a_restore_reads_the_restored_files() {
+    in_virtual_time(restored::under_a_mount()).unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 #[test]

@@ -3,13 +3,14 @@
 //!
 //! * `plan`: the features and steps of a seed.
 //! * `state`: the model.
-//! * `user`, `gateway`, `admin`: operations, which change the cluster and the model alike.
-//! * `events`, `disasters`: faults, and the operator's responses.
+//! * `user`, `gateway`, `buckets`, `admin`: operations, which change the cluster and the model alike.
+//! * `events`, `volumes`, `disasters`: faults, and the operator's responses.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
 //! * `coverage`, `runner`: the counts of features, and one process for each seed.
 
 mod admin;
+mod buckets;
 mod checks;
 mod coverage;
 mod disasters;
@@ -21,6 +22,7 @@ mod runner;
 mod state;
 mod traffic;
 mod user;
+mod volumes;
 
 use anyhow::{Context, Result};
 use dfs_client::admin::Setting;
@@ -43,6 +45,7 @@ struct World {
     decommissioning: Option<NodeId>,
     /// The position of the datanode that the balancer is relieving.
     crowded: Option<usize>,
+    detached: Option<volumes::Detached>,
     needs_scrub: bool,
     /// The term, and the compactions and moves of its leader, at the last check.
     counted: (u64, u64, u64),
@@ -80,8 +83,16 @@ impl World {
         info!("placement: {rule}");
         bed.observer.set_setting(Setting::Placement, rule as u64).await?;
         let user = User::start(&bed, features.contains(&Feature::Trash)).await?;
-        let mut world =
-            World { bed, user, features, decommissioning: None, crowded: None, needs_scrub: false, counted: (0, 0, 0) };
+        let mut world = World {
+            bed,
+            user,
+            features,
+            decommissioning: None,
+            crowded: None,
+            detached: None,
+            needs_scrub: false,
+            counted: (0, 0, 0),
+        };
         world.label_disks().await?;
         if world.features.contains(&Feature::Erasure) {
             // Stripes then exist from the first round on.
@@ -96,12 +107,17 @@ impl World {
     async fn play(&mut self, round: &Round) -> Result<()> {
         self.user.perform_all(&round.operations).await?;
         for (event, operations) in &round.events {
+            self.user.set_up(&event.setup).await?;
             info!("{:?}", event.kind);
             self.inject(event, operations).await.with_context(|| format!("{:?}", event.kind))?;
         }
         self.finish_events().await?;
         self.check().await?;
         for disaster in &round.disasters {
+            if !disaster.setup.is_empty() {
+                self.user.set_up(&disaster.setup).await?;
+                self.await_rest().await.with_context(|| format!("before {:?}", disaster.kind))?;
+            }
             if !self.can_strike(disaster.kind) {
                 continue;
             }

@@ -1,6 +1,6 @@
 //! The versioning of the S3 gateway, without HTTP, against a reference model.
 
-mod reference;
+pub mod reference;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -263,16 +263,16 @@ async fn gateways(bed: &Bed, count: u64) -> Result<Vec<Bucket>> {
     Ok(gateways)
 }
 
-fn content(size: u64) -> Bytes {
+pub fn content(size: u64) -> Bytes {
     (size..2 * size).map(|at| (at % 251) as u8).collect()
 }
 
 /// Changes no version, but removes what an unfinished change has prepared.
-fn clean_up() -> Request {
+pub fn clean_up() -> Request {
     Request::DeleteVersion("0".repeat(32))
 }
 
-fn start<'a>(gateway: &'a Bucket, key: &str, request: Request) -> Running<'a> {
+pub fn start<'a>(gateway: &'a Bucket, key: &str, request: Request) -> Running<'a> {
     let key = key.to_owned();
     Box::pin(async move {
         Ok(match request {

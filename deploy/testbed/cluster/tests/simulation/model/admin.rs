@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::admin::{BackupCursor, Coding, Policy, Quota, Storage, Trash};
+use dfs_client::admin::{Coding, Policy, Quota, Storage, Trash};
 use dfs_client::{ErrorKind, InodeId, RemoveOptions};
 use dfs_cluster::Dice;
-use dfs_namenode::backup::Writer;
 use dfs_proto::erasure::Scheme;
-use dfs_proto::version::STATE_VERSION;
 use tokio::time::sleep;
 use tracing::info;
 
@@ -18,6 +16,7 @@ use super::plan::Feature;
 use super::state::{Backup, Snapshot, TRASH_RETENTION, content, path, top};
 use super::user::{Excuse, User};
 use super::{ROOT, name};
+use crate::bed::download_backup;
 
 /// A new snapshot or backup beyond this number rotates the oldest one out.
 const KEPT: usize = 2;
@@ -85,6 +84,7 @@ impl User {
         let is_refused = refusal.as_ref().is_err_and(|error| error.kind == ErrorKind::QuotaExceeded);
         ensure!(is_refused, "check `quota`: a write beyond the limit returned {refusal:?}");
         self.create(directory, len).await?;
+        self.probe_bucket_quota(directory, len + 1).await?;
         limit(1 << 30).await?;
         self.exercised.push(Feature::Quotas);
         Ok(())
@@ -118,28 +118,12 @@ impl User {
 
     pub async fn back_up(&mut self) -> Result<()> {
         let (name, before) = (format!("b{}", self.number), self.layout().await?.chunks_and_members());
-        let file = self.retry(async || self.download_backup(&name).await).await?;
+        let file = self.retry(async || download_backup(&self.admin, &name).await).await?;
         // Background work continues, so only the chunks from both before and after are certainly in the backup.
         let chunks = &before & &self.layout().await?.chunks_and_members();
         self.backups.push(Backup { name, file, state: self.state.clone(), chunks });
         self.exercised.push(Feature::Backups);
         if self.backups.len() > KEPT { self.remove_backup(0).await } else { Ok(()) }
-    }
-
-    async fn download_backup(&self, name: &str) -> Result<Vec<u8>> {
-        // An earlier attempt may have left its pin.
-        self.admin.remove_backup(name).await?;
-        let mut writer = Writer::new(Vec::new(), &self.admin.begin_backup(name, "memory").await?, STATE_VERSION)?;
-        let mut next = Some(BackupCursor::default());
-        while let Some(from) = next {
-            let page;
-            (page, next) = self.admin.backup_page(name, &from).await?;
-            if !page.rows.is_empty() {
-                writer.page(&page)?;
-            }
-        }
-        self.admin.finish_backup(name).await?;
-        Ok(writer.finish()?)
     }
 
     /// The position wraps around.

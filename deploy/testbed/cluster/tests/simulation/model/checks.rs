@@ -4,6 +4,7 @@ pub mod contents;
 pub mod disks;
 mod form;
 pub mod health;
+pub mod objects;
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ impl World {
         info!("checking");
         // The checks know only the chunks of named files.
         self.user.draft = None;
-        let layout = eventually(async || self.is_at_rest().await).await?;
+        let layout = self.await_rest().await?;
         self.bed.check_nodes()?;
         // A new client has nothing in its caches.
         let reader = self.bed.client(99, false, false).await?;
@@ -50,6 +51,10 @@ impl World {
         }
         health::same_state(&self.bed.observer, &self.bed).await.context("check `namenodes`")?;
         self.note_background_work(&layout).await
+    }
+
+    pub async fn await_rest(&self) -> Result<Layout> {
+        eventually(async || self.is_at_rest().await).await
     }
 
     async fn is_at_rest(&self) -> Result<Layout> {

@@ -1,7 +1,5 @@
 //! Faults at and beyond the limit of what the cluster tolerates, and the procedures that recover from them.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::{Duty, DutyChange, ProblemKind};
 use dfs_client::{ErrorKind, InodeId, NodeId};
@@ -10,9 +8,8 @@ use tracing::info;
 
 use super::checks::disks::Replicas;
 use super::checks::{contents, eventually, health};
-use super::layout::Chunk;
 use super::plan::{Disaster, Feature, Operation, Step};
-use super::state::{Backup, path};
+use super::state::{Backup, DIRECTORIES, path};
 use super::{ROOT, World};
 use crate::faults::part;
 
@@ -55,7 +52,7 @@ impl World {
         }
         if converts {
             for kind in [Operation::Replicate, Operation::Encode, Operation::Encode] {
-                self.user.perform(&Step { kind, dice: Dice::new(dice.throw()) }).await?;
+                self.user.perform(&Step::new(kind, dice)).await?;
             }
         } else {
             contents::compare(&self.bed.observer, &self.user.state).await?;
@@ -69,14 +66,9 @@ impl World {
         let mut nodes: Vec<_> = self.bed.datanodes().into_iter().map(|index| self.bed.nodes[index].id).collect();
         dice.shuffle(&mut nodes);
         let pairs = nodes.iter().flat_map(|a| nodes.iter().filter(move |b| a < *b).map(move |b| [*a, *b]));
-        // The worst pair affects the most chunks, including the survivors of broken stripes.
-        let worst = pairs.max_by_key(|pair| {
-            let lost = layout.0.values().filter(|chunk| !chunk.survives(pair));
-            lost.flat_map(Chunk::members).filter(|member| layout.0.contains_key(&member.chunk)).count()
-        });
+        let worst = pairs.max_by_key(|pair| (layout.exposed_survivors(pair), layout.lost_files(pair).len()));
         let failed = &worst.context("there are too few datanodes")?;
-        let lost = layout.0.values().filter(|chunk| !chunk.survives(failed)).flat_map(|chunk| &chunk.uses);
-        let lost: BTreeSet<_> = lost.map(|used| used.file).collect();
+        let lost = layout.lost_files(failed);
         info!("  {failed:?} fail with the files {lost:?}");
         let ips: Vec<_> = self.bed.nodes.iter().filter(|node| failed.contains(&node.id)).map(|node| node.ip).collect();
         part(&self.bed, &ips, &self.bed.machines(), true, true);
@@ -88,6 +80,9 @@ impl World {
         self.label_disks().await?;
         for file in self.user.state.tree.files.clone().into_keys().filter(|file| lost.contains(file)) {
             self.user.remove(file).await?;
+        }
+        for directory in 0..DIRECTORIES {
+            self.user.delete_versions(directory, &lost).await?;
         }
         eventually(async || self.files_are_redundant(failed).await).await.context("check `survivors`")?;
         for node in failed {

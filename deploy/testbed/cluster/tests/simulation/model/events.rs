@@ -47,6 +47,7 @@ impl World {
                 self.decommissioning = Some(node);
             }
             Event::Wipe => self.wipe(victim).await?,
+            Event::DetachDisk { returns } => self.detach_disk(victim, *returns, &mut dice).await?,
             Event::FlipBits => {
                 for replica in Replicas::list(&self.bed)?.0.iter().filter(|replica| replica.node == node) {
                     self.flip_bit(replica, &mut dice)?;
@@ -58,6 +59,7 @@ impl World {
     }
 
     pub async fn finish_events(&mut self) -> Result<()> {
+        self.return_or_retire_disk().await?;
         let admin = &self.bed.observer;
         if let Some(node) = self.decommissioning.take() {
             let is_done = async || {

@@ -1,4 +1,4 @@
-//! The chunks and stripes of the model's files, including those in the trash, as the leader reports them.
+//! The chunks and stripes of the model's files and objects, including those in the trash, as the leader reports them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use dfs_client::admin::{ChunkInfo, Policy, StripeInfo, StripeState};
 use dfs_client::{Attr, ChunkId, Dfs, ErrorKind, Extent, FileKind, NodeId};
 
 use super::ROOT;
-use super::state::{DIRECTORIES, FileId, file_of, folder};
+use super::state::{DIRECTORIES, FileId, bucket, file_of, file_of_object, top};
 
 #[derive(Debug)]
 pub struct Use {
@@ -34,8 +34,10 @@ impl Layout {
     pub async fn read(admin: &Dfs) -> Result<Layout> {
         let mut chunks = BTreeMap::new();
         for directory in (0..DIRECTORIES).map(Some).chain([None]) {
-            for (path, attr) in files_below(admin, &directory.map_or("/.trash".into(), folder)).await? {
-                let Some(file) = file_of(&path) else { continue };
+            for (path, attr) in files_below(admin, &directory.map_or("/.trash".into(), top)).await? {
+                let is_object = directory.is_some_and(|directory| path.starts_with(&bucket(directory)));
+                let file = if is_object { Some(file_of_object(attr.size_bytes)) } else { file_of(&path) };
+                let Some(file) = file else { continue };
                 let found = admin.file_info(attr.inode).await?;
                 let kept_policy = match directory {
                     Some(_) => None,
@@ -68,6 +70,24 @@ impl Layout {
 
     pub fn chunks_and_members(&self) -> BTreeSet<ChunkId> {
         self.0.values().flat_map(Chunk::members).map(|member| member.chunk).collect()
+    }
+
+    /// The files that lose data with these datanodes.
+    pub fn lost_files(&self, failed: &[NodeId]) -> Vec<FileId> {
+        let uses = self.0.values().filter(|chunk| !chunk.survives(failed)).flat_map(|chunk| &chunk.uses);
+        uses.map(|used| used.file).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Counts the chunks of intact files that are left with one replica, in stripes that lose data with these datanodes.
+    pub fn exposed_survivors(&self, failed: &[NodeId]) -> usize {
+        let lost = self.lost_files(failed);
+        let is_lost = |member: &ChunkInfo| self.0.get(&member.chunk).is_some_and(|chunk| !chunk.survives(failed));
+        let is_exposed = |chunk: &&Chunk| {
+            chunk.info.replicas.len() == 1
+                && chunk.members().iter().any(is_lost)
+                && chunk.uses.iter().any(|used| used.directory.is_some() && !lost.contains(&used.file))
+        };
+        self.0.values().filter(is_exposed).count()
     }
 
     pub fn chunks_by_file(&self) -> BTreeMap<FileId, BTreeSet<ChunkId>> {

@@ -1,5 +1,7 @@
 //! The features and steps of a seed. The plan does not depend on what the cluster does.
 
+mod overlays;
+
 use std::time::Duration;
 
 use dfs_cluster::Dice;
@@ -19,7 +21,8 @@ macro_rules! features {
 
 features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
-    Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens
+    Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
+    Versioning, AbsentDisks, RetiredDisks, Setups
 }
 
 impl Feature {
@@ -31,8 +34,15 @@ impl Feature {
             Erasure | Backups => 7,
             // These take the most processor time.
             Delegations | Contention | FullDisks | Kills | Partitions => 3,
+            Versioning | Setups => 4,
+            // These displace wipes and bit flips.
+            AbsentDisks | RetiredDisks => 3,
             _ => 6,
         }
+    }
+
+    fn is_drawn(self, dice: &mut Dice) -> bool {
+        dice.between(1, 8) <= self.share()
     }
 }
 
@@ -56,7 +66,9 @@ pub enum Operation {
     ReadBatch,
     BeginDraft,
     Publish,
+    ChangeObject,
     Pause,
+    AwaitEncoding,
     Clone,
     Undelete,
     ProbeQuota,
@@ -70,7 +82,7 @@ pub enum Operation {
     RemoveBackup,
 }
 
-/// Each operation with its feature and its weight.
+/// Each operation with its feature and its weight. Only overlays plan those of weight 0.
 const OPERATIONS: &[(Operation, Feature, usize)] = &[
     (Operation::Create, Feature::Writes, 3),
     (Operation::CreateOnEachClient, Feature::Writes, 3),
@@ -99,6 +111,8 @@ const OPERATIONS: &[(Operation, Feature, usize)] = &[
     (Operation::RemoveSnapshot, Feature::Snapshots, 1),
     (Operation::BackUp, Feature::Backups, 3),
     (Operation::RemoveBackup, Feature::Backups, 1),
+    (Operation::ChangeObject, Feature::Versioning, 0),
+    (Operation::AwaitEncoding, Feature::Erasure, 0),
 ];
 
 impl Operation {
@@ -129,6 +143,7 @@ pub enum Event {
     Decommission,
     Wipe,
     FlipBits,
+    DetachDisk { returns: bool },
 }
 
 /// A round has at most one event of each group. Every policy tolerates damage on one datanode, but not all on two.
@@ -158,6 +173,14 @@ const DISASTERS: &[(Disaster, Feature, u64)] = &[
 pub struct Step<T> {
     pub kind: T,
     pub dice: Dice,
+    /// The operations that prepare an event or a disaster.
+    pub setup: Vec<Step<Operation>>,
+}
+
+impl<T> Step<T> {
+    pub fn new(kind: T, dice: &mut Dice) -> Step<T> {
+        Step { kind, dice: Dice::new(dice.throw()), setup: Vec::new() }
+    }
 }
 
 pub struct Round {
@@ -175,13 +198,15 @@ pub struct Plan {
 impl Plan {
     pub fn of(seed: u64, without: &[Feature]) -> Plan {
         let mut dice = Dice::apart(seed, "plan");
-        let is_chosen = |feature: &Feature| dice.between(1, 8) <= feature.share();
+        let is_chosen = |feature: &Feature| !overlays::is_overlay(*feature) && feature.is_drawn(&mut dice);
         let features =
             FEATURES.iter().copied().filter(is_chosen).filter(|feature| !without.contains(feature)).collect();
         let mut planner = Planner { features, dice };
         // These two events take the most time, so a seed has each of them once.
         let [outages, full] = [0, 1].map(|first| planner.dice.between(first, ROUNDS as u64 - 1) as usize);
-        let rounds = (0..ROUNDS).map(|at| planner.round(at == outages, at == full, at == ROUNDS - 1)).collect();
+        let mut rounds: Vec<_> =
+            (0..ROUNDS).map(|at| planner.round(at == outages, at == full, at == ROUNDS - 1)).collect();
+        planner.apply_overlays(seed, without, &mut rounds);
         Plan { features: planner.features, rounds }
     }
 
@@ -256,6 +281,6 @@ impl Planner {
     }
 
     fn step<T>(&mut self, kind: T) -> Step<T> {
-        Step { kind, dice: Dice::new(self.dice.throw()) }
+        Step::new(kind, &mut self.dice)
     }
 }

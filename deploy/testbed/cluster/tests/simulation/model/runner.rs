@@ -13,7 +13,7 @@ use crate::disk::mount_tmpfs;
 use crate::faults::SHAPES;
 
 /// The seeds of every test run. Together they have every feature and every shape of outage.
-const SEEDS: [u64; 4] = [11, 21, 28, 48];
+const SEEDS: [u64; 3] = [704, 1457, 16936];
 
 const TEST: &str = "model::runner::the_cluster_agrees_with_the_model";
 /// Gives a child process its seed.

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use dfs_client::ChunkId;
 use dfs_client::admin::{Coding, Policy};
 use dfs_proto::erasure::Scheme;
+use dfs_s3::internal::Listed;
 use tokio::time::Instant;
 
 pub const DIRECTORIES: usize = 3;
+pub const BUCKET: &str = "bucket";
 pub const TRASH_RETENTION: Duration = Duration::from_secs(120);
 
 /// A file keeps its number, which is part of its name, when it moves. Numbers are not reused.
@@ -26,6 +28,17 @@ pub struct Tree {
     pub files: BTreeMap<FileId, Version>,
     /// Files whose last operation failed.
     pub uncertain: BTreeMap<FileId, Uncertain>,
+    /// By directory.
+    pub buckets: BTreeMap<usize, Objects>,
+}
+
+/// The content of a versioned bucket.
+#[derive(Clone, Default)]
+pub struct Objects {
+    /// Otherwise versioning is suspended.
+    pub is_enabled: bool,
+    /// The versions of each key, newest first.
+    pub keys: BTreeMap<&'static str, Vec<Listed>>,
 }
 
 #[derive(Clone)]
@@ -86,11 +99,18 @@ impl Tree {
     }
 }
 
+impl Objects {
+    /// In the order of a listing.
+    pub fn versions(&self) -> impl Iterator<Item = &Listed> {
+        self.keys.values().flatten()
+    }
+}
+
 impl State {
     /// Updates `never_encoded` after an operation.
     pub fn note_policies(&mut self) {
         let is_replicated = |version: &Version| scheme_of(&self.policies[version.directory]).is_none();
-        let Tree { files, uncertain } = &self.tree;
+        let Tree { files, uncertain, .. } = &self.tree;
         self.never_encoded.retain(|file| !uncertain.contains_key(file) && files.get(file).is_none_or(is_replicated));
     }
 }
@@ -110,6 +130,15 @@ pub fn top(directory: usize) -> String {
 /// The directory that has the files. Unlike its parent, it can be delegated.
 pub fn folder(directory: usize) -> String {
     format!("{}/in", top(directory))
+}
+
+pub fn bucket(directory: usize) -> String {
+    format!("{}/{BUCKET}", top(directory))
+}
+
+/// The number that stands for an object's version in the layout. Its size identifies it in the history too.
+pub fn file_of_object(size: u64) -> FileId {
+    1_000_000_000 + size
 }
 
 pub fn path(directory: usize, file: FileId) -> String {

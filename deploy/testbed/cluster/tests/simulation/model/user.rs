@@ -19,6 +19,8 @@ use crate::bed::Bed;
 
 /// An operation is a few calls, each with a deadline of 30 s.
 const STUCK: Duration = Duration::from_secs(600);
+/// A new chunk is usually sealed and encoded after this time.
+const ENCODING: Duration = Duration::from_secs(14);
 /// Compaction ignores smaller gains than half of this.
 const LARGE_BYTES: u64 = 2 << 20;
 /// The position of the client that neither caches names nor writes behind.
@@ -106,8 +108,6 @@ impl User {
 
     pub async fn perform(&mut self, step: &Step<Operation>) -> Result<()> {
         let mut dice = step.dice.clone();
-        self.number += 1;
-        info!("operation {}: {:?}", self.number, step.kind);
         // Consecutive operations of one client share chunks and earn delegations.
         if dice.one_in(4) {
             self.client = dice.throw() as usize % self.clients.len();
@@ -116,12 +116,27 @@ impl User {
         if dice.one_in(4) {
             self.directory = dice.throw() as usize % DIRECTORIES;
         }
-        let outcome = timeout(STUCK, Box::pin(self.dispatch(step.kind, &mut dice))).await;
+        self.perform_here(step.kind, &mut dice).await
+    }
+
+    /// Performs the operations without drawing another client or directory in between.
+    pub async fn set_up(&mut self, steps: &[Step<Operation>]) -> Result<()> {
+        for step in steps {
+            self.perform_here(step.kind, &mut step.dice.clone()).await?;
+        }
+        self.exercised.extend((!steps.is_empty()).then_some(Feature::Setups));
+        Ok(())
+    }
+
+    async fn perform_here(&mut self, operation: Operation, dice: &mut Dice) -> Result<()> {
+        self.number += 1;
+        info!("operation {}: {operation:?}", self.number);
+        let outcome = timeout(STUCK, Box::pin(self.dispatch(operation, dice))).await;
         self.state.note_policies();
         outcome
             .context("it does not end")
             .flatten()
-            .with_context(|| format!("operation {}, {:?}", self.number, step.kind))
+            .with_context(|| format!("operation {}, {operation:?}", self.number))
     }
 
     async fn dispatch(&mut self, operation: Operation, dice: &mut Dice) -> Result<()> {
@@ -131,6 +146,8 @@ impl User {
         let size = file.map_or(0, |file| self.state.tree.files[&file].bytes.len() as u64);
         match (operation, file) {
             (Operation::Pause, _) => sleep(Duration::from_millis(dice.between(500, 6000))).await,
+            (Operation::AwaitEncoding, _) => sleep(ENCODING).await,
+            (Operation::ChangeObject, _) => self.change_object(directory, len, dice).await?,
             (Operation::CreateLarge, _) => self.create(directory, LARGE_BYTES + len).await?,
             (Operation::ShrinkLarge, _) => self.shrink_large(dice).await?,
             (Operation::Undelete, _) => self.undelete(anywhere).await?,
@@ -339,7 +356,7 @@ impl User {
                 self.change(Feature::Writes, used.file, None, calls).await?;
             }
         }
-        Ok(())
+        self.delete_versions(directory, &chunk.uses.iter().map(|used| used.file).collect::<Vec<_>>()).await
     }
 
     async fn undelete(&mut self, directory: usize) -> Result<()> {

@@ -8,19 +8,22 @@ use dfs_client::admin::Usage;
 use dfs_client::{Attr, Dfs, Error};
 use tokio::time::Instant;
 
+use super::objects;
 use crate::model::ROOT;
 use crate::model::layout::files_below;
-use crate::model::state::{DIRECTORIES, State, Tree, Version, file_of, folder, top};
+use crate::model::state::{DIRECTORIES, Objects, State, Tree, Version, file_of, folder, top};
 use crate::model::user::User;
 
 /// Returns the current tree, in which no file is uncertain any more.
 pub async fn compare(dfs: &Dfs, state: &State) -> Result<Tree> {
     let tree = compare_tree(dfs, "", &state.tree).await.context("check `contents`")?;
+    objects::compare(dfs, "", &state.tree).await.context("check `versions`")?;
     let names: Vec<_> = dfs.snapshots().await?.list.iter().map(|snapshot| snapshot.name.to_string()).collect();
     ensure!(names.iter().eq(state.snapshots.keys()), "check `contents`: the snapshots are {names:?}");
     for (name, snapshot) in &state.snapshots {
         let root = format!("/.snapshots/{name}");
         compare_tree(dfs, &root, &snapshot.tree).await.with_context(|| format!("check `contents` of {root}"))?;
+        objects::compare(dfs, &root, &snapshot.tree).await.with_context(|| format!("check `versions` of {root}"))?;
     }
     compare_trash(dfs, state).await.context("check `trash`")?;
     Ok(tree)
@@ -44,7 +47,7 @@ async fn compare_tree(dfs: &Dfs, root: &str, tree: &Tree) -> Result<Tree> {
             "file {file} differs; its directory and size are {found:?}, and {expected:?} in the model"
         );
     }
-    Ok(Tree { files, ..Tree::default() })
+    Ok(Tree { files, buckets: tree.buckets.clone(), ..Tree::default() })
 }
 
 /// Opens the files with one request, and reads each of them.
@@ -80,7 +83,10 @@ impl User {
         ensure!(governance.policy == self.state.policies[directory], "check `contents`: {governance:?}");
         let Some(own) = governance.own(inode) else { return Ok(None) };
         let files = self.state.tree.files.values().filter(|version| version.directory == directory);
-        let expected = (files.clone().count() as u64, files.map(|version| version.bytes.len() as u64).sum());
+        let objects = self.state.tree.buckets.get(&directory).into_iter().flat_map(Objects::versions);
+        let sizes: Vec<_> =
+            files.map(|file| file.bytes.len() as u64).chain(objects.map(|object| object.size)).collect();
+        let expected = (sizes.len() as u64, sizes.iter().sum());
         let found = (own.usage.files - own.usage.directories, own.usage.size_bytes);
         ensure!(!own.counting && found == expected, "check `quota`: {own:?}, but files and bytes are {expected:?}");
         Ok(Some(own.usage))

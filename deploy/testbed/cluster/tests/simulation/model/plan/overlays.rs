@@ -1,0 +1,99 @@
+//! Features that change a finished plan. Each has its own random numbers, so the seeds without it keep their plans.
+
+use dfs_cluster::Dice;
+
+use super::{Disaster, Event, Feature, OPERATIONS, Operation, Planner, ROUNDS, Round, Step};
+
+type Overlay = fn(&mut Planner, &mut [Round]);
+
+const OVERLAYS: &[(Feature, Overlay)] = &[
+    (Feature::Versioning, Planner::use_buckets),
+    (Feature::AbsentDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: true })),
+    (Feature::RetiredDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: false })),
+    (Feature::Setups, Planner::add_setups),
+];
+
+pub(super) fn is_overlay(feature: Feature) -> bool {
+    OVERLAYS.iter().any(|(overlay, _)| *overlay == feature)
+}
+
+impl Event {
+    /// Operations that create the state which this event puts at risk.
+    fn setup(&self) -> &'static [Operation] {
+        use Operation::*;
+        match self {
+            // Stripes whose conversion needs space, and trash whose purge frees none.
+            Event::FillDisks => &[Encode, CreateOnEachClient, AwaitEncoding, BackUp, Remove],
+            // A compaction of shared data, which competes with the moves.
+            Event::Unbalance => &[CreateLarge, Clone, ShrinkLarge],
+            _ => &[],
+        }
+    }
+}
+
+impl Disaster {
+    fn setup(self) -> &'static [Operation] {
+        use Operation::*;
+        match self {
+            // A backup that has the existing stripes, and only the start of a new member.
+            Disaster::DamageStripes => &[Encode, Create, BackUp, Append],
+            // Two backups that need different members of a stripe that has ended.
+            Disaster::ExpireBackup => &[Encode, CreateOnEachClient, AwaitEncoding, BackUp, Purge, BackUp, Replicate],
+            // A full stripe without spare replicas.
+            Disaster::LoseDatanodes => &[Encode, CreateOnEachClient],
+            Disaster::LoseNamenodes => &[],
+        }
+    }
+}
+
+impl Planner {
+    pub(super) fn apply_overlays(&mut self, seed: u64, without: &[Feature], rounds: &mut [Round]) {
+        for (feature, overlay) in OVERLAYS {
+            self.dice = Dice::apart(seed, &format!("{feature:?}"));
+            if feature.is_drawn(&mut self.dice) && !without.contains(feature) {
+                self.features.push(*feature);
+                overlay(self, rounds);
+            }
+        }
+    }
+
+    /// Turns half of the simple operations on files into S3 requests, which thus also follow snapshots and backups.
+    fn use_buckets(&mut self, rounds: &mut [Round]) {
+        use Operation::*;
+        for Round { operations, events, .. } in rounds {
+            for step in operations.iter_mut().chain(events.iter_mut().flat_map(|(_, operations)| operations)) {
+                if matches!(step.kind, Create | Overwrite | Append | Truncate | Remove | Read) && self.dice.one_in(2) {
+                    step.kind = ChangeObject;
+                }
+            }
+        }
+    }
+
+    /// The event replaces any other damage of its round.
+    fn add_damage(&mut self, rounds: &mut [Round], event: Event) {
+        let events = &mut rounds[self.dice.throw() as usize % ROUNDS].events;
+        let is_damage = |event: &Event| matches!(event, Event::Wipe | Event::FlipBits | Event::DetachDisk { .. });
+        match events.iter_mut().find(|(step, _)| is_damage(&step.kind)) {
+            Some((step, _)) => step.kind = event,
+            None => events.insert(0, (self.step(event), self.operations(3))),
+        }
+    }
+
+    fn add_setups(&mut self, rounds: &mut [Round]) {
+        for round in rounds {
+            for (event, _) in &mut round.events {
+                event.setup = self.setup(event.kind.setup());
+            }
+            for disaster in &mut round.disasters {
+                disaster.setup = self.setup(disaster.kind.setup());
+            }
+        }
+    }
+
+    /// Leaves out one setup in three, and the operations of features that are off.
+    fn setup(&mut self, operations: &[Operation]) -> Vec<Step<Operation>> {
+        let mut kinds = if self.dice.one_in(3) { Vec::new() } else { operations.to_vec() };
+        kinds.retain(|kind| OPERATIONS.iter().any(|(of, feature, _)| of == kind && self.features.contains(feature)));
+        kinds.into_iter().map(|kind| self.step(kind)).collect()
+    }
+}
