@@ -8,6 +8,7 @@ pub(crate) mod dfs;
 pub(crate) mod diagnose;
 pub(crate) mod fencing;
 pub(crate) mod file;
+pub(crate) mod hadoop;
 mod kernel_cache;
 pub(crate) mod keys;
 pub(crate) mod leases;

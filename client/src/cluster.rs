@@ -2,6 +2,7 @@
 
 mod check_in;
 pub(crate) mod datanodes;
+pub(crate) mod hadoop;
 pub(crate) mod key;
 pub(crate) mod leader;
 pub(crate) mod session;

@@ -50,7 +50,7 @@ use tracing::{Instrument, Span, debug, debug_span, info_span};
 use crate::leader::ANSWER_DEADLINE;
 use crate::monitoring::events;
 use crate::namenode::Namenode;
-use crate::server::client::Mutation;
+use crate::server::client::{Mutation, Origin};
 
 /// How long a request may take to arrive once its stream is open: a stream that says nothing holds a task.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
@@ -207,13 +207,19 @@ impl Server {
             }
             MetaRequest::Mutate { id, acked_below, caller, op } => {
                 let from = connection.peer_ip();
-                client::mutate(namenode, peer.id, Mutation { id, acked_below, caller, op, life: None, from }).await
+                let mutation = Mutation { id, acked_below, caller, op, life: None, from, origin: Origin::Session };
+                client::mutate(namenode, peer.id, mutation).await
             }
             MetaRequest::WatchedMutate { id, acked_below, caller, op, life } => {
                 let from = connection.peer_ip();
-                client::mutate(namenode, peer.id, Mutation { id, acked_below, caller, op, life: Some(life), from })
-                    .await
+                let (life, origin) = (Some(life), Origin::Session);
+                client::mutate(namenode, peer.id, Mutation { id, acked_below, caller, op, life, from, origin }).await
             }
+            MetaRequest::HadoopMutate { id, acked_below, caller, op, life, call } => {
+                let (from, origin) = (connection.peer_ip(), Origin::Hadoop(call));
+                client::mutate(namenode, peer.id, Mutation { id, acked_below, caller, op, life, from, origin }).await
+            }
+            MetaRequest::ResumeCall { session, call } => client::resume_call(namenode, peer.id, session, call).await,
             MetaRequest::Query { .. } | MetaRequest::WatchedQuery { .. } | MetaRequest::Watch { .. } => {
                 Err(WireError::new(ErrorKind::Internal, "the request reached the wrong handler"))
             }
@@ -289,6 +295,8 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         | MetaRequest::Renew { .. }
         | MetaRequest::Mutate { .. }
         | MetaRequest::WatchedMutate { .. }
+        | MetaRequest::HadoopMutate { .. }
+        | MetaRequest::ResumeCall { .. }
         | MetaRequest::Query { .. }
         | MetaRequest::WatchedQuery { .. }
         | MetaRequest::Watch { .. }
@@ -370,13 +378,16 @@ fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
     let (kind, session, inode) = match request {
         MetaRequest::OpenSession { .. } => ("open session", None, None),
         MetaRequest::Renew { session } => ("renew", Some(session), None),
-        MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } => {
+        MetaRequest::Mutate { id, op, .. }
+        | MetaRequest::WatchedMutate { id, op, .. }
+        | MetaRequest::HadoopMutate { id, op, .. } => {
             let effects = Effects::of(op);
             (effects.name, Some(&id.session), effects.subject.map(|inode| inode.0))
         }
         MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => {
             ("query", Some(session), query.inode().map(|inode| inode.0))
         }
+        MetaRequest::ResumeCall { session, .. } => ("resume call", Some(session), None),
         MetaRequest::Watch { session } => ("watch", Some(session), None),
         MetaRequest::Stored { session, .. } => ("flush done", Some(session), None),
         MetaRequest::ReportReads { session, .. } => ("report reads", Some(session), None),

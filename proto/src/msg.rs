@@ -11,6 +11,8 @@ pub mod delegation;
 pub mod diagnose;
 pub mod gateway;
 pub mod group;
+#[doc(hidden)]
+pub mod hadoop;
 pub mod keys;
 #[doc(hidden)]
 pub mod listing;

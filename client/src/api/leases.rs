@@ -134,7 +134,7 @@ impl Dfs {
         Ok(())
     }
 
-    async fn leased(&self, caller: &Caller, op: Op) -> Result<Leased> {
+    pub(super) async fn leased(&self, caller: &Caller, op: Op) -> Result<Leased> {
         match self.mutate_at_leader(caller, op).await? {
             OpReply::Leased { attr, epoch } => Ok(Leased { attr, epoch }),
             _ => Err(unexpected_answer("a request for a lease")),

@@ -13,6 +13,7 @@ use tracing::{debug, warn};
 use crate::boxed::Boxed;
 use crate::chunk::reader::Reader;
 use crate::cluster::datanodes::Datanodes;
+use crate::cluster::hadoop;
 use crate::cluster::key::Key;
 use crate::cluster::leader::{ATTEMPT, Answered, CallError, Group};
 use crate::cluster::session::{Renewed, Session, Sessions, Ticket, session_lost};
@@ -188,7 +189,7 @@ impl Client {
             None => MetaRequest::Mutate { id, acked_below, caller, op },
         };
         changing.in_doubt = Some(id);
-        let answered = self.ask_for_change(request, &ticket, deadline).await;
+        let answered = self.ask_for_change(hadoop::mark(request), &ticket, deadline).await;
         changing.in_doubt = answered.as_ref().is_err_and(|failed| failed.unknown).then_some(id);
         let answered = answered.inspect_err(|failed| {
             if failed.unknown {
@@ -240,6 +241,10 @@ impl Client {
             }
             let goes_on = match failed.error.kind {
                 ErrorKind::Timeout => within == ACKNOWLEDGE,
+                ErrorKind::NotSupported if matches!(request, MetaRequest::HadoopMutate { .. }) => {
+                    request = hadoop::unmark(request);
+                    true
+                }
                 ErrorKind::TooFewNodes if unknown_since.is_some_and(|since| since.elapsed() < DECIDED) => {
                     tokio::time::sleep(deadline.cap(TOO_FEW_PAUSE)).await;
                     !deadline.passed()
@@ -249,8 +254,9 @@ impl Client {
             if !goes_on {
                 return Err(CallError { unknown: unknown_since.is_some(), ..failed });
             }
-            if let MetaRequest::Mutate { acked_below, .. } | MetaRequest::WatchedMutate { acked_below, .. } =
-                &mut request
+            if let MetaRequest::Mutate { acked_below, .. }
+            | MetaRequest::WatchedMutate { acked_below, .. }
+            | MetaRequest::HadoopMutate { acked_below, .. } = &mut request
             {
                 *acked_below = ticket.acked_below();
             }

@@ -13,6 +13,7 @@ pub mod dedup;
 pub mod delegation;
 pub mod domain;
 pub mod effects;
+pub mod hadoop;
 pub mod hashes;
 pub mod lifecycle;
 pub mod ops;

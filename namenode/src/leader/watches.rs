@@ -407,6 +407,14 @@ impl Watches {
         self.table.lock().by_request.remove(&request).map(|consequence| consequence.own).unwrap_or_default()
     }
 
+    /// Waits until every invalidation that has been sent so far is acknowledged or has expired.
+    pub async fn all_settled(&self) {
+        let debts: Vec<Debt> = self.table.lock().by_inode.values().flatten().copied().collect();
+        for debt in debts {
+            self.wait(|table, now| debt.is_owed(&table.lives, now).then_some(debt)).await;
+        }
+    }
+
     /// Waits for one debt after another, for as long as `owed` returns one.
     async fn wait(&self, mut owed: impl FnMut(&mut Table, Moment) -> Option<Debt>) {
         loop {

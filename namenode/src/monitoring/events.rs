@@ -41,7 +41,9 @@ pub fn operation_of(request: &MetaRequest) -> Option<&'static Operation> {
             return None;
         }
         MetaRequest::Query { query, .. } | MetaRequest::WatchedQuery { query, .. } => of_query(query),
-        MetaRequest::Mutate { op, .. } | MetaRequest::WatchedMutate { op, .. } => of_mutation(op),
+        MetaRequest::Mutate { op, .. }
+        | MetaRequest::WatchedMutate { op, .. }
+        | MetaRequest::HadoopMutate { op, .. } => of_mutation(op),
         MetaRequest::Node(NodeRequest::Heartbeat(_)) => op!("heartbeat"),
         MetaRequest::Node(_) => op!("datanode_report"),
         MetaRequest::Admin(_) => op!("admin"),

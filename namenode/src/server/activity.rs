@@ -49,7 +49,9 @@ impl Pending {
                 Some(pending)
             }
             MetaRequest::Mutate { op: Op::CloseSession, .. } => None,
-            MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } => {
+            MetaRequest::Mutate { id, op, .. }
+            | MetaRequest::WatchedMutate { id, op, .. }
+            | MetaRequest::HadoopMutate { id, op, .. } => {
                 let mut pending = new(id.session);
                 pending.add(op, None);
                 Some(pending)

@@ -40,7 +40,9 @@ impl Pending {
         let mut pending =
             Pending { kind, session, inode, uid: None, acts: Vec::new(), name: None, names: Vec::new(), detail: None };
         match request {
-            MetaRequest::Mutate { caller, op, .. } | MetaRequest::WatchedMutate { caller, op, .. } => {
+            MetaRequest::Mutate { caller, op, .. }
+            | MetaRequest::WatchedMutate { caller, op, .. }
+            | MetaRequest::HadoopMutate { caller, op, .. } => {
                 (pending.uid, pending.acts) = (Some(caller.uid), audit::acts(op, caller.uid));
             }
             MetaRequest::Query { caller, query, .. } | MetaRequest::WatchedQuery { caller, query, .. } => {

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dfs_meta::internal::Effects;
+use dfs_meta::internal::{Effects, for_hadoop};
 use dfs_meta::locks::Holder;
 use dfs_meta::private::{self, Touched};
 use dfs_meta::query::{self, Asker};
@@ -11,6 +11,7 @@ use dfs_meta::rows;
 use dfs_meta::{Body, Reply, scope};
 use dfs_proto::limits::{GROUPS_MAX, LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
 use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query, RevocationDone, Told};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{
@@ -93,6 +94,31 @@ pub struct Mutation {
     pub life: Option<u64>,
     /// The session's machine.
     pub from: IpAddr,
+    pub origin: Origin,
+}
+
+/// Where a mutation comes from.
+#[derive(Clone, Copy)]
+pub enum Origin {
+    Session,
+    /// The session is a gateway's, and acts for a Hadoop client.
+    Hadoop(Option<CallAttempt>),
+}
+
+/// Fences the earlier attempts at a Hadoop call, and returns their recorded reply.
+pub async fn resume_call(
+    namenode: &Arc<Namenode>,
+    holder: NodeId,
+    session: SessionId,
+    call: CallAttempt,
+) -> Result<MetaReply, WireError> {
+    heard(namenode, holder, session).await?;
+    namenode.read(|view| query::check_session(view, session, holder))??;
+    super::safe_mode::require_off(namenode)?;
+    let Reply::Op(reply) = namenode.propose(Body::ResumeCall(call)).await? else { return Ok(MetaReply::Done) };
+    // The earlier attempt may still be waiting for its invalidations.
+    namenode.watches.all_settled().await;
+    Ok(MetaReply::Mutated(reply))
 }
 
 /// Carries out a mutation exactly once, when every directory and file that it touches and another session has for itself is
@@ -167,7 +193,7 @@ async fn commit(
 /// One attempt at a mutation: checks who asks, completes the command, replicates it, and signs
 /// what the reply promises.
 async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
-    let Mutation { id, acked_below, caller, mut op, life, from } = mutation;
+    let Mutation { id, acked_below, caller, mut op, life, from, origin } = mutation;
     namenode.leading()?;
     if matches!(op, Op::BeginJournal { .. }) && namenode.snapshots.is_taking() {
         return Err(WireError::new(ErrorKind::NotPermitted, "cannot start a journal while a snapshot is being taken"));
@@ -222,6 +248,10 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             let kept = making.clone().map(|making| Box::new(making) as Kept).or(delegating);
             (kept, Body::Client { id, acked_below, caller: caller.clone(), op, placement })
         }
+    };
+    let command = match origin {
+        Origin::Session => command,
+        Origin::Hadoop(call) => for_hadoop(command, call),
     };
     let proposed = namenode.propose_keeping(command, kept).await;
     drop(turn);

@@ -52,6 +52,8 @@ fn rule(request: &MetaRequest) -> Rule {
         MetaRequest::AwaitLock { wait_ms: 0, .. } => Rule::Allowed,
         MetaRequest::AwaitLock { inode, .. } => Rule::Reaches(*inode),
         MetaRequest::Node(_) => Rule::Refused,
+        // Only gateways send these, and a gateway has an unrestricted key.
+        MetaRequest::HadoopMutate { .. } | MetaRequest::ResumeCall { .. } => Rule::Refused,
         MetaRequest::Admin(request) => match request {
             AdminRequest::Status
             | AdminRequest::StatusPage { .. }

@@ -119,6 +119,8 @@ pub enum LeaseChange {
     Release { holder: String },
     /// Ends any lease, and fences the sessions that write under it. Reply: `Attr`.
     Recover,
+    /// Gives the lease of this epoch a higher one, and fences the sessions that write under it. Reply: `Leased`.
+    Advance { epoch: u64 },
 }
 
 /// A file's write lease.

@@ -15,6 +15,7 @@ use crate::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest, Ear
 use crate::msg::gateway::{
     Condition, FilePermissions, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
+use crate::msg::hadoop::CallAttempt;
 use crate::msg::listing::{KeyListing, KeyPage};
 use crate::msg::policy::{Allowance, Governance};
 use crate::msg::stripes::StripeTicket;
@@ -129,6 +130,20 @@ pub enum MetaRequest {
     ReportLoss {
         session: SessionId,
         report: LossReport,
+    },
+    /// As `Mutate`, or with `life` as `WatchedMutate`, for a Hadoop client. A successful reply is recorded under `call`.
+    HadoopMutate {
+        id: RequestId,
+        acked_below: u64,
+        caller: Caller,
+        op: Op,
+        life: Option<u64>,
+        call: Option<CallAttempt>,
+    },
+    /// Fences the earlier attempts at a call. Answered with `Mutated` if one has a recorded reply, and otherwise with `Done`.
+    ResumeCall {
+        session: SessionId,
+        call: CallAttempt,
     },
 }
 

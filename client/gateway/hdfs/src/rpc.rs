@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dfs_client::internal::HadoopCall;
+use futures::future::BoxFuture;
 use prost::Message;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -147,10 +149,16 @@ async fn execute(
     let shared = &*connection.shared;
     let name = user.effective.as_deref().or(user.real.as_deref()).unwrap_or("nobody");
     let identity = shared.fs.users.identify(name, user.real.as_deref()).await?;
+    let attempt = retries::attempt(name, header, &method.method, &argument);
+    let hadoop = HadoopCall::new(attempt);
     let call = Call { shared, fs: &shared.fs, peer: &connection.peer, caller: &identity.caller, argument };
-    let run = call.run(&method.method);
-    let result = match shared.rpc.retries.slot(name, header, &method.method) {
-        Some(slot) => slot.get_or_init(|| run).await.clone(),
+    let run: BoxFuture<'_, _> = match attempt.filter(|attempt| attempt.number > 0) {
+        Some(retry) => Box::pin(call.retry(&method.method, retry)),
+        None => call.run(&method.method),
+    };
+    let run = hadoop.scope(run);
+    let result = match attempt {
+        Some(attempt) => shared.rpc.retries.slot(attempt).get_or_try_init(|| run).await.cloned(),
         None => run.await,
     };
     Ok(result.map_err(|exception| identity.explain(exception)))

@@ -3,7 +3,7 @@
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
 
-use crate::machine::command::{Applied, Body, Command, Outcome, Reply};
+use crate::machine::command::{Applied, Body, Command, Openers, Outcome, Reply};
 use crate::machine::dedup::{self, Request};
 use crate::machine::domain::{self, Check};
 use crate::machine::ops::make::Make;
@@ -16,7 +16,7 @@ use crate::machine::ops::{
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx};
-use crate::machine::{backup, chunk_keys, parents, removal, rules};
+use crate::machine::{backup, chunk_keys, hadoop, parents, removal, rules};
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
 
@@ -72,6 +72,18 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
             let knowledge = Some(Knowledge { expected: *expected, holders, undecided: *undecided });
             let client = Client { session: id.session, caller, now, knowledge, chosen: None };
             let outcome = once(tx, *id, *acked_below, false, |tx| operate(tx, &client, op, &[]))?;
+            Ok(outcome.map(Reply::Op))
+        }
+        Body::Hadoop { id, acked_below, caller, op, openers, call } => {
+            let knowledge = openers.as_ref().map(|Openers { expected, holders, undecided }| Knowledge {
+                expected: *expected,
+                holders,
+                undecided: *undecided,
+            });
+            let client = Client { session: id.session, caller, now, knowledge, chosen: None };
+            let outcome = once(tx, *id, *acked_below, false, |tx| {
+                hadoop::mutate(tx, op, *call, |tx| operate(tx, &client, op, &[]))
+            })?;
             Ok(outcome.map(Reply::Op))
         }
         body => tx.attempt(|tx| {
@@ -275,7 +287,8 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
             let (inode, chunk, version, mtime) = (*inode, *chunk, *version, *mtime);
             journal::RollForward { inode, chunk, version, extents, mtime }.apply(tx, now)
         }
-        Body::Client { .. } | Body::Removal { .. } => {
+        Body::ResumeCall(call) => hadoop::resume(tx, *call),
+        Body::Client { .. } | Body::Removal { .. } | Body::Hadoop { .. } => {
             Err(Failure::Fault(Fault("a client request was dispatched as an administrative command".into())))
         }
     }

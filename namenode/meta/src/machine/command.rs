@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::admin::{Balance, Duty, Trash};
+use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::keys::{KeyInfo, Renewal};
 use dfs_proto::msg::meta::{Op, OpReply, SessionGrant};
 use dfs_proto::msg::node::Piece;
@@ -26,7 +27,7 @@ use crate::state::view::Change;
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub struct Command {
     /// The leader's clock when it proposed this. It becomes time stamps, and decides only whether a removed file is old
-    /// enough for the trash and whether a write lease has expired.
+    /// enough for the trash and whether a write lease or a recorded call has expired.
     pub now: Timestamp,
     pub body: Body,
 }
@@ -159,6 +160,25 @@ pub enum Body {
     Classes(ClassCommand),
     /// Gives up a sealed chunk that is lost for good. `replicas` are those that the proposer has judged. Needs rules 6.
     WriteOff { chunk: ChunkId, epoch: Epoch, replicas: Vec<NodeId> },
+    /// As `Client`, or with `openers` as `Removal`, for a Hadoop client (`crate::machine::hadoop`). Reply: `Op`.
+    Hadoop {
+        id: RequestId,
+        acked_below: u64,
+        caller: Caller,
+        op: Op,
+        openers: Option<Openers>,
+        call: Option<CallAttempt>,
+    },
+    /// Fences the earlier attempts at a call. Reply: `Op` if one has a recorded reply, and otherwise `Done`.
+    ResumeCall(CallAttempt),
+}
+
+/// Which sessions have open the file that may lose its name. The fields are those of `Body::Removal`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Openers {
+    pub expected: Option<InodeId>,
+    pub holders: Vec<SessionId>,
+    pub undecided: bool,
 }
 
 /// An entry of a detached tree, as the leader saw it.
@@ -183,7 +203,7 @@ impl Body {
     /// The client's request that this carries out.
     pub fn request(&self) -> Option<RequestId> {
         match self {
-            Body::Client { id, .. } | Body::Removal { id, .. } => Some(*id),
+            Body::Client { id, .. } | Body::Removal { id, .. } | Body::Hadoop { id, .. } => Some(*id),
             Body::Genesis { .. }
             | Body::OpenSession { .. }
             | Body::ExpireSessions { .. }
@@ -215,6 +235,7 @@ impl Body {
             | Body::CheckState
             | Body::CutChunk { .. }
             | Body::WriteOff { .. }
+            | Body::ResumeCall(_)
             | Body::SetCoding { .. }
             | Body::Stripe(_)
             | Body::BeginCompaction { .. }

@@ -54,12 +54,14 @@
 //! | `Classes` | kind (u8), then a chunk, class or node | [`ClassRow`], [`PendingRow`], [`ClassCountRow`], [`LabelsRow`], [`ReviewRow`], [`RuleHistoryRow`] |
 //! | `Parents` | kind (u8), inode, and for a name its directory and bytes | [`IndexedRow`], [`ParentRow`], [`LastPlaceRow`] |
 //! | `Trash` | kind (u8), inode | [`HistoryRow`]: what became of a directory's removed entries; [`GrownRow`] |
+//! | `Calls` | kind (u8), then a call or a position | [`CallRow`]: a Hadoop call; [`QueuedCallRow`], [`CallQueueRow`]: their order |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
 //! starts within one chunk's length before the offset.
 
 mod backups;
+mod calls;
 mod chunks;
 mod classes;
 mod cluster;
@@ -93,6 +95,7 @@ use crate::state::view::{Fault, Table, View};
 
 pub use backups::{BackupsRow, Pin, RetainedRow, SafeModeRow, backups, retained_from, safe_mode};
 pub(crate) use backups::{DecodingRow, OldPinsRow};
+pub use calls::{CallQueueRow, CallRow, QueuedCallRow};
 pub use chunks::{
     AttentionRow, ChunkFileRow, ChunkRow, ChunkState, DatanodeRow, LostEndRow, NodeChunkRow, NodeDigestRow, attention,
     attention_from, chunk, chunk_files, chunk_files_from, chunks, chunks_from, datanode, datanodes, lost_end,

@@ -61,10 +61,11 @@ pub enum Table {
     Lifecycle,
     Classes,
     Trash,
+    Calls,
 }
 
 impl Table {
-    pub const ALL: [Table; 44] = [
+    pub const ALL: [Table; 45] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -109,6 +110,7 @@ impl Table {
         Table::Lifecycle,
         Table::Classes,
         Table::Trash,
+        Table::Calls,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -172,6 +174,7 @@ impl Table {
             Table::Lifecycle => "lifecycle",
             Table::Classes => "classes",
             Table::Trash => "trash",
+            Table::Calls => "calls",
         }
     }
 }

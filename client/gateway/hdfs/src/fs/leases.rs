@@ -1,5 +1,6 @@
 //! Creating, appending to and truncating files, each under the lease of a single writer.
 
+use dfs_client::internal::{HadoopCall, advance_lease};
 use dfs_client::proto::limits::REPLICATION_MAX;
 use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Leased, NewFile};
 
@@ -78,12 +79,32 @@ impl Fs {
         self.dfs.acquire_lease(writer.caller, inode, writer.holder).await.at(path)
     }
 
-    /// Unlike in HDFS, the file has its new length at once.
-    pub async fn truncate(&self, writer: Writer<'_>, path: &Path, len: u64) -> Result<()> {
-        let leased = self.append(writer, path).await?;
+    /// Unlike in HDFS, the file has its new length at once. `begun` is the file whose lease an earlier attempt took.
+    pub async fn truncate(&self, writer: Writer<'_>, path: &Path, len: u64, begun: Option<InodeId>) -> Result<()> {
+        let held = match begun {
+            Some(inode) => self.resume_lease(writer, inode).await?,
+            None => None,
+        };
+        let leased = match held {
+            Some(leased) => leased,
+            None => self.append(writer, path).await?,
+        };
         let cut = self.cut(writer.caller, &leased, len).await;
-        let released = self.complete(writer, leased.attr.inode).await;
+        let release = Box::pin(self.complete(writer, leased.attr.inode));
+        // A recorded release tells a retry that the call has succeeded.
+        let released = if cut.is_ok() { release.await } else { HadoopCall::default().scope(release).await };
         cut.and(released.map(drop))
+    }
+
+    /// Fences the other gateways, if the writer still holds the file's lease.
+    async fn resume_lease(&self, writer: Writer<'_>, inode: InodeId) -> Result<Option<Leased>> {
+        match self.held(writer, inode).await {
+            Ok((_, epoch)) => {
+                advance_lease(&self.dfs, writer.caller, inode, epoch).await.map(Some).map_err(lease_error)
+            }
+            Err(exception) if exception.class == Class::LeaseExpired => Ok(None),
+            Err(exception) => Err(exception),
+        }
     }
 
     async fn cut(&self, caller: &Caller, leased: &Leased, len: u64) -> Result<()> {

@@ -1,6 +1,9 @@
 //! The methods of Hadoop's ClientProtocol.
 
 use bytes::Bytes;
+use dfs_client::internal::resume_call;
+use dfs_client::proto::msg::hadoop::CallAttempt;
+use dfs_client::proto::msg::meta::OpReply;
 use dfs_client::{Attr, Caller, FileKind, InodeId};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -64,7 +67,7 @@ impl Call<'_> {
             "updatePipeline" => Box::pin(self.update_pipeline()),
             "fsync" => Box::pin(self.fsync()),
             "complete" => Box::pin(self.complete()),
-            "truncate" => Box::pin(self.truncate()),
+            "truncate" => Box::pin(self.truncate(None)),
             "renewLease" => Box::pin(self.renew_lease()),
             "recoverLease" => Box::pin(self.recover_lease()),
             "isFileClosed" => Box::pin(self.is_closed()),
@@ -84,6 +87,18 @@ impl Call<'_> {
             "removeDefaultAcl" => Box::pin(self.change_acl(Change::RemoveDefault)),
             "removeAcl" => Box::pin(self.change_acl(Change::RemoveAll)),
             _ => Box::pin(std::future::ready(self.without_the_cluster(method))),
+        }
+    }
+
+    /// Answers as the earlier attempt that made the change would have, or runs the call if there was none.
+    pub async fn retry(&self, method: &str, attempt: CallAttempt) -> Reply {
+        match (method, resume_call(&self.fs.dfs, attempt).await?) {
+            (_, None) => self.run(method).await,
+            ("create", Some(OpReply::Leased { attr, .. })) => self.created(&self.argument()?, attr).await,
+            ("append", Some(OpReply::Leased { attr, .. })) => self.appended(attr).await,
+            ("truncate", Some(OpReply::Leased { attr, .. })) => self.truncate(Some(attr.inode)).await,
+            ("rename" | "delete" | "truncate", Some(_)) => reply(Flag { value: true }),
+            (_, Some(_)) => empty(),
         }
     }
 
@@ -289,13 +304,17 @@ impl Call<'_> {
         }
         check_policy(request.storage_policy.as_deref().unwrap_or_default())?;
         let how = Creation {
-            mode: Mode::new(request.masked.value, request.unmasked.map(|mode| mode.value)),
+            mode: Mode::new(request.masked.value, request.unmasked.as_ref().map(|mode| mode.value)),
             overwrite: request.flags & CREATE_OVERWRITES != 0,
             parents: request.create_parent,
             replication: Some(request.replication.into()),
         };
         let leased = self.fs.create(self.writer(&request.client), &Path::parse(&request.path)?, &how).await?;
-        let mut status = convert::status(self.fs.describe(self.caller, leased.attr, String::new()).await);
+        self.created(&request, leased.attr).await
+    }
+
+    async fn created(&self, request: &m::Create, file: Attr) -> Reply {
+        let mut status = convert::status(self.fs.describe(self.caller, file, String::new()).await);
         // The writer cuts its blocks at the size that it asked for. The file does not keep that size.
         if request.block_bytes > 0 {
             status.block_bytes = request.block_bytes;
@@ -307,7 +326,11 @@ impl Call<'_> {
     async fn append(&self) -> Reply {
         let client = self.argument::<m::PathAndText>()?.text;
         let leased = self.fs.append(self.writer(&client), &self.path()?).await?;
-        reply(m::Appended { status: convert::status(self.fs.describe(self.caller, leased.attr, String::new()).await) })
+        self.appended(leased.attr).await
+    }
+
+    async fn appended(&self, file: Attr) -> Reply {
+        reply(m::Appended { status: convert::status(self.fs.describe(self.caller, file, String::new()).await) })
     }
 
     /// A new block begins at the end of the file. The call changes nothing, so it can be repeated.
@@ -366,9 +389,9 @@ impl Call<'_> {
         reply(Flag { value: true })
     }
 
-    async fn truncate(&self) -> Reply {
+    async fn truncate(&self, begun: Option<InodeId>) -> Reply {
         let request: m::Truncate = self.argument()?;
-        self.fs.truncate(self.writer(&request.client), &Path::parse(&request.path)?, request.len).await?;
+        self.fs.truncate(self.writer(&request.client), &Path::parse(&request.path)?, request.len, begun).await?;
         reply(Flag { value: true })
     }
 

@@ -1,36 +1,49 @@
-//! The replies to recent calls that must not run twice. A client that loses its connection repeats them.
+//! The calls that must not run twice. A client that gets no reply repeats them, on any gateway.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+use dfs_client::proto::msg::hadoop::CallAttempt;
 use parking_lot::Mutex;
+use ring::digest::{Context, SHA256};
 use tokio::sync::OnceCell;
 
-use crate::exception::Result;
 use crate::messages::RequestHeader;
 
-const AT_MOST_ONCE: [&str; 9] =
+pub const AT_MOST_ONCE: [&str; 9] =
     ["create", "append", "rename", "rename2", "delete", "concat", "truncate", "setXAttr", "removeXAttr"];
 /// A few MiB. A client repeats a call within seconds, in which a cluster commits fewer changes than this.
 const REPLIES_MAX: usize = 16_384;
 
-/// The user, the client's ID, the call's ID and the method.
-type Key = Arc<(String, Vec<u8>, i32, &'static str)>;
-type Slot = Arc<OnceCell<Result<Vec<u8>>>>;
+/// `None` for a call that may simply run again, and for a client without an ID.
+pub fn attempt(user: &str, header: &RequestHeader, method: &str, argument: &[u8]) -> Option<CallAttempt> {
+    if !AT_MOST_ONCE.contains(&method) || header.client_id.is_empty() {
+        return None;
+    }
+    let mut hash = Context::new(&SHA256);
+    for part in [user.as_bytes(), &header.client_id, &header.call_id.to_be_bytes(), method.as_bytes(), argument] {
+        hash.update(&(part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    let id = *hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+    Some(CallAttempt { id, number: header.retry_count.unwrap_or(0).max(0) as u32 })
+}
 
+type Id = [u8; 16];
+type Slot = Arc<OnceCell<Vec<u8>>>;
+
+/// This gateway's recent replies. They are the only record until the upgrade from 0.2.0 is finalized.
 #[derive(Default)]
-pub struct Retries(Mutex<(HashMap<Key, Slot>, VecDeque<Key>)>);
+pub struct Retries(Mutex<(HashMap<Id, Slot>, VecDeque<Id>)>);
 
 impl Retries {
-    /// The place for a call's reply, which all its attempts share. `None` for a call that may simply run again.
-    pub fn slot(&self, user: &str, header: &RequestHeader, method: &str) -> Option<Slot> {
-        let method = AT_MOST_ONCE.into_iter().find(|name| *name == method && !header.client_id.is_empty())?;
-        let key = Arc::new((user.to_owned(), header.client_id.clone(), header.call_id, method));
+    /// The place for a call's reply, which all its attempts share.
+    pub fn slot(&self, CallAttempt { id, number }: CallAttempt) -> Slot {
         let mut guard = self.0.lock();
         let (slots, order) = &mut *guard;
         // Some clients number their calls from zero on each connection, so only a declared retry gets an old reply.
-        if let Some(slot) = slots.get(&key).filter(|_| header.retry_count.is_some_and(|count| count > 0)) {
-            return Some(slot.clone());
+        if let Some(slot) = slots.get(&id).filter(|_| number > 0) {
+            return slot.clone();
         }
         if order.len() == REPLIES_MAX
             && let Some(oldest) = order.pop_front()
@@ -38,10 +51,10 @@ impl Retries {
             slots.remove(&oldest);
         }
         let slot = Slot::default();
-        if slots.insert(key.clone(), slot.clone()).is_none() {
-            order.push_back(key);
+        if slots.insert(id, slot.clone()).is_none() {
+            order.push_back(id);
         }
-        Some(slot)
+        slot
     }
 }
 
@@ -49,25 +62,29 @@ impl Retries {
 mod tests {
     use super::*;
 
-    fn attempt(call_id: i32, retry_count: i32) -> RequestHeader {
+    fn header(call_id: i32, retry_count: i32) -> RequestHeader {
         RequestHeader { kind: None, call_id, client_id: vec![1; 16], retry_count: Some(retry_count) }
     }
 
     #[test]
     fn only_a_retry_of_the_same_change_by_the_same_user_gets_the_first_reply() {
         let retries = Retries::default();
-        retries.slot("ann", &attempt(1, 0), "delete").unwrap().set(Ok(vec![7])).unwrap();
-        let cached = |user, header, method| retries.slot(user, &header, method).is_some_and(|slot| slot.initialized());
-        assert!(cached("ann", attempt(1, 1), "delete"));
-        assert!(!cached("bob", attempt(1, 1), "delete") && !cached("ann", attempt(2, 1), "delete"));
-        assert!(!cached("ann", attempt(1, 1), "getFileInfo") && !cached("ann", attempt(1, 0), "delete"));
+        let slot = |user, header, path: &[u8]| retries.slot(attempt(user, &header, "delete", path).unwrap());
+        slot("ann", header(1, 0), b"/a").set(vec![7]).unwrap();
+        assert!(slot("ann", header(1, 1), b"/a").initialized());
+        for (user, call, retry, path) in
+            [("bob", 1, 1, b"/a"), ("ann", 2, 1, b"/a"), ("ann", 1, 1, b"/b"), ("ann", 1, -1, b"/a")]
+        {
+            assert!(!slot(user, header(call, retry), path).initialized());
+        }
+        assert_eq!(attempt("ann", &header(1, 1), "getFileInfo", b"/a"), None);
     }
 
     #[test]
     fn the_cache_is_bounded() {
         let retries = Retries::default();
-        for call in 0..REPLIES_MAX + 10 {
-            retries.slot("ann", &attempt(call as i32, 0), "create");
+        for call in 0..REPLIES_MAX as u128 + 10 {
+            retries.slot(CallAttempt { id: call.to_be_bytes(), number: 0 });
         }
         assert_eq!(retries.0.lock().0.len(), REPLIES_MAX);
     }

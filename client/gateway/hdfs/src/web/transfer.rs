@@ -99,7 +99,7 @@ impl Call {
     pub(super) async fn truncate(&self) -> Reply {
         let (fs, caller, path) = self.parts();
         let len = self.request.number("newlength")?.ok_or_else(|| missing("newlength"))?;
-        fs.truncate(Writer { caller, holder: &new_holder() }, path, len).await?;
+        fs.truncate(Writer { caller, holder: &new_holder() }, path, len, None).await?;
         boolean(true)
     }
 

@@ -2,12 +2,9 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.IOException;
-import java.net.ConnectException;
-import java.net.InetSocketAddress;
 import java.net.Socket;
 import java.net.URI;
 import java.security.PrivilegedExceptionAction;
-import java.time.Instant;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -15,7 +12,6 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
-import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.BlockLocation;
 import org.apache.hadoop.fs.FSDataInputStream;
 import org.apache.hadoop.fs.FSDataOutputStream;
@@ -27,37 +23,13 @@ import org.apache.hadoop.fs.permission.AclEntry;
 import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.hdfs.DistributedFileSystem;
-import org.apache.hadoop.ipc.RemoteException;
+import org.apache.hadoop.ipc.RpcNoSuchMethodException;
 import org.apache.hadoop.security.AccessControlException;
 import org.apache.hadoop.security.UserGroupInformation;
-import org.junit.jupiter.api.BeforeAll;
-import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
-import org.junit.jupiter.api.TestInfo;
 
 /** What the contract tests leave out: leases across gateways, durability, checksums, locations and users. */
-public final class Gateways {
-  private static final int BLOCK = 1 << 20;
-  private static DistributedFileSystem a;
-  private static DistributedFileSystem b;
-  private static FileSystem web;
-  private Path dir;
-  private Path file;
-
-  @BeforeAll
-  static void connect() throws Exception {
-    a = client("A", "hdfs");
-    b = client("B", "hdfs");
-    web = FileSystem.get(Main.configuration(Main.gateway("webhdfs", "B")));
-  }
-
-  @BeforeEach
-  void makeDirectory(TestInfo test) throws IOException {
-    dir = new Path("/gateways/" + test.getTestMethod().orElseThrow().getName());
-    file = new Path(dir, "file");
-    a.mkdirs(dir);
-  }
-
+public final class Gateways extends GatewayTest {
   @Test
   void flushedDataIsVisibleOnAnotherGateway() throws IOException {
     byte[] data = Main.bytes(2 * BLOCK + 7000);
@@ -252,18 +224,11 @@ public final class Gateways {
 
   @Test
   void aClientFailsOverToTheNextGatewayAndSurvivesAnUnsupportedCall() throws Exception {
-    Socket refusing = reservePort();
-    Configuration conf = Main.configuration(URI.create("hdfs://dfs"));
-    conf.set("dfs.nameservices", "dfs");
-    conf.set("dfs.ha.namenodes.dfs", "broken,b");
-    conf.set("dfs.namenode.rpc-address.dfs.broken", "127.0.0.1:" + refusing.getLocalPort());
-    conf.set("dfs.namenode.rpc-address.dfs.b", System.getenv("GATEWAY_B_RPC"));
-    conf.set("dfs.client.failover.proxy.provider.dfs",
-        "org.apache.hadoop.hdfs.server.namenode.ha.ConfiguredFailoverProxyProvider");
-    DistributedFileSystem fs = (DistributedFileSystem) FileSystem.newInstance(conf);
+    Socket refusing = GatewayProcess.reservePort();
+    FileSystem fs = failingOver("127.0.0.1:" + refusing.getLocalPort(), System.getenv("GATEWAY_B_RPC"));
     assertThat(fs.exists(dir)).isTrue();
     refusing.close();
-    assertRemote("RpcNoSuchMethodException", () -> { fs.setQuota(dir, 1, 1); return null; });
+    assertThatThrownBy(() -> fs.createSnapshot(dir)).isInstanceOf(RpcNoSuchMethodException.class);
     write(fs, file, "1".getBytes());
     assertThat(new String(read(a, file))).isEqualTo("1");
   }
@@ -272,15 +237,9 @@ public final class Gateways {
   void whenAGatewayDiesItsReaderGoesOnAndItsWriterKeepsWhatWasFlushed() throws Exception {
     byte[] data = Main.bytes(3 * BLOCK);
     write(a, file, data);
-    Socket rpc = reservePort();
-    Socket blocks = reservePort();
-    Process gateway = new ProcessBuilder(System.getenv("DFS_PROGRAM"), "gateway", "--hdfs=" + rpc.getLocalPort(),
-        "--hdfs-data=" + blocks.getLocalPort(), "--hdfs-block-mib=1", "--hdfs-superuser=hdfs",
-        "--hdfs-peer=" + System.getenv("GATEWAY_B_DATA")).inheritIO().start();
-    try (rpc; blocks) {
-      awaitListening(gateway, rpc.getLocalPort());
-      awaitListening(gateway, blocks.getLocalPort());
-      URI uri = URI.create("hdfs://127.0.0.1:" + rpc.getLocalPort());
+    try (GatewayProcess gateway = new GatewayProcess()) {
+      gateway.start("--hdfs-peer=" + System.getenv("GATEWAY_B_DATA"));
+      URI uri = URI.create("hdfs://" + gateway.rpc());
       FileSystem doomed = FileSystem.newInstance(Main.configuration(uri));
       Path log = new Path(dir, "log");
       FSDataOutputStream out = doomed.create(log);
@@ -289,13 +248,11 @@ public final class Gateways {
       FSDataInputStream in = doomed.open(file);
       assertThat(in.readNBytes(100)).isEqualTo(Arrays.copyOf(data, 100));
 
-      gateway.destroyForcibly().waitFor();
+      gateway.kill();
       assertThat(in.readAllBytes()).isEqualTo(Arrays.copyOfRange(data, 100, data.length));
       assertThatThrownBy(() -> { out.write(1); out.hflush(); }).isInstanceOf(IOException.class);
       assertThat(b.recoverLease(log)).isTrue();
       assertThat(new String(read(b, log))).isEqualTo("flushed");
-    } finally {
-      gateway.destroyForcibly();
     }
   }
 
@@ -313,52 +270,5 @@ public final class Gateways {
     assertThat(a.getFileStatus(odd).getModificationTime()).isEqualTo(1234);
     assertThat(web.truncate(odd, 0)).isTrue();
     assertThat(web.getContentSummary(dir).getFileCount()).isEqualTo(1);
-  }
-
-  /** A bound socket that does not listen. Its port refuses connections until a gateway, which may share it, listens. */
-  private static Socket reservePort() throws IOException {
-    Socket socket = new Socket();
-    socket.setReuseAddress(true);
-    socket.bind(new InetSocketAddress("127.0.0.1", 0));
-    return socket;
-  }
-
-  /** Hadoop's client does not retry a refused connection unless it is configured for failover. */
-  private static void awaitListening(Process gateway, int port) throws Exception {
-    Instant deadline = Instant.now().plusSeconds(60);
-    while (true) {
-      try {
-        new Socket("127.0.0.1", port).close();
-        return;
-      } catch (ConnectException refused) {
-        if (!gateway.isAlive() || Instant.now().isAfter(deadline)) {
-          throw new IOException("the gateway does not listen on port " + port, refused);
-        }
-        Thread.sleep(20);
-      }
-    }
-  }
-
-  /** A new client, which is a lease holder of its own. */
-  private static DistributedFileSystem client(String gateway, String user) throws Exception {
-    URI uri = Main.gateway("hdfs", gateway);
-    return (DistributedFileSystem) FileSystem.newInstance(uri, Main.configuration(uri), user);
-  }
-
-  private static void assertRemote(String exception, Callable<?> call) {
-    assertThatThrownBy(call::call).isInstanceOfSatisfying(
-        RemoteException.class, remote -> assertThat(remote.getClassName()).endsWith(exception));
-  }
-
-  private static void write(FileSystem fs, Path path, byte[] data) throws IOException {
-    try (FSDataOutputStream out = fs.create(path)) {
-      out.write(data);
-    }
-  }
-
-  private static byte[] read(FileSystem fs, Path path) throws IOException {
-    try (FSDataInputStream in = fs.open(path)) {
-      return in.readAllBytes();
-    }
   }
 }

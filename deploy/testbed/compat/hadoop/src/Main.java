@@ -22,7 +22,7 @@ import org.junit.platform.launcher.core.LauncherFactory;
 import org.junit.platform.launcher.listeners.SummaryGeneratingListener;
 import org.junit.platform.launcher.listeners.TestExecutionSummary;
 
-/** Runs the tests of one class and of its nested classes, and prints their numbers: {@code Main CLASS [SCHEME]}. */
+/** Runs the tests of classes and their nested classes, and prints their numbers: {@code Main CLASS,... [SCHEME]}. */
 public final class Main {
   /** The file system that the contract tests use. */
   static String scheme = "hdfs";
@@ -30,12 +30,14 @@ public final class Main {
   private static int excluded = 0;
 
   public static void main(String[] args) throws Exception {
-    Class<?> suite = Class.forName(args[0]);
     if (args.length > 1) {
       scheme = args[1];
     }
-    List<Class<?>> classes = new ArrayList<>(List.of(suite));
-    classes.addAll(Arrays.asList(suite.getClasses()));
+    List<Class<?>> classes = new ArrayList<>();
+    for (String name : args[0].split(",")) {
+      classes.add(Class.forName(name));
+      classes.addAll(Arrays.asList(Class.forName(name).getClasses()));
+    }
     Set<String> exclusions = exclusions();
     SummaryGeneratingListener listener = new SummaryGeneratingListener();
     LauncherFactory.create().execute(

@@ -65,6 +65,7 @@ pub(crate) fn change(
             let grant = Grant::sign(rows::capability_keys(tx.view())?.newest()?, inode, client.session, false, true);
             Ok(OpReply::Made { attr, created: false, grant: Some(grant) })
         }
+        LeaseChange::Advance { epoch } => Ok(OpReply::Leased { attr, epoch: advance(tx, client, inode, *epoch)? }),
         LeaseChange::Release { holder } => release(tx, client, inode, holder).map(|()| OpReply::Attr(attr)),
         LeaseChange::Recover => {
             if !load(tx.view(), inode)?.held.is_some_and(|held| is_user(&held, client)) {
@@ -137,6 +138,18 @@ fn join(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, epoch: u64) -> Res
     }
     row.fenced.retain(|session| *session != client.session);
     Ok(store(tx, inode, row)?)
+}
+
+/// Fences the sessions that write under `epoch`, and returns the epoch under which the holder continues.
+fn advance(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, epoch: u64) -> Result<u64, Failure> {
+    let mut row = load(tx.view(), inode)?;
+    let held = row.held.as_mut().filter(|held| held.epoch == epoch).ok_or_else(|| lost(inode))?;
+    require_user(held, client)?;
+    let next = lock::advance_fencing(tx, 1)?;
+    held.epoch = next;
+    row.fenced.append(&mut held.writers);
+    store(tx, inode, row)?;
+    Ok(next)
 }
 
 fn release(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, holder: &str) -> Result<(), Failure> {

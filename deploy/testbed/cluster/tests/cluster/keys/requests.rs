@@ -10,6 +10,7 @@ use dfs_proto::msg::delegation::{DelegationRequest, EarlierFiles};
 use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::gateway::{Condition, FilePermissions, LeaseChange, NewFile, Unvisited};
 use dfs_proto::msg::group::{GroupRequest, NamenodeAddr};
+use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::keys::{KeyInfo, KeyRequest, Renewal, Scope};
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{
@@ -148,6 +149,11 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
             session,
             request: SpaceRequest { held_bytes: 0, unreserved_bytes: 0, unused_bytes: 0, wanted_bytes: 0, replication: 3 },
         },
+        Never: HadoopMutate {
+            id: id(), acked_below: 0, caller: Caller::ROOT, life: None, call: None,
+            op: Op::Rmdir { parent: scene.home.directory, name: name("absent") },
+        },
+        Never: ResumeCall { session, call: CallAttempt { id: [1; 16], number: 1 } },
         Any: ReportBad { chunk: CHUNK, epoch: Epoch::FIRST, node: NODE, reason: String::new() },
         Reads: AwaitLock { session, inode, claim: CLAIM, detect_deadlock: false, wait_ms: 1 },
         Reads: LocateStripe { capability: scene.at.capability.clone() },

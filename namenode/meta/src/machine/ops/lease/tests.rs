@@ -124,3 +124,22 @@ fn replacing_makes_a_new_inode_and_a_bad_holder_name_changes_nothing() {
     assert_ne!(create(&mut rig, "f", true, "b").unwrap().0, old);
     assert_eq!((release(&mut rig, old, "a"), lease_rows(&rig)), (Some(ErrorKind::Stale), 2));
 }
+
+#[test]
+fn advancing_keeps_the_holder_and_fences_the_old_session_beyond_the_release() {
+    let mut rig = Rig::new();
+    let ((inode, first), old) = (create(&mut rig, "f", false, "h").unwrap(), rig.session);
+    let advance = Op::Lease { inode, change: LeaseChange::Advance { epoch: first } };
+    assert_eq!(open(&mut rig, inode, first), None);
+    rig.open_session();
+    rig.become_user(8, 8);
+    assert_eq!(kind_of(rig.op(advance.clone())), Some(ErrorKind::AccessDenied));
+    rig.become_root();
+    let (_, second) = leased(rig.op(advance.clone()).unwrap());
+    let lost = Some(ErrorKind::NotPermitted);
+    assert_eq!((kind_of(rig.op(advance)), open(&mut rig, inode, first)), (lost, lost));
+    assert_eq!((open(&mut rig, inode, second), write(&mut rig, inode)), (None, None));
+    assert_eq!(release(&mut rig, inode, "h"), None);
+    rig.session = old;
+    assert_eq!(write(&mut rig, inode), lost);
+}

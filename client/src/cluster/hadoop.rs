@@ -1,0 +1,77 @@
+//! Marks the mutations that a task sends for a Hadoop client.
+
+use std::sync::Arc;
+
+use dfs_proto::msg::hadoop::{CallAttempt, Part};
+use dfs_proto::msg::meta::MetaRequest;
+use parking_lot::Mutex;
+
+tokio::task_local! {
+    static CURRENT: HadoopCall;
+}
+
+/// A request of a Hadoop client that a gateway is serving.
+#[derive(Clone, Default)]
+pub struct HadoopCall {
+    attempt: Option<CallAttempt>,
+    sent: Arc<Mutex<Sent>>,
+}
+
+/// Whether a call has sent a change that must not be repeated.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Sent {
+    /// It has not.
+    #[default]
+    Nothing,
+    /// If the change takes effect, a retry on any gateway gets its reply.
+    Recorded,
+    /// The call has no ID, or the upgrade is not finalized.
+    Unrecorded,
+}
+
+impl HadoopCall {
+    /// The cluster records replies under `attempt`.
+    pub fn new(attempt: Option<CallAttempt>) -> HadoopCall {
+        HadoopCall { attempt, ..HadoopCall::default() }
+    }
+
+    /// Makes the changes of `work` part of this call. That excludes the tasks that it spawns.
+    pub fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        CURRENT.scope(self.clone(), work)
+    }
+
+    /// What the call has sent so far.
+    pub fn sent(&self) -> Sent {
+        *self.sent.lock()
+    }
+}
+
+/// Turns a mutation into a `HadoopMutate` if the task is serving a call.
+pub(crate) fn mark(request: MetaRequest) -> MetaRequest {
+    let Ok(current) = CURRENT.try_with(HadoopCall::clone) else { return request };
+    let (id, acked_below, caller, op, life) = match request {
+        MetaRequest::Mutate { id, acked_below, caller, op } if Part::of(&op).is_some() => {
+            (id, acked_below, caller, op, None)
+        }
+        MetaRequest::WatchedMutate { id, acked_below, caller, op, life } if Part::of(&op).is_some() => {
+            (id, acked_below, caller, op, Some(life))
+        }
+        other => return other,
+    };
+    if Part::of(&op) == Some(Part::Recorded) {
+        *current.sent.lock() = if current.attempt.is_some() { Sent::Recorded } else { Sent::Unrecorded };
+    }
+    MetaRequest::HadoopMutate { id, acked_below, caller, op, life, call: current.attempt }
+}
+
+/// Undoes [`mark`], for a cluster whose upgrade is not finalized.
+pub(crate) fn unmark(request: MetaRequest) -> MetaRequest {
+    let MetaRequest::HadoopMutate { id, acked_below, caller, op, life, call: _ } = request else { return request };
+    if Part::of(&op) == Some(Part::Recorded) {
+        CURRENT.with(|current| *current.sent.lock() = Sent::Unrecorded);
+    }
+    match life {
+        Some(life) => MetaRequest::WatchedMutate { id, acked_below, caller, op, life },
+        None => MetaRequest::Mutate { id, acked_below, caller, op },
+    }
+}

@@ -1,0 +1,70 @@
+use dfs_proto::InodeId;
+use dfs_proto::msg::gateway::NewFile;
+
+use super::*;
+use crate::machine::command::Outcome;
+use crate::state::view::Table;
+use crate::testing::{Rig, kind_of, name};
+
+const ROOT: InodeId = InodeId::ROOT;
+
+fn attempt(id: u8, number: u32) -> CallAttempt {
+    CallAttempt { id: [id; 16], number }
+}
+
+fn send(rig: &mut Rig, op: Op, call: Option<CallAttempt>) -> Outcome {
+    let body = for_hadoop(rig.client(op, Vec::new()), call);
+    rig.apply(body)
+}
+
+fn create(text: &str) -> Op {
+    Op::MakeLeased { parent: ROOT, name: name(text), new: NewFile::default(), replace: false, holder: "h".into() }
+}
+
+fn stored_calls(rig: &Rig) -> usize {
+    rig.state.rows().filter(|(table, ..)| *table == Table::Calls).count() / 2
+}
+
+#[test]
+fn every_retry_gets_the_first_reply_after_the_session_has_ended() {
+    let mut rig = Rig::new();
+    let first = send(&mut rig, create("f"), Some(attempt(1, 0))).unwrap();
+    rig.op(Op::CloseSession).unwrap();
+    for number in [1, 1, 2] {
+        assert_eq!(rig.apply(Body::ResumeCall(attempt(1, number))).unwrap(), first);
+    }
+    assert_eq!(stored_calls(&rig), 1);
+}
+
+#[test]
+fn an_attempt_that_arrives_after_its_retry_changes_nothing() {
+    let mut rig = Rig::new();
+    assert_eq!(rig.apply(Body::ResumeCall(attempt(1, 2))), Ok(Reply::Done));
+    assert_eq!(kind_of(rig.apply(Body::ResumeCall(attempt(1, 1)))), Some(ErrorKind::StaleEpoch));
+    assert_eq!(kind_of(send(&mut rig, create("f"), Some(attempt(1, 0)))), Some(ErrorKind::StaleEpoch));
+    assert_eq!(kind_of(send(&mut rig, create("f"), Some(attempt(1, 2)))), None);
+}
+
+#[test]
+fn refusals_and_repeatable_operations_are_not_recorded() {
+    let mut rig = Rig::new();
+    let (inode, call) = (rig.create(ROOT, "f").inode, Some(attempt(1, 0)));
+    assert_eq!(kind_of(send(&mut rig, create("f"), call)), Some(ErrorKind::Exists));
+    assert_eq!(kind_of(send(&mut rig, Op::CloseSession, call)), Some(ErrorKind::Malformed));
+    send(&mut rig, Op::SetAttr { inode, set: Default::default(), grant: None }, call).unwrap();
+    assert_eq!(rig.apply(Body::ResumeCall(attempt(1, 1))), Ok(Reply::Done));
+}
+
+#[test]
+fn the_oldest_calls_are_deleted_when_the_table_is_full_or_they_expire() {
+    let mut rig = Rig::new();
+    for id in 0..10 {
+        send(&mut rig, create(&id.to_string()), Some(attempt(id, 0))).unwrap();
+    }
+    assert_eq!(stored_calls(&rig), CALLS_MAX as usize);
+    assert_ne!(rig.apply(Body::ResumeCall(attempt(2, 1))).unwrap(), Reply::Done);
+    assert_eq!(rig.apply(Body::ResumeCall(attempt(1, 1))).unwrap(), Reply::Done);
+    rig.apply_batch(vec![Body::CheckState; KEPT_S as usize]);
+    rig.apply_batch([20, 21, 22].map(|id| Body::ResumeCall(attempt(id, 1))).into());
+    assert_eq!(stored_calls(&rig), 3);
+}
