@@ -18,13 +18,14 @@ use tokio::sync::Semaphore;
 use crate::exception::{Class, Exception};
 use crate::messages::{BlockHeader, BlockResponse};
 use crate::metrics;
-use crate::server::{REQUEST_DEADLINE, Shared, within};
+use crate::server::{Peer, REQUEST_DEADLINE, Shared, within};
 use crate::token::Claims;
 
 const VERSION: u16 = 28;
 const WRITE_BLOCK: u8 = 80;
 const READ_BLOCK: u8 = 81;
 const BLOCK_CHECKSUM: u8 = 85;
+const TRANSFER_BLOCK: u8 = 86;
 /// A request has a few hundred bytes.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Clients keep a connection for reuse for three seconds.
@@ -40,6 +41,7 @@ enum Status {
     BadChecksum = 2,
     BadToken = 5,
     Unsupported = 7,
+    Restarting = 8,
 }
 
 /// What the connections of the data port share.
@@ -77,16 +79,17 @@ impl From<Exception> for Failure {
 
 struct Connection {
     shared: Arc<Shared>,
+    peer: Peer,
     reader: BufReader<OwnedReadHalf>,
     writer: OwnedWriteHalf,
     /// The file that was read last. Columnar formats read many short ranges of one file.
     open: Option<File>,
 }
 
-pub async fn serve(shared: Arc<Shared>, stream: TcpStream) -> io::Result<()> {
+pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Result<()> {
     let (reader, writer) = stream.into_split();
     let stop = shared.stop.clone();
-    let mut connection = Connection { shared, reader: BufReader::new(reader), writer, open: None };
+    let mut connection = Connection { shared, peer, reader: BufReader::new(reader), writer, open: None };
     loop {
         let waited = stop.run_until_cancelled(within(IDLE_DEADLINE, connection.reader.fill_buf())).await;
         if waited.transpose()?.is_none_or(<[u8]>::is_empty) {
@@ -99,6 +102,7 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream) -> io::Result<()> {
             (VERSION, READ_BLOCK) => ("readBlock", Box::pin(connection.read_block()).await),
             (VERSION, WRITE_BLOCK) => ("writeBlock", Box::pin(connection.write_block()).await),
             (VERSION, BLOCK_CHECKSUM) => ("blockChecksum", Box::pin(connection.block_checksum()).await),
+            (VERSION, TRANSFER_BLOCK) => ("transferBlock", Box::pin(connection.transfer_block()).await),
             (VERSION, op) => (metrics::UNKNOWN, Err(unsupported(&format!("data transfer operation {op}")))),
             _ => (metrics::UNKNOWN, Err(unsupported("SASL, or data transfer versions other than 28"))),
         };

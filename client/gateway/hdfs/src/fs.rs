@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, File, FileKind, InodeId};
 
 pub use attributes::xattr_mode;
-pub use blocks::{Host, Span, write_host};
+pub use blocks::{Host, Span, write_hosts};
 pub use leases::{Creation, Writer, lease_error};
 pub use namespace::Mode;
 pub use status::{Page, Status};

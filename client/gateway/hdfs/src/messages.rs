@@ -170,6 +170,13 @@ messages! {
         4 repeated message excluded: Vec<Datanode>,
         5 required uint64 file_id: u64,
     }
+    AddDatanode {
+        2 required message block: Block,
+        3 repeated message existing: Vec<Datanode>,
+        4 repeated message failed: Vec<Datanode>,
+        5 required uint32 added: u32,
+        6 required string client: String,
+    }
     AbandonBlock {
         2 required string path: String,
         3 required string client: String,
@@ -324,7 +331,11 @@ messages! {
         1 required message header: ClientHeader,
         2 repeated message targets: Vec<Datanode>,
         4 required uint32 stage: u32,
+        6 required uint64 acknowledged: u64,
         9 required message checksum: ChecksumScheme,
+    }
+    TransferBlock {
+        1 required message header: ClientHeader,
     }
     ChecksumBlock {
         1 required message header: BlockHeader,
@@ -354,7 +365,7 @@ messages! {
         3 required bool last: bool,
         4 required sfixed32 data_len: i32,
     }
-    /// Has one status for each location of the block, and a written block has one location.
+    /// Has only the status of the first location, because the others receive nothing.
     Ack {
         1 required sint64 sequence: i64,
         2 required uint32 status: u32,

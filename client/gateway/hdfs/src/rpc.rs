@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use self::calls::Call;
+use self::calls::pipeline::Pipelines;
 use self::frame::{Body, Fatal};
 use self::retries::Retries;
 use crate::exception::{Class, Result};
@@ -44,11 +45,16 @@ const REPLY_DEADLINE: Duration = Duration::from_secs(30);
 pub struct State {
     budget: Arc<Semaphore>,
     retries: Retries,
+    pipelines: Pipelines,
 }
 
 impl Default for State {
     fn default() -> State {
-        State { budget: Arc::new(Semaphore::new(CALLS_BYTES_MAX)), retries: Retries::default() }
+        State {
+            budget: Arc::new(Semaphore::new(CALLS_BYTES_MAX)),
+            retries: Retries::default(),
+            pipelines: Pipelines::default(),
+        }
     }
 }
 

@@ -61,7 +61,7 @@ impl Port {
     fn serve(self, shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> BoxFuture<'static, io::Result<()>> {
         match self {
             Port::Rpc => Box::pin(rpc::serve(shared, stream, peer)),
-            Port::Data => Box::pin(data::serve(shared, stream)),
+            Port::Data => Box::pin(data::serve(shared, stream, peer)),
             Port::Web => Box::pin(web::serve(shared, stream, peer)),
         }
     }

@@ -156,6 +156,27 @@ class BadInput(unittest.TestCase):
             self.assertEqual((parse(first)[2], parse(split(acks)[0])[2]), (0, status))
             self.assertEqual(web("GET", path.decode(), "OPEN").content, b"good")
 
+    def test_a_recovered_block_fences_its_first_connection_and_leaves_no_gap(self):
+        def status(replies):
+            return parse(replies.read(replies.read(1)[0]))
+
+        rpc = Rpc(self)
+        rpc.call(b"create", {1: b"/recovered", 2: message({1: 0o644}), 3: b"client", 6: 3})
+        located = parse(rpc.call(b"addBlock", {1: b"/recovered", 2: b"client"})[1])
+        old, new = (self.enterContext(connect(port)) for port in ["A_DATA", "B_DATA"])
+        old_replies, new_replies = (self.enterContext(connection.makefile("rb")) for connection in [old, new])
+        old.sendall(block_request(80, located, WRITE) + packet(0, 0, b"one", zlib.crc32(b"one")))
+        self.assertEqual((status(old_replies)[1], status(old_replies)[2]), (0, 0))
+        new.sendall(block_request(80, located, {**WRITE, 4: 3, 6: 3}) + packet(3, 1, b"two", zlib.crc32(b"two")))
+        self.assertEqual(status(new_replies)[1], 0)
+        self.assertEqual(status(new_replies)[2], 0)
+        old.sendall(packet(3, 1, b"stale", zlib.crc32(b"stale")))
+        self.assertEqual(status(old_replies)[2], 1)
+        located = parse(rpc.call(b"updateBlockForPipeline", {1: located[1], 2: b"client"})[1])
+        self.assertIn(b"beyond the end", exchange("A_DATA", block_request(80, located, {**WRITE, 4: 3, 6: 7})))
+        self.assertIn(b"IllegalArgument", rpc.call(b"getAdditionalDatanode", {2: located[1], 5: 2**31, 6: b"client"}))
+        self.assertEqual(web("GET", "/recovered", "OPEN").content, b"onetwo")
+
     def test_webhdfs_refuses_bad_requests_with_a_remote_exception(self):
         for response, status, exception in [
             (web("GET", "/", "NOSUCHOP"), 400, "IllegalArgumentException"),

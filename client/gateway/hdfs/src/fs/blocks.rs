@@ -102,11 +102,24 @@ fn read_hosts(peer: &Peer, others: &[Endpoint], shares: &Shares<'_>) -> Vec<Host
     ranked.into_iter().take(HOSTS_MAX).map(|gateway| Host::new(gateway, share(gateway).1)).collect()
 }
 
-/// The gateway that receives a block: the one on the client's machine, else this one, else any that is not excluded.
-pub fn write_host(peer: &Peer, others: &[Endpoint], is_excluded: impl Fn(&Endpoint) -> bool) -> Host {
-    let usable = gateways(peer, others).filter(|gateway| !is_excluded(gateway));
-    // A client excludes a gateway for minutes after one failure. If none is left, this one is known to be running.
-    Host::new(usable.min_by_key(|gateway| gateway.addr.ip() != peer.client).unwrap_or(&peer.gateway), "")
+/// A writer's locations: the gateway that receives the block, and then those on which the client can continue. Gateways
+/// repeat if there are fewer than `len`.
+///
+/// The first is the one with the lowest `suspicion`: on the client's machine if possible, or else this one. This gateway
+/// is known to be running, so it is at least second. `spread` varies the order of the others.
+pub fn write_hosts(
+    peer: &Peer,
+    others: &[Endpoint],
+    spread: u64,
+    len: usize,
+    suspicion: impl Fn(&Endpoint) -> usize,
+) -> Vec<Host> {
+    let mut ranked: Vec<&Endpoint> = gateways(peer, others).collect();
+    let turn = spread.checked_rem(ranked.len() as u64 - 1).unwrap_or(0);
+    ranked[1..].rotate_left(turn as usize);
+    ranked.sort_by_key(|gateway| (suspicion(gateway), gateway.addr.ip() != peer.client));
+    ranked[1..].sort_by_key(|gateway| gateway.addr != peer.gateway.addr);
+    ranked.into_iter().cycle().take(len).map(|gateway| Host::new(gateway, "")).collect()
 }
 
 #[cfg(test)]
@@ -144,13 +157,18 @@ mod tests {
     }
 
     #[test]
-    fn writers_get_the_gateway_on_their_machine_unless_they_exclude_it() {
-        let (others, peer) = ([on(1), on(2)], Peer { client: ip(2), gateway: on(3) });
-        let chosen =
-            |excluded: &[u8]| write_host(&peer, &others, |gateway| excluded.iter().any(|m| on(*m) == *gateway));
-        assert_eq!(
-            [&[][..], &[2], &[2, 3], &[1, 2, 3]].map(|excluded| chosen(excluded).endpoint),
-            [2, 3, 1, 3].map(on)
-        );
+    fn writers_get_the_gateway_on_their_machine_unless_it_has_failed_and_then_the_others() {
+        let peer = Peer { client: ip(2), gateway: on(3) };
+        let chosen = |others: &[u8], spread, failed: &[u8]| {
+            let others: Vec<_> = others.iter().copied().map(on).collect();
+            let suspicion = |gateway: &Endpoint| failed.iter().filter(|machine| on(**machine) == *gateway).count();
+            write_hosts(&peer, &others, spread, 3, suspicion).into_iter().map(|host| host.endpoint).collect::<Vec<_>>()
+        };
+        assert_eq!(chosen(&[1, 2, 3, 4], 0, &[]), [2, 3, 1].map(on));
+        assert_eq!(chosen(&[1, 2, 3, 4], 1, &[]), [2, 3, 4].map(on));
+        assert_eq!(chosen(&[1, 2, 3, 4], 0, &[2]), [3, 1, 4].map(on));
+        assert_eq!(chosen(&[1, 2, 3, 4], 0, &[2, 3]), [1, 3, 4].map(on));
+        assert_eq!(chosen(&[2], 5, &[2]), [3, 2, 3].map(on));
+        assert_eq!(chosen(&[], 5, &[3]), [3, 3, 3].map(on));
     }
 }

@@ -1,5 +1,7 @@
 //! The methods of Hadoop's ClientProtocol.
 
+pub mod pipeline;
+
 use bytes::Bytes;
 use dfs_client::internal::resume_call;
 use dfs_client::proto::msg::hadoop::CallAttempt;
@@ -13,7 +15,7 @@ use super::convert;
 use crate::checksum::{CHUNK_BYTES, Kind};
 use crate::exception::{Class, Exception, Result};
 use crate::fs::acl::Change;
-use crate::fs::{Creation, Fs, Host, Mode, READ, Span, Writer, write_host, xattr_mode};
+use crate::fs::{Creation, Fs, Host, Mode, READ, Span, Writer, xattr_mode};
 use crate::messages::{self as m, Flag, Number, Text};
 use crate::path::Path;
 use crate::server::{Peer, Shared};
@@ -64,6 +66,7 @@ impl Call<'_> {
             "addBlock" => Box::pin(self.add_block()),
             "abandonBlock" => Box::pin(self.abandon_block()),
             "updateBlockForPipeline" => Box::pin(self.update_block()),
+            "getAdditionalDatanode" => Box::pin(self.add_datanode()),
             "updatePipeline" => Box::pin(self.update_pipeline()),
             "fsync" => Box::pin(self.fsync()),
             "complete" => Box::pin(self.complete()),
@@ -314,6 +317,7 @@ impl Call<'_> {
     }
 
     async fn created(&self, request: &m::Create, file: Attr) -> Reply {
+        self.shared.rpc.pipelines.note_created(request, file.inode);
         let mut status = convert::status(self.fs.describe(self.caller, file, String::new()).await);
         // The writer cuts its blocks at the size that it asked for. The file does not keep that size.
         if request.block_bytes > 0 {
@@ -333,24 +337,6 @@ impl Call<'_> {
         reply(m::Appended { status: convert::status(self.fs.describe(self.caller, file, String::new()).await) })
     }
 
-    /// A new block begins at the end of the file. The call changes nothing, so it can be repeated.
-    async fn add_block(&self) -> Reply {
-        let request: m::AddBlock = self.argument()?;
-        let inode = self.fs.written_file(self.caller, &request.path, request.file_id).await?;
-        let (file, epoch) = self.fs.held(self.writer(&request.client), inode).await?;
-        check_stored(&file, request.previous.as_ref())?;
-        let host = write_host(self.peer, &self.fs.config.peers, |gateway| {
-            let uuid = gateway.addr.to_string();
-            request.excluded.iter().any(|node| node.id.uuid == uuid)
-        });
-        self.writable(inode, epoch, Span { offset: file.size_bytes, len: 0, hosts: vec![host] }).await
-    }
-
-    async fn writable(&self, inode: InodeId, epoch: u64, span: Span) -> Reply {
-        let claims = Claims { epoch: Some(epoch), ..Claims::new(self.caller, inode) };
-        wrapped([convert::block(inode, epoch, span, self.shared.key.get(&self.fs.dfs).await?.sign(&claims))])
-    }
-
     /// There is no table of blocks to remove it from.
     async fn abandon_block(&self) -> Reply {
         let request: m::AbandonBlock = self.argument()?;
@@ -363,23 +349,10 @@ impl Call<'_> {
         self.confirm_lease(&request.path, request.file_id, &request.client).await
     }
 
-    async fn update_pipeline(&self) -> Reply {
-        let request: m::UpdatePipeline = self.argument()?;
-        self.confirm_lease("", convert::inode_of(&request.block)?.0, &request.client).await
-    }
-
     async fn confirm_lease(&self, path: &str, file_id: u64, client: &str) -> Reply {
         let inode = self.fs.written_file(self.caller, path, file_id).await?;
         self.fs.held(self.writer(client), inode).await?;
         empty()
-    }
-
-    /// The Go client calls this after every block.
-    async fn update_block(&self) -> Reply {
-        let m::UpdateBlock { block, client } = self.argument()?;
-        let inode = convert::inode_of(&block)?;
-        let (_, epoch) = self.fs.held(self.writer(&client), inode).await?;
-        self.writable(inode, epoch, Span { offset: block.id, len: block.len, hosts: Vec::new() }).await
     }
 
     async fn complete(&self) -> Reply {

@@ -2,6 +2,7 @@
 
 use dfs_client::{FileKind, InodeId};
 
+use crate::config::Endpoint;
 use crate::exception::{Class, Result};
 use crate::fs::acl::{Entry, KINDS};
 use crate::fs::{Host, Span, Status};
@@ -65,6 +66,24 @@ pub fn datanode(host: Host) -> Datanode {
         ipc_port: 0,
     };
     Datanode { id, rack: Some(host.rack) }
+}
+
+/// A gateway's UUID is its data address. A client takes `ADDRESS#ALIAS` for another node, so a gateway can be in a
+/// pipeline twice, or return to one.
+impl DatanodeId {
+    pub fn is(&self, gateway: &Endpoint) -> bool {
+        self.uuid.split('#').next().and_then(|addr| addr.parse().ok()) == Some(gateway.addr)
+    }
+
+    pub fn alias(&self) -> u64 {
+        self.uuid.split_once('#').and_then(|(_, alias)| alias.parse::<u32>().ok()).map_or(0, u64::from)
+    }
+
+    pub fn set_alias(&mut self, alias: u64) {
+        if alias > 0 {
+            self.uuid = format!("{}#{alias}", self.uuid);
+        }
+    }
 }
 
 pub fn acl_entry(entry: Entry) -> AclEntry {

@@ -3,6 +3,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.io.IOException;
 import java.net.URI;
+import java.time.Instant;
 import java.util.concurrent.Callable;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FSDataInputStream;
@@ -48,6 +49,14 @@ abstract class GatewayTest {
   static DistributedFileSystem client(String gateway, String user) throws Exception {
     URI uri = Main.gateway("hdfs", gateway);
     return (DistributedFileSystem) FileSystem.newInstance(uri, Main.configuration(uri), user);
+  }
+
+  static void await(String what, Callable<Boolean> holds) throws Exception {
+    Instant deadline = Instant.now().plusSeconds(60);
+    while (!holds.call()) {
+      assertThat(Instant.now()).as("waiting until " + what).isBefore(deadline);
+      Thread.sleep(20);
+    }
   }
 
   static void assertRemote(String exception, Callable<?> call) {

@@ -234,7 +234,7 @@ public final class Gateways extends GatewayTest {
   }
 
   @Test
-  void whenAGatewayDiesItsReaderGoesOnAndItsWriterKeepsWhatWasFlushed() throws Exception {
+  void withoutFailoverAReaderSurvivesItsGatewayAndAWriterKeepsWhatWasFlushed() throws Exception {
     byte[] data = Main.bytes(3 * BLOCK);
     write(a, file, data);
     try (GatewayProcess gateway = new GatewayProcess()) {

@@ -23,7 +23,7 @@ pub fn s3a_contract(bed: &Bed) -> Result<String> {
 }
 
 pub fn gateways(bed: &Bed) -> Result<String> {
-    run(bed, "hdfs-gateways", &["Gateways,Retries"])
+    run(bed, "hdfs-gateways", &["Gateways,Retries,Pipelines"])
 }
 
 pub fn shell(bed: &Bed) -> Result<String> {

@@ -1,0 +1,125 @@
+//! The calls that set up and recover a writer's pipeline.
+//!
+//! Only the first location of a pipeline receives data. When it fails, the client drops it and continues on the next one,
+//! which finds all acknowledged data in the cluster. The client gives up when no location is left.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use dfs_client::internal::advance_lease;
+use dfs_client::{ErrorKind, InodeId};
+use parking_lot::Mutex;
+
+use super::{Call, Reply, check_stored, wrapped};
+use crate::config::Endpoint;
+use crate::exception::{Class, Result};
+use crate::fs::{Span, lease_error, write_hosts};
+use crate::messages as m;
+use crate::rpc::convert;
+use crate::token::Claims;
+
+/// A pipeline is also as long as the file's replication, because HBase abandons a log whose pipeline is shorter.
+const LOCATIONS_MIN: usize = 3;
+/// Above the highest replication.
+const LOCATIONS_MAX: usize = 16;
+/// For one stream. The client would otherwise try new locations for ever if every gateway refuses its block.
+const FAILURES_MAX: usize = 256;
+/// More than the creations that can come between a file's own and its first `addBlock`.
+const FAN_OUT_FILES_MAX: usize = 1024;
+
+#[derive(Default)]
+pub struct Pipelines {
+    /// The upgrade is known to be finalized. Until then the cluster cannot fence a failed gateway, and a gateway of 0.2.0
+    /// may be running, which refuses a pipeline of several locations.
+    is_recoverable: AtomicBool,
+    /// Recent files whose writer may send its block to every location itself.
+    fan_out: Mutex<VecDeque<InodeId>>,
+}
+
+impl Pipelines {
+    /// HBase's asynchronous log writes to all locations and fails if any does, so it gets only one. Its calls differ from
+    /// those of Hadoop 3's stream only by lacking the unmasked permissions.
+    pub fn note_created(&self, request: &m::Create, inode: InodeId) {
+        if request.unmasked.is_none() {
+            let mut files = self.fan_out.lock();
+            files.push_front(inode);
+            files.truncate(FAN_OUT_FILES_MAX);
+        }
+    }
+}
+
+impl Call<'_> {
+    /// A new block begins at the end of the file, so the call can be repeated.
+    pub(super) async fn add_block(&self) -> Reply {
+        let request: m::AddBlock = self.argument()?;
+        let inode = self.fs.written_file(self.caller, &request.path, request.file_id).await?;
+        let (file, epoch) = self.fs.held(self.writer(&request.client), inode).await?;
+        check_stored(&file, request.previous.as_ref())?;
+        let may_fan_out = file.size_bytes == 0 && self.shared.rpc.pipelines.fan_out.lock().contains(&inode);
+        let recoverable = if may_fan_out { None } else { self.recoverable_epoch(inode, epoch).await? };
+        let len = if recoverable.is_some() { LOCATIONS_MIN.max(file.replication.into()) } else { 1 };
+        // A client excludes a gateway for minutes after one failure. Of those, this one is known to be running.
+        let suspicion = |gateway: &Endpoint| match request.excluded.iter().any(|node| node.id.is(gateway)) {
+            true => 1 + usize::from(*gateway != self.peer.gateway),
+            false => 0,
+        };
+        let hosts = write_hosts(self.peer, &self.fs.config.peers, inode.0, len, suspicion);
+        self.writable(inode, recoverable.unwrap_or(epoch), Span { offset: file.size_bytes, len: 0, hosts }, 0).await
+    }
+
+    /// The lease's epoch, or `None` if the cluster cannot advance leases yet. Between two blocks, trying that is harmless.
+    async fn recoverable_epoch(&self, inode: InodeId, epoch: u64) -> Result<Option<u64>> {
+        let is_known = &self.shared.rpc.pipelines.is_recoverable;
+        if is_known.load(Ordering::Relaxed) {
+            return Ok(Some(epoch));
+        }
+        let leased = match Box::pin(advance_lease(&self.fs.dfs, self.caller, inode, epoch)).await {
+            Err(error) if error.kind == ErrorKind::NotSupported => return Ok(None),
+            advanced => advanced.map_err(lease_error)?,
+        };
+        is_known.store(true, Ordering::Relaxed);
+        Ok(Some(leased.epoch))
+    }
+
+    /// The client adopts the whole reply as its pipeline, so the gateway chooses every location again.
+    pub(super) async fn add_datanode(&self) -> Reply {
+        let m::AddDatanode { block, existing, failed, added, client } = self.argument()?;
+        let len = existing.len() + added as usize;
+        if len > LOCATIONS_MAX {
+            return Err(Class::IllegalArgument.with(format!("a pipeline has at most {LOCATIONS_MAX} locations")));
+        }
+        if failed.len() > FAILURES_MAX {
+            return Err(Class::Io.with(format!("the stream has failed more than {FAILURES_MAX} times")));
+        }
+        let inode = convert::inode_of(&block)?;
+        let (_, epoch) = self.fs.held(self.writer(&client), inode).await?;
+        // The list is in the order of the failures, and the earliest gateway is the most likely to have returned.
+        let suspicion = |gateway: &Endpoint| failed.iter().rposition(|node| node.id.is(gateway)).map_or(0, |at| at + 1);
+        let hosts = write_hosts(self.peer, &self.fs.config.peers, inode.0, len, suspicion);
+        let unused = existing.iter().chain(&failed).map(|node| node.id.alias()).max().unwrap_or(0) + 1;
+        self.writable(inode, epoch, Span { offset: block.id, len: block.len, hosts }, unused).await
+    }
+
+    /// Gives a token for the current epoch. The Go client calls this after every block, so the data port does the fencing.
+    pub(super) async fn update_block(&self) -> Reply {
+        let m::UpdateBlock { block, client } = self.argument()?;
+        let inode = convert::inode_of(&block)?;
+        let (file, epoch) = self.fs.held(self.writer(&client), inode).await?;
+        check_stored(&file, Some(&block))?;
+        self.writable(inode, epoch, Span { offset: block.id, len: block.len, hosts: Vec::new() }, 0).await
+    }
+
+    pub(super) async fn update_pipeline(&self) -> Reply {
+        let request: m::UpdatePipeline = self.argument()?;
+        self.confirm_lease("", convert::inode_of(&request.block)?.0, &request.client).await
+    }
+
+    async fn writable(&self, inode: InodeId, epoch: u64, span: Span, first_alias: u64) -> Reply {
+        let claims = Claims { epoch: Some(epoch), ..Claims::new(self.caller, inode) };
+        let mut block = convert::block(inode, epoch, span, self.shared.key.get(&self.fs.dfs).await?.sign(&claims));
+        for (node, alias) in block.locations.iter_mut().zip(first_alias..) {
+            node.id.set_alias(alias);
+        }
+        wrapped([block])
+    }
+}
