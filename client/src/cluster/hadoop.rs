@@ -40,6 +40,11 @@ impl HadoopCall {
         CURRENT.scope(self.clone(), work)
     }
 
+    /// The argument of [`HadoopCall::new`].
+    pub fn attempt(&self) -> Option<CallAttempt> {
+        self.attempt
+    }
+
     /// What the call has sent so far.
     pub fn sent(&self) -> Sent {
         *self.sent.lock()

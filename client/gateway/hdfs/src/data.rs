@@ -1,6 +1,7 @@
 //! The data transfer protocol: reading, writing and summing blocks. A connection carries one operation at a time.
 
 pub mod packet;
+pub mod probe;
 mod read;
 mod write;
 
@@ -103,6 +104,7 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Re
             (VERSION, WRITE_BLOCK) => ("writeBlock", Box::pin(connection.write_block()).await),
             (VERSION, BLOCK_CHECKSUM) => ("blockChecksum", Box::pin(connection.block_checksum()).await),
             (VERSION, TRANSFER_BLOCK) => ("transferBlock", Box::pin(connection.transfer_block()).await),
+            (VERSION, probe::PROBE) => ("probe", Box::pin(connection.answer_probe()).await),
             (VERSION, op) => (metrics::UNKNOWN, Err(unsupported(&format!("data transfer operation {op}")))),
             _ => (metrics::UNKNOWN, Err(unsupported("SASL, or data transfer versions other than 28"))),
         };
@@ -142,7 +144,7 @@ impl Connection {
 
     /// The token alone decides which file is meant, and whether it may be read or written.
     async fn claims(&self, header: &BlockHeader, writes: bool) -> Result<Claims, Failure> {
-        let claims = self.shared.key.get(&self.shared.fs.dfs).await?.verify(&header.token);
+        let claims = self.shared.contact.guard(self.shared.key.get(&self.shared.fs.dfs)).await??.verify(&header.token);
         claims.filter(|claims| claims.epoch.is_some() == writes).ok_or_else(|| {
             Failure::Refused(Status::BadToken, Class::AccessControl.with("the block token is invalid or has expired"))
         })

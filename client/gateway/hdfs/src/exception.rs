@@ -28,6 +28,8 @@ pub enum Class {
     NoSuchProtocol,
     BadRpc,
     EndOfFile,
+    /// The client should repeat the request on another gateway. A change may have happened.
+    Standby,
     Io,
 }
 
@@ -53,6 +55,7 @@ impl Class {
             Class::NoSuchProtocol => "org.apache.hadoop.ipc.RpcNoSuchProtocolException",
             Class::BadRpc => "org.apache.hadoop.ipc.RpcServerException",
             Class::EndOfFile => "java.io.EOFException",
+            Class::Standby => "org.apache.hadoop.ipc.StandbyException",
             Class::Io => "java.io.IOException",
         }
     }
@@ -72,6 +75,11 @@ impl Exception {
     /// Some clients look for these words.
     pub fn not_found(path: impl Display) -> Exception {
         Class::FileNotFound.with(format!("File does not exist: {path}"))
+    }
+
+    /// For a change that the client must not repeat, because it may have happened.
+    pub fn without_failover(self) -> Exception {
+        if self.class == Class::Standby { Class::Io.with(self.message) } else { self }
     }
 
     pub fn unsupported(what: impl Display) -> Exception {
@@ -94,7 +102,7 @@ impl From<Error> for Exception {
             ErrorKind::QuotaExceeded if error.message.contains(FILE_QUOTA_EXCEEDED) => Class::NameQuota,
             ErrorKind::QuotaExceeded => Class::SpaceQuota,
             ErrorKind::NotSupported => Class::Unsupported,
-            // Also timeouts: the change may have happened, so the client must not simply repeat it.
+            ErrorKind::Timeout | ErrorKind::Unavailable | ErrorKind::SessionExpired => Class::Standby,
             _ => Class::Io,
         };
         class.with(error.message)

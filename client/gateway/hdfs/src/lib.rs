@@ -9,6 +9,7 @@
 
 mod checksum;
 mod config;
+mod contact;
 mod data;
 mod exception;
 mod fs;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dfs_client::internal::HadoopCall;
+use dfs_client::internal::{HadoopCall, Sent};
 use futures::future::BoxFuture;
 use prost::Message;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -23,7 +23,7 @@ use self::calls::Call;
 use self::calls::pipeline::Pipelines;
 use self::frame::{Body, Fatal};
 use self::retries::Retries;
-use crate::exception::{Class, Result};
+use crate::exception::{Class, Exception, Result};
 use crate::messages::{MethodHeader, RequestHeader, Sasl, UserInformation};
 use crate::metrics;
 use crate::server::{Peer, REQUEST_DEADLINE, Shared, within};
@@ -62,7 +62,7 @@ struct Connection {
     shared: Arc<Shared>,
     peer: Peer,
     writer: Mutex<OwnedWriteHalf>,
-    /// Cancelled when a reply could not be sent whole, or the gateway stops. No further call is read.
+    /// Cancelled when a call gets no complete reply, or the gateway stops. No further call is read.
     closing: CancellationToken,
 }
 
@@ -131,13 +131,24 @@ async fn answer(
     _permits: [OwnedSemaphorePermit; 2],
 ) {
     let start = Instant::now();
-    let (name, result) = match execute(&connection, &user, &header, &method, argument).await {
+    let hadoop = HadoopCall::new(retries::attempt(user.name(), &header, &method.method, &argument));
+    let executing = Box::pin(execute(&connection, &user, &hadoop, &method, argument));
+    let (name, mut result) = match connection.shared.contact.guard(executing).await.and_then(|executed| executed) {
         Ok(result) if !result.as_ref().is_err_and(|refusal| refusal.class == Class::NoSuchMethod) => {
             (method.method.as_str(), result)
         }
         result => (metrics::UNKNOWN, result.and_then(|result| result)),
     };
     metrics::record(name, start, result.as_ref().err());
+    let is_standby = result.as_ref().is_err_and(|exception| exception.class == Class::Standby);
+    if is_standby && retries::AT_MOST_ONCE.contains(&method.method.as_str()) {
+        match hadoop.sent() {
+            Sent::Nothing => {}
+            // To some clients, a `StandbyException` proves that nothing was done, and they send a new call.
+            Sent::Recorded => return connection.close(&mut *connection.writer.lock().await).await,
+            Sent::Unrecorded => result = result.map_err(Exception::without_failover),
+        }
+    }
     connection.send(&frame::reply(&header, &result)).await;
 }
 
@@ -145,7 +156,7 @@ async fn answer(
 async fn execute(
     connection: &Connection,
     user: &UserInformation,
-    header: &RequestHeader,
+    hadoop: &HadoopCall,
     method: &MethodHeader,
     argument: Bytes,
 ) -> Result<Result<Vec<u8>>> {
@@ -153,10 +164,8 @@ async fn execute(
         return Err(Class::NoSuchProtocol.with(format!("Unknown protocol: {:.100}", method.protocol)));
     }
     let shared = &*connection.shared;
-    let name = user.effective.as_deref().or(user.real.as_deref()).unwrap_or("nobody");
-    let identity = shared.fs.users.identify(name, user.real.as_deref()).await?;
-    let attempt = retries::attempt(name, header, &method.method, &argument);
-    let hadoop = HadoopCall::new(attempt);
+    let identity = shared.fs.users.identify(user.name(), user.real.as_deref()).await?;
+    let attempt = hadoop.attempt();
     let call = Call { shared, fs: &shared.fs, peer: &connection.peer, caller: &identity.caller, argument };
     let run: BoxFuture<'_, _> = match attempt.filter(|attempt| attempt.number > 0) {
         Some(retry) => Box::pin(call.retry(&method.method, retry)),
@@ -170,13 +179,23 @@ async fn execute(
     Ok(result.map_err(|exception| identity.explain(exception)))
 }
 
+impl UserInformation {
+    fn name(&self) -> &str {
+        self.effective.as_deref().or(self.real.as_deref()).unwrap_or("nobody")
+    }
+}
+
 impl Connection {
     async fn send(&self, frame: &[u8]) {
         let mut writer = self.writer.lock().await;
         if within(REPLY_DEADLINE, writer.write_all(frame)).await.is_err() {
             // Nothing may follow a part of a frame.
-            _ = writer.shutdown().await;
-            self.closing.cancel();
+            self.close(&mut writer).await;
         }
+    }
+
+    async fn close(&self, writer: &mut OwnedWriteHalf) {
+        _ = writer.shutdown().await;
+        self.closing.cancel();
     }
 }

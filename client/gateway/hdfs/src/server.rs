@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
 use crate::config::{Config, Endpoint};
+use crate::contact::Contact;
 use crate::fs::Fs;
 use crate::token::LazyKey;
 use crate::{data, metrics, rpc, web};
@@ -71,6 +72,7 @@ impl Port {
 pub(crate) struct Shared {
     pub fs: Fs,
     pub key: LazyKey,
+    pub contact: Contact,
     pub rpc: rpc::State,
     pub data: data::State,
     /// Connections take no new request once this is cancelled.
@@ -117,6 +119,7 @@ impl Gateway {
         let shared = Arc::new(Shared {
             fs: self.fs,
             key: LazyKey::default(),
+            contact: Contact::default(),
             rpc: rpc::State::default(),
             data: data::State::default(),
             stop: stop.clone(),
@@ -127,7 +130,8 @@ impl Gateway {
         for (port, listener) in self.ports {
             ports.push(accept(shared.clone(), port, listener));
         }
-        stop.run_until_cancelled(join_all(ports)).await;
+        let monitor = Box::pin(shared.contact.monitor(&shared.fs.dfs, &shared.fs.config.peers));
+        stop.run_until_cancelled(async { tokio::join!(join_all(ports), monitor) }).await;
         shared.tasks.close();
         _ = tokio::time::timeout(DRAIN_DEADLINE, shared.tasks.wait()).await;
         shared.abort.cancel();

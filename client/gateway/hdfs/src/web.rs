@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use http::header::{CONTENT_TYPE, HOST, ORIGIN, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
@@ -85,11 +85,17 @@ async fn execute(
         return Err(Class::AccessControl.with("requests from web pages are refused"));
     }
     let request = Request::parse(head.uri.path(), head.uri.query().unwrap_or_default())?;
+    shared.contact.require()?;
     let real = request.text("user.name").unwrap_or("nobody");
     let identity = shared.fs.users.identify(request.text("doas").unwrap_or(real), Some(real)).await?;
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).map(str::to_owned);
     let call = Call { shared, peer, identity, request, host };
-    let result = call.run(head.method.as_str(), body)?.await;
+    let running = call.run(head.method.as_str(), body)?;
+    let result = match head.method {
+        Method::GET => call.shared.contact.guard(running).await.and_then(|result| result),
+        // WebHDFS has no call IDs by which another gateway could recognise a retry.
+        _ => running.await.map_err(Exception::without_failover),
+    };
     Ok((call.request.op.clone(), result.map_err(|exception| call.identity.explain(exception))))
 }
 

@@ -74,7 +74,11 @@ impl Connection {
         let inode = InodeId(claims.inode);
         let file = match self.open.take() {
             Some(file) if file.inode() == inode && file.attr().version == claims.version => file,
-            _ => self.shared.fs.dfs.open(&Caller::ROOT, inode, OpenMode::READ).await.map_err(Exception::from)?,
+            _ => {
+                let root = Caller::ROOT;
+                let opening = Box::pin(self.shared.fs.dfs.open(&root, inode, OpenMode::READ));
+                self.shared.contact.guard(opening).await?.map_err(Exception::from)?
+            }
         };
         let (end, size) = (header.block.id.saturating_add(len), file.attr().size_bytes);
         if end > size {

@@ -103,13 +103,13 @@ impl Connection {
         let scheme = Scheme::new(request.checksum.kind, request.checksum.chunk_bytes);
         let scheme = scheme.ok_or_else(|| unsupported("this checksum"))?;
         let shared = self.shared.clone();
-        let target = Box::pin(open(&shared.fs, &request, &claims, scheme)).await?;
+        let target = shared.contact.guard(Box::pin(open(&shared.fs, &request, &claims, scheme))).await??;
         self.respond(accepted).await?;
 
         let on_stop = OnStop::of(&request, &self.peer.gateway);
         let (sender, receiver) = mpsc::channel(UNACKNOWLEDGED_MAX);
         let receiving = receive(&mut self.reader, &shared, &target, on_stop, sender);
-        let written = tokio::try_join!(receiving, acknowledge(&mut self.writer, &target.file, receiver));
+        let written = tokio::try_join!(receiving, acknowledge(&mut self.writer, &shared, &target.file, receiver));
         if let Err(Failure::Aborted(exception)) = &written {
             // An acknowledgement has no room for the cause.
             info!(inode = claims.inode, error = ?exception.message, "refused the data of an HDFS writer");
@@ -198,7 +198,7 @@ async fn receive(
                 let data = if data.len() < lengths.rest() / 2 { data.to_vec().into() } else { data };
                 received += len;
                 WRITTEN_BYTES.increment(len);
-                file.write(offset, data).await.map(|()| true).map_err(|error| (Status::Error, lease_error(error)))
+                store(shared, pin!(file.write(offset, data))).await.map(|()| true)
             }
         };
         let ends = packet.header.last || outcome.is_err();
@@ -208,9 +208,16 @@ async fn receive(
     }
 }
 
+/// Runs a write or a flush, and converts its error for an acknowledgement.
+async fn store(shared: &Shared, work: impl Future<Output = dfs_client::Result<()>>) -> Result<(), (Status, Exception)> {
+    let stored = shared.contact.guard(work).await.and_then(|stored| stored.map_err(lease_error));
+    stored.map_err(|exception| (Status::Error, exception))
+}
+
 /// Flushes and acknowledges the received packets in groups.
 async fn acknowledge(
     writer: &mut OwnedWriteHalf,
+    shared: &Shared,
     file: &LeasedFile,
     mut packets: mpsc::Receiver<Received>,
 ) -> Result<(), Failure> {
@@ -218,7 +225,7 @@ async fn acknowledge(
     while packets.recv_many(&mut group, UNACKNOWLEDGED_MAX).await > 0 {
         let mut failure = None;
         if group.iter().any(|packet| packet.outcome == Ok(true)) {
-            failure = file.flush().await.err().map(|error| (Status::Error, lease_error(error)));
+            failure = store(shared, pin!(file.flush())).await.err();
         }
         let mut bytes = Vec::new();
         for Received { sequence, outcome } in group.drain(..) {

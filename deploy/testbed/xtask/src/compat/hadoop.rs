@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::Result;
+use dfs_cluster::{Cluster, Layout};
 
 use super::bed::Bed;
 use super::{counts, java, sources};
@@ -23,7 +24,12 @@ pub fn s3a_contract(bed: &Bed) -> Result<String> {
 }
 
 pub fn gateways(bed: &Bed) -> Result<String> {
-    run(bed, "hdfs-gateways", &["Gateways,Retries,Pipelines"])
+    // A gateway keeps using a relay only if no other namenode tells it the leader's real address.
+    let layout = Layout { namenodes: 1, datanodes: 3, ..Layout::default() };
+    let small = Cluster::up(&bed.program, &bed.dir.join("small"), layout)?;
+    let mut java = runner(bed, "")?;
+    java.env("DFS_SMALL_CLUSTER", small.config()).arg("Gateways,Retries,Pipelines,Partitions");
+    counts(&bed.start_suite("hdfs-gateways", &mut java)?.finish()?)
 }
 
 pub fn shell(bed: &Bed) -> Result<String> {
