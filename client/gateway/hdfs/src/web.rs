@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use dfs_client::internal::HadoopCall;
 use futures::{Stream, TryStreamExt};
 use http::header::{CONTENT_TYPE, HOST, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, StatusCode};
@@ -90,7 +91,7 @@ async fn execute(
     let identity = shared.fs.users.identify(request.text("doas").unwrap_or(real), Some(real)).await?;
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).map(str::to_owned);
     let call = Call { shared, peer, identity, request, host };
-    let running = call.run(head.method.as_str(), body)?;
+    let running = HadoopCall::default().scope(call.run(head.method.as_str(), body)?);
     let result = match head.method {
         Method::GET => call.shared.contact.guard(running).await.and_then(|result| result),
         // WebHDFS has no call IDs by which another gateway could recognise a retry.

@@ -61,6 +61,7 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
 fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     let now = command.now;
     tx.now = now;
+    tx.for_hadoop = matches!(command.body, Body::Hadoop { .. });
     match &command.body {
         Body::Client { id, acked_below, caller, op, placement } => {
             let client = Client { session: id.session, caller, now, knowledge: None, chosen: None };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SessionId, Timestamp};
 
 use crate::machine::apply::Client;
-use crate::machine::ops::reclaim;
+use crate::machine::ops::{lease, reclaim};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{parents, past};
 use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RECLAIM_QUEUE, UNDECIDED};
@@ -142,7 +142,10 @@ pub(crate) fn drop_link(
     let holders = holders(tx.view(), client, inode, hold)?;
     match holders.is_empty() {
         true => reclaim::let_go(tx, inode, row)?,
-        false => reclaim::hold(tx, inode, row, &holders)?,
+        false => {
+            lease::end_for_removed(tx, inode)?;
+            reclaim::hold(tx, inode, row, &holders)?;
+        }
     }
     Ok(attr)
 }

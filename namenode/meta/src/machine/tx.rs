@@ -50,6 +50,8 @@ pub(crate) struct Tx<'v> {
     pub pending: Vec<Pending>,
     /// The leader's time of the current command.
     pub now: Timestamp,
+    /// The current command is a Hadoop client's, and gets the ownership rules of HDFS.
+    pub for_hadoop: bool,
     /// These two as the rows have them.
     stored: (Totals, Option<SnapshotsRow>),
     /// Whether snapshots may lead to this inode, which was asked last by the same command.
@@ -85,6 +87,7 @@ impl<'v> Tx<'v> {
             governed: rows::governed(view)?.is_some(),
             pending: Vec::new(),
             now: Timestamp::default(),
+            for_hadoop: false,
             stored: (totals, snapshots),
             was_named: None,
             events: Vec::new(),

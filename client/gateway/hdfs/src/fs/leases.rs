@@ -64,8 +64,8 @@ impl Fs {
         let parent = match self.find(caller, path).await? {
             Found::Exists { parent, attr } => self.check_overwrite(caller, path, &attr, how).await.map(|()| parent)?,
             Found::Missing { dir, depth } => {
-                // As in HDFS, the new directories are no more open than the one above them.
-                let mode = Mode { bits: dir.mode, umask: 0o022 }.of_parent();
+                // As in HDFS, the new directories get the permissions of the one above them.
+                let mode = Mode { bits: dir.mode, umask: 0 }.of_parent();
                 self.make_parents(caller, path, &dir, depth, how.parents.then_some(mode)).await?
             }
             Found::Blocked { depth } => return Err(not_a_directory(path, depth)),

@@ -28,7 +28,7 @@ pub fn gateways(bed: &Bed) -> Result<String> {
     let layout = Layout { namenodes: 1, datanodes: 3, ..Layout::default() };
     let small = Cluster::up(&bed.program, &bed.dir.join("small"), layout)?;
     let mut java = runner(bed, "")?;
-    java.env("DFS_SMALL_CLUSTER", small.config()).arg("Gateways,Retries,Pipelines,Partitions");
+    java.env("DFS_SMALL_CLUSTER", small.config()).arg("Gateways,Retries,Pipelines,Partitions,Semantics");
     counts(&bed.start_suite("hdfs-gateways", &mut java)?.finish()?)
 }
 

@@ -62,9 +62,12 @@ fn visit(
     past::within(view, directory, |view, own| {
         // A directory that was removed since the previous query is empty.
         let Some(parent) = rows::inode(view, own)? else { return Ok(()) };
-        permission::require(view, own, &parent, asker.caller, READ)?;
         let limit = ENTRIES_MAX - visited.len();
         let entries = rows::list_dir(view, own, after, limit)?;
+        // As with `rmdir`, removing an empty directory needs no permission on it.
+        if !(removal && after == 0 && entries.is_empty()) {
+            permission::require(view, own, &parent, asker.caller, READ)?;
+        }
         if let Some((after, _)) = entries.last() {
             permission::require(view, own, &parent, asker.caller, EXECUTE)?;
             part.rest.extend((entries.len() == limit).then_some(Unvisited { directory, after: *after }));

@@ -68,3 +68,14 @@ fn the_oldest_calls_are_deleted_when_the_table_is_full_or_they_expire() {
     rig.apply_batch([20, 21, 22].map(|id| Body::ResumeCall(attempt(id, 1))).into());
     assert_eq!(stored_calls(&rig), 3);
 }
+
+#[test]
+fn only_the_hadoop_command_of_a_batch_inherits_the_group() {
+    let mut rig = Rig::new();
+    rig.chmod(ROOT, 0o777).unwrap();
+    rig.become_user(7, 7);
+    let batch =
+        vec![for_hadoop(rig.client(create("hadoop"), Vec::new()), None), rig.client(create("posix"), Vec::new())];
+    rig.apply_batch(batch);
+    assert_eq!(["hadoop", "posix"].map(|file| rig.lookup(ROOT, file).unwrap().gid), [0, 7]);
+}

@@ -10,8 +10,8 @@ use crate::machine::apply::Client;
 use crate::machine::ops::make::NewInode;
 use crate::machine::ops::{lock, unlink};
 use crate::machine::permission::{self, EXECUTE, WRITE};
-use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{rules, tree};
 use crate::state::rows::{self, HeldLease, InodeRow, LeaseHolderRow, LeaseRow};
 use crate::state::view::{Fault, View};
 
@@ -106,6 +106,11 @@ pub(crate) fn require_unfenced(view: &dyn View, session: SessionId, inode: Inode
         true => Err(lost(inode)),
         false => Ok(()),
     }
+}
+
+/// The file has lost its last name, but stays open or in the trash. Its writer must not report a complete file.
+pub(crate) fn end_for_removed(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
+    if rules::hold(tx.view(), 6)? { recover(tx, inode) } else { Ok(()) }
 }
 
 /// The inode is being deleted.

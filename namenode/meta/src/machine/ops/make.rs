@@ -113,7 +113,7 @@ impl NewInode<'_> {
             mode,
             nlink: if is_directory { 2 } else { 1 },
             uid: client.caller.uid,
-            gid,
+            gid: if tx.for_hadoop { directory.gid } else { gid },
             atime: client.now,
             mtime: client.now,
             ctime: client.now,

@@ -92,7 +92,7 @@ impl Rename<'_> {
         self.require_may_reparent(tx, client, inode, moved)
     }
 
-    /// A directory that gets another parent has its `..` changed, which is writing to it.
+    /// A directory that gets another parent has its `..` changed, which is writing to it. HDFS has no `..`.
     fn require_may_reparent(
         &self,
         tx: &Tx<'_>,
@@ -100,7 +100,7 @@ impl Rename<'_> {
         inode: InodeId,
         moved: &InodeRow,
     ) -> Result<(), Failure> {
-        if moved.is_directory() && self.from_parent != self.to_parent {
+        if moved.is_directory() && self.from_parent != self.to_parent && !tx.for_hadoop {
             permission::require(tx.view(), inode, moved, client.caller, WRITE)?;
         }
         Ok(())

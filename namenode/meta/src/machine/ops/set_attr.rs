@@ -101,7 +101,7 @@ fn change_times(
         match change {
             None => {}
             Some(SetTime::At(at)) => {
-                permission::require_owner(before, client.caller)?;
+                require_owner_or_hadoop_writer(tx, client, inode, before)?;
                 if at.nanos >= 1_000_000_000 {
                     return Err(refuse(
                         ErrorKind::InvalidArgument,
@@ -119,6 +119,19 @@ fn change_times(
         }
     }
     Ok(())
+}
+
+/// In HDFS, write permission is enough to set times and replication.
+fn require_owner_or_hadoop_writer(
+    tx: &Tx<'_>,
+    client: &Client<'_>,
+    inode: InodeId,
+    row: &InodeRow,
+) -> Result<(), Failure> {
+    match tx.for_hadoop && !permission::owns(row, client.caller) {
+        true => permission::require(tx.view(), inode, row, client.caller, WRITE),
+        false => Ok(permission::require_owner(row, client.caller)?),
+    }
 }
 
 /// `false` if the file is only a piece shorter, because it has many extents.
@@ -202,7 +215,7 @@ fn change_replication(
     wanted: u8,
     row: &mut InodeRow,
 ) -> Result<(), Failure> {
-    permission::require_owner(row, client.caller)?;
+    require_owner_or_hadoop_writer(tx, client, inode, row)?;
     let Content::File { replication, .. } = &mut row.content else {
         return Err(refuse(ErrorKind::InvalidArgument, "replication can only be set on regular files"));
     };

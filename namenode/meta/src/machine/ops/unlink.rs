@@ -6,8 +6,8 @@ use dfs_proto::trash::internal::KEEP;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
-use crate::machine::ops::publish;
 use crate::machine::ops::trash::{self, Keeping};
+use crate::machine::ops::{lease, publish};
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -54,7 +54,7 @@ pub(super) fn remove(
     tree::remove(tx, parent, name, &entry, client.now)?;
     let keeping = if hold == Some(entry.inode) { Keeping::Held } else { keeping };
     let attr = match trash::keep(tx, (parent, name), entry.inode, &mut victim, keeping, client.now)? {
-        true => victim.attr(entry.inode),
+        true => lease::end_for_removed(tx, entry.inode).map(|()| victim.attr(entry.inode))?,
         false => tree::drop_link(tx, entry.inode, client, hold)?,
     };
     Ok(OpReply::Removed { inode: Some(attr) })

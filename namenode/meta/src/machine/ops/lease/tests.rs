@@ -1,3 +1,4 @@
+use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{SetAttr, WireError};
 
@@ -142,4 +143,24 @@ fn advancing_keeps_the_holder_and_fences_the_old_session_beyond_the_release() {
     assert_eq!(release(&mut rig, inode, "h"), None);
     rig.session = old;
     assert_eq!(write(&mut rig, inode), lost);
+}
+
+#[test]
+fn from_rules_6_on_removing_an_open_file_ends_its_lease() {
+    for (rules, refusal) in [(5, None), (6, Some(ErrorKind::NotPermitted))] {
+        let mut rig = Rig::under_rules(rules);
+        let (inode, epoch) = create(&mut rig, "f", false, "h").unwrap();
+        assert_eq!(open(&mut rig, inode, epoch), None);
+        rig.unlink(ROOT, "f", Some(inode)).unwrap();
+        assert_eq!((write(&mut rig, inode), release(&mut rig, inode, "h")), (refusal, refusal));
+    }
+}
+
+#[test]
+fn a_file_that_moves_into_the_trash_loses_its_lease() {
+    let mut rig = Rig::new();
+    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    let (inode, _) = create(&mut rig, "f", false, "h").unwrap();
+    rig.unlink(ROOT, "f", None).unwrap();
+    assert_eq!(release(&mut rig, inode, "h"), Some(ErrorKind::NotPermitted));
 }
