@@ -1,6 +1,7 @@
 //! What a gateway listens on, and which clients it admits.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use ipnet::IpNet;
@@ -24,6 +25,8 @@ pub struct Config {
     pub superuser: Option<String>,
     /// The users who may act for other users.
     pub proxy_users: Vec<String>,
+    /// The IDs for user and group names that this machine does not know. Without them, such users act as `nobody`.
+    pub id_range: Option<RangeInclusive<u32>>,
     /// The data address that clients are given. Default: the address at which they reached this gateway.
     pub advertise: Option<Endpoint>,
     /// The data addresses of the other gateways.
@@ -34,6 +37,10 @@ pub struct Config {
     pub block_bytes: u64,
     /// The replication that is suggested to clients.
     pub replication: u8,
+    /// How long Hadoop's trash keeps files. With 0 the gateway does not empty it.
+    pub trash_minutes: u32,
+    /// How many blocks clients may read at a time, and how many they may write.
+    pub streams_max: u32,
     /// This machine's name in block locations.
     pub host_name: String,
 }
@@ -47,11 +54,14 @@ impl Default for Config {
             allow: Vec::new(),
             superuser: None,
             proxy_users: Vec::new(),
+            id_range: None,
             advertise: None,
             peers: Vec::new(),
             web_url: None,
             block_bytes: 128 << 20,
             replication: 3,
+            trash_minutes: 0,
+            streams_max: 4096,
             host_name: "localhost".to_owned(),
         }
     }

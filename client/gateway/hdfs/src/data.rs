@@ -14,7 +14,7 @@ use prost::Message;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::exception::{Class, Exception};
 use crate::messages::{BlockHeader, BlockResponse};
@@ -31,6 +31,8 @@ const TRANSFER_BLOCK: u8 = 86;
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Clients keep a connection for reuse for three seconds.
 const IDLE_DEADLINE: Duration = Duration::from_secs(30);
+/// For a stream beyond the limit. Short reads free their places within this time.
+const ADMISSION_DEADLINE: Duration = Duration::from_secs(1);
 /// For all packets above the usual size that are being received.
 const LARGE_PACKETS_BYTES_MAX: usize = 64 << 20;
 
@@ -48,12 +50,22 @@ enum Status {
 /// What the connections of the data port share.
 pub struct State {
     large_packets: Semaphore,
+    /// Separate, so that streams that stay open for writing cannot keep readers out.
+    readers: Semaphore,
+    writers: Semaphore,
 }
 
-impl Default for State {
-    fn default() -> State {
-        State { large_packets: Semaphore::new(LARGE_PACKETS_BYTES_MAX) }
+impl State {
+    pub fn new(streams_max: usize) -> State {
+        let (readers, writers) = (Semaphore::new(streams_max), Semaphore::new(streams_max));
+        State { large_packets: Semaphore::new(LARGE_PACKETS_BYTES_MAX), readers, writers }
     }
+}
+
+/// Waits only briefly, because an open stream may never end, and a refused client tries another gateway.
+async fn admit(streams: &Semaphore) -> Result<SemaphorePermit<'_>, Exception> {
+    let permit = tokio::time::timeout(ADMISSION_DEADLINE, streams.acquire()).await.ok().and_then(Result::ok);
+    permit.ok_or_else(|| Class::Io.with("the gateway has too many open streams; raise --hdfs-streams"))
 }
 
 /// Why an operation ended early. Either way the connection is closed.

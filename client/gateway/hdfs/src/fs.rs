@@ -6,6 +6,7 @@ mod blocks;
 mod leases;
 mod namespace;
 mod status;
+mod trash;
 
 use bytes::Bytes;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, File, FileKind, InodeId};
@@ -20,6 +21,7 @@ use crate::config::Config;
 use crate::exception::{At, Class, Exception, Result};
 use crate::path::Path;
 use crate::users::Users;
+use crate::users::registry::Registry;
 
 /// How much file data a connection holds at a time. A multiple of the bytes that one CRC covers.
 pub const PIECE_BYTES: usize = 256 << 10;
@@ -50,7 +52,8 @@ enum Found {
 impl Fs {
     pub fn new(dfs: Dfs, config: Config) -> Fs {
         dfs.cache_paths();
-        Fs { dfs, users: Users::new(&config), config }
+        let registry = config.id_range.clone().map(|range| Registry::new(dfs.clone(), range));
+        Fs { dfs, users: Users::new(&config, registry), config }
     }
 
     /// Follows symlinks, except in the last component. Costs at most one query if the path has none.

@@ -270,6 +270,7 @@ messages! {
         3 required uint32 packet_bytes: u32,
         4 required uint32 replication: u32,
         5 required uint32 buffer_bytes: u32,
+        7 required uint64 trash_minutes: u64,
         8 required uint32 checksum: u32,
         10 required uint32 storage_policy: u32,
     }

@@ -51,10 +51,11 @@ impl Port {
     }
 
     /// Further clients wait in the kernel's backlog. A connection that carries data holds a buffer of 256 KiB.
-    fn connections_max(self) -> usize {
+    fn connections_max(self, config: &Config) -> usize {
         match self {
             Port::Rpc => 4096,
-            Port::Data => 1024,
+            // With room for idle connections, and for telling further streams to use another gateway.
+            Port::Data => 2 * config.streams_max as usize + 1024,
             Port::Web => 512,
         }
     }
@@ -117,11 +118,11 @@ impl Gateway {
     /// Serves until `stop` is cancelled, then gives running operations ten seconds to finish.
     pub async fn serve(self, stop: CancellationToken) {
         let shared = Arc::new(Shared {
+            data: data::State::new(self.fs.config.streams_max as usize),
             fs: self.fs,
             key: LazyKey::default(),
             contact: Contact::default(),
             rpc: rpc::State::default(),
-            data: data::State::default(),
             stop: stop.clone(),
             abort: CancellationToken::new(),
             tasks: TaskTracker::new(),
@@ -131,7 +132,8 @@ impl Gateway {
             ports.push(accept(shared.clone(), port, listener));
         }
         let monitor = Box::pin(shared.contact.monitor(&shared.fs.dfs, &shared.fs.config.peers));
-        stop.run_until_cancelled(async { tokio::join!(join_all(ports), monitor) }).await;
+        let trash = Box::pin(shared.fs.keep_emptying_trash());
+        stop.run_until_cancelled(async { tokio::join!(join_all(ports), monitor, trash) }).await;
         shared.tasks.close();
         _ = tokio::time::timeout(DRAIN_DEADLINE, shared.tasks.wait()).await;
         shared.abort.cancel();
@@ -140,7 +142,7 @@ impl Gateway {
 }
 
 async fn accept(shared: Arc<Shared>, port: Port, listener: TcpListener) {
-    let slots = Arc::new(Semaphore::new(port.connections_max()));
+    let slots = Arc::new(Semaphore::new(port.connections_max(&shared.fs.config)));
     let (open, refused) = (metrics::connections(port.name()), metrics::refused(port.name()));
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let (stream, client, local) = match next_connection(&listener).await {

@@ -1,5 +1,7 @@
 //! HDFS names users and groups, and dfs numbers them. The gateway's own user database translates.
 
+pub mod registry;
+
 use std::collections::HashMap;
 use std::ffi::CString;
 use std::hash::Hash;
@@ -10,6 +12,7 @@ use dfs_client::proto::limits::GROUPS_MAX;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use parking_lot::Mutex;
 
+use self::registry::Registry;
 use crate::config::Config;
 use crate::exception::{Class, Exception, Result};
 
@@ -42,6 +45,7 @@ impl Identity {
 pub struct Users {
     superuser: Option<String>,
     proxy_users: Vec<String>,
+    registry: Option<Registry>,
     accounts: Cache<String, Option<Caller>>,
     gids: Cache<String, Option<u32>>,
     user_names: Cache<u32, Option<String>>,
@@ -49,10 +53,11 @@ pub struct Users {
 }
 
 impl Users {
-    pub fn new(config: &Config) -> Users {
+    pub fn new(config: &Config, registry: Option<Registry>) -> Users {
         Users {
             superuser: config.superuser.clone(),
             proxy_users: config.proxy_users.clone(),
+            registry,
             accounts: Cache::new(account),
             gids: Cache::new(|name: String| {
                 Ok(Group::from_name(&name)?.map(|group| group.gid.as_raw()).or(number(&name)))
@@ -64,17 +69,41 @@ impl Users {
 
     /// The user that a client claims to be. `real` is the user who claims to act for `name`.
     pub async fn identify(&self, name: &str, real: Option<&str>) -> Result<Identity> {
-        check_name(name)?;
-        if let Some(real) = real.filter(|real| *real != name && !self.proxy_users.iter().any(|user| user == real)) {
-            check_name(real)?;
+        let name = self.short_name(name).await?;
+        if let Some(real) = real
+            && let real = self.short_name(real).await?
+            && real != name
+            && !self.is_proxy_user(real)
+        {
             let message = format!("User: {real} is not allowed to impersonate {name}; see --hdfs-proxy-user");
             return Err(Class::Authorization.with(message));
         }
         let caller = match self.is_superuser(name) {
             true => Caller::ROOT,
-            false => squash(self.accounts.get(name.to_owned()).await?),
+            false => squash(self.account(name).await?),
         };
         Ok(Identity { name: name.to_owned(), caller })
+    }
+
+    /// Shortens a Kerberos principal, `USER[/HOST]@REALM`, unless the gateway knows the whole name.
+    async fn short_name<'a>(&self, name: &'a str) -> Result<&'a str> {
+        check_name(name)?;
+        let Some(short) = name.split(['/', '@']).next().filter(|short| name.contains('@') && !short.is_empty()) else {
+            return Ok(name);
+        };
+        let is_known =
+            self.is_superuser(name) || self.is_proxy_user(name) || self.accounts.get(name.to_owned()).await?.is_some();
+        Ok(if is_known { name } else { short })
+    }
+
+    async fn account(&self, name: &str) -> Result<Option<Caller>> {
+        match (self.accounts.get(name.to_owned()).await?, &self.registry) {
+            (None, Some(registry)) => {
+                let uid = registry.id(name).await?;
+                Ok(Some(Caller { uid, gid: uid, groups: Vec::new() }))
+            }
+            (account, _) => Ok(account),
+        }
     }
 
     /// For an owner or an ACL entry.
@@ -83,26 +112,41 @@ impl Users {
         if self.is_superuser(name) {
             return Ok(0);
         }
-        self.accounts.get(name.to_owned()).await?.map(|caller| caller.uid).ok_or_else(|| unknown("user", name))
+        self.account(name).await?.map(|caller| caller.uid).ok_or_else(|| unknown("user", name))
     }
 
     pub async fn gid(&self, name: &str) -> Result<u32> {
         check_name(name)?;
         // HDFS's name for the administrators' group, which copied files bring along.
         let fallback = (name == "supergroup").then_some(0);
-        self.gids.get(name.to_owned()).await?.or(fallback).ok_or_else(|| unknown("group", name))
+        match (self.gids.get(name.to_owned()).await?.or(fallback), &self.registry) {
+            (None, Some(registry)) => Ok(registry.id(name).await?),
+            (gid, _) => gid.ok_or_else(|| unknown("group", name)),
+        }
     }
 
     /// Root has the superuser's name, because Hadoop compares the owner of a job's directory with its own user.
     pub async fn user_name(&self, uid: u32) -> String {
         match &self.superuser {
             Some(name) if uid == 0 => name.clone(),
-            _ => self.user_names.get(uid).await.ok().flatten().unwrap_or_else(|| uid.to_string()),
+            _ => self.name_in(&self.user_names, uid).await,
         }
     }
 
     pub async fn group_name(&self, gid: u32) -> String {
-        self.group_names.get(gid).await.ok().flatten().unwrap_or_else(|| gid.to_string())
+        self.name_in(&self.group_names, gid).await
+    }
+
+    async fn name_in(&self, database: &Cache<u32, Option<String>>, id: u32) -> String {
+        let name = match (database.get(id).await.ok().flatten(), &self.registry) {
+            (None, Some(registry)) => registry.name(id).await.ok().flatten(),
+            (name, _) => name,
+        };
+        name.unwrap_or_else(|| id.to_string())
+    }
+
+    fn is_proxy_user(&self, name: &str) -> bool {
+        self.proxy_users.iter().any(|user| user == name)
     }
 
     fn is_superuser(&self, name: &str) -> bool {
@@ -119,7 +163,9 @@ fn check_name(name: &str) -> Result<()> {
 }
 
 fn unknown(kind: &str, name: &str) -> Exception {
-    Class::Io.with(format!("the gateway's machine has no {kind} {name}; create it there, or give a numeric ID"))
+    Class::Io.with(format!(
+        "the gateway's machine has no {kind} {name}; create it there, give a numeric ID, or set --hdfs-id-range"
+    ))
 }
 
 fn number(name: &str) -> Option<u32> {
@@ -184,8 +230,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_configured_superuser_is_root() {
-        let users = Users::new(&Config { superuser: Some("admin".into()), ..Config::default() });
-        for name in ["root", "0", "00", "+0", "4294967295", "no-such-user"] {
+        let users = Users::new(&Config { superuser: Some("admin".into()), ..Config::default() }, None);
+        for name in ["root", "root@EXAMPLE.COM", "@admin", "0", "00", "+0", "4294967295", "no-such-user"] {
             let caller = users.identify(name, None).await.unwrap().caller;
             assert_eq!((caller.uid, caller.gid, caller.groups.len()), (NOBODY, NOBODY, 0), "{name}");
         }
@@ -203,8 +249,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_listed_users_may_act_for_others() {
-        let users = Users::new(&Config { proxy_users: vec!["hive".into()], ..Config::default() });
+        let users = Users::new(&Config { proxy_users: vec!["hive".into()], ..Config::default() }, None);
         assert_eq!(users.identify("54321", Some("hive")).await.unwrap().caller.uid, 54_321);
+        assert_eq!(users.identify("54321@EXAMPLE.COM", Some("hive/a@EXAMPLE.COM")).await.unwrap().name, "54321");
         assert!(users.identify("54321", Some("54321")).await.is_ok());
         assert_eq!(users.identify("54321", Some("other")).await.unwrap_err().class, Class::Authorization);
     }

@@ -1,6 +1,7 @@
 //! The flags and servers of native HDFS and WebHDFS.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use dfs_client::{ClusterConfig, Dfs};
 use dfs_hdfs::{Config, Endpoint, Gateway, IpNet, parse_network};
@@ -33,6 +34,9 @@ pub struct Args {
     /// Let these users act for other users, as Hive does
     #[arg(long, value_name = "NAME", value_delimiter = ',', help_heading = HEADING)]
     hdfs_proxy_user: Vec<String>,
+    /// Give unknown user and group names their own IDs from this unused range; the same on all gateways
+    #[arg(long, value_name = "FIRST-LAST", value_parser = parse_id_range, help_heading = HEADING)]
+    hdfs_id_range: Option<RangeInclusive<u32>>,
     /// The data addresses of all gateways, so that clients can use the one beside the data
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', help_heading = HEADING)]
     hdfs_peer: Vec<Endpoint>,
@@ -43,6 +47,13 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 128, help_heading = HEADING)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=2048))]
     hdfs_block_mib: u64,
+    /// Turn Hadoop's trash on for clients, and delete what has been in it this long; like fs.trash.interval
+    #[arg(long, value_name = "N", default_value_t = 0, help_heading = HEADING)]
+    hdfs_trash_minutes: u32,
+    /// How many hdfs:// streams may read at a time, and how many may write
+    #[arg(long, value_name = "N", default_value_t = Config::default().streams_max, help_heading = HEADING)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    hdfs_streams: u32,
     /// The start of WebHDFS's redirects, behind a proxy, such as https://files.example.com
     #[arg(long, value_name = "URL", value_parser = parse_url, requires = "webhdfs", help_heading = HEADING)]
     webhdfs_url: Option<String>,
@@ -53,6 +64,15 @@ impl Args {
     pub fn is_enabled(&self) -> bool {
         self.hdfs.is_some() || self.webhdfs.is_some()
     }
+}
+
+/// The range excludes root, `nobody` and the invalid ID.
+fn parse_id_range(text: &str) -> std::result::Result<RangeInclusive<u32>, String> {
+    let id = |text: &str| text.parse::<u32>().ok().filter(|id| (65_536..u32::MAX).contains(id));
+    let range = text.split_once('-').and_then(|(first, last)| Some(id(first)?..=id(last)?));
+    range
+        .filter(|range| !range.is_empty())
+        .ok_or_else(|| "expected IDs above 65535, such as 2000000-2099999".to_owned())
 }
 
 fn parse_url(text: &str) -> std::result::Result<String, String> {
@@ -71,6 +91,8 @@ pub async fn start(args: Args, dfs: &Dfs, cluster: &ClusterConfig, stop: Cancell
     (config.allow, config.superuser, config.proxy_users) = (args.hdfs_allow, args.hdfs_superuser, args.hdfs_proxy_user);
     (config.peers, config.advertise, config.web_url) = (args.hdfs_peer, args.hdfs_advertise, args.webhdfs_url);
     config.block_bytes = args.hdfs_block_mib << 20;
+    config.id_range = args.hdfs_id_range;
+    (config.trash_minutes, config.streams_max) = (args.hdfs_trash_minutes, args.hdfs_streams);
     config.replication = cluster.replication;
     config.host_name = host_name();
     if let Some(addr) = config.exposed() {

@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes};
 use dfs_client::{Caller, File, InodeId, OpenMode};
 use tokio::io::AsyncWriteExt;
 
-use super::{Connection, Failure, packet, read_delimited};
+use super::{Connection, Failure, admit, packet, read_delimited};
 use crate::checksum::{self, CHUNK_BYTES, Kind};
 use crate::exception::{Class, Exception};
 use crate::fs::Pieces;
@@ -22,6 +22,8 @@ impl Connection {
         let ReadBlock { header, offset, len } = self.request::<ReadBlock>().await?;
         let end = offset.saturating_add(len);
         let file = self.open(&header.base, end).await?;
+        let shared = self.shared.clone();
+        let _admitted = admit(&shared.data.readers).await?;
         // A checksum covers a whole chunk, so the data starts at one.
         let mut offset = offset - offset % CHUNK_BYTES as u64;
         let mut pieces = Pieces::new(file, header.base.block.id + offset, end - offset);
@@ -51,6 +53,8 @@ impl Connection {
         let ChecksumBlock { header, kind } = self.request().await?;
         let (offset, len) = (header.block.id, header.block.len);
         let file = self.open(&header, len).await?;
+        let shared = self.shared.clone();
+        let _admitted = admit(&shared.data.readers).await?;
         if len > self.shared.fs.config.block_bytes {
             return Err(Class::IllegalArgument.with("the block is longer than this gateway's block size").into());
         }

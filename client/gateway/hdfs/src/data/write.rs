@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::packet::{HEARTBEAT, Lengths};
-use super::{Connection, Failure, Status, unsupported};
+use super::{Connection, Failure, Status, admit, unsupported};
 use crate::checksum::Scheme;
 use crate::config::Endpoint;
 use crate::exception::{Class, Exception};
@@ -103,6 +103,7 @@ impl Connection {
         let scheme = Scheme::new(request.checksum.kind, request.checksum.chunk_bytes);
         let scheme = scheme.ok_or_else(|| unsupported("this checksum"))?;
         let shared = self.shared.clone();
+        let _admitted = admit(&shared.data.writers).await?;
         let target = shared.contact.guard(Box::pin(open(&shared.fs, &request, &claims, scheme))).await??;
         self.respond(accepted).await?;
 

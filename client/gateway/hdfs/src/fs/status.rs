@@ -6,6 +6,7 @@ use dfs_client::{Attr, Caller, FileKind, InodeId, Summary, XattrKinds};
 use super::Fs;
 use crate::exception::{At, Result};
 use crate::path::Path;
+use crate::users::registry;
 
 /// As in HDFS.
 const PAGE_ENTRIES: u32 = 1000;
@@ -78,8 +79,8 @@ impl Fs {
             for entry in page.entries {
                 after = entry.name.into();
                 let Ok(name) = str::from_utf8(&after) else { continue };
-                // So that `distcp /` and `rm -r '/*'` skip the trash.
-                if dir.inode != InodeId::ROOT || name != trash::DIRECTORY {
+                // So that `distcp /` and `rm -r '/*'` skip the trash and the names of users.
+                if dir.inode != InodeId::ROOT || ![trash::DIRECTORY, registry::DIRECTORY].contains(&name) {
                     entries.push(self.describe(caller, entry.attr, name.to_owned()).await);
                 }
             }

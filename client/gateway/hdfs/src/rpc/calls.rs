@@ -115,6 +115,7 @@ impl Call<'_> {
                 packet_bytes: 64 << 10,
                 replication: config.replication.into(),
                 buffer_bytes: 4096,
+                trash_minutes: config.trash_minutes.into(),
                 checksum: Kind::Crc32c as u32,
                 storage_policy: HOT.0,
             }]),

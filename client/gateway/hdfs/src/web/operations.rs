@@ -85,7 +85,7 @@ impl Call {
                 "fileBufferSize": 4096,
                 "replication": self.fs().config.replication,
                 "encryptDataTransfer": false,
-                "trashInterval": 0,
+                "trashInterval": self.fs().config.trash_minutes,
                 "keyProviderUri": "",
             }})),
             (_, op) => return Err(invalid("op", &format!("a {method:.20} operation that dfs supports, not {op:.50}"))),

@@ -2,6 +2,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.net.URI;
+import java.util.ArrayList;
 import java.util.List;
 import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileSystem;
@@ -9,6 +10,8 @@ import org.apache.hadoop.fs.Options.Rename;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.hdfs.DFSOutputStream;
+import org.apache.hadoop.hdfs.DistributedFileSystem;
+import org.apache.hadoop.hdfs.client.HdfsDataInputStream;
 import org.apache.hadoop.security.AccessControlException;
 import org.junit.jupiter.api.Test;
 
@@ -67,5 +70,78 @@ public final class Semantics extends GatewayTest {
       out.write(2);
       assertThatThrownBy(out::close).as(removal).hasMessageContaining("no longer");
     }
+  }
+
+  @Test
+  void aKerberosPrincipalActsUnderItsShortName() throws Exception {
+    write(client("A", "hdfs/worker1@EXAMPLE.COM"), file, new byte[1]);
+    assertThat(a.getFileStatus(file).getOwner()).isEqualTo("hdfs");
+  }
+
+  @Test
+  void unknownNamesGetTheirOwnIdsOnAllGateways() throws Exception {
+    try (GatewayProcess first = small("--hdfs-id-range=70000-70002");
+        GatewayProcess second = small("--hdfs-id-range=70000-70002")) {
+      FileSystem admin = client(second, "hdfs");
+      FileSystem.mkdirs(admin, dir, new FsPermission("777"));
+      FileSystem.create(client(first, "unknown-1"), file, new FsPermission("600")).close();
+      assertThat(admin.getFileStatus(file).getOwner()).isEqualTo("unknown-1");
+      assertThat(read(client(second, "unknown-1"), file)).isEmpty();
+      assertThatThrownBy(() -> read(client(first, "unknown-2"), file)).isInstanceOf(AccessControlException.class);
+      admin.setOwner(file, "unknown-2", "unknown-group");
+      assertThat(read(client(first, "unknown-2"), file)).isEmpty();
+      assertThat(client(first, "hdfs").getFileStatus(file).getGroup()).isEqualTo("unknown-group");
+      assertThatThrownBy(() -> admin.setOwner(file, "unknown-3", null)).hasMessageContaining("no free ID");
+    }
+  }
+
+  @Test
+  void theTrashGetsACheckpointAndLosesOnlyExpiredOnes() throws Exception {
+    Path trash = new Path("/user/54321/.Trash");
+    try (GatewayProcess plain = small()) {
+      FileSystem fs = client(plain, "hdfs");
+      for (String name : List.of("200101000000/old", "Current/new", "other/kept")) {
+        fs.mkdirs(new Path(trash, name));
+      }
+      try (GatewayProcess emptying = small("--hdfs-trash-minutes=60")) {
+        assertThat(client(emptying, "hdfs").getServerDefaults(trash).getTrashInterval()).isEqualTo(60);
+        await("the gateway has made a checkpoint", () -> !fs.exists(new Path(trash, "Current")));
+      }
+      assertThat(fs.globStatus(new Path(trash, "*/*"))).extracting(entry -> entry.getPath().getName())
+          .containsExactly("new", "kept");
+    }
+  }
+
+  @Test
+  void writersBeyondTheLimitMoveToAPeerAndKeepNoReaderOut() throws Exception {
+    try (GatewayProcess gateway = new GatewayProcess()) {
+      gateway.start("--hdfs-streams=1", "--hdfs-peer=" + System.getenv("GATEWAY_B_DATA"));
+      FileSystem fs = client(gateway, "hdfs");
+      try (FSDataOutputStream first = fs.create(file); FSDataOutputStream second = fs.create(new Path(dir, "second"))) {
+        List<String> used = new ArrayList<>();
+        for (FSDataOutputStream out : List.of(first, second)) {
+          out.write(1);
+          out.hflush();
+          used.add(((DFSOutputStream) out.getWrappedStream()).getPipeline()[0].getXferAddr());
+        }
+        assertThat(used).containsExactly(gateway.data(), System.getenv("GATEWAY_B_DATA"));
+        try (HdfsDataInputStream in = (HdfsDataInputStream) fs.open(file)) {
+          assertThat(in.read()).isEqualTo(1);
+          assertThat(in.getCurrentDatanode().getXferAddr()).isEqualTo(gateway.data());
+        }
+      }
+    }
+  }
+
+  /** A gateway of the cluster that no other suite uses, for tests whose effects reach beyond their directory. */
+  private static GatewayProcess small(String... flags) throws Exception {
+    GatewayProcess gateway = new GatewayProcess(System.getenv("DFS_SMALL_CLUSTER"));
+    gateway.start(flags);
+    return gateway;
+  }
+
+  private static DistributedFileSystem client(GatewayProcess gateway, String user) throws Exception {
+    URI uri = URI.create("hdfs://" + gateway.rpc());
+    return (DistributedFileSystem) FileSystem.newInstance(uri, Main.configuration(uri), user);
   }
 }

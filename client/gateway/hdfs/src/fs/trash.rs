@@ -1,0 +1,136 @@
+//! Empties Hadoop's trash, as the NameNode does.
+//!
+//! Clients move deleted files into `/user/NAME/.Trash/Current`. In each period, one gateway renames that directory to a
+//! *checkpoint*, whose name is the end of the period in local time. The other gateways find that name taken.
+
+use std::time::Duration;
+
+use dfs_client::{Caller, ErrorKind, FileKind, InodeId, Name, NamedEntry, RenameMode, Result};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use tracing::warn;
+
+use super::Fs;
+
+const PERIOD_MAX_S: i64 = 3600;
+const PAGE_ENTRIES: u32 = 1000;
+
+/// The decisions of one pass over all users.
+struct Pass {
+    zone: TimeZone,
+    now_s: i64,
+    keep_s: i64,
+}
+
+impl Pass {
+    fn period_end_s(&self) -> i64 {
+        let period_s = self.keep_s.min(PERIOD_MAX_S);
+        (self.now_s / period_s + 1) * period_s
+    }
+
+    fn checkpoint(&self) -> String {
+        let end = Timestamp::from_second(self.period_end_s()).unwrap_or(Timestamp::MAX);
+        // Hadoop's names have no century.
+        self.zone.to_datetime(end).strftime("%Y%m%d%H%M%S").to_string().split_off(2)
+    }
+
+    /// `hadoop fs -expunge` makes checkpoints too, and adds `-N` to a name that is taken. Other entries stay.
+    fn has_expired(&self, name: &str) -> bool {
+        let digits = name.split('-').next().filter(|text| text.len() == 12 && text.bytes().all(|b| b.is_ascii_digit()));
+        let local = digits.and_then(|digits| DateTime::strptime("%Y%m%d%H%M%S", format!("20{digits}")).ok());
+        let made = local.and_then(|local| self.zone.to_ambiguous_timestamp(local).later().ok());
+        made.is_some_and(|made| made.as_second() + self.keep_s <= self.now_s)
+    }
+}
+
+impl Fs {
+    /// Runs until it is dropped, unless the trash is off.
+    pub async fn keep_emptying_trash(&self) {
+        if self.config.trash_minutes == 0 {
+            return;
+        }
+        loop {
+            if let Err(error) = self.empty_all_trashes().await {
+                warn!(%error, "cannot list the users whose Hadoop trash the gateway empties");
+            }
+            let pass = self.trash_pass();
+            tokio::time::sleep(Duration::from_secs(pass.period_end_s().abs_diff(pass.now_s))).await;
+        }
+    }
+
+    fn trash_pass(&self) -> Pass {
+        let keep_s = i64::from(self.config.trash_minutes) * 60;
+        Pass { zone: TimeZone::system(), now_s: Timestamp::now().as_second(), keep_s }
+    }
+
+    async fn empty_all_trashes(&self) -> Result<()> {
+        let Some(homes) = unless_raced(self.dfs.resolve(&Caller::ROOT, "/user").await)? else { return Ok(()) };
+        let mut after = Some(Vec::new());
+        while after.is_some() {
+            for home in self.next_directories(homes.inode, &mut after).await? {
+                if let Err(error) = unless_raced(Box::pin(self.empty_trash(home.attr.inode)).await) {
+                    warn!(user = ?home.name.to_string(), %error, "cannot empty a user's Hadoop trash");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Acts as root, and therefore follows no symlink that the user could have made.
+    async fn empty_trash(&self, home: InodeId) -> Result<()> {
+        let (root, pass) = (Caller::ROOT, self.trash_pass());
+        let trash = self.dfs.lookup(&root, home, &Name::new(".Trash")?).await?.inode;
+        let mut after = Some(Vec::new());
+        while after.is_some() {
+            for NamedEntry { name, .. } in self.next_directories(trash, &mut after).await? {
+                if name.as_bytes() == b"Current" {
+                    let checkpoint = Name::new(self.trash_pass().checkpoint())?;
+                    unless_raced(
+                        self.dfs.rename(&root, trash, &name, trash, &checkpoint, RenameMode::NoReplace).await,
+                    )?;
+                } else if pass.has_expired(&String::from_utf8_lossy(name.as_bytes())) {
+                    unless_raced(self.dfs.remove_tree(&root, trash, &name).await)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The subdirectories in the page that follows `after`, which becomes `None` at the end.
+    async fn next_directories(&self, dir: InodeId, after: &mut Option<Vec<u8>>) -> Result<Vec<NamedEntry>> {
+        let from = after.take().unwrap_or_default();
+        let mut page = self.dfs.list_by_name(&Caller::ROOT, dir, &from, &[], PAGE_ENTRIES, None).await?;
+        *after = page.entries.last().filter(|_| !page.end).map(|last| last.name.as_bytes().to_vec());
+        page.entries.retain(|entry| entry.attr.kind == FileKind::Directory);
+        Ok(page.entries)
+    }
+}
+
+/// `None` if there is no such directory, or another gateway has done the work.
+fn unless_raced<T>(result: Result<T>) -> Result<Option<T>> {
+    use ErrorKind::{Exists, NotADirectory, NotFound, Stale};
+    match result {
+        Err(error) if matches!(error.kind, Exists | NotADirectory | NotFound | Stale) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_expires_a_whole_interval_after_its_period() {
+        let at = |time: &str| Pass {
+            zone: TimeZone::fixed(jiff::tz::offset(2)),
+            now_s: time.parse::<Timestamp>().unwrap().as_second(),
+            keep_s: 86_400,
+        };
+        assert_eq!(at("2026-03-04T10:20:30Z").checkpoint(), "260304130000");
+        assert!(!at("2026-03-05T10:59:59Z").has_expired("260304130000"));
+        let later = at("2026-03-05T11:00:00Z");
+        assert!(later.has_expired("260304130000") && later.has_expired("260304130000-1"));
+        assert!(!["Current", "2020", "201399000000", "200101000000x"].iter().any(|name| later.has_expired(name)));
+    }
+}
