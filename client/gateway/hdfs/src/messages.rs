@@ -264,6 +264,9 @@ messages! {
         1 repeated message entries: Vec<FileStatus>,
         2 required uint32 remaining: u32,
     }
+    EmptyPage {
+        2 required bool has_more: bool,
+    }
     ServerDefaults {
         1 required uint64 block_bytes: u64,
         2 required uint32 chunk_bytes: u32,

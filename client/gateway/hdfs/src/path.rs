@@ -7,6 +7,7 @@ use dfs_client::{InodeId, Name};
 
 use crate::exception::{Class, Result};
 
+const RESERVED: &[u8] = b".reserved";
 /// Names an inode by its number. Hadoop's path handles use it to follow a file across renames.
 const BY_INODE: &str = "/.reserved/.inodes/";
 
@@ -16,7 +17,7 @@ pub struct Path {
 }
 
 impl Path {
-    /// Ignores repeated and trailing slashes, and refuses `.` and `..`.
+    /// Ignores repeated and trailing slashes, and refuses `.` and `..`. Without encryption zones, `/.reserved/raw` is the root.
     pub fn parse(text: &str) -> Result<Path> {
         if text.len() > PATH_MAX {
             return Err(Class::InvalidPath.with(format!("the path is longer than {PATH_MAX} bytes")));
@@ -24,7 +25,19 @@ impl Path {
         let invalid = |why: &dyn fmt::Display| Class::InvalidPath.with(format!("Invalid path name {text:?}: {why}"));
         let relative = text.strip_prefix('/').ok_or_else(|| invalid(&"it must begin with /"))?;
         let names = relative.split('/').filter(|name| !name.is_empty()).map(Name::new);
-        Ok(Path { names: names.collect::<std::result::Result<_, _>>().map_err(|bad| invalid(&bad))? })
+        let mut names: Vec<Name> = names.collect::<std::result::Result<_, _>>().map_err(|bad| invalid(&bad))?;
+        while matches!(&names[..], [first, second, ..] if first.as_bytes() == RESERVED && second.as_bytes() == b"raw") {
+            names.drain(..2);
+        }
+        Ok(Path { names })
+    }
+
+    /// For a path that is about to be created.
+    pub fn require_unreserved(&self) -> Result<()> {
+        if self.names.first().is_some_and(|first| first.as_bytes() == RESERVED) {
+            return Err(Class::InvalidPath.with(format!("Invalid path name {self}: /.reserved is reserved")));
+        }
+        Ok(())
     }
 
     pub fn names(&self) -> &[Name] {

@@ -5,7 +5,7 @@ use dfs_client::{Caller, File, InodeId, OpenMode};
 use tokio::io::AsyncWriteExt;
 
 use super::{Connection, Failure, admit, packet, read_delimited};
-use crate::checksum::{self, CHUNK_BYTES, Kind};
+use crate::checksum::{self, CHUNK_BYTES, Kind, Scheme};
 use crate::exception::{Class, Exception};
 use crate::fs::Pieces;
 use crate::messages::{
@@ -58,15 +58,16 @@ impl Connection {
         if len > self.shared.fs.config.block_bytes {
             return Err(Class::IllegalArgument.with("the block is longer than this gateway's block size").into());
         }
+        let scheme = Scheme::recorded(&shared.fs.dfs, file.inode()).await.map_err(Exception::from)?;
         let (kind, checksum) = match kind.map(|kind| kind.value) {
-            Some(COMPOSITE_CRC) => (COMPOSITE_CRC, checksum::composite_crc(&file, offset, len).await?),
-            _ => (MD5_OF_CRCS, checksum::md5_of_crcs(&file, offset, len).await?),
+            Some(COMPOSITE_CRC) => (COMPOSITE_CRC, checksum::composite_crc(scheme.kind, &file, offset, len).await?),
+            _ => (MD5_OF_CRCS, checksum::md5_of_crcs(scheme, &file, offset, len).await?),
         };
         let checksum = BlockChecksum {
-            chunk_bytes: CHUNK_BYTES as u32,
-            chunks: len.div_ceil(CHUNK_BYTES as u64),
+            chunk_bytes: scheme.chunk_bytes as u32,
+            chunks: len.div_ceil(scheme.chunk_bytes as u64),
             checksum,
-            crc: Kind::Crc32c as u32,
+            crc: scheme.kind as u32,
             kind: Number { value: kind },
         };
         Ok(self.respond(BlockResponse { checksum: Some(checksum), ..BlockResponse::default() }).await?)

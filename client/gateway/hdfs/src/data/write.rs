@@ -152,6 +152,9 @@ async fn open(fs: &Fs, request: &WriteBlock, claims: &Claims, scheme: Scheme) ->
     if start.saturating_add(acknowledged) > file.attr().size_bytes {
         return Err(Class::IllegalArgument.with("the write begins beyond the end of the file"));
     }
+    if file.attr().size_bytes == 0 {
+        scheme.record(&fs.dfs, inode).await?;
+    }
     Ok(Target { file, start, acknowledged, scheme })
 }
 

@@ -27,6 +27,7 @@ pub struct Writer<'a> {
 impl Fs {
     /// Returns the error with which `create` would most likely fail, and changes nothing.
     pub async fn check_create(&self, caller: &Caller, path: &Path, how: &Creation) -> Result<()> {
+        path.require_unreserved()?;
         match self.find(caller, path).await? {
             Found::Exists { attr, .. } => self.check_overwrite(caller, path, &attr, how).await,
             Found::Missing { depth, .. } if !how.parents && depth + 1 < path.names().len() => Err(no_parent(path)),
@@ -52,6 +53,7 @@ impl Fs {
 
     /// Overwriting makes a new inode, and fences the writer of the old one.
     pub async fn create(&self, writer: Writer<'_>, path: &Path, how: &Creation) -> Result<Leased> {
+        path.require_unreserved()?;
         let Writer { caller, holder } = writer;
         let replication = how.replication.map(replication).transpose()?;
         let new = NewFile { mode: how.mode.bits, umask: how.mode.umask, replication };

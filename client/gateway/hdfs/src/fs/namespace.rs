@@ -28,6 +28,7 @@ impl Mode {
 
 impl Fs {
     pub async fn mkdirs(&self, caller: &Caller, path: &Path, mode: Mode, parents: bool) -> Result<()> {
+        path.require_unreserved()?;
         match self.find(caller, path).await? {
             Found::Exists { attr, .. } if attr.kind == FileKind::Directory => Ok(()),
             Found::Exists { .. } => match self.lookup(caller, path).await? {
@@ -78,6 +79,7 @@ impl Fs {
 
     /// The older rename: it moves into an existing directory, never replaces, and answers most refusals with `false`.
     pub async fn rename(&self, caller: &Caller, from: &Path, to: &Path) -> Result<bool> {
+        to.require_unreserved()?;
         let (Found::Exists { parent: from_parent, .. }, Some(from_name)) =
             (self.find(caller, from).await?, from.name())
         else {
@@ -112,6 +114,7 @@ impl Fs {
 
     /// `rename2`: the target is the new name itself, and every refusal is an exception.
     pub async fn rename_exactly(&self, caller: &Caller, from: &Path, to: &Path, overwrite: bool) -> Result<()> {
+        to.require_unreserved()?;
         let Found::Exists { parent: from_parent, .. } = self.find(caller, from).await? else {
             return Err(Class::FileNotFound.with(format!("rename source {from} is not found.")));
         };

@@ -138,6 +138,7 @@ impl Call<'_> {
             "setStoragePolicy" => check_policy(&self.argument::<m::PathAndText>()?.text).and_then(|()| empty()),
             // Every read is current, and the client library itself reports bad replicas.
             "msync" | "reportBadBlocks" | "unsetStoragePolicy" => empty(),
+            "listEncryptionZones" | "listCachePools" | "listCacheDirectives" => reply(m::EmptyPage { has_more: false }),
             // An empty reply means that there is none.
             "getDelegationToken"
             | "getDataEncryptionKey"
@@ -426,9 +427,17 @@ impl Call<'_> {
         wrapped(found.into_iter().map(|(name, value)| convert::xattr(&name, Some(value))))
     }
 
+    /// The Go client expects values. A caller that may not read them gets only the names.
     async fn xattr_names(&self) -> Reply {
-        let names = self.fs.xattr_names(self.caller, &self.path()?).await?;
-        wrapped(names.iter().map(|name| convert::xattr(name, None)))
+        let (path, mut listed) = (self.path()?, Vec::new());
+        for name in self.fs.xattr_names(self.caller, &path).await? {
+            let value = match self.fs.xattrs(self.caller, &path, vec![name.clone()]).await {
+                Err(exception) if exception.class == Class::AccessControl => None,
+                found => found?.pop().map(|(_, value)| value),
+            };
+            listed.push(convert::xattr(&name, value));
+        }
+        wrapped(listed)
     }
 
     async fn acl(&self) -> Reply {

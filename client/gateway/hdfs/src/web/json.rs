@@ -1,6 +1,6 @@
 //! The JSON objects of WebHDFS.
 
-use dfs_client::{FileKind, Summary};
+use dfs_client::{Attr, FileKind, Summary};
 use serde_json::{Value, json};
 
 use crate::fs::{Host, Span, Status};
@@ -47,7 +47,42 @@ pub fn summary(summary: &Summary) -> Value {
     })
 }
 
-pub fn location(span: &Span) -> Value {
+/// The older form of `locations`, which Hadoop uses up to 3.3. Its blocks have no tokens, so they serve only for planning.
+pub fn located_blocks(file: &Attr, spans: &[Span]) -> Value {
+    let datanode = |host: &Host| {
+        json!({
+            "ipAddr": host.endpoint.addr.ip().to_string(),
+            "hostName": host.endpoint.host,
+            "storageID": host.endpoint.addr.to_string(),
+            "xferPort": host.endpoint.addr.port(),
+            "infoPort": 0,
+            "ipcPort": 0,
+            "networkLocation": host.rack,
+        })
+    };
+    let block = |span: &Span| {
+        json!({
+            "block": {"blockPoolId": "dfs", "blockId": span.offset, "numBytes": span.len, "generationStamp": 1},
+            "startOffset": span.offset,
+            "isCorrupt": false,
+            "locations": span.hosts.iter().map(datanode).collect::<Vec<_>>(),
+            "cachedLocations": [],
+            "storageTypes": vec!["DISK"; span.hosts.len()],
+        })
+    };
+    json!({"LocatedBlocks": {
+        "fileLength": file.size_bytes,
+        "isUnderConstruction": false,
+        "isLastBlockComplete": true,
+        "locatedBlocks": spans.iter().map(block).collect::<Vec<_>>(),
+    }})
+}
+
+pub fn locations(spans: &[Span]) -> Value {
+    json!({"BlockLocations": {"BlockLocation": spans.iter().map(location).collect::<Vec<_>>()}})
+}
+
+fn location(span: &Span) -> Value {
     let each = |text: fn(&Host) -> String| span.hosts.iter().map(text).collect::<Vec<_>>();
     json!({
         "offset": span.offset,

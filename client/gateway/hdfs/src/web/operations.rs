@@ -5,7 +5,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use dfs_client::Caller;
+use dfs_client::{Attr, Caller};
 use futures::future::BoxFuture;
 use http::StatusCode;
 use hyper::body::Incoming;
@@ -16,7 +16,7 @@ use super::{JSON, Response, empty, json as objects, streamed, with_json};
 use crate::checksum::{CHUNK_BYTES, Kind};
 use crate::exception::{Class, Exception, Result};
 use crate::fs::acl::{Change, parse_rights};
-use crate::fs::{Fs, Mode, Page, READ, xattr_mode};
+use crate::fs::{Fs, Mode, Page, READ, Span, xattr_mode};
 use crate::path::Path;
 use crate::server::{Peer, Shared};
 use crate::users::Identity;
@@ -50,7 +50,8 @@ impl Call {
             ("GET", "LISTSTATUS_BATCH") => Box::pin(self.list_batch()),
             ("GET", "GETCONTENTSUMMARY") => Box::pin(self.summary("ContentSummary")),
             ("GET", "GETQUOTAUSAGE") => Box::pin(self.summary("QuotaUsage")),
-            ("GET", "GETFILEBLOCKLOCATIONS") => Box::pin(self.locations()),
+            ("GET", "GETFILEBLOCKLOCATIONS") => Box::pin(self.locations(|_, spans| objects::locations(spans))),
+            ("GET", "GET_BLOCK_LOCATIONS") => Box::pin(self.locations(objects::located_blocks)),
             ("GET", "GETSTATUS") => Box::pin(self.space()),
             ("GET", "CHECKACCESS") => Box::pin(self.check_access()),
 
@@ -142,13 +143,12 @@ impl Call {
         object(json!({key: objects::summary(&summary)}))
     }
 
-    async fn locations(&self) -> Reply {
+    async fn locations(&self, describe: fn(&Attr, &[Span]) -> Value) -> Reply {
         let (fs, caller, path) = self.parts();
         let (offset, len) = (self.request.number("offset")?, self.request.number("length")?);
         let file = fs.permitted_file(caller, path, READ).await?;
         let spans = fs.spans(caller, &self.peer, &file, offset.unwrap_or(0), len.unwrap_or(u64::MAX)).await?;
-        let locations: Vec<Value> = spans.iter().map(objects::location).collect();
-        object(json!({"BlockLocations": {"BlockLocation": locations}}))
+        object(describe(&file, &spans))
     }
 
     async fn space(&self) -> Reply {

@@ -17,7 +17,7 @@ use serde_json::json;
 use super::operations::{Call, Reply, boolean, object};
 use super::request::{DATA, missing};
 use super::{BINARY, empty, json as objects, streamed};
-use crate::checksum;
+use crate::checksum::{self, Scheme};
 use crate::exception::{At, Class, Exception, Result};
 use crate::fs::{Creation, PIECE_BYTES, Pieces, READ, WRITE, Writer, lease_error};
 use crate::metrics::{READ_BYTES, WRITTEN_BYTES};
@@ -56,10 +56,11 @@ impl Call {
         }
         let ((fs, caller, _), file) = (self.parts(), self.open_file().await?);
         let (attr, mut md5s) = (file.attr(), Vec::new());
+        let scheme = Scheme::recorded(&fs.dfs, attr.inode).await?;
         for span in fs.spans(caller, &self.peer, &attr, 0, u64::MAX).await? {
-            md5s.extend(checksum::md5_of_crcs(&file, span.offset, span.len).await?);
+            md5s.extend(checksum::md5_of_crcs(scheme, &file, span.offset, span.len).await?);
         }
-        let (algorithm, bytes) = checksum::of_file(md5s, fs.config.block_bytes);
+        let (algorithm, bytes) = checksum::of_file(scheme, md5s, fs.config.block_bytes);
         object(json!({"FileChecksum": {"algorithm": algorithm, "bytes": objects::hex(&bytes), "length": bytes.len()}}))
     }
 

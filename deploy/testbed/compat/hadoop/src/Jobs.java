@@ -9,10 +9,12 @@ import org.apache.hadoop.examples.terasort.TeraSort;
 import org.apache.hadoop.examples.terasort.TeraValidate;
 import org.apache.hadoop.fs.FileStatus;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.Options.ChecksumOpt;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.hdfs.DFSTestUtil;
 import org.apache.hadoop.tools.DistCp;
+import org.apache.hadoop.util.DataChecksum;
 import org.apache.hadoop.util.Tool;
 import org.apache.hadoop.util.ToolRunner;
 import org.junit.jupiter.api.Test;
@@ -63,11 +65,15 @@ public final class Jobs {
     real.setOwner(file, "daemon", "daemon");
     real.setPermission(file, new FsPermission("640"));
     real.setXAttr(file, "user.k", Main.bytes(3));
+    ChecksumOpt older = new ChecksumOpt(DataChecksum.Type.CRC32, 512);
+    try (OutputStream out = real.createFile(new Path("/data/crc32")).checksumOpt(older).build()) {
+      out.write(data);
+    }
     real.createNewFile(new Path("/data/empty"));
 
     // The command of docs/hadoop.md. DistCp compares the checksums of both sides.
     run(new DistCp(Main.configuration(gateway), null), "-Ddfs.checksum.combine.mode=COMPOSITE_CRC", "-update",
-        "-pugptx", real.getUri() + "/data", gateway + "/data");
+        "-pugpctx", real.getUri() + "/data", gateway + "/data");
     FileSystem fs = FileSystem.get(Main.configuration(gateway));
     assertThat(DFSTestUtil.readFileAsBytes(fs, file)).isEqualTo(data);
     FileStatus copy = fs.getFileStatus(file);

@@ -1,18 +1,29 @@
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.lang.reflect.Method;
 import java.net.URI;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
+import java.util.Map;
+import java.util.zip.CRC32;
+import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.Options.ChecksumOpt;
 import org.apache.hadoop.fs.Options.Rename;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.hdfs.DFSOutputStream;
+import org.apache.hadoop.hdfs.DFSUtilClient;
 import org.apache.hadoop.hdfs.DistributedFileSystem;
 import org.apache.hadoop.hdfs.client.HdfsDataInputStream;
+import org.apache.hadoop.hdfs.protocol.LocatedBlocks;
+import org.apache.hadoop.hdfs.web.JsonUtilClient;
 import org.apache.hadoop.security.AccessControlException;
+import org.apache.hadoop.util.DataChecksum;
+import org.apache.hadoop.util.JsonSerialization;
 import org.junit.jupiter.api.Test;
 
 /** Behaviour of HDFS on which a site with several users relies, and which the contract tests leave out. */
@@ -131,6 +142,52 @@ public final class Semantics extends GatewayTest {
         }
       }
     }
+  }
+
+  @Test
+  void aFileKeepsTheChecksumTypeOfItsWriter() throws Exception {
+    byte[] data = Main.bytes(BLOCK + 5000);
+    try (FSDataOutputStream out = a.createFile(file).checksumOpt(new ChecksumOpt(DataChecksum.Type.CRC32, 1024)).build()) {
+      out.write(data);
+    }
+    assertThat(b.getFileChecksum(file).getAlgorithmName()).isEqualTo("MD5-of-1024MD5-of-1024CRC32");
+    assertThat(web.getFileChecksum(file)).isEqualTo(b.getFileChecksum(file));
+    Configuration composite = Main.configuration(b.getUri());
+    composite.set("dfs.checksum.combine.mode", "COMPOSITE_CRC");
+    CRC32 crc = new CRC32();
+    crc.update(data);
+    assertThat(FileSystem.newInstance(composite).getFileChecksum(file))
+        .hasToString(String.format("COMPOSITE-CRC32:0x%08x", crc.getValue()));
+    assertThat(b.listXAttrs(file)).isEmpty();
+  }
+
+  @Test
+  void rawPathsAreOrdinaryOnesAndAbsentFeaturesListNothing() throws Exception {
+    write(a, new Path("/.reserved/raw" + file), "1".getBytes());
+    assertThat(new String(read(b, file))).isEqualTo("1");
+    assertRemote("InvalidPathException", () -> a.mkdirs(new Path("/.reserved/other")));
+    assertThat(a.listEncryptionZones().hasNext()).isFalse();
+    assertThat(a.listCachePools().hasNext()).isFalse();
+    assertThat(a.listCacheDirectives(null).hasNext()).isFalse();
+  }
+
+  @Test
+  void listedAttributesHaveValuesOnlyForReaders() throws Exception {
+    FileSystem.create(a, file, new FsPermission("600")).close();
+    a.setXAttr(file, "user.k", new byte[] {7});
+    assertThat(a.getClient().getNamenode().listXAttrs(file.toString()).get(0).getValue()).containsExactly(7);
+    assertThat(client("A", "54321").getClient().getNamenode().listXAttrs(file.toString()).get(0).getValue()).isNull();
+  }
+
+  @Test
+  void hadoopParsesTheOlderFormOfWebHdfsLocations() throws Exception {
+    write(a, file, Main.bytes(BLOCK + 5));
+    URI uri = URI.create(Main.gateway("http", "A") + "/webhdfs/v1" + file + "?op=GET_BLOCK_LOCATIONS");
+    Map<?, ?> json = JsonSerialization.mapReader().readValue(uri.toURL());
+    Method parse = JsonUtilClient.class.getDeclaredMethod("toLocatedBlocks", Map.class);
+    parse.setAccessible(true);
+    assertThat(Arrays.toString(DFSUtilClient.locatedBlocks2Locations((LocatedBlocks) parse.invoke(null, json))))
+        .isEqualTo(Arrays.toString(a.getFileBlockLocations(file, 0, 2 * BLOCK)));
   }
 
   /** A gateway of the cluster that no other suite uses, for tests whose effects reach beyond their directory. */
