@@ -5,6 +5,7 @@ mod attributes;
 mod blocks;
 mod leases;
 mod namespace;
+mod quotas;
 mod status;
 mod trash;
 
@@ -15,6 +16,7 @@ pub use attributes::xattr_mode;
 pub use blocks::{Host, Span, write_hosts};
 pub use leases::{Creation, Writer, lease_error};
 pub use namespace::Mode;
+pub use quotas::{Limits, UNCHANGED};
 pub use status::{Page, Status};
 
 use crate::config::Config;

@@ -189,6 +189,7 @@ messages! {
     UpdatePipeline {
         1 required string client: String,
         2 required message block: Block,
+        3 required message new_block: Block,
     }
     Complete {
         1 required string path: String,
@@ -239,6 +240,12 @@ messages! {
         1 required string path: String,
         2 required int64 mtime_ms: i64,
         3 required int64 atime_ms: i64,
+    }
+    SetQuota {
+        1 required string path: String,
+        2 required int64 names: i64,
+        3 required int64 space_bytes: i64,
+        4 optional uint32 storage_type: Option<u32>,
     }
     ChangeAcl {
         1 required string path: String,

@@ -3,7 +3,7 @@
 use dfs_client::proto::trash;
 use dfs_client::{Attr, Caller, FileKind, InodeId, Summary, XattrKinds};
 
-use super::Fs;
+use super::{Fs, Limits};
 use crate::exception::{At, Result};
 use crate::path::Path;
 use crate::users::registry;
@@ -90,8 +90,9 @@ impl Fs {
         }
     }
 
-    pub async fn summary(&self, caller: &Caller, path: &Path) -> Result<Summary> {
+    pub async fn summary(&self, caller: &Caller, path: &Path) -> Result<(Summary, Limits)> {
         let attr = self.existing(caller, path).await?;
-        self.dfs.summarize(caller, attr.inode, SUMMARY_ENTRIES_MAX).await.at(path)
+        let summary = self.dfs.summarize(caller, attr.inode, SUMMARY_ENTRIES_MAX).await.at(path)?;
+        Ok((summary, self.limits(attr.inode).await?))
     }
 }

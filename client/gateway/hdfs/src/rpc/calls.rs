@@ -15,13 +15,15 @@ use super::convert;
 use crate::checksum::{CHUNK_BYTES, Kind};
 use crate::exception::{Class, Exception, Result};
 use crate::fs::acl::Change;
-use crate::fs::{Creation, Fs, Host, Mode, READ, Span, Writer, xattr_mode};
+use crate::fs::{Creation, Fs, Host, Limits, Mode, READ, Span, Writer, xattr_mode};
 use crate::messages::{self as m, Flag, Number, Text};
 use crate::path::Path;
 use crate::server::{Peer, Shared};
 use crate::token::Claims;
 
 const CREATE_OVERWRITES: u32 = 0x02;
+/// The size of a writer's packets, unless it is configured otherwise.
+const PACKET_BYTES: u32 = 64 << 10;
 const SAFE_MODE_GET: u64 = 3;
 const HA_ACTIVE: u64 = 1;
 /// The only storage policy: all replicas on disk.
@@ -79,6 +81,7 @@ impl Call<'_> {
             "setOwner" => Box::pin(self.set_owner()),
             "setTimes" => Box::pin(self.set_times()),
             "setReplication" => Box::pin(self.set_replication()),
+            "setQuota" => Box::pin(self.set_quota()),
             "setXAttr" => Box::pin(self.set_xattr()),
             "removeXAttr" => Box::pin(self.remove_xattr()),
             "getXAttrs" => Box::pin(self.xattrs()),
@@ -112,7 +115,7 @@ impl Call<'_> {
             "getServerDefaults" => wrapped([m::ServerDefaults {
                 block_bytes: config.block_bytes,
                 chunk_bytes: CHUNK_BYTES as u32,
-                packet_bytes: 64 << 10,
+                packet_bytes: PACKET_BYTES,
                 replication: config.replication.into(),
                 buffer_bytes: 4096,
                 trash_minutes: config.trash_minutes.into(),
@@ -241,21 +244,35 @@ impl Call<'_> {
     }
 
     async fn content_summary(&self) -> Reply {
-        let summary = self.fs.summary(self.caller, &self.path()?).await?;
+        let (summary, limits) = self.fs.summary(self.caller, &self.path()?).await?;
         wrapped([m::ContentSummary {
             len: summary.size_bytes,
             files: summary.files + summary.others,
             directories: summary.directories,
-            quota: -1,
+            quota: limits.names,
             consumed: summary.stored_bytes,
-            space_quota: -1,
+            space_quota: limits.space_bytes,
         }])
     }
 
     async fn quota_usage(&self) -> Reply {
-        let summary = self.fs.summary(self.caller, &self.path()?).await?;
+        let (summary, limits) = self.fs.summary(self.caller, &self.path()?).await?;
         let entries = summary.files + summary.others + summary.directories;
-        wrapped([m::QuotaUsage { entries, quota: -1, consumed: summary.stored_bytes, space_quota: -1 }])
+        wrapped([m::QuotaUsage {
+            entries,
+            quota: limits.names,
+            consumed: summary.stored_bytes,
+            space_quota: limits.space_bytes,
+        }])
+    }
+
+    async fn set_quota(&self) -> Reply {
+        let m::SetQuota { path, names, space_bytes, storage_type } = self.argument()?;
+        if storage_type.is_some() {
+            return Err(Exception::unsupported("quotas by storage type"));
+        }
+        self.fs.set_quota(self.caller, &Path::parse(&path)?, Limits { names, space_bytes }).await?;
+        empty()
     }
 
     async fn fs_stats(&self) -> Reply {

@@ -3,7 +3,7 @@
 use dfs_client::{Attr, FileKind, Summary};
 use serde_json::{Value, json};
 
-use crate::fs::{Host, Span, Status};
+use crate::fs::{Host, Limits, Span, Status};
 
 pub fn status(status: &Status) -> Value {
     let mut object = json!({
@@ -34,15 +34,15 @@ pub fn status(status: &Status) -> Value {
 }
 
 /// Serves as both the content summary and the quota usage.
-pub fn summary(summary: &Summary) -> Value {
+pub fn summary(summary: &Summary, limits: Limits) -> Value {
     json!({
         "length": summary.size_bytes,
         "fileCount": summary.files + summary.others,
         "directoryCount": summary.directories,
         "fileAndDirectoryCount": summary.files + summary.others + summary.directories,
         "spaceConsumed": summary.stored_bytes,
-        "quota": -1,
-        "spaceQuota": -1,
+        "quota": limits.names,
+        "spaceQuota": limits.space_bytes,
         "typeQuota": {},
     })
 }

@@ -16,7 +16,7 @@ use super::{JSON, Response, empty, json as objects, streamed, with_json};
 use crate::checksum::{CHUNK_BYTES, Kind};
 use crate::exception::{Class, Exception, Result};
 use crate::fs::acl::{Change, parse_rights};
-use crate::fs::{Fs, Mode, Page, READ, Span, xattr_mode};
+use crate::fs::{Fs, Limits, Mode, Page, READ, Span, UNCHANGED, xattr_mode};
 use crate::path::Path;
 use crate::server::{Peer, Shared};
 use crate::users::Identity;
@@ -64,6 +64,7 @@ impl Call {
             ("PUT", "SETOWNER") => Box::pin(self.set_owner()),
             ("PUT", "SETTIMES") => Box::pin(self.set_times()),
             ("PUT", "SETREPLICATION") => Box::pin(self.set_replication()),
+            ("PUT", "SETQUOTA") => Box::pin(self.set_quota()),
             ("PUT", "SETXATTR") => Box::pin(self.set_xattr()),
             ("PUT", "REMOVEXATTR") => Box::pin(self.remove_xattr()),
             ("GET", "GETXATTRS") => Box::pin(self.xattrs()),
@@ -139,8 +140,8 @@ impl Call {
 
     async fn summary(&self, key: &str) -> Reply {
         let (fs, caller, path) = self.parts();
-        let summary = fs.summary(caller, path).await?;
-        object(json!({key: objects::summary(&summary)}))
+        let (summary, limits) = fs.summary(caller, path).await?;
+        object(json!({key: objects::summary(&summary, limits)}))
     }
 
     async fn locations(&self, describe: fn(&Attr, &[Span]) -> Value) -> Reply {
@@ -212,6 +213,13 @@ impl Call {
         let (fs, caller, path) = self.parts();
         let wanted = self.request.number("replication")?.unwrap_or(u64::from(fs.config.replication));
         boolean(fs.set_replication(caller, path, wanted).await?)
+    }
+
+    async fn set_quota(&self) -> Reply {
+        let (fs, caller, path) = self.parts();
+        let names = self.request.number("namespacequota")?.unwrap_or(UNCHANGED);
+        let space_bytes = self.request.number("storagespacequota")?.unwrap_or(UNCHANGED);
+        fs.set_quota(caller, path, Limits { names, space_bytes }).await.map(done)
     }
 
     async fn set_xattr(&self) -> Reply {

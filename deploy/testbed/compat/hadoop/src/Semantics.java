@@ -2,6 +2,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.lang.reflect.Method;
+import java.net.Socket;
 import java.net.URI;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -14,12 +15,15 @@ import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Options.ChecksumOpt;
 import org.apache.hadoop.fs.Options.Rename;
 import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.fs.QuotaUsage;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.hdfs.DFSOutputStream;
 import org.apache.hadoop.hdfs.DFSUtilClient;
 import org.apache.hadoop.hdfs.DistributedFileSystem;
 import org.apache.hadoop.hdfs.client.HdfsDataInputStream;
+import org.apache.hadoop.hdfs.protocol.HdfsConstants;
 import org.apache.hadoop.hdfs.protocol.LocatedBlocks;
+import org.apache.hadoop.hdfs.protocol.NSQuotaExceededException;
 import org.apache.hadoop.hdfs.web.JsonUtilClient;
 import org.apache.hadoop.security.AccessControlException;
 import org.apache.hadoop.util.DataChecksum;
@@ -188,6 +192,27 @@ public final class Semantics extends GatewayTest {
     parse.setAccessible(true);
     assertThat(Arrays.toString(DFSUtilClient.locatedBlocks2Locations((LocatedBlocks) parse.invoke(null, json))))
         .isEqualTo(Arrays.toString(a.getFileBlockLocations(file, 0, 2 * BLOCK)));
+  }
+
+  @Test
+  void aQuotaIsSetAndReportedAndAFullOneClosesTheFile() throws Exception {
+    try (Socket port = GatewayProcess.reservePort(); GatewayProcess gateway = small("--webhdfs=" + port.getLocalPort())) {
+      DistributedFileSystem fs = client(gateway, "hdfs");
+      FileSystem http = FileSystem.newInstance(Main.configuration(URI.create("webhdfs://127.0.0.1:" + port.getLocalPort())));
+      fs.mkdirs(dir);
+      assertThatThrownBy(() -> client(gateway, "54321").setQuota(dir, 9, 9)).isInstanceOf(AccessControlException.class);
+      fs.setQuota(dir, HdfsConstants.QUOTA_DONT_SET, 600_000);
+      http.setQuota(dir, 2, HdfsConstants.QUOTA_DONT_SET);
+      for (QuotaUsage usage : List.of(fs.getQuotaUsage(dir), fs.getContentSummary(dir), http.getQuotaUsage(dir))) {
+        assertThat(List.of(usage.getQuota(), usage.getSpaceQuota())).containsExactly(2L, 600_000L);
+      }
+      FSDataOutputStream out = fs.create(file);
+      assertRemote("DSQuotaExceededException", () -> { out.write(new byte[300_000]); out.close(); return null; });
+      assertThat(fs.isFileClosed(file)).isTrue();
+      assertThatThrownBy(() -> fs.mkdirs(new Path(dir, "third"))).isInstanceOf(NSQuotaExceededException.class);
+      fs.setQuota(dir, HdfsConstants.QUOTA_RESET, HdfsConstants.QUOTA_RESET);
+      assertThat(fs.getQuotaUsage(dir).getSpaceQuota()).isEqualTo(-1);
+    }
   }
 
   /** A gateway of the cluster that no other suite uses, for tests whose effects reach beyond their directory. */

@@ -10,7 +10,7 @@ use dfs_client::internal::advance_lease;
 use dfs_client::{ErrorKind, InodeId};
 use parking_lot::Mutex;
 
-use super::{Call, Reply, check_stored, wrapped};
+use super::{Call, PACKET_BYTES, Reply, check_stored, empty, wrapped};
 use crate::config::Endpoint;
 use crate::exception::{Class, Result};
 use crate::fs::{Span, lease_error, write_hosts};
@@ -109,9 +109,20 @@ impl Call<'_> {
         self.writable(inode, epoch, Span { offset: block.id, len: block.len, hosts: Vec::new() }, 0).await
     }
 
+    /// Ends a recovery. An acknowledgement cannot carry the cause of a failure, so a writer learns of a full quota here.
     pub(super) async fn update_pipeline(&self) -> Reply {
         let request: m::UpdatePipeline = self.argument()?;
-        self.confirm_lease("", convert::inode_of(&request.block)?.0, &request.client).await
+        let (writer, inode) = (self.writer(&request.client), convert::inode_of(&request.block)?);
+        let (_, epoch) = self.fs.held(writer, inode).await?;
+        // A data port advances the lease only for a client that continues its block.
+        if epoch > request.new_block.generation
+            && let Some(left) = self.fs.quota_left_bytes(inode).await?.filter(|left| *left < u64::from(PACKET_BYTES))
+        {
+            // The client does not close the file after an exception from this call.
+            self.fs.complete(writer, inode).await?;
+            return Err(Class::SpaceQuota.with(format!("disk quota exceeded: {left} bytes are left")));
+        }
+        empty()
     }
 
     async fn writable(&self, inode: InodeId, epoch: u64, span: Span, first_alias: u64) -> Reply {
