@@ -35,7 +35,7 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 16] = [
+const SUITES: [(&str, Suite, &str); 18] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "38 passed, 0 skipped, 0 excluded"),
@@ -48,6 +48,8 @@ const SUITES: [(&str, Suite, &str); 16] = [
     ("spark", applications::spark, "12 passed"),
     ("flink", applications::flink, "8 passed"),
     ("storm", applications::storm, "4 passed"),
+    ("hbase", applications::hbase, "4 passed"),
+    ("iceberg", applications::iceberg, "2 passed"),
     ("servers", applications::servers, "7 passed, 0 skipped"),
     ("s3", s3::short, "116 passed, 0 skipped"),
     ("s3-long", s3::long, "14 passed, 0 skipped"),

@@ -1,5 +1,5 @@
-//! The suites in `deploy/testbed/compat/applications`: Spark, Flink and Storm while nodes are killed, and servers that
-//! are killed together with their mount.
+//! The suites in `deploy/testbed/compat/applications`: Spark, Flink and Storm while nodes are killed, HBase and
+//! Iceberg while gateways are killed, and servers that are killed together with their mount.
 
 use std::process::Command;
 
@@ -27,6 +27,14 @@ pub fn storm(bed: &Bed) -> Result<String> {
     counts(&bed.run_with_faults("storm", &mut job(bed, "storm", "StormJob")?)?)
 }
 
+pub fn hbase(bed: &Bed) -> Result<String> {
+    counts(&bed.start_suite("hbase", &mut job(bed, "hbase", "HBaseJob")?)?.finish()?)
+}
+
+pub fn iceberg(bed: &Bed) -> Result<String> {
+    counts(&bed.start_suite("iceberg", &mut job(bed, "iceberg", "IcebergJob")?)?.finish()?)
+}
+
 pub fn servers(bed: &Bed) -> Result<String> {
     let (dir, report) = (sources().join("applications"), bed.dir.join("servers.xml"));
     let mut pytest = Command::new(python("servers", &dir.join("requirements.txt"))?);
@@ -48,7 +56,9 @@ pub fn servers(bed: &Bed) -> Result<String> {
 fn job(bed: &Bed, profile: &str, class: &str) -> Result<Command> {
     let (dir, classes) = (sources().join("applications"), bed.dir.join(format!("classes-{profile}")));
     let jars = java::libraries("applications", profile)?;
-    java::compile(&[dir.join("src/Suite.java"), dir.join(format!("src/{class}.java"))], &jars, &classes)?;
+    let files = ["src/Suite", "src/GatewayPair", "../hadoop/src/GatewayProcess", &format!("src/{class}")]
+        .map(|file| dir.join(format!("{file}.java")));
+    java::compile(&files, &jars, &classes)?;
     let mut java = java::command(&classes, &dir.join("resources"), &jars);
     java.arg(format!("@{}", dir.join("resources/jvm.options").display())).arg(class);
     Ok(java)
