@@ -20,15 +20,18 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
+use dashmap::DashMap;
+use dfs_proto::msg::meta::LockSpace;
 use dfs_proto::{InodeId, SetAttr};
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
-    KernelConfig, LockOwner, OpenFlags, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
-    ReplyOpen, ReplyPoll, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr,
+    ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask,
+    TimeOrNow, WriteFlags,
 };
 use tokio::runtime::Handle;
-use tokio_util::sync::DropGuard;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::fs::Fs;
 use crate::fs::caller::{Requester, Squash};
@@ -36,6 +39,7 @@ use crate::fs::errno::Errno;
 use crate::fs::file::Place;
 use crate::fs::file_ranges::Start;
 use crate::fs::handles::HandleId;
+use crate::fs::locks::LockRequest;
 use answer::{
     attr, created, data, directory, directory_plus, empty, entry, linked, opened, place, queried_attr, sized,
     statistics, tested, written,
@@ -50,9 +54,8 @@ const REQUEST_MAX: u32 = 1 << 20;
 /// each they cover the cluster's latency; its own default of 12 does not.
 const BACKGROUND_MAX: u16 = 64;
 
-/// Asked of the kernel as far as it knows them. What is left out is left out on purpose: the writeback cache, because
-/// the kernel would own size and mtime of files that others write; SETXATTR_EXT, on which this fuser version stops a
-/// session thread.
+/// Requested if the kernel offers them. The writeback cache is left out, because the kernel would then own the size and
+/// the mtime of files that other mounts write.
 const CAPABILITIES: [InitFlags; 14] = [
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_PARALLEL_DIROPS,
@@ -75,14 +78,15 @@ const CAPABILITIES: [InitFlags; 14] = [
     // The kernel asks for ACLs and decides by them as the namenode does.
     InitFlags::FUSE_POSIX_ACL,
     // Set-id bits and capabilities of a changed file are ours to take away; the kernel then need not ask for the
-    // capability before each write. This fuser version does not pass on for which requests to open and to truncate the
-    // kernel wants that; the caller's uid says the same.
+    // capability before each write. The caller's uid decides whether they are removed.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
 ];
 
 pub struct Adapter {
     fs: Arc<Fs>,
     runtime: Handle,
+    /// The requests that wait for a lock. No other request can be interrupted.
+    waiting: Arc<DashMap<RequestId, CancellationToken>>,
     /// Says that no request will come any more, when the session drops the adapter.
     _ended: DropGuard,
 }
@@ -97,12 +101,14 @@ impl Adapter {
                 fs.admission.sample(sample);
             }
         });
-        Adapter { fs, runtime: Handle::current(), _ended: ended }
+        Adapter { fs, runtime: Handle::current(), waiting: Arc::default(), _ended: ended }
     }
 
     /// Who asks, as far as this mount says it to the cluster.
     fn requester(&self, request: &Request) -> Requester {
-        self.fs.squash.apply(Requester::new(request.uid(), request.gid(), request.pid()))
+        // An ID is missing if the mount's user namespace does not map it. No file has this owner.
+        let (uid, gid) = (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX));
+        self.fs.squash.apply(Requester::new(uid, gid, request.pid()))
     }
 
     /// The kernel's number of an inode is the cluster's, but for the top of the mount: that is always 1 to the kernel.
@@ -191,6 +197,7 @@ impl Filesystem for Adapter {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let (who, inode, handle) = (self.requester(request), self.inode(ino), fh.map(handle_in));
@@ -221,6 +228,7 @@ impl Filesystem for Adapter {
         mode: u32,
         umask: u32,
         rdev: u32,
+        _: Owner,
         reply: ReplyEntry,
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
@@ -229,7 +237,16 @@ impl Filesystem for Adapter {
         self.start(call, |fs| async move { fs.make_node(who, parent, &name, mode, umask, rdev).await }, answer);
     }
 
-    fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _: Owner,
+        reply: ReplyEntry,
+    ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let call = call!("mkdir", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
@@ -248,7 +265,7 @@ impl Filesystem for Adapter {
         self.start(call, |fs| async move { fs.remove_directory(who, parent, &name).await }, empty(reply));
     }
 
-    fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner, reply: ReplyEntry) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let target = target.as_os_str().to_owned();
         let call = call!("symlink", request, parent);
@@ -264,6 +281,7 @@ impl Filesystem for Adapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (who, from, to) = (self.requester(request), self.inode(parent), self.inode(newparent));
@@ -279,7 +297,7 @@ impl Filesystem for Adapter {
         self.start(call, |fs| async move { fs.link(who, inode, parent, &name).await }, linked(self.fs.clone(), reply));
     }
 
-    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let (who, inode) = (self.requester(request), self.inode(ino));
         let answer = opened(self.fs.clone(), reply);
         let call = call!("open", request, inode);
@@ -294,6 +312,8 @@ impl Filesystem for Adapter {
         mode: u32,
         umask: u32,
         flags: i32,
+        _kill_suid_gid: bool,
+        _: Owner,
         reply: ReplyCreate,
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
@@ -370,7 +390,7 @@ impl Filesystem for Adapter {
         reply: ReplyLock,
     ) {
         let handle = handle_in(fh);
-        let Some(asked) = lock_request(owner, start, end, typ, pid) else {
+        let Some(asked) = lock_request(LockSpace::Range, owner, start, end, typ, pid) else {
             return reply.error(errno(Errno::INVALID));
         };
         let call = call!("getlk", request, ino);
@@ -390,19 +410,29 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let (who, handle) = (self.requester(request), handle_in(fh));
-        let Some(asked) = lock_request(owner, start, end, typ, pid) else {
-            return reply.error(errno(Errno::INVALID));
-        };
-        let call = call!("setlk", request, ino);
-        if !sleep {
-            return self.start(call, move |fs| async move { fs.set_lock(who, handle, asked).await }, empty(reply));
+        self.lock(request, ino, fh, lock_request(LockSpace::Range, owner, start, end, typ, pid), sleep, reply);
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.lock(request, ino, fh, lock_request(LockSpace::Whole, owner, 0, u64::MAX, typ, pid), sleep, reply);
+    }
+
+    /// If the request's handler is still running, fuser calls this again when it has returned.
+    fn interrupt(&self, _: &Request, interrupted: RequestId) -> Result<(), fuser::Errno> {
+        if let Some(interrupt) = self.waiting.get(&interrupted) {
+            interrupt.cancel();
         }
-        // Not among the operations that are counted and end at a deadline: whoever waits may wait for long, and
-        // must not keep others from running, who may hold the lock.
-        let (fs, answer) = (self.fs.clone(), empty(reply));
-        let wait = async move { answer(fs.wait_for_lock(who, handle, asked).await) };
-        self.runtime.spawn(call.traced(wait));
+        Ok(())
     }
 
     fn fsync(&self, request: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
@@ -561,6 +591,18 @@ impl Filesystem for Adapter {
     // What this file system does not have. The kernel then answers by itself, mostly with EOPNOTSUPP, and does
     // not ask again.
 
+    fn statx(&self, _: &Request, _: INodeNo, _: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
+        reply.error(errno(Errno::UNKNOWN_REQUEST));
+    }
+
+    fn tmpfile(&self, _: &Request, _: INodeNo, _: u32, _: u32, _: i32, _: bool, _: Owner, reply: ReplyCreate) {
+        reply.error(errno(Errno::UNKNOWN_REQUEST));
+    }
+
+    fn syncfs(&self, _: &Request, _: INodeNo, reply: ReplyEmpty) {
+        reply.error(errno(Errno::UNKNOWN_REQUEST));
+    }
+
     fn ioctl(
         &self,
         _: &Request,
@@ -590,6 +632,31 @@ impl Filesystem for Adapter {
 }
 
 impl Adapter {
+    fn lock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        asked: Option<LockRequest>,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let (who, handle) = (self.requester(request), handle_in(fh));
+        let Some(asked) = asked else { return reply.error(errno(Errno::INVALID)) };
+        let call = call!("setlk", request, ino);
+        if !sleep {
+            return self.start(call, move |fs| async move { fs.set_lock(who, handle, asked).await }, empty(reply));
+        }
+        // A waiter has no deadline and does not count as a running operation, or it could keep the holder from running.
+        let (fs, waiting, answer) = (self.fs.clone(), self.waiting.clone(), empty(reply));
+        let (id, interrupt) = (request.request_id(), CancellationToken::new());
+        waiting.insert(id, interrupt.clone());
+        self.runtime.spawn(call.traced(async move {
+            answer(fs.wait_for_lock(who, handle, asked, &interrupt).await);
+            waiting.remove(&id);
+        }));
+    }
+
     fn release_handle(&self, call: Call, handle: HandleId, reply: ReplyEmpty) {
         self.start(call, |fs| async move { fs.release(handle).await }, empty(reply));
     }

@@ -59,7 +59,7 @@ impl Fs {
     pub fn new(dfs: Dfs, root: InodeId, squash: Squash, lacks_root: bool, deadline: Option<Duration>) -> Fs {
         let open_inodes = Arc::new(OpenInodes::default());
         let admission = Admission::new(deadline);
-        let (handles, locks, targets) = (Handles::new(), Locks::new(deadline), Targets::default());
+        let (handles, locks, targets) = (Handles::new(), Locks::new(), Targets::default());
         Fs {
             dfs,
             root,

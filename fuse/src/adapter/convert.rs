@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dfs_client::Space;
 use dfs_proto::limits::{FRAME_MAX, NAME_MAX};
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockRange};
+use dfs_proto::msg::meta::{self, LockClaim, LockMode, LockRange, LockSpace};
 use dfs_proto::{Attr, FileKind, InodeId, SetTime, Timestamp};
 use fuser::{FileAttr, FileHandle, FileType, Generation, INodeNo, LockOwner, ReplyLock, ReplyStatfs, TimeOrNow};
 
@@ -47,7 +47,14 @@ pub fn handle_out(handle: HandleId) -> FileHandle {
 const LOCK_END: u64 = i64::MAX as u64;
 
 /// `None` for a kind of lock that does not exist.
-pub fn lock_request(owner: LockOwner, start: u64, end: u64, kind: i32, process: u32) -> Option<LockRequest> {
+pub fn lock_request(
+    space: LockSpace,
+    owner: LockOwner,
+    start: u64,
+    end: u64,
+    kind: i32,
+    process: u32,
+) -> Option<LockRequest> {
     let mode = match kind {
         libc::F_RDLCK => Some(LockMode::Shared),
         libc::F_WRLCK => Some(LockMode::Exclusive),
@@ -55,7 +62,12 @@ pub fn lock_request(owner: LockOwner, start: u64, end: u64, kind: i32, process: 
         _ => return None,
     };
     let last = if end >= LOCK_END { u64::MAX } else { end };
-    Some(LockRequest { number: owner.0, range: LockRange { first: start, last }, mode, process })
+    Some(LockRequest {
+        owner: meta::LockOwner { space, number: owner.0 },
+        range: LockRange { first: start, last },
+        mode,
+        process,
+    })
 }
 
 pub fn found_lock(reply: ReplyLock, found: Option<LockClaim>) {
@@ -163,17 +175,14 @@ pub fn set_time(time: TimeOrNow) -> SetTime {
     }
 }
 
-/// Before 1970, fuser 0.18 subtracts the nanoseconds of a request from its seconds instead of adding them; the two
-/// numbers of the request are what lies between its result and 1970.
+/// The nanoseconds count forward, also before 1970.
 fn requested_time(time: SystemTime) -> Timestamp {
-    let seconds = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
-    match time.duration_since(UNIX_EPOCH) {
-        Ok(after) => Timestamp { secs: seconds(after), nanos: after.subsec_nanos() },
-        Err(error) => {
-            let before = error.duration();
-            Timestamp { secs: -seconds(before), nanos: before.subsec_nanos() }
-        }
-    }
+    const SECOND: i128 = 1_000_000_000;
+    let nanos = match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.as_nanos() as i128,
+        Err(before) => -(before.duration().as_nanos() as i128),
+    };
+    Timestamp { secs: nanos.div_euclid(SECOND) as i64, nanos: nanos.rem_euclid(SECOND) as u32 }
 }
 
 #[cfg(test)]
@@ -191,7 +200,7 @@ mod tests {
     #[test]
     fn a_requested_time_before_1970_is_what_the_kernel_sent() {
         // What fuser makes of (-2 s, 800 ms).
-        let time = UNIX_EPOCH - Duration::from_millis(2800);
+        let time = UNIX_EPOCH - Duration::from_millis(1200);
         assert_eq!(requested_time(time), Timestamp { secs: -2, nanos: 800_000_000 });
     }
 
@@ -227,7 +236,7 @@ mod tests {
         }
 
         #[test]
-        fn a_time_from_1970_on_comes_back_as_it_was_set(secs in 0..i64::MAX, nanos in 0..1_000_000_000u32) {
+        fn a_time_comes_back_as_it_was_set(secs in -i64::MAX..i64::MAX, nanos in 0..1_000_000_000u32) {
             let time = Timestamp { secs, nanos };
             assert_eq!(requested_time(system_time(time)), time);
         }

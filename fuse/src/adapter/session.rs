@@ -32,8 +32,7 @@ pub fn start(fs: Arc<Fs>, mountpoint: &Path, options: &MountOptions, ended: Canc
         let node = if inode == root { INodeNo::ROOT } else { convert::node(inode) };
         forget_attributes(&device, node)
     }));
-    // Kept, it would unmount whatever is mounted at this path when it is dropped: fuser 0.18 takes a mount that is gone
-    // for one that is there. `mount::point` unmounts, and makes sure that it is ours.
+    // Dropping it would unmount, which is the job of `mount::point`.
     std::mem::forget(session.spawn()?);
     Ok(())
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use dfs_proto::Caller;
 use dfs_proto::limits::GROUPS_MAX;
 use dfs_proto::msg::keys::{NOBODY, Users};
-use dfs_proto::msg::meta::{LockRange, LockSpace};
 
 /// What the kernel says about who makes a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -88,34 +87,6 @@ impl Requester {
     }
 }
 
-/// Which call asks for a lock. FUSE does not pass it on, and it decides which locks see each other.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LockCall {
-    /// flock(2): the owner is an open file.
-    File,
-    /// `F_SETLK` and `F_SETLKW`: the owner is a process.
-    Process,
-    /// `F_OFD_SETLK` and `F_OFD_SETLKW`: the owner is an open file.
-    Description,
-    /// The caller cannot be seen, or has a system call table of its own.
-    Unknown,
-}
-
-impl LockCall {
-    /// The spaces in which the call locks or unlocks `range`. An unknown call for the whole file may be either kind, so
-    /// it must exclude both. Only `fcntl` can name a part of a file.
-    pub fn spaces(self, range: LockRange) -> &'static [LockSpace] {
-        match self {
-            LockCall::File => &[LockSpace::Whole],
-            LockCall::Unknown if range == LockRange::ALL => &[LockSpace::Whole, LockSpace::Range],
-            LockCall::Process | LockCall::Description | LockCall::Unknown => &[LockSpace::Range],
-        }
-    }
-}
-
-/// flock(2) of 32-bit programs, the same number on x86 and ARM; no 64-bit call of that number locks.
-const SYS_FLOCK_32: i64 = 143;
-
 #[cfg(target_arch = "x86_64")]
 const RENAME_CALLS: &[i64] = &[libc::SYS_rename, libc::SYS_renameat, libc::SYS_renameat2];
 /// 38 is `renameat` in the kernel's generic table.
@@ -126,10 +97,6 @@ const RENAME_CALLS: &[i64] = &[38, libc::SYS_renameat2];
 const LOOKS: u32 = 50;
 
 impl Requester {
-    pub async fn lock_call(self) -> LockCall {
-        self.system_call().await.map_or(LockCall::Unknown, |call| parse_lock_call(&call))
-    }
-
     /// Whether the thread is in a rename, or cannot be seen.
     pub async fn may_be_renaming(self) -> bool {
         let number = |call: String| call.split_ascii_whitespace().next()?.parse::<i64>().ok();
@@ -153,36 +120,6 @@ impl Requester {
         }
         None
     }
-
-    /// Whether a signal waits that the thread would act on if it were not waiting for us; SIGKILL is one.
-    /// `None` if the thread cannot be seen.
-    pub fn is_interrupted(self) -> Option<bool> {
-        if self.thread == 0 {
-            return None;
-        }
-        let status = fs::read_to_string(format!("/proc/{}/status", self.thread)).ok()?;
-        Some(parse_interrupted(&status))
-    }
-}
-
-fn parse_lock_call(call: &str) -> LockCall {
-    let mut words = call.split_ascii_whitespace();
-    let number = words.next().and_then(|word| word.parse::<i64>().ok());
-    let command = words.nth(1).and_then(|word| i32::from_str_radix(word.trim_start_matches("0x"), 16).ok());
-    match (number, command) {
-        (Some(libc::SYS_flock | SYS_FLOCK_32), _) => LockCall::File,
-        (Some(libc::SYS_fcntl), Some(libc::F_SETLK | libc::F_SETLKW)) => LockCall::Process,
-        (Some(libc::SYS_fcntl), Some(libc::F_OFD_SETLK | libc::F_OFD_SETLKW)) => LockCall::Description,
-        _ => LockCall::Unknown,
-    }
-}
-
-/// A signal of the whole process may be taken by another thread; it counts only if there is no other.
-fn parse_interrupted(status: &str) -> bool {
-    let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    let mask = |name: &str| field(name).and_then(|mask| u64::from_str_radix(mask, 16).ok()).unwrap_or(0);
-    let shared = if field("Threads:") == Some("1") { mask("ShdPnd:") } else { 0 };
-    (mask("SigPnd:") | shared) & !mask("SigBlk:") != 0
 }
 
 /// Whether a thread acts as `uid`, has no capabilities, and has no more groups than a `Caller` holds. A request under
@@ -224,7 +161,6 @@ mod tests {
         let me = std::process::id();
         let root = Requester { uid: 0, gid: 0, thread: me, squashed: false };
         let ana = Requester { uid: 1000, gid: 1000, thread: 8, squashed: false };
-        // The thread stays: its locks and signals are its own.
         let nobody = |thread| Requester { uid: 65534, gid: 65533, thread, squashed: true };
         assert_eq!([root, ana].map(|who| Squash::Off.apply(who)), [root, ana]);
         assert_eq!([root, ana].map(|who| Squash::Root(to).apply(who)), [nobody(me), ana]);
@@ -254,25 +190,6 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_lock_are_told_apart_by_their_numbers() {
-        let call = |number: i64, command: i32| parse_lock_call(&format!("{number} 0x3 {command:#x} 0x0 0x1 0x2\n"));
-        assert_eq!(call(libc::SYS_flock, 2), LockCall::File);
-        assert_eq!(call(libc::SYS_fcntl, libc::F_SETLKW), LockCall::Process);
-        assert_eq!(call(libc::SYS_fcntl, libc::F_OFD_SETLK), LockCall::Description);
-        assert_eq!(call(libc::SYS_fcntl, libc::F_DUPFD), LockCall::Unknown);
-        assert_eq!(parse_lock_call("-1 0x7ffe 0x7f\n"), LockCall::Unknown);
-        assert_eq!(parse_lock_call(""), LockCall::Unknown);
-    }
-
-    #[test]
-    fn an_unknown_call_for_the_whole_file_locks_in_both_spaces() {
-        assert_eq!(LockCall::Unknown.spaces(LockRange::ALL), [LockSpace::Whole, LockSpace::Range]);
-        assert_eq!(LockCall::Unknown.spaces(LockRange { first: 0, last: 9 }), [LockSpace::Range]);
-        assert_eq!(LockCall::Process.spaces(LockRange::ALL), [LockSpace::Range]);
-        assert_eq!(LockCall::File.spaces(LockRange::ALL), [LockSpace::Whole]);
-    }
-
-    #[test]
     fn capabilities_extra_groups_and_borrowed_credentials_are_not_ordinary() {
         let status = |capabilities: u64, groups: usize| {
             format!("Uid:\t5\t5\t5\t7\nGroups:\t{}\nCapEff:\t{capabilities:016x}\n", "9 ".repeat(groups))
@@ -282,21 +199,6 @@ mod tests {
         assert!(!is_ordinary_user(&status(0, GROUPS_MAX + 1), 7));
         assert!(!is_ordinary_user(&status(0, 0), 5));
         assert!(Requester::new(7, 7, 0).may_have_more_rights());
-    }
-
-    #[test]
-    fn only_signals_that_would_be_acted_on_interrupt() {
-        let status = |threads: u32, own: u64, shared: u64, blocked: u64| {
-            parse_interrupted(&format!(
-                "Name:\tx\nThreads:\t{threads}\nSigPnd:\t{own:016x}\nShdPnd:\t{shared:016x}\nSigBlk:\t{blocked:016x}\n"
-            ))
-        };
-        assert!(!status(1, 0, 0, 0));
-        assert!(status(7, 1 << 8, 0, 0), "SIGKILL comes to each thread by itself");
-        assert!(status(1, 0, 1 << 13, 0));
-        assert!(!status(2, 0, 1 << 13, 0));
-        assert!(!status(1, 1 << 13, 1 << 13, 1 << 13));
-        assert_eq!(Requester { uid: 0, gid: 0, thread: 0, squashed: false }.is_interrupted(), None);
     }
 
     #[test]

@@ -14,10 +14,10 @@ use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace}
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 use super::Fs;
-use super::caller::{LockCall, Requester};
+use super::caller::Requester;
 use super::errno::Errno;
 use super::file::OpenFile;
 use super::handles::HandleId;
@@ -25,9 +25,8 @@ use super::handles::HandleId;
 /// Requests that wait for locks at one time. Each has a thread of a program that waits with it.
 const WAITING_MAX: usize = 4096;
 
-/// How often a waiting request looks whether its caller has been killed or interrupted, which FUSE does not
-/// tell it.
-const CALLER_LOOK: Duration = Duration::from_millis(100);
+/// A signal ends a wait only after this time, so that frequent signals do not keep a program from getting a free lock.
+const UNINTERRUPTED: Duration = Duration::from_millis(100);
 
 /// Gates that keep changes of one file's locks apart; files share them at no cost but some waiting.
 const GATES: usize = 256;
@@ -35,12 +34,17 @@ const GATES: usize = 256;
 /// A lock as the kernel asks for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockRequest {
-    /// The kernel's number of the owner.
-    pub number: u64,
+    pub owner: LockOwner,
     pub range: LockRange,
     /// `None`: unlock.
     pub mode: Option<LockMode>,
     pub process: u32,
+}
+
+impl LockRequest {
+    fn claim(self, mode: LockMode) -> LockClaim {
+        LockClaim { owner: self.owner, range: self.range, mode, process: self.process }
+    }
 }
 
 /// Makes the kernel drop the pages it has of a file.
@@ -57,8 +61,6 @@ pub struct Locks {
     ending: Mutex<HashMap<InodeId, usize>>,
     ended: Notify,
     waiting: Semaphore,
-    /// How long somebody waits whom we cannot see.
-    deadline: Option<Duration>,
     drop_pages: OnceLock<Arc<DropPages>>,
 }
 
@@ -70,17 +72,6 @@ struct Owner {
     handles: BTreeSet<u64>,
     /// Some lock was had, or perhaps had.
     holds: bool,
-    /// The mode of a `flock` lock that was taken, together with an `fcntl` lock, for a call of unknown kind.
-    assumed: Option<LockMode>,
-}
-
-/// The result of asking for all claims of a request.
-enum Attempt {
-    /// `here`: the cluster was not asked.
-    Taken {
-        here: bool,
-    },
-    Blocked(LockClaim),
 }
 
 /// The end of a handle with locks: until it is dropped, requests for locks on the inode wait.
@@ -90,7 +81,7 @@ pub struct Ending {
 }
 
 impl Locks {
-    pub fn new(deadline: Option<Duration>) -> Locks {
+    pub fn new() -> Locks {
         Locks {
             owners: Mutex::default(),
             locked: AtomicUsize::new(0),
@@ -98,7 +89,6 @@ impl Locks {
             ending: Mutex::default(),
             ended: Notify::new(),
             waiting: Semaphore::new(WAITING_MAX),
-            deadline,
             drop_pages: OnceLock::new(),
         }
     }
@@ -121,8 +111,7 @@ impl Locks {
     fn note(&self, inode: InodeId, owner: LockOwner, handle: HandleId, session: SessionId) {
         let mut owners = self.owners.lock();
         let of_inode = owners.entry(inode).or_default();
-        let noted =
-            of_inode.entry(owner).or_insert(Owner { session, handles: BTreeSet::new(), holds: false, assumed: None });
+        let noted = of_inode.entry(owner).or_insert(Owner { session, handles: BTreeSet::new(), holds: false });
         noted.handles.insert(handle.0);
         self.locked.store(owners.len(), Ordering::Release);
     }
@@ -131,16 +120,6 @@ impl Locks {
         if let Some(noted) = self.owners.lock().get_mut(&inode).and_then(|owners| owners.get_mut(&owner)) {
             noted.holds = true;
         }
-    }
-
-    fn assume(&self, inode: InodeId, claim: LockClaim) {
-        if let Some(noted) = self.owners.lock().get_mut(&inode).and_then(|owners| owners.get_mut(&claim.owner)) {
-            noted.assumed = Some(claim.mode);
-        }
-    }
-
-    fn assumed(&self, inode: InodeId, number: u64) -> Option<LockMode> {
-        self.owner(inode, LockOwner { space: LockSpace::Whole, number })?.assumed
     }
 
     fn forget(&self, inode: InodeId, owner: LockOwner) {
@@ -206,9 +185,7 @@ impl Fs {
     pub async fn test_lock(&self, handle: HandleId, request: LockRequest) -> Result<Option<LockClaim>, Errno> {
         let inode = self.handles.file(handle)?.client_file().inode();
         let Some(mode) = request.mode else { return Err(Errno::INVALID) };
-        let owner = LockOwner { space: LockSpace::Range, number: request.number };
-        let claim = LockClaim { owner, range: request.range, mode, process: request.process };
-        let found = self.dfs.test_lock(inode, claim).await?;
+        let found = self.dfs.test_lock(inode, request.claim(mode)).await?;
         Ok(found.map(|(claim, own)| LockClaim { process: if own { claim.process } else { 0 }, ..claim }))
     }
 
@@ -216,148 +193,81 @@ impl Fs {
     pub async fn set_lock(&self, who: Requester, handle: HandleId, request: LockRequest) -> Result<(), Errno> {
         let open = self.handles.file(handle)?;
         let inode = open.client_file().inode();
-        let call = self.lock_call(who, inode, request).await;
-        let Some(mode) = request.mode else { return self.unlock(&open, call, request).await };
-        let (claims, session) = self.claims(inode, call, request, mode).await?;
+        self.locks.wait_for_ends(inode).await;
+        let Some(mode) = request.mode else { return self.unlock(&open, request.owner, request.range).await };
+        let (claim, session) = (request.claim(mode), self.lock_session(inode, request.owner).await?);
         let database = self.database_to_join(inode, request.range);
         if let Some(database) = &database {
-            self.require_only_mount(inode, claims[0], database).await?;
+            self.require_only_mount(inode, claim, database).await?;
         }
-        if let Attempt::Blocked(_) = self.take_all(handle, &open, session, &claims).await? {
-            return Err(Errno::WOULD_BLOCK);
-        }
+        self.take(handle, &open, session, claim).await?;
         if let Some(database) = &database
-            && let Err(error) = Box::pin(self.join_database(who, inode, claims[0], database)).await
+            && let Err(error) = Box::pin(self.join_database(who, inode, claim, database)).await
         {
-            self.unlock(&open, call, LockRequest { mode: None, ..request }).await?;
+            self.unlock(&open, claim.owner, claim.range).await?;
             return Err(error);
         }
         Ok(())
     }
 
-    /// The kind of a request, once the locks of closed files are gone. An owner that has locked in both spaces goes on
-    /// doing so even if its call can be seen this time, or one half of its lock would be left behind.
-    async fn lock_call(&self, who: Requester, inode: InodeId, request: LockRequest) -> LockCall {
-        let call = who.lock_call().await;
-        self.locks.wait_for_ends(inode).await;
-        if self.locks.assumed(inode, request.number).is_some() { LockCall::Unknown } else { call }
-    }
-
-    /// Locks, and waits until it can: first come first served. Ends early if the caller is killed or
-    /// interrupted; where that cannot be seen, at the deadline.
-    pub async fn wait_for_lock(&self, who: Requester, handle: HandleId, request: LockRequest) -> Result<(), Errno> {
+    /// Waits for a lock in the leader's queue, and takes it. Fails with EINTR if the kernel interrupts the request.
+    pub async fn wait_for_lock(
+        &self,
+        who: Requester,
+        handle: HandleId,
+        request: LockRequest,
+        interrupt: &CancellationToken,
+    ) -> Result<(), Errno> {
         let Some(mode) = request.mode else { return self.set_lock(who, handle, request).await };
         // The semaphore is never closed.
         let _place = self.locks.waiting.try_acquire().map_err(|_| Errno::NO_LOCKS)?;
         let open = self.handles.file(handle)?;
         let inode = open.client_file().inode();
-        let call = self.lock_call(who, inode, request).await;
-        let (claims, session) = self.claims(inode, call, request, mode).await?;
-        // The claim to wait for. No other is held meanwhile, which could close a circle of waiters.
-        let mut claim = claims[0];
-        if call == LockCall::File && self.locks.owner(inode, claim.owner).is_some() {
+        self.locks.wait_for_ends(inode).await;
+        let (claim, session) = (request.claim(mode), self.lock_session(inode, request.owner).await?);
+        let is_flock = claim.owner.space == LockSpace::Whole;
+        if is_flock && self.locks.owner(inode, claim.owner).is_some() {
             // flock(2): a lock that is converted is given up first if the new one is not to be had at once.
             match self.take(handle, &open, session, claim).await {
-                Err(Errno::WOULD_BLOCK) => self.unlock(&open, call, LockRequest { mode: None, ..request }).await?,
+                Err(Errno::WOULD_BLOCK) => self.unlock(&open, claim.owner, claim.range).await?,
                 done => return done.map(drop),
             }
         }
-        // Only `fcntl` knows deadlocks: its owners are processes.
-        let detect_deadlock = call == LockCall::Process;
-        let caller_left = self.caller_left(who);
-        tokio::pin!(caller_left);
+        let interrupted = async {
+            tokio::time::sleep(UNINTERRUPTED).await;
+            interrupt.cancelled().await;
+        };
+        tokio::pin!(interrupted);
         let mut queued = false;
         loop {
             let chance = tokio::select! {
-                chance = self.dfs.await_lock(session, inode, claim, detect_deadlock) => chance?,
-                error = &mut caller_left => {
+                // Only `fcntl` reports deadlocks.
+                chance = self.dfs.await_lock(session, inode, claim, !is_flock) => chance?,
+                () = &mut interrupted => {
                     self.dfs.stop_waiting(session, inode, claim);
-                    return Err(error);
+                    return Err(Errno::INTERRUPTED);
                 }
             };
             queued |= chance != Chance::Here;
             if chance == Chance::NotYet {
                 continue;
             }
-            match self.take_all(handle, &open, session, &claims).await? {
-                Attempt::Blocked(blocked) if blocked == claim => {}
-                Attempt::Blocked(blocked) => {
-                    if queued {
-                        self.dfs.stop_waiting(session, inode, claim);
-                    }
-                    (claim, queued) = (blocked, false);
-                }
-                Attempt::Taken { here } => {
-                    if queued && here {
-                        // The cluster does not know that the wait is over.
-                        self.dfs.stop_waiting(session, inode, claim);
-                    }
-                    return Ok(());
-                }
+            let is_local = match self.take(handle, &open, session, claim).await {
+                Err(Errno::WOULD_BLOCK) => continue,
+                taken => taken?,
+            };
+            if queued && is_local {
+                // The cluster does not know that the wait is over.
+                self.dfs.stop_waiting(session, inode, claim);
             }
+            return Ok(());
         }
     }
 
-    /// The one or two claims that a request stands for, and the session to make them in. Fails with ENOLCK if locks of
-    /// this owner were lost: it believes to have them.
-    async fn claims(
-        &self,
-        inode: InodeId,
-        call: LockCall,
-        request: LockRequest,
-        mode: LockMode,
-    ) -> Result<(Vec<LockClaim>, SessionId), Errno> {
-        let (mut claims, mut session) = (Vec::new(), None);
-        for &space in call.spaces(request.range) {
-            let range = if space == LockSpace::Whole { LockRange::ALL } else { request.range };
-            let owner = LockOwner { space, number: request.number };
-            if let Some(noted) = self.locks.owner(inode, owner) {
-                if !self.dfs.holds_session(noted.session).await? {
-                    return Err(Errno::NO_LOCKS);
-                }
-                session = Some(noted.session);
-            }
-            claims.push(LockClaim { owner, range, mode, process: request.process });
-        }
-        let session = match session {
-            Some(session) => session,
-            None => self.dfs.lock_session().await?,
-        };
-        Ok((claims, session))
-    }
-
-    /// Takes all claims of a request or none. Of two, the `flock` claim comes first because only it can be undone: an
-    /// `fcntl` claim replaces ranges that are not recorded here.
-    async fn take_all(
-        &self,
-        handle: HandleId,
-        open: &OpenFile,
-        session: SessionId,
-        claims: &[LockClaim],
-    ) -> Result<Attempt, Errno> {
-        let (inode, first) = (open.client_file().inode(), claims[0]);
-        let before = claims.get(1).and_then(|_| self.locks.owner(inode, first.owner));
-        let here = match self.take(handle, open, session, first).await {
-            Err(Errno::WOULD_BLOCK) => return Ok(Attempt::Blocked(first)),
-            taken => taken?,
-        };
-        let Some(&second) = claims.get(1) else { return Ok(Attempt::Taken { here }) };
-        self.locks.assume(inode, first);
-        let error = match self.take(handle, open, session, second).await {
-            Ok(also_here) => return Ok(Attempt::Taken { here: here || also_here }),
-            Err(error) => error,
-        };
-        match before.map(|noted| noted.assumed) {
-            None => self.give_back(inode, first.owner, LockRange::ALL).await?,
-            Some(Some(LockMode::Shared)) => {
-                let shared = LockClaim { mode: LockMode::Shared, ..first };
-                self.take(handle, open, session, shared).await?;
-                self.locks.assume(inode, shared);
-            }
-            // The owner had a lock that was at least as strong, or of a mode that is not recorded. It keeps this one.
-            Some(_) => {}
-        }
-        if error == Errno::WOULD_BLOCK { Ok(Attempt::Blocked(second)) } else { Err(error) }
+    /// The session in which the owner takes its locks. Fails with ENOLCK if the owner has lost locks on the file.
+    async fn lock_session(&self, inode: InodeId, owner: LockOwner) -> Result<SessionId, Errno> {
+        let Some(noted) = self.locks.owner(inode, owner) else { return Ok(self.dfs.lock_session().await?) };
+        if self.dfs.holds_session(noted.session).await? { Ok(noted.session) } else { Err(Errno::NO_LOCKS) }
     }
 
     /// Says whether the cluster was not asked.
@@ -424,17 +334,9 @@ impl Fs {
         open.store_all().await
     }
 
-    async fn unlock(&self, open: &OpenFile, call: LockCall, request: LockRequest) -> Result<(), Errno> {
-        let inode = open.client_file().inode();
-        let mut outcome = Ok(());
-        // In reverse: a waiter that is woken by the end of the first claim then finds the second one free.
-        for space in call.spaces(request.range).iter().rev() {
-            let owner = LockOwner { space: *space, number: request.number };
-            let range = if *space == LockSpace::Whole { LockRange::ALL } else { request.range };
-            self.store_for_next(open, owner).await?;
-            outcome = outcome.and(self.give_back(inode, owner, range).await);
-        }
-        outcome
+    async fn unlock(&self, open: &OpenFile, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
+        self.store_for_next(open, owner).await?;
+        self.give_back(open.client_file().inode(), owner, range).await
     }
 
     /// Takes an owner's locks away. Costs nothing if it never had any. Fails with ENOLCK, once, if they were
@@ -466,16 +368,12 @@ impl Fs {
     /// A process closes a descriptor: POSIX takes all its `fcntl` locks of the file away.
     pub(super) async fn unlock_process(&self, open: &OpenFile, number: u64) -> Result<(), Errno> {
         let inode = open.client_file().inode();
-        let mut outcome = Ok(());
-        // A process has a `flock` lock only as half of a lock of unknown kind; real ones belong to open files.
-        for space in [LockSpace::Range, LockSpace::Whole] {
-            let owner = LockOwner { space, number };
-            if self.locks.owner(inode, owner).is_some() {
-                let stored = self.store_for_next(open, owner).await;
-                outcome = outcome.and(stored).and(self.give_back(inode, owner, LockRange::ALL).await);
-            }
+        let owner = LockOwner { space: LockSpace::Range, number };
+        if self.locks.owner(inode, owner).is_none() {
+            return Ok(());
         }
-        outcome
+        let stored = self.store_for_next(open, owner).await;
+        stored.and(self.give_back(inode, owner, LockRange::ALL).await)
     }
 
     /// Says that a handle ends; called at once, in the order in which the kernel sends its requests.
@@ -495,10 +393,7 @@ impl Fs {
     /// session takes what is left.
     pub(super) async fn unlock_handle(&self, handle: HandleId, open: &OpenFile) {
         let inode = open.client_file().inode();
-        let mut owners = self.locks.through(inode, handle);
-        // `flock` locks last, as in `unlock`.
-        owners.sort_by_key(|(owner, _)| owner.space == LockSpace::Whole);
-        for (owner, _) in owners {
+        for (owner, _) in self.locks.through(inode, handle) {
             if let Err(error) = self.store_for_next(open, owner).await {
                 tracing::warn!(%inode, ?error, "cannot flush a closed file before releasing its locks");
             }
@@ -510,20 +405,6 @@ impl Fs {
             if let Err(error) = outcome {
                 tracing::warn!(%inode, ?error, "cannot release the locks of a closed file");
                 self.locks.forget(inode, owner);
-            }
-        }
-    }
-
-    /// Ends when the caller of a waiting request is gone or wants to be, with the errno for it.
-    async fn caller_left(&self, who: Requester) -> Errno {
-        let give_up = self.locks.deadline.map(|deadline| Instant::now() + deadline);
-        loop {
-            tokio::time::sleep(CALLER_LOOK).await;
-            match who.is_interrupted() {
-                Some(true) => return Errno::INTERRUPTED,
-                Some(false) => {}
-                None if give_up.is_some_and(|at| at <= Instant::now()) => return Errno::TIMED_OUT,
-                None => {}
             }
         }
     }

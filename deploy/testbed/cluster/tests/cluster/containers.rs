@@ -71,7 +71,7 @@ fn locks_exclude_each_other_when_one_mount_cannot_see_its_callers() {
         }
     }
 
-    // Unlocking a range is no `flock` call, and closing the file releases both halves.
+    // Unlocking a range is no `flock` call, and closing the file releases the lock.
     flock(&unseen, NonBlockingLockExclusive).unwrap();
     lock_range(&unseen, libc::F_UNLCK, 0, 10).unwrap();
     assert_eq!(flock(&seen, NonBlockingLockShared), Err(Errno::WOULDBLOCK));
@@ -86,17 +86,18 @@ fn locks_exclude_each_other_when_one_mount_cannot_see_its_callers() {
     flock(&seen, NonBlockingLockExclusive).unwrap();
     lock_range(&unseen, libc::F_WRLCK, 6, 1).unwrap();
 
-    // A waiter needs both kinds to be free, and the process loses both when it closes any descriptor.
+    // An `fcntl` waiter ignores the `flock` lock, and the process loses its lock when it closes any descriptor.
     thread::scope(|scope| {
         let waiter = scope.spawn(|| {
             lock_range(&unseen, libc::F_UNLCK, 6, 1).unwrap();
             fcntl_lock(&unseen, LockExclusive)
         });
-        flock(&seen, Unlock).unwrap();
         lock_range(&seen, libc::F_UNLCK, 5, 1).unwrap();
         waiter.join().unwrap().unwrap();
     });
-    assert_eq!(flock(&seen, NonBlockingLockShared), Err(Errno::WOULDBLOCK));
+    let mut interrupted = Command::new("timeout");
+    interrupted.args(["0.5", "flock"]).arg(contained.mount.path("flock")).arg("true");
+    assert_eq!(interrupted.status().unwrap().code(), Some(124));
     assert_eq!(lock_range(&seen, libc::F_RDLCK, 99, 1), Err(nix::errno::Errno::EAGAIN));
     drop(open(&contained.mount.0, "fcntl"));
     flock(&seen, NonBlockingLockExclusive).unwrap();
