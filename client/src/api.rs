@@ -21,6 +21,8 @@ pub(crate) mod paths;
 mod placement;
 pub(crate) mod policy;
 pub(crate) mod publish;
+mod publish;
+pub mod restart;
 pub(crate) mod stream;
 mod stripes;
 pub(crate) mod trees;

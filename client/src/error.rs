@@ -11,7 +11,7 @@ use dfs_rpc::RpcError;
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// An error of the client or the cluster. It converts to [`io::Error`].
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, serde::Serialize, serde::Deserialize)]
 #[error("{message}")]
 pub struct Error {
     /// The class of the error. It alone determines the `errno` of a mount and the exit code of a command.

@@ -64,6 +64,7 @@ mod inode;
 mod metrics;
 mod mode;
 mod ranges;
+mod recorder;
 
 pub use api::dfs::Dfs;
 pub use api::file::File;
@@ -123,6 +124,7 @@ pub mod internal {
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
     pub use crate::api::publish::publish_over;
+    pub use crate::api::restart;
     pub use crate::api::urls;
     pub use crate::cluster::hadoop::{HadoopCall, Sent};
     pub use crate::config::discovery;

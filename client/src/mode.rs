@@ -1,7 +1,7 @@
 //! How a file is opened, and how a range of it is allocated.
 
 /// What a handle may do.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct OpenMode {
     /// The handle may read.
     pub read: bool,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query};
-use dfs_proto::{Caller, ErrorKind};
+use dfs_proto::{Caller, ErrorKind, SessionId};
 use tracing::{debug, info};
 
 use crate::cluster::session::Session;
@@ -57,14 +57,21 @@ impl Dfs {
     async fn close_left_sessions(&self) {
         let deadline = Deadline::after(CLOSE_SESSION);
         for left in self.client.session_files.left() {
-            let session = Arc::new(Session::of_another(left.session));
-            match self.client.mutate_in(&session, &Caller::ROOT, Op::CloseSession, deadline).await {
-                Ok(_) => info!(session = %left.session, "closed the session of a killed process"),
-                Err(failed) => {
-                    debug!(session = %left.session, error = %failed.error, "failed to close the session of a killed process")
-                }
+            if let Err(error) = self.close_session_of_killed(left.session, deadline).await {
+                debug!(session = %left.session, %error, "failed to close the session of a killed process");
             }
         }
+    }
+
+    /// Succeeds also if the session has ended already.
+    pub(crate) async fn close_session_of_killed(&self, session: SessionId, deadline: Deadline) -> Result<()> {
+        let other = Arc::new(Session::of_another(session));
+        match self.client.mutate_in(&other, &Caller::ROOT, Op::CloseSession, deadline).await {
+            Ok(_) => info!(%session, "closed the session of a killed process"),
+            Err(failed) if failed.error.kind == ErrorKind::SessionExpired => {}
+            Err(failed) => return Err(failed.error),
+        }
+        Ok(())
     }
 
     /// Flushes every file and commits all pending namespace changes.

@@ -202,8 +202,16 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`] and [`Dfs::sync_names`](crate::Dfs::sync_names). Each handle reports lost writes once.
     pub async fn sync(&self) -> Result<()> {
+        let mark = self.handle.file.inner.lock().writes.mark();
         let synced = self.handle.client.sync(&self.handle.file);
         let synced = synced.instrument(debug_span!("sync", inode = %self.inode())).await;
+        if synced.is_ok() {
+            // Journaled data survives a crash although it is still in the buffer.
+            let mut inner = self.handle.file.inner.lock();
+            if inner.writes.mark() == mark {
+                inner.recorded_data = None;
+            }
+        }
         self.reported(self.handle.tell(Failures::tell_sync).and(synced))
     }
 

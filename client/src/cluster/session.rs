@@ -9,6 +9,7 @@ use dfs_proto::msg::meta::{MetaReply, MetaRequest, SessionGrant};
 use dfs_proto::{ErrorKind, RequestId, SessionId};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
 
 use crate::cluster::leader::{ATTEMPT, Group};
@@ -17,6 +18,18 @@ use crate::error::{Error, Result, unexpected_answer};
 
 /// Bytes of a description that the namenode takes.
 const DESCRIPTION_MAX: usize = 255;
+
+/// More requests than a process makes between saving its session and its end.
+const NUMBERS_SKIPPED: u64 = 1 << 20;
+
+/// A session as another process on this machine can continue it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedSession {
+    pub grant: SessionGrant,
+    last_number: u64,
+    renewed_since_boot: Duration,
+    governed: bool,
+}
 
 pub(crate) struct Session {
     pub grant: SessionGrant,
@@ -60,6 +73,20 @@ impl Session {
         let grant = SessionGrant { session, lease_ms: 0, min_copies: 0, default_replication: 0 };
         let numbers = Numbers { last: u64::MAX / 2, outstanding: BTreeSet::new() };
         Session { numbers: Mutex::new(numbers), ..Session::new(grant, Moment::now()) }
+    }
+
+    pub fn save(&self) -> SavedSession {
+        SavedSession {
+            grant: SessionGrant { default_replication: self.default_replication(), ..self.grant },
+            last_number: self.numbers.lock().last,
+            renewed_since_boot: self.renewed.lock().since(Moment::from_boot(Duration::ZERO)),
+            governed: self.is_governed(),
+        }
+    }
+
+    /// Whether no mutation is outstanding.
+    pub fn is_idle(&self) -> bool {
+        self.numbers.lock().outstanding.is_empty()
     }
 
     /// Whether the lease cannot have run out yet, whatever the leader has heard since.
@@ -193,6 +220,14 @@ impl Sessions {
             }
             _ => Err(unexpected_answer("OpenSession")),
         }
+    }
+
+    /// Continues the session of a process that has ended.
+    pub fn adopt(&self, saved: &SavedSession) {
+        let session = Session::new(saved.grant, Moment::from_boot(saved.renewed_since_boot));
+        session.numbers.lock().last = saved.last_number + NUMBERS_SKIPPED;
+        session.governed.store(saved.governed, Ordering::Relaxed);
+        *self.current.lock() = Some(Arc::new(session));
     }
 
     /// Takes the session out, to be closed.

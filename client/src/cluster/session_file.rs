@@ -2,7 +2,8 @@
 //!
 //! That session would last until its lease expires, and other clients would wait for its locks and delegations. Each
 //! client therefore keeps a locked, empty file named after its session. The kernel releases the lock however the
-//! process ends. A later client that finds an unlocked file closes that session.
+//! process ends. A later client that finds an unlocked file closes that session. The lock is shared, so that both
+//! processes of a hand-over can hold it.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,11 +15,15 @@ use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tracing::debug;
 
+use crate::recorder::{Fact, Recorded, Recorder};
+
 pub(crate) struct SessionFiles {
     folder: Option<PathBuf>,
     /// What the names begin with: the namenodes let nobody close a session that another certificate has opened.
     whose: String,
     own: Mutex<Option<SessionFile>>,
+    pub recorder: Recorder,
+    recorded: Mutex<Option<Recorded>>,
 }
 
 /// Locked by this process. The file goes with this.
@@ -30,15 +35,35 @@ pub(crate) struct SessionFile {
 
 impl SessionFiles {
     pub fn new(folder: Option<PathBuf>, me: &PeerIdentity) -> SessionFiles {
-        SessionFiles { folder, whose: format!("{}-{}-", me.cluster, me.id.0), own: Mutex::default() }
+        SessionFiles {
+            folder,
+            whose: format!("{}-{}-", me.cluster, me.id.0),
+            own: Mutex::default(),
+            recorder: Recorder::default(),
+            recorded: Mutex::default(),
+        }
     }
 
     /// This process has that session now, and no other.
     pub fn keep(&self, session: SessionId) {
+        self.record(session);
         let Some(folder) = &self.folder else { return };
         match SessionFile::make(folder, &self.whose, session) {
             Ok(file) => *self.own.lock() = Some(file),
             Err(error) => debug!(folder = %folder.display(), %error, "failed to create the session file"),
+        }
+    }
+
+    pub fn record(&self, session: SessionId) {
+        *self.recorded.lock() = self.recorder.record(Fact::Session(session));
+    }
+
+    /// Also locks the file of a session that this process is about to adopt, if there is such a file.
+    pub fn share(&self, session: SessionId) {
+        let Some(folder) = &self.folder else { return };
+        let path = folder.join(format!("{}{}", self.whose, session.0));
+        if let Some(file) = File::open(&path).ok().filter(|file| file.try_lock_shared().is_ok()) {
+            *self.own.lock() = Some(SessionFile { session, path, _locked: file });
         }
     }
 
@@ -69,7 +94,7 @@ impl SessionFile {
     fn make(folder: &Path, whose: &str, session: SessionId) -> io::Result<SessionFile> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);
-        file.try_lock()?;
+        file.try_lock_shared()?;
         let path = folder.join(format!("{whose}{}", session.0));
         let nameless = format!("/proc/self/fd/{}", file.as_raw_fd());
         rustix::fs::linkat(CWD, nameless, CWD, &path, AtFlags::SYMLINK_FOLLOW)?;
@@ -97,6 +122,16 @@ mod tests {
 
     fn left(files: &SessionFiles) -> Vec<u64> {
         files.left().iter().map(|file| file.session.0).collect()
+    }
+
+    #[test]
+    fn a_session_that_is_handed_over_is_never_left() {
+        let folder = tempfile::tempdir().unwrap();
+        let [old, new, other] = [1; 3].map(|id| client(folder.path(), id));
+        old.keep(SessionId(5));
+        new.share(SessionId(5));
+        old.own.lock().as_ref().unwrap()._locked.unlock().unwrap();
+        assert!(left(&other).is_empty());
     }
 
     #[test]

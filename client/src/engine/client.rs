@@ -361,7 +361,7 @@ async fn pause(time: Duration) {
 }
 
 /// Renews the lease every third of it, until the session is over or nobody uses the client.
-async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
+pub(super) async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
     let period = Duration::from_millis(session.grant.lease_ms) / 3;
     loop {
         pause(period).await;

@@ -2,11 +2,12 @@
 //! See `namenode/CONSISTENCY.md`, section 6.6.
 //!
 //! `paths` names the files, `folder` keeps their data on the local disk, and `replay` stores the pending changes of an
-//! expired session.
+//! expired session. `restart` carries the losses over to the next process of a mount.
 
 mod folder;
 mod paths;
 mod replay;
+mod restart;
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -27,8 +28,10 @@ use crate::engine::private::Unsent;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::state::FileState;
 use crate::inode::write_errors::Failures;
+use crate::recorder::{Fact, Recorded, Recorder};
 use folder::Folder;
 use paths::Paths;
+pub(crate) use restart::SavedLosses;
 
 /// How long a report waits for the leader, and how often the client repeats it for a new one.
 const REPORT: Duration = Duration::from_secs(3);
@@ -46,7 +49,6 @@ pub struct MountInfo {
 }
 
 struct Mount {
-    id: u64,
     paths: Mutex<Paths>,
     folder: Arc<Folder>,
     holds_locks: Box<dyn Fn() -> bool + Send + Sync>,
@@ -60,10 +62,14 @@ pub(crate) struct Losses {
     tally: Mutex<Tally>,
     /// The number of replays in progress.
     replays: watch::Sender<usize>,
+    pub recorder: Recorder,
 }
 
 #[derive(Default)]
 struct Tally {
+    /// The ID under which the leader knows these losses.
+    mount: u64,
+    recorded: Option<Recorded>,
     /// What `store_all` reports.
     failures: Failures,
     /// How many of them an administrator has acknowledged.
@@ -88,6 +94,7 @@ pub(crate) struct Unsaved {
     is_closed: bool,
     /// The file has no name any more.
     is_removed: bool,
+    _recorded: Option<Recorded>,
 }
 
 impl Losses {
@@ -97,13 +104,15 @@ impl Losses {
             dropping: ReentrantMutex::new(()),
             tally: Mutex::default(),
             replays: watch::channel(0).0,
+            recorder: Recorder::default(),
         }
     }
 
     pub fn serve_mount(&self, info: MountInfo) {
         let MountInfo { root, mountpoint, recovery, holds_locks } = info;
         let (paths, folder) = (Mutex::new(Paths::new(root, &mountpoint)), Arc::new(Folder::new(recovery)));
-        self.mount.get_or_init(|| Mount { id: rand::random(), paths, folder, holds_locks });
+        self.tally.lock().mount = rand::random();
+        self.mount.get_or_init(|| Mount { paths, folder, holds_locks });
     }
 
     pub fn is_mount(&self) -> bool {
@@ -138,8 +147,24 @@ impl Losses {
     fn record(&self, what: &str, cause: &Error) -> Error {
         error!(%cause, "lost {what}");
         let error = cause.clone().context(format!("lost {what}"));
-        self.tally.lock().failures.note(error.clone());
+        self.change_tally(|tally| tally.failures.note(error.clone()));
         error
+    }
+
+    fn change_tally(&self, change: impl FnOnce(&mut Tally)) {
+        let mut tally = self.tally.lock();
+        change(&mut tally);
+        let (mount, lost, acknowledged) = (tally.mount, tally.failures.count(), tally.acknowledged);
+        let fact = Fact::Losses { mount, lost, acknowledged };
+        tally.recorded = if lost > acknowledged { self.recorder.record(fact) } else { None };
+    }
+
+    /// Makes the file's descriptors fail after a crash, if it has any.
+    pub fn record_write_error(&self, file: &FileState) {
+        let mut inner = file.inner.lock();
+        if inner.handles > 0 {
+            inner.recorded_error = self.recorder.record(Fact::WriteError(file.inode));
+        }
     }
 }
 
@@ -173,6 +198,7 @@ impl Client {
             is_open: inner.handles > 0,
             is_closed: inner.handles == 0 || inner.closed_early.is_some_and(|mark| !inner.writes.is_done(mark)),
             is_removed: inner.nameless || inner.removed,
+            _recorded: inner.recorded_data.clone(),
         };
         self.discard_locked(file, inner);
         unsaved
@@ -180,6 +206,7 @@ impl Client {
 
     /// The data will not be stored. The caller has told the file's descriptors.
     pub(crate) fn data_lost(&self, unsaved: Unsaved, cause: &Error) {
+        self.losses.record_write_error(&unsaved.file);
         let path = self.losses.path(unsaved.file.inode);
         let matters = !unsaved.pieces.is_empty() && !unsaved.is_removed;
         let mount = self.losses.mount.get();
@@ -219,6 +246,7 @@ impl Client {
     /// A truncation has failed after the client dropped the buffered data behind the new end.
     pub(crate) fn record_cut_data(&self, file: &FileState, cause: &Error) {
         if self.losses.is_mount() {
+            self.losses.record_write_error(file);
             self.losses.record(&format!("data written to {}", self.losses.path(file.inode)), cause);
         }
     }
@@ -290,18 +318,20 @@ impl Client {
     }
 
     async fn report_losses(self: &Arc<Self>) {
-        let Some(mount) = self.losses.mount.get() else { return };
-        let (lost, acknowledged) = {
+        if !self.losses.is_mount() {
+            return;
+        }
+        let (mount, lost, acknowledged) = {
             let mut tally = self.losses.tally.lock();
             tally.reported = Some((tally.failures.count(), Instant::now()));
-            (tally.failures.count(), tally.acknowledged)
+            (tally.mount, tally.failures.count(), tally.acknowledged)
         };
         if lost == acknowledged {
             return;
         }
         let reported = async {
             let deadline = Deadline::after(REPORT);
-            let report = LossReport { mount: mount.id, lost, acknowledged };
+            let report = LossReport { mount, lost, acknowledged };
             let request = MetaRequest::ReportLoss { session: self.session(deadline).await?.id(), report };
             match self.group.call(&request, REPORT, deadline).await? {
                 MetaReply::LossesAcknowledged(count) => Ok(count),
@@ -309,10 +339,7 @@ impl Client {
             }
         };
         match reported.await {
-            Ok(count) => {
-                let mut tally = self.losses.tally.lock();
-                tally.acknowledged = tally.acknowledged.max(count.min(lost));
-            }
+            Ok(count) => self.losses.change_tally(|tally| tally.acknowledged = tally.acknowledged.max(count.min(lost))),
             Err(error) => debug!(%error, "failed to report lost changes to the leader"),
         }
     }

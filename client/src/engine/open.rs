@@ -27,7 +27,7 @@ pub(crate) struct Handle {
     /// Where this handle has been reading.
     pub sequential: Mutex<Sequential>,
     /// Lock order: the file's `inner`, then this.
-    heard: Mutex<Heard>,
+    pub heard: Mutex<Heard>,
 }
 
 impl Handle {

@@ -7,6 +7,7 @@ mod acquire;
 mod clock;
 mod closed;
 mod demand;
+mod hand_over;
 mod numbers;
 mod queue;
 mod send;

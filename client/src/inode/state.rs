@@ -1,11 +1,14 @@
 //! The state of one inode, shared by all of this client's handles on it.
 
+mod saved;
+
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Weak};
 
 use dfs_proto::{Attr, Caller, ChunkId, Extent, Grant, InodeId, SessionId, Timestamp};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -19,6 +22,8 @@ use crate::inode::dirty::{Mark, WriteState};
 use crate::inode::extent_map::ExtentMap;
 use crate::inode::readahead::Blocks;
 use crate::inode::write_errors::Failures;
+use crate::recorder::Recorded;
+pub(crate) use saved::SavedFile;
 
 /// Syncs in a short time after which a file gets a journal: to begin and to end one costs as much as a few of them.
 const SYNCS_MIN: u32 = 4;
@@ -57,6 +62,10 @@ pub(crate) struct Inner {
     pub upload_error: Option<Error>,
     /// Bytes that were lost.
     pub failures: Failures,
+    /// `Fact::Data`, from a write until its commit or a sync.
+    pub recorded_data: Option<Recorded>,
+    /// `Fact::WriteError`, from a loss until the last close.
+    pub recorded_error: Option<Recorded>,
     /// Why the data of the open file was dropped on a full cluster, until a descriptor is closed.
     pub unreported: Option<Error>,
     /// A write or a sync has failed with `NoSpace` since the file was opened.
@@ -110,11 +119,12 @@ pub(crate) struct Inner {
 }
 
 /// A permission from an open: in whose name, and the namenode's proof.
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Permit {
     caller: Option<Caller>,
     grant: Option<Grant>,
     /// A proof of an open that the namenode has not heard of is on its way.
+    #[serde(skip)]
     asked: bool,
     /// It was proven once: a descriptor keeps its access, whatever becomes of the file's mode.
     proven: bool,
@@ -320,6 +330,8 @@ impl FileState {
                 allowance: None,
                 upload_error: None,
                 failures: Failures::default(),
+                recorded_data: None,
+                recorded_error: None,
                 unreported: None,
                 got_no_space: false,
                 unreserved: None,

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use dfs_proto::{Attr, Caller, Grant, InodeId};
 use parking_lot::Mutex;
 
-use crate::inode::state::{FileState, Inner};
+use crate::inode::state::{FileState, Inner, SavedFile};
 use crate::mode::OpenMode;
 
 /// Files that are closed and remembered for their extent maps; when there are more all are forgotten.
@@ -72,7 +72,16 @@ impl Files {
         self.attach_with(attr, |inner| inner.take_grant(caller, grant))
     }
 
-    fn attach_with(&self, attr: &Attr, permit: impl FnOnce(&mut Inner)) -> Arc<FileState> {
+    /// The files that are open or have an unreported error.
+    pub fn save(&self) -> Vec<SavedFile> {
+        let save = |file: &Arc<FileState>| {
+            let inner = file.inner.lock();
+            (inner.handles > 0 || inner.failures.is_untold()).then(|| inner.save())
+        };
+        self.table.lock().values().filter_map(save).collect()
+    }
+
+    pub fn attach_with(&self, attr: &Attr, permit: impl FnOnce(&mut Inner)) -> Arc<FileState> {
         let mut table = self.table.lock();
         let file = table.entry(attr.inode).or_insert_with(|| Arc::new(FileState::new(attr.clone()))).clone();
         let mut inner = file.inner.lock();
@@ -96,6 +105,7 @@ impl Files {
         }
         inner.blocks.clear();
         inner.cut = false;
+        inner.recorded_error = None;
         true
     }
 

@@ -5,10 +5,12 @@
 //! later request into a short write. The next write, which starts a new call, therefore fails too. Close and sync
 //! report the error regardless of what writes have returned.
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::Error;
 
 /// The failures of one file.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Failures {
     count: u64,
     last: Option<Error>,
@@ -17,7 +19,7 @@ pub(crate) struct Failures {
 }
 
 /// How much of it a descriptor has been told.
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Heard {
     /// By writes that ended their calls with an error.
     by_writes: u64,
@@ -27,6 +29,11 @@ pub(crate) struct Heard {
 }
 
 impl Failures {
+    /// `count` failures, of which the last is unreported.
+    pub fn repeated(error: Error, count: u64) -> Failures {
+        Failures { count, last: Some(error), told: false }
+    }
+
     pub fn note(&mut self, error: Error) {
         self.count += 1;
         self.last = Some(error);

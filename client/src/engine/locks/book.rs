@@ -3,6 +3,7 @@
 use dfs_meta::locks::{self, Held};
 use dfs_proto::SessionId;
 use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange};
+use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -32,7 +33,24 @@ pub(crate) struct Book {
     delegation: Option<OwnedSemaphorePermit>,
 }
 
+/// A lock table without its delegation, as a hand-over passes it on.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedBook {
+    session: SessionId,
+    held: Vec<LockClaim>,
+    doubtful: bool,
+}
+
 impl Book {
+    pub fn save(&self) -> SavedBook {
+        SavedBook { session: self.session, held: self.held().collect(), doubtful: self.doubtful }
+    }
+
+    pub fn restored(SavedBook { session, held, doubtful }: SavedBook, now: Instant) -> Book {
+        let held = held.into_iter().map(|claim| Held { session, claim }).collect();
+        Book { held, doubtful, ..Book::new(session, now) }
+    }
+
     pub fn new(session: SessionId, now: Instant) -> Book {
         let heat = Heat::new(LOCKS_MIN);
         Book { session, held: Vec::new(), heat, hot: false, doubtful: false, given: 0, used: now, delegation: None }

@@ -12,7 +12,7 @@ use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use super::book::Book;
+use super::book::{Book, SavedBook};
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -47,6 +47,11 @@ impl Default for Books {
 }
 
 impl Books {
+    pub fn restore(&self, inode: InodeId, saved: SavedBook) {
+        let book = Arc::new(tokio::sync::Mutex::new(Book::restored(saved, Instant::now())));
+        self.books.lock().insert(inode, Entry { book, recalled: false });
+    }
+
     pub fn has(&self, inode: InodeId) -> bool {
         self.books.lock().contains_key(&inode)
     }
@@ -152,6 +157,16 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Returns all lock delegations, and lists the locks that the session then has.
+    pub(crate) async fn save_locks(self: &Arc<Self>) -> Result<Vec<(InodeId, SavedBook)>> {
+        let books: Vec<_> = self.locks.books.lock().iter().map(|(inode, entry)| (*inode, entry.book.clone())).collect();
+        let saved = books.into_iter().map(|(inode, book)| async move {
+            let book = self.return_delegation(inode, book.lock_owned().await).await?;
+            Ok::<_, Error>((inode, book.save()))
+        });
+        futures::future::try_join_all(saved).await
     }
 
     /// Another session wants a lock on these files.

@@ -1,6 +1,7 @@
 //! The recovery folder: data that the cluster did not take, on the local disk. Only the user of the mount process can
 //! read it, and that user already has the client key.
 
+use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write as _};
@@ -53,6 +54,16 @@ impl Folder {
 
     pub fn path(&self) -> Option<&Path> {
         self.path.get().map(PathBuf::as_path)
+    }
+
+    /// The path, as bytes, and the number of files in it.
+    pub fn save(&self) -> Option<(OsString, u64)> {
+        Some((self.path()?.into(), *self.files.lock()))
+    }
+
+    pub fn restore(&self, (path, files): (OsString, u64)) {
+        self.path.get_or_init(|| path.into());
+        *self.files.lock() = files;
     }
 
     pub fn keep_data(self: &Arc<Self>, path: String, pieces: Vec<(u64, Bytes)>, size_bytes: u64) {

@@ -80,6 +80,12 @@ impl Holding {
         inodes.closed.contains(&inode) || inodes.telling.contains(&inode)
     }
 
+    /// The inodes that the leader may regard as open although they have no handle.
+    pub fn unsettled(&self) -> Vec<InodeId> {
+        let inodes = self.inodes.lock();
+        inodes.closed.iter().chain(&inodes.telling).chain(inodes.opening.keys()).copied().collect()
+    }
+
     /// Reports the closed files without collecting more.
     pub fn hurry(&self) {
         self.urgent.notify_one();

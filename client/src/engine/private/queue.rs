@@ -10,6 +10,7 @@ use dfs_proto::msg::meta::{NewNode, Op, Step};
 use dfs_rpc::Moment;
 
 use crate::inode::dirty::Mark;
+use crate::recorder::{Fact, Recorded, Recorder};
 
 /// Changes that wait to be sent; who makes more waits with them.
 const QUEUE_MAX: usize = 8192;
@@ -41,6 +42,7 @@ pub(crate) struct Unsent {
     pub source: Option<InodeId>,
     /// The inode that had the new name of a rename.
     pub target: Option<InodeId>,
+    _recorded: Option<Recorded>,
 }
 
 #[derive(Default)]
@@ -60,6 +62,9 @@ pub(super) struct Queue {
     last: u64,
     last_step: u64,
     sent: u64,
+    pub recorder: Recorder,
+    /// `Fact::Names`, until the queue is empty.
+    recorded: Option<Recorded>,
 }
 
 impl Queue {
@@ -101,6 +106,9 @@ impl Queue {
         if self.is_empty() {
             self.moved = Some(Moment::now());
         }
+        if self.recorded.is_none() && !matches!(step.op, Op::Open { .. } | Op::Release { .. }) {
+            self.recorded = self.recorder.record(Fact::Names);
+        }
         self.last += 1;
         self.last_step = self.last;
         let queued = Queued::new(step, self.last);
@@ -119,7 +127,7 @@ impl Queue {
     pub fn unsent(&self) -> Vec<Unsent> {
         let unsent = |queued: &Queued| {
             let [source, target] = self.subjects.get(&queued.position).copied().unwrap_or_default();
-            Unsent { step: queued.step.clone(), source, target }
+            Unsent { step: queued.step.clone(), source, target, _recorded: self.recorded.clone() }
         };
         self.steps.iter().map(unsent).collect()
     }
@@ -207,6 +215,9 @@ impl Queue {
         }
         for queued in self.steps.drain(..count.min(self.steps.len())) {
             self.numbers -= queued.numbers;
+        }
+        if self.steps.is_empty() {
+            self.recorded = None;
         }
         // What passed through a directory may stand behind younger steps, and has to be told before anybody else sees that.
         let oldest =

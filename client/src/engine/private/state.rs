@@ -3,6 +3,7 @@
 
 mod closes;
 mod grants;
+mod hand_over;
 mod quotas;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -93,6 +94,8 @@ pub(super) struct State {
     pub demand: Demand,
     /// Existing directories that were granted, and when this client last changed them.
     granted: HashMap<InodeId, Moment>,
+    /// New directories that entered the copy. Some may have left it.
+    created: HashSet<InodeId>,
     /// While a delegation is requested: inodes that have stopped being `busy` or `leaving` since.
     outdated: Option<HashSet<InodeId>>,
     /// Goes up when names may have left the copy or a directory has entered it.
@@ -396,6 +399,9 @@ impl State {
         self.queue.note_subjects(subjects);
         tree.note_removed(op, position)?;
         self.note_step(op, &named, position, now);
+        if let (Op::MakeMasked { node: NewNode::Directory, .. }, Some(directory)) = (&*op, made) {
+            self.note_created(directory);
+        }
         for inode in named.into_iter().chain(made) {
             self.touched.insert(inode, position);
         }
@@ -647,6 +653,7 @@ impl State {
         if let Err(fault) = adopted() {
             self.damaged(&fault);
         }
+        self.note_created(attr.inode);
     }
 
     /// The namenode has reserved these.

@@ -260,6 +260,15 @@ impl Client {
         self.return_created(returned);
     }
 
+    /// Returns whether there were none.
+    pub(super) fn return_all_created(self: &Arc<Self>) -> bool {
+        let mut state = self.writes.created.0.lock();
+        let (is_done, all) = (state.files.is_empty(), state.begin_return(|_| true));
+        drop(state);
+        self.return_created(all);
+        is_done
+    }
+
     pub(super) fn return_old_created(self: &Arc<Self>) {
         let old = self.writes.created.0.lock().begin_return(|entry| entry.since.elapsed() >= KEPT);
         self.return_created(old);

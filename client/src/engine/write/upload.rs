@@ -16,6 +16,7 @@ use crate::engine::client::Client;
 use crate::error::{Error, Result};
 use crate::inode::dirty::{Lane, Mark, UploadId};
 use crate::inode::state::{FileState, Inner};
+use crate::recorder::Fact;
 
 /// How often files with uncommitted bytes are looked at: what was there already at the last look is
 /// stored. So a crash of the client loses at most two seconds of writes that nobody flushed.
@@ -160,6 +161,9 @@ impl Client {
     }
 
     pub(super) fn list_dirty(&self, file: &Arc<FileState>, inner: &mut Inner) {
+        if inner.recorded_data.is_none() {
+            inner.recorded_data = self.losses.recorder.record(Fact::Data(file.inode));
+        }
         if !inner.listed {
             inner.listed = true;
             self.writes.dirty.lock().insert(file.inode, file.clone());
@@ -169,6 +173,7 @@ impl Client {
     pub(super) fn unlist_if_clean(&self, file: &Arc<FileState>, inner: &mut Inner) {
         if inner.writes.is_empty() {
             inner.listed = false;
+            inner.recorded_data = None;
             inner.commit_marks.clear();
             inner.awaits_sync.clear();
             inner.aged = None;
@@ -301,6 +306,25 @@ impl Client {
     pub async fn flush_all(self: &Arc<Self>, deadline: Deadline) -> Result<()> {
         let files = self.writes.dirty_files();
         join_all(files.iter().map(|file| self.flush(file, deadline))).await.into_iter().collect()
+    }
+
+    /// Commits all data, and begins to return the delegations of files and to seal all chunks. Returns whether nothing of
+    /// that was left to do.
+    pub(crate) async fn wind_down_writes(self: &Arc<Self>) -> bool {
+        let writes = &self.writes;
+        let unused = writes.stock.take_all();
+        let is_done = unused.is_empty()
+            && writes.dirty_files().is_empty()
+            && writes.journals.files().is_empty()
+            && writes.open_writers().is_empty();
+        self.give_back(unused);
+        // The files keep their errors for their descriptors.
+        let _ = self.flush_all(Deadline::NEVER).await;
+        join_all(writes.journals.files().iter().map(|file| self.end_journal(file, Deadline::NEVER))).await;
+        for writer in writes.open_writers() {
+            writer.close().await;
+        }
+        self.return_all_created() && is_done
     }
 
     /// Stores everything and ends the append streams. What is on datanodes and committed by then needs no

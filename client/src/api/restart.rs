@@ -1,0 +1,93 @@
+//! What a mount needs to replace its process: see `fuse/RESTART.md`. These functions are not a stable interface.
+
+use dfs_proto::{Caller, ClusterId, ErrorKind, InodeId, NodeId, SessionId};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::api::dfs::Dfs;
+use crate::api::file::File;
+pub use crate::engine::hand_over::SavedClient;
+use crate::engine::open::Handle;
+use crate::error::{Error, Result};
+use crate::inode::write_errors::Heard;
+use crate::mode::OpenMode;
+pub use crate::recorder::{Fact, Recorded, Sink};
+
+/// A [`File`] as a hand-over passes it on.
+#[derive(Serialize, Deserialize)]
+pub struct SavedHandle {
+    inode: InodeId,
+    mode: OpenMode,
+    heard: Heard,
+}
+
+/// The cluster and the key of the client. Only a client with the same ones can continue its work.
+pub fn identity(dfs: &Dfs) -> (ClusterId, NodeId) {
+    let identity = dfs.client.key.tls.identity();
+    (identity.cluster, identity.id)
+}
+
+/// Makes the client record its facts. Call it before the first change.
+pub fn record_in(dfs: &Dfs, sink: &Sink) {
+    let client = &dfs.client;
+    client.losses.recorder.connect(sink);
+    client.private.record_in(sink);
+    client.session_files.recorder.connect(sink);
+    if let Some(session) = client.sessions.current() {
+        client.session_files.record(session.id());
+    }
+}
+
+/// Stores all changes, returns all delegations and seals all chunks. The caller makes no other call meanwhile, and sets the
+/// deadline. The client stays usable, also if the future is dropped.
+pub fn save(dfs: &Dfs) -> BoxFuture<'_, Result<SavedClient>> {
+    Box::pin(dfs.client.save())
+}
+
+/// Call it after [`save`].
+pub fn save_handle(file: &File) -> SavedHandle {
+    SavedHandle { inode: file.inode(), mode: file.mode(), heard: file.handle.heard.lock().clone() }
+}
+
+/// Keeps other clients on this machine from closing the session when its process ends.
+pub fn protect_session(dfs: &Dfs, saved: &SavedClient) {
+    if let Some(session) = &saved.session {
+        dfs.client.session_files.share(session.grant.session);
+    }
+}
+
+/// Makes an unused client continue the work of one whose process has ended. `open_handles` calls [`restore_handle`].
+pub fn restore<T>(dfs: &Dfs, saved: SavedClient, open_handles: impl FnOnce() -> T) -> T {
+    dfs.client.restore(saved, open_handles)
+}
+
+/// Fails if the saved client did not have the file open.
+pub fn restore_handle(dfs: &Dfs, SavedHandle { inode, mode, heard }: SavedHandle) -> Result<File> {
+    let missing = || Error::new(ErrorKind::Malformed, format!("the saved state lacks the open inode {inode}"));
+    let attr = dfs.client.files.get(inode).ok_or_else(missing)?.inner.lock().attr.clone();
+    let (client, file) = (dfs.client.clone(), dfs.client.files.attach_with(&attr, |_| {}));
+    Ok(File::new(Handle { client, file, mode, sequential: Mutex::default(), heard: Mutex::new(heard) }))
+}
+
+/// Reports the changes that a crashed process had not stored as lost. Does not contact the cluster.
+pub fn report_crash(dfs: &Dfs, facts: &[Fact]) {
+    dfs.client.report_crash(facts, &crashed());
+}
+
+/// Makes the next descriptor of a closed file report that its data was lost in a crash.
+pub async fn fail_next_open(dfs: &Dfs, inode: InodeId) -> Result<()> {
+    let attr = dfs.getattr(&Caller::ROOT, inode).await?;
+    let file = dfs.client.files.attach_with(&attr, |inner| inner.failures.note(crashed()));
+    dfs.client.files.detach(&file);
+    Ok(())
+}
+
+/// Closes the session of a crashed process, unless it has ended.
+pub async fn close_session(dfs: &Dfs, session: SessionId) -> Result<()> {
+    dfs.close_session_of_killed(session, dfs.client.deadline()).await
+}
+
+fn crashed() -> Error {
+    Error::new(ErrorKind::SessionExpired, "the mount's worker died before it was stored")
+}

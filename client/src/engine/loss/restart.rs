@@ -1,0 +1,62 @@
+//! Carries a mount's losses over a hand-over or a crash.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+
+use serde::{Deserialize, Serialize};
+
+use crate::engine::client::Client;
+use crate::error::Error;
+use crate::inode::write_errors::Failures;
+use crate::recorder::Fact;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavedLosses {
+    mount: u64,
+    failures: Failures,
+    acknowledged: u64,
+    folder: Option<(OsString, u64)>,
+}
+
+impl Client {
+    pub(crate) async fn save_losses(&self) -> SavedLosses {
+        self.record_dropped_steps();
+        let mut folder = None;
+        if let Some(mount) = self.losses.mount.get() {
+            mount.folder.written().await;
+            folder = mount.folder.save();
+        }
+        let tally = self.losses.tally.lock();
+        SavedLosses { mount: tally.mount, failures: tally.failures.clone(), acknowledged: tally.acknowledged, folder }
+    }
+
+    pub(crate) fn restore_losses(&self, saved: SavedLosses) {
+        let SavedLosses { mount, failures, acknowledged, folder } = saved;
+        if let Some((mount, folder)) = self.losses.mount.get().zip(folder) {
+            mount.folder.restore(folder);
+        }
+        self.losses
+            .change_tally(|tally| (tally.mount, tally.failures, tally.acknowledged) = (mount, failures, acknowledged));
+    }
+
+    /// Logs and counts what a crashed process had not stored, and makes the next sync fail.
+    pub(crate) fn report_crash(&self, facts: &[Fact], cause: &Error) {
+        let (mut changes, mut earlier) = (BTreeSet::new(), None);
+        for fact in facts {
+            match *fact {
+                Fact::Data(inode) => _ = changes.insert(format!("data written to {}", self.losses.path(inode))),
+                Fact::Names => _ = changes.insert("the most recent changes of names and attributes".to_owned()),
+                Fact::Losses { mount, lost, acknowledged } => earlier = earlier.max(Some((lost, acknowledged, mount))),
+                Fact::Session(_) | Fact::WriteError(_) => {}
+            }
+        }
+        if let Some((lost, acknowledged, mount)) = earlier {
+            let failures = Failures::repeated(cause.clone(), lost);
+            self.restore_losses(SavedLosses { mount, failures, acknowledged, folder: None });
+            self.private.fail_next_sync(cause.clone());
+        }
+        for change in changes {
+            self.private.fail_next_sync(self.losses.record(&change, cause));
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The part of directory delegations in a hand-over and in a crash.
+
+use std::sync::Arc;
+
+use super::Private;
+use crate::engine::client::Client;
+use crate::inode::write_errors::Failures;
+use crate::recorder::Sink;
+
+impl Private {
+    pub fn record_in(&self, sink: &Sink) {
+        self.state.read().recorder().connect(sink);
+    }
+
+    /// What the next sync of any file reports.
+    pub fn sync_errors(&self) -> Failures {
+        self.state.read().lost.clone()
+    }
+
+    pub fn restore_sync_errors(&self, errors: Failures) {
+        self.state.write().lost = errors;
+    }
+}
+
+impl Client {
+    /// Begins to send the queue and to return all directories. Returns whether nothing of that was left to do.
+    pub(crate) fn wind_down_directories(self: &Arc<Self>) -> bool {
+        let (held, is_sent) = {
+            let state = self.private.state.read();
+            (state.delegations(), state.sent() >= state.last())
+        };
+        if !is_sent {
+            self.private.work.notify_one();
+        }
+        let Some(session) = self.sessions.current() else { return is_sent };
+        let is_done = is_sent && held.is_empty() && self.private.sharing.lock().is_empty();
+        self.share_directories(session.id(), held);
+        is_done
+    }
+}
