@@ -20,6 +20,7 @@ mod stream;
 mod tree;
 mod unsynced;
 mod verdict;
+mod worker;
 
 pub use audit::{DiskReplica, audit_replicas, replicas_of};
 pub use check::{AtRest, check_at_rest, check_fsck, check_nothing_left_over, fsck};
@@ -35,3 +36,4 @@ pub use stream::{Stream, StreamReport};
 pub use tree::{Digest, Tree, copy_file, copy_tree, digest_file};
 pub use unsynced::{Unsynced, UnsyncedFound, UnsyncedReport};
 pub use verdict::{Invariant, Verdict, Violation};
+pub use worker::worker_of;

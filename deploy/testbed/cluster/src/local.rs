@@ -14,6 +14,7 @@ use crate::fault::poll_until;
 use crate::launcher::Launcher;
 use crate::ledger::Names;
 use crate::ports::PortBlock;
+use crate::worker::{parent_of_running, worker_of};
 
 /// `dfs down` kills what has not stopped after 20 s.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
@@ -259,7 +260,7 @@ impl Cluster {
 
     /// Bytes of memory that a node or mount occupies.
     pub fn resident_bytes(&self, name: &str) -> Result<u64> {
-        let path = format!("/proc/{}/status", self.pid(name)?.as_raw_nonzero());
+        let path = format!("/proc/{}/status", self.worker_pid(name)?.as_raw_nonzero());
         let text = std::fs::read_to_string(&path).with_context(|| format!("{name}: {path}"))?;
         let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
         let kib = line.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
@@ -273,32 +274,46 @@ impl Cluster {
         Pid::from_raw(text.trim().parse()?).context("a pid is above 0")
     }
 
+    /// The process to measure or trace: the worker of a mount, or the only process of a node.
+    pub fn worker_pid(&self, name: &str) -> Result<Pid> {
+        let pid = self.pid(name)?;
+        Ok(if name.starts_with('m') { worker_of(pid).unwrap_or(pid) } else { pid })
+    }
+
     pub fn is_running(&self, name: &str) -> bool {
         self.pid(name).is_ok_and(is_alive)
     }
 
     /// Whether its process runs no more. A tracer may still hold threads of it, and with them its files.
     pub fn has_died(&self, name: &str) -> bool {
-        let stat =
-            self.pid(name).and_then(|pid| Ok(std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()))?));
-        stat.map_or(true, |stat| stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z')))
+        self.pid(name).ok().and_then(parent_of_running).is_none()
     }
 
     pub fn signal(&self, name: &str, signal: Signal) -> Result<()> {
-        Ok(kill_process(self.pid(name)?, signal)?)
+        kill_process(self.pid(name)?, signal)?;
+        if [Signal::STOP, Signal::CONT].contains(&signal) {
+            // A worker follows its supervisor only after a moment.
+            let _ = self.worker_pid(name).map(|worker| kill_process(worker, signal));
+        }
+        Ok(())
     }
 
     /// SIGKILL, and waits until the process is gone. One that has ended already is as good.
     pub fn kill(&self, name: &str) -> Result<()> {
-        if self.is_running(name) {
-            // It may end between the two.
-            let _ = self.signal(name, Signal::KILL);
+        self.kill_all(&[name.to_owned()])
+    }
+
+    /// As `kill`, with no wait between the signals.
+    pub(crate) fn kill_all(&self, names: &[String]) -> Result<()> {
+        let running = names.iter().filter(|name| self.is_running(name));
+        let pids: Vec<Pid> = running.flat_map(|name| [self.pid(name), self.worker_pid(name)]).flatten().collect();
+        for pid in &pids {
+            // It may have ended meanwhile.
+            let _ = kill_process(*pid, Signal::KILL);
         }
         let end = Instant::now() + Duration::from_secs(20);
-        while self.is_running(name) {
-            if Instant::now() > end {
-                bail!("{name} does not die");
-            }
+        while pids.iter().copied().any(is_alive) {
+            ensure!(Instant::now() < end, "{} does not die", names.join(" or "));
             std::thread::sleep(Duration::from_millis(10));
         }
         Ok(())
@@ -351,7 +366,7 @@ impl Cluster {
 
     /// The program that a node or mount runs.
     pub fn program_of(&self, name: &str) -> Result<PathBuf> {
-        let link = format!("/proc/{}/exe", self.pid(name)?.as_raw_nonzero());
+        let link = format!("/proc/{}/exe", self.worker_pid(name)?.as_raw_nonzero());
         std::fs::read_link(&link).with_context(|| format!("{name}: {link}"))
     }
 

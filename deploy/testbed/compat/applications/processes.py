@@ -62,7 +62,7 @@ class Mount:
 
     def crash(self, others: Iterable[int]) -> None:
         """Kills the mount first, so that closing the files of the other processes flushes nothing."""
-        kill([int(self.pid_file.read_text()), *others])
+        kill([*with_descendants(int(self.pid_file.read_text())), *others])
 
     def start(self) -> None:
         subprocess.run([os.environ["DFS_PROGRAM"], "up", "--quiet"], check=True, timeout=DEADLINE_S)

@@ -7,10 +7,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
 use super::{Fault, poll_until};
 use crate::local::Cluster;
+use crate::worker::parent_of_running;
 
 /// Kinds of calls by which a process changes something outside of itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -58,8 +59,24 @@ pub struct CrashPoint<'a> {
 /// The process of `node` is killed as one of its threads enters its `k`-th call of this kind, counted from now.
 pub fn crash_at<'a>(cluster: &'a Cluster, node: &str, calls: Calls, k: u64) -> Result<CrashPoint<'a>> {
     let inject = format!("inject={}:signal=SIGKILL:when={k}", calls.list());
+    end_with_worker(cluster.pid(node)?, cluster.worker_pid(node)?)?;
     let tracer = trace(cluster, node, calls.list(), &inject)?;
     Ok(CrashPoint { cluster, node: node.to_owned(), tracer: Some(tracer) })
+}
+
+/// Kills a mount's supervisor when its worker dies, so that the whole mount crashes. The next worker would wait for 0.7 s
+/// before it executes a call.
+fn end_with_worker(supervisor: Pid, worker: Pid) -> Result<()> {
+    if supervisor != worker {
+        let supervisor = pidfd_open(supervisor, PidfdFlags::empty())?;
+        std::thread::spawn(move || {
+            while parent_of_running(worker).is_some() {
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            let _ = pidfd_send_signal(supervisor, Signal::KILL);
+        });
+    }
+    Ok(())
 }
 
 impl CrashPoint<'_> {
@@ -115,18 +132,18 @@ const ATTACH_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Attaches, and returns when it is in force.
 fn trace(cluster: &Cluster, node: &str, calls: &str, inject: &str) -> Result<Child> {
-    let pid = cluster.pid(node)?;
+    let pid = cluster.worker_pid(node)?;
     let mut command = Command::new("strace");
     command.args(["-f", "-qq", "-o", "/dev/null", "-p", &pid.as_raw_nonzero().to_string()]);
     command.args(["-e", &format!("trace={calls}"), "-e", inject]).stdin(Stdio::null());
     let mut tracer = command.spawn().context("strace, of the package strace")?;
     let attached = poll_until(ATTACH_DEADLINE, "strace attaches", || {
         // It may have died before strace came, or at its very first call.
-        if cluster.has_died(node) {
+        if parent_of_running(pid).is_none() {
             return Ok(true);
         }
         match tracer.try_wait()? {
-            Some(status) if !cluster.has_died(node) => bail!("strace ended with {status}"),
+            Some(status) if parent_of_running(pid).is_some() => bail!("strace ended with {status}"),
             Some(_) => Ok(true),
             None => Ok(threads_are_traced(pid)),
         }

@@ -8,15 +8,11 @@ use crate::local::Cluster;
 
 /// SIGKILL to all of them, with nothing in between. Undone, they are started again.
 pub fn kill<'a>(cluster: &'a Cluster, nodes: &[String]) -> Result<Fault<'a>> {
-    for node in nodes {
-        // One that has ended by itself meanwhile is as dead.
-        let _ = cluster.signal(node, Signal::KILL);
-    }
     let killed = nodes.to_vec();
     let fault = Fault::new(format!("kill -9 {}", nodes.join(" ")), move || {
         killed.iter().try_for_each(|node| cluster.start(node))
     });
-    nodes.iter().try_for_each(|node| cluster.kill(node))?;
+    cluster.kill_all(nodes)?;
     Ok(fault)
 }
 

@@ -117,7 +117,8 @@ fn removing_a_tree_of_another_mount_is_committed_in_batches() {
 fn expect_sizes_from_the_kernel(bed: &Bed) {
     // The mount process reads each FUSE request with one system call.
     let requests = || {
-        let io = fs::read_to_string(format!("/proc/{}/io", bed.cluster.pid("m1").unwrap().as_raw_nonzero())).unwrap();
+        let io =
+            fs::read_to_string(format!("/proc/{}/io", bed.cluster.worker_pid("m1").unwrap().as_raw_nonzero())).unwrap();
         io.lines().find_map(|line| line.strip_prefix("syscr: ")).unwrap().parse::<usize>().unwrap()
     };
     let path = bed.mount().join("database/table");

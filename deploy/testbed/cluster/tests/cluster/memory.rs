@@ -47,7 +47,7 @@ fn a_large_copy_does_not_grow_the_mount_past_its_limits() {
 
 /// The most that the mount's process ever had in memory.
 fn peak_mib(bed: &Bed) -> u64 {
-    let pid = bed.cluster.pid("m1").unwrap().as_raw_nonzero();
+    let pid = bed.cluster.worker_pid("m1").unwrap().as_raw_nonzero();
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024

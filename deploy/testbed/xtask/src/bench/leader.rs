@@ -90,7 +90,7 @@ fn longest_pause(cluster: &Cluster, dir: &Path) -> Result<Duration> {
 
 /// What all threads of the mount have used so far.
 fn cpu_time(cluster: &Cluster) -> Result<Duration> {
-    let tasks = format!("/proc/{}/task", cluster.pid("m1")?.as_raw_nonzero());
+    let tasks = format!("/proc/{}/task", cluster.worker_pid("m1")?.as_raw_nonzero());
     let mut nanos = 0;
     for task in fs::read_dir(&tasks).with_context(|| tasks.clone())? {
         let path = task?.path().join("schedstat");

@@ -105,6 +105,7 @@ says 2 'must not contain' dfs mount -o sloppy,subdir=/p/../q sub
 /// The paused mount delays a backup, and meanwhile the file of another run appears.
 const CONCURRENT_BACKUPS: &str = r#"
 mkdir backups $M/delegated; mount=$(cat $(dirname $DFS_CLUSTER)/m1.pid)
+mount="$mount $(grep -ls "^PPid:.$mount$" /proc/[0-9]*/status | cut -d/ -f3 | xargs || true)"
 kill -STOP $mount; trap "kill -CONT $mount" EXIT
 dfs backup create backups --keep 1 & running=$!
 until name=$(ls backups | grep -om1 'Z-[0-9a-f]*'); do kill -0 $running || test -n "$(ls backups)"; sleep 0.01; done
