@@ -10,6 +10,7 @@
 mod answer;
 mod call;
 mod convert;
+pub mod device;
 pub mod session;
 mod task;
 
@@ -17,14 +18,14 @@ use std::ffi::OsStr;
 use std::future::Future;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::SystemTime;
 
 use dashmap::DashMap;
 use dfs_proto::msg::meta::LockSpace;
 use dfs_proto::{InodeId, SetAttr};
 use fuser::{
-    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags,
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, INodeNo, InitFlags, IoctlFlags,
     KernelConfig, LockOwner, OpenFlags, Owner, PollEvents, PollFlags, PollNotifier, RenameFlags, ReplyAttr,
     ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
     ReplyLseek, ReplyOpen, ReplyPoll, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask,
@@ -34,6 +35,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::fs::Fs;
+use crate::fs::admission::Gate;
 use crate::fs::caller::{Requester, Squash};
 use crate::fs::errno::Errno;
 use crate::fs::file::Place;
@@ -41,11 +43,12 @@ use crate::fs::file_ranges::Start;
 use crate::fs::handles::HandleId;
 use crate::fs::locks::LockRequest;
 use answer::{
-    attr, created, data, directory, directory_plus, empty, entry, linked, opened, place, queried_attr, sized,
-    statistics, tested, written,
+    attr, created, data, directory, directory_plus, empty, entry, linked, opened, opened_directory, place,
+    queried_attr, sized, statistics, tested, written,
 };
 use call::{Call, TRAFFIC, call};
-use convert::{errno, handle_in, handle_out, lock_request, set_time};
+use convert::{errno, handle_in, lock_request, set_time};
+use session::Terms;
 
 /// The largest request: what the kernel allows without a change of `fs.fuse.max_pages_limit`.
 const REQUEST_MAX: u32 = 1 << 20;
@@ -87,13 +90,17 @@ pub struct Adapter {
     runtime: Handle,
     /// The requests that wait for a lock. No other request can be interrupted.
     waiting: Arc<DashMap<RequestId, CancellationToken>>,
+    /// Set by `INIT`.
+    terms: Arc<OnceLock<Terms>>,
+    /// The previous worker died, and may have executed the requests that the kernel resends.
+    follows_crash: bool,
     /// Says that no request will come any more, when the session drops the adapter.
     _ended: DropGuard,
 }
 
 impl Adapter {
     /// Must be called within a tokio runtime, which then runs the requests.
-    pub fn new(fs: Arc<Fs>, ended: DropGuard) -> Adapter {
+    pub fn new(fs: Arc<Fs>, follows_crash: bool, ended: DropGuard) -> Adapter {
         LazyLock::force(&TRAFFIC);
         let watched = Arc::downgrade(&fs);
         dfs_metrics::on_scrape(move |sample| {
@@ -101,7 +108,14 @@ impl Adapter {
                 fs.admission.sample(sample);
             }
         });
-        Adapter { fs, runtime: Handle::current(), waiting: Arc::default(), _ended: ended }
+        Adapter {
+            fs,
+            runtime: Handle::current(),
+            waiting: Arc::default(),
+            terms: Arc::default(),
+            follows_crash,
+            _ended: ended,
+        }
     }
 
     /// Who asks, as far as this mount says it to the cluster.
@@ -127,8 +141,10 @@ impl Adapter {
         let (fs, answer) = (self.fs.clone(), call.timed(answer));
         // Some are of many KiB, and would be copied from one future into the next around it.
         let operation = Box::pin(operation(self.fs.clone()));
+        let (gate, is_in_doubt) = (call.gate, call.is_resent_change && self.follows_crash);
+        let operation = async move { if is_in_doubt { Err(Errno::IO) } else { operation.await } };
         // What is known here is answered without waking another thread, which would take several times as long.
-        task::start(&self.runtime, call.traced(async move { fs.admission.run(operation, answer).await }));
+        task::start(&self.runtime, call.traced(async move { fs.admission.run(gate, operation, answer).await }));
     }
 }
 
@@ -136,11 +152,14 @@ impl Filesystem for Adapter {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         // With ACLs the kernel checks permissions, for users that are somebody else to the cluster.
         let unwanted = |capability| capability == InitFlags::FUSE_POSIX_ACL && matches!(self.fs.squash, Squash::All(_));
+        let mut accepted = InitFlags::empty();
         for capability in CAPABILITIES.into_iter().filter(|capability| !unwanted(*capability)) {
-            if config.add_capabilities(capability).is_err() {
-                tracing::debug!(?capability, "kernel lacks a capability");
+            match config.add_capabilities(capability) {
+                Ok(()) => accepted |= capability,
+                Err(_) => tracing::debug!(?capability, "kernel lacks a capability"),
             }
         }
+        self.terms.get_or_init(|| Terms::new(config, accepted));
         // Both refuse only values out of their range.
         let _ = config.set_max_write(REQUEST_MAX);
         let _ = config.set_max_background(BACKGROUND_MAX);
@@ -175,10 +194,14 @@ impl Filesystem for Adapter {
         }
     }
 
-    fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let (who, inode) = (self.requester(request), self.inode(ino));
         let call = call!("getattr", request, inode);
-        self.start(call, |fs| async move { fs.getattr(who, inode).await }, queried_attr(self.fs.clone(), reply));
+        self.start(
+            call,
+            |fs| async move { fs.getattr(who, inode, fh.map(handle_in)).await },
+            queried_attr(self.fs.clone(), reply),
+        );
     }
 
     fn setattr(
@@ -300,7 +323,8 @@ impl Filesystem for Adapter {
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let (who, inode) = (self.requester(request), self.inode(ino));
         let answer = opened(self.fs.clone(), reply);
-        let call = call!("open", request, inode);
+        let mut call = call!("open", request, inode);
+        call.is_resent_change &= flags.0 & libc::O_TRUNC != 0;
         self.start(call, |fs| async move { fs.open(who, inode, flags.0).await }, answer);
     }
 
@@ -504,8 +528,9 @@ impl Filesystem for Adapter {
         self.start(call, |fs| async move { fs.copy_range(who, from, to, len).await }, written(reply));
     }
 
-    fn opendir(&self, _: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        reply.opened(handle_out(self.fs.open_directory(self.inode(ino))), FopenFlags::empty());
+    fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let (call, inode) = (call!("opendir", request, ino), self.inode(ino));
+        self.start(call, |_| async move { Ok(inode) }, opened_directory(self.fs.clone(), reply));
     }
 
     fn readdir(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
@@ -643,7 +668,7 @@ impl Adapter {
     ) {
         let (who, handle) = (self.requester(request), handle_in(fh));
         let Some(asked) = asked else { return reply.error(errno(Errno::INVALID)) };
-        let call = call!("setlk", request, ino);
+        let call = Call { gate: Gate::Locks, ..call!("setlk", request, ino) };
         if !sleep {
             return self.start(call, move |fs| async move { fs.set_lock(who, handle, asked).await }, empty(reply));
         }
@@ -652,7 +677,8 @@ impl Adapter {
         let (id, interrupt) = (request.request_id(), CancellationToken::new());
         waiting.insert(id, interrupt.clone());
         self.runtime.spawn(call.traced(async move {
-            answer(fs.wait_for_lock(who, handle, asked, &interrupt).await);
+            let mut pass = None;
+            answer(fs.wait_for_lock(who, handle, asked, &interrupt, &mut pass).await);
             waiting.remove(&id);
         }));
     }

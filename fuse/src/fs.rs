@@ -10,6 +10,7 @@ pub mod directory;
 pub mod errno;
 pub mod file;
 pub mod file_ranges;
+pub mod hand_over;
 pub mod handles;
 mod holes;
 mod known;
@@ -18,6 +19,7 @@ pub mod locks;
 mod moves;
 mod names;
 mod open_inodes;
+mod recovery;
 mod rights;
 mod sqlite;
 mod targets;
@@ -37,6 +39,8 @@ use moves::Moves;
 use open_inodes::OpenInodes;
 use targets::Targets;
 
+use crate::ledger::Ledger;
+
 /// Everything a mount knows while it lasts.
 pub struct Fs {
     dfs: Dfs,
@@ -55,11 +59,21 @@ pub struct Fs {
 }
 
 impl Fs {
-    /// `deadline`: when an operation that is still running is answered with ETIMEDOUT; `None` for never.
-    pub fn new(dfs: Dfs, root: InodeId, squash: Squash, lacks_root: bool, deadline: Option<Duration>) -> Fs {
+    /// `deadline`: when an operation that is still running is answered with ETIMEDOUT; `None` for never. `generation` and
+    /// `ledger` are those of a supervised worker.
+    pub fn new(
+        dfs: Dfs,
+        root: InodeId,
+        squash: Squash,
+        lacks_root: bool,
+        deadline: Option<Duration>,
+        generation: u64,
+        ledger: Option<Arc<Ledger>>,
+    ) -> Fs {
         let open_inodes = Arc::new(OpenInodes::default());
         let admission = Admission::new(deadline);
-        let (handles, locks, targets) = (Handles::new(), Locks::new(), Targets::default());
+        let (handles, locks, targets) =
+            (Handles::new(generation, ledger.clone()), Locks::new(ledger), Targets::default());
         Fs {
             dfs,
             root,

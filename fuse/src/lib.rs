@@ -2,13 +2,15 @@
 //!
 //! What applications may rely on is promised in `SEMANTICS.md`. From the outside in: `mount` checks the
 //! mount point, starts the session and ends it; `adapter` is where the fuser library stops and only
-//! translates; `fs` does the operations with [`dfs_client::Dfs`].
+//! translates; `fs` does the operations with [`dfs_client::Dfs`]. `restart` replaces the process that does all this.
 
 mod adapter;
 mod fs;
+mod ledger;
 mod losses;
 mod mount;
 pub mod origin;
+mod restart;
 
 pub use fs::caller::{Identity, Squash};
 pub use mount::{MountOptions, fusermount, mountinfo, run};
@@ -17,4 +19,7 @@ pub use mount::{MountOptions, fusermount, mountinfo, run};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::losses::{EXIT_REPORT, LOSSES_ATTRIBUTE, set_recovery_directory};
+    pub use crate::restart::control::hand_over;
+    pub use crate::restart::supervisor::supervise;
+    pub use crate::restart::worker::Worker;
 }

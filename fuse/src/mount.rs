@@ -5,6 +5,7 @@ mod point;
 
 pub use point::fusermount;
 
+use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -14,16 +15,19 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use dfs_client::Dfs;
+use dfs_client::internal::restart::{Recorded, Sink, record_in};
 use dfs_client::internal::{MountInfo, abandon_pending, loss_summary, serve_mount};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
 use futures::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::adapter::session;
+use crate::adapter::session::Connection;
 use crate::fs::Fs;
 use crate::fs::caller::Squash;
+use crate::ledger::{Ledger, Record};
 use crate::losses::recovery_directory;
 
 /// How much longer than the client's own deadline an operation may take before it is answered without the client.
@@ -92,34 +96,95 @@ impl MountOptions {
 /// Fails if the mount point cannot be used, or if bytes that had been written could not be stored in the end.
 pub fn run(dfs: Dfs, options: MountOptions, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
     // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(dfs, options, shutdown))
+    Box::pin(async move {
+        let (mount, connection) = Mount::create(dfs, options, None).await?;
+        connection.serve()?;
+        mount.wait_for_end(&shutdown).await;
+        mount.end().await
+    })
 }
 
-async fn live(dfs: Dfs, mut options: MountOptions, shutdown: CancellationToken) -> anyhow::Result<()> {
-    ensure!(!options.fsname.contains(','), "the file system name must not contain a comma: {}", options.fsname);
-    let scope = dfs.scope().await.context("cannot find out what the key allows")?;
-    options.read_only |= scope.read_only;
-    options.squash = options.squash.within(scope.users);
-    let root = top(&dfs, &options.subdir).await?;
-    let path = point::claim(&options.mountpoint).await?;
-    let deadline = options.op_deadline.map(|deadline| deadline + DEADLINE_MARGIN);
-    let fs = Arc::new(Fs::new(dfs.clone(), root, options.squash, scope.users != Users::Any, deadline));
-    let weak = Arc::downgrade(&fs);
-    let holds_locks = Box::new(move || weak.upgrade().is_some_and(|fs| fs.holds_locks()));
-    serve_mount(&dfs, MountInfo { root, mountpoint: path.clone(), recovery: recovery_directory(), holds_locks });
-    let ended = CancellationToken::new();
-    start(&fs, &path, options, ended.clone()).await?;
-    let device = point::device(&path)?;
-    read_ahead(&device);
-    tracing::info!(mountpoint = %path.display(), device, "mounted");
+/// What is decided when the directory is mounted, and holds for every later worker.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Site {
+    /// Without symlinks. A `PathBuf` could be serialized only if it is UTF-8.
+    path: OsString,
+    /// `major:minor`.
+    pub device: String,
+    root: InodeId,
+    users: Users,
+}
 
-    tokio::select! {
-        () = shutdown.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounting"),
-        () = ended.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounted by another process"),
+impl Site {
+    pub fn path(&self) -> &Path {
+        Path::new(&self.path)
     }
-    point::release(&path, &device).await?;
-    let _ = timeout(LINGER, ended.cancelled()).await;
-    finish(dfs, &fs).await
+}
+
+/// A mount in the process that serves it.
+pub(crate) struct Mount {
+    pub dfs: Dfs,
+    pub fs: Arc<Fs>,
+    pub site: Site,
+    pub ended: CancellationToken,
+}
+
+impl Mount {
+    /// Mounts the directory.
+    pub async fn create(
+        dfs: Dfs,
+        mut options: MountOptions,
+        ledger: Option<Arc<Ledger>>,
+    ) -> anyhow::Result<(Mount, Connection)> {
+        ensure!(!options.fsname.contains(','), "the file system name must not contain a comma: {}", options.fsname);
+        let scope = dfs.scope().await.context("cannot find out what the key allows")?;
+        options.read_only |= scope.read_only;
+        let root = top(&dfs, &options.subdir).await?;
+        let path = point::claim(&options.mountpoint).await?;
+        // The worker of a killed mount on this directory may have held its session's file until now.
+        dfs.ready().await?;
+        let site = Site { path: path.clone().into(), device: String::new(), root, users: scope.users };
+        let mut mount = Mount::at(site, dfs, &mut options, 0, ledger);
+        let (fs, mountpoint, ended) = (mount.fs.clone(), path.clone(), mount.ended.clone());
+        let connection = tokio::task::spawn_blocking(move || Connection::mount(fs, &mountpoint, &options, ended))
+            .await
+            .context("the mount task failed")?
+            .with_context(|| format!("cannot mount on {}", path.display()))?;
+        mount.site.device = point::device(&path)?;
+        read_ahead(&mount.site.device);
+        tracing::info!(mountpoint = %path.display(), device = mount.site.device, "mounted");
+        Ok((mount, connection))
+    }
+
+    /// Contacts neither the kernel nor the cluster. Limits the squashing in `options` to what the key allows.
+    pub fn at(site: Site, dfs: Dfs, options: &mut MountOptions, generation: u64, ledger: Option<Arc<Ledger>>) -> Mount {
+        options.squash = options.squash.within(site.users);
+        if let Some(ledger) = ledger.clone() {
+            let sink: Sink = Arc::new(move |fact| -> Recorded { Arc::new(ledger.add(Record::Client(fact))) });
+            record_in(&dfs, &sink);
+        }
+        let (root, lacks_root, mountpoint) = (site.root, site.users != Users::Any, site.path().to_owned());
+        let deadline = options.op_deadline.map(|deadline| deadline + DEADLINE_MARGIN);
+        let fs = Arc::new(Fs::new(dfs.clone(), root, options.squash, lacks_root, deadline, generation, ledger));
+        let weak = Arc::downgrade(&fs);
+        let holds_locks = Box::new(move || weak.upgrade().is_some_and(|fs| fs.holds_locks()));
+        serve_mount(&dfs, MountInfo { root, mountpoint, recovery: recovery_directory(), holds_locks });
+        Mount { dfs, fs, site, ended: CancellationToken::new() }
+    }
+
+    pub async fn wait_for_end(&self, shutdown: &CancellationToken) {
+        let path = self.site.path();
+        tokio::select! {
+            () = shutdown.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounting"),
+            () = self.ended.cancelled() => tracing::info!(mountpoint = %path.display(), "unmounted by another process"),
+        }
+    }
+
+    pub async fn end(&self) -> anyhow::Result<()> {
+        point::release(self.site.path(), &self.site.device).await?;
+        let _ = timeout(LINGER, self.ended.cancelled()).await;
+        finish(self.dfs.clone(), &self.fs).await
+    }
 }
 
 /// The directory that becomes the top of the mount. It is held by its number: renamed, it stays the top.
@@ -130,14 +195,6 @@ async fn top(dfs: &Dfs, subdir: &Path) -> anyhow::Result<InodeId> {
     let attr = attr.with_context(|| format!("cannot mount cluster path {shown}"))?;
     ensure!(attr.kind == FileKind::Directory, "cannot mount cluster path {shown}: it is not a directory");
     Ok(attr.inode)
-}
-
-async fn start(fs: &Arc<Fs>, path: &Path, options: MountOptions, ended: CancellationToken) -> anyhow::Result<()> {
-    let (fs, mountpoint) = (fs.clone(), path.to_owned());
-    tokio::task::spawn_blocking(move || session::start(fs, &mountpoint, &options, ended))
-        .await
-        .context("the mount task failed")?
-        .with_context(|| format!("cannot mount on {}", path.display()))
 }
 
 /// Waits for what still runs, then makes what was written safe. Dirty bytes of files that are still open go with it.

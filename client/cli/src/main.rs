@@ -90,10 +90,11 @@ fn main() -> ExitCode {
 fn prepare(global: &Global, verb: &Verb) -> Result<tokio::runtime::Runtime> {
     logging::start(global, verb.is_role())?;
     raise_file_limit();
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::io("cannot start the runtime", &error))
+    let mut builder = match verb {
+        Verb::Mount(args) if args.is_supervisor() => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    builder.enable_all().build().map_err(|error| Failure::io("cannot start the runtime", &error))
 }
 
 /// Lets the process have as many files open as it is allowed to: each stream within a machine takes several descriptors, and

@@ -113,6 +113,13 @@ pub fn opened(fs: Arc<Fs>, reply: ReplyOpen) -> impl FnOnce(Result<Opened, Errno
     }
 }
 
+pub fn opened_directory(fs: Arc<Fs>, reply: ReplyOpen) -> impl FnOnce(Result<InodeId, Errno>) {
+    move |result| match result {
+        Ok(inode) => reply.opened(handle_out(fs.open_directory(inode)), FopenFlags::empty()),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
 pub fn created(
     fs: Arc<Fs>,
     parent: InodeId,

@@ -7,6 +7,7 @@ use dfs_metrics::{Counter, Family, Operation, counter, finish};
 use dfs_rpc::trace::{self, TraceId};
 use tracing::{Instrument, Span};
 
+use crate::fs::admission::Gate;
 use crate::fs::errno::Errno;
 
 pub static OPERATIONS: Family = Family {
@@ -24,11 +25,44 @@ pub static TRAFFIC: LazyLock<Traffic> = LazyLock::new(|| Traffic {
     written: counter("dfs_mount_written_bytes_total", "Bytes that the kernel wrote to the mount.", &[]),
 });
 
+/// The calls that do no harm if a worker that died has already executed them.
+const REPEATABLE: [&str; 19] = [
+    "lookup",
+    "getattr",
+    "readlink",
+    "read",
+    "lseek",
+    "opendir",
+    "readdir",
+    "readdirplus",
+    "statfs",
+    "access",
+    "getxattr",
+    "listxattr",
+    "getlk",
+    "setlk",
+    "flush",
+    "fsync",
+    "fsyncdir",
+    "release",
+    "releasedir",
+];
+
+/// Set in the ID of a request that the kernel has resent.
+const RESENT: u64 = 1 << 63;
+
+pub fn is_resent_change(request: &fuser::Request, name: &str) -> bool {
+    request.request_id().0 & RESENT != 0 && !REPEATABLE.contains(&name)
+}
+
 pub struct Call {
     pub operation: &'static Operation,
     pub id: TraceId,
     pub inode: u64,
     pub span: Span,
+    pub gate: Gate,
+    /// An earlier worker has read this request, and it must not be executed twice.
+    pub is_resent_change: bool,
 }
 
 /// A [`Call`] for a request about an inode. Further arguments become fields of its span.
@@ -37,7 +71,9 @@ macro_rules! call {
         let (id, inode) = (dfs_rpc::trace::TraceId::generate(), $inode.0);
         let span = tracing::debug_span!($name, request_id = %id, pid = $request.pid(), inode $(, $field)*);
         let operation = dfs_metrics::operation!($crate::adapter::call::OPERATIONS, $name);
-        $crate::adapter::call::Call { operation, id, inode, span }
+        let is_resent_change = $crate::adapter::call::is_resent_change($request, $name);
+        let gate = $crate::fs::admission::Gate::Others;
+        $crate::adapter::call::Call { operation, id, inode, span, gate, is_resent_change }
     }};
 }
 pub(super) use call;

@@ -2,62 +2,125 @@
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::sync::Arc;
 
-use fuser::{Config, INodeNo, MountOption, Session, SessionACL};
+use fuser::{Config, INodeNo, InitFlags, KernelConfig, MountOption, Session, SessionACL};
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::{Adapter, convert};
+use super::{Adapter, convert, device};
 use crate::fs::Fs;
 use crate::fs::caller::Squash;
 use crate::mount::MountOptions;
 
-/// Mounts on `mountpoint` and serves requests on threads of their own until the file system is unmounted; then cancels
-/// `ended`. Blocks for the mount and the first exchange with the kernel. Needs a tokio runtime's context.
-///
-/// Fails if the kernel or `fusermount3` refuses the mount; nothing is mounted then.
-pub fn start(fs: Arc<Fs>, mountpoint: &Path, options: &MountOptions, ended: CancellationToken) -> io::Result<()> {
-    let adapter = Adapter::new(fs.clone(), ended.drop_guard());
-    let session = Session::new(adapter, mountpoint, &config(options))?;
-    let notifier = session.notifier();
-    fs.set_drop_pages(Box::new(move |inode| {
-        // The kernel answers ENOENT if it does not know the inode, which is as good.
-        if let Err(error) = notifier.inval_inode(convert::node(inode), 0, 0) {
-            tracing::debug!(%inode, %error, "cannot invalidate the kernel's page cache");
-        }
-    }));
-    let (device, root) = (session.as_fd().try_clone_to_owned()?, fs.root);
-    fs.set_take_back(Box::new(move |inode| {
-        let node = if inode == root { INodeNo::ROOT } else { convert::node(inode) };
-        forget_attributes(&device, node)
-    }));
-    // Dropping it would unmount, which is the job of `mount::point`.
-    std::mem::forget(session.spawn()?);
-    Ok(())
+/// What the first worker and the kernel agreed on in `INIT`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Terms {
+    version: (u32, u32),
+    capabilities: u64,
+    /// The kernel can resend unanswered requests.
+    pub resends: bool,
 }
 
-/// `FUSE_NOTIFY_INVAL_INODE` for attributes and ACLs, which takes no lock; pages stay. Whether the kernel knows the
-/// inode: the reason why this is not `Notifier::inval_inode`, which says so of any.
-fn forget_attributes(device: &OwnedFd, node: INodeNo) -> bool {
-    const INVAL_INODE: i32 = 2;
-    const NO_PAGES: i64 = -1;
-    const LEN: u32 = 40;
-    let (unique, pages): (u64, i64) = (0, 0);
-    // fuse_out_header and fuse_notify_inval_inode_out of linux/fuse.h.
-    let message = [
-        &LEN.to_ne_bytes()[..],
-        &INVAL_INODE.to_ne_bytes(),
-        &unique.to_ne_bytes(),
-        &node.0.to_ne_bytes(),
-        &NO_PAGES.to_ne_bytes(),
-        &pages.to_ne_bytes(),
-    ];
-    rustix::io::write(device, &message.concat()).is_ok()
+impl Terms {
+    pub(super) fn new(config: &KernelConfig, accepted: InitFlags) -> Terms {
+        let resends = config.capabilities().contains(InitFlags::FUSE_HAS_RESEND)
+            && std::env::var_os("DFS_TEST_NO_RESEND").is_none();
+        Terms { version: (config.kernel_abi().0, config.kernel_abi().1), capabilities: accepted.bits(), resends }
+    }
+}
+
+/// An initialized connection to the kernel, from which this process reads no requests yet. Its functions need a tokio
+/// runtime's context. The token `ended` is cancelled when the file system is unmounted.
+pub struct Connection {
+    session: Session<Adapter>,
+    fs: Arc<Fs>,
+    pub terms: Terms,
+}
+
+impl Connection {
+    /// Blocks for the mount and the first exchange with the kernel.
+    ///
+    /// Fails if the kernel or `fusermount3` refuses the mount; nothing is mounted then.
+    pub fn mount(
+        fs: Arc<Fs>,
+        mountpoint: &Path,
+        options: &MountOptions,
+        ended: CancellationToken,
+    ) -> io::Result<Connection> {
+        Connection::new(Adapter::new(fs, false, ended.drop_guard()), |adapter| {
+            Session::new(adapter, mountpoint, &config(options))
+        })
+    }
+
+    /// Joins the connection of an earlier worker.
+    pub fn join(
+        fs: Arc<Fs>,
+        fuse: &OwnedFd,
+        terms: Terms,
+        options: &MountOptions,
+        follows_crash: bool,
+        ended: CancellationToken,
+    ) -> io::Result<Connection> {
+        // fuser insists on `INIT`, which the kernel sends only once.
+        let (kernel, socket) = UnixDatagram::pair()?;
+        kernel.send(&device::init_request(terms.version, terms.capabilities | InitFlags::FUSE_INIT_EXT.bits()))?;
+        let (adapter, config) = (Adapter::new(fs, follows_crash, ended.drop_guard()), config(options));
+        let joined = Connection::new(adapter, |adapter| Session::from_fd(adapter, socket.into(), config.acl, config))?;
+        let lacking = InitFlags::from_bits_retain(terms.capabilities & !joined.terms.capabilities);
+        if !lacking.is_empty() {
+            return Err(io::Error::other(format!("this program lacks FUSE capabilities of the mount: {lacking:?}")));
+        }
+        let joined = Connection { terms, ..joined };
+        joined.read_from(fuse)?;
+        Ok(joined)
+    }
+
+    fn new(adapter: Adapter, start: impl FnOnce(Adapter) -> io::Result<Session<Adapter>>) -> io::Result<Connection> {
+        let (fs, terms) = (adapter.fs.clone(), adapter.terms.clone());
+        let session = start(adapter)?;
+        Ok(Connection { session, fs, terms: *terms.get().expect("a session begins with INIT") })
+    }
+
+    /// A descriptor with which another process can keep the connection open.
+    pub fn share(&self) -> io::Result<OwnedFd> {
+        let fuse = self.session.as_fd().try_clone_to_owned()?;
+        self.read_from(&fuse)?;
+        Ok(fuse)
+    }
+
+    /// If this process dies, the kernel must either resend or fail the requests that it has read.
+    fn read_from(&self, fuse: &OwnedFd) -> io::Result<()> {
+        match self.terms.resends {
+            true => device::redirect(self.session.as_fd(), fuse),
+            false => device::redirect(self.session.as_fd(), &device::clone(fuse)?),
+        }
+    }
+
+    /// Serves requests on threads of their own until the file system is unmounted.
+    pub fn serve(self) -> io::Result<()> {
+        let Connection { session, fs, .. } = self;
+        let notifier = session.notifier();
+        fs.set_drop_pages(Box::new(move |inode| {
+            // The kernel answers ENOENT if it does not know the inode, which is as good.
+            if let Err(error) = notifier.inval_inode(convert::node(inode), 0, 0) {
+                tracing::debug!(%inode, %error, "cannot invalidate the kernel's page cache");
+            }
+        }));
+        let (fuse, root) = (session.as_fd().try_clone_to_owned()?, fs.root);
+        fs.set_take_back(Box::new(move |inode| {
+            let node = if inode == root { INodeNo::ROOT } else { convert::node(inode) };
+            device::forget_attributes(&fuse, node.0)
+        }));
+        // Dropping it would unmount, which is the job of `mount::point`.
+        std::mem::forget(session.spawn()?);
+        Ok(())
+    }
 }
 
 fn config(options: &MountOptions) -> Config {
-    let root = rustix::process::geteuid().is_root();
     let mut config = Config::default();
     config.mount_options = vec![
         MountOption::FSName(options.fsname.clone()),
@@ -75,7 +138,7 @@ fn config(options: &MountOptions) -> Config {
     }
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
     config.n_threads = Some(options.threads.max(1));
-    // A queue for each thread; opening /dev/fuse again is what needs root.
-    config.clone_fd = root;
+    // The kernel could not resend the requests that a dead worker has read from a clone.
+    config.clone_fd = false;
     config
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_metrics::Sample;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, RwLock, RwLockReadGuard, RwLockWriteGuard, Semaphore};
 use tokio::time::timeout;
 
 use super::errno::Errno;
@@ -20,7 +20,22 @@ const RUNNING_MAX: u32 = 1024;
 /// session's buffer before it is known when the cluster takes it, so a stuck cluster must not collect more.
 const PAYLOAD_MAX_KIB: u32 = 256 << 10;
 
+/// Where a request waits while the mount is paused.
+#[derive(Clone, Copy)]
+pub enum Gate {
+    /// Closes first: taking a lock can invalidate the kernel's pages, and so wait for a read or a write.
+    Locks,
+    Others,
+}
+
+/// Held from before a request has any effect until it is answered.
+pub type Pass<'a> = RwLockReadGuard<'a, ()>;
+
+/// While it lives, every request is either answered or has had no effect.
+pub type Paused<'a> = [RwLockWriteGuard<'a, ()>; 2];
+
 pub struct Admission {
+    gates: [RwLock<()>; 2],
     running: Semaphore,
     payload: Arc<Semaphore>,
     /// `None`: wait for ever.
@@ -37,6 +52,7 @@ impl Admission {
     /// `deadline` should be above the client's own, which gives better errors; this one is the last resort.
     pub fn new(deadline: Option<Duration>) -> Admission {
         Admission {
+            gates: Default::default(),
             running: Semaphore::new(RUNNING_MAX as usize),
             payload: Arc::new(Semaphore::new(PAYLOAD_MAX_KIB as usize)),
             deadline,
@@ -49,17 +65,22 @@ impl Admission {
     /// leave half of a change behind. It keeps its place, so that what hangs stays bounded.
     pub async fn run<T>(
         &self,
+        gate: Gate,
         operation: impl Future<Output = Result<T, Errno>>,
         answer: impl FnOnce(Result<T, Errno>),
     ) {
         let mut operation = pin!(async {
+            let pass = self.pass(gate).await;
             // The semaphore is never closed.
             let _place = self.running.acquire().await;
-            operation.await
+            (operation.await, pass)
         });
-        let Some(deadline) = self.deadline else { return answer(operation.await) };
+        let Some(deadline) = self.deadline else {
+            let (result, _pass) = operation.await;
+            return answer(result);
+        };
         match timeout(deadline, &mut operation).await {
-            Ok(result) => answer(result),
+            Ok((result, _pass)) => answer(result),
             Err(_) => {
                 tracing::warn!(deadline_ms = deadline.as_millis() as u64, "operation timed out");
                 answer(Err(Errno::TIMED_OUT));
@@ -67,6 +88,19 @@ impl Admission {
                 drop(operation.await);
             }
         }
+    }
+
+    pub async fn pass(&self, gate: Gate) -> Pass<'_> {
+        self.gates[gate as usize].read().await
+    }
+
+    pub async fn pass_in_time(&self, gate: Gate) -> Result<Pass<'_>, Errno> {
+        timeout(self.deadline.unwrap_or(Duration::MAX), self.pass(gate)).await.map_err(|_| Errno::TIMED_OUT)
+    }
+
+    /// Holds back new requests, and waits for the running ones.
+    pub async fn pause(&self) -> Paused<'_> {
+        [self.gates[Gate::Locks as usize].write().await, self.gates[Gate::Others as usize].write().await]
     }
 
     /// Copies the bytes of a write. Fails with ENOMEM while too many wait.
@@ -104,6 +138,8 @@ impl Payload {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use futures::FutureExt;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -114,6 +150,7 @@ mod tests {
         let started = tokio::time::Instant::now();
         admission
             .run(
+                Gate::Others,
                 async {
                     tokio::time::sleep(Duration::from_secs(100)).await;
                     finished.store(true, Ordering::Relaxed);
@@ -135,8 +172,24 @@ mod tests {
             tokio::time::sleep(day).await;
             Ok(())
         };
-        admission.run(operation, |result| answered = Some(result)).await;
+        admission.run(Gate::Others, operation, |result| answered = Some(result)).await;
         assert_eq!(answered, Some(Ok(())));
+    }
+
+    #[tokio::test]
+    async fn a_pause_lets_reads_through_until_the_lock_requests_have_ended() {
+        let admission = Admission::new(None);
+        let locking = admission.pass(Gate::Locks).await;
+        let mut pausing = pin!(admission.pause());
+        assert!(pausing.as_mut().now_or_never().is_none());
+        assert!(admission.pass(Gate::Locks).now_or_never().is_none());
+        assert!(admission.pass(Gate::Others).now_or_never().is_some());
+        drop(locking);
+        let paused = pausing.await;
+        let mut held = pin!(admission.run(Gate::Others, async { Ok(()) }, |_| {}));
+        assert!(held.as_mut().now_or_never().is_none());
+        drop(paused);
+        assert!(held.now_or_never().is_some());
     }
 
     #[test]

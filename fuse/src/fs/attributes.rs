@@ -20,7 +20,9 @@ const WRITE: u8 = 2;
 
 impl Fs {
     /// With the size and times that this mount's own writes give it, whether or not they are committed.
-    pub async fn getattr(&self, who: Requester, inode: InodeId) -> Result<Attr, Errno> {
+    pub async fn getattr(&self, who: Requester, inode: InodeId, handle: Option<HandleId>) -> Result<Attr, Errno> {
+        // Otherwise a read of data that was lost in a crash would find the end of the file, and no error.
+        handle.map_or(Ok(()), |handle| self.handles.require_intact(handle))?;
         match self.dfs.getattr(&who.caller(), inode).await {
             // A program may still be in a removed directory, or have it open.
             Err(error) if error.kind == ErrorKind::Stale => self.known.removed_directory(inode).ok_or(Errno::STALE),

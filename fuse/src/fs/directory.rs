@@ -67,7 +67,6 @@ impl OpenDirectory {
         (&mut ahead.fetch).await.ok()?.ok()
     }
 
-    #[cfg(test)]
     pub fn inode(&self) -> InodeId {
         self.inode
     }

@@ -5,7 +5,7 @@ use dfs_proto::name::BadName;
 use dfs_proto::xattr::BadXattr;
 
 /// A number from `errno.h`, never 0.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Errno(pub i32);
 
 impl Errno {

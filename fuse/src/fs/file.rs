@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use dfs_client::internal::content_tag;
+use dfs_client::internal::restart::{SavedHandle, restore_handle, save_handle};
 use dfs_client::{Dfs, File, MakeOptions, OpenMode};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, Caller, InodeId, Name};
+use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
 use super::Fs;
@@ -19,6 +21,7 @@ use super::errno::Errno;
 use super::handles::{Handle, HandleId};
 use super::names::MODE_MASK;
 use super::open_inodes::OpenInodes;
+use crate::ledger::Record;
 
 /// The kernel opens a program in order to run it (`__FMODE_EXEC`; the number is part of the protocol).
 const OPEN_TO_EXECUTE: i32 = 0x20;
@@ -37,6 +40,16 @@ pub struct OpenFile {
     open_inodes: Arc<OpenInodes>,
     /// How many changes by others the client had seen when the kernel's pages were dropped last.
     foreign_changes: AtomicU64,
+    /// The user and the group that opened it.
+    user: (u32, u32),
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct SavedOpenFile {
+    file: SavedHandle,
+    positioned: Option<SavedHandle>,
+    foreign_changes: u64,
+    user: (u32, u32),
 }
 
 /// A file that is open but has no handle yet. Dropped, it is closed again.
@@ -104,6 +117,24 @@ impl Fs {
             self.open_inodes.changed(file.inode());
             self.drop_privilege(who, &file.set_size(0).await?).await?;
         }
+        Ok(self.opened(file, (who.uid, who.gid)))
+    }
+
+    /// A file that an earlier worker opened. The version of the kernel's pages is unknown.
+    pub(super) fn inherit_file(&self, file: File, user: (u32, u32)) -> OpenFile {
+        let open = self.opened(file, user).file;
+        self.open_inodes.changed(open.file.inode());
+        open
+    }
+
+    pub(super) fn restore_file(&self, saved: SavedOpenFile) -> dfs_client::Result<OpenFile> {
+        let mut open = self.inherit_file(restore_handle(&self.dfs, saved.file)?, saved.user);
+        open.positioned = OnceCell::new_with(saved.positioned.map(|file| restore_handle(&self.dfs, file)).transpose()?);
+        open.foreign_changes = AtomicU64::new(saved.foreign_changes);
+        Ok(open)
+    }
+
+    fn opened(&self, file: File, user: (u32, u32)) -> Opened {
         let keep_cache = self.open_inodes.opened(file.inode(), content_tag(&file), file.mode().write);
         // The kernel writes where it believes the file to end, into its cache as well; the bytes may land elsewhere.
         let direct = file.mode().append;
@@ -112,8 +143,9 @@ impl Fs {
             positioned: OnceCell::new(),
             open_inodes: self.open_inodes.clone(),
             foreign_changes: AtomicU64::new(u64::MAX),
+            user,
         };
-        Ok(Opened { file, keep_cache, direct })
+        Opened { file, keep_cache, direct }
     }
 
     /// Gives an opened file its handle.
@@ -191,13 +223,26 @@ impl Fs {
                 self.unlock_handle(handle, &open).await;
                 flushed
             }
-            Some(Handle::Directory(_)) => Ok(()),
+            Some(Handle::Directory(_) | Handle::Broken(_)) => Ok(()),
             None => Err(Errno::BAD_HANDLE),
         }
     }
 }
 
 impl OpenFile {
+    pub(super) fn save(&self) -> SavedOpenFile {
+        SavedOpenFile {
+            file: save_handle(&self.file),
+            positioned: self.positioned.get().map(save_handle),
+            foreign_changes: self.foreign_changes.load(Ordering::Relaxed),
+            user: self.user,
+        }
+    }
+
+    pub(super) fn record(&self, handle: HandleId) -> Record {
+        Record::File { handle, inode: self.file.inode(), mode: self.file.mode(), user: self.user }
+    }
+
     /// The client's file, as which it was opened.
     pub fn client_file(&self) -> &File {
         &self.file

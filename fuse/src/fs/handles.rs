@@ -1,67 +1,119 @@
 //! The table of open files and directories: what the kernel calls a file handle.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dashmap::DashMap;
+use dfs_proto::InodeId;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::directory::OpenDirectory;
 use super::errno::Errno;
 use super::file::OpenFile;
+use crate::ledger::{Entry, Ledger, Record};
+
+/// Each worker of a mount has this many bits of handle numbers to itself.
+const NUMBER_BITS: u32 = 40;
 
 /// Something open, with the state that belongs to being open.
 #[derive(Clone)]
 pub enum Handle {
     File(Arc<OpenFile>),
     Directory(Arc<OpenDirectory>),
+    Broken(Broken),
+}
+
+/// A file handle that did not survive the crash of a worker. Every call on it fails.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Broken {
+    pub inode: InodeId,
+    pub errno: Errno,
+    pub had_lock: bool,
 }
 
 /// How the kernel names a handle: never 0, never used again.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct HandleId(pub u64);
 
 /// All handles of one mount. The kernel bounds them: each belongs to a file descriptor of a process.
 pub struct Handles {
-    table: DashMap<HandleId, Handle>,
+    table: DashMap<HandleId, (Handle, Option<Entry>)>,
     next: AtomicU64,
+    /// The broken handles that had a lock.
+    lost_locks: Mutex<HashMap<HandleId, InodeId>>,
+    ledger: Option<Arc<Ledger>>,
 }
 
 impl Handles {
-    pub fn new() -> Handles {
-        Handles { table: DashMap::new(), next: AtomicU64::new(1) }
+    pub fn new(generation: u64, ledger: Option<Arc<Ledger>>) -> Handles {
+        let next = AtomicU64::new((generation << NUMBER_BITS) + 1);
+        Handles { table: DashMap::new(), next, lost_locks: Mutex::default(), ledger }
     }
 
     pub fn insert(&self, handle: Handle) -> HandleId {
         let id = HandleId(self.next.fetch_add(1, Ordering::Relaxed));
-        self.table.insert(id, handle);
+        self.insert_as(id, handle);
         id
+    }
+
+    pub fn insert_as(&self, id: HandleId, handle: Handle) {
+        let record = match &handle {
+            Handle::File(file) => file.record(id),
+            Handle::Directory(directory) => Record::Directory(id, directory.inode()),
+            Handle::Broken(broken) => Record::Broken(id, *broken),
+        };
+        if let Handle::Broken(Broken { inode, had_lock: true, .. }) = handle {
+            self.lost_locks.lock().insert(id, inode);
+        }
+        self.table.insert(id, (handle, self.ledger.as_ref().and_then(|ledger| ledger.add(record))));
     }
 
     /// Fails with EBADF if there is no such handle or it is a directory's.
     pub fn file(&self, id: HandleId) -> Result<Arc<OpenFile>, Errno> {
         match self.table.get(&id).as_deref() {
-            Some(Handle::File(file)) => Ok(file.clone()),
-            Some(Handle::Directory(_)) | None => Err(Errno::BAD_HANDLE),
+            Some((Handle::File(file), _)) => Ok(file.clone()),
+            Some((Handle::Broken(broken), _)) => Err(broken.errno),
+            _ => Err(Errno::BAD_HANDLE),
         }
     }
 
     /// Fails with EBADF if there is no such handle or it is a file's.
     pub fn directory(&self, id: HandleId) -> Result<Arc<OpenDirectory>, Errno> {
         match self.table.get(&id).as_deref() {
-            Some(Handle::Directory(directory)) => Ok(directory.clone()),
-            Some(Handle::File(_)) | None => Err(Errno::BAD_HANDLE),
+            Some((Handle::Directory(directory), _)) => Ok(directory.clone()),
+            _ => Err(Errno::BAD_HANDLE),
         }
     }
 
+    pub fn require_intact(&self, id: HandleId) -> Result<(), Errno> {
+        match self.table.get(&id).as_deref() {
+            Some((Handle::Broken(broken), _)) => Err(broken.errno),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a program may still rely on a lock on this file that was lost in a crash.
+    pub fn has_lost_lock(&self, inode: InodeId) -> bool {
+        self.lost_locks.lock().values().any(|lost| *lost == inode)
+    }
+
+    pub fn all(&self) -> Vec<(HandleId, Handle)> {
+        self.table.iter().map(|entry| (*entry.key(), entry.value().0.clone())).collect()
+    }
+
     pub fn remove(&self, id: HandleId) -> Option<Handle> {
-        self.table.remove(&id).map(|(_, handle)| handle)
+        let (_, (handle, _)) = self.table.remove(&id)?;
+        if let Handle::Broken(_) = handle {
+            self.lost_locks.lock().remove(&id);
+        }
+        Some(handle)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::InodeId;
-
     use super::*;
 
     fn directory(inode: u64) -> Handle {
@@ -70,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_handle_is_found_until_it_is_removed_and_its_number_never_comes_again() {
-        let handles = Handles::new();
+        let handles = Handles::new(0, None);
         let first = handles.insert(directory(5));
         let second = handles.insert(directory(6));
         assert_ne!(first, HandleId(0));
@@ -85,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_directory_is_no_file() {
-        let handles = Handles::new();
+        let handles = Handles::new(0, None);
         let id = handles.insert(directory(5));
         assert_eq!(handles.file(id).err(), Some(Errno::BAD_HANDLE));
     }

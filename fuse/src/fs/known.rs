@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
 use dfs_proto::{Attr, FileKind, InodeId, Name};
+use serde::{Deserialize, Serialize};
 
 /// How long after the kernel has learned of a new owner a request may arrive that it checked against the former one.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
@@ -16,20 +17,40 @@ pub struct KnownInodes {
     table: DashMap<InodeId, Known>,
 }
 
-#[derive(Default)]
-struct Known {
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Known {
     lookups: u64,
     /// User and group.
     owner: (u32, u32),
     /// The user that another mount took the inode from, and when the kernel was told.
+    #[serde(skip)]
     former_owner: Option<Box<(u32, Instant)>>,
     /// The attributes of a directory, which the cluster drops as soon as it is removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
     directory: Option<Box<Attr>>,
     /// If its name is that of an SQLite WAL index: the directory and the name of the database.
+    #[serde(skip_serializing_if = "Option::is_none")]
     database: Option<Box<(InodeId, Name)>>,
 }
 
+/// An inode, its entry, and its former owner if that is recent.
+pub type SavedKnown = (InodeId, Known, Option<u32>);
+
 impl KnownInodes {
+    pub fn save(&self, now: Instant) -> Vec<SavedKnown> {
+        let former = |known: &Known| {
+            known.former_owner.as_ref().filter(|former| now < former.1 + IN_FLIGHT).map(|former| former.0)
+        };
+        self.table.iter().map(|entry| (*entry.key(), entry.value().clone(), former(entry.value()))).collect()
+    }
+
+    pub fn restore(&self, saved: Vec<SavedKnown>) {
+        for (inode, known, former) in saved {
+            self.table
+                .insert(inode, Known { former_owner: former.map(|uid| Box::new((uid, Instant::now()))), ..known });
+        }
+    }
+
     /// Records attributes before they are sent. `lookups` is 1 for a reply that gives the kernel a reference, else 0.
     pub fn told(&self, attr: &Attr, lookups: u64) {
         let owner = (attr.uid, attr.gid);

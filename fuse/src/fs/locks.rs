@@ -4,7 +4,7 @@
 //! their descriptors close, and so that nobody goes on under a lock that was lost with its session. A file
 //! that was never locked through this mount costs one look at a counter.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,14 +13,17 @@ use dfs_client::Chance;
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::Fs;
+use super::admission::{Gate, Pass};
 use super::caller::Requester;
 use super::errno::Errno;
 use super::file::OpenFile;
 use super::handles::HandleId;
+use crate::ledger::{Entry, Ledger, Record};
 
 /// Requests that wait for locks at one time. Each has a thread of a program that waits with it.
 const WAITING_MAX: usize = 4096;
@@ -62,15 +65,25 @@ pub struct Locks {
     ended: Notify,
     waiting: Semaphore,
     drop_pages: OnceLock<Arc<DropPages>>,
+    ledger: Option<Arc<Ledger>>,
 }
 
 /// Somebody who may have locks on an inode.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct Owner {
     session: SessionId,
     /// Those that its locks came through.
-    handles: BTreeSet<u64>,
+    handles: BTreeMap<u64, Option<Arc<Entry>>>,
     /// Some lock was had, or perhaps had.
+    holds: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct SavedOwner {
+    inode: InodeId,
+    owner: LockOwner,
+    session: SessionId,
+    handles: Vec<HandleId>,
     holds: bool,
 }
 
@@ -81,7 +94,7 @@ pub struct Ending {
 }
 
 impl Locks {
-    pub fn new() -> Locks {
+    pub fn new(ledger: Option<Arc<Ledger>>) -> Locks {
         Locks {
             owners: Mutex::default(),
             locked: AtomicUsize::new(0),
@@ -90,6 +103,27 @@ impl Locks {
             ended: Notify::new(),
             waiting: Semaphore::new(WAITING_MAX),
             drop_pages: OnceLock::new(),
+            ledger,
+        }
+    }
+
+    pub(super) fn save(&self) -> Vec<SavedOwner> {
+        let mut saved = Vec::new();
+        for (&inode, owners) in self.owners.lock().iter() {
+            for (&owner, noted) in owners {
+                let handles = noted.handles.keys().copied().map(HandleId).collect();
+                saved.push(SavedOwner { inode, owner, session: noted.session, handles, holds: noted.holds });
+            }
+        }
+        saved
+    }
+
+    pub(super) fn restore(&self, saved: Vec<SavedOwner>) {
+        for SavedOwner { inode, owner, session, handles, holds } in saved {
+            handles.into_iter().for_each(|handle| self.note(inode, owner, handle, session));
+            if holds {
+                self.held(inode, owner);
+            }
         }
     }
 
@@ -111,8 +145,8 @@ impl Locks {
     fn note(&self, inode: InodeId, owner: LockOwner, handle: HandleId, session: SessionId) {
         let mut owners = self.owners.lock();
         let of_inode = owners.entry(inode).or_default();
-        let noted = of_inode.entry(owner).or_insert(Owner { session, handles: BTreeSet::new(), holds: false });
-        noted.handles.insert(handle.0);
+        let noted = of_inode.entry(owner).or_insert(Owner { session, handles: BTreeMap::new(), holds: false });
+        noted.handles.entry(handle.0).or_insert_with(|| self.ledger.as_ref()?.add(Record::Lock(handle)).map(Arc::new));
         self.locked.store(owners.len(), Ordering::Release);
     }
 
@@ -141,7 +175,7 @@ impl Locks {
         let owners = self.owners.lock();
         let of_inode = owners.get(&inode).into_iter().flatten();
         of_inode
-            .filter(|(_, noted)| noted.handles.contains(&handle.0))
+            .filter(|(_, noted)| noted.handles.contains_key(&handle.0))
             .map(|(owner, noted)| (*owner, noted.session))
             .collect()
     }
@@ -211,13 +245,16 @@ impl Fs {
     }
 
     /// Waits for a lock in the leader's queue, and takes it. Fails with EINTR if the kernel interrupts the request.
-    pub async fn wait_for_lock(
-        &self,
+    /// The caller keeps `pass` until it has answered. A waiter in the queue has none, so it does not hold up a hand-over.
+    pub async fn wait_for_lock<'a>(
+        &'a self,
         who: Requester,
         handle: HandleId,
         request: LockRequest,
         interrupt: &CancellationToken,
+        pass: &mut Option<Pass<'a>>,
     ) -> Result<(), Errno> {
+        *pass = Some(self.admission.pass_in_time(Gate::Locks).await?);
         let Some(mode) = request.mode else { return self.set_lock(who, handle, request).await };
         // The semaphore is never closed.
         let _place = self.locks.waiting.try_acquire().map_err(|_| Errno::NO_LOCKS)?;
@@ -240,6 +277,7 @@ impl Fs {
         tokio::pin!(interrupted);
         let mut queued = false;
         loop {
+            *pass = None;
             let chance = tokio::select! {
                 // Only `fcntl` reports deadlocks.
                 chance = self.dfs.await_lock(session, inode, claim, !is_flock) => chance?,
@@ -252,6 +290,7 @@ impl Fs {
             if chance == Chance::NotYet {
                 continue;
             }
+            *pass = Some(self.admission.pass(Gate::Locks).await);
             let is_local = match self.take(handle, &open, session, claim).await {
                 Err(Errno::WOULD_BLOCK) => continue,
                 taken => taken?,
@@ -264,8 +303,12 @@ impl Fs {
         }
     }
 
-    /// The session in which the owner takes its locks. Fails with ENOLCK if the owner has lost locks on the file.
+    /// The session in which the owner takes its locks. Fails with ENOLCK if the owner has lost locks on the file, or if
+    /// another program on this mount may not have noticed that it lost one in a crash.
     async fn lock_session(&self, inode: InodeId, owner: LockOwner) -> Result<SessionId, Errno> {
+        if self.handles.has_lost_lock(inode) {
+            return Err(Errno::NO_LOCKS);
+        }
         let Some(noted) = self.locks.owner(inode, owner) else { return Ok(self.dfs.lock_session().await?) };
         if self.dfs.holds_session(noted.session).await? { Ok(noted.session) } else { Err(Errno::NO_LOCKS) }
     }

@@ -87,7 +87,7 @@ impl Fs {
     }
 
     async fn kinds(&self, inode: InodeId) -> Result<XattrKinds, Errno> {
-        Ok(self.getattr(Requester::new(0, 0, 0), inode).await?.xattrs)
+        Ok(self.getattr(Requester::new(0, 0, 0), inode, None).await?.xattrs)
     }
 }
 

@@ -27,14 +27,17 @@ fn topmost(path: &Path) -> Result<Option<Mounted>> {
     mountinfo::mounted_at(path).map_err(|error| Failure::io("cannot read the mount table", &error))
 }
 
+pub fn dfs_mount_at(path: &Path) -> Result<Mounted> {
+    let mounted = topmost(path)?.filter(|mounted| mounted.fs_type == FUSE_TYPE);
+    mounted.ok_or_else(|| Failure::failed(format!("{} is not a dfs mount", path.display())))
+}
+
 /// Gives the mount of ours at `path` other flags: those that `change` makes of its present options.
 ///
 /// A file that was closed or removed a moment ago counts as in use until the cluster has been told, which makes a
 /// remount as read-only wait.
 pub async fn remount(path: &Path, change: impl FnOnce(&str) -> MountFlags) -> Result {
-    let mounted = topmost(path)?.filter(|mounted| mounted.fs_type == FUSE_TYPE);
-    let mounted = mounted.ok_or_else(|| Failure::failed(format!("{} is not a dfs mount", path.display())))?;
-    let flags = change(&mounted.options);
+    let flags = change(&dfs_mount_at(path)?.options);
     let end = Instant::now() + REMOUNT_WAIT;
     loop {
         match mount_remount(path, flags, "") {

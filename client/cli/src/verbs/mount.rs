@@ -1,9 +1,13 @@
+mod hand_over;
 pub mod helper;
 pub mod monitoring;
 pub mod options;
 mod recovery;
+mod supervisor;
 mod wait;
+mod worker;
 
+use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -11,24 +15,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use dfs_client::Options;
 use dfs_client::internal::discovery::cluster_file;
 use rustix::process::{Pid, Signal, kill_process};
 
-use self::monitoring::Endpoints;
 use self::options::MountWishes;
-use crate::context::{Context, host_name};
+use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::local::mounts;
 use crate::local::process::{log_tail, with_causes_from};
-use crate::operands::mounts::Origin;
-use crate::role;
 use crate::text::{escape, quote_path};
 
 /// Mount the cluster on a directory
 #[derive(clap::Args, Debug)]
 #[command(
-    before_help = "Examples:\n  dfs mount /mnt\n  dfs mount -f -o ro,allow_other /mnt\n  dfs umount /mnt",
+    before_help = "Examples:\n  dfs mount /mnt\n  dfs mount -f -o ro,allow_other /mnt\n  dfs mount --hand-over /mnt\n  dfs umount /mnt",
     after_help = "\
 To use mount(8) and fstab, run as root (the package already has the links):
   ln -s /path/to/dfs /sbin/mount.dfs
@@ -59,6 +59,12 @@ pub struct Args {
     /// Detach from the terminal; `dfs mount` passes this to its background process
     #[arg(long, hide = true)]
     detached: bool,
+    /// Make this program serve the running mount on DIR, without disturbing the programs that use it
+    #[arg(long, conflicts_with_all = ["foreground", "options", "pid_file"])]
+    hand_over: bool,
+    /// Serve the mount; its supervisor passes this to each worker
+    #[arg(long, hide = true, requires = "foreground")]
+    worker: bool,
     /// Mount point
     dir: PathBuf,
 }
@@ -75,15 +81,24 @@ impl Args {
     pub fn is_role(&self) -> bool {
         self.foreground
     }
+
+    pub fn is_supervisor(&self) -> bool {
+        self.foreground && !self.worker
+    }
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
+    if args.hand_over {
+        return hand_over::run(context, &args.dir).await;
+    }
     let wishes = MountWishes::parse(&args.options)?;
     if let Some(remount) = wishes.remount {
         return mounts::remount(&mounts::resolve(&args.dir)?, |now| remount.flags(now)).await;
     }
     for (name, value) in args.options.iter().filter_map(|option| option.split_once('=')) {
-        if let ("deadline" | "retry" | "slow", Ok(time)) = (name, value.parse()) {
+        if let ("deadline" | "retry" | "slow", Ok(time)) = (name, value.parse())
+            && !args.worker
+        {
             context.out.checked(&time);
         }
     }
@@ -97,65 +112,17 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     if !args.foreground {
         return start_in_background(context, &args, &wishes, &cluster).await;
     }
-    if args.detached {
-        // Fails if we lead a process group already, and then nothing holds us to a terminal either.
-        let _ = rustix::process::setsid();
-        // So that whatever file system it was called in can be unmounted.
-        std::env::set_current_dir("/").map_err(|error| Failure::local(Path::new("/"), &error))?;
+    match args.worker {
+        true => Box::pin(worker::run(&args, &wishes, &cluster, &config, recovery)).await,
+        false => supervisor::run(context, &args, &cluster).await,
     }
-    let stop = if args.detached { role::detached_stop_signal()? } else { role::stop_signal()? };
-    let options = Options {
-        op_deadline: wishes.deadline.unwrap_or(Options::default().op_deadline),
-        hard: wishes.hard,
-        remember: wishes.remember(),
-        write_behind: wishes.write_behind(),
-        atime: wishes.atime(),
-        session_folder: session_folder(),
-        description: format!("mount {} on {}, process {}", args.dir.display(), host_name(), std::process::id()),
-        ..Options::default()
-    };
-    let mount_options = wishes.for_mount(&args.dir, &cluster, &options);
-    let (cluster_file, subdir) = (cluster.clone(), mount_options.subdir.clone());
-    dfs_fuse::origin::publish(Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode());
-    dfs_fuse::internal::set_recovery_directory(recovery);
-    let endpoints = wishes.http.map(|addr| Endpoints::start(addr, &args.dir)).transpose()?;
-    if let Some(threshold) = wishes.slow {
-        dfs_metrics::set_slow_threshold(threshold);
-    }
-    let write_pid_file = || match &args.pid_file {
-        Some(path) => {
-            fs::write(path, format!("{}\n", std::process::id())).map_err(|error| Failure::local(path, &error))
-        }
-        None => Ok(()),
-    };
-    if wishes.background {
-        // The command may return before the cluster answers, and its caller must be able to end the wait.
-        write_pid_file()?;
-    }
-    let connected = stop.run_until_cancelled(wishes.wait().connect(&config, &options)).await;
-    let served = match connected.unwrap_or_else(|| Err(Failure::interrupted())) {
-        Ok(dfs) => {
-            if !wishes.background {
-                write_pid_file()?;
-            }
-            if let Some(endpoints) = &endpoints {
-                endpoints.connected(&dfs);
-            }
-            let served = dfs_fuse::run(dfs, mount_options, stop).await;
-            let failed = |error| role::failed(&format!("the mount on {} failed", args.dir.display()), &error);
-            served.map_err(failed).map_err(mounts::explain_missing_helper)
-        }
-        Err(failure) if wishes.background => Err(failure),
-        Err(failure) => return Err(failure),
-    };
-    if let Some(path) = &args.pid_file {
-        // Best effort: a file that stays names a process that is gone, which readers check.
-        let _ = fs::remove_file(path);
-    }
-    served
 }
 
-/// Where the mounts of this user leave word of their sessions until the machine is started again.
+fn mount_failed(dir: &Path, error: &anyhow::Error) -> Failure {
+    crate::role::failed(&format!("the mount on {} failed", dir.display()), error)
+}
+
+/// Where the mounts of this user keep their session files and control sockets until the machine restarts.
 fn session_folder() -> Option<PathBuf> {
     let parent = match rustix::process::geteuid().is_root() {
         true => PathBuf::from("/run"),
@@ -239,19 +206,26 @@ impl Drop for Starting {
 fn spawn(context: &Context, args: &Args, cluster: &Path, dir: &Path, log: fs::File) -> Result<Child> {
     let program = std::env::current_exe().map_err(|error| Failure::io("cannot find this program", &error))?;
     let mut command = Command::new(program);
-    command.arg("--cluster").arg(cluster);
+    command.args(command_line(context, args, cluster, "--detached", dir));
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    command.spawn().map_err(|error| Failure::io("cannot start the mount process", &error))
+}
+
+/// The arguments of a foreground process for the same mount, with `flag` added.
+fn command_line(context: &Context, args: &Args, cluster: &Path, flag: &str, dir: &Path) -> Vec<OsString> {
+    let mut line: Vec<OsString> = vec!["--cluster".into(), cluster.into()];
     if let Some(filter) = &context.global.log {
-        command.arg("--log").arg(filter);
+        line.extend(["--log".into(), filter.into()]);
     }
-    command.args(crate::logging::format_flag()).args(["mount", "-f", "--detached"]);
+    line.extend(crate::logging::format_flag().into_iter().chain(["mount", "-f", flag]).map(OsString::from));
     if !args.options.is_empty() {
-        command.arg("-o").arg(args.options.join(","));
+        line.extend(["-o".into(), args.options.join(",").into()]);
     }
     if let Some(path) = &args.pid_file {
-        command.arg("--pid-file").arg(path);
+        line.extend(["--pid-file".into(), path.into()]);
     }
-    command.arg("--").arg(dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-    command.spawn().map_err(|error| Failure::io("cannot start the mount process", &error))
+    line.extend(["--".into(), dir.into()]);
+    line
 }
 
 /// A log of its own for each mount, made anew so that nobody else's file is written to. It may tell of lost bytes after

@@ -1,7 +1,7 @@
 //! `/metrics`, `/healthz` and `/readyz` of the roles that are clients: mounts and gateways.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use dfs_client::Dfs;
@@ -30,8 +30,8 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    pub fn start(addr: SocketAddr, dir: &Path) -> Result<Endpoints> {
-        let dir = mounts::resolve(dir)?;
+    /// `dir` has no symlinks.
+    pub fn start(addr: SocketAddr, dir: PathBuf) -> Result<Endpoints> {
         let name = dir.display().to_string();
         Endpoints::serve(addr, "-o http=HOST:PORT", &name, |client| MountMonitor { client, dir })
     }

@@ -38,6 +38,7 @@ mod operator_input;
 mod procedures;
 mod quotas;
 mod racks;
+mod restarts;
 mod samples;
 mod snapshots;
 mod stripes;

@@ -1,0 +1,22 @@
+//! `dfs mount --hand-over`.
+
+use std::path::Path;
+
+use super::session_folder;
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::local::mounts;
+use crate::role;
+use crate::text::escape;
+
+pub async fn run(context: &Context, dir: &Path) -> Result {
+    let dir = mounts::resolve(dir)?;
+    let (mounted, failed) = (mounts::dfs_mount_at(&dir)?, format!("cannot hand over the mount on {}", dir.display()));
+    let folder = session_folder().ok_or_else(|| {
+        Failure::failed(&failed).cause("there is no runtime directory: /run for root, or XDG_RUNTIME_DIR")
+    })?;
+    let worker = dfs_fuse::internal::hand_over(&folder, &mounted.device).await;
+    let worker = worker.map_err(|error| role::failed(&failed, &error))?;
+    context.out.note(format!("{} is now served by this program, process {worker}", escape(&dir.to_string_lossy())));
+    Ok(())
+}

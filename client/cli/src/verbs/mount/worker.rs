@@ -1,0 +1,100 @@
+//! The process that connects to the cluster and serves a mount.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::os::unix::process::parent_id;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_fuse::internal::Worker;
+
+use super::monitoring::Endpoints;
+use super::options::MountWishes;
+use super::{Args, mount_failed, session_folder};
+use crate::context::host_name;
+use crate::error::{Failure, Result};
+use crate::local::mounts;
+use crate::operands::mounts::Origin;
+use crate::role;
+
+/// The pause before a later worker tries again to get the port for its metrics.
+const BIND_RETRY: Duration = Duration::from_secs(10);
+
+pub async fn run(
+    args: &Args,
+    wishes: &MountWishes,
+    cluster: &Path,
+    config: &ClusterConfig,
+    recovery: PathBuf,
+) -> Result {
+    let failed = |error: anyhow::Error| mount_failed(&args.dir, &error);
+    let stop = role::stop_signal()?;
+    let worker = Worker::attach(stop.clone()).await.map_err(failed)?;
+    let options = Options {
+        op_deadline: wishes.deadline.unwrap_or(Options::default().op_deadline),
+        hard: wishes.hard,
+        remember: wishes.remember(),
+        write_behind: wishes.write_behind(),
+        atime: wishes.atime(),
+        session_folder: session_folder(),
+        description: format!("mount {} on {}, process {}", args.dir.display(), host_name(), parent_id()),
+        ..Options::default()
+    };
+    let mount_options = wishes.for_mount(&args.dir, cluster, &options);
+    let (cluster_file, subdir) = (cluster.to_owned(), mount_options.subdir.clone());
+    dfs_fuse::origin::publish(Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode());
+    dfs_fuse::internal::set_recovery_directory(recovery);
+    if let Some(threshold) = wishes.slow {
+        dfs_metrics::set_slow_threshold(threshold);
+    }
+    if let Some(dir) = worker.inherited().map(Path::to_owned) {
+        if wishes.http.is_some() {
+            dfs_metrics::install();
+        }
+        let dfs = Dfs::connect(config, options).await?;
+        return tokio::select! {
+            never = take_over_endpoints(worker.in_charge(), wishes.http, dir, dfs.clone()) => match never {},
+            served = worker.run(dfs, mount_options) => served.map_err(failed),
+        };
+    }
+    let endpoints = wishes.http.map(|addr| Endpoints::start(addr, mounts::resolve(&args.dir)?)).transpose()?;
+    let write_pid_file = || match &args.pid_file {
+        Some(path) => std::fs::write(path, format!("{}\n", parent_id())).map_err(|error| Failure::local(path, &error)),
+        None => Ok(()),
+    };
+    if wishes.background {
+        // The command may return before the cluster answers, and its caller must be able to end the wait.
+        write_pid_file()?;
+    }
+    let connected = stop.run_until_cancelled(wishes.wait().connect(config, &options)).await;
+    let dfs = connected.unwrap_or_else(|| Err(Failure::interrupted()))?;
+    if !wishes.background {
+        write_pid_file()?;
+    }
+    if let Some(endpoints) = &endpoints {
+        endpoints.connected(&dfs);
+    }
+    worker.run(dfs, mount_options).await.map_err(failed).map_err(mounts::explain_missing_helper)
+}
+
+/// Serves the metrics once the earlier worker has released their port. The mount continues without them.
+async fn take_over_endpoints(
+    in_charge: impl Future<Output = ()>,
+    addr: Option<SocketAddr>,
+    dir: PathBuf,
+    dfs: Dfs,
+) -> Infallible {
+    let Some(addr) = addr else { return std::future::pending().await };
+    in_charge.await;
+    loop {
+        match Endpoints::start(addr, dir.clone()) {
+            Ok(endpoints) => {
+                endpoints.connected(&dfs);
+                return std::future::pending().await;
+            }
+            Err(failure) => tracing::warn!(error = failure.message(), "cannot serve metrics; trying again"),
+        }
+        tokio::time::sleep(BIND_RETRY).await;
+    }
+}

@@ -1,0 +1,129 @@
+//! Continues a mount from the ledger of a worker that has died.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_client::OpenMode;
+use dfs_client::internal::restart::{self, Fact};
+use dfs_proto::{Caller, ErrorKind, InodeId};
+use futures::stream::{self, StreamExt};
+
+use super::Fs;
+use super::directory::OpenDirectory;
+use super::errno::Errno;
+use super::handles::{Broken, Handle};
+use crate::ledger::Record;
+
+/// The kernel may use names in the dead worker's delegated directories for this long, so other clients must not change
+/// them yet.
+const NAMES_CACHED: Duration = Duration::from_millis(700);
+
+/// The pause between two attempts to reach the cluster.
+const RETRY: Duration = Duration::from_millis(500);
+
+const OPENED_AT_ONCE: usize = 64;
+
+impl Fs {
+    /// Does not contact the cluster.
+    pub fn report_crash(&self, records: &[Record]) {
+        let facts =
+            records.iter().filter_map(|record| if let Record::Client(fact) = record { Some(*fact) } else { None });
+        restart::report_crash(&self.dfs, &facts.collect::<Vec<_>>());
+    }
+
+    /// Replaces the session and restores the handles. Waits for the cluster for as long as the mount lasts.
+    pub async fn recover(&self, records: Vec<Record>) -> dfs_client::Result<()> {
+        tokio::time::sleep(NAMES_CACHED).await;
+        while let Err(error) = self.replace_session(&records).await {
+            if !error.kind.retryable() {
+                return Err(error);
+            }
+            tracing::warn!(%error, "cannot reach the cluster after a crash; trying again");
+            tokio::time::sleep(RETRY).await;
+        }
+        stream::iter(assess(records)).for_each_concurrent(OPENED_AT_ONCE, |record| self.recover_one(record)).await;
+        Ok(())
+    }
+
+    async fn replace_session(&self, records: &[Record]) -> dfs_client::Result<()> {
+        self.dfs.ready().await?;
+        for record in records {
+            if let Record::Client(Fact::Session(session)) = record {
+                restart::close_session(&self.dfs, *session).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn recover_one(&self, record: Record) {
+        let (id, handle) = match record {
+            Record::File { handle, inode, mode, user } => (handle, self.reopen(inode, mode, user).await),
+            Record::Directory(handle, inode) => (handle, Handle::Directory(Arc::new(OpenDirectory::new(inode)))),
+            Record::Broken(handle, broken) => (handle, Handle::Broken(broken)),
+            Record::Client(Fact::Data(inode)) => {
+                // This fails if the file's creation was lost too.
+                let _ = restart::fail_next_open(&self.dfs, inode).await;
+                return;
+            }
+            Record::Client(_) | Record::Lock(_) => return,
+        };
+        if let Handle::Broken(Broken { inode, errno, had_lock }) = handle {
+            tracing::warn!(%inode, errno = errno.0, had_lock, "an open file did not survive the crash");
+        }
+        self.handles.insert_as(id, handle);
+    }
+
+    async fn reopen(&self, inode: InodeId, mode: OpenMode, (uid, gid): (u32, u32)) -> Handle {
+        // A descriptor keeps its access, whatever the file's mode is now.
+        let caller = if self.lacks_root { Caller { uid, gid, groups: Vec::new() } } else { Caller::ROOT };
+        match self.dfs.open(&caller, inode, mode).await {
+            Ok(file) => Handle::File(Arc::new(self.inherit_file(file, (uid, gid)))),
+            Err(error) => {
+                let errno = if error.kind == ErrorKind::Stale { Errno::STALE } else { Errno::IO };
+                Handle::Broken(Broken { inode, errno, had_lock: false })
+            }
+        }
+    }
+}
+
+/// Marks the handles that have lost data or a lock as broken. `Fact::Data` stays only for files that have no writer to
+/// report it.
+fn assess(records: Vec<Record>) -> Vec<Record> {
+    let (mut damaged, mut locked, mut open) = (HashSet::new(), HashSet::new(), HashSet::new());
+    for record in &records {
+        match *record {
+            Record::Client(Fact::Data(inode) | Fact::WriteError(inode)) => damaged.insert(inode),
+            Record::Lock(handle) => locked.insert(handle),
+            Record::File { inode, mode, .. } if mode.write => open.insert(inode),
+            _ => false,
+        };
+    }
+    let assess = |record| match record {
+        Record::File { handle, inode, .. } if damaged.contains(&inode) || locked.contains(&handle) => {
+            Some(Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: locked.contains(&handle) }))
+        }
+        Record::Client(Fact::Data(inode)) if open.contains(&inode) => None,
+        other => Some(other),
+    };
+    records.into_iter().filter_map(assess).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::handles::HandleId;
+
+    #[test]
+    fn lost_data_is_reported_by_every_handle_and_without_a_writer_also_by_the_next_one() {
+        let (handle, inode) = (HandleId(1), InodeId(7));
+        let open = |mode| Record::File { handle, inode, mode, user: (0, 0) };
+        let (data, broken) = (
+            Record::Client(Fact::Data(inode)),
+            Record::Broken(handle, Broken { inode, errno: Errno::IO, had_lock: false }),
+        );
+        assert_eq!(assess(vec![open(OpenMode::WRITE), data]), [broken]);
+        assert_eq!(assess(vec![open(OpenMode::READ), data]), [broken, data]);
+        assert_eq!(assess(vec![open(OpenMode::WRITE)]), [open(OpenMode::WRITE)]);
+    }
+}
