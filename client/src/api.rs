@@ -21,7 +21,6 @@ pub(crate) mod paths;
 mod placement;
 pub(crate) mod policy;
 pub(crate) mod publish;
-mod publish;
 pub mod restart;
 pub(crate) mod stream;
 mod stripes;

@@ -5,6 +5,7 @@
 mod everyday;
 mod load;
 mod python;
+mod restarts;
 pub mod run;
 mod sqlite;
 mod suites;
@@ -16,8 +17,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use dfs_cluster::{Cluster, Layout, MountHelper};
+use rustix::process::Pid;
 
 use crate::{prerequisites, run::program};
+
+use restarts::Restart;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct Options {
@@ -36,6 +40,9 @@ pub struct Options {
     /// While fsx runs, kill and restart the datanodes in turn, one every 5 s
     #[arg(long)]
     kill_datanodes: bool,
+    /// Keep replacing the mount's worker; without --only, run fsx, fio, SQLite and git
+    #[arg(long, value_name = "HOW")]
+    restart: Option<Restart>,
 }
 
 /// Where a program runs, and what it may use.
@@ -48,6 +55,7 @@ struct Place<'a> {
     logs: PathBuf,
     cluster: &'a Cluster,
     options: &'a Options,
+    mounted: &'a Mounted,
 }
 
 /// Fails, or returns what there is to say.
@@ -82,9 +90,17 @@ pub fn run(options: &Options) -> Result<()> {
 
 /// Runs the named programs, or all of them if `only` is empty.
 pub fn run_named(program: &Path, only: &[&str]) -> Result<()> {
+    run_with(program, only, None)
+}
+
+pub fn run_under_restarts(program: &Path) -> Result<()> {
+    [Restart::HandOver, Restart::Kill].into_iter().try_for_each(|how| run_with(program, &[], Some(how)))
+}
+
+fn run_with(program: &Path, only: &[&str], restart: Option<Restart>) -> Result<()> {
     let fsx_operations = suites::FSX_OPERATIONS;
     let (mount_options, only) = (Vec::new(), only.iter().map(|name| (*name).to_owned()).collect());
-    run_on(program, &Options { program: None, mount_options, only, fsx_operations, kill_datanodes: false })
+    run_on(program, &Options { program: None, mount_options, only, fsx_operations, kill_datanodes: false, restart })
 }
 
 fn run_on(program: &Path, options: &Options) -> Result<()> {
@@ -115,44 +131,52 @@ fn on_a_mount(program: &Path, options: &Options, dir: &Path) -> Result<()> {
     let _helper = MountHelper::install(program)?;
     let mounted = Mounted::new(&cluster, mount, &options.mount_options, &logs)?;
     for (name, check) in CHECKS {
-        if !options.only.is_empty() && options.only.iter().all(|only| only != name) {
+        let is_default = options.only.is_empty() && (options.restart.is_none() || restarts::PROGRAMS.contains(&name));
+        if !is_default && options.only.iter().all(|only| only != name) {
             continue;
         }
         let place = Place {
-            dir: mounted.0.join(name),
+            dir: mounted.dir.join(name),
             local: dir.join("local").join(name),
             logs: logs.clone(),
             cluster: &cluster,
             options,
+            mounted: &mounted,
         };
         fs::create_dir(&place.dir)?;
         fs::create_dir_all(&place.local)?;
         let start = Instant::now();
-        let said = check(&place).with_context(|| format!("{name} on the mount"))?;
+        let said = restarts::run(name, check, &place).with_context(|| format!("{name} on the mount"))?;
         eprintln!("   {name:<24} {:>6.1} s  {said}", start.elapsed().as_secs_f64());
     }
-    mounted.unmount()
+    // `umount` fails after a loss, so such a mount is only detached.
+    if options.restart == Some(Restart::Kill) { Ok(()) } else { mounted.unmount() }
 }
 
 /// A mount made by mount(8). Dropped, it is detached: a failed check may have left something that uses it.
-struct Mounted(PathBuf);
+struct Mounted {
+    dir: PathBuf,
+    supervisor: Option<Pid>,
+}
 
 impl Mounted {
     fn new(cluster: &Cluster, dir: PathBuf, options: &[String], logs: &Path) -> Result<Mounted> {
         let mut mount = Command::new("mount");
         // What fstab lines carry for others must be no obstacle. Programs and devices are as on a local disk.
-        mount.args(["-t", "dfs", "-o", "suid,dev,_netdev,x-systemd.automount"]);
+        mount.args(["-v", "-t", "dfs", "-o", "suid,dev,_netdev,x-systemd.automount"]);
         mount.args(options.iter().flat_map(|option| ["-o", option])).arg(cluster.config()).arg(&dir);
-        run::run("mount", logs, &mut mount, Duration::from_secs(60))?;
-        let mounted = Mounted(dir);
+        let said = run::run("mount", logs, &mut mount, Duration::from_secs(60))?;
+        let supervisor =
+            said.split("process ").nth(1).and_then(|rest| Pid::from_raw(rest.split(',').next()?.parse().ok()?));
+        let mounted = Mounted { dir, supervisor };
         let table = fs::read_to_string("/proc/self/mounts")?;
-        let line = format!("{} {} fuse.dfs rw,", cluster.config().display(), mounted.0.display());
+        let line = format!("{} {} fuse.dfs rw,", cluster.config().display(), mounted.dir.display());
         ensure!(table.contains(&line), "the mount table does not say `{line}`:\n{table}");
         Ok(mounted)
     }
 
     fn unmount(self) -> Result<()> {
-        let status = Command::new("umount").arg(&self.0).status()?;
+        let status = Command::new("umount").arg(&self.dir).status()?;
         ensure!(status.success(), "umount: {status}");
         Ok(())
     }
@@ -161,9 +185,9 @@ impl Mounted {
 impl Drop for Mounted {
     fn drop(&mut self) {
         let is_mounted = fs::read_to_string("/proc/self/mounts")
-            .is_ok_and(|table| table.contains(&format!(" {} fuse.dfs ", self.0.display())));
-        if is_mounted && let Err(error) = Command::new("umount").arg("-l").arg(&self.0).status() {
-            eprintln!("umount -l {}: {error}", self.0.display());
+            .is_ok_and(|table| table.contains(&format!(" {} fuse.dfs ", self.dir.display())));
+        if is_mounted && let Err(error) = Command::new("umount").arg("-l").arg(&self.dir).status() {
+            eprintln!("umount -l {}: {error}", self.dir.display());
         }
     }
 }

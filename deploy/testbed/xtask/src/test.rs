@@ -146,6 +146,7 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
         side_by_side(programs, || torture::run_for_test(&program, options.long).context("fault injection"))
     })?;
     if options.long {
+        steps.step("programs under restarts", || programs::run_under_restarts(&program))?;
         steps.step("services under systemd", || systemd::run_units(&program))?;
         steps.step("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;
     }

@@ -9,9 +9,9 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dfs_cluster::Cluster;
 
 use super::Place;
+use super::restarts::{Restart, clear_sync_error, kill_worker};
 use super::run::{kill_group, run};
 
 /// Times that each is killed.
@@ -20,11 +20,23 @@ const ROUNDS: u64 = 3;
 /// Rows acknowledged in each round before it is.
 const ROWS: u64 = 25;
 
+/// Enough for the rounds to take several seconds.
+const ROWS_UNDER_HAND_OVERS: u64 = 200;
+
 /// The cluster's own, which can be killed and started again.
 const MOUNT: &str = "m1";
 
 /// For one row, and for a check: far more than either takes.
 const DEADLINE: Duration = Duration::from_secs(60);
+
+/// What is killed just before the program.
+#[derive(Clone, Copy)]
+enum Victim {
+    Nothing,
+    /// The cluster's own.
+    Mount,
+    Worker,
+}
 
 pub fn rollback_journal(place: &Place) -> Result<String> {
     killed_in_mid_write(place, "DELETE")
@@ -36,22 +48,33 @@ pub fn write_ahead_log(place: &Place) -> Result<String> {
 }
 
 fn killed_in_mid_write(place: &Place, mode: &str) -> Result<String> {
-    let rows = killed_again_and_again(place, &place.dir, mode, None)?;
+    let victim = if place.options.restart == Some(Restart::Kill) { Victim::Worker } else { Victim::Nothing };
+    let rows = killed_again_and_again(place, &place.dir, mode, victim)?;
+    if place.options.restart.is_some() {
+        return Ok(format!("{rows} rows, {ROUNDS} kills"));
+    }
     let dir = place.cluster.mount(0).join(format!("sqlite-{mode}"));
     fs::create_dir(&dir)?;
-    let below = killed_again_and_again(place, &dir, mode, Some(place.cluster))?;
+    let below = killed_again_and_again(place, &dir, mode, Victim::Mount)?;
     Ok(format!("{} rows, {} kills", rows + below, 2 * ROUNDS))
 }
 
-/// After each SIGKILL the database is sound and holds every row that was acknowledged. With a cluster its first mount, which
-/// `dir` is on, is killed before the program. How many rows there are in the end.
-fn killed_again_and_again(place: &Place, dir: &Path, mode: &str, mounted: Option<&Cluster>) -> Result<u64> {
+/// After each SIGKILL the database is sound and holds every row that was acknowledged. Returns the number of rows.
+fn killed_again_and_again(place: &Place, dir: &Path, mode: &str, victim: Victim) -> Result<u64> {
     let database = dir.join("test.db");
     let mut acknowledged = 0;
     for round in 0..ROUNDS {
-        acknowledged = insert_until_killed(&database, mode, acknowledged + 1, mounted)
+        acknowledged = insert_until_killed(place, &database, mode, acknowledged + 1, victim)
             .with_context(|| format!("round {round} of journal mode {mode}"))?;
-        mounted.map_or(Ok(()), |cluster| cluster.start(MOUNT))?;
+        match victim {
+            Victim::Nothing => {}
+            Victim::Mount => place.cluster.start(MOUNT)?,
+            Victim::Worker => {
+                clear_sync_error(place)?;
+                // The supervisor gives up on workers that keep dying within a second.
+                std::thread::sleep(Duration::from_secs(1));
+            }
+        }
         let mut check = Command::new("sqlite3");
         check.arg(&database).arg("PRAGMA journal_mode; PRAGMA integrity_check; SELECT max(n), count(*) FROM t;");
         let said = run(&format!("sqlite-{mode}-{round}"), &place.logs, &mut check, DEADLINE)?;
@@ -67,9 +90,9 @@ fn killed_again_and_again(place: &Place, dir: &Path, mode: &str, mounted: Option
     Ok(acknowledged)
 }
 
-/// Inserts rows from number `first` on; kills the mount, if it is to be, and the program with one under way. The last number
+/// Inserts rows from number `first` on; kills the victim and the program with one under way. The last number
 /// it acknowledged.
-fn insert_until_killed(database: &Path, mode: &str, first: u64, mounted: Option<&Cluster>) -> Result<u64> {
+fn insert_until_killed(place: &Place, database: &Path, mode: &str, first: u64, victim: Victim) -> Result<u64> {
     let mut command = Command::new("stdbuf");
     // It would acknowledge in blocks of 4 KiB otherwise.
     command.args(["--output=L", "sqlite3", "-bail"]).arg(database).process_group(0);
@@ -84,10 +107,16 @@ fn insert_until_killed(database: &Path, mode: &str, first: u64, mounted: Option<
             }
         }
     });
-    let worked = insert(&mut statements, &answers, mode, first);
+    let rows = if place.options.restart == Some(Restart::HandOver) { ROWS_UNDER_HAND_OVERS } else { ROWS };
+    let worked = insert(&mut statements, &answers, mode, first, rows);
     // With a row under way that nobody waits for.
     let under_way = worked.as_ref().map(|last| writeln!(statements, "{}", row(last + 1)));
-    let killed = mounted.map_or(Ok(()), |cluster| cluster.kill(MOUNT)).and(kill_group(&mut child));
+    let killed = match victim {
+        Victim::Nothing => Ok(()),
+        Victim::Mount => place.cluster.kill(MOUNT),
+        Victim::Worker => kill_worker(place),
+    };
+    let killed = killed.and(kill_group(&mut child));
     // A broken pipe at the very end tells no more than the answers do.
     drop(under_way);
     drop(answers);
@@ -96,10 +125,16 @@ fn insert_until_killed(database: &Path, mode: &str, first: u64, mounted: Option<
     worked
 }
 
-fn insert(statements: &mut ChildStdin, answers: &mpsc::Receiver<String>, mode: &str, first: u64) -> Result<u64> {
+fn insert(
+    statements: &mut ChildStdin,
+    answers: &mpsc::Receiver<String>,
+    mode: &str,
+    first: u64,
+    rows: u64,
+) -> Result<u64> {
     writeln!(statements, "PRAGMA journal_mode={mode}; PRAGMA synchronous=EXTRA;")?;
     writeln!(statements, "CREATE TABLE IF NOT EXISTS t(n INTEGER PRIMARY KEY, v BLOB);")?;
-    let last = first + ROWS - 1;
+    let last = first + rows - 1;
     for number in first..=last {
         writeln!(statements, "{}", row(number))?;
         wait_for(answers, &format!("stored {number}"))?;
