@@ -18,6 +18,7 @@ pub(crate) struct SavedFile {
     foreign_changes: u64,
     nameless: bool,
     cut: bool,
+    is_from_expired_session: bool,
 }
 
 impl Inner {
@@ -34,6 +35,7 @@ impl Inner {
             foreign_changes: self.foreign_changes,
             nameless: self.nameless,
             cut: self.cut,
+            is_from_expired_session: self.is_from_expired_session,
         }
     }
 
@@ -41,5 +43,6 @@ impl Inner {
         (self.read, self.write) = (saved.read, saved.write);
         (self.failures, self.unreported, self.got_no_space) = (saved.failures, saved.unreported, saved.got_no_space);
         (self.foreign_changes, self.nameless, self.cut) = (saved.foreign_changes, saved.nameless, saved.cut);
+        self.is_from_expired_session = saved.is_from_expired_session;
     }
 }
