@@ -63,7 +63,6 @@ pub async fn of_one_mount() -> Result<()> {
 
 /// The S3 gateway marks the directories that it creates with this attribute.
 pub async fn in_a_directory_made_by_s3() -> Result<()> {
-    const FILES: usize = 800;
     let bed = Bed::start(TWO_MOUNTS).await?;
     let mount = &bed.clients[0].dfs;
     let dir = mkdir(&bed.observer, InodeId::ROOT, "prefix").await?;
@@ -71,12 +70,12 @@ pub async fn in_a_directory_made_by_s3() -> Result<()> {
     bed.observer.set_xattr(&ROOT, dir, &attribute, value.clone(), XattrMode::Set).await?;
     sleep(IDLE).await;
     let before = log_index(&bed).await?;
-    for number in 0..FILES {
+    for number in 0..OPERATIONS {
         create(mount, dir, &number.to_string()).await?;
     }
     ensure!(mount.get_xattr(&ROOT, dir, &attribute).await? == value, "the mount has another attribute");
     mount.store_all().await?;
-    require_batched("create", log_index(&bed).await? - before, FILES)?;
+    require_batched("create", log_index(&bed).await? - before, OPERATIONS)?;
     bed.stop().await
 }
 
