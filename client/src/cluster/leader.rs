@@ -317,7 +317,7 @@ impl Group {
                 }
                 if !pause.is_zero() {
                     tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..=1.0))).await;
-                    // Somebody else may have found the leader meanwhile.
+                    // Another request may have found the leader meanwhile.
                     let leader = *self.leader.borrow();
                     if !self.is_silent(leader) && self.is_silent(route.at()) {
                         route.go(leader);

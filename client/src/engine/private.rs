@@ -500,7 +500,7 @@ impl Client {
             let Some(file) = moved.and_then(|inode| self.files.get(inode)) else { return Ok(()) };
             let stored = {
                 let mut inner = file.inner.lock();
-                // As whoever opens the file now and closes it.
+                // This has the effect of opening the file and closing it.
                 let heard = inner.failures.heard();
                 inner.failures.tell_close(&heard).map_or(Ok(()), Err)?;
                 inner.writes.is_empty()

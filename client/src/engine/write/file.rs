@@ -151,7 +151,7 @@ impl Client {
             let mut dropped = 0;
             if let Some(size) = set.size_bytes {
                 if !through_handle && file.inner.lock().writes.end() > size {
-                    // Bytes are dropped only for somebody who may do that.
+                    // Bytes are dropped only for a caller that may do that.
                     self.query(caller, Query::Access { inode: file.inode, mask: 2 }).await?;
                 }
                 dropped = {
@@ -167,7 +167,7 @@ impl Client {
             if let Err(error) = &changed
                 && dropped > 0
             {
-                // The file was perhaps not cut, and whoever wrote these bytes believes that they are in it.
+                // The file was perhaps not cut, and the writer of these bytes expects them to be in it.
                 let error = error.clone().context("written data was discarded for a truncation that then failed");
                 self.record_cut_data(file, &error);
                 file.inner.lock().failures.note(error);
