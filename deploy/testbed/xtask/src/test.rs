@@ -1,10 +1,10 @@
 //! `cargo xtask test`: what must pass before a change lands.
 
 mod executables;
+mod steps;
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dfs_cluster::{Cluster, Layout};
@@ -12,6 +12,7 @@ use dfs_cluster::{Cluster, Layout};
 use crate::run::{cargo, must, output, program, workspace};
 use crate::{compat, manual, prerequisites, programs, systemd, tools, torture};
 use executables::{Build, Executable};
+use steps::{Steps, all};
 
 /// Tests that run only with `--long`, because they are slow or need an optimised build.
 const LONG_TESTS: &[&str] = &[
@@ -82,10 +83,11 @@ pub struct Options {
 }
 
 pub fn run(options: &Options) -> Result<()> {
-    let mut steps = Steps::default();
+    // A long run takes hours, so it reports every failure.
+    let mut steps = Steps::new(options.long);
     let skipped = executables::skipped_list();
     let result = run_steps(options, &mut steps);
-    steps.summary();
+    let result = all([steps.finish(), result]);
     // The file exists only if a test could not run.
     if let Ok(list) = std::fs::read_to_string(&skipped) {
         eprint!("skipped, although listed as ok above: {}\n{list}", list.lines().count());
@@ -123,55 +125,52 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
     let skipped = if options.long { Vec::new() } else { skip_long_tests(&executables)? };
     let find = |package, name| executables.iter().find(|tests| tests.is(package, name)).context("tests are missing");
     let (cluster, mount) = (find("deploy/testbed/cluster", "cluster")?, find("fuse", "mount")?);
-    steps.step("documentation tests", || must(build.cargo_test().arg("--doc")))?;
+    steps.check("documentation tests", || must(build.cargo_test().arg("--doc")))?;
     let unit_tests = || {
         let is_unit = |tests: &&Executable| ![cluster, mount].iter().any(|other| std::ptr::eq(*tests, *other));
         // Without arguments, a micro-benchmark runs once.
         let run = |tests: &Executable| must(tests.command().args(if tests.is_benchmark { &[] } else { &skipped[..] }));
-        executables.iter().filter(is_unit).try_for_each(run)
+        all(executables.iter().filter(is_unit).map(run))
     };
     if options.quick {
         return steps.step("unit tests", unit_tests);
     }
-    let ((), program) = steps.step("unit tests and the program", || beside(unit_tests, || program(None)))?;
-    steps.step("cluster, mount and clippy", || {
+    let mut built = None;
+    steps
+        .check("unit tests and the program", || beside(unit_tests, || program(None).map(|path| built = Some(path))))?;
+    let program = built.context("the program was not built")?;
+    steps.check("cluster, mount and clippy", || {
         beside(|| cluster_and_mount_tests(&program, cluster, mount, &skipped), clippy)
     })?;
-    steps.step("package and manual", || manual::run_pages(&program, true))?;
+    steps.check("package and manual", || manual::run_pages(&program, true))?;
     let only: &[&str] = if options.long { &[] } else { &SHORT_PROGRAMS };
-    steps.step("programs and faults", || {
+    steps.check("programs and faults", || {
         // Both mostly wait. The cells have their own disks and network namespaces.
-        let programs =
-            || programs::run_named(&program, only).and_then(|()| compat::run_for_test(&program, options.long));
+        let programs = || all([programs::run_named(&program, only), compat::run_for_test(&program, options.long)]);
         side_by_side(programs, || torture::run_for_test(&program, options.long).context("fault injection"))
     })?;
     if options.long {
-        steps.step("programs under restarts", || programs::run_under_restarts(&program))?;
-        steps.step("services under systemd", || systemd::run_units(&program))?;
-        steps.step("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;
+        steps.check("programs under restarts", || programs::run_under_restarts(&program))?;
+        steps.check("services under systemd", || systemd::run_units(&program))?;
+        steps.check("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;
     }
     Ok(())
 }
 
 /// Runs tests, which mostly wait, and gives a compiler the processor time that they leave.
-fn beside<T, C: Send>(tests: impl FnOnce() -> Result<T>, compile: impl FnOnce() -> Result<C> + Send) -> Result<(T, C)> {
-    std::thread::scope(|scope| {
-        let compiling = scope.spawn(|| {
-            // On Linux, this lowers the priority of one thread and of the processes that it starts.
-            rustix::process::nice(19)?;
-            compile()
-        });
-        let tested = tests();
-        let compiled = compiling.join().expect("the compiler's thread does not panic");
-        Ok((tested?, compiled?))
+fn beside(tests: impl FnOnce() -> Result<()>, compile: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+    side_by_side(tests, || {
+        // On Linux, this lowers the priority of one thread and of the processes that it starts.
+        rustix::process::nice(19)?;
+        compile()
     })
 }
 
-/// Runs two suites at the same priority. If both fail, the error is that of the first.
+/// Runs two suites at the same priority. The second gets a thread of its own.
 fn side_by_side(first: impl FnOnce() -> Result<()>, second: impl FnOnce() -> Result<()> + Send) -> Result<()> {
     std::thread::scope(|scope| {
         let second = scope.spawn(second);
-        first().and(second.join().expect("a suite's thread does not panic"))
+        all([first(), second.join().expect("a suite's thread does not panic")])
     })
 }
 
@@ -242,23 +241,4 @@ fn mount_tests(program: &Path, tests: &Executable) -> Result<()> {
 
 fn mount_tests_on(tests: &Executable, first: &Path, second: &Path) -> Result<()> {
     must(tests.command().env("DFS_TEST_MOUNT", first).env("DFS_TEST_MOUNT2", second))
-}
-
-#[derive(Default)]
-struct Steps(Vec<(&'static str, Duration)>);
-
-impl Steps {
-    fn step<T>(&mut self, name: &'static str, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        eprintln!("== {name}");
-        let start = Instant::now();
-        let result = work().with_context(|| format!("{name} failed"));
-        self.0.push((name, start.elapsed()));
-        result
-    }
-
-    fn summary(&self) {
-        for (name, time) in &self.0 {
-            eprintln!("{name:<26} {:>7.1} s", time.as_secs_f64());
-        }
-    }
 }
