@@ -10,6 +10,7 @@
 mod bulk;
 mod creation;
 mod feed;
+mod generations;
 mod statistics;
 mod tables;
 
@@ -36,6 +37,7 @@ use super::tuning::{Resources, Tuning};
 use super::{StoreError, db, io, options};
 use feed::Feed;
 pub use feed::Roster;
+use generations::{live_number, numbers, path_of, set_live, unused_number};
 
 /// Rows of `Table::Meta`, which is the store's own.
 const VERSION_KEY: &[u8] = b"version";
@@ -52,8 +54,6 @@ const CHECKS_MAX: usize = 16;
 /// The version of a database until the rules of the previous release are in force. That release takes its own version
 /// to mean that its rules are in force, so the version must not rise before they do.
 const LOWEST_VERSION: u32 = PREVIOUS_STATE_VERSION - 1;
-
-const LIVE: &str = "LIVE";
 
 /// Memory for rows not yet in table files, over all tables.
 const WRITE_BUFFERS_BYTES: usize = 128 << 20;
@@ -109,12 +109,8 @@ impl Generation {
         if !path.try_exists().map_err(io(path))? {
             creation::create_database(path, open)?;
         }
-        creation::undo_interrupted(path)?;
-        let db_handle = open(path)?;
-        for name in required().filter(|name| db_handle.cf_handle(name).is_none()) {
-            creation::create_table(&db_handle, name, options_of(name))?;
-        }
-        let generation = Generation::new(db_handle, table_options, path);
+        let generation = Generation::new(open(path)?, table_options.clone(), path);
+        creation::create_tables(&generation, required().map(|name| (name, options_of(name))))?;
         generation.check_version()?;
         let hashes = generation.read_hashes()?;
         *generation.hashes.lock() = hashes;
@@ -147,9 +143,7 @@ impl Generation {
 
     /// Creates the tables of the newest rules. The previous release cannot open the database afterwards.
     fn finalize(&self) -> Result<(), StoreError> {
-        for table in Table::ALL.into_iter().filter(|table| self.find(*table).is_none()) {
-            creation::create_table(&self.db, table.name(), &self.table_options)?;
-        }
+        creation::create_tables(self, Table::ALL.map(|table| (table.name(), &self.table_options)))?;
         self.is_finalized.store(true, Ordering::Release);
         Ok(())
     }
@@ -200,6 +194,32 @@ impl Generation {
         Ok(Hashes { now, checks: checks.unwrap_or_default() })
     }
 
+    fn checkpoint(&self, path: &Path) -> Result<(), StoreError> {
+        Checkpoint::new(&self.db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint(path))
+            .map_err(db("cannot create a checkpoint of the metadata store"))?;
+        // The checkpoint can contain writes that arrived while RocksDB created it.
+        self.db.flush_wal(true).map_err(db("cannot sync the metadata store"))?;
+        sync_dir(path.parent().unwrap_or(path))
+    }
+
+    fn has_room_for_checkpoint(&self) -> Result<bool, StoreError> {
+        let dir = self.folder.path();
+        let mut needed = CHECKPOINT_MARGIN;
+        // The MANIFEST is copied too.
+        for entry in std::fs::read_dir(dir).map_err(io(dir))?.flatten() {
+            if entry.file_name().as_encoded_bytes().starts_with(b"MANIFEST-") {
+                needed += entry.metadata().map_or(0, |file| file.len());
+            }
+        }
+        for handle in Table::ALL.into_iter().filter_map(|table| self.find(table)) {
+            let unwritten = self.db.property_int_value_cf(&handle, "rocksdb.cur-size-all-mem-tables");
+            needed += unwritten.map_err(db("cannot determine the size of the metadata store"))?.unwrap_or(0);
+        }
+        let room = rustix::fs::statvfs(dir).map_err(|error| io(dir)(error.into()))?;
+        Ok(room.f_bavail.saturating_mul(room.f_frsize) >= needed)
+    }
+
     fn mark(&self) -> Result<Option<Vec<u8>>, StoreError> {
         self.db.get_cf(&self.table(Table::Meta)?, MARK_KEY).map_err(db("cannot read the metadata store"))
     }
@@ -225,15 +245,9 @@ impl StateStore {
         if let Ok(reason) = fs::read_to_string(dir.join(DIVERGED)) {
             return Err(StoreError::Damaged(reason));
         }
-        let number = match fs::read_to_string(dir.join(LIVE)) {
-            Ok(text) => text.trim().parse::<u64>().map_err(|_| {
-                StoreError::Damaged(format!("{} does not contain a valid generation number", dir.join(LIVE).display()))
-            })?,
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-                write_durably(&dir.join(LIVE), b"1")?;
-                1
-            }
-            Err(e) => return Err(io(&dir.join(LIVE))(e)),
+        let number = match live_number(dir)? {
+            Some(number) => number,
+            None => set_live(dir, 1).map(|()| 1)?,
         };
         for other in numbers(dir)?.into_iter().filter(|other| *other != number) {
             remove_dir(&path_of(dir, other))?;
@@ -294,45 +308,26 @@ impl StateStore {
     /// Makes `path` a checkpoint of the state, durable with everything in it, and returns its mark. The
     /// live state is then durable up to that mark too: the log behind it may be purged.
     pub fn checkpoint(&self, path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
-        let generation = self.current();
-        Checkpoint::new(&generation.db)
-            .and_then(|checkpoint| checkpoint.create_checkpoint(path))
-            .map_err(db("cannot create a checkpoint of the metadata store"))?;
-        // Behind it: it holds what was written while it was made.
-        generation.db.flush_wal(true).map_err(db("cannot sync the metadata store"))?;
-        sync_dir(path.parent().unwrap_or(path))?;
+        self.current().checkpoint(path)?;
         mark_of_checkpoint(path)
     }
 
     /// Whether there is room for a checkpoint, which writes down what so far only memory and the log have, and links
     /// the rest. A flush that fails would end the process.
     pub fn has_room_for_checkpoint(&self) -> Result<bool, StoreError> {
-        let generation = self.current();
-        let mut needed = CHECKPOINT_MARGIN;
-        // The MANIFEST is copied too.
-        for entry in std::fs::read_dir(generation.db.path()).map_err(io(&self.dir))?.flatten() {
-            if entry.file_name().as_encoded_bytes().starts_with(b"MANIFEST-") {
-                needed += entry.metadata().map_or(0, |file| file.len());
-            }
-        }
-        for handle in Table::ALL.into_iter().filter_map(|table| generation.find(table)) {
-            let unwritten = generation.db.property_int_value_cf(&handle, "rocksdb.cur-size-all-mem-tables");
-            needed += unwritten.map_err(db("cannot determine the size of the metadata store"))?.unwrap_or(0);
-        }
-        let room = rustix::fs::statvfs(&self.dir).map_err(|error| io(&self.dir)(error.into()))?;
-        Ok(room.f_bavail.saturating_mul(room.f_frsize) >= needed)
+        self.current().has_room_for_checkpoint()
     }
 
     /// Puts the state of a checkpoint in the place of this one. Readers that have begun go on with the
     /// old one. After a crash in the middle, one or the other is there. Only the state machine calls this, so
     /// no write runs meanwhile.
     pub fn replace_with(&self, checkpoint: &Path) -> Result<(), StoreError> {
-        let number = 1 + numbers(&self.dir)?.into_iter().max().unwrap_or(0);
+        let number = unused_number(&self.dir)?;
         let path = path_of(&self.dir, number);
         clone_database(checkpoint, &path)?;
         let generation = Generation::open(&path, &self.resources)?;
         sync_dir(&self.dir)?;
-        write_durably(&self.dir.join(LIVE), number.to_string().as_bytes())?;
+        set_live(&self.dir, number)?;
         // Opening and closing a large database takes long, and readers on the runtime's threads wait for this lock.
         let old = std::mem::replace(&mut *self.live.write(), Arc::new(generation));
         old.folder.doom();
@@ -365,15 +360,6 @@ pub fn mark_of_checkpoint(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
             "the Raft snapshot's format version is missing or newer than this program supports".into(),
         )),
     }
-}
-
-fn path_of(dir: &Path, number: u64) -> PathBuf {
-    dir.join(number.to_string())
-}
-
-fn numbers(dir: &Path) -> Result<Vec<u64>, StoreError> {
-    let entries = fs::read_dir(dir).map_err(io(dir))?;
-    Ok(entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect())
 }
 
 fn fault(error: impl std::fmt::Display) -> Fault {
