@@ -15,6 +15,7 @@ use dfs_metrics::{Listener, Router, Server, Settings};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, NamenodeDisk};
 use dfs_proto::msg::backup::BackupInfo;
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
+use dfs_proto::msg::history::Overview;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, Name, NodeId, PeerIdentity, Plane, Role, WireError};
 use dfs_rpc::{Endpoint, Pool, RpcError, Target};
@@ -29,6 +30,8 @@ use crate::server::{admin, group, safe_mode, status, stripes};
 const PAGE_DEADLINE: Duration = Duration::from_secs(3);
 /// As long as `dfs status` waits for a namenode's disk.
 const DISK_DEADLINE: Duration = Duration::from_secs(1);
+
+const SNAPSHOTS_SHOWN: usize = 200;
 
 /// Makes the console of a namenode that serves HTTP at `http`, or not at all. The caller runs it.
 pub fn create(
@@ -167,6 +170,10 @@ impl Source for Local {
             let (total, fullest) = internal::fullest_quotas(view, inventory::QUOTAS_MAX)?;
             Ok(Quotas { total, fullest: internal::with_paths(view, fullest)? })
         }))
+    }
+
+    fn snapshots(&self) -> BoxFuture<'_, Result<Overview, WireError>> {
+        Box::pin(self.namenode.read_long(|view| internal::history::overview(view, SNAPSHOTS_SHOWN)))
     }
 
     fn backups(&self) -> BoxFuture<'_, Result<Vec<BackupInfo>, WireError>> {

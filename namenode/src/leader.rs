@@ -41,7 +41,7 @@ pub use recalls::{Recall, Recalls, recall_all};
 pub use reign::Reign;
 pub use reports::Reports;
 pub use sessions::Sessions;
-pub use snapshots::Snapshots;
+pub use snapshots::{Snapshots, Taking};
 pub use space::{Allocating, Capacity, Space, writable_bytes};
 pub use term::TermState;
 pub use watches::{Changed, Watches};

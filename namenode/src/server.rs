@@ -12,6 +12,7 @@ mod delegations;
 mod diagnose;
 mod duties;
 pub mod group;
+mod history;
 pub mod keys;
 mod locks;
 pub mod opens;
@@ -20,7 +21,7 @@ mod policy;
 pub mod safe_mode;
 mod scans;
 mod settings;
-mod snapshots;
+pub mod snapshots;
 pub mod status;
 pub mod stripes;
 pub mod upgrade;
@@ -219,6 +220,9 @@ impl Server {
                 let (from, origin) = (connection.peer_ip(), Origin::Hadoop(call));
                 client::mutate(namenode, peer.id, Mutation { id, acked_below, caller, op, life, from, origin }).await
             }
+            MetaRequest::History { session, caller, request } => {
+                history::answer(namenode, peer, session, caller, *request).await
+            }
             MetaRequest::ResumeCall { session, call } => client::resume_call(namenode, peer.id, session, call).await,
             MetaRequest::Query { .. } | MetaRequest::WatchedQuery { .. } | MetaRequest::Watch { .. } => {
                 Err(WireError::new(ErrorKind::Internal, "the request reached the wrong handler"))
@@ -297,6 +301,7 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         | MetaRequest::WatchedMutate { .. }
         | MetaRequest::HadoopMutate { .. }
         | MetaRequest::ResumeCall { .. }
+        | MetaRequest::History { .. }
         | MetaRequest::Query { .. }
         | MetaRequest::WatchedQuery { .. }
         | MetaRequest::Watch { .. }
@@ -386,6 +391,9 @@ fn about(request: &MetaRequest) -> (&'static str, Option<u64>, Option<u64>) {
         }
         MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => {
             ("query", Some(session), query.inode().map(|inode| inode.0))
+        }
+        MetaRequest::History { session, request, .. } => {
+            ("history", Some(session), history::subject(request).map(|inode| inode.0))
         }
         MetaRequest::ResumeCall { session, .. } => ("resume call", Some(session), None),
         MetaRequest::Watch { session } => ("watch", Some(session), None),

@@ -9,6 +9,7 @@ mod driver;
 mod duty;
 mod group;
 mod hints;
+mod history;
 mod journals;
 mod keys;
 mod knock;
@@ -75,6 +76,9 @@ pub fn start(
     workers.spawn_on(driver::run::<lifecycle::Lifecycle>(namenode.clone(), shutdown.clone()), background);
     workers.spawn(trash::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<snapshots::Sweeper>(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<history::Upkeep>(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<history::Schedules>(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<snapshots::Trimmer>(namenode.clone(), shutdown.clone()));
     workers.spawn(backups::run(namenode.clone(), shutdown.clone()));
     workers.spawn(group::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<peer_space::PeerSpace>(namenode.clone(), shutdown.clone()));

@@ -77,7 +77,7 @@ impl SnapshotId {
     /// In the root directory: what snapshots are found under. No listing shows it.
     pub const DIRECTORY: &str = ".snapshots";
 
-    /// The last number that fits into an `InodeId`: one every five minutes for ten years.
+    /// The last number that fits into an `InodeId`. Of a higher number, an `InodeId` has only the lowest bits.
     pub const LAST: SnapshotId = SnapshotId((1 << (u64::BITS - InodeId::NUMBER_BITS)) - 1);
 }
 

@@ -13,6 +13,8 @@ pub mod gateway;
 pub mod group;
 #[doc(hidden)]
 pub mod hadoop;
+#[doc(hidden)]
+pub mod history;
 pub mod keys;
 #[doc(hidden)]
 pub mod listing;

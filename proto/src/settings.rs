@@ -6,6 +6,9 @@ use crate::limits::REPLICATION_MAX;
 use crate::placement::Rule;
 use crate::repair_limit::RepairLimit;
 
+/// Thirty days.
+const FEED_HOURS_MAX: u64 = 720;
+
 /// A cluster setting. Its value is a number; a switch is 0 or 1.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[non_exhaustive]
@@ -22,6 +25,10 @@ pub enum Setting {
     Placement,
     /// Whether an S3 gateway creates buckets that only their owner can access.
     S3PrivateBuckets,
+    /// Whether a directory's owner can take and schedule its snapshots without an administrator's key.
+    UserSnapshots,
+    /// For how long the change feed keeps its records. 0 turns it off.
+    ChangeFeedHours,
 }
 
 impl Setting {
@@ -36,6 +43,8 @@ impl Setting {
         Setting::Repair(RepairLimit::GraceSeconds),
         Setting::Repair(RepairLimit::Moves),
         Setting::S3PrivateBuckets,
+        Setting::UserSnapshots,
+        Setting::ChangeFeedHours,
     ];
 
     /// The key on the command line and in the state. It never changes.
@@ -47,27 +56,29 @@ impl Setting {
             Setting::MinCopies => "min-copies",
             Setting::Placement => "placement",
             Setting::S3PrivateBuckets => "s3-private-buckets",
+            Setting::UserSnapshots => "user-snapshots",
+            Setting::ChangeFeedHours => "change-feed-hours",
         }
     }
 
     /// The value until one is stored. It preserves the behaviour of releases without the setting.
     pub fn unset_value(self) -> u64 {
         match self {
-            Setting::DirectoryDelegations | Setting::S3PrivateBuckets => 0,
+            Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots => 0,
             Setting::Repair(_) => 0,
             Setting::Replication => 3,
             Setting::MinCopies => 2,
-            Setting::Placement => 0,
+            Setting::Placement | Setting::ChangeFeedHours => 0,
         }
     }
 
     /// The value that a new cluster stores.
     pub fn initial_value(self) -> u64 {
         match self {
-            Setting::DirectoryDelegations | Setting::S3PrivateBuckets => 1,
+            Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots => 1,
             Setting::Repair(_) => 0,
             Setting::Replication | Setting::MinCopies => self.unset_value(),
-            Setting::Placement => 0,
+            Setting::Placement | Setting::ChangeFeedHours => 0,
         }
     }
 
@@ -79,25 +90,35 @@ impl Setting {
     /// Whether the setting can have this value.
     pub fn allows(self, value: u64) -> bool {
         match self {
-            Setting::DirectoryDelegations | Setting::S3PrivateBuckets => value <= 1,
+            Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots => value <= 1,
             Setting::Repair(limit) => value <= limit.max(),
             Setting::Replication | Setting::MinCopies => (1..=u64::from(REPLICATION_MAX)).contains(&value),
             Setting::Placement => Rule::from_value(value).is_some(),
+            Setting::ChangeFeedHours => value <= FEED_HOURS_MAX,
         }
     }
 
     /// Parses a value as an administrator types it. The error names the valid values.
     pub fn parse(self, text: &str) -> Result<u64, String> {
         match (self, text.to_ascii_lowercase().as_str()) {
-            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets, "on" | "true") => Ok(1),
-            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets, "off" | "false") => Ok(0),
-            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets, _) => {
+            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots, "on" | "true") => {
+                Ok(1)
+            }
+            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots, "off" | "false") => {
+                Ok(0)
+            }
+            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots, _) => {
                 Err(format!("{} must be `on` or `off`", self.key()))
             }
             (Setting::Repair(limit), text) => limit.parse(text),
             (Setting::Replication | Setting::MinCopies, text) => {
                 let value = text.parse().ok().filter(|value| self.allows(*value));
                 value.ok_or_else(|| format!("{} must be a number from 1 to {REPLICATION_MAX}", self.key()))
+            }
+            (Setting::ChangeFeedHours, "off") => Ok(0),
+            (Setting::ChangeFeedHours, text) => {
+                let value = text.parse().ok().filter(|value| self.allows(*value));
+                value.ok_or_else(|| format!("{} must be `off` or a number up to {FEED_HOURS_MAX}", self.key()))
             }
             (Setting::Placement, name) => name.parse().map(|rule: Rule| rule as u64),
         }
@@ -106,11 +127,12 @@ impl Setting {
     /// Formats a value so that `parse` accepts it.
     pub fn format(self, value: u64) -> String {
         match self {
-            Setting::DirectoryDelegations | Setting::S3PrivateBuckets => {
+            Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots => {
                 if value == 0 { "off" } else { "on" }.to_owned()
             }
             Setting::Repair(_) => RepairLimit::format(value),
-            Setting::Replication | Setting::MinCopies => value.to_string(),
+            Setting::ChangeFeedHours if value == 0 => "off".to_owned(),
+            Setting::ChangeFeedHours | Setting::Replication | Setting::MinCopies => value.to_string(),
             Setting::Placement => Rule::from_value(value).unwrap_or_default().to_string(),
         }
     }

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-use dfs_proto::msg::{admin, backup, console, data, diagnose, gateway, group, keys, meta, node, upgrade};
+use dfs_proto::msg::{admin, backup, console, data, diagnose, gateway, group, history, keys, meta, node, upgrade};
 use dfs_proto::release::{self, PREVIOUS_ENUMS};
 use dfs_proto::{
     Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, codec,
@@ -103,6 +103,7 @@ fn samples() -> Samples {
     add!(add_enum: dfs_proto::msg::placement::PlacementRequest, dfs_proto::msg::placement::PlacementReply);
     add!(add_enum: dfs_proto::msg::stripes::StripeState, dfs_proto::repair_limit::RepairLimit);
     add!(add_enum: dfs_proto::msg::write_behind::SpaceReply);
+    add!(add_enum: history::HistoryRequest, history::HistoryReply, history::SnapshotChange, history::ChangeAction);
     add!(add_enum: backup::BackupRequest, backup::BackupReply);
     add!(add_enum: console::ConsoleRequest, console::ConsoleReply);
     add!(add_enum: upgrade::UpgradeRequest, upgrade::ProcessKind, release::Release);

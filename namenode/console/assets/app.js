@@ -4,14 +4,14 @@ import * as api from "./api.js";
 import { badge, h, icon, name, show } from "./dom.js";
 import { files } from "./files.js";
 import { time } from "./format.js";
-import { backups, certificates, quotas } from "./inventory.js";
+import { backups, certificates, quotas, snapshots } from "./inventory.js";
 import { clients, events, jobs, nodes } from "./lists.js";
 import { map } from "./map.js";
 import { HEALTH, overview } from "./overview.js";
 
 // A page has a `title`, a poll interval `everyMs`, `load(route)` and `render(data, cluster)`. It may have `actions`
 // for its buttons, and `draw(data)` for what depends on the layout.
-const PAGES = new Map(Object.entries({ "": overview, map, nodes, clients, jobs, events, files, quotas, backups, certificates }));
+const PAGES = new Map(Object.entries({ "": overview, map, nodes, clients, jobs, events, files, quotas, snapshots, backups, certificates }));
 const THEMES = ["auto", "light", "dark"];
 
 const element = (id) => document.getElementById(id);

@@ -1,4 +1,4 @@
-// The pages of certificates, quotas and backups.
+// The pages of certificates, quotas, snapshots and backups.
 
 import * as api from "./api.js";
 import { badge, card, command, detail, empty, h, meter, name, stat, table } from "./dom.js";
@@ -44,8 +44,10 @@ function use(amount, format, label) {
     `${format(amount.used)} of ${format(amount.limit)}`, amount.limit > 0 && detail(percent(amount.used, amount.limit)));
 }
 
+const DIRECTORY_COLUMN = ["Directory", (one) => [h("b", null, name(one.path ?? `Inode ${one.inode}`)), one.path && detail(`inode ${one.inode}`)]];
+
 const QUOTA_COLUMNS = [
-  ["Directory", (one) => [h("b", null, name(one.path ?? `Inode ${one.inode}`)), one.path && detail(`inode ${one.inode}`)]],
+  DIRECTORY_COLUMN,
   ["State", (one) => (one.counting ? badge("busy", "counting") : badge(...quotaState(Math.max(share(one.bytes), share(one.files)))))],
   ["Data", (one) => use(one.bytes, bytes, "Data")],
   ["Files", (one) => use(one.files, count, "Files")],
@@ -59,6 +61,32 @@ export const quotas = {
     total ? table(QUOTA_COLUMNS, quotas) : empty("No directory has a quota."),
     quotas.length < total && detail(`The ${quotas.length} fullest are shown. `, h("code", null, "dfs quota list"), " lists all."),
     total > 0 && loginHint("paths")),
+};
+
+const scheduleColumns = (now) => [
+  DIRECTORY_COLUMN,
+  ["Keeps", (one) => ["hourly", "daily", "weekly"].filter((period) => one.keeps[period]).map((period) => `${one.keeps[period]} ${period}`).join(", ")],
+  ["Last snapshot", (one) => (one.last_ms === null ? "None yet" : `${duration(Math.max(0, now - one.last_ms))} ago`)],
+];
+
+const SNAPSHOT_COLUMNS = [
+  DIRECTORY_COLUMN,
+  ["Name", (one) => one.name && name(one.name)],
+  ["Taken", (one) => [dateTime(one.taken_ms), detail(one.scheduled ? "by its schedule" : "on request")]],
+  ["State", (one) => (one.late ? badge("warn", "a client did not flush") : badge("ok", "complete"))],
+];
+
+export const snapshots = {
+  title: "Snapshots",
+  everyMs: 5000,
+  load: () => api.get("snapshots"),
+  render: ({ snapshots, schedules, total, kept_bytes: kept, now_ms: now }) => [
+    card("Schedules", schedules.length ? table(scheduleColumns(now), schedules) : empty("No directory has a schedule.")),
+    card(["Snapshots", h("small", null, `${count(total)}, holding up to ${bytes(kept)} of deleted data`)],
+      total ? table(SNAPSHOT_COLUMNS, snapshots) : empty("There are no snapshots."),
+      snapshots.length < total && detail(`The newest ${snapshots.length} are shown. `, h("code", null, "dfs snapshot list"), " lists all."),
+      total > 0 && loginHint("names and paths")),
+  ],
 };
 
 /** The age at which the alert DfsBackupOverdue fires. */

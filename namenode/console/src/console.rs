@@ -20,8 +20,20 @@ use crate::source::{HealthInput, HealthRules, Observation, Reason, Source};
 use crate::{files, map, pages};
 
 /// The pages that browsers may ask for.
-pub const PAGES: [&str; 11] =
-    ["overview", "history", "map", "nodes", "clients", "jobs", "events", "files", "quotas", "backups", "certificates"];
+pub const PAGES: [&str; 12] = [
+    "overview",
+    "history",
+    "map",
+    "nodes",
+    "clients",
+    "jobs",
+    "events",
+    "files",
+    "quotas",
+    "snapshots",
+    "backups",
+    "certificates",
+];
 /// The pages that the namenodes ask each other for.
 const FEED: &str = "feed";
 const OWN_CERTIFICATE: &str = "own-certificate";
@@ -209,6 +221,7 @@ impl Console {
                 let fetch = async { self.source.quotas().await.map(Arc::new) };
                 inventory::quotas(&*self.quotas.get(INVENTORY_TTL, fetch).await?, logged_in)
             }
+            "snapshots" => inventory::snapshots(&seen, &self.source.snapshots().await?, logged_in),
             "backups" => inventory::backups(&seen, &self.source.backups().await?, logged_in),
             "certificates" => inventory::certificates(&seen, self.all_certificates(&seen).await?, logged_in),
             OWN_CERTIFICATE => json!(self.known_certificates().await?.iter().find(|one| one.id == seen.activity.from)),

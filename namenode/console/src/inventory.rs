@@ -1,6 +1,7 @@
-//! The JSON of the certificates, quotas and backups. Names, paths and locations need a login.
+//! The JSON of the certificates, quotas, snapshots and backups. Names, paths and locations need a login.
 
 use dfs_proto::msg::backup::{BACKUPS_MAX, BackupInfo};
+use dfs_proto::msg::history::{Overview, Schedule, Snapshot};
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, expires_soon};
 use dfs_proto::msg::policy::Governed;
 use dfs_proto::{NodeId, Role, Timestamp};
@@ -71,6 +72,27 @@ pub fn quotas(Quotas { total, fullest }: &Quotas, logged_in: bool) -> Value {
         })
     };
     json!({"total": total, "quotas": fullest.iter().map(row).collect::<Vec<_>>()})
+}
+
+pub fn snapshots(seen: &Observation, overview: &Overview, logged_in: bool) -> Value {
+    let text = |bytes: &[u8]| logged_in.then(|| String::from_utf8_lossy(bytes).into_owned());
+    let snapshot = |Snapshot { directory, path, name, taken, scheduled, late, .. }: &Snapshot| {
+        json!({
+            "inode": directory.to_string(), "path": text(path), "name": text(name.as_bytes()),
+            "taken_ms": taken.as_millis(), "scheduled": scheduled, "late": late,
+        })
+    };
+    let schedule = |Schedule { directory, path, retention, last }: &Schedule| {
+        json!({
+            "inode": directory.to_string(), "path": text(path), "keeps": retention,
+            "last_ms": last.map(Timestamp::as_millis),
+        })
+    };
+    json!({
+        "now_ms": seen.at_ms, "total": overview.total, "kept_bytes": overview.kept_bytes,
+        "snapshots": overview.newest.iter().map(snapshot).collect::<Vec<_>>(),
+        "schedules": overview.schedules.iter().map(schedule).collect::<Vec<_>>(),
+    })
 }
 
 /// `list` has the oldest backup first.

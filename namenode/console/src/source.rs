@@ -12,6 +12,7 @@ use dfs_proto::msg::admin::{
 use dfs_proto::msg::backup::{BackupInfo, SafeMode};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::msg::group::GroupStatus;
+use dfs_proto::msg::history::Overview;
 use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use dfs_proto::msg::placement::VolumeLabel;
 use dfs_proto::msg::stripes::{StripeInfo, StripeStatus};
@@ -44,6 +45,11 @@ pub trait Source: Send + Sync {
 
     #[doc(hidden)]
     fn quotas(&self) -> Answer<'_, Quotas> {
+        unsupported()
+    }
+
+    #[doc(hidden)]
+    fn snapshots(&self) -> Answer<'_, Overview> {
         unsupported()
     }
 

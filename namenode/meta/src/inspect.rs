@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod duty_change;
 pub mod fsck;
+pub mod history;
 pub mod query;
 pub mod risk;
 pub mod top_level;

@@ -16,3 +16,16 @@ pub mod retention {
     pub use crate::machine::stripes::may_resume;
     pub use crate::plan::retention::{dissolving, loss, purging, space};
 }
+
+/// Directory snapshots, schedules, the link index and the change feed.
+pub mod history {
+    pub use crate::inspect::history::answer;
+    pub use crate::inspect::history::lists::overview;
+    pub use crate::machine::feed::needs_trim;
+    pub use crate::machine::history::schedules::{due, expiring};
+    pub use crate::machine::history::{Flush, HistoryCommand};
+    pub use crate::machine::links::complete_from;
+    pub use crate::machine::ops::snapshot::of_whole_tree;
+    pub use crate::machine::past::coverage::tags_to_reuse;
+    pub use crate::machine::past::sweep::Uncovered;
+}

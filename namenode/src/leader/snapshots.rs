@@ -52,6 +52,13 @@ impl Snapshots {
         Some(Taking { snapshots: self, _turn: turn })
     }
 
+    /// As `begin`, but waits for the current one, and goes before all requests that arrive meanwhile.
+    pub async fn begin_next(&self) -> Option<Taking<'_>> {
+        let turn = self.turn.acquire().await.ok()?;
+        self.taking.store(true, Ordering::Release);
+        Some(Taking { snapshots: self, _turn: turn })
+    }
+
     pub fn is_taking(&self) -> bool {
         self.taking.load(Ordering::Acquire)
     }

@@ -242,6 +242,13 @@ impl Watches {
         self.table.lock().lives.values_mut().for_each(|life| life.revocations = None);
     }
 
+    /// Breaks the streams of the sessions that cache one of these inodes, which makes them drop their caches.
+    pub fn break_streams_with(&self, is_outdated: impl Fn(&InodeId) -> bool) {
+        for life in self.table.lock().lives.values_mut().filter(|life| life.watched.iter().any(&is_outdated)) {
+            life.revocations = None;
+        }
+    }
+
     /// A session's new stream. By opening it the session says that it has forgotten everything.
     pub fn begin(&self, session: SessionId, now: Moment) -> (u64, mpsc::Receiver<Revocation>) {
         let (revocations, receiver) = mpsc::channel(QUEUE);

@@ -46,6 +46,7 @@ pub fn operation_of(request: &MetaRequest) -> Option<&'static Operation> {
         | MetaRequest::HadoopMutate { op, .. } => of_mutation(op),
         MetaRequest::Node(NodeRequest::Heartbeat(_)) => op!("heartbeat"),
         MetaRequest::Node(_) => op!("datanode_report"),
+        MetaRequest::History { .. } => op!("history"),
         MetaRequest::Admin(_) => op!("admin"),
         _ => op!("session"),
     })

@@ -6,6 +6,7 @@ use dfs_meta::audit::{self, Act, Action};
 use dfs_meta::scope;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
+use dfs_proto::msg::history::HistoryRequest;
 use dfs_proto::msg::keys::{KeyRequest, Users, is_restricted};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, OpReply, Query};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Role, SessionId, WireError};
@@ -54,6 +55,12 @@ impl Pending {
                         pending.acts.push(Act::on_inode(Action::OpenForWriting, pending.uid, *inode));
                     }
                     _ => {}
+                }
+            }
+            MetaRequest::History { caller, request, .. } => {
+                pending.uid = Some(caller.uid);
+                if let HistoryRequest::Change { change, .. } = &**request {
+                    pending.detail = Some(shortened(&format!("{change:?}")));
                 }
             }
             MetaRequest::OpenSession { description } => pending.detail = Some(shortened(description)),

@@ -12,6 +12,7 @@ use dfs_meta::{Body, Reply, scope};
 use dfs_proto::limits::{GROUPS_MAX, LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;
+use dfs_proto::msg::history::listed_directory;
 use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query, RevocationDone, Told};
 use dfs_proto::msg::node::Order;
 use dfs_proto::{
@@ -427,6 +428,8 @@ pub async fn watched_query(
 /// The inodes that somebody who remembers the answer has to hear of; `None` if it cannot be remembered.
 fn remembered(query: &Query, answer: &Result<Answer, WireError>) -> Option<Vec<InodeId>> {
     match (query, answer) {
+        // No row changes when a directory gets or loses a snapshot.
+        _ if query.inode().and_then(listed_directory).is_some() => None,
         (Query::Lookup { parent, .. }, Ok(Answer::Attr(attr))) => Some(vec![*parent, attr.inode]),
         (Query::Lookup { parent, .. }, Err(error)) if error.kind == ErrorKind::NotFound => Some(vec![*parent]),
         (Query::GetAttr { inode }, Ok(Answer::Attr(_))) => Some(vec![*inode]),
@@ -595,7 +598,7 @@ pub async fn report_bad(
     Ok(MetaReply::Done)
 }
 
-fn check_caller(caller: &Caller) -> Result<(), WireError> {
+pub(super) fn check_caller(caller: &Caller) -> Result<(), WireError> {
     if caller.groups.len() > GROUPS_MAX {
         return Err(WireError::new(
             ErrorKind::InvalidArgument,

@@ -36,6 +36,7 @@ fn rule(request: &MetaRequest) -> Rule {
         | MetaRequest::Mutate { .. }
         | MetaRequest::WatchedMutate { .. }
         | MetaRequest::Query { .. }
+        | MetaRequest::History { .. }
         | MetaRequest::WatchedQuery { .. } => Rule::Allowed,
         // These concern the sender's own session, and neither reveal nor change a file.
         MetaRequest::Renew { .. }

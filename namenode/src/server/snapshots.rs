@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use dfs_meta::internal::history::{self, Flush};
 use dfs_meta::{Body, Fault, View, rows};
 use dfs_proto::msg::admin::{AdminReply, SnapshotInfo, Snapshots};
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, WireError};
 use tracing::info;
 
-use crate::leader::Recall;
+use crate::leader::{Recall, Taking};
 use crate::namenode::Namenode;
 
 /// Goes on when the client has given up waiting, who asks again.
@@ -21,16 +22,32 @@ pub async fn take(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<Adm
     let taken = |view: &dyn View| Ok(rows::snapshot_of(view, &name, mark)?.map(|row| row.late));
     if namenode.read(taken)?.is_none() {
         let (me, name) = (namenode.clone(), name.clone());
-        let done = tokio::spawn(async move { take_one(&me, name, mark).await }).await;
+        let done = tokio::spawn(async move {
+            let command = |Flush { late, anyway }| Body::TakeSnapshot { name: name.clone(), mark, late, anyway };
+            take_one(&me, me.snapshots.begin(), &name, command).await
+        })
+        .await;
         done.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))??;
     }
     // Removed by somebody else meanwhile, perhaps.
     Ok(AdminReply::SnapshotTaken { late: namenode.read(taken)?.unwrap_or(0) })
 }
 
-async fn take_one(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<(), WireError> {
-    let another = || WireError::new(ErrorKind::Unavailable, "another snapshot is being taken");
-    let taking = namenode.snapshots.begin().ok_or_else(another)?;
+pub(super) fn another_is_running() -> WireError {
+    WireError::new(ErrorKind::Unavailable, "another snapshot is being taken")
+}
+
+/// Flushes all clients and journals, and then proposes a command that takes a snapshot.
+pub async fn take_one(
+    namenode: &Arc<Namenode>,
+    taking: Option<Taking<'_>>,
+    name: &Name,
+    command: impl Fn(Flush) -> Body,
+) -> Result<(), WireError> {
+    let taking = taking.ok_or_else(another_is_running)?;
+    for reused in namenode.read(history::tags_to_reuse)? {
+        namenode.watches.break_streams_with(|inode| inode.snapshot().is_some_and(|(tag, _)| tag == reused));
+    }
     let mut late = taking.store_all(&namenode.watches, || namenode.read(busy)).await? as u32;
     let (mut recall, mut anyway) = (Recall::new(namenode), false);
     loop {
@@ -43,7 +60,7 @@ async fn take_one(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<(),
             }
             shared => drop(shared?),
         }
-        match namenode.propose(Body::TakeSnapshot { name: name.clone(), mark, late, anyway }).await {
+        match namenode.propose(command(Flush { late, anyway })).await {
             // One that had begun before.
             Err(error) if error.kind == ErrorKind::Private => {}
             outcome => {
@@ -92,7 +109,15 @@ pub async fn remove(namenode: &Namenode, name: Name) -> Result<AdminReply, WireE
 pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
-    let (list, about) = namenode.read(|view| Ok((rows::snapshots(view)?, rows::snapshots_row(view)?)))?;
+    let (list, about) = namenode.read(|view| Ok((history::of_whole_tree(view)?, rows::snapshots_row(view)?)))?;
     let list = list.into_iter().map(|(_, row)| SnapshotInfo { name: row.name, taken: row.taken }).collect();
     Ok(AdminReply::Snapshots(Snapshots { list, kept_bytes: about.map_or(0, |about| about.kept_bytes) }))
+}
+
+/// Tries a command without storing the result, so that one which is refused or repeated flushes no client.
+pub async fn would_take(namenode: &Arc<Namenode>, command: impl Fn(Flush) -> Body) -> Result<bool, WireError> {
+    namenode.process.reserve.admit_growth()?;
+    let trial = dfs_meta::Command { now: namenode.consensus.now(), body: command(Flush { late: 0, anyway: true }) };
+    let mut applied = namenode.read_long(move |view| dfs_meta::apply(view, &[trial])).await?;
+    applied.outcomes.remove(0).map(|_| !applied.changes.is_empty())
 }

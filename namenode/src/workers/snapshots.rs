@@ -1,8 +1,9 @@
-//! Forgets what only snapshots had that were removed. `dfs_meta::past` says what that is.
+//! Deletes the past rows that no snapshot needs. `dfs_meta::past` finds them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::internal::history::Uncovered;
 use dfs_meta::past::{self, Swept};
 use dfs_meta::{Body, rows};
 use dfs_proto::WireError;
@@ -56,5 +57,27 @@ impl Worker for Sweeper {
         }
         self.0 = Some(Sweep { removed, at, forgotten });
         Ok(Step::Busy)
+    }
+}
+
+/// Frees the old data of files outside the directories that have snapshots.
+#[derive(Default)]
+pub struct Trimmer(Uncovered);
+
+impl Worker for Trimmer {
+    const INTERVAL: Duration = TICK;
+    const RUNS_ON: RunsOn = RunsOn::LeaderOutsideSafeMode;
+    const FAILURE: &'static str = "cannot free the data outside directory snapshots";
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        // After a failure, the next step begins a full pass.
+        let mut at = std::mem::take(&mut self.0);
+        let ((keys, is_last), at) =
+            namenode.read_long(move |view| Ok((at.page(view, PAST_FORGOTTEN_MAX)?, at))).await?;
+        if !keys.is_empty() {
+            namenode.propose(Body::ForgetPast { keys, swept: None }).await?;
+        }
+        self.0 = at;
+        Ok(if is_last { Step::Idle } else { Step::Busy })
     }
 }

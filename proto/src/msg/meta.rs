@@ -16,6 +16,7 @@ use crate::msg::gateway::{
     Condition, FilePermissions, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
 use crate::msg::hadoop::CallAttempt;
+use crate::msg::history::{HistoryReply, HistoryRequest};
 use crate::msg::listing::{KeyListing, KeyPage};
 use crate::msg::policy::{Allowance, Governance};
 use crate::msg::stripes::StripeTicket;
@@ -145,6 +146,12 @@ pub enum MetaRequest {
         session: SessionId,
         call: CallAttempt,
     },
+    /// Snapshots of directories, diffs and the change feed. Answered with `History`.
+    History {
+        session: SessionId,
+        caller: Caller,
+        request: Box<HistoryRequest>,
+    },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -194,6 +201,7 @@ pub enum MetaReply {
     Space(SpaceReply),
     /// How many of the mount's lost changes an administrator has acknowledged.
     LossesAcknowledged(u64),
+    History(Box<HistoryReply>),
 }
 
 /// A name after a mutation.

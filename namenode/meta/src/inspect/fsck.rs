@@ -10,6 +10,7 @@ mod availability;
 mod delegations;
 mod domains;
 mod hashes;
+mod history;
 mod leases;
 mod locks;
 mod nodes;
@@ -98,6 +99,7 @@ fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result
     parents::check(view, found)?;
     if !found.is_partial() {
         past_index::check(view, found)?;
+        history::check(view, found)?;
         leases::check(view, found)?;
     }
     Ok(())

@@ -7,7 +7,7 @@ pub(crate) mod keys;
 mod locate;
 mod locations;
 mod paths;
-mod snapshots;
+pub(crate) mod snapshots;
 mod summary;
 mod xattrs;
 
@@ -391,7 +391,7 @@ fn open_ahead(
 /// not hold it would lose it without notice.
 pub fn is_kept(view: &dyn View, inode: InodeId, session: SessionId) -> Result<bool, Fault> {
     if let Some((snapshot, _)) = inode.snapshot() {
-        return Ok(rows::snapshot(view, snapshot)?.is_some());
+        return Ok(past::coverage::tagged(view, snapshot)?.is_some());
     }
     let Some(row) = rows::inode(view, inode)? else { return Ok(false) };
     if row.nlink > 0 {

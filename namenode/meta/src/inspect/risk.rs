@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, ExposedChunk, INODES_MAX, PATHS_BYTES_MAX};
 use dfs_proto::{ChunkId, InodeId, Name, NodeId};
 
+use crate::machine::links;
 use crate::plan::repair::Known;
 use crate::state::rows::{self, ChunkState, Content};
 use crate::state::spread::Place;
@@ -95,7 +96,7 @@ pub fn files(
     Ok((inodes, None))
 }
 
-/// The answer to `DiagnoseRequest::Paths`. A file's row names no parent, so this takes two passes over all names: one for
+/// The answer to `DiagnoseRequest::Paths`. Until the link index is complete, it takes two passes over all names: one for
 /// the files, one for the directories above them.
 pub fn paths(view: &dyn View, inodes: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>, Fault> {
     paths_among(view, inodes, usize::MAX)
@@ -145,7 +146,11 @@ fn entries_of(
     mut names_left: usize,
 ) -> Result<BTreeMap<InodeId, (InodeId, Name)>, Fault> {
     let mut found = BTreeMap::new();
-    if !wanted.is_empty() {
+    if links::complete_from(view)?.is_some() {
+        for inode in wanted {
+            found.extend(links::first_name(view, inode)?.map(|link| (inode, link)));
+        }
+    } else if !wanted.is_empty() {
         rows::all_entries(view, &mut |parent, row| {
             if wanted.remove(&row.inode) {
                 found.insert(row.inode, (parent, row.name));

@@ -16,7 +16,7 @@ use crate::machine::ops::{
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx};
-use crate::machine::{backup, chunk_keys, hadoop, parents, removal, rules};
+use crate::machine::{backup, chunk_keys, feed, hadoop, history, parents, removal, rules};
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
 
@@ -89,6 +89,7 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
         }
         body => tx.attempt(|tx| {
             let reply = administer(tx, now, body)?;
+            feed::settle(tx)?;
             domain::settle(tx, Check::Never).map(|()| reply)
         }),
     }
@@ -137,6 +138,7 @@ fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeI
         domain::admit_move(tx, op)?;
     }
     let reply = perform(tx, client, op, placement)?;
+    feed::settle(tx)?;
     domain::settle(tx, Check::of(op, false, client.session, guard.is_some()))?;
     Ok(reply)
 }
@@ -288,6 +290,7 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
             let (inode, chunk, version, mtime) = (*inode, *chunk, *version, *mtime);
             journal::RollForward { inode, chunk, version, extents, mtime }.apply(tx, now)
         }
+        Body::History(command) => history::apply(tx, command),
         Body::ResumeCall(call) => hadoop::resume(tx, *call),
         Body::Client { .. } | Body::Removal { .. } | Body::Hadoop { .. } => {
             Err(Failure::Fault(Fault("a client request was dispatched as an administrative command".into())))

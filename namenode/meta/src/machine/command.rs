@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::backup::BackupCommand;
 use crate::machine::classes::ClassCommand;
 use crate::machine::domain::DomainCommand;
+use crate::machine::history::HistoryCommand;
 use crate::machine::stripes::StripeCommand;
 use crate::state::view::Change;
 
@@ -171,6 +172,8 @@ pub enum Body {
     },
     /// Fences the earlier attempts at a call. Reply: `Op` if one has a recorded reply, and otherwise `Done`.
     ResumeCall(CallAttempt),
+    /// Changes directory snapshots, schedules, the link index or the change feed. Needs rules 6.
+    History(HistoryCommand),
 }
 
 /// Which sessions have open the file that may lose its name. The fields are those of `Body::Removal`.
@@ -236,6 +239,7 @@ impl Body {
             | Body::CutChunk { .. }
             | Body::WriteOff { .. }
             | Body::ResumeCall(_)
+            | Body::History(_)
             | Body::SetCoding { .. }
             | Body::Stripe(_)
             | Body::BeginCompaction { .. }

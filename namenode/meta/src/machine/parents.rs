@@ -1,4 +1,5 @@
-//! The parent index: in which directories a file has names. A file's own row does not say, and `crate::machine::scope` needs it
+//! The parent index: in which directories a file has names. Unlike the link index it exists under all rules.
+//! `crate::machine::scope` needs it
 //! to decide about a request that names a file by its number.
 //!
 //! Only directories that a confined key has used are indexed, so other work pays nothing for it. A missing row can

@@ -1,8 +1,9 @@
 //! The state as it was when a snapshot was taken: what has changed since from `Table::Past`, all else as it is. Why that is
 //! the same is told in CONSISTENCY.md, section 7.2.
 
+pub(crate) mod coverage;
 pub(crate) mod index;
-mod sweep;
+pub(crate) mod sweep;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -32,12 +33,25 @@ pub(crate) struct Past<'v> {
 type Page = (BTreeMap<Vec<u8>, Vec<u8>>, Option<Vec<u8>>);
 
 impl<'v> Past<'v> {
-    /// Refused as `Stale` if the snapshot was removed.
-    pub fn open(view: &'v dyn View, snapshot: SnapshotId) -> Result<Past<'v>, Failure> {
-        match (rows::snapshot(view, snapshot)?, rows::snapshots_row(view)?) {
-            (Some(_), Some(row)) => Ok(Past { view, snapshot, last: row.last, left: Cell::new(usize::MAX) }),
-            _ => Err(refuse(ErrorKind::Stale, "this snapshot was removed")),
+    /// Opens the snapshot that an inode number names. Refused as `Stale` if it was removed.
+    pub fn open(view: &'v dyn View, tag: SnapshotId) -> Result<Past<'v>, Failure> {
+        match coverage::tagged(view, tag)? {
+            Some(snapshot) => Ok(Past::at(view, snapshot)?),
+            None if tag == SnapshotId::LAST && crate::machine::rules::hold(view, 6)? => {
+                Err(refuse(ErrorKind::NotSupported, "`.snapshots` can only be listed; name one snapshot"))
+            }
+            None => Err(refuse(ErrorKind::Stale, "this snapshot was removed")),
         }
+    }
+
+    /// The snapshot must exist.
+    pub fn at(view: &'v dyn View, snapshot: SnapshotId) -> Result<Past<'v>, Fault> {
+        let last = rows::snapshots_row(view)?.map_or(snapshot, |row| row.last);
+        Ok(Past { view, snapshot, last, left: Cell::new(usize::MAX) })
+    }
+
+    pub fn snapshot(&self) -> SnapshotId {
+        self.snapshot
     }
 
     /// Ends scans when so many rows have been looked at, of which a snapshot may have none: `is_cut` tells.
@@ -172,7 +186,9 @@ pub(crate) fn seen(view: &dyn View, inode: InodeId) -> Result<Option<(Past<'_>, 
     match inode.snapshot() {
         // Before there were snapshots such a number was none.
         Some((snapshot, inode)) if rows::snapshots_row(view)?.is_some() => {
-            Ok(Some((Past::open(view, snapshot)?, inode)))
+            let past = Past::open(view, snapshot)?;
+            past.require_covered(inode)?;
+            Ok(Some((past, inode)))
         }
         _ => Ok(None),
     }
@@ -226,7 +242,7 @@ pub(crate) struct Named {
 impl Named {
     pub fn of(view: &dyn View, inode: InodeId) -> Result<Named, Fault> {
         let key = InodeRow::key(inode);
-        let end = PastRow::key(Table::Inodes, key.bytes(), SnapshotId(SnapshotId::LAST.0 + 1));
+        let end = PastRow::key(Table::Inodes, key.bytes(), SnapshotId(u64::MAX));
         let (mut then, mut wrong) = (Vec::new(), None);
         view.scan(
             Table::Past,

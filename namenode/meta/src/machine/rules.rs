@@ -7,8 +7,8 @@
 use dfs_proto::codec;
 
 use crate::machine::command::Reply;
-use crate::machine::dedup;
 use crate::machine::tx::{Failure, Tx};
+use crate::machine::{dedup, links};
 use crate::state::rows::{self, Row, RulesRow};
 use crate::state::view::{Change, Fault, Table, View};
 
@@ -76,6 +76,9 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
     }
     if !hold(tx.view(), rules)? {
         tx.put(RulesRow::key(), &RulesRow(rules))?;
+        if rules >= 6 {
+            links::build(tx)?;
+        }
     }
     Ok(Reply::Done)
 }

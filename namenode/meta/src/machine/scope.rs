@@ -2,6 +2,7 @@
 //! batch and every query of a restricted key. `needs` says what each request needs, `reach` which inodes a key can
 //! name, and `screen` what the leader refuses before it proposes an operation. See CONSISTENCY.md, section 12.
 
+mod history;
 mod needs;
 mod reach;
 pub(crate) mod screen;
@@ -120,9 +121,11 @@ impl Guard {
     /// has verified the operation's grants.
     pub fn admit(&self, tx: &mut Tx<'_>, op: &Op) -> Result<(), Failure> {
         require_supported(op)?;
-        self.require(tx.view(), &Needs::of_op(op))?;
+        let (mut needs, bin) = (Needs::of_op(op), self.own_bin(tx.view(), op)?);
+        needs.inodes.retain(|inode| Some(*inode) != bin);
+        self.require(tx.view(), &needs)?;
         if self.scope.is_confined() {
-            for (directory, name) in Touched::by_op(op).names {
+            for (directory, name) in Touched::by_op(op).names.into_iter().filter(|(parent, _)| Some(*parent) != bin) {
                 parents::index_name(tx, directory, name)?;
             }
             if let Op::MakeNameless { directory, .. } = op {
@@ -192,7 +195,7 @@ impl Guard {
             && self.scope.is_confined()
             && resolved.last().inode.snapshot().is_some()
         {
-            return Err(reach::no_snapshots());
+            reach::require(view, self, resolved.last().inode)?;
         }
         if let Answer::Page(page) = &mut answered
             && query.inode() == Some(self.scope.root())

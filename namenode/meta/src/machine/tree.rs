@@ -7,7 +7,7 @@ use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SessionId, Timestamp};
 use crate::machine::apply::Client;
 use crate::machine::ops::{lease, reclaim};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{parents, past};
+use crate::machine::{feed, links, parents, past};
 use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RECLAIM_QUEUE, UNDECIDED};
 use crate::state::view::{Fault, View};
 
@@ -65,7 +65,7 @@ pub(crate) fn remove(
     entry: &DentryRow,
     now: Timestamp,
 ) -> Result<(), Fault> {
-    parents::unlinked(tx, parent, name, entry)?;
+    unlinked(tx, parent, name, entry)?;
     tx.remove(DentryRow::key(parent, name))?;
     tx.remove(DirIndexRow::key(parent, entry.cookie))?;
     change_directory(tx, parent, now, |row, _| row.nlink -= u32::from(entry.kind == FileKind::Directory))
@@ -84,7 +84,7 @@ pub(crate) fn redirect(
         row.nlink += u32::from(to.kind == FileKind::Directory);
         row.nlink -= u32::from(old.kind == FileKind::Directory);
     })?;
-    parents::unlinked(tx, parent, name, old)?;
+    unlinked(tx, parent, name, old)?;
     put_entry(tx, parent, name, DentryRow { cookie: old.cookie, ..*to })
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn rename_within(
     entry: &DentryRow,
     now: Timestamp,
 ) -> Result<(), Fault> {
-    parents::unlinked(tx, parent, from, entry)?;
+    unlinked(tx, parent, from, entry)?;
     tx.remove(DentryRow::key(parent, from))?;
     change_directory(tx, parent, now, |_, _| {})?;
     put_entry(tx, parent, to, *entry)
@@ -181,7 +181,15 @@ pub(crate) fn existing(view: &dyn View, inode: InodeId) -> Result<InodeRow, Faul
     rows::inode(view, inode)?.ok_or_else(|| Fault(format!("inode {inode} disappeared while a command was applied")))
 }
 
+fn unlinked(tx: &mut Tx<'_>, parent: InodeId, name: &Name, entry: &DentryRow) -> Result<(), Fault> {
+    feed::note_name(tx, feed::Note::Unlinked, (parent, name), entry)?;
+    links::remove(tx, parent, entry)?;
+    parents::unlinked(tx, parent, name, entry)
+}
+
 fn put_entry(tx: &mut Tx<'_>, parent: InodeId, name: &Name, entry: DentryRow) -> Result<(), Fault> {
+    feed::note_name(tx, feed::Note::Linked, (parent, name), &entry)?;
+    links::add(tx, parent, &entry)?;
     parents::linked(tx, parent, name, &entry)?;
     tx.put(DentryRow::key(parent, name), &entry)?;
     let listed = DirIndexRow { name: name.clone(), inode: entry.inode, kind: entry.kind };

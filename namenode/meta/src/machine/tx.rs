@@ -4,7 +4,9 @@ use dfs_proto::{ErrorKind, InodeId, SessionId, SnapshotId, Timestamp, WireError}
 
 use crate::machine::command::Event;
 use crate::machine::domain::Pending;
+use crate::machine::feed;
 use crate::machine::past::{self, Named};
+use crate::state::rows::links::LinkIndexRow;
 use crate::state::rows::{self, Config, InodeRow, Key, PastRow, Row, ScopedRow, SnapshotsRow, Totals, TrashRow};
 use crate::state::view::{Change, Fault, Mark, Overlay, Table, View};
 
@@ -48,6 +50,12 @@ pub(crate) struct Tx<'v> {
     pub governed: bool,
     /// What `domain::settle` has yet to handle. Empty unless `governed`.
     pub pending: Vec<Pending>,
+    /// Whether commands maintain the link index.
+    pub has_links: bool,
+    /// Whether the change feed is on.
+    pub has_feed: bool,
+    /// What `feed::settle` has yet to handle.
+    pub notes: Vec<feed::Note>,
     /// The leader's time of the current command.
     pub now: Timestamp,
     /// The current command is a Hadoop client's, and gets the ownership rules of HDFS.
@@ -69,6 +77,7 @@ pub(crate) struct SavePoint {
     totals: Totals,
     snapshots: Option<SnapshotsRow>,
     events: usize,
+    notes: usize,
 }
 
 impl<'v> Tx<'v> {
@@ -86,6 +95,9 @@ impl<'v> Tx<'v> {
             scoped: rows::get(view, &ScopedRow::key())?.is_some(),
             governed: rows::governed(view)?.is_some(),
             pending: Vec::new(),
+            has_links: rows::get(view, &LinkIndexRow::key())?.is_some(),
+            has_feed: feed::is_on(view)?,
+            notes: Vec::new(),
             now: Timestamp::default(),
             for_hadoop: false,
             stored: (totals, snapshots),
@@ -105,6 +117,7 @@ impl<'v> Tx<'v> {
 
     pub fn put<R: Row>(&mut self, key: Key<R>, row: &R) -> Result<(), Fault> {
         self.note_past(&key)?;
+        feed::note_row(self, R::TABLE, key.bytes())?;
         self.put_unnoted(key, row)
     }
 
@@ -126,6 +139,7 @@ impl<'v> Tx<'v> {
     /// Deletes a row of the tree.
     pub fn remove<R: Row>(&mut self, key: Key<R>) -> Result<(), Fault> {
         self.note_past(&key)?;
+        feed::note_row(self, R::TABLE, key.bytes())?;
         // What came after the last snapshot, and goes again, need not be known not to have been there.
         if let Some(row) = self.snapshots.filter(|row| row.newest == row.last && R::TABLE.past_code().is_some()) {
             let past = PastRow::key(R::TABLE, key.bytes(), row.last);
@@ -219,6 +233,7 @@ impl<'v> Tx<'v> {
         changed.dedup();
         self.was_named = None;
         self.pending.clear();
+        self.notes.clear();
         self.rows.forget_undo();
         changed
     }
@@ -242,6 +257,7 @@ impl<'v> Tx<'v> {
             totals: self.totals,
             snapshots: self.snapshots,
             events: self.events.len(),
+            notes: self.notes.len(),
         }
     }
 
@@ -253,6 +269,7 @@ impl<'v> Tx<'v> {
         self.totals = to.totals;
         self.snapshots = to.snapshots;
         self.events.truncate(to.events);
+        self.notes.truncate(to.notes);
     }
 }
 

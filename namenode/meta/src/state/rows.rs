@@ -55,6 +55,10 @@
 //! | `Parents` | kind (u8), inode, and for a name its directory and bytes | [`IndexedRow`], [`ParentRow`], [`LastPlaceRow`] |
 //! | `Trash` | kind (u8), inode | [`HistoryRow`]: what became of a directory's removed entries; [`GrownRow`] |
 //! | `Calls` | kind (u8), then a call or a position | [`CallRow`]: a Hadoop call; [`QueuedCallRow`], [`CallQueueRow`]: their order |
+//! | `Links` | inode, parent, cookie | [`links::LinkRow`]: the reverse index of `DirIndex` |
+//! | `History` | kind (u8), then a snapshot or a directory | The rows of [`history`]: directory snapshots and schedules |
+//! | `Changes` | number | [`feed::ChangeRow`]: a record of the change feed |
+//! | `Counters` | `links`, `feed` | [`links::LinkIndexRow`], [`feed::FeedRow`] |
 //!
 //! Extents are keyed by their end because the first extent that reaches past an offset is then found
 //! by one forward seek. By their start it would take a backward seek, or a walk over everything that
@@ -69,11 +73,14 @@ mod compactions;
 mod delegations;
 mod domains;
 mod duties;
+pub mod feed;
 mod files;
 mod hashes;
+pub mod history;
 mod journals;
 mod keys;
 mod leases;
+pub mod links;
 mod locks;
 mod parents;
 mod past_index;

@@ -62,10 +62,13 @@ pub enum Table {
     Classes,
     Trash,
     Calls,
+    Links,
+    History,
+    Changes,
 }
 
 impl Table {
-    pub const ALL: [Table; 45] = [
+    pub const ALL: [Table; 48] = [
         Table::Meta,
         Table::Inodes,
         Table::Dentries,
@@ -111,6 +114,9 @@ impl Table {
         Table::Classes,
         Table::Trash,
         Table::Calls,
+        Table::Links,
+        Table::History,
+        Table::Changes,
     ];
 
     /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
@@ -123,6 +129,7 @@ impl Table {
             Table::Extents => Some(4),
             Table::Xattrs => Some(5),
             Table::Hashes => Some(6),
+            Table::Links => Some(7),
             _ => None,
         }
     }
@@ -175,6 +182,9 @@ impl Table {
             Table::Classes => "classes",
             Table::Trash => "trash",
             Table::Calls => "calls",
+            Table::Links => "links",
+            Table::History => "history",
+            Table::Changes => "changes",
         }
     }
 }

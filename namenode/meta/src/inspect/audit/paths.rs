@@ -155,12 +155,17 @@ impl Paths {
     }
 }
 
-/// Finds the names of directories and their ancestors in the rows. It also returns the other directories that it passes,
-/// so that the same listing is not searched again.
+/// Finds the names of inodes and their ancestors. For a directory that the link index lacks, it searches the parent and also
+/// returns the other directories that it passes, so that the same listing is not searched again.
 pub fn links_above(view: &dyn View, inodes: BTreeSet<InodeId>) -> Result<Vec<Link>, Fault> {
     let (mut links, mut seen, mut budget) = (Vec::new(), BTreeSet::from([InodeId::ROOT]), SEARCH_MAX);
     for mut inode in inodes {
         while seen.insert(inode) {
+            if let Some((parent, name)) = crate::machine::links::first_name(view, inode)? {
+                links.push((inode, Some((parent, name))));
+                inode = parent;
+                continue;
+            }
             links.push((inode, None));
             let Some(Content::Directory { parent, .. }) = rows::inode(view, inode)?.map(|row| row.content) else {
                 break;
@@ -232,8 +237,7 @@ mod tests {
         let inode = rig.create(InodeId::ROOT, "file").inode;
         let commit = |rig: &Rig| Op::Commit { chunks: Vec::new(), files: vec![rig.file_commit(inode, Vec::new())] };
         let op = commit(&rig);
-        assert_eq!(logged(&mut paths, &mut rig, op), [format!("write None <inode {inode}>")]);
-        paths.learn(inode, InodeId::ROOT, &name("file"));
+        assert_eq!(logged(&mut paths, &mut rig, op), ["write None /file"]);
         assert!(logged(&mut paths, &mut rig, Op::Open { inode, read: false, write: true }).is_empty());
         let mut lines = Vec::new();
         for _ in 0..=WRITE_QUIET_S {

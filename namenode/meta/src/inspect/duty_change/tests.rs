@@ -155,7 +155,8 @@ fn what_a_node_has_is_told_as_quickly_with_many_chunks_as_with_few() {
 
 #[test]
 fn the_search_for_the_paths_of_lost_files_is_bounded() {
-    let mut rig = Rig::new();
+    // These rules have no link index.
+    let mut rig = Rig::under_rules(5);
     let names: Vec<_> =
         (0..2 * NAMES_MAX).map(|number| crate::testing::mkdir(InodeId::ROOT, &number.to_string())).collect();
     let bodies = names.into_iter().map(|op| rig.client(op, Vec::new())).collect();
@@ -164,5 +165,5 @@ fn the_search_for_the_paths_of_lost_files_is_bounded() {
     let view = Watched::new(&rig.state);
     let plan = plan(&view, NODES[0], DutyChange::Remove, &nodes(&rig, &NODES[..3]), &|_, _| false, NOW);
     assert_eq!(plan.unwrap().unwrap().lost_files, [format!("inode {file}")]);
-    assert!(view.rows.get() <= NAMES_MAX + 15, "{} rows", view.rows.get());
+    assert!(view.rows.get() <= NAMES_MAX + 17, "{} rows", view.rows.get());
 }

@@ -275,7 +275,7 @@ fn the_rows_read_grow_linearly_with_the_tree() {
     };
     let [first, second, third] = [0..8, 8..16, 16..24].map(&mut read_after);
     assert_eq!(third - second, second - first);
-    assert!(second - first <= 8 * 50, "{} rows for 8 directories with a file each", second - first);
+    assert!(second - first <= 8 * 54, "{} rows for 8 directories with a file each", second - first);
 }
 
 #[test]
@@ -288,6 +288,16 @@ fn findings_are_bounded_and_missing_replicas_do_not_displace_damage() {
     assert_eq!((found.total, found.under_replicated.len()), (3 * PROBLEMS_MAX as u64 + 1, PROBLEMS_MAX));
     let problems = found.into_problems();
     assert_eq!((problems.len(), problems[0].kind), (PROBLEMS_MAX, ProblemKind::Inconsistent));
+}
+
+#[test]
+fn a_missing_or_surplus_link_is_found() {
+    use rows::links::LinkRow;
+    assert!(finds(|rig, file, _| change(rig, LinkRow::key(file, (ROOT, 99)), Some(&LinkRow))));
+    assert!(finds(|rig, file, _| {
+        let position = rows::links::of(&rig.state, file, 1).unwrap()[0];
+        change(rig, LinkRow::key(file, position), None);
+    }));
 }
 
 #[test]

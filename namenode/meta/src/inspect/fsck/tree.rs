@@ -6,6 +6,7 @@ use dfs_proto::{FileKind, InodeId, Name};
 
 use super::tally::{self, Mismatch, Tally};
 use super::{Findings, each_inode, subtree};
+use crate::machine::ops::snapshot::of_whole_tree;
 use crate::machine::past;
 use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RemovalRow, SnapshotsRow};
 use crate::state::view::{Fault, Table, View};
@@ -182,15 +183,15 @@ fn report(view: &dyn View, mismatch: Mismatch<Sum>, found: &mut Findings) -> Res
 
 /// The names of snapshots match their records.
 fn check_snapshots(view: &dyn View, row: &SnapshotsRow, found: &mut Findings) -> Result<(), Fault> {
-    let there = rows::snapshots(view)?;
+    let (there, records) = (of_whole_tree(view)?, rows::snapshots(view)?.len());
     let entries = rows::list_valid_names(view, row.directory, &[], there.len() + 1)?;
     let named: BTreeMap<_, _> = entries.iter().map(|(name, entry)| (entry.inode.snapshot(), name)).collect();
-    let known = there.iter().map(|(snapshot, row)| (Some((*snapshot, InodeId::ROOT)), &row.name));
-    if named != known.collect() || there.len() != row.count as usize {
+    let known = there.iter().map(|(snapshot, row)| (InodeId::ROOT.in_snapshot(*snapshot).snapshot(), &row.name));
+    if named != known.collect() || records != row.count as usize {
         found.broken(format!(
             "the snapshot count is {}, but there are {} snapshot records and {} names",
             row.count,
-            there.len(),
+            records,
             named.len()
         ));
     }

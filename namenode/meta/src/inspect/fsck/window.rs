@@ -69,6 +69,14 @@ impl Window {
 /// and of the directories above it. A file does not record its parent, so its name is searched among the first
 /// `NAMES_MAX` of the cluster.
 pub(super) fn paths(view: &dyn View, root: InodeId, inodes: &[InodeId]) -> Result<Vec<Option<String>>, Fault> {
+    // A file with several names must be shown by one inside the tree, which only the walk finds.
+    let mut is_direct = crate::machine::links::complete_from(view)?.is_some();
+    for inode in inodes {
+        is_direct &= rows::links::of(view, *inode, 2)?.len() < 2;
+    }
+    if is_direct {
+        return super::paths(view, inodes, usize::MAX);
+    }
     let parent_of = |directory: InodeId| -> Result<Option<InodeId>, Fault> {
         Ok(match rows::inode(view, directory)?.map(|row| row.content) {
             Some(Content::Directory { parent, .. }) => Some(parent),

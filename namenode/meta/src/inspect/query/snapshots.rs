@@ -1,10 +1,13 @@
 //! The same questions about the tree as it was: answered from the rows of then, with numbers that say in which snapshot an
 //! inode is looked at.
 
+pub(crate) mod listing;
+
 use std::collections::BTreeSet;
 
 use dfs_proto::limits::LOCATE_EXTENTS_MAX;
 use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::history::{listed_directory, listing_of};
 use dfs_proto::msg::meta::{Answer, DirPage, OpenedFile, Query};
 use dfs_proto::{Attr, ErrorKind, Grant, InodeId, Name, NodeId, SnapshotId};
 
@@ -35,7 +38,11 @@ pub(super) fn answer(
     let Some((inode, (snapshot, own))) = query.inode().and_then(|inode| Some((inode, inode.snapshot()?))) else {
         return Err(Fault("a query outside any snapshot was handled as a snapshot query".into()).into());
     };
+    if let Some(directory) = listed_directory(inode) {
+        return listing::answer(view, asker.caller, directory, query);
+    }
     let past = Past::open(view, snapshot)?;
+    past.require_covered(own)?;
     let seen = Seen { view, snapshot };
     match query {
         Query::Lookup { name, .. } => seen.attr_in(look_up(&past, asker, own, name)?),
@@ -53,7 +60,7 @@ pub(super) fn answer(
             let beside = others.iter().filter_map(|other| other.snapshot().filter(|(of, _)| *of == snapshot));
             let mut ahead = Vec::with_capacity(others.len());
             for (_, other) in beside {
-                match open(&past, asker, nodes, other, true, false) {
+                match past.require_covered(other).and_then(|()| open(&past, asker, nodes, other, true, false)) {
                     Err(Failure::Refused(_)) => {}
                     Err(fault) => return Err(fault),
                     Ok(other) if other.front.is_some() => ahead.push(seen.opened(asker, other)?),
@@ -130,6 +137,7 @@ impl Seen<'_> {
         }
         let parent = match directory {
             InodeId::ROOT => rows::snapshots_row(self.view)?.map_or(InodeId::ROOT, |row| row.directory),
+            _ if !Past::open(self.view, self.snapshot)?.covers(parent)? => listing_of(directory),
             _ => parent.in_snapshot(self.snapshot),
         };
         Ok(Answer::Page(DirPage { parent, entries, end }))

@@ -6,8 +6,8 @@ use dfs_proto::{ChunkId, Epoch, InodeId, NodeId, SessionId};
 
 use crate::machine::command::Reply;
 use crate::machine::ops::{lock, namenode, session};
-use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx};
+use crate::machine::{feed, rules};
 use crate::state::rows::{self, ChunkRow, NamenodeIds};
 
 /// Numbers of chunks, sessions and fencing tokens that are passed over: many more than a group gives out while one of it is behind, however
@@ -54,6 +54,9 @@ pub(crate) fn end_sessions_and_skip_ids(tx: &mut Tx<'_>, epoch_floor: Epoch) -> 
     session::expire(tx, &sessions)?;
     if rules::hold(tx.view(), 3)? {
         lock::advance_fencing(tx, PASSED_OVER)?;
+    }
+    if tx.has_feed {
+        feed::begin_generation(tx)?;
     }
     let totals = &mut tx.totals;
     totals.next_inode = InodeId(totals.next_inode.0 + INODES_PASSED_OVER);

@@ -10,9 +10,9 @@ use dfs_proto::msg::meta::{Op, OpReply, Step};
 use crate::machine::apply::{Client, perform};
 use crate::machine::domain::{self, Check};
 use crate::machine::private::{self, Touched};
-use crate::machine::rules;
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{feed, rules};
 use crate::state::rows;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Result<OpReply, Failure> {
@@ -46,6 +46,9 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
             false => Check::of(&step.op, true, client.session, guard.is_some()),
         };
         let performed = admitted.and_then(|()| perform(tx, &by, &step.op, &[]));
+        if performed.is_ok() {
+            feed::settle(tx)?;
+        }
         match performed.and_then(|reply| domain::settle(tx, check).map(|()| reply)) {
             Ok(OpReply::Made { grant: Some(grant), .. } | OpReply::Opened { grant }) => grants.push(grant),
             Ok(OpReply::Committed { files }) => return Ok(OpReply::SequenceCommitted { grants, files }),

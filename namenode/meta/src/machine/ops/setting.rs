@@ -19,6 +19,9 @@ pub(crate) fn apply(tx: &mut Tx<'_>, setting: Setting, value: u64) -> Result<Rep
     if let (Setting::Placement, Some(rule)) = (setting, Rule::from_value(value)) {
         crate::machine::classes::note_rule(tx, rule)?;
     }
+    if setting == Setting::ChangeFeedHours {
+        crate::machine::feed::switch(tx, value > 0)?;
+    }
     tx.put(SettingRow::key(setting), &SettingRow(value))?;
     Ok(Reply::Done)
 }

@@ -8,43 +8,75 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SnapshotId, Timestamp};
 
 use crate::machine::command::Reply;
 use crate::machine::ops::set_attr;
+use crate::machine::past::coverage;
 use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::Usage;
-use crate::machine::{past, tree};
+use crate::machine::{feed, past, rules, tree};
 use crate::state::rows::{self, ExtentRow, InodeRow, PastRow, SnapshotRow, SnapshotsRow};
-use crate::state::view::{Fault, Table};
+use crate::state::view::{Fault, Table, View};
 
 /// Refused as `Private` while a file has a journal, unless it is to be taken `anyway`: what was synced of such a file is not
 /// in its rows yet.
 pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Result<Reply, Failure> {
     tx.config()?;
     let SnapshotRow { name, taken, mark, .. } = wanted;
-    let before = match tx.snapshots {
-        Some(row) => row,
-        None => begin(tx, *taken)?,
-    };
+    let before = summary(tx)?;
     if rows::dentry(tx.view(), before.directory, name)?.is_some() {
         return match rows::snapshot_of(tx.view(), name, *mark)? {
             Some(_) => Ok(Reply::Done),
             None => Err(refuse(ErrorKind::Exists, format!("snapshot `{name}` already exists"))),
         };
     }
-    if before.count >= SNAPSHOTS_MAX || before.last == SnapshotId::LAST {
+    let count = before.count.saturating_sub(rows::history::partials(tx.view())?.len() as u32);
+    if count >= SNAPSHOTS_MAX || (before.last == SnapshotId::LAST && !rules::hold(tx.view(), 6)?) {
         return Err(refuse(
             ErrorKind::TooBig,
-            format!("the limit of {} snapshots has been reached; remove one first", before.count),
+            format!("the limit of {count} snapshots has been reached; remove one first"),
         ));
     }
+    let snapshot = next_number(tx, anyway)?;
+    tree::insert(tx, before.directory, name, InodeId::ROOT.in_snapshot(snapshot), FileKind::Directory, *taken)?;
+    record(tx, snapshot, wanted)?;
+    feed::snapshot_taken(tx, InodeId::ROOT, name)?;
+    Ok(Reply::Done)
+}
+
+/// The snapshots that have names in `/.snapshots`, oldest first.
+pub fn of_whole_tree(view: &dyn View) -> Result<Vec<(SnapshotId, SnapshotRow)>, Fault> {
+    let partial: BTreeSet<_> = rows::history::partials(view)?.into_iter().map(|(snapshot, _)| snapshot).collect();
+    Ok(rows::snapshots(view)?.into_iter().filter(|(snapshot, _)| !partial.contains(snapshot)).collect())
+}
+
+/// The row about all snapshots. The first call creates it.
+pub(crate) fn summary(tx: &mut Tx<'_>) -> Result<SnapshotsRow, Failure> {
+    if let Some(row) = tx.snapshots {
+        return Ok(row);
+    }
+    let row = begin(tx, tx.now)?;
+    note(tx, row)?;
+    Ok(row)
+}
+
+/// The number for a new snapshot. See `take` for `anyway`.
+pub(crate) fn next_number(tx: &mut Tx<'_>, anyway: bool) -> Result<SnapshotId, Failure> {
     if let Some((inode, journal)) = rows::journals(tx.view())?.first().filter(|_| !anyway) {
         return Err(private::refusal(*inode, journal.session));
     }
-    let snapshot = SnapshotId(before.last.0 + 1);
-    tree::insert(tx, before.directory, name, InodeId::ROOT.in_snapshot(snapshot), FileKind::Directory, *taken)?;
-    tx.put(SnapshotRow::key(snapshot), wanted)?;
+    let SnapshotsRow { last, count, .. } = summary(tx)?;
+    // The search for a free tag must end.
+    if u64::from(count) > SnapshotId::LAST.0 / 2 {
+        return Err(refuse(ErrorKind::TooBig, format!("the cluster has {count} snapshots; remove one first")));
+    }
+    Ok(if rules::hold(tx.view(), 6)? { coverage::number_after(tx.view(), last)? } else { SnapshotId(last.0 + 1) })
+}
+
+/// From here on, changed rows are saved for this snapshot.
+pub(crate) fn record(tx: &mut Tx<'_>, snapshot: SnapshotId, row: &SnapshotRow) -> Result<(), Failure> {
+    let before = summary(tx)?;
+    tx.put(SnapshotRow::key(snapshot), row)?;
     past::index::snapshot_taken(tx, snapshot)?;
-    note(tx, SnapshotsRow { last: snapshot, newest: snapshot, count: before.count + 1, ..before })?;
-    Ok(Reply::Done)
+    Ok(note(tx, SnapshotsRow { last: snapshot, newest: snapshot, count: before.count + 1, ..before })?)
 }
 
 /// Makes the directory in which snapshots have their names.
@@ -69,15 +101,30 @@ pub(crate) fn remove(tx: &mut Tx<'_>, now: Timestamp, name: &Name) -> Result<Rep
     let missing = || refuse(ErrorKind::NotFound, format!("no such snapshot: `{name}`"));
     let before = tx.snapshots.ok_or_else(missing)?;
     let entry = rows::dentry(tx.view(), before.directory, name)?.ok_or_else(missing)?;
-    let (snapshot, _) = entry.inode.snapshot().ok_or_else(|| {
+    let snapshot = entry.inode.snapshot().map_or(Ok(None), |(tag, _)| coverage::tagged(tx.view(), tag))?;
+    let snapshot = snapshot.ok_or_else(|| {
         Fault(format!("snapshot `{name}` refers to inode {}, which is not in a snapshot", entry.inode))
     })?;
     tree::remove(tx, before.directory, name, &entry, now)?;
+    release(tx, snapshot).map(|()| Reply::Done)
+}
+
+/// Removes a snapshot that has lost its last name.
+pub(crate) fn release(tx: &mut Tx<'_>, snapshot: SnapshotId) -> Result<(), Failure> {
+    let mut row = summary(tx)?;
     tx.delete(SnapshotRow::key(snapshot));
-    past::index::snapshot_removed(tx, snapshot, before.removed + 1)?;
-    let newest = rows::snapshots(tx.view())?.last().map_or(SnapshotId(0), |(snapshot, _)| *snapshot);
-    note(tx, SnapshotsRow { count: before.count - 1, newest, removed: before.removed + 1, ..before })?;
-    Ok(Reply::Done)
+    if row.newest == snapshot {
+        row.newest = rows::snapshots(tx.view())?.last().map_or(SnapshotId(0), |(snapshot, _)| *snapshot);
+    }
+    note(tx, SnapshotsRow { count: row.count - 1, ..row })?;
+    request_sweep(tx, snapshot)
+}
+
+/// Makes the leader examine the rows that were saved for a snapshot.
+pub(crate) fn request_sweep(tx: &mut Tx<'_>, snapshot: SnapshotId) -> Result<(), Failure> {
+    let row = summary(tx)?;
+    past::index::snapshot_removed(tx, snapshot, row.removed + 1)?;
+    Ok(note(tx, SnapshotsRow { removed: row.removed + 1, ..row })?)
 }
 
 /// Whoever looks at the rows later in the same batch has to see it as well.

@@ -97,3 +97,39 @@ pub(super) fn affected(
     ranges.insert(0, (NAMELESS, SnapshotId(NAMELESS.0 + 1)));
     Ok(Some(ranges))
 }
+
+/// A group and a key of `Table::Past`.
+pub(crate) type Position = (SnapshotId, Vec<u8>);
+
+/// A page of the past rows of one table in the groups before `end`, and where the next page begins. It seeks over the
+/// rows of other tables, and reads at most `limit` rows.
+pub(crate) fn rows_of(
+    view: &dyn View,
+    table: Table,
+    from: Position,
+    end: SnapshotId,
+    mut limit: usize,
+) -> Result<(Vec<Position>, Option<Position>), Fault> {
+    let (code, end_key) = (table.past_code().unwrap_or(0), PastIndexRow::key(end, &[]));
+    let (mut found, mut next) = (Vec::new(), Some(from));
+    while limit > 0
+        && let Some((group, key)) = next.take().filter(|(group, _)| *group < end)
+    {
+        let mut outcome = Ok(());
+        view.scan(Table::PastIndex, PastIndexRow::key(group, &key).bytes(), end_key.bytes(), &mut |key, _| {
+            limit -= 1;
+            outcome = rows::key_number::<PastIndexRow>(key, 1).map(|group| {
+                let key = PastIndexRow::past_key(key);
+                if key.first() == Some(&code) {
+                    found.push((SnapshotId(group), key.to_vec()));
+                    next = (limit == 0).then(|| (SnapshotId(group), [key, &[0]].concat()));
+                } else {
+                    next = Some((SnapshotId(group + u64::from(key.first() > Some(&code))), vec![code]));
+                }
+            });
+            outcome.is_ok() && next.is_none()
+        })?;
+        outcome?;
+    }
+    Ok((found, next))
+}

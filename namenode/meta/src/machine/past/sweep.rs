@@ -1,11 +1,11 @@
-//! Finds the past rows that no snapshot needs after a removal.
+//! Finds the past rows that no snapshot needs: after a removal, and outside the roots of partial snapshots.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use dfs_proto::{InodeId, SnapshotId};
 
-use super::{Named, index};
-use crate::state::rows::{self, PastIndexRow, PastRow};
+use super::{Named, Past, index};
+use crate::state::rows::{self, PastIndexRow, PastRow, SnapshotsRow};
 use crate::state::view::{Fault, Table, View};
 
 /// The position of a search for obsolete past rows.
@@ -67,22 +67,66 @@ pub fn needless(view: &dyn View, limit: usize, swept: &mut Swept) -> Result<(Vec
     }
     let page = swept.page(view, limit)?;
     let is_last = page.len() < limit;
-    let (mut needless, mut owner) = (Vec::new(), None);
-    for key in page {
-        if !is_needed(view, &key, &live, &mut owner)? {
-            needless.push(key);
+    Ok((obsolete(view, page, &live)?, is_last))
+}
+
+/// The recurring search for past extents of files that no snapshot covers.
+#[derive(Clone, Debug, Default)]
+pub struct Uncovered {
+    /// The snapshots at the start of the latest pass.
+    began_with: Option<SnapshotsRow>,
+    /// What remains of that pass: positions, each with the group before which it ends.
+    left: Vec<(index::Position, SnapshotId)>,
+}
+
+impl Uncovered {
+    /// As [`needless`]. The call after a complete pass begins the next one.
+    pub fn page(&mut self, view: &dyn View, limit: usize) -> Result<(Vec<Vec<u8>>, bool), Fault> {
+        if self.left.is_empty() {
+            self.begin(view)?;
+        }
+        let Some((from, end)) = self.left.pop() else { return Ok((Vec::new(), true)) };
+        let (page, next) = index::rows_of(view, Table::Extents, from, end, limit)?;
+        self.left.extend(next.map(|next| (next, end)));
+        let live: Vec<SnapshotId> = rows::snapshots(view)?.into_iter().map(|(snapshot, _)| snapshot).collect();
+        let obsolete = obsolete(view, page.into_iter().map(|(_, key)| key).collect(), &live)?;
+        // Deleting them changes `kept_bytes`, and new rows could bring it back to the same value.
+        if let Some(row) = self.began_with.as_mut().filter(|_| !obsolete.is_empty()) {
+            row.kept_bytes = u64::MAX;
+        }
+        Ok((obsolete, self.left.is_empty()))
+    }
+
+    fn begin(&mut self, view: &dyn View) -> Result<(), Fault> {
+        let Some(now) = rows::snapshots_row(view)?.filter(|now| Some(*now) != self.began_with) else { return Ok(()) };
+        let before = self.began_with.replace(now).filter(|before| before.removed == now.removed);
+        if let Some((oldest, _)) = rows::history::partials(view)?.first() {
+            let first = before.map_or(*oldest, |before| before.newest.max(*oldest));
+            let nameless = ((index::NAMELESS, Vec::new()), SnapshotId(index::NAMELESS.0 + 1));
+            self.left = vec![((first, Vec::new()), SnapshotId(now.last.0 + 1)), nameless];
+        }
+        Ok(())
+    }
+}
+
+fn obsolete(view: &dyn View, keys: Vec<Vec<u8>>, live: &[SnapshotId]) -> Result<Vec<Vec<u8>>, Fault> {
+    let (mut obsolete, mut owner) = (Vec::new(), None);
+    for key in keys {
+        if !is_needed(view, &key, live, &mut owner)? {
+            obsolete.push(key);
         }
     }
-    Ok((needless, is_last))
+    Ok(obsolete)
+}
+
+struct Owner {
+    inode: InodeId,
+    named: Named,
+    is_covered: BTreeMap<SnapshotId, bool>,
 }
 
 /// `owner` caches what was read about the inode of the previous key.
-fn is_needed(
-    view: &dyn View,
-    key: &[u8],
-    live: &[SnapshotId],
-    owner: &mut Option<(InodeId, Named)>,
-) -> Result<bool, Fault> {
+fn is_needed(view: &dyn View, key: &[u8], live: &[SnapshotId], owner: &mut Option<Owner>) -> Result<bool, Fault> {
     let (own, saved_for) = PastRow::parts(key)?;
     let earlier = &live[..live.partition_point(|snapshot| *snapshot <= saved_for)];
     if earlier.is_empty() {
@@ -100,10 +144,21 @@ fn is_needed(
         return Ok(!served.is_empty());
     }
     let inode = rows::owner(Table::Past, own)?;
-    let named = match owner.take() {
-        Some((of, named)) if of == inode => named,
-        _ => Named::of(view, inode)?,
+    let known = match owner.take() {
+        Some(known) if known.inode == inode => known,
+        _ => Owner { inode, named: Named::of(view, inode)?, is_covered: BTreeMap::new() },
     };
-    let (_, named) = owner.insert((inode, named));
-    Ok(served.iter().any(|snapshot| named.at(*snapshot)))
+    let Owner { named, is_covered, .. } = owner.insert(known);
+    for snapshot in served.iter().filter(|snapshot| named.at(**snapshot)) {
+        if key.first().copied() != Table::Extents.past_code() {
+            return Ok(true);
+        }
+        if !is_covered.contains_key(snapshot) {
+            is_covered.insert(*snapshot, Past::at(view, *snapshot)?.covers(inode)?);
+        }
+        if is_covered[snapshot] {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

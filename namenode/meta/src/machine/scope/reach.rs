@@ -4,6 +4,7 @@ use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, ErrorKind, InodeId, XattrKinds};
 
 use super::Guard;
+use crate::machine::links;
 use crate::machine::parents::{DEPTH_MAX, above};
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tx::{Failure, refuse};
@@ -11,7 +12,7 @@ use crate::state::rows::{self, Content, InodeRow, LastPlaceRow, RECLAIM_QUEUE};
 use crate::state::view::{Fault, View};
 
 /// Names of one file that are tried. This bounds the work for a file with very many hard links.
-const NAMES_MAX: usize = 256;
+pub(super) const NAMES_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Found {
@@ -23,8 +24,8 @@ enum Found {
 
 /// An inode that does not exist passes: the request then fails, or skips it, as it does for any key.
 pub(super) fn require(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<(), Failure> {
-    if inode.snapshot().is_some() {
-        return Err(no_snapshots());
+    if let Some((tag, own)) = inode.snapshot() {
+        return guard.require_in_snapshot(view, tag, own);
     }
     let Some(row) = rows::inode(view, inode)?.filter(|row| row.orphan != Some(RECLAIM_QUEUE)) else { return Ok(()) };
     let found = match row.content {
@@ -45,9 +46,8 @@ pub(super) fn require(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<
     }
 }
 
-/// The parent index does not say where a file was when a snapshot was taken.
 pub(super) fn no_snapshots() -> Failure {
-    refuse(ErrorKind::AccessDenied, "a key that is limited to a subtree or user cannot use snapshots")
+    refuse(ErrorKind::AccessDenied, "a key that is limited to a subtree or user cannot use snapshots of the whole tree")
 }
 
 fn file(view: &dyn View, guard: &Guard, inode: InodeId, row: &InodeRow) -> Result<Found, Fault> {
@@ -55,6 +55,11 @@ fn file(view: &dyn View, guard: &Guard, inode: InodeId, row: &InodeRow) -> Resul
     parents.dedup();
     for parent in parents {
         if below(view, guard, parent)? == Found::Inside {
+            return Ok(Found::Inside);
+        }
+    }
+    for (parent, name) in links::names(view, inode, NAMES_MAX)? {
+        if reaches_entries(view, guard, parent)? || guard.owns_trashed(view, parent, &name)? {
             return Ok(Found::Inside);
         }
     }
@@ -70,6 +75,10 @@ fn file(view: &dyn View, guard: &Guard, inode: InodeId, row: &InodeRow) -> Resul
         }
     }
     Ok(Found::Outside)
+}
+
+pub(super) fn reaches_entries(view: &dyn View, guard: &Guard, directory: InodeId) -> Result<bool, Fault> {
+    Ok(below(view, guard, directory)? == Found::Inside)
 }
 
 /// Whether the key reaches the entries of a directory.

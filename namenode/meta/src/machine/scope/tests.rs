@@ -229,7 +229,12 @@ fn a_gateway_works_within_a_subtree() {
 
 #[test]
 fn access_follows_renames_and_hard_links() {
-    let mut t = Tenants::new(subtree);
+    for rules in [5, 6] {
+        follow_renames_and_hard_links(Tenants::in_rig(Rig::under_rules(rules), subtree));
+    }
+}
+
+fn follow_renames_and_hard_links(mut t: Tenants) {
     let Tenants { ours, theirs, file, secret, .. } = t;
     t.lookup(ours, "file");
     let deeper = t.rig.mkdir(theirs, "deeper").inode;
@@ -250,7 +255,8 @@ fn access_follows_renames_and_hard_links() {
 
 #[test]
 fn a_large_directory_is_indexed_page_by_page_while_it_changes() {
-    let mut t = Tenants::new(subtree);
+    // Under later rules, the link index would hide a missing row.
+    let mut t = Tenants::in_rig(Rig::under_rules(5), subtree);
     let ours = t.ours;
     let files: Vec<_> = (0..9).map(|number| t.rig.create(ours, &number.to_string()).inode).collect();
     t.lookup(ours, "8");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dfs_proto::trash::Removed;
-use dfs_proto::{ChunkId, Extent, InodeId, Name, Timestamp};
+use dfs_proto::{ChunkId, Extent, InodeId, Name, SnapshotId, Timestamp};
 
 use crate::machine::backup::retention;
 use crate::machine::past;
@@ -58,9 +58,10 @@ impl EarlyPurge {
             extents.len() < EXTENTS_MAX
         })?;
         let (backups, mut shared, mut is_held) = (rows::backups(view)?, BTreeMap::new(), false);
+        let keeper = newest_covering(view, inode)?;
         for extent in extents {
             let chunk = extent.chunk;
-            if retention::outlives_its_files(&backups, chunk) || is_in_snapshot(view, inode, &extent)? {
+            if retention::outlives_its_files(&backups, chunk) || is_in_snapshot(view, keeper, inode, &extent)? {
                 is_held = true;
                 continue;
             }
@@ -80,10 +81,19 @@ impl EarlyPurge {
     }
 }
 
-/// Whether the extent is unchanged since the newest snapshot, which would therefore keep it.
-fn is_in_snapshot(view: &dyn View, inode: InodeId, extent: &Extent) -> Result<bool, Fault> {
-    let Some(row) = rows::snapshots_row(view)?.filter(|row| row.count > 0) else { return Ok(false) };
-    let noted = |table, key: &[u8]| past::noted(view, table, key, (row.newest, row.last));
+fn newest_covering(view: &dyn View, inode: InodeId) -> Result<Option<SnapshotId>, Fault> {
+    for (snapshot, _) in rows::snapshots(view)?.into_iter().rev() {
+        if past::Past::at(view, snapshot)?.covers(inode)? {
+            return Ok(Some(snapshot));
+        }
+    }
+    Ok(None)
+}
+
+/// Whether the extent is unchanged since the snapshot `keeper`, which would therefore keep it.
+fn is_in_snapshot(view: &dyn View, keeper: Option<SnapshotId>, inode: InodeId, extent: &Extent) -> Result<bool, Fault> {
+    let Some((keeper, row)) = keeper.zip(rows::snapshots_row(view)?) else { return Ok(false) };
+    let noted = |table, key: &[u8]| past::noted(view, table, key, (keeper, row.last));
     let is_new = noted(Table::Inodes, InodeRow::key(inode).bytes())? == Some(PastRow(None));
     Ok(!is_new && noted(Table::Extents, ExtentRow::key(inode, extent).bytes())?.is_none())
 }

@@ -11,6 +11,7 @@ use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::gateway::{Condition, FilePermissions, LeaseChange, NewFile, Unvisited};
 use dfs_proto::msg::group::{GroupRequest, NamenodeAddr};
 use dfs_proto::msg::hadoop::CallAttempt;
+use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyInfo, KeyRequest, Renewal, Scope};
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{
@@ -26,7 +27,7 @@ use dfs_proto::msg::write_behind::{LossReport, SpaceRequest};
 use dfs_proto::settings::Setting;
 use dfs_proto::{
     Caller, Capability, ChunkId, ClusterId, Epoch, Extent, Grant, InodeId, Name, NodeId, RequestId, Role, SessionId,
-    SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue,
+    SetAttr, SetTime, SnapshotId, Timestamp, XattrMode, XattrName, XattrValue,
 };
 
 use self::Rule::{Allocates, Any, KeepsSetId, Never, OpensAsRoot, Reads, Secret, Snapshots, Writes};
@@ -158,6 +159,9 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         Reads: AwaitLock { session, inode, claim: CLAIM, detect_deadlock: false, wait_ms: 1 },
         Reads: LocateStripe { capability: scene.at.capability.clone() },
         ;
+        History => wrap(history(scene), |request| {
+            MetaRequest::History { session, caller: Caller::ROOT, request: Box::new(request) }
+        }),
         Mutate => wrap(ops(scene), |op| MetaRequest::Mutate { id: id(), acked_below: 0, caller: Caller::ROOT, op }),
         WatchedMutate => wrap(ops(scene), |op| {
             MetaRequest::WatchedMutate { id: id(), acked_below: 0, caller: Caller::ROOT, op, life }
@@ -471,5 +475,20 @@ pub fn data(Scene { at, .. }: &Scene) -> Rows<DataRequest> {
             Never: EmptyTrash,
             Never: Probe { disks: false },
         }, DataRequest::Manage),
+    }
+}
+
+fn history(scene: &Scene) -> Rows<HistoryRequest> {
+    let directory = scene.at.directory;
+    rows! { HistoryRequest:
+        Never: Change { directory: ROOT, change: SnapshotChange::Take { name: name("whole"), mark: 1 } },
+        Allocates: Change { directory, change: SnapshotChange::Remove { snapshot: SnapshotId(4711) } },
+        Reads: Listing { directory },
+        Reads: Differing { sides: [directory; 2], from: None },
+        Snapshots: Differing { sides: [scene.past_root; 2], from: None },
+        Reads: Changes { directory, cursor: None },
+        Any: Snapshots { from: (ROOT, SnapshotId(0)), last: InodeId::LAST },
+        Any: Schedules { from: ROOT },
+        Any: Trash { after: (0, 0) },
     }
 }

@@ -125,6 +125,7 @@ fn start() -> (Bed, Key) {
     let holders = ["/", "/data/ours", "/data/ours/plain/file", "/data/theirs/plain/file"];
     admin.run(&[&["setfattr", "-n", SECRET_NAME, "-v", SECRET][..], &holders].concat());
     admin.run(&["snapshot", "create", SNAPSHOT]);
+    admin.run(&["config", "set", "change-feed-hours", "1"]);
     bed.cluster.wait_healthy(DEADLINE).unwrap();
     (bed, admin)
 }

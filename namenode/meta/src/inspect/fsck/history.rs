@@ -1,0 +1,52 @@
+//! The link index agrees with the directories, and partial snapshots with their roots.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::{InodeId, SnapshotId};
+
+use super::{Findings, tally};
+use crate::state::rows::history::RootNameRow;
+use crate::state::rows::links::{LinkIndexRow, LinkRow, Position, position_at};
+use crate::state::rows::{self, DirIndexRow};
+use crate::state::view::{Fault, Table, View};
+
+pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
+    let Some(index) = rows::get(view, &LinkIndexRow::key())? else { return Ok(()) };
+    let is_indexed = |position| !matches!(index, LinkIndexRow::Building(next) if position >= next);
+    let wrong = tally::compare::<(InodeId, Position)>(found, &mut |tally, _| {
+        rows::try_scan_all::<DirIndexRow>(view, &mut |key, row| {
+            let position = position_at(Table::DirIndex, key, 0)?;
+            if is_indexed(position) && row.inode.snapshot().is_none() {
+                tally.counted((row.inode, position), 1);
+            }
+            Ok(())
+        })?;
+        rows::try_scan_all::<LinkRow>(view, &mut |key, _| {
+            let position = position_at(Table::Links, key, 8)?;
+            if is_indexed(position) {
+                tally.stored((rows::owner(Table::Links, key)?, position), 1);
+            }
+            Ok(())
+        })
+    })?;
+    for tally::Mismatch { key: (inode, (parent, _)), stored, .. } in wrong {
+        let fault = if stored == 0 { "lacks a" } else { "has a surplus" };
+        found.broken_inode(inode, format!("the link index {fault} name of inode {inode} in directory {parent}"));
+    }
+    check_roots(view, found)
+}
+
+fn check_roots(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
+    let mut counted = BTreeMap::<_, u32>::new();
+    for (directory, id, root) in rows::history::roots(view, (InodeId(0), SnapshotId(0)), InodeId::LAST, usize::MAX)? {
+        *counted.entry(id).or_default() += 1;
+        let named = rows::get(view, &RootNameRow::key(directory, &root.name))?;
+        if named != Some(RootNameRow(id)) || rows::snapshot(view, id)?.is_none() {
+            found.broken(format!("snapshot `{}` of directory {directory} lacks its name or its record", root.name));
+        }
+    }
+    if !rows::history::partials(view)?.into_iter().map(|(id, row)| (id, row.roots)).eq(counted) {
+        found.broken("the directory snapshots do not match their stored counts".into());
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! Finds the inodes that differ between two states of a directory. See CONSISTENCY.md, section 15.3.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::msg::history::{HistoryReply, TreeEntry, present};
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
+
+use super::{PAGE, PAGE_BYTES};
+use crate::machine::history::places::{self, Viewer};
+use crate::machine::links;
+use crate::machine::past::{self, Past, index};
+use crate::machine::permission::{EXECUTE, READ};
+use crate::machine::tx::{Failure, refuse};
+use crate::state::rows::{self, InodeRow};
+use crate::state::view::{Table, View};
+
+/// The encoded size of an entry without its path, rounded up.
+const ENTRY_BYTES: usize = 128;
+
+pub(super) fn page(
+    view: &dyn View,
+    caller: &Caller,
+    tops: [InodeId; 2],
+    from: Option<index::Position>,
+) -> Result<HistoryReply, Failure> {
+    let pasts = [past::seen(view, tops[0])?, past::seen(view, tops[1])?].map(|seen| seen.map(|(past, _)| past));
+    let [a, b] = pasts.each_ref().map(|past| past.as_ref().map_or(SnapshotId(u64::MAX), Past::snapshot));
+    let (first, end, top) = (a.min(b), a.max(b), present(tops[0]));
+    if top != present(tops[1]) || links::complete_from(view)?.is_none_or(|exact| first < exact) {
+        return Err(not_indexed());
+    }
+    let viewer = Viewer { root: top, caller };
+    let mut sides = [Side::open(view, pasts[0].as_ref(), viewer)?, Side::open(view, pasts[1].as_ref(), viewer)?];
+    let from = from.unwrap_or_default().max((first, Vec::new()));
+    let (keys, mut next) = index::rows_of(view, Table::Inodes, from, end, PAGE)?;
+    let mut bytes = 0;
+    for (group, key) in keys {
+        if bytes > PAGE_BYTES {
+            next = Some((group, key));
+            break;
+        }
+        let (own, _) = rows::PastRow::parts(&key)?;
+        let is_repeated =
+            group > first && past::noted(view, Table::Inodes, own, (first, SnapshotId(group.0 - 1)))?.is_some();
+        if is_repeated {
+            continue;
+        }
+        let inode = rows::owner(Table::Inodes, own)?;
+        let found = [rows::inode(sides[0].view, inode)?, rows::inode(sides[1].view, inode)?];
+        if matches!(&found, [Some(old), Some(new)] if was_only_read(old, new)) {
+            continue;
+        }
+        for (side, row) in sides.iter_mut().zip(found) {
+            row.map_or(Ok(()), |row| side.add(inode, &row, &mut bytes))?;
+        }
+    }
+    Ok(HistoryReply::Differing { sides: sides.map(|side| side.entries), next })
+}
+
+fn was_only_read(old: &InodeRow, new: &InodeRow) -> bool {
+    !old.is_directory() && old.atime != new.atime && *new == InodeRow { atime: new.atime, ..old.clone() }
+}
+
+fn not_indexed() -> Failure {
+    refuse(ErrorKind::NotSupported, "the leader cannot compare these trees; list them instead")
+}
+
+struct Side<'a> {
+    view: &'a dyn View,
+    /// Zero for the present tree.
+    snapshot: SnapshotId,
+    viewer: Viewer<'a>,
+    /// The paths of directories; `None` outside the tree.
+    paths: BTreeMap<InodeId, Option<Vec<Name>>>,
+    entries: Vec<TreeEntry>,
+}
+
+impl<'a> Side<'a> {
+    fn open(view: &'a dyn View, past: Option<&'a Past<'a>>, viewer: Viewer<'a>) -> Result<Side<'a>, Failure> {
+        let (view, snapshot) = past.map_or((view, SnapshotId(0)), |past| (past as &dyn View, past.snapshot()));
+        let mut side = Side { view, snapshot, viewer, paths: BTreeMap::new(), entries: Vec::new() };
+        side.path(viewer.root)?.ok_or_else(not_indexed)?;
+        Ok(side)
+    }
+
+    /// Adds the inode's names below the top.
+    fn add(&mut self, inode: InodeId, row: &InodeRow, bytes: &mut usize) -> Result<(), Failure> {
+        for (parent, name) in links::names(self.view, inode, usize::MAX)?.iter().filter(|link| !links::is_trash(link)) {
+            let Some(above) = self.path(*parent)? else { continue };
+            let path = places::joined(above.iter().chain([name]));
+            *bytes += ENTRY_BYTES + path.len();
+            // The names of one file do not fit a reply.
+            if *bytes > 3 * PAGE_BYTES {
+                return Err(not_indexed());
+            }
+            self.entries.push(TreeEntry { path, parent: *parent, attr: row.attr(inode.in_snapshot(self.snapshot)) });
+        }
+        Ok(())
+    }
+
+    fn path(&mut self, directory: InodeId) -> Result<Option<&[Name]>, Failure> {
+        if self.paths.contains_key(&directory) {
+            return Ok(self.paths[&directory].as_deref());
+        }
+        let links = places::below(self.view, self.viewer.root, directory)?;
+        links.as_ref().map_or(Ok(()), |links| self.require_listable(links, directory))?;
+        let names = links.map(|links| links.into_iter().map(|(_, name)| name).collect());
+        Ok(self.paths.entry(directory).or_insert(names).as_deref())
+    }
+
+    fn require_listable(&self, links: &[links::Link], directory: InodeId) -> Result<(), Failure> {
+        for (depth, passed) in links.iter().map(|(parent, _)| *parent).chain([directory]).enumerate() {
+            if !self.viewer.may(self.view, passed, READ | EXECUTE)? {
+                let path: Vec<_> = links[..depth].iter().map(|(_, name)| name.to_string()).collect();
+                return Err(refuse(
+                    ErrorKind::AccessDenied,
+                    format!("cannot list `./{}`: permission denied", path.join("/")),
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,85 @@
+//! Shows the records of the change feed to the reader of one directory.
+
+use dfs_proto::msg::history::{Change, ChangeAction, Cursor, HistoryReply};
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
+
+use super::{PAGE, PAGE_BYTES};
+use crate::machine::history::places::{self, Viewer};
+use crate::machine::permission::{self, EXECUTE, READ};
+use crate::machine::tx::{Failure, refuse};
+use crate::machine::{feed, links, tree};
+use crate::state::acl::access::AccessAcl;
+use crate::state::rows;
+use crate::state::rows::feed::{ChangeRow, FeedRow, Level, Place};
+use crate::state::view::View;
+
+pub(super) fn page(
+    view: &dyn View,
+    viewer: Viewer<'_>,
+    directory: InodeId,
+    cursor: Option<Cursor>,
+) -> Result<HistoryReply, Failure> {
+    viewer.path(view, directory)?.ok_or_else(|| places::denied(directory))?;
+    permission::require(view, directory, &tree::directory(view, directory)?, viewer.caller, READ)?;
+    let (Some(feed), true) = (rows::get(view, &FeedRow::key())?, feed::is_on(view)?) else {
+        let text = "the change feed is off; an administrator turns it on with `dfs config set change-feed-hours 24`";
+        return Err(refuse(ErrorKind::NotSupported, text));
+    };
+    let mut next = cursor.unwrap_or(Cursor { generation: feed.generation, next: feed.next });
+    if next.generation != feed.generation || !(feed.first..=feed.next).contains(&next.next) {
+        return Err(refuse(ErrorKind::Stale, format!("cursor {next} has expired, so changes after it are missing")));
+    }
+    let ancestors = links::path(view, directory)?.into_iter().flatten().map(|(parent, _)| parent);
+    let reader = Reader { caller: viewer.caller, directory, ancestry: ancestors.chain([directory]).collect() };
+    let (mut list, mut bytes, end) = (Vec::new(), 0, feed.next.min(next.next + PAGE as u64));
+    while next.next < end && bytes <= PAGE_BYTES {
+        let record = feed::record(view, next.next)?;
+        next.next += 1;
+        if let Some(change) = reader.change(record, next) {
+            bytes += change.path.len() + change.from.as_ref().map_or(0, Vec::len);
+            list.push(change);
+        }
+    }
+    Ok(HistoryReply::Changes { list, next, is_end: next.next == feed.next })
+}
+
+struct Reader<'a> {
+    caller: &'a Caller,
+    directory: InodeId,
+    /// The directory and all above it.
+    ancestry: Vec<InodeId>,
+}
+
+impl Reader<'_> {
+    fn change(&self, record: ChangeRow, cursor: Cursor) -> Option<Change> {
+        use ChangeAction::{Attributes, Created, Exchanged, Removed, Renamed, Rescan, Snapshot};
+        let ChangeRow { time, action, inode, kind, place, from } = record;
+        if self.may_hide_change(&place) || from.as_ref().is_some_and(|from| self.may_hide_change(from)) {
+            let (inode, kind) = (self.directory, FileKind::Directory);
+            return Some(Change { cursor, time, action: Rescan, inode, kind, path: Vec::new(), from: None });
+        }
+        let (action, path, from) = match (action, self.path(&place), from.and_then(|from| self.path(&from))) {
+            (action @ (Attributes | Snapshot(_)), ..) if inode == self.directory => (action, Vec::new(), None),
+            (Exchanged, Some(path), None) | (Exchanged, None, Some(path)) => (Rescan, path, None),
+            (Renamed, Some(path), None) => (if kind == FileKind::Directory { Rescan } else { Created }, path, None),
+            (Renamed, None, Some(path)) => (Removed, path, None),
+            (action, path, from) => (action, path?, from),
+        };
+        Some(Change { cursor, time, action, inode, kind, path, from })
+    }
+
+    /// Whether the part of the path that was not recorded can lie in the reader's tree.
+    fn may_hide_change(&self, place: &Place) -> bool {
+        place.cut_at.is_some_and(|at| self.ancestry.contains(&at) || self.path(place).is_some())
+    }
+
+    /// `None` outside the directory, and below one that the caller could not list.
+    fn path(&self, place: &Place) -> Option<Vec<u8>> {
+        let levels = &place.levels[place.levels.iter().position(|level| level.directory == self.directory)?..];
+        let may_list = |level: &Level| {
+            let acl = AccessAcl::new(level.mode, level.acl.as_ref());
+            acl.is_ok_and(|acl| acl.permits(level.owner, self.caller, READ | EXECUTE))
+        };
+        levels.iter().all(may_list).then(|| places::joined(levels.iter().map(|level| &level.name)))
+    }
+}

@@ -1,0 +1,128 @@
+//! The snapshots, schedules and trash entries that a caller can see.
+
+use dfs_proto::msg::history::{HistoryReply, Overview, Schedule, Snapshot};
+use dfs_proto::msg::meta::DirEntry;
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
+
+use super::{PAGE, PAGE_BYTES};
+use crate::machine::history::places::{Viewer, joined};
+use crate::machine::history::schedules::SCHEDULED_MARK;
+use crate::machine::ops::snapshot::of_whole_tree;
+use crate::machine::permission::{EXECUTE, READ};
+use crate::machine::scope::Guard;
+use crate::machine::tx::{Failure, refuse};
+use crate::state::rows::history::RootNameRow;
+use crate::state::rows::{self, DirIndexRow, SnapshotRow};
+use crate::state::view::{Fault, View};
+
+pub(super) fn named(view: &dyn View, viewer: Viewer<'_>, directory: InodeId, name: &Name) -> Result<Snapshot, Failure> {
+    let id = match directory {
+        InodeId::ROOT => of_whole_tree(view)?.into_iter().find(|(_, row)| row.name == *name).map(|(id, _)| id),
+        _ => rows::get(view, &RootNameRow::key(directory, name))?.map(|RootNameRow(id)| id),
+    };
+    let found = id.map(|id| describe(view, viewer, directory, id)).transpose()?.flatten();
+    found.ok_or_else(|| refuse(ErrorKind::NotFound, format!("snapshot `{name}` has been removed or moved")))
+}
+
+pub(super) fn snapshots(
+    view: &dyn View,
+    viewer: Viewer<'_>,
+    is_confined: bool,
+    from: (InodeId, SnapshotId),
+    last: InodeId,
+) -> Result<HistoryReply, Fault> {
+    let mut candidates = Vec::new();
+    if let Some(row) = rows::snapshots_row(view)?.filter(|_| !is_confined && (from.0..=last).contains(&InodeId::ROOT))
+        && viewer.may(view, row.directory, READ | EXECUTE)?
+    {
+        candidates.extend(of_whole_tree(view)?.iter().map(|(id, _)| (InodeId::ROOT, *id)).filter(|at| *at >= from));
+    }
+    candidates.extend(rows::history::roots(view, from, last, PAGE + 1)?.iter().map(|(root, id, _)| (*root, *id)));
+    let (mut list, mut bytes) = (Vec::new(), 0);
+    for (position, (directory, id)) in candidates.into_iter().enumerate() {
+        if position == PAGE || bytes > PAGE_BYTES {
+            return Ok(HistoryReply::Snapshots { list, next: Some((directory, id)) });
+        }
+        list.extend(describe(view, viewer, directory, id)?.inspect(|found| bytes += found.path.len()));
+    }
+    Ok(HistoryReply::Snapshots { list, next: None })
+}
+
+fn describe(
+    view: &dyn View,
+    viewer: Viewer<'_>,
+    directory: InodeId,
+    id: SnapshotId,
+) -> Result<Option<Snapshot>, Fault> {
+    let found = viewer.path_of_root(view, directory, id)?.zip(rows::snapshot(view, id)?);
+    Ok(found.map(|(names, SnapshotRow { name, taken, mark, late })| Snapshot {
+        id,
+        directory,
+        path: absolute(&names),
+        name,
+        taken,
+        scheduled: mark == SCHEDULED_MARK,
+        late,
+    }))
+}
+
+pub(super) fn schedules(view: &dyn View, viewer: Viewer<'_>, from: InodeId) -> Result<HistoryReply, Fault> {
+    let (mut list, mut bytes) = (Vec::new(), 0);
+    for (directory, row) in rows::history::schedules(view)?.into_iter().filter(|(directory, _)| *directory >= from) {
+        if bytes > PAGE_BYTES {
+            return Ok(HistoryReply::Schedules { list, next: Some(directory) });
+        }
+        if let Some(path) = viewer.path(view, directory)?.map(|names| absolute(&names)) {
+            bytes += path.len();
+            list.push(Schedule { directory, path, retention: row.retention, last: row.last });
+        }
+    }
+    Ok(HistoryReply::Schedules { list, next: None })
+}
+
+/// The `limit` newest snapshots of the cluster, and a page of its schedules.
+pub fn overview(view: &dyn View, limit: usize) -> Result<Overview, Fault> {
+    let viewer = Viewer { root: InodeId::ROOT, caller: &Caller::ROOT };
+    let roots = rows::history::roots(view, Default::default(), InodeId::LAST, usize::MAX)?;
+    let mut all: Vec<_> = roots.into_iter().map(|(directory, id, _)| (id, directory)).collect();
+    all.extend(of_whole_tree(view)?.into_iter().map(|(id, _)| (id, InodeId::ROOT)));
+    all.sort_unstable();
+    let kept_bytes = rows::snapshots_row(view)?.map_or(0, |row| row.kept_bytes);
+    let mut overview = Overview { total: all.len(), kept_bytes, ..Overview::default() };
+    for (id, directory) in all.into_iter().rev().take(limit) {
+        overview.newest.extend(describe(view, viewer, directory, id)?);
+    }
+    if let HistoryReply::Schedules { list, .. } = schedules(view, viewer, InodeId::ROOT)? {
+        overview.schedules = list;
+    }
+    Ok(overview)
+}
+
+/// Cuts a path that would not fit a reply, so that one deep directory cannot break the list for all callers.
+fn absolute(names: &[Name]) -> Vec<u8> {
+    [b'/'].into_iter().chain(joined(names)).take(PAGE_BYTES).collect()
+}
+
+/// A page ends with its bin.
+pub(super) fn trash(
+    view: &dyn View,
+    viewer: Viewer<'_>,
+    guard: Option<Guard>,
+    (after_bin, after): (u64, u64),
+) -> Result<HistoryReply, Fault> {
+    let (mut list, mut next) = (Vec::new(), None);
+    if let Some((guard, trash)) = guard.zip(rows::trash(view)?.and_then(|row| row.directory))
+        && let Some((bin_cookie, bin)) = rows::list_dir(view, trash, after_bin, 1)?.pop()
+    {
+        let limit = if viewer.may(view, bin.inode, READ | EXECUTE)? { PAGE } else { 0 };
+        let page = rows::list_dir(view, bin.inode, after, limit)?;
+        next = Some(page.get(PAGE - 1).map_or((bin_cookie, 0), |(cookie, _)| (after_bin, *cookie)));
+        for (cookie, DirIndexRow { name, inode, kind }) in page {
+            if guard.owns_trashed(view, bin.inode, &name)? {
+                let attr = rows::inode(view, inode)?.map(|row| row.attr(inode));
+                list.push((bin.inode, DirEntry { name, inode, kind, cookie, attr }));
+            }
+        }
+    }
+    Ok(HistoryReply::Trash { list, next })
+}

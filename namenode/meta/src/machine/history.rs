@@ -1,0 +1,136 @@
+//! The commands for directory snapshots and schedules, and their permissions. See CONSISTENCY.md, section 15.2.
+
+pub mod places;
+mod roots;
+pub mod schedules;
+
+use dfs_proto::msg::history::SnapshotChange;
+use dfs_proto::msg::keys::is_restricted;
+use dfs_proto::settings::Setting;
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId};
+use serde::{Deserialize, Serialize};
+
+use self::places::Viewer;
+use crate::machine::command::Reply;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{feed, links, permission, rules, scope, tree};
+use crate::state::rows;
+use crate::state::rows::history::{Creator, RootRow};
+
+#[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
+pub enum HistoryCommand {
+    /// Adds the next page of older names to the link index.
+    IndexLinks,
+    /// A client's request. `is_admin` is the role of its key.
+    Change { key: NodeId, is_admin: bool, caller: Caller, directory: InodeId, change: SnapshotChange, flush: Flush },
+    /// Takes the snapshots of all schedules that are due.
+    TakeScheduled { name: Name, flush: Flush },
+    /// Removes the snapshots that a schedule no longer keeps, or the schedule if its directory is gone.
+    Expire { directory: InodeId },
+    /// Deletes a page of the change feed's expired records.
+    TrimFeed,
+}
+
+/// How the flush before a snapshot ended. The fields are those of `Body::TakeSnapshot`.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize, Debug, Default)]
+pub struct Flush {
+    pub late: u32,
+    pub anyway: bool,
+}
+
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &HistoryCommand) -> Result<Reply, Failure> {
+    if !rules::hold(tx.view(), 6)? {
+        return Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized"));
+    }
+    match command {
+        HistoryCommand::IndexLinks => links::build(tx)?,
+        HistoryCommand::TakeScheduled { name, flush } => schedules::take_due(tx, name, *flush)?,
+        HistoryCommand::Expire { directory } => schedules::expire(tx, *directory)?,
+        HistoryCommand::TrimFeed => feed::trim(tx)?,
+        HistoryCommand::Change { key, is_admin, caller, directory, change, flush } => {
+            let scope = scope::of_key(tx.view(), *key)??;
+            if scope.read_only {
+                return Err(refuse(ErrorKind::ReadOnly, "this key is read-only"));
+            }
+            links::require_complete(tx.view())?;
+            let viewer = Viewer { root: scope.root(), caller: &scope.users.map(caller) };
+            let creator = Creator { key: *key, uid: viewer.caller.uid, is_admin: *is_admin };
+            apply_change(tx, (viewer, creator), *directory, change, *flush)?;
+        }
+    }
+    Ok(Reply::Done)
+}
+
+fn apply_change(
+    tx: &mut Tx<'_>,
+    (viewer, creator): (Viewer<'_>, Creator),
+    directory: InodeId,
+    change: &SnapshotChange,
+    flush: Flush,
+) -> Result<(), Failure> {
+    match change {
+        SnapshotChange::Take { name, mark } => {
+            require_owner(tx, viewer, creator, directory)?;
+            roots::take(tx, creator, directory, (name, *mark), flush)
+        }
+        SnapshotChange::Schedule(retention) => {
+            require_owner(tx, viewer, creator, directory)?;
+            schedules::set(tx, creator, directory, *retention)
+        }
+        SnapshotChange::Remove { snapshot } => {
+            // A repeated request finds nothing.
+            let Some(root) = tx.get(&RootRow::key(directory, *snapshot))? else { return Ok(()) };
+            viewer.path_of_root(tx.view(), directory, *snapshot)?.ok_or_else(|| places::denied(directory))?;
+            require_may_remove(creator, root.creator, "snapshot")?;
+            roots::remove(tx, directory, *snapshot, &root.name)
+        }
+    }
+}
+
+fn require_owner(tx: &Tx<'_>, viewer: Viewer<'_>, creator: Creator, directory: InodeId) -> Result<(), Failure> {
+    if directory.snapshot().is_some() {
+        return Err(refuse(ErrorKind::ReadOnly, "a directory in a snapshot cannot have snapshots"));
+    }
+    viewer.path(tx.view(), directory)?.ok_or_else(|| places::denied(directory))?;
+    let row = tree::directory(tx.view(), directory)?;
+    let text = if creator.is_admin {
+        return Ok(());
+    } else if directory == InodeId::ROOT {
+        "snapshots of the whole tree need an administrator's key"
+    } else if rows::setting(tx.view(), Setting::UserSnapshots)? == 0 {
+        "snapshots need an administrator's key while the setting `user-snapshots` is off"
+    } else if !permission::owns(&row, viewer.caller) {
+        "only the directory's owner or root may take or schedule its snapshots"
+    } else {
+        return Ok(());
+    };
+    Err(refuse(ErrorKind::NotPermitted, text))
+}
+
+/// A key cannot remove what a stronger kind of key has created, so a stolen key cannot destroy an administrator's snapshots.
+fn may_remove(actor: Creator, creator: Creator) -> bool {
+    let rank = |of: Creator| (of.is_admin, !is_restricted(of.key));
+    actor.is_admin || (rank(actor) >= rank(creator) && (actor.uid == 0 || actor.uid == creator.uid))
+}
+
+fn require_may_remove(actor: Creator, creator: Creator, what: &str) -> Result<(), Failure> {
+    let text = || format!("the {what} was created by another user, or with a key that has more rights");
+    if may_remove(actor, creator) { Ok(()) } else { Err(refuse(ErrorKind::NotPermitted, text())) }
+}
+
+/// Refuses one more snapshot or schedule at the cluster's limit, or if its creator has a sixteenth of that. A restricted key
+/// counts as one creator, because it may be able to act as any user.
+fn require_below_limit(actor: Creator, existing: &[Creator], limit: usize, what: &str) -> Result<(), Failure> {
+    let is_own = |other: &&Creator| other.key == actor.key && (is_restricted(actor.key) || other.uid == actor.uid);
+    let text = if existing.len() >= limit {
+        format!("the cluster has reached its limit of {limit} {what}; remove one first")
+    } else if !actor.is_admin && existing.iter().filter(is_own).count() >= limit / 16 {
+        format!("this user or key has reached its limit of {} {what}; remove one first", limit / 16)
+    } else {
+        return Ok(());
+    };
+    Err(refuse(ErrorKind::TooBig, text))
+}
+
+#[cfg(test)]
+mod tests;

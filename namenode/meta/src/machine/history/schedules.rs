@@ -1,0 +1,143 @@
+//! When schedules take snapshots, and which ones they keep.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dfs_proto::msg::history::Retention;
+use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, Timestamp};
+
+use super::{Flush, may_remove, require_below_limit, require_may_remove, roots};
+use crate::machine::links;
+use crate::machine::ops::snapshot;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::rows::history::{Creator, RootNameRow, ScheduleRow};
+use crate::state::rows::{self, SnapshotRow};
+use crate::state::view::{Fault, View};
+
+/// The mark of the snapshots that schedules take.
+pub(crate) const SCHEDULED_MARK: u64 = u64::MAX;
+
+/// One command can take a snapshot for each schedule.
+const SCHEDULES_MAX: usize = 1024;
+
+/// The sum of a schedule's counts. It leaves half of `SNAPSHOTS_MAX` to manual snapshots of the whole tree.
+const KEPT_MAX: usize = 512;
+
+const HOUR_S: i64 = 3600;
+const DAY_S: i64 = 24 * HOUR_S;
+
+/// 1970-01-05, a Monday.
+const ORIGIN_S: i64 = 4 * DAY_S;
+
+/// The length and the count of each period, shortest first.
+fn periods(Retention { hourly, daily, weekly }: Retention) -> [(i64, usize); 3] {
+    [(HOUR_S, hourly.into()), (DAY_S, daily.into()), (7 * DAY_S, weekly.into())]
+}
+
+fn period_of(time: Timestamp, length_s: i64) -> i64 {
+    time.secs.saturating_sub(ORIGIN_S).div_euclid(length_s)
+}
+
+fn is_due(row: &ScheduleRow, now: Timestamp) -> bool {
+    let shortest = periods(row.retention).into_iter().find(|(_, count)| *count > 0);
+    shortest.is_some_and(|(length_s, _)| {
+        row.last.or(row.waits_since).is_none_or(|at| period_of(at, length_s) != period_of(now, length_s))
+    })
+}
+
+/// The positions in `taken` that the counts keep. Periods without a snapshot do not count, so an outage expires nothing.
+fn kept(retention: Retention, taken: &[Timestamp]) -> BTreeSet<usize> {
+    let of_period = |(length_s, count)| {
+        let mut firsts = BTreeMap::new();
+        for (position, time) in taken.iter().enumerate() {
+            firsts.entry(period_of(*time, length_s)).or_insert(position);
+        }
+        // Positions decide and not times, so that snapshots from a clock that was ahead expire too.
+        firsts.into_values().collect::<BTreeSet<_>>().into_iter().rev().take(count)
+    };
+    periods(retention).into_iter().flat_map(of_period).collect()
+}
+
+/// The schedules that must take a snapshot. One whose directory is in the trash waits.
+pub fn due(view: &dyn View, now: Timestamp) -> Result<Vec<(InodeId, ScheduleRow)>, Fault> {
+    let mut found = Vec::new();
+    for (directory, row) in rows::history::schedules(view)? {
+        if is_due(&row, now) && links::path(view, directory)?.is_some() {
+            found.push((directory, row));
+        }
+    }
+    Ok(found)
+}
+
+/// The directories that need `HistoryCommand::Expire`.
+pub fn expiring(view: &dyn View) -> Result<Vec<InodeId>, Fault> {
+    let mut found = Vec::new();
+    for (directory, row) in rows::history::schedules(view)? {
+        if row.needs_expiry || rows::inode(view, directory)?.is_none() {
+            found.push(directory);
+        }
+    }
+    Ok(found)
+}
+
+pub(super) fn set(tx: &mut Tx<'_>, creator: Creator, directory: InodeId, retention: Retention) -> Result<(), Failure> {
+    let before = tx.get(&ScheduleRow::key(directory))?;
+    before.map_or(Ok(()), |before| require_may_remove(creator, before.creator, "schedule"))?;
+    if retention == Retention::default() {
+        tx.delete(ScheduleRow::key(directory));
+        return Ok(());
+    }
+    if periods(retention).iter().map(|(_, count)| count).sum::<usize>() > KEPT_MAX {
+        return Err(refuse(ErrorKind::InvalidArgument, format!("a schedule can keep at most {KEPT_MAX} snapshots")));
+    }
+    if before.is_none() {
+        let existing: Vec<_> = rows::history::schedules(tx.view())?.into_iter().map(|(_, row)| row.creator).collect();
+        require_below_limit(creator, &existing, SCHEDULES_MAX, "schedules")?;
+    }
+    // The caller learns now if `/.snapshots` cannot be created.
+    snapshot::summary(tx)?;
+    // Only an administrator's schedule begins at once. Otherwise, new schedules would bypass the limit on snapshots.
+    let (last, waits_since) = (before.and_then(|before| before.last), (!creator.is_admin).then_some(tx.now));
+    Ok(tx
+        .put(ScheduleRow::key(directory), &ScheduleRow { retention, creator, last, waits_since, needs_expiry: true })?)
+}
+
+pub(super) fn take_due(tx: &mut Tx<'_>, name: &Name, flush: Flush) -> Result<(), Failure> {
+    let wanted = SnapshotRow { name: name.clone(), taken: tx.now, mark: SCHEDULED_MARK, late: flush.late };
+    let (mut partial, mut whole) = (Vec::new(), Ok(()));
+    for (directory, row) in due(tx.view(), tx.now)? {
+        if directory == InodeId::ROOT {
+            // The limit on snapshots of the whole tree must not stop the other schedules.
+            whole = tx.attempt(|tx| snapshot::take(tx, &wanted, flush.anyway).map(drop))?;
+            if whole.is_err() {
+                continue;
+            }
+        } else if tx.get(&RootNameRow::key(directory, name))?.is_none() {
+            partial.push((directory, row.creator));
+        }
+        tx.put(ScheduleRow::key(directory), &ScheduleRow { last: Some(wanted.taken), needs_expiry: true, ..row })?;
+    }
+    if partial.is_empty() { Ok(whole?) } else { roots::take_partial(tx, &wanted, flush, None, &partial) }
+}
+
+pub(super) fn expire(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Failure> {
+    let Some(schedule) = tx.get(&ScheduleRow::key(directory))? else { return Ok(()) };
+    if rows::inode(tx.view(), directory)?.is_none() {
+        tx.delete(ScheduleRow::key(directory));
+        return Ok(());
+    }
+    let mut own = if directory == InodeId::ROOT { snapshot::of_whole_tree(tx.view())? } else { Vec::new() };
+    for (_, id, root) in rows::history::roots(tx.view(), (directory, SnapshotId(0)), directory, usize::MAX)? {
+        if may_remove(schedule.creator, root.creator) {
+            own.extend(rows::snapshot(tx.view(), id)?.map(|row| (id, row)));
+        }
+    }
+    own.retain(|(_, row)| row.mark == SCHEDULED_MARK);
+    let kept = kept(schedule.retention, &own.iter().map(|(_, row)| row.taken).collect::<Vec<_>>());
+    for (_, (id, row)) in own.iter().enumerate().filter(|(position, _)| !kept.contains(position)) {
+        match directory {
+            InodeId::ROOT => drop(snapshot::remove(tx, tx.now, &row.name)?),
+            _ => roots::remove(tx, directory, *id, &row.name)?,
+        }
+    }
+    Ok(tx.put(ScheduleRow::key(directory), &ScheduleRow { needs_expiry: false, ..schedule })?)
+}

@@ -1,0 +1,92 @@
+//! What a confined key can name in snapshots and in the trash. See CONSISTENCY.md, sections 15.2 and 15.5.
+
+use dfs_proto::msg::history::listed_directory;
+use dfs_proto::msg::meta::{Op, RenameMode};
+use dfs_proto::trash::Removed;
+use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
+
+use super::Guard;
+use super::reach::{NAMES_MAX, any_user_may, no_snapshots, reaches_entries};
+use crate::machine::links;
+use crate::machine::parents::DEPTH_MAX;
+use crate::machine::past::{Past, coverage};
+use crate::machine::permission::EXECUTE;
+use crate::machine::tx::{Failure, refuse};
+use crate::state::rows::{self, Content};
+use crate::state::view::{Fault, View};
+
+impl Guard {
+    pub(super) fn require_in_snapshot(&self, view: &dyn View, tag: SnapshotId, inode: InodeId) -> Result<(), Failure> {
+        // Under the previous release's rules, the refusal must not depend on whether the snapshot exists.
+        links::complete_from(view)?.ok_or_else(no_snapshots)?;
+        let is_reached = match listed_directory(inode.in_snapshot(tag)) {
+            Some(directory) => reaches_entries(view, self, directory)?,
+            None => self.reaches_past(view, &Past::open(view, tag)?, inode)?,
+        };
+        let text = || format!("this key has no access to inode {inode} in this snapshot");
+        if is_reached { Ok(()) } else { Err(refuse(ErrorKind::AccessDenied, text())) }
+    }
+
+    fn reaches_past(&self, view: &dyn View, past: &Past<'_>, inode: InodeId) -> Result<bool, Failure> {
+        if !coverage::is_partial(view, past.snapshot())? {
+            return Err(no_snapshots());
+        }
+        for parent in links::parents(past, inode, NAMES_MAX)? {
+            let above = links::path(past, parent)?.unwrap_or_default();
+            let mut seeks_anchor = false;
+            for at in [inode, parent].into_iter().chain(above.iter().rev().map(|(directory, _)| *directory)) {
+                if at != inode && !self.may_search(past, at)? {
+                    break;
+                }
+                seeks_anchor |= past.is_root(at)?;
+                if seeks_anchor && links::path(view, at)?.is_some() {
+                    if reaches_entries(view, self, at)? {
+                        return Ok(true);
+                    }
+                    // The snapshot may have another root above this one.
+                    seeks_anchor = false;
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether this is an entry of the trash that was removed from the key's subtree.
+    pub fn owns_trashed(&self, view: &dyn View, bin: InodeId, name: &Name) -> Result<bool, Fault> {
+        let Some(mut removed) = Removed::parse(name).filter(|_| self.scope.subtree.is_some()) else { return Ok(false) };
+        if links::complete_from(view)?.is_none() || !is_bin(view, bin)? || !self.may_search(view, bin)? {
+            return Ok(false);
+        }
+        for _ in 0..DEPTH_MAX {
+            match links::first_name(view, removed.parent)? {
+                Some((above, name)) if is_bin(view, above)? => match Removed::parse(&name) {
+                    Some(next) if self.may_search(view, removed.parent)? => removed = next,
+                    _ => break,
+                },
+                _ => return reaches_entries(view, self, removed.parent),
+            }
+        }
+        Ok(false)
+    }
+
+    /// The bin, if the operation takes one of the key's own entries out of the trash.
+    pub(super) fn own_bin(&self, view: &dyn View, op: &Op) -> Result<Option<InodeId>, Fault> {
+        match op {
+            Op::Rename { from_parent: parent, from_name: name, mode: RenameMode::NoReplace, .. }
+            | Op::Unlink { parent, name, .. }
+            | Op::Rmdir { parent, name } => Ok(self.owns_trashed(view, *parent, name)?.then_some(*parent)),
+            _ => Ok(None),
+        }
+    }
+
+    fn may_search(&self, view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
+        let row = rows::inode(view, directory)?;
+        row.map_or(Ok(false), |row| any_user_may(view, self.scope.users, directory, &row, EXECUTE))
+    }
+}
+
+fn is_bin(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
+    let trash = rows::trash(view)?.and_then(|row| row.directory);
+    let content = rows::inode(view, directory)?.map(|row| row.content);
+    Ok(matches!(content, Some(Content::Directory { parent, .. }) if Some(parent) == trash))
+}

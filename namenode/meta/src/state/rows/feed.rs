@@ -1,0 +1,67 @@
+//! The records of the change feed.
+
+use dfs_proto::msg::history::ChangeAction;
+use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrValue};
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row};
+use crate::state::view::Table;
+
+/// Exists once the feed has been on.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct FeedRow {
+    pub generation: u64,
+    /// The records are numbered from `first` up to, but without, `next`.
+    pub first: u64,
+    pub next: u64,
+    /// Their encoded size.
+    pub bytes: u64,
+}
+
+impl Row for FeedRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl FeedRow {
+    pub fn key() -> Key<FeedRow> {
+        Key::new(b"feed".to_vec())
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ChangeRow {
+    pub time: Timestamp,
+    pub action: ChangeAction,
+    pub inode: InodeId,
+    pub kind: FileKind,
+    pub place: Place,
+    pub from: Option<Place>,
+}
+
+impl Row for ChangeRow {
+    const TABLE: Table = Table::Changes;
+}
+
+impl ChangeRow {
+    pub fn key(number: u64) -> Key<ChangeRow> {
+        Key::new(number.to_be_bytes().to_vec())
+    }
+}
+
+/// A path from the root.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct Place {
+    pub levels: Vec<Level>,
+    /// The directory at which the levels end, if the path is too long to record.
+    pub cut_at: Option<InodeId>,
+}
+
+/// A directory with its permissions at that time, and the next name of the path.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Level {
+    pub directory: InodeId,
+    pub owner: (u32, u32),
+    pub mode: u16,
+    pub acl: Option<XattrValue>,
+    pub name: Name,
+}

@@ -1,0 +1,132 @@
+//! The roots of partial snapshots, and schedules.
+
+use dfs_proto::msg::history::Retention;
+use dfs_proto::{InodeId, Name, NodeId, SnapshotId, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row, number_at, scan, try_scan_prefix};
+use crate::state::view::{Fault, Table, View};
+
+/// The first byte of a key in `Table::History`.
+const PARTIAL: u8 = 0;
+const ROOT: u8 = 1;
+const NAME: u8 = 2;
+const SCHEDULE: u8 = 3;
+
+fn key_of<R: Row>(kind: u8, number: u64, rest: &[u8]) -> Key<R> {
+    Key::new([&[kind][..], &number.to_be_bytes(), rest].concat())
+}
+
+/// The key and the user that created a snapshot or a schedule.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Creator {
+    pub key: NodeId,
+    pub uid: u32,
+    pub is_admin: bool,
+}
+
+/// The snapshot covers only its roots.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct PartialRow {
+    pub roots: u32,
+    /// `None` if schedules took it.
+    pub creator: Option<Creator>,
+}
+
+impl Row for PartialRow {
+    const TABLE: Table = Table::History;
+}
+
+impl PartialRow {
+    pub fn key(snapshot: SnapshotId) -> Key<PartialRow> {
+        key_of(PARTIAL, snapshot.0, &[])
+    }
+}
+
+/// The directory is a root of the snapshot. The row outlasts the directory.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct RootRow {
+    pub name: Name,
+    pub creator: Creator,
+}
+
+impl Row for RootRow {
+    const TABLE: Table = Table::History;
+}
+
+impl RootRow {
+    pub fn key(directory: InodeId, snapshot: SnapshotId) -> Key<RootRow> {
+        key_of(ROOT, directory.0, &snapshot.0.to_be_bytes())
+    }
+}
+
+/// Finds a [`RootRow`] by its name.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct RootNameRow(pub SnapshotId);
+
+impl Row for RootNameRow {
+    const TABLE: Table = Table::History;
+}
+
+impl RootNameRow {
+    pub fn key(directory: InodeId, name: &Name) -> Key<RootNameRow> {
+        key_of(NAME, directory.0, name.as_bytes())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ScheduleRow {
+    pub retention: Retention,
+    pub creator: Creator,
+    pub last: Option<Timestamp>,
+    /// The first snapshot is due in the period after this time, or else at once.
+    pub waits_since: Option<Timestamp>,
+    /// The counts have not been applied since the last change.
+    pub needs_expiry: bool,
+}
+
+impl Row for ScheduleRow {
+    const TABLE: Table = Table::History;
+}
+
+impl ScheduleRow {
+    pub fn key(directory: InodeId) -> Key<ScheduleRow> {
+        key_of(SCHEDULE, directory.0, &[])
+    }
+}
+
+pub fn partials(view: &dyn View) -> Result<Vec<(SnapshotId, PartialRow)>, Fault> {
+    all(view, PARTIAL, SnapshotId)
+}
+
+pub fn schedules(view: &dyn View) -> Result<Vec<(InodeId, ScheduleRow)>, Fault> {
+    all(view, SCHEDULE, InodeId)
+}
+
+fn all<I, R: Row>(view: &dyn View, kind: u8, id: fn(u64) -> I) -> Result<Vec<(I, R)>, Fault> {
+    let mut found = Vec::new();
+    try_scan_prefix::<R>(view, &[kind], &mut |key, row| {
+        found.push((id(number_at(Table::History, key, 1)?), row));
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+/// At most `limit` roots by directory and snapshot, up to those of the directory `last`.
+pub fn roots(
+    view: &dyn View,
+    from: (InodeId, SnapshotId),
+    last: InodeId,
+    limit: usize,
+) -> Result<Vec<(InodeId, SnapshotId, RootRow)>, Fault> {
+    let (start, end) = (RootRow::key(from.0, from.1), RootRow::key(last, SnapshotId(u64::MAX)));
+    let mut found = Vec::new();
+    if start.bytes() < end.bytes() {
+        scan::<RootRow>(view, start.bytes(), end.bytes(), &mut |key, row| {
+            let numbers = super::links::position_at(Table::History, key, 1);
+            found.push(numbers.map(|(directory, snapshot)| (directory, SnapshotId(snapshot), row)));
+            found.len() < limit
+        })?;
+    }
+    found.into_iter().collect()
+}

@@ -1,0 +1,67 @@
+//! The link index, which leads from an inode to its names. `crate::machine::links` maintains it.
+
+use dfs_proto::{InodeId, SnapshotId};
+use serde::{Deserialize, Serialize};
+
+use super::{DirIndexRow, Key, Row, number_at, pair, prefix_end, scan, scan_prefix};
+use crate::state::view::{Fault, Table, View};
+
+/// A directory and the cookie of one of its entries.
+pub type Position = (InodeId, u64);
+
+/// The inode has the name at this position.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct LinkRow;
+
+impl Row for LinkRow {
+    const TABLE: Table = Table::Links;
+}
+
+impl LinkRow {
+    pub fn key(inode: InodeId, (parent, cookie): Position) -> Key<LinkRow> {
+        Key::new([inode.0, parent.0, cookie].map(u64::to_be_bytes).concat())
+    }
+}
+
+/// Commands maintain the index if this row exists.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum LinkIndexRow {
+    /// Older names from this position on are missing.
+    Building(Position),
+    /// The index is exact now, and in the snapshots from this one on.
+    Complete(SnapshotId),
+}
+
+impl Row for LinkIndexRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl LinkIndexRow {
+    pub fn key() -> Key<LinkIndexRow> {
+        Key::new(b"links".to_vec())
+    }
+}
+
+/// The positions of at most `limit` names of an inode, by directory.
+pub fn of(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<Position>, Fault> {
+    let mut found = Vec::new();
+    scan_prefix::<LinkRow>(view, &inode.0.to_be_bytes(), &mut |key, _| {
+        found.push(position_at(Table::Links, key, 8));
+        found.len() < limit
+    })?;
+    found.into_iter().collect()
+}
+
+/// At most `limit` entries of all directories, from a position on.
+pub fn entries_from(view: &dyn View, from: Position, limit: usize) -> Result<Vec<(Position, InodeId)>, Fault> {
+    let mut found = Vec::new();
+    scan::<DirIndexRow>(view, &pair(from.0.0, from.1), &prefix_end(&[]), &mut |key, row| {
+        found.push(position_at(Table::DirIndex, key, 0).map(|position| (position, row.inode)));
+        found.len() < limit
+    })?;
+    found.into_iter().collect()
+}
+
+pub fn position_at(table: Table, key: &[u8], at: usize) -> Result<Position, Fault> {
+    Ok((InodeId(number_at(table, key, at)?), number_at(table, key, at + 8)?))
+}

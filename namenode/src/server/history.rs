@@ -1,0 +1,75 @@
+//! Requests about directory snapshots, diffs and the change feed. `dfs_meta` checks their permissions.
+
+use std::sync::Arc;
+
+use dfs_meta::internal::history::{self, Flush, HistoryCommand};
+use dfs_meta::{Body, query};
+use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
+use dfs_proto::msg::meta::MetaReply;
+use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
+
+use super::{client, safe_mode, snapshots};
+use crate::namenode::Namenode;
+
+pub async fn answer(
+    namenode: &Arc<Namenode>,
+    peer: PeerIdentity,
+    session: SessionId,
+    caller: Caller,
+    request: HistoryRequest,
+) -> Result<MetaReply, WireError> {
+    client::check_caller(&caller)?;
+    client::heard(namenode, peer.id, session).await?;
+    namenode.read_barrier().await?;
+    namenode.read(|view| query::check_session(view, session, peer.id))??;
+    match &request {
+        HistoryRequest::Change { directory, change } => {
+            // The change continues if the client stops waiting. Its next attempt then finds the result.
+            let task = tokio::spawn(apply(namenode.clone(), peer, caller.clone(), *directory, change.clone()));
+            task.await.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))??;
+        }
+        // A comparison with the present tree includes the changes that mounts have buffered.
+        HistoryRequest::Differing { sides, from: None } if sides.iter().any(|side| side.snapshot().is_none()) => {
+            let taking = namenode.snapshots.begin().ok_or_else(snapshots::another_is_running)?;
+            taking.store_all(&namenode.watches, || namenode.read(snapshots::busy)).await?;
+            namenode.read_barrier().await?;
+        }
+        _ => {}
+    }
+    let reply = namenode.read_long(move |view| history::answer(view, peer.id, &caller, &request)).await??;
+    Ok(MetaReply::History(Box::new(reply)))
+}
+
+async fn apply(
+    namenode: Arc<Namenode>,
+    peer: PeerIdentity,
+    caller: Caller,
+    directory: InodeId,
+    change: SnapshotChange,
+) -> Result<(), WireError> {
+    safe_mode::require_off(&namenode)?;
+    let command = |flush| {
+        let (key, is_admin, caller, change) = (peer.id, peer.role == Role::Admin, caller.clone(), change.clone());
+        Body::History(HistoryCommand::Change { key, is_admin, caller, directory, change, flush })
+    };
+    if let SnapshotChange::Take { name, .. } = &change {
+        if snapshots::would_take(&namenode, command).await? {
+            snapshots::take_one(&namenode, namenode.snapshots.begin(), name, command).await?;
+        }
+    } else {
+        namenode.propose(command(Flush::default())).await?;
+        namenode.sweep_wanted.notify_one();
+    }
+    Ok(())
+}
+
+/// The directory that a request names, for the logs.
+pub fn subject(request: &HistoryRequest) -> Option<InodeId> {
+    match request {
+        HistoryRequest::Change { directory, .. }
+        | HistoryRequest::Listing { directory }
+        | HistoryRequest::Changes { directory, .. }
+        | HistoryRequest::Differing { sides: [directory, _], .. } => Some(*directory),
+        HistoryRequest::Snapshots { .. } | HistoryRequest::Schedules { .. } | HistoryRequest::Trash { .. } => None,
+    }
+}

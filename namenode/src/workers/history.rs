@@ -1,0 +1,71 @@
+//! Builds the link index, trims the change feed, and runs the snapshot schedules.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use dfs_meta::Body;
+use dfs_meta::internal::history::{self, Flush, HistoryCommand};
+use dfs_proto::msg::history::SCHEDULED_PREFIX;
+use dfs_proto::{ErrorKind, Name, WireError};
+use tracing::info;
+
+use super::driver::{RunsOn, Step, Worker};
+use crate::namenode::Namenode;
+use crate::server::snapshots;
+
+const TICK: Duration = Duration::from_secs(5);
+
+/// The pause between two pages leaves most of the log to clients.
+const PAGE_PAUSE: Duration = Duration::from_millis(10);
+
+#[derive(Default)]
+pub struct Upkeep;
+
+impl Worker for Upkeep {
+    const INTERVAL: Duration = TICK;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const FAILURE: &'static str = "cannot build the link index or trim the change feed";
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        if namenode.is_finalized() && namenode.read(history::complete_from)?.is_none() {
+            namenode.process.reserve.admit_growth()?;
+            namenode.propose(Body::History(HistoryCommand::IndexLinks)).await?;
+            if namenode.read(history::complete_from)?.is_some() {
+                info!("the link index is complete");
+            }
+        } else if namenode.read(|view| history::needs_trim(view, namenode.consensus.now()))? {
+            namenode.propose(Body::History(HistoryCommand::TrimFeed)).await?;
+        } else {
+            return Ok(Step::Idle);
+        }
+        Ok(Step::After(PAGE_PAUSE))
+    }
+}
+
+#[derive(Default)]
+pub struct Schedules;
+
+impl Worker for Schedules {
+    const INTERVAL: Duration = TICK;
+    const RUNS_ON: RunsOn = RunsOn::LeaderOutsideSafeMode;
+    const FAILURE: &'static str = "cannot run the snapshot schedules";
+
+    async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
+        let now = namenode.consensus.now();
+        let (expiring, due) =
+            namenode.read_long(move |view| Ok((history::expiring(view)?, history::due(view, now)?))).await?;
+        for directory in expiring {
+            namenode.propose(Body::History(HistoryCommand::Expire { directory })).await?;
+            namenode.sweep_wanted.notify_one();
+        }
+        if !due.is_empty() {
+            let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(now.secs.max(0) as u64));
+            let name = Name::new(format!("{SCHEDULED_PREFIX}{time}").replace(':', "."))
+                .map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?;
+            let command = |flush: Flush| Body::History(HistoryCommand::TakeScheduled { name: name.clone(), flush });
+            snapshots::would_take(namenode, command).await?;
+            snapshots::take_one(namenode, namenode.snapshots.begin_next().await, &name, command).await?;
+        }
+        Ok(Step::Idle)
+    }
+}
