@@ -32,7 +32,7 @@ pub fn entry(
     move |result| match result {
         Ok(attr) => {
             fs.told_name(parent, &name, &attr);
-            let (name, attributes) = (fs.name_ttl(parent, &name, &attr), fs.attr_ttl(&attr));
+            let (name, attributes) = (fs.name_ttl(parent, &name, &attr), entry_attr_ttl(&fs, &attr));
             let attr = file_attr(&attr);
             reply.entry_with_ttls(&attributes, &name, &attr, generation(&attr));
         }
@@ -72,7 +72,10 @@ pub fn queried_attr(fs: Arc<Fs>, reply: ReplyAttr) -> impl FnOnce(Result<Attr, E
     move |result| match result {
         Ok(attr) => {
             fs.known.told(&attr, 0);
-            reply.attr(&fs.queried_attr_ttl(&attr), &file_attr(&attr));
+            match convert::stable_number(&attr) {
+                Some(ino) => reply.attr(&TTL, &fuser::FileAttr { ino, ..file_attr(&attr) }),
+                None => reply.attr(&fs.queried_attr_ttl(&attr), &file_attr(&attr)),
+            }
         }
         Err(error) => reply.error(errno(error)),
     }
@@ -198,7 +201,7 @@ pub fn directory_plus(
                 let ttl = entry
                     .attr
                     .as_ref()
-                    .map_or(TTL, |attr| fs.listed_name_ttl(directory, name, attr).min(fs.attr_ttl(attr)));
+                    .map_or(TTL, |attr| fs.listed_name_ttl(directory, name, attr).min(entry_attr_ttl(&fs, attr)));
                 if reply.add(node(entry.inode), entry.position, name, &ttl, &attr, generation(&attr)) {
                     break;
                 }
@@ -211,6 +214,11 @@ pub fn directory_plus(
         }
         Err(error) => reply.error(errno(error)),
     }
+}
+
+/// The inode number of an entry must be its node ID, so the kernel has to ask `getattr` for a [`convert::stable_number`].
+fn entry_attr_ttl(fs: &Fs, attr: &Attr) -> Duration {
+    if convert::stable_number(attr).is_some() { TTL } else { fs.attr_ttl(attr) }
 }
 
 fn open_flags(opened: &Opened) -> FopenFlags {

@@ -128,6 +128,16 @@ pub fn file_attr(attr: &Attr) -> FileAttr {
     }
 }
 
+/// The inode number that `stat` shows for a file in a snapshot. It is the same in all snapshots in which the file is
+/// unchanged, so that backup programs skip the file. It differs otherwise, and from the present file's, because `diff` and
+/// `cp` take equal numbers for one file. Backup programs store it, so the formula must not change.
+pub fn stable_number(attr: &Attr) -> Option<INodeNo> {
+    let (_, own) = attr.inode.snapshot().filter(|_| attr.kind != FileKind::Directory)?;
+    let fields = [own.0, attr.version, attr.ctime.secs as u64, attr.ctime.nanos.into()].map(u64::to_be_bytes);
+    let digest = u64::from_be_bytes(*blake3::hash(fields.as_flattened()).as_bytes().first_chunk()?);
+    Some(INodeNo((digest >> 2) | (1 << 62)))
+}
+
 /// `.` and `..` come without attributes, and the kernel uses none of them.
 pub fn listed_attr(entry: &Listed) -> FileAttr {
     match &entry.attr {
