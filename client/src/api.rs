@@ -9,6 +9,7 @@ pub(crate) mod diagnose;
 pub(crate) mod fencing;
 pub(crate) mod file;
 pub(crate) mod hadoop;
+pub(crate) mod history;
 mod kernel_cache;
 pub(crate) mod keys;
 pub(crate) mod leases;

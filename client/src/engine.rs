@@ -12,6 +12,7 @@
 pub(crate) mod cache;
 pub(crate) mod client;
 pub(crate) mod hand_over;
+mod history;
 pub(crate) mod kernel_cache;
 pub(crate) mod locks;
 pub(crate) mod loss;

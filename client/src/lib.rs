@@ -113,6 +113,19 @@ pub mod admin {
     pub use dfs_proto::settings::Setting;
 }
 
+/// The arguments and results of [`Dfs::snapshot_directory`], [`Dfs::diff`], [`Dfs::prepare_restore`], [`Dfs::clone_tree`],
+/// [`Dfs::changes`] and their related methods.
+pub mod history {
+    pub use dfs_proto::SnapshotId;
+    #[doc(inline)]
+    pub use dfs_proto::msg::history::{Change, ChangeAction, Cursor, Retention, Schedule, Snapshot, TreeEntry};
+
+    pub use crate::api::history::diff::{DiffKind, Difference};
+    pub use crate::api::history::feed::Changes;
+    pub use crate::api::history::restore::{BEFORE_RESTORE, Restore, Restored};
+    pub use crate::api::history::versions::Version;
+}
+
 /// For the other crates of dfs. Not a stable interface.
 #[doc(hidden)]
 pub mod internal {
@@ -121,6 +134,7 @@ pub mod internal {
     pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::file::content_tag;
     pub use crate::api::hadoop::{advance_lease, resume_call};
+    pub use crate::api::history::subtree_trash;
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
     pub use crate::api::publish::publish_over;

@@ -4,9 +4,11 @@ mod append;
 mod backup;
 mod balance;
 mod cat;
+mod changes;
 mod chmod;
 mod chown;
 mod clients;
+mod clone;
 mod cluster;
 mod completion;
 mod config;
@@ -60,8 +62,10 @@ mod trash;
 mod tree;
 mod truncate;
 mod umount;
+mod undo;
 pub mod up;
 mod upgrade;
+mod versions;
 mod volume;
 mod wait_healthy;
 mod watch;
@@ -105,6 +109,9 @@ pub enum Verb {
     Policy(policy::Args),
     Trash(trash::Args),
     Snapshot(snapshot::Args),
+    Undo(undo::Args),
+    Versions(versions::Args),
+    Changes(changes::Args),
     Backup(backup::Args),
     SafeMode(safe_mode::Args),
 
@@ -118,6 +125,7 @@ pub enum Verb {
     Head(head::Args),
     Tail(tail::Args),
     Cp(cp::Args),
+    Clone(clone::Args),
     Sync(sync::Args),
     Mv(mv::Args),
     Rm(rm::Args),
@@ -227,6 +235,10 @@ impl Verb {
             Verb::Policy(args) => policy::run(context, args).await,
             Verb::Trash(args) => trash::run(context, args).await,
             Verb::Snapshot(args) => snapshot::run(context, args).await,
+            Verb::Undo(args) => undo::run(context, args).await,
+            Verb::Versions(args) => versions::run(context, args).await,
+            Verb::Changes(args) => changes::run(context, args).await,
+            Verb::Clone(args) => clone::run(context, args).await,
             Verb::Backup(args) => backup::run(context, args).await,
             Verb::SafeMode(args) => safe_mode::run(context, args).await,
             Verb::Synthesize(args) => synthesize::run(&args),

@@ -38,7 +38,10 @@ impl Dfs {
     /// # Errors
     /// `NotFound` if there is no such name, and `NotADirectory` if `parent` is not a directory.
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Attr> {
-        self.client.lookup(caller, parent, name).await.inspect(|attr| self.client.note_name(parent, name, attr))
+        match self.client.lookup(caller, parent, name).await {
+            Err(error) => self.client.look_up_hidden(caller, parent, name, error).await,
+            found => found.inspect(|attr| self.client.note_name(parent, name, attr)),
+        }
     }
 
     /// Returns the attributes of an inode, including the effect of this client's uncommitted writes.

@@ -204,7 +204,7 @@ impl<'a> Walker<'a> {
 }
 
 /// The components of an absolute path, without `.` and empty ones.
-fn components(path: &[u8]) -> Result<Vec<Vec<u8>>> {
+pub(super) fn components(path: &[u8]) -> Result<Vec<Vec<u8>>> {
     if path.len() > PATH_MAX {
         return Err(Error::new(ErrorKind::NameTooLong, format!("the path is longer than {PATH_MAX} bytes")));
     }
@@ -226,7 +226,7 @@ fn require_directory(attr: &Attr, path: &[u8]) -> Result<()> {
     Err(Error::new(ErrorKind::NotADirectory, format!("{}: not a directory", shown(path))))
 }
 
-fn shown(path: &[u8]) -> String {
+pub(super) fn shown(path: &[u8]) -> String {
     String::from_utf8_lossy(path).chars().flat_map(char::escape_debug).collect()
 }
 

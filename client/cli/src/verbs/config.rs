@@ -36,7 +36,11 @@ Settings:
   balance-moves           auto or 1 to 16. Balancing copies of a datanode at a
                           time.
   s3-private-buckets      on or off. Only its owner can access a new S3 bucket.
-                          On for new clusters, off for upgraded ones."
+                          On for new clusters, off for upgraded ones.
+  user-snapshots          on or off. A directory's owner can take and schedule
+                          its snapshots without an administrator's key. On for
+                          new clusters, off for upgraded ones.
+  change-feed-hours       off or 1 to 720. How long `dfs changes` can resume."
 )]
 pub struct Args {
     #[command(subcommand)]

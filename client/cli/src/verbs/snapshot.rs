@@ -1,13 +1,21 @@
-use dfs_client::{Dfs, Options};
-use dfs_proto::{Name, SnapshotId, Timestamp};
+mod diff;
+pub mod find;
+pub mod restore;
+mod schedule;
+
+use dfs_client::history::Snapshot;
+use dfs_proto::msg::keys::Scope;
+use dfs_proto::{Caller, InodeId, Name, SnapshotId, Timestamp};
 use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::output::put_bytes;
-use crate::units;
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::{operands, units};
 
-/// List, create or remove read-only snapshots of the whole file system
+/// Create, schedule, compare and restore read-only snapshots
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
 Examples:
@@ -16,7 +24,11 @@ Examples:
   ls /mnt/dfs/.snapshots/before-upgrade   browse it (listings hide .snapshots)
   dfs cp -r /.snapshots/before-upgrade/doc /doc-restored
   dfs snapshot remove before-upgrade
-  dfs snapshot create hourly --keep 24    create hourly-TIME; keep the newest 24")]
+  dfs snapshot create hourly --keep 24    create hourly-TIME; keep the newest 24
+  dfs snapshot create monday --dir /team  only this tree, in /team/.snapshots
+  dfs snapshot schedule /team --hourly 24 --daily 7 --weekly 4
+  dfs snapshot diff monday . /team        show what has changed since
+  dfs snapshot restore monday /team/doc")]
 pub struct Args {
     #[command(subcommand)]
     task: Option<Task>,
@@ -25,7 +37,10 @@ pub struct Args {
 #[derive(clap::Subcommand, Debug)]
 enum Task {
     /// List the snapshots and the space that they hold; the default
-    List,
+    List {
+        /// List only the snapshots of this path and of the directories above it
+        path: Option<DfsPath>,
+    },
     /// Create a snapshot that includes the changes made so far by all clients
     Create {
         /// Snapshot name; default: the current time in UTC
@@ -34,62 +49,127 @@ enum Task {
         /// Append the current time to the name, and keep only the newest N snapshots named this way
         #[arg(long, value_name = "N", requires = "name", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
+        /// Directory to take the snapshot of
+        #[arg(long, default_value = "/")]
+        dir: DfsPath,
     },
     /// Remove snapshots, and permanently delete the data that only they refer to
     Remove {
         /// Names of the snapshots
         #[arg(required = true, value_parser = parse_name)]
         names: Vec<Name>,
+        /// Directory that the snapshots are of; it may have been removed
+        #[arg(long, default_value = "/")]
+        dir: DfsPath,
+    },
+    /// Show or change the schedules by which the cluster takes and removes snapshots
+    Schedule(schedule::Args),
+    /// List the paths that were created, removed, renamed or changed between two snapshots
+    Diff(diff::Args),
+    /// Make a file or directory what it was in a snapshot, after taking a snapshot of its present state
+    Restore {
+        /// A snapshot of the path or of a directory above it
+        #[arg(value_parser = parse_name)]
+        name: Name,
+        /// File or directory to restore; it may have been removed
+        path: DfsPath,
+        /// Show the changes without making them
+        #[arg(short = 'n', long)]
+        dry_run: bool,
     },
 }
 
-fn parse_name(text: &str) -> std::result::Result<Name, String> {
+pub fn parse_name(text: &str) -> std::result::Result<Name, String> {
     Name::new(text).map_err(|error| error.to_string())
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
-    let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
-    match args.task {
-        None | Some(Task::List) => list(context, &dfs).await,
-        Some(Task::Create { name, keep }) => create(context, &dfs, name, keep).await,
-        Some(Task::Remove { names }) => {
-            for name in &names {
-                dfs.remove_snapshot(name).await?;
-                context.out.note(format!("snapshot {name} removed"));
-            }
-            Ok(())
+    let mut task = args.task.unwrap_or(Task::List { path: None });
+    let path = match &mut task {
+        Task::List { path } => path.as_mut(),
+        Task::Create { dir: path, .. } | Task::Remove { dir: path, .. } | Task::Restore { path, .. } => Some(path),
+        Task::Schedule(args) => args.directory.as_mut(),
+        Task::Diff(args) => Some(&mut args.path),
+    };
+    operands::locate(context, path).await?;
+    context.with_remote(async |remote| perform(context, remote, task).await).await
+}
+
+async fn perform(context: &Context, remote: &Remote, task: Task) -> Result {
+    match task {
+        Task::List { path } => list(context, remote, path).await,
+        Task::Create { name, keep, dir } => create(context, remote, &dir, name, keep).await,
+        Task::Remove { names, dir } => remove(context, remote, &dir, &names).await,
+        Task::Schedule(args) => schedule::run(context, remote, &args).await,
+        Task::Diff(args) => diff::run(context, remote, &args).await,
+        Task::Restore { name, path, dry_run } => {
+            let path = remote.real(&path, false).await?;
+            restore::run(context, remote, &find::named(remote, &name, &path).await?, &path, dry_run).await
         }
     }
 }
 
-async fn list(context: &Context, dfs: &Dfs) -> Result {
-    let snapshots = dfs.snapshots().await?;
-    for snapshot in &snapshots.list {
+/// The caller for requests about the whole tree, which only the key decides.
+fn caller_for(remote: &Remote, directory: InodeId) -> Caller {
+    if directory == InodeId::ROOT { Caller::ROOT } else { remote.caller.clone() }
+}
+
+async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Result {
+    let Remote { dfs, caller } = remote;
+    let snapshots = match path {
+        Some(path) => dfs.snapshots_covering(caller, &remote.real(&path, false).await?.to_bytes()).await?,
+        None => dfs.list_snapshots(caller, None).await?,
+    };
+    for Snapshot { name, taken, path, scheduled, .. } in &snapshots {
         if context.out.json {
-            let mut object = json!({"taken": units::utc_time(snapshot.taken)});
-            put_bytes(&mut object, "name", snapshot.name.as_bytes());
+            let mut object = json!({"taken": units::utc_time(*taken), "scheduled": scheduled});
+            put_bytes(&mut object, "name", name.as_bytes());
+            put_bytes(&mut object, "directory", path);
             context.out.object(object)?;
         } else {
-            let mut line = format!("{}  ", units::local_time(snapshot.taken)).into_bytes();
-            line.extend_from_slice(&context.out.name(snapshot.name.as_bytes()));
+            let mut line = format!("{}  ", units::local_time(*taken)).into_bytes();
+            line.extend_from_slice(&context.out.name(name.as_bytes()));
+            if path != b"/" {
+                line.extend([b"  ", &context.out.name(path)[..]].concat());
+            }
             context.out.line(line)?;
         }
     }
+    // The figure is about the whole cluster, so a restricted key does not get it.
+    let kept_bytes = match dfs.scope().await? == Scope::default() {
+        true => Some(dfs.snapshots().await?.kept_bytes),
+        false => None,
+    };
     if context.out.json {
-        return context.out.object(json!({"snapshots": snapshots.list.len(), "kept_bytes": snapshots.kept_bytes}));
+        return context.out.object(json!({"snapshots": snapshots.len(), "kept_bytes": kept_bytes}));
     }
-    match snapshots.list.len() {
-        0 => context.out.line("there are no snapshots; `dfs snapshot create` takes one"),
-        _ => {
-            let kept = units::human(snapshots.kept_bytes);
-            context
-                .out
-                .line(format!("snapshots are in /{} and hold up to {kept} of deleted data", SnapshotId::DIRECTORY))
-        }
+    if snapshots.is_empty() {
+        return context.out.line("there are no snapshots; `dfs snapshot create` takes one");
     }
+    let above = if snapshots.iter().all(|snapshot| snapshot.path == b"/") { "" } else { "DIRECTORY" };
+    let kept = kept_bytes.map(|bytes| format!(" and hold up to {} of deleted data", units::human(bytes)));
+    context.out.line(format!("snapshots are in {above}/{}{}", SnapshotId::DIRECTORY, kept.unwrap_or_default()))
 }
 
-async fn create(context: &Context, dfs: &Dfs, name: Option<Name>, keep: Option<u32>) -> Result {
+async fn remove(context: &Context, remote: &Remote, dir: &DfsPath, names: &[Name]) -> Result {
+    let (Remote { dfs, caller }, directory) = (remote, remote.find(dir).await?.map(|attr| attr.inode));
+    let path = find::below(&remote.real(dir, false).await?, b"");
+    let mut own = dfs.list_snapshots(caller, None).await?;
+    own.retain(|snapshot| Some(snapshot.directory) == directory || snapshot.path == path);
+    for name in names {
+        match own.iter().rposition(|snapshot| snapshot.name == *name) {
+            _ if directory == Some(InodeId::ROOT) => dfs.remove_snapshot(name).await?,
+            Some(position) => dfs.delete_snapshot(caller, &own.remove(position)).await?,
+            None => return Err(find::missing(name, dir)),
+        }
+        context.out.note(format!("snapshot {name} removed"));
+    }
+    Ok(())
+}
+
+async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<Name>, keep: Option<u32>) -> Result {
+    let (dfs, directory) = (&remote.dfs, remote.stat(dir).await?.inode);
+    let caller = &caller_for(remote, directory);
     let name = match (name, keep) {
         (Some(name), None) => name,
         (prefix, _) => {
@@ -97,7 +177,10 @@ async fn create(context: &Context, dfs: &Dfs, name: Option<Name>, keep: Option<u
             stamped(prefix.as_ref(), Timestamp { secs: now, nanos: 0 })?
         }
     };
-    let late = dfs.take_snapshot(&name).await?;
+    let late = match directory {
+        InodeId::ROOT => dfs.take_snapshot(&name).await?,
+        _ => dfs.snapshot_directory(caller, directory, &name).await?.late,
+    };
     if late > 0 {
         context.out.warning(format!(
             "the snapshot may lack the latest changes of clients or files that did not flush in time ({late})"
@@ -109,15 +192,14 @@ async fn create(context: &Context, dfs: &Dfs, name: Option<Name>, keep: Option<u
             put_bytes(&mut object, "name", name.as_bytes());
             context.out.object(object)?;
         }
-        false => context.out.line(format!("/{}/{name}", SnapshotId::DIRECTORY))?,
+        false => context.out.line(context.out.name(&find::location(dir, &name)))?,
     }
     let Some(keep) = keep else { return Ok(()) };
-    let there = dfs.snapshots().await?.list;
-    let alike: Vec<&Name> =
-        there.iter().map(|snapshot| &snapshot.name).filter(|other| is_alike(other, &name)).collect();
+    let mut alike = dfs.list_snapshots(caller, Some(directory)).await?;
+    alike.retain(|other| !other.scheduled && is_alike(&other.name, &name));
     for old in &alike[..alike.len().saturating_sub(keep as usize)] {
-        dfs.remove_snapshot(old).await?;
-        context.out.note(format!("snapshot {old} removed"));
+        dfs.delete_snapshot(caller, old).await?;
+        context.out.note(format!("snapshot {} removed", old.name));
     }
     Ok(())
 }

@@ -185,7 +185,7 @@ async fn name_others(context: &Context, remote: &Remote, contents: &Contents, li
         vec![format!("the trash also holds {entries} from other directories; see `dfs trash list DIRECTORY`:")];
     let mut directories = Directories::new(remote);
     for origin in origins.iter().take(OTHERS_MAX) {
-        let place = match directories.path_below((InodeId::ROOT, &DfsPath::root()), *origin).await? {
+        let place = match directories.path_below((remote.dfs.root().await?, &DfsPath::root()), *origin).await? {
             Some(path) => quote(path.to_bytes()),
             None => format!("a deleted or unreadable directory; see /{}/*/*.{}.*", trash::DIRECTORY, origin.0),
         };
@@ -226,6 +226,17 @@ fn print(context: &Context, path: &DfsPath, kept: &Kept, attr: &Attr) -> Result 
 /// Removes what is there by its name alone: something may be put back meanwhile, and directories in the trash are empty.
 async fn empty(context: &Context, remote: &Remote) -> Result {
     let mut tally = Tally::default();
+    if remote.dfs.scope().await?.subtree.is_some() {
+        // An entry belongs to the key only while the directory that it was removed from exists, so directories go last.
+        let contents = Contents::load(remote).await?;
+        for kept in contents.origins().into_iter().flat_map(|origin| contents.below(origin).into_iter().rev()) {
+            if let Some(record) = &kept.name_record {
+                context.out.keep_going(&mut tally, remote.remove(kept.bin, record, FileKind::Symlink).await)?;
+            }
+            context.out.keep_going(&mut tally, remote.remove(kept.bin, &kept.listed, kept.attr.kind).await)?;
+        }
+        return tally.end();
+    }
     for (uid, bin) in contents::bins(remote).await? {
         let path = DfsPath::root().join(&contents::name(trash::DIRECTORY)?).join(&uid);
         let mut listing = remote.list(bin, false);

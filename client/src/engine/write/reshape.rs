@@ -94,7 +94,7 @@ impl Client {
     }
 
     /// How much of the front of the range is shared now; 0 if that may not be.
-    async fn share(
+    pub async fn share(
         self: &Arc<Self>,
         caller: &Caller,
         from: &Arc<FileState>,

@@ -167,6 +167,10 @@ pub fn install_for_gateway_clients() -> Result<()> {
     install_missing(&FOR_GATEWAY_CLIENTS)
 }
 
+pub fn install_for_change_feed() -> Result<()> {
+    install_missing(&[("kcat", &["/usr/bin/kcat"]), ("jq", &["/usr/bin/jq"])])
+}
+
 pub fn install_browser() -> Result<()> {
     install_missing(&[CHROMIUM])
 }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::trash::internal::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp};
@@ -52,15 +53,23 @@ pub fn name(text: &str) -> Result<Name> {
     parse_name(text.as_bytes())
 }
 
+/// The entries of the trash that the caller may see, each with its bin.
+pub async fn entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
+    if remote.dfs.scope().await?.subtree.is_some() {
+        return Ok(dfs_client::internal::subtree_trash(&remote.dfs, &remote.caller).await?);
+    }
+    let mut all = Vec::new();
+    for (_, bin) in bins(remote).await? {
+        let mut listing = remote.list(bin, true);
+        while let Some(page) = listing.next().await? {
+            all.extend(page.into_iter().map(|entry| (bin, entry)));
+        }
+    }
+    Ok(all)
+}
+
 /// The directories of the trash into which the caller may look: root into all, and others into their own.
 pub async fn bins(remote: &Remote) -> Result<Vec<(Name, InodeId)>> {
-    if remote.dfs.scope().await?.subtree.is_some() {
-        return Err(crate::error::Failure::of(
-            dfs_proto::ErrorKind::AccessDenied,
-            "the trash is outside this key's directory",
-        )
-        .hint("ask an administrator to restore the files"));
-    }
     let Some(trash) = remote.lookup(InodeId::ROOT, &name(DIRECTORY)?).await? else { return Ok(Vec::new()) };
     if remote.caller.uid != 0 {
         let own = name(&remote.caller.uid.to_string())?;
@@ -78,28 +87,23 @@ impl Contents {
     /// All that the caller may see of it.
     pub async fn load(remote: &Remote) -> Result<Contents> {
         let (mut kept, mut long_names) = (Vec::new(), HashMap::new());
-        for (_, bin) in bins(remote).await? {
-            let mut listing = remote.list(bin, true);
-            while let Some(page) = listing.next().await? {
-                for entry in page {
-                    // The namenodes give no other names there.
-                    let Some(mut removed) = Removed::parse(&entry.name) else { continue };
-                    let Some(attr) = remote.attr_of(bin, &entry).await? else { continue };
-                    let mut is_link = false;
-                    if let Some((record, start)) = Record::parse(&removed) {
-                        let Some(name) = recorded_name(remote, &attr, start).await? else { continue };
-                        match record {
-                            Record::Link(inode) => (removed.inode, removed.name, is_link) = (inode, name, true),
-                            Record::Name(inode) => {
-                                long_names.insert((removed.at_s, removed.parent, inode), (name, entry.name));
-                                continue;
-                            }
-                        }
+        for (bin, entry) in entries(remote).await? {
+            // The namenodes give no other names there.
+            let Some(mut removed) = Removed::parse(&entry.name) else { continue };
+            let Some(attr) = remote.attr_of(bin, &entry).await? else { continue };
+            let mut is_link = false;
+            if let Some((record, start)) = Record::parse(&removed) {
+                let Some(name) = recorded_name(remote, &attr, start).await? else { continue };
+                match record {
+                    Record::Link(inode) => (removed.inode, removed.name, is_link) = (inode, name, true),
+                    Record::Name(inode) => {
+                        long_names.insert((removed.at_s, removed.parent, inode), (name, entry.name));
+                        continue;
                     }
-                    let (listed, cookie) = (entry.name, entry.cookie);
-                    kept.push(Kept { bin, listed, removed, attr, cookie, is_link, name_record: None });
                 }
             }
+            let (listed, cookie) = (entry.name, entry.cookie);
+            kept.push(Kept { bin, listed, removed, attr, cookie, is_link, name_record: None });
         }
         for kept in kept.iter_mut().filter(|kept| !kept.is_link) {
             let Removed { at_s, parent, inode, .. } = kept.removed;
@@ -170,7 +174,7 @@ impl Contents {
             None => match self.locate(remote, path).await?.pop() {
                 Some(Place::There(attr)) => attr,
                 Some(Place::Kept(kept)) => kept.attr.clone(),
-                None => return Ok(InodeId::ROOT),
+                None => return Ok(remote.dfs.root().await?),
             },
         };
         match attr.kind {
@@ -184,7 +188,7 @@ impl Contents {
         let mut places: Vec<Place<'_>> = Vec::new();
         for name in path.names() {
             let (parent, exists) = match places.last() {
-                None => (InodeId::ROOT, true),
+                None => (remote.dfs.root().await?, true),
                 Some(Place::There(attr)) => (attr.inode, true),
                 Some(Place::Kept(kept)) => (kept.attr.inode, false),
             };

@@ -28,7 +28,7 @@ impl<'a> Directories<'a> {
     pub async fn path_below(&mut self, top: (InodeId, &DfsPath), mut directory: InodeId) -> Result<Option<DfsPath>> {
         let mut steps = Vec::new();
         while directory != top.0 {
-            if directory == InodeId::ROOT || steps.len() == DEPTH_MAX {
+            if directory == self.remote.dfs.root().await? || steps.len() == DEPTH_MAX {
                 return Ok(None);
             }
             let Some(parent) = self.parent(directory).await? else { return Ok(None) };

@@ -269,7 +269,7 @@ async fn last_name<'a>(remote: &Remote, args: &Args, contents: &'a Contents, pat
 
 /// Puts back the directories of a path that were removed, without what was in them. Answers the last one.
 async fn put_back_directories(remote: &Remote, contents: &Contents, path: &DfsPath) -> Result<InodeId> {
-    let (mut parent, mut at) = (InodeId::ROOT, DfsPath::root());
+    let (mut parent, mut at) = (remote.dfs.root().await?, DfsPath::root());
     for (place, name) in contents.locate(remote, path).await?.into_iter().zip(path.names()) {
         at = at.join(name);
         parent = match place {

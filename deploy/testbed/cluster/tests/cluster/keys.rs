@@ -109,7 +109,7 @@ fn restricted_keys_work_within_their_scope_and_are_refused_outside_it() {
     assert_eq!(reader.output(&["cat", "/large"]).stdout, large);
     assert_eq!(reader.output(&["cat", "/../other/a"]).status.code(), Some(3));
     assert!(reader.refused(&["rm", "/large"]).contains("this key is read-only"));
-    for args in [&["fsck"][..], &["clients"], &["trash", "list"]] {
+    for args in [&["fsck"][..], &["clients"], &["snapshot", "create"]] {
         reader.refused(args);
     }
     reader.run(&["status"]);

@@ -22,6 +22,7 @@ mod fixtures;
 mod gateway_api;
 mod hashes_and_locks;
 mod hdfs_namespace;
+mod history;
 mod keys;
 mod large;
 mod links;

@@ -30,13 +30,18 @@ pub fn shell(bed: &Bed, dir: &Path, script: &str) -> String {
 
 #[test]
 fn the_examples_of_the_manual_print_what_it_shows() {
+    run_examples(PAGE);
+}
+
+/// Runs the `sh` blocks of a page, and compares their output with the `text` blocks that follow them.
+pub fn run_examples(page: &str) {
     let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let home = bed.dir.path().join("home");
     fs::create_dir(&home).unwrap();
     std::os::unix::fs::symlink(bed.cluster.dir(), home.join("dfs-data")).unwrap();
     // The page calls its mount point `mnt`.
     let mount = format!("mnt={}\n", bed.mount().display());
-    let blocks: Vec<_> = PAGE.split("```").skip(1).step_by(2).collect();
+    let blocks: Vec<_> = page.split("```").skip(1).step_by(2).collect();
     let mut ran = 0;
     for (at, block) in blocks.iter().enumerate() {
         let Some(script) = block.strip_prefix("sh\n") else { continue };

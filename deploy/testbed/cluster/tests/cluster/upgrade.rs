@@ -80,6 +80,13 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     cluster.run(["config", "set", "repair-copies", "3"]).unwrap();
     cluster.run(["quota", "set", "/folder", "--bytes", "1G"]).unwrap();
     cluster.run(["mkdir", "-p", "/folder/nested/empty"]).unwrap();
+    expect_error(cluster.run(["snapshot", "create", "early", "--dir", "/folder"]), "`dfs upgrade finalize`");
+    cluster.run(["snapshot", "create", "old"]).unwrap();
+    cluster.run(["mv", "/folder/nested", "/folder/moved"]).unwrap();
+    cluster.run(["snapshot", "create", "moved"]).unwrap();
+    cluster.run(["mv", "/folder/moved", "/folder/nested"]).unwrap();
+    let old_diff = || cluster.run(["snapshot", "diff", "old", "moved"]).unwrap();
+    assert_eq!(old_diff().trim(), "renamed  /folder/nested/ -> /folder/moved/");
     let listed_by_the_client = keys(&cluster);
     assert!(listed_by_the_client.contains(&"nested/empty/".to_owned()), "{listed_by_the_client:?}");
     let finalize = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Finalize));
@@ -106,5 +113,9 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert_eq!(cluster.run(["config", "get", "s3-private-buckets"]).unwrap().trim(), "off");
     let refusal = ask_as_previous(&cluster, &open).unwrap_err();
     assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
+    assert_eq!(old_diff().trim(), "renamed  /folder/nested/ -> /folder/moved/");
+    cluster.run(["snapshot", "restore", "moved", "/folder"]).unwrap();
+    assert_eq!(cluster.run(["snapshot", "diff", "moved", ".", "/folder"]).unwrap().trim(), "");
+    cluster.run(["fsck"]).unwrap();
     cluster.run(["namenode", "hash"]).unwrap();
 }

@@ -11,6 +11,7 @@ mod bed;
 mod commits;
 mod disk;
 mod faults;
+mod history;
 mod model;
 mod moved;
 mod restored;
@@ -109,4 +110,9 @@ fn in_virtual_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
         bed::log();
         work.await
     })
+}
+
+#[test]
+fn diffs_restores_clones_and_the_feed_agree_with_a_walk() {
+    in_virtual_time(Box::pin(history::random_trees())).unwrap();
 }

@@ -5,6 +5,7 @@
 //! * `state`: the model.
 //! * `user`, `gateway`, `buckets`, `admin`: operations, which change the cluster and the model alike.
 //! * `events`, `volumes`, `disasters`: faults, and the operator's responses.
+//! * `history`: a directory snapshot, a restore, diffs and the change feed.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
 //! * `coverage`, `runner`: the counts of features, and one process for each seed.
@@ -16,6 +17,7 @@ mod coverage;
 mod disasters;
 mod events;
 mod gateway;
+mod history;
 mod layout;
 mod plan;
 mod runner;
@@ -32,6 +34,7 @@ use dfs_proto::placement::Rule;
 use tracing::info;
 
 use crate::bed::{Bed, Hardware};
+use crate::history::replica::Follower;
 use plan::{Feature, Plan, Round};
 use user::User;
 
@@ -47,6 +50,7 @@ struct World {
     crowded: Option<usize>,
     detached: Option<volumes::Detached>,
     needs_scrub: bool,
+    follower: Option<Follower>,
     /// The term, and the compactions and moves of its leader, at the last check.
     counted: (u64, u64, u64),
 }
@@ -91,6 +95,7 @@ impl World {
             crowded: None,
             detached: None,
             needs_scrub: false,
+            follower: None,
             counted: (0, 0, 0),
         };
         world.label_disks().await?;
@@ -101,11 +106,15 @@ impl World {
                 world.user.encode(directory, &mut dice).await?;
             }
         }
+        world.follow_changes().await?;
         Ok(world)
     }
 
     async fn play(&mut self, round: &Round) -> Result<()> {
         self.user.perform_all(&round.operations).await?;
+        if self.features.contains(&Feature::History) {
+            Box::pin(self.user.damage_and_restore()).await.context("restore a directory")?;
+        }
         for (event, operations) in &round.events {
             self.user.set_up(&event.setup).await?;
             info!("{:?}", event.kind);

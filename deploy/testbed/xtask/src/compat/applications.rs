@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use super::bed::Bed;
 use super::{conda, counts, java, pytest_counts, python, sources};
-use crate::tools;
+use crate::{prerequisites, tools};
 
 /// From conda-forge, because installing Debian's packages would start system services.
 const SERVERS: [&str; 3] = ["postgresql=18.6", "rabbitmq-server=4.2.5", "redis-server=8.8.0"];
@@ -36,6 +36,7 @@ pub fn iceberg(bed: &Bed) -> Result<String> {
 }
 
 pub fn servers(bed: &Bed) -> Result<String> {
+    prerequisites::install_for_change_feed()?;
     let (dir, report) = (sources().join("applications"), bed.dir.join("servers.xml"));
     let mut pytest = Command::new(python("servers", &dir.join("requirements.txt"))?);
     pytest.args(["-B", "-m", "pytest", "--junit-xml"]).arg(&report).arg(&dir);

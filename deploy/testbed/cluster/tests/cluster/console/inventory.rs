@@ -47,6 +47,7 @@ fn the_console_and_the_metrics_show_snapshots_quotas_backups_and_certificates() 
     cluster.run(["mv", "/team", &team]).unwrap();
     cluster.run(["snapshot", "create", "monday"]).unwrap();
 
+    cluster.run(["snapshot", "schedule", &team, "--hourly", "24", "--weekly", "4"]).unwrap();
     let leader = cluster.leader(DEADLINE).unwrap();
     let follower = cluster.namenodes().into_iter().find(|name| *name != leader).unwrap();
     shorten(cluster, &follower, 2);
@@ -85,14 +86,18 @@ fn the_console_and_the_metrics_show_snapshots_quotas_backups_and_certificates() 
     for width in [1280, 375] {
         browser.call("Emulation.setDeviceMetricsOverride", screen(width));
         site.show(browser, "quotas", &[&team, "nearly full", "950 KiB of 1 MiB", "/empty", "1 of 1,000"]);
+        site.show(browser, "snapshots", &[&team, "24 hourly, 4 weekly", "by its schedule", "monday"]);
         site.show(browser, "backups", &[BACKUPS, "complete", "of at most 256"]);
         site.show(browser, "certificates", &["2 certificates expired or", "laptop", "visitor", "dn1", "400 days"]);
     }
     let rows = site.api("certificates")["certificates"].as_array().unwrap().clone();
     assert_eq!((rows[0]["name"].as_str(), rows.len()), (Some(follower.as_str()), 4));
-    for page in ["quotas", "backups", "certificates"] {
+    for page in ["quotas", "snapshots", "backups", "certificates"] {
         let text = site.api(page).to_string();
-        assert!(["alert(", "empty", "laptop"].iter().all(|name| !text.contains(name)), "without a login: {text}");
+        assert!(
+            ["alert(", "empty", "laptop", "monday"].iter().all(|name| !text.contains(name)),
+            "without a login: {text}"
+        );
     }
     assert_eq!(browser.errors, [""; 0]);
 }

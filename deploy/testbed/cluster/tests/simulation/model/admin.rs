@@ -135,6 +135,7 @@ impl User {
     }
 
     pub async fn remove_snapshots_and_backups(&mut self) -> Result<()> {
+        self.remove_directory_snapshots().await?;
         while !self.backups.is_empty() || !self.state.snapshots.is_empty() {
             self.remove_backup(0).await?;
             self.remove_snapshot(0).await?;

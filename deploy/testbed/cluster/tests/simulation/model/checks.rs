@@ -46,6 +46,7 @@ impl World {
         let reader = self.bed.client(99, false, false).await?;
         self.user.state.tree = contents::compare(&reader, &self.user.state).await?;
         reader.shutdown().await?;
+        Box::pin(self.check_history()).await?;
         for directory in 0..self.user.state.policies.len() {
             eventually(async || self.user.check_usage(directory).await).await?;
         }

@@ -135,6 +135,7 @@ impl World {
         for backup in admin.backups().await?.list {
             admin.remove_backup(&backup.name).await?;
         }
+        self.restart_follower().await?;
         self.bed.connect_clients().await?;
         self.user.connect(&self.bed).await
     }

@@ -22,7 +22,7 @@ macro_rules! features {
 features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
-    Versioning, AbsentDisks, RetiredDisks, Setups
+    Versioning, AbsentDisks, RetiredDisks, Setups, History
 }
 
 impl Feature {
@@ -34,7 +34,7 @@ impl Feature {
             Erasure | Backups => 7,
             // These take the most processor time.
             Delegations | Contention | FullDisks | Kills | Partitions => 3,
-            Versioning | Setups => 4,
+            Versioning | Setups | History => 4,
             // These displace wipes and bit flips.
             AbsentDisks | RetiredDisks => 3,
             _ => 6,

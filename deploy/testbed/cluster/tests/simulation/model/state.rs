@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_client::ChunkId;
 use dfs_client::admin::{Coding, Policy};
+use dfs_client::{ChunkId, InodeId};
 use dfs_proto::erasure::Scheme;
 use dfs_s3::internal::Listed;
 use tokio::time::Instant;
+
+use crate::history::replica::Image;
 
 pub const DIRECTORIES: usize = 3;
 pub const BUCKET: &str = "bucket";
@@ -67,6 +69,8 @@ pub struct State {
     pub tree: Tree,
     pub trash: BTreeMap<FileId, Trashed>,
     pub snapshots: BTreeMap<String, Snapshot>,
+    /// Its root and its content.
+    pub directory_snapshot: Option<(InodeId, Image)>,
     pub policies: [Policy; DIRECTORIES],
     /// Files whose data no policy has ever allowed to be encoded.
     pub never_encoded: BTreeSet<FileId>,

@@ -25,6 +25,7 @@ pub async fn compare(dfs: &Dfs, state: &State) -> Result<Tree> {
         compare_tree(dfs, &root, &snapshot.tree).await.with_context(|| format!("check `contents` of {root}"))?;
         objects::compare(dfs, &root, &snapshot.tree).await.with_context(|| format!("check `versions` of {root}"))?;
     }
+    crate::model::history::compare_directory_snapshot(dfs, state).await?;
     compare_trash(dfs, state).await.context("check `trash`")?;
     Ok(tree)
 }

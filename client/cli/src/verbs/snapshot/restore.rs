@@ -1,0 +1,50 @@
+use dfs_client::history::{Restored, Snapshot};
+use serde_json::json;
+
+use super::{diff, find};
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::output::put_bytes;
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::text::{plural, quote};
+use crate::units;
+
+pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: &DfsPath, dry_run: bool) -> Result {
+    let (Remote { dfs, caller }, target) = (remote, path.to_bytes());
+    let source = find::inside(remote, Some(snapshot), path).await?.inode;
+    let origin = format!("snapshot {} of {}", snapshot.name, units::local_time(snapshot.taken));
+    if dry_run {
+        let differences = dfs.preview_restore(caller, source, &target).await?;
+        context.out.note(format!("dry run: {origin}"));
+        return diff::print(context, remote, path, &differences, false).await;
+    }
+    let restore = dfs.prepare_restore(caller, source, &target).await?;
+    let command = |of: &Snapshot| format!("`dfs snapshot restore {} {}`", quote(of.name.as_bytes()), quote(&target));
+    let backup = restore.backup().cloned();
+    if let Some(backup) = &backup {
+        context.out.note(format!("restoring {origin}; {} undoes this", command(backup)));
+    }
+    let changes = restore.differences().iter().filter(|difference| diff::is_shown(difference)).count();
+    let restored = restore.run().await.map_err(|error| {
+        Failure::from(error).at(path).hint(format!("the restore is incomplete; {} continues it", command(snapshot)))
+    })?;
+    warn_of_inexact(context, path, &restored);
+    if !context.out.json {
+        return context.out.say(format!("{path}: restored with {}", plural(changes, "change")));
+    }
+    let backup = backup.map(|backup| backup.name.to_string());
+    let mut object = json!({"changes": changes, "inexact": restored.inexact.len(), "undo_snapshot": backup});
+    put_bytes(&mut object, "path", &target);
+    put_bytes(&mut object, "snapshot", snapshot.name.as_bytes());
+    context.out.object(object)
+}
+
+pub fn warn_of_inexact(context: &Context, top: &DfsPath, restored: &Restored) {
+    if let Some(first) = restored.inexact.first() {
+        let (entries, first) = (plural(restored.inexact.len(), "entry"), quote(find::below(top, first)));
+        context
+            .out
+            .warning(format!("only root can set the original owner or attributes of {entries}, such as {first}"));
+    }
+}

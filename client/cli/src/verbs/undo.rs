@@ -1,0 +1,47 @@
+use dfs_client::history::BEFORE_RESTORE;
+use dfs_proto::ErrorKind;
+
+use super::snapshot::restore;
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::units::TypedDuration;
+use crate::{operands, units};
+
+/// Restore a file or directory from the newest snapshot of a given age
+#[derive(clap::Args, Debug)]
+#[command(before_help = "\
+Examples:
+  dfs undo /team --to 2h --dry-run   show what would change
+  dfs undo /team/plan.md --to 1d     go back at least one day")]
+pub struct Args {
+    /// File or directory to restore; it may have been removed
+    path: DfsPath,
+    /// Minimum age of the snapshot, such as 30m, 2h or 1d; 0s selects the newest
+    #[arg(long, value_name = "AGE")]
+    to: TypedDuration,
+    /// Show the changes without making them
+    #[arg(short = 'n', long)]
+    dry_run: bool,
+}
+
+pub async fn run(context: &Context, mut args: Args) -> Result {
+    operands::locate(context, [&mut args.path]).await?;
+    context.with_remote(async |remote| undo(context, remote, &args).await).await
+}
+
+async fn undo(context: &Context, remote: &Remote, args: &Args) -> Result {
+    let (path, age) = (remote.real(&args.path, false).await?, context.out.checked(&args.to));
+    let now_ms = jiff::Timestamp::now().as_millisecond();
+    let mut snapshots = remote.dfs.snapshots_covering(&remote.caller, &path.to_bytes()).await?;
+    // A repeated command must continue its restore, and not reverse it.
+    snapshots.retain(|snapshot| !snapshot.name.as_bytes().starts_with(BEFORE_RESTORE.as_bytes()));
+    snapshots.retain(|snapshot| now_ms.saturating_sub(snapshot.taken.as_millis()).max(0) as u128 >= age.as_millis());
+    let snapshot = snapshots.last().ok_or_else(|| {
+        Failure::of(ErrorKind::NotFound, format!("no snapshot is at least {} old", units::duration(age)))
+            .at(&path)
+            .hint("`dfs snapshot list PATH` shows the snapshots, and `dfs trash list` the removed files")
+    })?;
+    restore::run(context, remote, snapshot, &path, args.dry_run).await
+}

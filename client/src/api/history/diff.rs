@@ -1,0 +1,235 @@
+//! Compares two states of a tree. See CONSISTENCY.md, section 15.3.
+
+use std::collections::BTreeMap;
+
+use dfs_meta::internal::is_secret_xattr;
+use dfs_proto::msg::history::{HistoryReply, HistoryRequest, TreeEntry, listing_of, present};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, XattrKinds, XattrName, XattrValue, trash};
+
+use super::pairing::{OUTSIDE, Side, pairs};
+use super::shown;
+use crate::api::dfs::Dfs;
+use crate::error::{Error, Result, unexpected_answer};
+
+/// What happened to a name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub enum DiffKind {
+    /// Only the first tree has it.
+    Removed,
+    /// The inode has another directory or name. A directory takes its entries along.
+    Renamed,
+    /// Only the second tree has it.
+    Created,
+    /// It has the same directory and name in both.
+    Changed,
+}
+
+/// One difference between two trees.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Difference {
+    /// What happened to the name.
+    pub kind: DiffKind,
+    /// The entry in the first tree, unless it was created.
+    pub before: Option<TreeEntry>,
+    /// The entry in the second tree, unless it was removed.
+    pub after: Option<TreeEntry>,
+    /// The file's data may differ. [`Dfs::changed_ranges`] tells where.
+    pub data: bool,
+    /// The owner, the group, the mode or the access ACL differs.
+    pub permissions: bool,
+    /// Another extended attribute differs.
+    pub xattrs: bool,
+    /// The modification time differs.
+    pub mtime: bool,
+}
+
+impl Difference {
+    /// The entry in the second tree, or in the first if it was removed.
+    pub fn entry(&self) -> &TreeEntry {
+        self.after.as_ref().or(self.before.as_ref()).expect("a difference has at least one side")
+    }
+}
+
+impl Dfs {
+    /// Compares two files or trees, each in a snapshot or in the present, and returns the differences by path.
+    ///
+    /// Every name below a created or removed directory has its own difference. A file that another one has replaced is
+    /// removed and created. All renames take effect at once, so they can form cycles. `/.trash` is left out.
+    ///
+    /// For two states of one directory, the time depends on the number of changes in the cluster and not on the size of
+    /// the tree. A comparison with a present tree that is changing is not atomic.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the caller may not list a directory that the comparison needs.
+    pub async fn diff(&self, caller: &Caller, before: InodeId, after: InodeId) -> Result<Vec<Difference>> {
+        let sides = self.load_sides(caller, Some(before), after).await?;
+        self.differences(caller, &sides).await
+    }
+
+    pub(super) async fn load_sides(
+        &self,
+        caller: &Caller,
+        before: Option<InodeId>,
+        after: InodeId,
+    ) -> Result<[Side; 2]> {
+        let (mut sides, mut directories) = (<[Side; 2]>::default(), Vec::new());
+        for (side, top) in sides.iter_mut().zip([before, Some(after)]) {
+            let Some(top) = top else { continue };
+            let attr = self.getattr(caller, top).await?;
+            directories.extend((attr.kind == FileKind::Directory).then_some(attr.inode));
+            side.add(TreeEntry { path: Vec::new(), parent: OUTSIDE, attr });
+        }
+        if let [old, new] = directories[..] {
+            if present(old) != present(new) {
+                // The tops count as one directory. The first may also occur inside the second tree, as another one.
+                sides[1].aliases.extend([(present(new), present(old)), (present(old), listing_of(present(old)))]);
+            } else if self.load_changed(caller, [old, new], &mut sides).await? {
+                return Ok(sides);
+            }
+        }
+        for side in &mut sides {
+            let top = side.entries.first_key_value().map(|(_, top)| top.clone());
+            side.entries = top.iter().map(|top| (Vec::new(), top.clone())).collect();
+            self.load_below(caller, side, Vec::from_iter(top)).await?;
+        }
+        Ok(sides)
+    }
+
+    /// Returns false if both trees must be listed in full.
+    async fn load_changed(&self, caller: &Caller, tops: [InodeId; 2], sides: &mut [Side; 2]) -> Result<bool> {
+        let mut position = Some(None);
+        while let Some(from) = position {
+            let reply = match self.client.history(caller, HistoryRequest::Differing { sides: tops, from }).await {
+                Err(error) if error.kind == ErrorKind::NotSupported => return Ok(false),
+                reply => reply?,
+            };
+            let HistoryReply::Differing { sides: found, next } = reply else {
+                return Err(unexpected_answer("Differing"));
+            };
+            for (side, entries) in sides.iter_mut().zip(found) {
+                entries.into_iter().for_each(|entry| side.add(entry));
+            }
+            position = next.map(Some);
+        }
+        let others = [sides[1].identities(), sides[0].identities()];
+        for (side, other) in sides.iter_mut().zip(others) {
+            let one_sided =
+                side.entries.values().filter(|entry| !other.contains(&side.identity(entry))).cloned().collect();
+            // An unchanged file that crossed the boundary with its directory may have other names in the tree.
+            if self.load_below(caller, side, one_sided).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Adds the entries that the side lacks, with their trees. Returns whether one is a file with several names.
+    async fn load_below(&self, caller: &Caller, side: &mut Side, mut open: Vec<TreeEntry>) -> Result<bool> {
+        let mut has_links = false;
+        while let Some(TreeEntry { path: above, attr: directory, .. }) = open.pop() {
+            let (parent, mut position) =
+                (present(directory.inode), (directory.kind == FileKind::Directory).then_some(0));
+            let failed = |error: Error| error.context(shown(&above));
+            while let Some(after) = position {
+                let page = self.scan_dir(caller, directory.inode, after, true).await.map_err(failed)?;
+                position = page.entries.last().filter(|_| !page.end).map(|entry| entry.cookie);
+                for entry in page.entries {
+                    let name = entry.name.as_bytes();
+                    let path = if above.is_empty() { name.to_vec() } else { [&above[..], b"/", name].concat() };
+                    if side.entries.contains_key(&path)
+                        || (parent == InodeId::ROOT && name == trash::DIRECTORY.as_bytes())
+                    {
+                        continue;
+                    }
+                    let attr =
+                        entry.attr.ok_or_else(|| failed(Error::new(ErrorKind::AccessDenied, "permission denied")))?;
+                    let entry = TreeEntry { path, parent, attr };
+                    match entry.attr.kind {
+                        FileKind::Directory => open.push(entry.clone()),
+                        _ => has_links |= entry.attr.nlink > 1,
+                    }
+                    side.add(entry);
+                }
+            }
+        }
+        Ok(has_links)
+    }
+
+    pub(super) async fn differences(&self, caller: &Caller, sides: &[Side; 2]) -> Result<Vec<Difference>> {
+        let mut found = Vec::new();
+        for [before, after] in pairs(sides) {
+            let kind = match (before, after) {
+                (Some(old), Some(new)) if sides[0].place(old) == sides[1].place(new) => DiffKind::Changed,
+                (Some(_), Some(_)) => DiffKind::Renamed,
+                (Some(_), None) => DiffKind::Removed,
+                (None, _) => DiffKind::Created,
+            };
+            let aspects = match before.zip(after) {
+                Some((old, new)) => {
+                    self.aspects(caller, &old.attr, &new.attr).await.map_err(|error| error.context(shown(&new.path)))?
+                }
+                None => Aspects::default(),
+            };
+            if kind != DiffKind::Changed || aspects != Aspects::default() {
+                let Aspects { data, permissions, xattrs, mtime } = aspects;
+                found.push(Difference {
+                    kind,
+                    before: before.cloned(),
+                    after: after.cloned(),
+                    data,
+                    permissions,
+                    xattrs,
+                    mtime,
+                });
+            }
+        }
+        found.sort_by(|a, b| (&a.entry().path, a.kind).cmp(&(&b.entry().path, b.kind)));
+        Ok(found)
+    }
+
+    pub(super) async fn aspects(&self, caller: &Caller, old: &Attr, new: &Attr) -> Result<Aspects> {
+        let mut aspects = Aspects {
+            data: old.kind != FileKind::Directory && !self.is_same_content(caller, old, new).await?,
+            permissions: (old.uid, old.gid, old.mode) != (new.uid, new.gid, new.mode),
+            xattrs: false,
+            mtime: old.mtime != new.mtime,
+        };
+        if (present(old.inode), old.ctime) != (present(new.inode), new.ctime) {
+            let (old, new) = (self.readable_xattrs(caller, old).await?, self.readable_xattrs(caller, new).await?);
+            for name in old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name)) {
+                aspects.permissions |= name.kind() == XattrKinds::ACCESS_ACL;
+                aspects.xattrs |= name.kind() != XattrKinds::ACCESS_ACL;
+            }
+        }
+        Ok(aspects)
+    }
+
+    /// Leaves out the gateways' secrets, which must be neither copied nor rolled back.
+    pub(super) async fn readable_xattrs(
+        &self,
+        caller: &Caller,
+        attr: &Attr,
+    ) -> Result<BTreeMap<XattrName, XattrValue>> {
+        let mut names = if attr.xattrs.is_empty() { Vec::new() } else { self.list_xattrs(caller, attr.inode).await? };
+        names.retain(|name| !is_secret_xattr(name.as_bytes()));
+        let mut all = BTreeMap::new();
+        for name in names {
+            match self.get_xattr(caller, attr.inode, &name).await {
+                Err(error) if matches!(error.kind, ErrorKind::AccessDenied | ErrorKind::NoAttribute) => {}
+                value => _ = all.insert(name, value?),
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// The flags of a [`Difference`].
+#[derive(PartialEq, Default)]
+pub(super) struct Aspects {
+    data: bool,
+    permissions: bool,
+    xattrs: bool,
+    mtime: bool,
+}

@@ -1,0 +1,178 @@
+//! Makes a tree equal to one in a snapshot. `plan` orders the steps, and `steps` carries them out.
+//!
+//! Each run compares the trees again, so repeating an interrupted restore completes it.
+
+mod attributes;
+mod plan;
+mod steps;
+
+use std::collections::HashMap;
+
+use dfs_proto::msg::history::{Snapshot, present};
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
+
+use self::steps::Restorer;
+use super::diff::{Aspects, Difference};
+use super::pairing::Side;
+use super::versions::names_of;
+use super::{shown, unless_missing};
+use crate::api::dfs::Dfs;
+use crate::error::{Error, Result};
+
+/// The names of the snapshots that a restore takes begin with this.
+pub const BEFORE_RESTORE: &str = "before-restore-";
+
+/// A restore that is ready to run. Nothing has changed yet, apart from [`Restore::backup`].
+pub struct Restore {
+    dfs: Dfs,
+    caller: Caller,
+    /// The directory and the name of the target. `None` for the key's root.
+    place: Option<(InodeId, Name)>,
+    sides: [Side; 2],
+    differences: Vec<Difference>,
+    backup: Option<Snapshot>,
+}
+
+/// The result of a restore or a clone.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Restored {
+    /// The number of names that were created, removed, renamed or changed.
+    pub changes: u64,
+    /// The relative paths whose owner, group, time or extended attributes the caller was not allowed to set.
+    pub inexact: Vec<Vec<u8>>,
+}
+
+impl Dfs {
+    /// Returns what [`Dfs::prepare_restore`] would plan, without taking a snapshot.
+    ///
+    /// # Errors
+    /// Those of [`Dfs::diff`] and [`Dfs::find_in`].
+    pub async fn preview_restore(&self, caller: &Caller, source: InodeId, path: &[u8]) -> Result<Vec<Difference>> {
+        let place = self.target_place(caller, path).await?;
+        let current = self.find_in(caller, None, path).await?.map(|attr| attr.inode);
+        Ok(Restore::plan(self, caller, place, current, source).await?.differences)
+    }
+
+    /// Prepares to make `path` equal to `source`, a file or directory in a snapshot. If the path exists, this takes a
+    /// snapshot of it, or of its directory if it is or becomes a file. The path must not pass a symlink.
+    ///
+    /// # Errors
+    /// Those of [`Dfs::snapshot_directory`] and [`Dfs::diff`]. `NotFound` if the path's directory is missing, and
+    /// `AccessDenied` or `NotPermitted` if the caller may not read an old file or reset a file's permissions.
+    pub async fn prepare_restore(&self, caller: &Caller, source: InodeId, path: &[u8]) -> Result<Restore> {
+        if source.snapshot().is_none() {
+            return Err(Error::new(ErrorKind::InvalidArgument, "the source of a restore must be in a snapshot"));
+        }
+        let place = self.target_place(caller, path).await?;
+        let Some(current) = self.find_in(caller, None, path).await? else {
+            return Restore::plan(self, caller, place, None, source).await;
+        };
+        let directory = match (&place, current.kind, self.getattr(caller, source).await?.kind) {
+            (_, FileKind::Directory, FileKind::Directory) => current.inode,
+            (Some((parent, _)), ..) => *parent,
+            (None, ..) => return Err(Error::new(ErrorKind::IsADirectory, "a file cannot replace the root directory")),
+        };
+        let name = Name::new(format!("{BEFORE_RESTORE}{:08x}", rand::random::<u32>()))?;
+        let backup = self.snapshot_directory(caller, directory, &name).await;
+        let backup = backup.map_err(|error| error.context("cannot take a snapshot before the restore"))?;
+        match Restore::plan(self, caller, place, Some(current.inode.in_snapshot(backup.id)), source).await {
+            Ok(restore) if !restore.differences.is_empty() => Ok(Restore { backup: Some(backup), ..restore }),
+            unused => {
+                let deleted = self.delete_snapshot(caller, &backup).await;
+                unused.and_then(|restore| deleted.map(|()| restore))
+            }
+        }
+    }
+
+    async fn target_place(&self, caller: &Caller, path: &[u8]) -> Result<Option<(InodeId, Name)>> {
+        let mut names = names_of(path)?;
+        let Some(name) = names.pop() else { return Ok(None) };
+        let parent = unless_missing(self.descend(caller, self.root().await?, &names).await)?.ok_or_else(|| {
+            let error = Error::new(ErrorKind::NotFound, "its directory does not exist").context(shown(path));
+            error.with_hint("restore or create that directory first")
+        })?;
+        Ok(Some((parent.inode, name)))
+    }
+
+    /// Lets a new inode stand for the lost one of the same name: any directory, and a file that is equal in every way.
+    async fn match_by_name(&self, caller: &Caller, [have, want]: &mut [Side; 2]) -> Result<()> {
+        let (existing, mut wanted) = (have.identities(), want.identities());
+        let by_place: HashMap<_, _> = have.entries.values().map(|entry| (have.place(entry), entry)).collect();
+        for lost in want.entries.values() {
+            let Some(new) = by_place.get(&want.place(lost)) else { continue };
+            let identity = have.identity(new);
+            if existing.contains(&want.identity(lost)) || wanted.contains(&identity) || new.attr.kind != lost.attr.kind
+            {
+                continue;
+            }
+            if lost.attr.kind == FileKind::Directory
+                || self.aspects(caller, &new.attr, &lost.attr).await? == Aspects::default()
+            {
+                want.aliases.insert(present(lost.attr.inode), identity);
+                wanted.insert(identity);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Restore {
+    pub(super) async fn plan(
+        dfs: &Dfs,
+        caller: &Caller,
+        place: Option<(InodeId, Name)>,
+        current: Option<InodeId>,
+        source: InodeId,
+    ) -> Result<Restore> {
+        if dfs.client.private.is_wanted() {
+            return Err(Error::new(ErrorKind::NotSupported, "this operation needs a client without `write_behind`"));
+        }
+        let caller = dfs.scope().await?.users.map(caller).into_owned();
+        let mut sides = dfs.load_sides(&caller, current, source).await?;
+        dfs.match_by_name(&caller, &mut sides).await?;
+        let differences = dfs.differences(&caller, &sides).await?;
+        let restore = Restore { dfs: dfs.clone(), caller, place, sides, differences, backup: None };
+        for difference in &restore.differences {
+            restore.check(difference).await.map_err(|error| error.context(shown(&difference.entry().path)))?;
+        }
+        Ok(restore)
+    }
+
+    /// Refuses the common causes of a restore that would stop half way.
+    async fn check(&self, difference: &Difference) -> Result<()> {
+        let (Some(want), true) = (&difference.after, self.caller.uid != 0) else { return Ok(()) };
+        if want.attr.kind == FileKind::File && (difference.data || difference.before.is_none()) {
+            self.dfs.access(&self.caller, want.attr.inode, 4).await?;
+        }
+        match difference.before.as_ref().filter(|have| have.attr.uid != self.caller.uid) {
+            Some(_) if difference.permissions => {
+                Err(Error::new(ErrorKind::NotPermitted, "only its owner or root can restore its permissions"))
+            }
+            Some(have) if difference.data => self.dfs.access(&self.caller, present(have.attr.inode), 2).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// What the restore will change. The first tree is the present one.
+    pub fn differences(&self) -> &[Difference] {
+        &self.differences
+    }
+
+    /// The snapshot that undoes the restore. `None` if the path does not exist or nothing differs.
+    pub fn backup(&self) -> Option<&Snapshot> {
+        self.backup.as_ref()
+    }
+
+    /// Changes the tree, sharing the snapshot's data. It is not atomic; after a failure, prepare and run it again.
+    ///
+    /// # Errors
+    /// `Exists` or `NotEmpty` if it would overwrite or remove what another client has changed since [`Restore::backup`].
+    pub async fn run(self) -> Result<Restored> {
+        let restorer = Restorer::new(&self.dfs, &self.caller, self.place.as_ref());
+        for wave in plan::waves(&self.sides, &self.differences, rand::random()) {
+            restorer.run_all(wave).await?;
+        }
+        Ok(Restored { changes: self.differences.len() as u64, inexact: restorer.into_inexact() })
+    }
+}

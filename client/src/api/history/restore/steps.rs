@@ -1,0 +1,179 @@
+//! Carries out the steps of a restore with ordinary operations, so permissions, quotas and the trash apply as usual.
+
+use std::collections::HashMap;
+
+use dfs_proto::msg::gateway::{Condition, NewFile};
+use dfs_proto::msg::history::TreeEntry;
+use dfs_proto::msg::meta::{NewNode, RenameMode};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SetAttr};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+
+use super::attributes;
+use super::plan::{Action, Slot, Step};
+use crate::api::dfs::Dfs;
+use crate::api::file::File;
+use crate::api::history::pairing::OUTSIDE;
+use crate::api::history::shown;
+use crate::api::namespace::MakeOptions;
+use crate::error::{Error, Result};
+use crate::mode::OpenMode;
+
+/// Steps in flight, which share the leader's log entries.
+const PARALLEL: usize = 32;
+
+pub(super) struct Restorer<'a> {
+    dfs: &'a Dfs,
+    caller: &'a Caller,
+    top: Option<&'a (InodeId, Name)>,
+    /// The new inodes by their identities.
+    created: Mutex<HashMap<InodeId, InodeId>>,
+    inexact: Mutex<Vec<Vec<u8>>>,
+}
+
+impl<'a> Restorer<'a> {
+    pub fn new(dfs: &'a Dfs, caller: &'a Caller, top: Option<&'a (InodeId, Name)>) -> Restorer<'a> {
+        Restorer { dfs, caller, top, created: Mutex::default(), inexact: Mutex::default() }
+    }
+
+    pub fn into_inexact(self) -> Vec<Vec<u8>> {
+        let mut paths = self.inexact.into_inner();
+        paths.sort_unstable();
+        paths
+    }
+
+    /// After an error it starts no further step, but lets those in flight end.
+    pub async fn run_all(&self, mut wave: Vec<Step<'_>>) -> Result<()> {
+        let (mut running, mut outcome) = (FuturesUnordered::new(), Ok(()));
+        loop {
+            while outcome.is_ok()
+                && running.len() < PARALLEL
+                && let Some(step) = wave.pop()
+            {
+                running
+                    .push(async move { self.run(&step).await.map_err(|error| error.context(shown(&step.entry.path))) });
+            }
+            match running.next().await {
+                Some(done) => outcome = outcome.and(done),
+                None => return outcome,
+            }
+        }
+    }
+
+    async fn run(&self, Step { identity, entry, action }: &Step<'_>) -> Result<()> {
+        let (dfs, caller, inode, attr) = (self.dfs, self.caller, self.inode(*identity), &entry.attr);
+        match action {
+            Action::Close => {
+                let (mode, uid) = (Some(private_mode(attr)), (caller.uid == 0).then_some(attr.uid));
+                dfs.setattr(caller, inode, SetAttr { mode, uid, ..SetAttr::default() }, None).await?;
+            }
+            Action::Unlock => {
+                let mode = attr.mode | private_mode(attr);
+                if caller.uid != 0 && caller.uid == attr.uid && mode != attr.mode {
+                    dfs.setattr(caller, inode, SetAttr { mode: Some(mode), ..SetAttr::default() }, None).await?;
+                }
+            }
+            Action::Remove(slot) => match (self.place(slot)?, attr.kind) {
+                ((parent, name), FileKind::Directory) => dfs.rmdir(caller, parent, &name).await?,
+                ((parent, name), _) => dfs.unlink_if(caller, parent, &name, inode, attr.version).await?,
+            },
+            Action::Move(from, to) => {
+                let (from, to) = (self.place(from)?, self.place(to)?);
+                dfs.rename(caller, from.0, &from.1, to.0, &to.1, RenameMode::NoReplace).await?;
+            }
+            Action::Create(slot) => {
+                let new = Box::pin(self.create(self.place(slot)?, entry)).await?;
+                self.created.lock().insert(*identity, new);
+            }
+            Action::Link(slot) => {
+                let (parent, name) = self.place(slot)?;
+                dfs.link(caller, inode, parent, &name).await?;
+            }
+            Action::Rewrite(expected) => {
+                let file = dfs.open(caller, inode, OpenMode::WRITE).await?;
+                if file.attr().version != expected.version {
+                    return Err(Error::new(
+                        ErrorKind::Exists,
+                        "another client has changed the file during the restore",
+                    ));
+                }
+                Box::pin(self.fill(&file, attr)).await?;
+            }
+            Action::SetAttributes => self.set_attributes(&dfs.getattr(caller, inode).await?, entry).await?,
+        }
+        Ok(())
+    }
+
+    /// A file appears complete. A directory stays private until `Action::SetAttributes`.
+    async fn create(&self, (parent, name): (InodeId, Name), want: &TreeEntry) -> Result<InodeId> {
+        let (dfs, caller, mode) = (self.dfs, self.caller, private_mode(&want.attr));
+        let node = match want.attr.kind {
+            FileKind::File => {
+                let file = dfs.create_nameless(caller, parent, NewFile { mode, ..NewFile::default() }).await?;
+                self.fill(&file, &want.attr).await?;
+                self.set_attributes(&file.attr(), want).await?;
+                return Ok(dfs.publish(caller, &file, parent, &name, Condition::Absent, Vec::new()).await?.inode);
+            }
+            FileKind::Directory => NewNode::Directory,
+            FileKind::Symlink => NewNode::Symlink(dfs.readlink(caller, want.attr.inode).await?),
+            kind => NewNode::Special(kind, want.attr.rdev),
+        };
+        let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
+        let made = dfs.make(caller, parent, &name, node, mode, options).await?.attr;
+        if made.kind != FileKind::Directory {
+            self.set_attributes(&made, want).await?;
+        }
+        Ok(made.inode)
+    }
+
+    /// Unlike `File::copy_from`, this shares even short ranges.
+    async fn fill(&self, file: &File, want: &Attr) -> Result<()> {
+        let source = self.dfs.open(self.caller, want.inode, OpenMode::READ).await?;
+        if file.attr().size_bytes > want.size_bytes {
+            file.set_size(want.size_bytes).await?;
+        }
+        let mut at = 0;
+        while at < want.size_bytes {
+            let (from, to, left) = (&source.handle.file, &file.handle.file, want.size_bytes - at);
+            let done = match self.dfs.client.share(self.caller, from, at, to, at, left).await? {
+                0 => file.copy_from(self.caller, &source, at, at, left).await?,
+                shared => shared,
+            };
+            if done == 0 {
+                break;
+            }
+            at += done;
+        }
+        // Only the clone of a single file has a source that can change.
+        let is_same =
+            want.inode.snapshot().is_some() || self.dfs.getattr(self.caller, want.inode).await?.version == want.version;
+        if at < want.size_bytes || !is_same {
+            return Err(Error::new(ErrorKind::Exists, "the source has changed during the copy"));
+        }
+        file.flush().await
+    }
+
+    async fn set_attributes(&self, current: &Attr, want: &TreeEntry) -> Result<()> {
+        if !Box::pin(attributes::copy(self.dfs, self.caller, &want.attr, current)).await? {
+            self.inexact.lock().push(want.path.clone());
+        }
+        Ok(())
+    }
+
+    fn inode(&self, identity: InodeId) -> InodeId {
+        self.created.lock().get(&identity).copied().unwrap_or(identity)
+    }
+
+    fn place(&self, (parent, name): &Slot) -> Result<(InodeId, Name)> {
+        Ok(match self.top.filter(|_| *parent == OUTSIDE) {
+            Some(top) if name.is_empty() => top.clone(),
+            Some((outside, _)) => (*outside, Name::new(name.clone())?),
+            None => (self.inode(*parent), Name::new(name.clone())?),
+        })
+    }
+}
+
+fn private_mode(attr: &Attr) -> u16 {
+    if attr.kind == FileKind::Directory { 0o700 } else { 0o600 }
+}

@@ -1,0 +1,60 @@
+//! Sends the requests about snapshots, diffs and the change feed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_proto::msg::history::{HistoryReply, HistoryRequest};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, SnapshotId};
+
+use crate::cluster::leader::ATTEMPT;
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::error::{Error, Result, unexpected_answer};
+
+/// The leader waits up to ten seconds for mounts to flush.
+const FLUSH_ATTEMPT: Duration = Duration::from_secs(15);
+
+/// A flush can wait for others, and a snapshot also for journals.
+const FLUSH_DEADLINE: Duration = Duration::from_secs(60);
+
+impl Client {
+    pub async fn history(self: &Arc<Self>, caller: &Caller, request: HistoryRequest) -> Result<HistoryReply> {
+        let long = Deadline::after(FLUSH_DEADLINE.max(self.options.op_deadline));
+        let (attempt, deadline) = match request {
+            HistoryRequest::Change { .. } => (ATTEMPT, long),
+            HistoryRequest::Differing { .. } => (FLUSH_ATTEMPT, long),
+            _ => (ATTEMPT, self.deadline()),
+        };
+        self.send_queued().await?;
+        loop {
+            let session = self.session(deadline).await?.id();
+            let request = MetaRequest::History { session, caller: caller.clone(), request: Box::new(request.clone()) };
+            match self.group.call(&request, attempt, deadline).await {
+                Ok(MetaReply::History(reply)) => return Ok(*reply),
+                Ok(_) => return Err(unexpected_answer("History")),
+                Err(failed) if failed.error.kind == ErrorKind::SessionExpired => self.session_expired(session),
+                Err(failed) => return Err(failed.error),
+            }
+        }
+    }
+
+    /// Continues a lookup that has failed. A directory's `.snapshots` is not an entry, so no cache or delegation has it.
+    pub async fn look_up_hidden(
+        self: &Arc<Self>,
+        caller: &Caller,
+        directory: InodeId,
+        name: &Name,
+        error: Error,
+    ) -> Result<Attr> {
+        let is_listing = name.as_bytes() == SnapshotId::DIRECTORY.as_bytes() && error.kind == ErrorKind::NotFound;
+        if !is_listing || directory == InodeId::ROOT || directory.snapshot().is_some() {
+            return Err(error);
+        }
+        match Box::pin(self.history(caller, HistoryRequest::Listing { directory })).await {
+            Ok(HistoryReply::Listing(attr)) => Ok(attr),
+            Ok(_) => Err(unexpected_answer("Listing")),
+            Err(refusal) => Err(if refusal.kind == ErrorKind::NotSupported { error } else { refusal }),
+        }
+    }
+}

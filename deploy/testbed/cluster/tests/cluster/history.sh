@@ -1,0 +1,87 @@
+# Sourced by history.rs, with `set -e`, an administrator's DFS_CLUSTER and a mount at $mnt.
+
+equal() { [ "$1" = "$2" ] || { echo "line ${BASH_LINENO[0]}: got '$1' instead of '$2'" >&2; exit 1; }; }
+fails() {
+    local said
+    if said=$("${@:2}" 2>&1) || [[ $said != *"$1"* ]]; then echo "line ${BASH_LINENO[0]}: no '$1' in '$said'" >&2; exit 1; fi
+}
+keys=$(dirname "$DFS_CLUSTER")
+team() { dfs --cluster "$keys/team/cluster.toml" "$@"; }
+user() { dfs --cluster "$keys/user/cluster.toml" "$@"; }
+
+dfs trash keep 1d --min-age 0
+mkdir -p "$mnt"/{team/{frozen,sub/deep},other}
+for file in team/{same,edited,frozen/file,sub/deep/file} other/secret; do echo "$file" > "$mnt/$file"; done
+chmod -R a-w "$mnt/team/frozen"
+chown -R 1000:1000 "$mnt/team"
+install -m 6775 -o 2000 -g 2000 "$mnt/team/same" "$mnt/team/foreign"
+install -m 600 -o 2000 "$mnt/team/same" "$mnt/team/private"
+dfs setfacl -m u:3000:r /team/sub/deep/file
+dfs cluster key team --subtree /team
+dfs cluster key user --subtree /team --user 1000:1000
+
+echo "== A lookup that failed before the first snapshot is not cached"
+fails "No such file" ls "$mnt/team/.snapshots"
+dfs snapshot create whole
+dfs snapshot create theirs --dir /other
+dfs snapshot create a --dir /team
+fails "No such file" ls "$mnt/team/.snapshots/b"
+echo "TEAM/EDITED" > "$mnt/team/edited"
+touch -r "$mnt/team/.snapshots/a/edited" "$mnt/team/edited"
+user snapshot create b
+equal "$(ls "$mnt/team/.snapshots" | xargs)" "a b"
+fails "Read-only" touch "$mnt/team/.snapshots/new"
+
+echo "== Only unchanged files look unchanged"
+identities() { (cd "$mnt/team" && find "$@" -printf '%i %s %T@ %C@\n' | sort -u | wc -l); }
+equal "$(identities .snapshots -name same) $(identities .snapshots -name edited) $(identities same .snapshots/a/same)" "1 2 2"
+fails "differ" cmp "$mnt"/team/.snapshots/{a,b}/edited
+equal "$(user versions /edited --json | wc -l) $(user versions /same --json | wc -l)" "2 1"
+
+echo "== A subtree key has only its own snapshots and trash"
+equal "$(team snapshot list --json | grep -o '"name":"[a-z]*"' | xargs)" "name:a name:b"
+fails "no such snapshot" team snapshot restore whole /same
+fails "more rights" team snapshot remove a
+rm -r "$mnt/other/secret" "$mnt/team/sub"
+sync "$mnt"
+equal "$(team trash list --json | wc -l)" 3
+user trash restore /sub
+equal "$(user cat /sub/deep/file)" team/sub/deep/file
+team rm -r /sub
+team trash empty
+equal "$(dfs ls /.trash/1000 | wc -l) $(dfs ls /.trash/0 | wc -l)" "0 1"
+
+echo "== A user's restore gives no more access, and changes nothing if it cannot read a file"
+rm "$mnt"/team/{foreign,private,frozen/file}
+dfs setfacl -m d:u:4000:rwx /team
+fails "private: permission denied" user snapshot restore a /
+equal "$(cat "$mnt/team/edited") $(ls "$mnt/team/.snapshots" | xargs)" "TEAM/EDITED a b"
+dfs snapshot restore a /team/private
+user snapshot restore a /
+diff -r "$mnt/team" "$mnt/team/.snapshots/a"
+equal "$(cd "$mnt/team" && stat -c %a:%u foreign private frozen frozen/file | xargs)" "755:1000 600:2000 555:1000 444:1000"
+equal "$(dfs getfacl -R /team | grep -o 'user:[0-9][0-9]*' | xargs)" user:3000
+
+echo "== The snapshot before a restore undoes it"
+user snapshot restore "$(ls -U "$mnt/team/.snapshots" | tail -1)" /
+equal "$(cat "$mnt/team/edited") $(ls "$mnt/team" | xargs)" "TEAM/EDITED edited frozen private same"
+
+echo "== A quota stops a restore, which continues later, and a clone, which leaves nothing"
+dfs quota set /team --files 7
+fails "quota" team clone /sub /copy --snapshot a
+equal "$(ls -A "$mnt/team" | xargs)" "edited frozen private same"
+fails "continues it" team snapshot restore a /
+dfs quota set /team --files 100
+team snapshot restore a /
+diff -r "$mnt/team" "$mnt/team/.snapshots/a"
+
+echo "== A restore follows no symbolic link, and brings back a removed directory"
+rm -r "$mnt/team/sub"
+ln -s ../other "$mnt/team/sub"
+fails "symbolic link" dfs snapshot restore a /team/sub/deep
+dfs rm -r /other
+dfs trash empty
+dfs undo /other --to 0s
+equal "$(cat "$mnt/other/secret")" other/secret
+dfs snapshot remove theirs --dir /other
+dfs fsck
