@@ -28,7 +28,7 @@ use tracing::debug;
 
 use crate::boxed::Boxed;
 use crate::cluster::session::Session;
-use crate::deadline::Deadline;
+use crate::deadline::{Deadline, timed_out};
 use crate::engine::client::Client;
 use crate::engine::quota::Admission;
 use crate::error::{Error, Result};
@@ -136,9 +136,21 @@ impl Private {
         (!state.holds(inode)).then(|| Busy { private: self.clone(), inodes: state.occupy_all(vec![inode]) })
     }
 
-    /// The top of the delegated tree that contains this directory, if the directory is delegated.
+    /// If the directory is delegated: the highest one of its delegated tree that has the same quota and policy.
     pub fn top_of(&self, directory: InodeId) -> Option<InodeId> {
         self.state.read().top_of(directory)
+    }
+
+    /// As `top_of`, for a directory in which the file is known to have a name.
+    pub fn top_of_file(&self, file: InodeId) -> Option<InodeId> {
+        let state = self.state.read();
+        state.top_of(state.entry_of(file)?.0)
+    }
+
+    /// Runs `work` with the inode's attributes if it is in the copy, which it cannot leave meanwhile.
+    pub fn with_held<T>(&self, inode: InodeId, work: impl FnOnce(Attr) -> T) -> Option<T> {
+        let state = self.state.read();
+        state.attr(inode).map(work)
     }
 
     /// The number of new inodes that the leader does not know yet.
@@ -357,7 +369,7 @@ impl Client {
                             Box::pin(self.announce_open(session.id(), &open, deadline)).await?;
                         }
                         // Others wait for this too, and may not be as patient as programs on a `hard` mount.
-                        Box::pin(self.store_all_of(&left, Deadline::after(self.options.op_deadline))).await;
+                        Box::pin(self.store_all_of(&left, Deadline::after(self.options.op_deadline))).await?;
                         self.private.state.write().settled(&left);
                         if let Op::MakeMasked { node: NewNode::Directory, private, .. } = op {
                             *private = self.private.wanted;
@@ -385,6 +397,10 @@ impl Client {
             && self.private.wanted
         {
             busy.extend(state.leader_decides(op, place.map(|(directory, _)| directory), Moment::now()));
+            state.give_up_linked(op, &mut decided, &self.files);
+            if state.hasten_return(op, Moment::now()) {
+                self.private.work.notify_one();
+            }
         }
         if state.is_filling_up() {
             self.private.filling_up.notify_one();
@@ -516,11 +532,16 @@ impl Client {
         })
     }
 
-    /// Commits what was written to these files.
-    async fn store_all_of(self: &Arc<Self>, files: &[InodeId], deadline: Deadline) {
+    /// Commits what was written to these files, as far as the datanodes take it. Fails if buffered appends are left: they
+    /// have fixed offsets, so no other client may append before them.
+    async fn store_all_of(self: &Arc<Self>, files: &[InodeId], deadline: Deadline) -> Result<()> {
         let known = files.iter().filter_map(|inode| self.files.get(*inode));
         let dirty: Vec<_> = known.filter(|file| !file.inner.lock().writes.is_empty()).collect();
-        self.store_files(dirty, deadline).await;
+        let is_stored = self.store_files(dirty.clone(), deadline).await;
+        match !is_stored && dirty.iter().any(|file| file.inner.lock().has_held_appends()) {
+            true => Err(timed_out("storing appended data")),
+            false => Ok(()),
+        }
     }
 
     /// As `store_all_of`. Whoever writes a file is told if bytes of it are lost; what is not stored nobody else can

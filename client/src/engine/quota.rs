@@ -35,7 +35,7 @@ pub(crate) struct Quotas {
     accounts: Mutex<HashMap<InodeId, Arc<Account>>>,
     /// The account of the latest allowance. The next one probably has the same.
     latest: Mutex<Option<Arc<Account>>>,
-    /// By the top of a delegated tree.
+    /// By `Private::top_of`.
     trees: Mutex<HashMap<InodeId, Terms>>,
     /// The inodes that this client has tried to create.
     created: AtomicU64,
@@ -279,7 +279,12 @@ impl Client {
             }
             Op::Link { inode, parent, .. } if self.private.holds(*inode) => {
                 let Some(top) = self.private.top_of(*parent) else { return Ok(Admission::default()) };
-                let (from, to) = (self.ask_terms(*inode, None).await?, self.terms_of_tree(top).await?);
+                let from = match self.private.top_of_file(*inode) {
+                    Some(from) if from == top => return Ok(Admission::default()),
+                    Some(from) => self.terms_of_tree(from).await?,
+                    None => self.ask_terms(*inode, None).await?,
+                };
+                let to = self.terms_of_tree(top).await?;
                 Ok(Admission { needs_leader: from.allowance.directory != to.allowance.directory, replication: None })
             }
             _ => Ok(Admission::default()),

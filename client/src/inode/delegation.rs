@@ -37,6 +37,8 @@ pub(crate) struct Delegation {
     refused: Option<Instant>,
     /// `Inner::foreign_changes` at the last append.
     foreign_changes: u64,
+    /// The last append that was buffered because the file was in a delegated directory.
+    held_append: Option<Mark>,
 }
 
 struct Held {
@@ -54,7 +56,15 @@ struct Held {
 impl Default for Delegation {
     fn default() -> Delegation {
         let heat = Heat::new(CALLS_MIN);
-        Delegation { registered: false, held: None, heat, ended: None, refused: None, foreign_changes: 0 }
+        Delegation {
+            registered: false,
+            held: None,
+            heat,
+            ended: None,
+            refused: None,
+            foreign_changes: 0,
+            held_append: None,
+        }
     }
 }
 
@@ -136,6 +146,21 @@ impl Inner {
         self.delegation.use_in(session, now)?.has_appends = true;
         self.delegation.written(size, end);
         Some(self.writes.write(size, bytes, time))
+    }
+
+    /// As `append_delegated`, for a file in a delegated directory.
+    pub fn append_held(&mut self, bytes: Bytes, time: Timestamp) -> Option<u64> {
+        let size = self.size();
+        let end = size.checked_add(bytes.len() as u64).filter(|end| *end <= FILE_MAX)?;
+        self.delegation.written(size, end);
+        let freed = self.writes.write(size, bytes, time);
+        self.delegation.held_append = Some(self.writes.mark());
+        Some(freed)
+    }
+
+    /// Whether bytes from `append_held` are uncommitted.
+    pub fn has_held_appends(&self) -> bool {
+        self.delegation.held_append.is_some_and(|mark| !self.writes.is_done(mark))
     }
 
     /// Whether `fallocate` of `[start, end)` would change only the size and the times. With `zero`, it also clears the

@@ -8,7 +8,7 @@ use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode};
 use dfs_proto::{
-    Attr, Caller, ClusterId, FileKind, InodeId, Name, NodeId, SessionId, Timestamp, WireError, XattrKinds,
+    Attr, Caller, ClusterId, FileKind, InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp, WireError, XattrKinds,
 };
 
 use crate::inspect::query::{self, Asker};
@@ -50,7 +50,12 @@ pub struct LocalTree {
     tops: BTreeMap<InodeId, (InodeId, Option<Name>)>,
     /// Files with a row in `Delegations`, each with the directory that it came with.
     delegated: HashMap<InodeId, InodeId>,
-    /// The directory and cookie of entries that came without their target. Only hints: `entry_of` checks them.
+    /// Those of them that came with several names. Some of the names may be in directories that are not here.
+    linked: BTreeSet<InodeId>,
+    /// The directories here that have a quota or a policy of their own.
+    domains: BTreeSet<InodeId>,
+    /// The directory and cookie of an entry of each file, and of each directory that is not here. Only hints: `entry_of`
+    /// checks them.
     hints: HashMap<InodeId, (InodeId, u64)>,
     /// Numbers for what is made next. No range is empty.
     numbers: VecDeque<Range<u64>>,
@@ -66,6 +71,8 @@ impl LocalTree {
             partial_rows: 0,
             tops: BTreeMap::new(),
             delegated: HashMap::new(),
+            linked: BTreeSet::new(),
+            domains: BTreeSet::new(),
             hints: HashMap::new(),
             numbers: VecDeque::new(),
         };
@@ -95,7 +102,7 @@ impl LocalTree {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.directories.is_empty()
+        self.directories.is_empty() && self.linked.is_empty()
     }
 
     /// Rows held, of all kinds, and other memory counted in rows.
@@ -148,7 +155,8 @@ impl LocalTree {
         let may_be = |(above, called): &(InodeId, Option<Name>)| {
             *above == parent && called.as_ref().is_none_or(|called| called == name)
         };
-        self.tops.iter().filter(|(_, place)| may_be(place)).map(|(top, _)| *top).collect()
+        // The root is its own parent.
+        self.tops.iter().filter(|(top, place)| **top != parent && may_be(place)).map(|(top, _)| *top).collect()
     }
 
     pub fn route_op(&self, op: &Op) -> Result<Routed, Fault> {
@@ -178,12 +186,31 @@ impl LocalTree {
 
     /// The highest directory that is connected to this one through directories that are here.
     pub fn top_of(&self, mut directory: InodeId) -> Result<InodeId, Fault> {
-        while let Some(Content::Directory { parent, .. }) = rows::inode(&self.view, directory)?.map(|row| row.content)
-            && self.is_directory(parent)
-        {
+        while let Some(parent) = self.above(directory)? {
             directory = parent;
         }
         Ok(directory)
+    }
+
+    /// As `top_of`, but stops at a directory with a quota or a policy. One allowance serves all directories with the same
+    /// result.
+    #[doc(hidden)]
+    pub fn top_in_domain(&self, mut directory: InodeId) -> Result<InodeId, Fault> {
+        while let Some(parent) = self.above(directory)?.filter(|_| !self.domains.contains(&directory)) {
+            directory = parent;
+        }
+        Ok(directory)
+    }
+
+    /// The directory here that has this one's entry. The row of a top names the root as its parent, wherever it lies.
+    fn above(&self, directory: InodeId) -> Result<Option<InodeId>, Fault> {
+        if self.tops.contains_key(&directory) {
+            return Ok(None);
+        }
+        Ok(match rows::inode(&self.view, directory)?.map(|row| row.content) {
+            Some(Content::Directory { parent, .. }) if self.is_directory(parent) => Some(parent),
+            _ => None,
+        })
     }
 
     /// Whether every directory below this one is here. A directory has a link for each subdirectory.
@@ -238,6 +265,10 @@ impl LocalTree {
         }
         for (parent, name) in &touched.names {
             count(self.is_directory(*parent));
+            // The directory of snapshots has no entry in the root.
+            if *parent == InodeId::ROOT && name.as_bytes() == SnapshotId::DIRECTORY.as_bytes() {
+                count(false);
+            }
             if self.partial.contains_key(parent) {
                 count(self.knows(*parent, name)?);
             }
@@ -286,6 +317,12 @@ impl LocalTree {
         for inode in changed {
             self.follow(inode)?;
         }
+        if let Op::MakeMasked { parent, name, .. } | Op::Rename { to_parent: parent, to_name: name, .. } = op
+            && let Some(entry) =
+                rows::dentry(&self.view, *parent, name)?.filter(|entry| entry.kind != FileKind::Directory)
+        {
+            self.hints.insert(entry.inode, (*parent, entry.cookie));
+        }
         Ok(Ok(reply))
     }
 
@@ -302,11 +339,19 @@ impl LocalTree {
             None => {
                 self.directories.remove(&inode);
                 self.tops.remove(&inode);
-                self.delegated.remove(&inode);
+                self.hints.remove(&inode);
+                self.unlist(inode);
                 self.set_partial(inode, None);
             }
         }
         Ok(())
+    }
+
+    /// Drops what came with the delegation of an inode that leaves the copy. Returns whether it was a delegated file.
+    fn unlist(&mut self, inode: InodeId) -> bool {
+        self.domains.remove(&inode);
+        self.linked.remove(&inode);
+        self.delegated.remove(&inode).is_some()
     }
 
     /// Answers a query that is routed here.
@@ -365,10 +410,7 @@ impl LocalTree {
         let (mut in_use, mut next) = (BTreeSet::new(), self.directories.last().copied());
         while let Some(directory) = next.filter(|inode| self.is_directory(*inode)) {
             in_use.insert(directory);
-            next = match rows::inode(&self.view, directory)?.map(|row| row.content) {
-                Some(Content::Directory { parent, .. }) => Some(parent),
-                _ => None,
-            };
+            next = self.above(directory)?;
         }
         Ok(self.directories.difference(&in_use).copied().collect())
     }
@@ -413,7 +455,10 @@ impl LocalTree {
             self.delete_all(Table::DirIndex, inode)?;
         }
         for inode in gone {
-            self.delegated.remove(&inode);
+            if self.entry_of(inode)?.is_none() {
+                self.hints.remove(&inode);
+            }
+            self.unlist(inode);
             self.delete_all(Table::Inodes, inode)?;
             self.delete_all(Table::Xattrs, inode)?;
         }

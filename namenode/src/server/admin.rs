@@ -8,7 +8,7 @@ use dfs_meta::rows::{self, SessionRow};
 use dfs_meta::{Body, query};
 use dfs_proto::limits::{CLIENTS_MAX, CONTROL_FRAME_MAX, NAMENODES_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, FileInfo, Member};
-use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, NodeId, Role, SessionId, WireError, codec};
+use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, Role, SessionId, WireError, codec};
 use dfs_rpc::{Connection, SendStream};
 use tokio::time::Instant;
 use tracing::info;
@@ -73,7 +73,7 @@ pub async fn answer(
         AdminRequest::SetBalance(wanted) => duties::set_balance(namenode, wanted).await,
         AdminRequest::SetTrash(wanted) => {
             namenode.leading()?;
-            namenode.propose(Body::SetTrash(wanted)).await?;
+            super::delegations::propose_recalling(namenode, InodeId::ROOT, Body::SetTrash(wanted)).await?;
             info!(target: "audit", keep_s = wanted.keep_s, min_age_s = wanted.min_age_s, "trash settings changed");
             Ok(AdminReply::Done)
         }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use dfs_meta::{Fault, View, delegation, rows};
+use dfs_meta::private::{self, Touched};
+use dfs_meta::{Body, Fault, View, delegation, rows};
 use dfs_proto::limits::REVOKED_MAX;
 use dfs_proto::msg::delegation::{DelegatedDirectory, DelegationRequest};
-use dfs_proto::{ErrorKind, RequestId, WireError};
+use dfs_proto::{ErrorKind, InodeId, RequestId, WireError};
 
 use crate::leader::{Recall, Removing};
 use crate::namenode::Namenode;
@@ -36,6 +37,24 @@ pub async fn prepare(
     }
     request.unopened.sort_unstable();
     Ok(guards)
+}
+
+/// Waits until no session holds the directory.
+pub async fn recall_directory(recall: &mut Recall<'_>, directory: InodeId) -> Result<(), WireError> {
+    let touched = Touched { inodes: vec![directory], ..Touched::default() };
+    while !recall.shared(|view| private::in_the_way(view, rows::RECLAIM_QUEUE, &touched)).await? {}
+    Ok(())
+}
+
+/// Proposes a command that `apply` may refuse while `directory` is delegated.
+pub async fn propose_recalling(namenode: &Arc<Namenode>, directory: InodeId, command: Body) -> Result<(), WireError> {
+    let mut recall = Recall::new(namenode);
+    loop {
+        match namenode.propose(command.clone()).await {
+            Err(error) if error.kind == ErrorKind::Private => recall_directory(&mut recall, directory).await?,
+            outcome => return outcome.map(drop),
+        }
+    }
 }
 
 /// Recalls every delegation of an existing file or directory, and waits until none is left.

@@ -4,14 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::domain::{self, DomainCommand};
-use dfs_meta::private::{self, Touched};
 use dfs_meta::{Body, View, rows, stripes};
 use dfs_proto::msg::admin::{AdminReply, Duty};
 use dfs_proto::msg::policy::{Coding, Policy, PolicyRequest};
 use dfs_proto::{ErrorKind, InodeId, Role, WireError};
 use tokio::time::Instant;
 
-use crate::leader::Recall;
 use crate::namenode::Namenode;
 
 /// Allows for a renewal that is late.
@@ -53,16 +51,8 @@ async fn change(
     if is_set {
         enable(namenode).await?;
     }
-    let (mut recall, touched) = (Recall::new(namenode), Touched { inodes: vec![directory], ..Touched::default() });
-    loop {
-        if recall.shared(|view| private::in_the_way(view, rows::RECLAIM_QUEUE, &touched)).await? {
-            match namenode.propose(Body::Domain(command.clone())).await {
-                // The directory was delegated again in between.
-                Err(error) if error.kind == ErrorKind::Private => {}
-                outcome => return outcome.map(|_| AdminReply::Done),
-            }
-        }
-    }
+    super::delegations::propose_recalling(namenode, directory, Body::Domain(command)).await?;
+    Ok(AdminReply::Done)
 }
 
 /// Before the cluster's first quota or policy, waits until the other clients have renewed their leases and so know that

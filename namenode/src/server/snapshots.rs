@@ -44,8 +44,10 @@ async fn take_one(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<(),
             shared => drop(shared?),
         }
         match namenode.propose(Body::TakeSnapshot { name: name.clone(), mark, late, anyway }).await {
-            // One that had begun before.
-            Err(error) if error.kind == ErrorKind::Private => {}
+            // A journal had begun before, or this is the first snapshot, which changes the root.
+            Err(error) if error.kind == ErrorKind::Private => {
+                super::delegations::recall_directory(&mut Recall::new(namenode), InodeId::ROOT).await?;
+            }
             outcome => {
                 outcome?;
                 info!(target: "audit", %name, timed_out_clients = late, "snapshot taken");

@@ -624,7 +624,8 @@ pub enum OpReply {
         grant: Grant,
         files: Vec<Attr>,
     },
-    DelegatedWithXattrs(Box<Delegation>, DelegatedXattrs),
+    /// The last field lists the newly delegated directories that have a quota or a policy of their own.
+    DelegatedWithXattrs(Box<Delegation>, DelegatedXattrs, Vec<InodeId>),
 }
 
 /// A linearizable read.

@@ -22,13 +22,13 @@ const ROUNDS_MAX: usize = 8;
 /// More than the look-ups that concurrent programs make between one program's look-up and its `chmod`.
 const LOOKUPS_KEPT: usize = 64;
 
-/// The latest look-ups of files. An attribute change names only an inode, and these say which directory it is in.
+/// The latest look-ups of files. An attribute change or a link names only an inode, and these say where it is.
 #[derive(Default)]
 pub(super) struct Lookups(VecDeque<(InodeId, InodeId, Name)>);
 
 impl Private {
     pub fn looked_up(&self, parent: InodeId, name: &Name, attr: &Attr) {
-        if self.wanted && attr.kind != FileKind::Directory && attr.nlink == 1 {
+        if self.wanted && attr.kind != FileKind::Directory {
             let Lookups(latest) = &mut *self.lookups.lock();
             latest.truncate(LOOKUPS_KEPT - 1);
             latest.push_front((attr.inode, parent, name.clone()));
@@ -42,9 +42,9 @@ impl Private {
         }
     }
 
-    /// The entry that probably refers to the inode of an attribute change.
+    /// The entry that probably refers to the inode of an attribute change or a link.
     pub(super) fn place_of(&self, op: &Op) -> Option<(InodeId, Name)> {
-        let Op::SetAttr { inode, .. } = op else { return None };
+        let (Op::SetAttr { inode, .. } | Op::Link { inode, .. }) = op else { return None };
         let known = self.state.read().entry_of(*inode);
         known.or_else(|| {
             let lookups = self.lookups.lock();
@@ -148,12 +148,13 @@ impl Client {
         // Checked under the lock, which the end of the session takes afterwards.
         let is_current = self.sessions.current().is_some_and(|current| current.id() == session.id());
         let reply = reply.map(|reply| match reply {
-            OpReply::Delegated(delegation) => OpReply::DelegatedWithXattrs(delegation, Vec::new()),
+            OpReply::Delegated(delegation) => OpReply::DelegatedWithXattrs(delegation, Vec::new(), Vec::new()),
             reply => reply,
         });
         match reply.map_err(|failed| failed.error) {
-            Ok(OpReply::DelegatedWithXattrs(delegation, xattrs)) if is_current => {
+            Ok(OpReply::DelegatedWithXattrs(delegation, xattrs, domains)) if is_current => {
                 let new = state.install(&session.grant, began, held, &delegation, &xattrs);
+                state.note_domains(&domains);
                 debug!(%directory, new = new.len(), "received a directory delegation");
                 self.watch.lent.directories_delegated(&new);
             }

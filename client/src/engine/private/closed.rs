@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::msg::meta::{Op, OpReply, Step};
-use dfs_proto::{ErrorKind, InodeId, SessionId};
+use dfs_proto::{ErrorKind, InodeId, SessionId, XattrKinds};
 use tracing::{debug, warn};
 
 use super::Busy;
@@ -50,6 +50,22 @@ impl Client {
         let is_durable = self.make_durable(&[(file.clone(), mark)]).await.is_ok();
         let is_whole = file.inner.lock().failures.count() == failures;
         is_durable && is_whole && self.private.state.write().close_replacement(file.inode, mark)
+    }
+
+    /// Sends the queued changes of a held file and commits its bytes in the same batch, so that the sync of a new file needs
+    /// one commit. The caller flushes what is left.
+    pub(crate) async fn commit_with_name(self: &Arc<Self>, file: &Arc<FileState>) -> Result<()> {
+        let is_plain = self.private.attr(file.inode).is_some_and(|attr| !attr.xattrs.contains(XattrKinds::CAPABILITY));
+        if !is_plain || !self.private.keeps(file.inode) || self.writes.journals.has(file.inode) {
+            return Ok(());
+        }
+        // Before the close is queued, so that other changes do not wait for the upload.
+        if let Err(error) = self.make_durable(&[(file.clone(), self.force(file).0)]).await {
+            return if self.options.hard { Ok(()) } else { Err(error) };
+        }
+        self.close_privately(file);
+        let last = self.private.state.read().last();
+        self.sent(last, self.deadline()).await
     }
 
     /// Drops the uncommitted bytes of a file that has lost its last name. If its close is still queued, the namenode may see

@@ -46,6 +46,8 @@ pub(super) struct Demand {
     /// Removals in existing directories since the last new name, and whether one of them removed a directory.
     removals: Option<Streak>,
     removes_directories: bool,
+    /// New hard links anywhere, as `cp -l` makes them.
+    links: Option<Streak>,
     /// Recalls of granted directories during the removal of a tree suspend the requests for subtrees.
     subtrees: Option<Backoff>,
     paused_until: Option<Moment>,
@@ -94,8 +96,11 @@ impl Demand {
         self.changed(op, true, now);
     }
 
-    /// Asks for the directory at its next change, without waiting for a streak.
+    /// Asks for the directory at its next change, without waiting for a streak. The root always needs one.
     pub fn want(&mut self, directory: InodeId, now: Moment) {
+        if directory == InodeId::ROOT {
+            return;
+        }
         if self.changes.len() >= DIRECTORIES_MAX {
             self.changes.clear();
         }
@@ -121,7 +126,7 @@ impl Demand {
     pub fn is_contended(&self, directory: InodeId, now: Moment) -> bool {
         let backs_off = || self.backoffs.get(&directory).is_some_and(|backoff| now < backoff.until);
         Streak::len(self.interruptions.get(&directory).copied(), now) >= INTERRUPTIONS
-            || Streak::len(self.changes.get(&directory).copied(), now) >= STREAK && backs_off()
+            || self.has_streak(directory, now) && backs_off()
     }
 
     /// Counts a change, wherever it is decided.
@@ -134,13 +139,19 @@ impl Demand {
                 self.removals = Some(Streak::extended(self.removals, now));
             }
             Op::MakeMasked { .. } => self.removals = None,
+            Op::Link { .. } => self.links = Some(Streak::extended(self.links, now)),
             _ => {}
         }
     }
 
-    /// Whether the client changes the directory often enough, or is removing many names anywhere.
+    /// Whether the client changes the directory often enough, or is removing or linking many names anywhere.
     pub fn is_high(&self, op: &Op, directory: InodeId, now: Moment) -> bool {
-        Streak::len(self.changes.get(&directory).copied(), now) >= STREAK || self.is_removing(op, now)
+        let is_linking = matches!(op, Op::Link { .. }) && Streak::len(self.links, now) >= STREAK;
+        self.has_streak(directory, now) || self.is_removing(op, now) || is_linking
+    }
+
+    pub fn has_streak(&self, directory: InodeId, now: Moment) -> bool {
+        Streak::len(self.changes.get(&directory).copied(), now) >= STREAK
     }
 
     fn is_removing(&self, op: &Op, now: Moment) -> bool {

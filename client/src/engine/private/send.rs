@@ -308,9 +308,11 @@ impl Client {
         let deadline = Deadline::after(self.options.op_deadline);
         match files {
             Some(files) => self.store_all_of(files, deadline).await,
-            None => drop(self.store_files(self.writes.dirty_files(), deadline).await),
+            None => {
+                let dirty: Vec<_> = self.writes.dirty_files().iter().map(|file| file.inode).collect();
+                self.store_all_of(&dirty, deadline).await
+            }
         }
-        Ok(())
     }
 }
 

@@ -4,6 +4,7 @@
 mod closes;
 mod grants;
 mod hand_over;
+mod links;
 mod quotas;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -111,12 +112,15 @@ struct Unshared {
     files: Vec<InodeId>,
     /// Those of them that have a delegation of their own.
     delegated: BTreeSet<InodeId>,
-    since: Instant,
+    /// When the client returns it without a recall.
+    due: Instant,
+    /// Not for a granted directory that an operation has forced out: the next such operation would do that again.
+    may_hasten: bool,
 }
 
 impl Unshared {
     fn new(files: Vec<InodeId>) -> Unshared {
-        Unshared { files, delegated: BTreeSet::new(), since: Instant::now() }
+        Unshared { files, delegated: BTreeSet::new(), due: Instant::now() + UNSHARED_KEPT, may_hasten: false }
     }
 }
 
@@ -485,10 +489,10 @@ impl State {
                 inside.retain(|child| !tree.is_directory(*child));
             }
             let delegated: BTreeSet<_> = inside.iter().copied().filter(|file| tree.is_delegated(*file)).collect();
+            let may_hasten = self.granted.remove(inode).is_none();
             if tree.is_directory(*inode) || !delegated.is_empty() {
-                self.unshared.insert(*inode, Unshared { delegated, ..Unshared::new(inside.clone()) });
+                self.unshared.insert(*inode, Unshared { delegated, may_hasten, ..Unshared::new(inside.clone()) });
             }
-            self.granted.remove(inode);
             tree.forget(*inode)?;
             files.extend(&inside);
             inside.retain(|file| opens.is_open(*file) || opens.is_unstored(*file));
@@ -557,6 +561,8 @@ impl State {
         let mut here = Vec::new();
         for inode in &inodes {
             match &self.tree {
+                // An access to the root does not say which of its subdirectories the other client will use.
+                Some(tree) if *inode == InodeId::ROOT && tree.is_directory(*inode) => here.push(*inode),
                 Some(tree) if tree.is_directory(*inode) => here.extend(tree.below(*inode)?),
                 Some(tree) if tree.is_delegated(*inode) => here.push(*inode),
                 _ => {}
@@ -590,9 +596,9 @@ impl State {
     /// somebody wants to see them.
     pub fn ready_to_share(&mut self, opens: &dyn Opens) -> Vec<InodeId> {
         let mut found = Vec::new();
-        for (directory, left) in self.unshared.iter_mut().filter(|(_, left)| left.since.elapsed() >= UNSHARED_KEPT) {
+        for (directory, left) in self.unshared.iter_mut().filter(|(_, left)| left.due <= Instant::now()) {
             if left.files.iter().any(|file| opens.is_unstored(*file)) {
-                left.since = Instant::now();
+                left.due = Instant::now() + UNSHARED_KEPT;
             } else {
                 found.push(*directory);
             }
@@ -637,7 +643,11 @@ impl State {
         let of_another = self.tree.as_ref().is_some_and(|tree| tree.session() != session.session);
         let is_full = self.tree.as_ref().is_some_and(|tree| tree.len() >= ROWS_MAX);
         if attr.kind != FileKind::Directory || attr.xattrs != XattrKinds::NONE || of_another || is_full {
-            self.unshared.insert(attr.inode, Unshared::new(Vec::new()));
+            self.unshared.insert(attr.inode, Unshared { may_hasten: true, ..Unshared::new(Vec::new()) });
+            // The reply lacks the inherited ACLs, which a delegation of the directory or of its parent brings.
+            if attr.xattrs != XattrKinds::NONE {
+                [attr.inode, parent].into_iter().for_each(|directory| self.demand.want(directory, Moment::now()));
+            }
             return;
         }
         let now = Moment::now();

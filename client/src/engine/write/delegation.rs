@@ -39,7 +39,7 @@ impl ClosedFiles {
 }
 
 impl Client {
-    /// Appends across all clients, and returns before the commit if the file is delegated.
+    /// Appends across all clients, and returns before the commit if the file or its directory is delegated.
     pub async fn append_buffered(self: &Arc<Self>, file: &Arc<FileState>, bytes: Bytes) -> Result<()> {
         if self.private.is_wanted() && (1..=UPLOAD_MAX).contains(&(bytes.len() as u64)) {
             {
@@ -49,11 +49,37 @@ impl Client {
             }
             let append =
                 |inner: &mut Inner, session, time| inner.append_delegated(session, bytes.clone(), time, Instant::now());
-            if self.buffer_delegated(file, bytes.len(), append).await? {
+            let needs_own = self.writes.journals.has(file.inode) || !self.private.holds(file.inode);
+            if needs_own && self.buffer_delegated(file, bytes.len(), append).await?
+                || self.append_held(file, &bytes).await?
+            {
                 return Ok(());
             }
         }
         Box::pin(self.append(file, bytes)).await.map(drop)
+    }
+
+    /// Buffers an append to a file in a delegated directory. `false` if the leader has to place it.
+    async fn append_held(self: &Arc<Self>, file: &Arc<FileState>, bytes: &Bytes) -> Result<bool> {
+        if !self.private.holds(file.inode) {
+            return Ok(false);
+        }
+        let deadline = self.deadline();
+        let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
+        let _one = deadline.bound("waiting for another append to the file", file.appending.lock()).await?;
+        // An append that timed out may still be committed, and move the end of the file.
+        if file.appends.load(Ordering::Acquire) > 0 {
+            return Ok(false);
+        }
+        self.buffer(file, bytes.len(), deadline, |is_reserved| {
+            self.private.with_held(file.inode, |attr| {
+                let mut inner = file.inner.lock();
+                inner.observe(&attr);
+                let time = inner.write_time();
+                inner.append_held(bytes.clone(), time).inspect(|_| self.note_buffered(file, &mut inner, is_reserved))
+            })?
+        })
+        .await
     }
 
     /// Buffers an `fallocate` that only extends the file. `false` if the leader has to do it.
@@ -103,22 +129,36 @@ impl Client {
             });
             let _ = deadline.bound("requesting the file's delegation", requested).await?;
         }
-        let is_reserved = self.reserve_space(file, len, deadline).await?;
-        self.reserve(len, deadline).await?;
-        let freed = {
+        self.buffer(file, len, deadline, |is_reserved| {
             let mut inner = file.inner.lock();
             let time = inner.write_time();
             // Under the file's lock: the end of the session either comes first, or finds these bytes and drops them.
-            let freed = self.sessions.current().and_then(|session| write(&mut inner, session.id(), time));
-            if freed.is_some() {
-                inner.note_write(is_reserved);
-                self.list_dirty(file, &mut inner);
-            }
-            freed
-        };
+            let session = self.sessions.current()?.id();
+            write(&mut inner, session, time).inspect(|_| self.note_buffered(file, &mut inner, is_reserved))
+        })
+        .await
+    }
+
+    /// Reserves space for `len` bytes and runs `write`, which returns the buffer space that it has freed, or `None` if it has
+    /// buffered nothing.
+    async fn buffer(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        len: usize,
+        deadline: Deadline,
+        write: impl FnOnce(bool) -> Option<u64>,
+    ) -> Result<bool> {
+        let is_reserved = self.reserve_space(file, len, deadline).await?;
+        self.reserve(len, deadline).await?;
+        let freed = write(is_reserved);
         self.free(freed.unwrap_or(len as u64));
         self.upload_if_due(file);
         Ok(freed.is_some())
+    }
+
+    fn note_buffered(&self, file: &Arc<FileState>, inner: &mut Inner, is_reserved: bool) {
+        inner.note_write(is_reserved);
+        self.list_dirty(file, inner);
     }
 
     fn holds_delegation(&self, file: &FileState) -> bool {

@@ -93,10 +93,11 @@ impl Client {
     pub fn sync<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
             if !self.sync_by_note(file).await? {
-                // The commit of a new file waits until the namenode knows its name.
-                self.private.tell_soon();
                 let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
                 let syncing = Syncing::start(file);
+                self.commit_with_name(file).await?;
+                // The commit of a new file waits until the namenode knows its name.
+                self.private.tell_soon();
                 self.flush(file, self.deadline()).await?;
                 drop(syncing);
                 if little {

@@ -98,12 +98,10 @@ impl LocalTree {
             if self.entry(directory, name)? != Some(inode) {
                 return Ok(());
             }
-            let Some(attr) = attr.as_ref().filter(|_| !is_outdated(inode)) else {
-                self.hints.insert(inode, (directory, cookie));
-                return Ok(());
-            };
+            self.hints.insert(inode, (directory, cookie));
+            let Some(attr) = attr.as_ref().filter(|_| !is_outdated(inode)) else { return Ok(()) };
             self.add_inode(attr, content_of(attr, &listed.target), xattrs)?;
-            self.hints.remove(&inode);
+            self.linked.extend((attr.nlink > 1).then_some(inode));
         }
         if attr.is_some() {
             self.delegated.insert(inode, directory);
@@ -131,7 +129,19 @@ impl LocalTree {
         self.put(InodeRow::key(directory), &row)
     }
 
-    /// The entry of an inode that is not here, if it is known.
+    /// Records which of the directories that were just installed have a quota or a policy of their own.
+    #[doc(hidden)]
+    pub fn note_domains(&mut self, domains: &[InodeId]) {
+        self.domains.extend(domains.iter().filter(|domain| self.directories.contains(domain)));
+    }
+
+    /// The files here that may have names in directories that are not here.
+    #[doc(hidden)]
+    pub fn linked_files(&self) -> impl Iterator<Item = InodeId> {
+        self.linked.iter().copied()
+    }
+
+    /// An entry of a file, or of a directory that is not here, if one is known.
     pub fn entry_of(&self, inode: InodeId) -> Result<Option<(InodeId, Name)>, Fault> {
         let Some(&(directory, cookie)) = self.hints.get(&inode) else { return Ok(None) };
         let entry = rows::get(&self.view, &DirIndexRow::key(directory, cookie))?;

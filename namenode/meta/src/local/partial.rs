@@ -199,7 +199,7 @@ impl LocalTree {
             ]);
             self.delete_all(Table::Xattrs, inode)?;
             self.hints.remove(&inode);
-            evicted.push((inode, self.delegated.remove(&inode).is_some()));
+            evicted.push((inode, self.unlist(inode)));
         }
         self.set_partial(directory, Some(partial));
         Ok(evicted)

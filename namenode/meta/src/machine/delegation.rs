@@ -3,9 +3,11 @@
 
 use dfs_proto::limits::{DELEGATED_MAX, NAME_MAX};
 use dfs_proto::msg::delegation::{DelegatedDirectory, DelegatedEntry, DelegationRequest};
+use dfs_proto::msg::keys::{Scope, is_restricted};
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 
+use crate::machine::scope::{self, delegable};
 use crate::machine::{private, removal, rules};
 use crate::state::rows::{self, Content, DirIndexRow, InodeRow};
 use crate::state::view::{Fault, View};
@@ -46,10 +48,15 @@ pub fn select(
     if !rows::delegations_enabled(view)? {
         return Ok(Err(WireError::new(ErrorKind::NotSupported, "the setting directory-delegations is off")));
     }
+    let key = rows::session(view, session)?.map(|row| row.holder).filter(|key| is_restricted(*key));
+    let scope = match key.map(|key| scope::of_key(view, key)).transpose()?.transpose() {
+        Ok(scope) => scope,
+        Err(error) => return Ok(Err(error)),
+    };
     let directory = request.directory;
     let row = match request.held {
         true => rows::inode(view, directory)?.filter(|row| row.private() == Some(session)).map(|row| (row, 0)),
-        false => available_directory(view, directory)?,
+        false => available_directory(view, scope, directory)?,
     };
     let is_detached = removal::lies_in(view, directory, &rows::removals(view)?)?;
     let Some((row, xattr_bytes)) = row.filter(|_| !is_detached) else {
@@ -59,7 +66,8 @@ pub fn select(
         Some(name) => rows::dentry(view, directory, name)?,
         None => None,
     };
-    let mut selection = Selection { view, session, is_unopened, room: DELEGATED_MAX, bytes: REPLY_BYTES - xattr_bytes };
+    let mut selection =
+        Selection { view, session, scope, is_unopened, room: DELEGATED_MAX, bytes: REPLY_BYTES - xattr_bytes };
     let from = named.map_or(request.from, |entry| entry.cookie - entry.cookie % PAGE as u64);
     let first = selection.page(directory, &row, from, named.is_some())?;
     let wanted =
@@ -68,7 +76,7 @@ pub fn select(
     let mut selected = vec![first];
     // Depth first and in listing order, which is how `rm -r` goes through a tree.
     while let Some(directory) = stack.pop().filter(|_| selection.has_room()) {
-        let Some((row, xattr_bytes)) = available_directory(view, directory)? else { continue };
+        let Some((row, xattr_bytes)) = available_directory(view, scope, directory)? else { continue };
         if selection.bytes < FIXED_BYTES + xattr_bytes {
             break;
         }
@@ -86,16 +94,25 @@ fn subdirectories(page: &DelegatedDirectory, wanted: impl Fn(u64) -> bool) -> Ve
     entries.filter(|entry| entry.kind == FileKind::Directory && wanted(entry.cookie)).map(|entry| entry.inode).collect()
 }
 
+/// Whether the directory has a quota or a policy of its own.
+pub(crate) fn is_domain(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
+    Ok(rows::governed(view)?.is_some() && rows::domain(view, directory)?.is_some_and(|row| row.is_active()))
+}
+
 /// The row of a directory that can be delegated, and the size of its extended attributes. The namenodes add names to the
-/// root and the trash on their own.
-fn available_directory(view: &dyn View, directory: InodeId) -> Result<Option<(InodeRow, usize)>, Fault> {
+/// trash and to the directory of snapshots on their own.
+fn available_directory(
+    view: &dyn View,
+    scope: Option<Scope>,
+    directory: InodeId,
+) -> Result<Option<(InodeRow, usize)>, Fault> {
     let Some(row) = rows::inode(view, directory)? else { return Ok(None) };
     let Content::Directory { parent, private, .. } = row.content else { return Ok(None) };
-    if directory == InodeId::ROOT {
-        return Ok(None);
-    }
-    // A client assumes that a tree of delegated directories has one quota and one policy.
-    if rows::governed(view)?.is_some() && rows::domain(view, directory)?.is_some_and(|row| row.is_active()) {
+    let is_excluded = match rules::hold(view, 6)? {
+        true => rows::snapshots_row(view)?.is_some_and(|row| row.directory == directory),
+        false => directory == InodeId::ROOT || is_domain(view, directory)?,
+    };
+    if is_excluded || !delegable::allows(view, scope, directory, &row)? {
         return Ok(None);
     }
     if let Some(owner) = private
@@ -135,6 +152,8 @@ fn with_xattr_bytes(
 struct Selection<'a> {
     view: &'a dyn View,
     session: SessionId,
+    /// `None` for an unrestricted key.
+    scope: Option<Scope>,
     is_unopened: &'a dyn Fn(InodeId) -> bool,
     /// How many more entries and directories fit in the reply, and how many bytes.
     room: usize,
@@ -161,6 +180,7 @@ impl Selection<'_> {
         let Content::Directory { parent, next_cookie, .. } = row.content else {
             return Err(Fault(format!("inode {directory} is private but not a directory")));
         };
+        let parent = if self.scope.is_some_and(|scope| scope.root() == directory) { directory } else { parent };
         self.spend(0);
         let (mut entries, mut to) = (Vec::new(), u64::MAX);
         for (cookie, listed) in rows::list_dir(self.view, directory, from.saturating_sub(1), PAGE.min(self.room) + 1)? {
@@ -183,8 +203,8 @@ impl Selection<'_> {
         Ok(DelegatedDirectory { attr: row.attr(directory), parent, next_cookie, from, to, entries })
     }
 
-    /// As `available_directory`, for a file. With a second name it could be removed through another directory, and
-    /// the removal of a file that another session has open needs the leader's list of holders.
+    /// As `available_directory`, for a file. The removal of a file that another session has open needs the leader's list
+    /// of holders, and only the leader knows which quota counts a file with names under several.
     fn available_file(&self, listed: &DirIndexRow) -> Result<Option<(InodeRow, usize)>, Fault> {
         let inode = listed.inode;
         if listed.kind == FileKind::Directory
@@ -196,7 +216,9 @@ impl Selection<'_> {
         }
         let Some(row) = rows::inode(self.view, inode)? else { return Ok(None) };
         let target_bytes = if let Content::Symlink { target } = &row.content { target.len() } else { 0 };
-        if row.nlink != 1 || target_bytes > TARGET_MAX {
+        let has_simple_names =
+            row.nlink == 1 || rules::hold(self.view, 6)? && !rows::member(self.view, inode)?.ambiguous;
+        if !has_simple_names || target_bytes > TARGET_MAX || !delegable::allows(self.view, self.scope, inode, &row)? {
             return Ok(None);
         }
         with_xattr_bytes(self.view, inode, row, ENTRY_BYTES - listed.name.as_bytes().len() - target_bytes)

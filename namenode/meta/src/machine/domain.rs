@@ -23,10 +23,9 @@ pub(crate) use self::members::{charge_of, inherited};
 pub(crate) use self::restricted::{admit_journal, admit_move};
 use crate::machine::command::Reply;
 use crate::machine::lifecycle::{self, Reviewed};
-use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{removal, tree};
-use crate::state::rows::{self, DomainRow, GovernedRow, RECLAIM_QUEUE};
+use crate::machine::{private, removal, tree};
+use crate::state::rows::{self, DomainRow, GovernedRow};
 use crate::state::view::{Fault, Table, View};
 
 /// Entries and extents that one command visits. All other commands wait meanwhile.
@@ -139,11 +138,8 @@ fn change(tx: &mut Tx<'_>, directory: InodeId, edit: impl FnOnce(&mut DomainRow)
     if !was_active && !row.is_active() {
         return Ok(());
     }
-    // A client assumes that a tree of delegated directories lies in one domain.
-    let touched = Touched { inodes: vec![directory], ..Touched::default() };
-    if let Some((inode, session)) = private::in_the_way(tx.view(), RECLAIM_QUEUE, &touched)?.first() {
-        return Err(private::refusal(*inode, *session));
-    }
+    // A client learns that a directory is a domain only with its delegation.
+    private::require_shared(tx.view(), directory)?;
     let mut governed = enable(tx)?;
     governed.domains = governed.domains.saturating_sub(was_active.into()) + u32::from(row.is_active());
     if governed.domains > GOVERNED_MAX {

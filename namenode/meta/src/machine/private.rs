@@ -169,6 +169,12 @@ pub(crate) fn refusal(inode: InodeId, session: SessionId) -> Failure {
     refuse(ErrorKind::Private, format!("session {session} has exclusive access to inode {inode}"))
 }
 
+/// Refuses a command of the leader that must not change a delegated directory. The leader recalls it and tries again.
+pub(crate) fn require_shared(view: &dyn View, directory: InodeId) -> Result<(), Failure> {
+    private_to_another(view, rows::RECLAIM_QUEUE, directory)?
+        .map_or(Ok(()), |(inode, session)| Err(refusal(inode, session)))
+}
+
 fn private_to_another(
     view: &dyn View,
     session: SessionId,

@@ -2,6 +2,7 @@
 //! batch and every query of a restricted key. `needs` says what each request needs, `reach` which inodes a key can
 //! name, and `screen` what the leader refuses before it proposes an operation. See CONSISTENCY.md, section 12.
 
+pub(crate) mod delegable;
 mod needs;
 mod reach;
 pub(crate) mod screen;
@@ -13,9 +14,9 @@ use dfs_proto::msg::meta::{Answer, FileCommit, Op, Query};
 use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, SessionId, WireError, XattrName};
 
 use self::needs::Needs;
-use crate::machine::parents;
 use crate::machine::private::Touched;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
+use crate::machine::{parents, rules};
 use crate::state::rows::{self, IndexedRow, ParentRow};
 use crate::state::view::{Fault, View};
 
@@ -38,8 +39,7 @@ pub fn of_key(view: &dyn View, key: NodeId) -> Result<Result<Scope, WireError>, 
     Ok(rows::key_info(view, key)?.map(|info| info.scope).ok_or_else(unknown))
 }
 
-/// Refuses what no restricted key can do. The delegation of an existing directory reveals its entries without permission
-/// checks, and lets the client decide about files of other users. Without it, the client commits each change.
+/// Refuses what no restricted key can do before rules 6.
 pub fn require_supported(op: &Op) -> Result<(), WireError> {
     match op {
         Op::Delegate(_) => {
@@ -106,6 +106,10 @@ impl Guard {
         }
     }
 
+    pub fn is_confined(&self) -> bool {
+        self.scope.is_confined()
+    }
+
     /// The top of the tree that the key can use.
     pub fn root(guard: Option<Guard>) -> InodeId {
         guard.map_or(InodeId::ROOT, |guard| guard.scope.root())
@@ -119,7 +123,9 @@ impl Guard {
     /// Refuses an operation that the key does not allow, and otherwise indexes the names that it touches. The leader
     /// has verified the operation's grants.
     pub fn admit(&self, tx: &mut Tx<'_>, op: &Op) -> Result<(), Failure> {
-        require_supported(op)?;
+        if !rules::hold(tx.view(), 6)? {
+            require_supported(op)?;
+        }
         self.require(tx.view(), &Needs::of_op(op))?;
         if self.scope.is_confined() {
             for (directory, name) in Touched::by_op(op).names {

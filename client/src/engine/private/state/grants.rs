@@ -10,6 +10,7 @@ use dfs_proto::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest}
 use dfs_proto::msg::meta::{Op, SessionGrant};
 use dfs_proto::{InodeId, Name};
 use dfs_rpc::Moment;
+use tokio::time::Instant;
 
 use super::{Opens, ROWS_CROWDED, ROWS_GIVEN_UP, ROWS_MAX, State, Unshared};
 use crate::clock::now as wall_clock;
@@ -17,6 +18,9 @@ use crate::clock::now as wall_clock;
 /// A granted directory is returned when this client has not changed it for so long. Other clients then need no recall,
 /// and do not depend on this client staying alive.
 const IDLE: Duration = Duration::from_secs(5);
+
+/// Every path leads through the root, so the client returns it sooner.
+const ROOT_IDLE: Duration = Duration::from_secs(2);
 
 /// A file takes an inode row and two rows for its name.
 const ROWS_PER_FILE: usize = 3;
@@ -32,7 +36,7 @@ pub(crate) struct Need {
 
 impl State {
     /// `None` if the change needs nothing, or is left to the leader. `place` is the entry through which the inode of an
-    /// attribute change was looked up.
+    /// attribute change or a link was looked up.
     pub fn need(&self, op: &Op, place: Option<(InodeId, Name)>, now: Moment) -> Option<Need> {
         // A fault recurs in `decide`, which handles it.
         self.try_need(op, place, now).ok().flatten()
@@ -42,14 +46,9 @@ impl State {
         let tree = self.tree.as_ref();
         let names = match op {
             Op::SetAttr { inode, set, grant: None } if set.size_bytes.is_none() && set.replication.is_none() => {
-                let Some((directory, name)) = place.filter(|_| !self.holds(*inode) && self.is_free(*inode)) else {
-                    return Ok(None);
-                };
-                let is_wanted = self.holds_directory(directory) || self.demand.is_high(op, directory, now);
-                let request = self.request(directory, Some(&name), false, now).filter(|_| is_wanted);
-                return Ok(self.needing(request));
+                return Ok(self.need_file(op, *inode, place, now));
             }
-            Op::Link { inode, .. } if !self.holds(*inode) => return Ok(None),
+            Op::Link { inode, .. } if !self.holds(*inode) => return Ok(self.need_file(op, *inode, place, now)),
             Op::MakeMasked { .. } | Op::Link { .. } | Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } => {
                 Touched::by_op(op).names
             }
@@ -63,7 +62,8 @@ impl State {
             let is_wanted = |(parent, _): &(InodeId, &Name)| {
                 self.granted.contains_key(parent) || self.demand.is_high(op, *parent, now)
             };
-            let is_wanted = names.iter().any(is_wanted)
+            let is_wanted = (names.iter().any(is_wanted)
+                || place.is_some_and(|(source, name)| is_wanted(&(source, &name))))
                 && others.all(|(other, name)| self.request(*other, Some(name), false, now).is_some());
             if !is_wanted {
                 return Ok(None);
@@ -93,6 +93,17 @@ impl State {
         Ok(self.needing(request.map(|request| DelegationRequest { from, ..request })))
     }
 
+    /// What a change that names a file by its number needs in order to get that file.
+    fn need_file(&self, op: &Op, file: InodeId, place: Option<(InodeId, Name)>, now: Moment) -> Option<Need> {
+        let (directory, name) = place.filter(|_| !self.holds(file) && self.is_free(file))?;
+        let is_wanted = self.holds_directory(directory) || self.demand.is_high(op, directory, now);
+        let may_hold = |(parent, _): &(InodeId, &Name)| {
+            self.holds_directory(*parent) || self.request(*parent, None, false, now).is_some()
+        };
+        let is_useful = is_wanted && Touched::by_op(op).names.iter().all(may_hold);
+        self.needing(self.request(directory, Some(&name), false, now).filter(|_| is_useful))
+    }
+
     fn needing(&self, request: Option<DelegationRequest>) -> Option<Need> {
         request.is_some().then_some(Need { request, unknown: None, epoch: self.epoch })
     }
@@ -106,10 +117,17 @@ impl State {
         now: Moment,
     ) -> Option<DelegationRequest> {
         let has_room = self.tree.as_ref().is_none_or(|tree| tree.len() + ROWS_PER_FILE * DELEGATED_MAX < ROWS_MAX);
-        let is_possible = directory != InodeId::ROOT && directory.snapshot().is_none() && self.is_free(directory);
-        (has_room && is_possible && self.demand.may_ask(directory, now)).then(|| {
-            let held = self.holds_directory(directory);
-            DelegationRequest { directory, held, name: name.cloned(), from: 0, subtrees, unopened: Vec::new() }
+        let held = self.holds_directory(directory);
+        // Most clients use the root, so changes elsewhere do not justify asking for it.
+        let is_earned = directory != InodeId::ROOT || held || self.demand.has_streak(directory, now);
+        let is_possible = is_earned && directory.snapshot().is_none() && self.is_free(directory);
+        (has_room && is_possible && self.demand.may_ask(directory, now)).then(|| DelegationRequest {
+            directory,
+            held,
+            name: name.cloned(),
+            from: 0,
+            subtrees,
+            unopened: Vec::new(),
         })
     }
 
@@ -127,7 +145,7 @@ impl State {
         !self.busy.contains_key(&inode) && !self.unshared.contains_key(&inode)
     }
 
-    /// The entry of an inode in a held directory, if the inode itself is not held.
+    /// The entry of an inode in a held directory, unless the inode is a held directory itself.
     pub fn entry_of(&self, inode: InodeId) -> Option<(InodeId, Name)> {
         self.tree.as_ref()?.entry_of(inode).ok().flatten()
     }
@@ -144,7 +162,7 @@ impl State {
     }
 
     /// The leader decides this change. Returns the inodes that are busy meanwhile, to be given to `free`. `directory`
-    /// contains the inode of an attribute change.
+    /// contains the inode of an attribute change or a link.
     pub fn leader_decides(&mut self, op: &Op, directory: Option<InodeId>, now: Moment) -> Vec<InodeId> {
         // Access times do not decide anything.
         if matches!(op, Op::NoteReads { .. }) {
@@ -155,8 +173,23 @@ impl State {
         directories.dedup();
         inodes.extend(&directories);
         directories.extend(directory);
+        directories.dedup();
         self.demand.leader_decides(op, &directories, now);
         self.occupy_all(inodes)
+    }
+
+    /// The client cannot ask for a directory until it has returned it. Makes that return due for the directories of this
+    /// change that are in demand, and returns whether there were any.
+    pub fn hasten_return(&mut self, op: &Op, now: Moment) -> bool {
+        let mut is_due = false;
+        for (directory, _) in Touched::by_op(op).names {
+            if let Some(left) = self.unshared.get_mut(&directory).filter(|left| left.may_hasten)
+                && self.demand.has_streak(directory, now)
+            {
+                (left.due, is_due) = (Instant::now(), true);
+            }
+        }
+        is_due
     }
 
     /// A step was queued. `named` are the inodes that it touches.
@@ -228,10 +261,12 @@ impl State {
         };
         // A parent that is held or waits to be returned is not changing at the leader unless it is busy.
         let parent = delegation.directories.first().map(|page| page.parent);
+        let links = self.outdated_links(delegation);
         let is_outdated = |inode: InodeId| {
             let is_leaving = self.unshared.contains_key(&inode) || self.leaving.contains_key(&inode);
             self.busy.contains_key(&inode)
                 || self.outdated.as_ref().is_some_and(|outdated| outdated.contains(&inode))
+                || links.contains(&inode)
                 || is_leaving && Some(inode) != parent
         };
         let (directories, files) = tree.install_with_xattrs(&delegation.directories, xattrs, held, &is_outdated)?;
@@ -282,8 +317,10 @@ impl State {
     pub(super) fn give_up_idle(&mut self, opens: &dyn Opens, now: Moment) -> Result<Vec<InodeId>, Fault> {
         let Some(tree) = &self.tree else { return Ok(Vec::new()) };
         self.granted.retain(|directory, _| tree.is_directory(*directory));
-        let idle = self.granted.iter().filter(|(_, changed)| now.since(**changed) >= IDLE);
-        let idle: Vec<_> = idle.map(|(directory, _)| *directory).collect();
+        let limit = |directory: InodeId| if directory == InodeId::ROOT { ROOT_IDLE } else { IDLE };
+        let mut idle = self.stray_links();
+        let unchanged = self.granted.extract_if(|directory, changed| now.since(*changed) >= limit(*directory));
+        idle.extend(unchanged.map(|(directory, _)| directory));
         let files = self.give_up(&idle, opens)?;
         Ok([idle, files].concat())
     }

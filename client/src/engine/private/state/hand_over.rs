@@ -22,6 +22,7 @@ impl State {
     /// The directories in the copy, and what has left it but is not returned yet.
     pub fn delegations(&self) -> Vec<InodeId> {
         let is_held = |directory: &&InodeId| self.tree.as_ref().is_some_and(|tree| tree.is_directory(**directory));
-        self.created.iter().chain(self.granted.keys()).filter(is_held).chain(self.unshared.keys()).copied().collect()
+        let held = self.created.iter().chain(self.granted.keys()).filter(is_held);
+        held.chain(self.unshared.keys()).copied().chain(self.stray_links()).collect()
     }
 }

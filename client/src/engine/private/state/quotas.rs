@@ -8,7 +8,13 @@ use super::{Decided, Opens, State};
 
 impl State {
     pub fn top_of(&self, directory: InodeId) -> Option<InodeId> {
-        self.tree.as_ref().filter(|tree| tree.is_directory(directory))?.top_of(directory).ok()
+        self.tree.as_ref().filter(|tree| tree.is_directory(directory))?.top_in_domain(directory).ok()
+    }
+
+    pub fn note_domains(&mut self, domains: &[InodeId]) {
+        if let Some(tree) = &mut self.tree {
+            tree.note_domains(domains);
+        }
     }
 
     pub fn unsent_inodes(&self) -> u64 {

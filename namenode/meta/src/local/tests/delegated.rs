@@ -2,11 +2,13 @@
 
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::delegation::{DelegatedDirectory, DelegationRequest};
+use dfs_proto::msg::policy::Quota;
 use dfs_proto::settings::Setting;
 
 use super::*;
 use crate::Missing;
 use crate::machine::delegation;
+use crate::machine::domain::DomainCommand;
 use crate::state::acl::tests::acl;
 
 const ACCESS: &str = "system.posix_acl_access";
@@ -36,6 +38,14 @@ fn rename(from_parent: InodeId, from: &str, to_parent: InodeId, to: &str) -> Op 
     Op::Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::Replace, hold: None }
 }
 
+fn first_snapshot() -> Body {
+    Body::TakeSnapshot { name: name("first"), mark: 1, late: 0, anyway: false }
+}
+
+fn set_quota(directory: InodeId) -> Body {
+    Body::Domain(DomainCommand::SetQuota { directory, quota: Quota { bytes: None, files: Some(100) } })
+}
+
 impl Pair {
     /// As the leader and the client do it, while no other session has a file open. Returns the pages.
     fn acquire(&mut self, mut request: DelegationRequest) -> Result<Vec<DelegatedDirectory>, WireError> {
@@ -44,12 +54,13 @@ impl Pair {
         let selected = delegation::select(&self.rig.state, self.rig.session, &request, &|_| true).unwrap()?;
         request.unopened = selected.iter().flat_map(DelegatedDirectory::files).collect();
         request.unopened.sort_unstable();
-        let (granted, xattrs) = match self.rig.op(Op::Delegate(Box::new(request)))? {
-            OpReply::Delegated(granted) => (granted, Vec::new()),
-            OpReply::DelegatedWithXattrs(granted, xattrs) => (granted, xattrs),
+        let (granted, xattrs, domains) = match self.rig.op(Op::Delegate(Box::new(request)))? {
+            OpReply::Delegated(granted) => (granted, Vec::new(), Vec::new()),
+            OpReply::DelegatedWithXattrs(granted, xattrs, domains) => (granted, xattrs, domains),
             other => panic!("{other:?}"),
         };
         self.tree.install_with_xattrs(&granted.directories, &xattrs, held, &|_| false).unwrap();
+        self.tree.note_domains(&domains);
         Ok(granted.directories)
     }
 
@@ -91,6 +102,7 @@ fn a_partial_copy_that_loads_and_evicts_entries_decides_as_the_cluster_does() {
             pair.rig.set_xattr(pair.top, DEFAULT, &acl("u::rwx,u:5:rwx,g::r,m::rwx,o::")).unwrap();
         }
         let mut directories = vec![pair.top];
+        directories.extend((seed % 3 == 0).then_some(InodeId::ROOT));
         for text in &names[8..] {
             directories.push(pair.rig.mkdir(*dice.pick(&directories), text).inode);
         }
@@ -173,7 +185,7 @@ fn delegated_files_are_closed_to_other_sessions_until_they_are_returned_or_the_s
 }
 
 #[test]
-fn files_that_are_open_elsewhere_or_have_links_or_large_extended_attributes_are_not_delegated() {
+fn files_that_are_open_elsewhere_or_have_large_extended_attributes_are_not_delegated() {
     let mut pair = existing();
     let top = pair.top;
     let [plain, _open, linked, tagged] =
@@ -182,7 +194,7 @@ fn files_that_are_open_elsewhere_or_have_links_or_large_extended_attributes_are_
     pair.rig.set_xattr(tagged, "user.x", &[1; 500]).unwrap();
     let wanted = DelegationRequest { unopened: vec![plain, linked, tagged], ..request(top, "open") };
     let Ok(OpReply::Delegated(granted)) = pair.rig.op(Op::Delegate(Box::new(wanted))) else { panic!() };
-    assert_eq!(granted.directories[0].files().collect::<Vec<_>>(), [plain]);
+    assert_eq!(granted.directories[0].files().collect::<Vec<_>>(), [plain, linked]);
     assert_eq!(granted.directories[0].entries.len(), 4);
 }
 
@@ -217,14 +229,16 @@ fn a_directory_is_not_delegated_with_large_extended_attributes_or_with_any_durin
 }
 
 #[test]
-fn the_root_and_the_trash_are_never_delegated_and_nothing_is_while_the_setting_is_off() {
+fn the_trash_and_the_snapshots_are_never_delegated_and_nothing_is_while_the_setting_is_off() {
     let mut pair = existing();
     pair.rig.apply(Body::SetTrash(Trash { keep_s: 100, min_age_s: 0 })).unwrap();
     let removed = pair.rig.mkdir(pair.top, "removed").inode;
     pair.rig.rmdir(pair.top, "removed").unwrap();
     let trash = pair.rig.lookup(InodeId::ROOT, ".trash").unwrap().inode;
     let bin = pair.rig.lookup(trash, "0").unwrap().inode;
-    for directory in [InodeId::ROOT, trash, bin, removed] {
+    pair.rig.apply(first_snapshot()).unwrap();
+    let snapshots = pair.rig.lookup(InodeId::ROOT, ".snapshots").unwrap().inode;
+    for directory in [snapshots, trash, bin, removed] {
         assert_eq!(kind_of(pair.acquire(request(directory, "a"))), Some(ErrorKind::NotPermitted));
     }
     pair.rig.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: 0 }).unwrap();
@@ -258,4 +272,56 @@ fn the_end_of_a_journal_leaves_the_file_delegated_with_its_directory() {
     pair.rig.op(Op::Share { inodes: vec![inode] }).unwrap();
     assert_eq!(rows::journal(&pair.rig.state, inode).unwrap(), None);
     assert_eq!(rows::delegation(&pair.rig.state, inode).unwrap(), Some(session));
+}
+
+#[test]
+fn the_namenodes_add_their_own_names_to_the_root_only_after_it_is_returned() {
+    let mut pair = existing();
+    pair.acquire(request(InodeId::ROOT, "new")).unwrap();
+    pair.made(make(InodeId::ROOT, "new", NewNode::File));
+    let lookup = Query::Lookup { parent: InodeId::ROOT, name: name(".snapshots") };
+    assert_eq!(pair.tree.route_query(&lookup).unwrap(), Routed::Both);
+    let commands = [first_snapshot(), Body::SetTrash(Trash { keep_s: 100, min_age_s: 0 }), set_quota(InodeId::ROOT)];
+    for command in commands.clone() {
+        assert_eq!(kind_of(pair.rig.apply(command)), Some(ErrorKind::Private));
+    }
+    pair.send();
+    pair.rig.op(Op::Share { inodes: vec![InodeId::ROOT] }).unwrap();
+    for command in commands {
+        pair.rig.apply(command).unwrap();
+    }
+}
+
+#[test]
+fn an_allowance_ends_at_a_directory_that_has_a_quota_or_is_not_in_the_copy() {
+    let mut pair = existing();
+    let (top, root) = (pair.top, InodeId::ROOT);
+    let deep = pair.rig.mkdir(top, "deep").inode;
+    pair.rig.apply(set_quota(top)).unwrap();
+    for directory in [root, deep] {
+        pair.acquire(request(directory, "none")).unwrap();
+    }
+    assert_eq!([pair.tree.top_of(deep).unwrap(), pair.tree.top_in_domain(deep).unwrap()], [deep; 2]);
+    pair.acquire(request(root, "top")).unwrap();
+    assert_eq!([pair.tree.top_of(deep).unwrap(), pair.tree.top_in_domain(deep).unwrap()], [root, top]);
+    assert_eq!(pair.tree.out_of_use().unwrap(), []);
+    // The rig checks the rows of the domain after each batch.
+    pair.here(&Caller::ROOT, rename(root, "top", root, "moved")).unwrap();
+    for (parent, text) in [(top, "deep"), (root, "moved")] {
+        pair.here(&Caller::ROOT, Op::Rmdir { parent, name: name(text) }).unwrap();
+    }
+    pair.send();
+    assert_eq!(rows::governed(&pair.rig.state).unwrap().unwrap().domains, 0);
+}
+
+#[test]
+fn the_root_a_domain_and_a_file_with_two_names_are_not_delegated_during_an_upgrade() {
+    let mut pair = existing_in(Rig::under_rules(rules::PREVIOUS));
+    let (inode, domain) = (pair.rig.create(pair.top, "a").inode, pair.rig.mkdir(pair.top, "domain").inode);
+    pair.rig.op(Op::Link { inode, parent: pair.top, name: name("b") }).unwrap();
+    pair.rig.apply(set_quota(domain)).unwrap();
+    for directory in [InodeId::ROOT, domain] {
+        assert_eq!(kind_of(pair.acquire(request(directory, "a"))), Some(ErrorKind::NotPermitted));
+    }
+    assert_eq!(pair.acquire(request(pair.top, "a")).unwrap()[0].files().count(), 0);
 }

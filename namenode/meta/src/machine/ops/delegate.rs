@@ -6,27 +6,36 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 
 use crate::machine::apply::Client;
+use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{delegation, tree};
+use crate::machine::{delegation, parents, tree};
 use crate::state::rows::{self, Content, DelegationRow, InodeRow, SessionDelegationRow};
 use crate::state::view::Fault;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, request: &DelegationRequest) -> Result<OpReply, Failure> {
     let is_unopened = |inode: InodeId| request.unopened.binary_search(&inode).is_ok();
     let directories = delegation::select(tx.view(), client.session, request, &is_unopened)??;
-    let mut xattrs = Vec::new();
+    let is_confined = Guard::of_session(tx, client.session)?.is_some_and(|guard| guard.is_confined());
+    let (mut xattrs, mut domains) = (Vec::new(), Vec::new());
     for (index, page) in directories.iter().enumerate() {
         let directory = (index > 0 || !request.held).then_some(page.attr.inode);
         for inode in directory.into_iter().chain(page.files()) {
             grant(tx, client.session, inode, &mut xattrs)?;
         }
+        if delegation::is_domain(tx.view(), page.attr.inode)? {
+            domains.extend(directory);
+        }
+        // The client will name these files by number without having looked them up at the leader.
+        for listed in page.entries.iter().filter(|listed| is_confined && listed.entry.attr.is_some()) {
+            parents::index_name(tx, page.attr.inode, &listed.entry.name)?;
+        }
     }
     xattrs.sort_by_key(|(inode, ..)| *inode);
     let delegation = Box::new(Delegation { at: client.now, directories });
-    Ok(if xattrs.is_empty() {
+    Ok(if xattrs.is_empty() && domains.is_empty() {
         OpReply::Delegated(delegation)
     } else {
-        OpReply::DelegatedWithXattrs(delegation, xattrs)
+        OpReply::DelegatedWithXattrs(delegation, xattrs, domains)
     })
 }
 

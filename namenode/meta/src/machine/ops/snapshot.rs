@@ -49,6 +49,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Resul
 
 /// Makes the directory in which snapshots have their names.
 fn begin(tx: &mut Tx<'_>, now: Timestamp) -> Result<SnapshotsRow, Failure> {
+    private::require_shared(tx.view(), InodeId::ROOT)?;
     let name = past::directory_name()?;
     if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
         let message = format!("`/{name}` already exists and this feature needs the name; rename it first");

@@ -28,6 +28,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Repl
     }
     let mut directory = directory(tx);
     if directory.is_none() && wanted.keep_s > 0 {
+        private::require_shared(tx.view(), InodeId::ROOT)?;
         let name = own_name()?;
         if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
             let message = format!("`/{name}` already exists and this feature needs the name; rename it first");

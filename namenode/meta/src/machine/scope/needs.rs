@@ -70,7 +70,7 @@ impl Needs {
             Op::Release { .. } | Op::Unlock { .. } | Op::Share { .. } | Op::Return { .. } | Op::CloseSession => {
                 Needs::reads([])
             }
-            // `require_supported` refuses it.
+            // `delegable` decides about each inode of the reply.
             Op::Delegate(request) => Needs::writes([request.directory]),
         }
     }

@@ -6,6 +6,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, XattrKinds};
 use super::Guard;
 use crate::machine::parents::{DEPTH_MAX, above};
 use crate::machine::permission::{self, EXECUTE};
+use crate::machine::rules;
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::{self, Content, InodeRow, LastPlaceRow, RECLAIM_QUEUE};
 use crate::state::view::{Fault, View};
@@ -51,6 +52,10 @@ pub(super) fn no_snapshots() -> Failure {
 }
 
 fn file(view: &dyn View, guard: &Guard, inode: InodeId, row: &InodeRow) -> Result<Found, Fault> {
+    // The client acknowledges changes of a delegated file even after it has removed the file's last name in the subtree.
+    if rows::delegation(view, inode)? == Some(guard.session) && rules::hold(view, 6)? {
+        return Ok(Found::Inside);
+    }
     let mut parents = rows::parents(view, inode, NAMES_MAX)?;
     parents.dedup();
     for parent in parents {

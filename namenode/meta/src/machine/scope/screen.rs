@@ -6,8 +6,9 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId, WireError, XattrName};
 
 use super::reach::any_user_may;
-use super::{of_key, require_supported};
+use super::{check_inode, of_key, require_supported};
 use crate::machine::permission::{READ, WRITE, without_set_id};
+use crate::machine::rules;
 use crate::machine::tx::{Failure, refuse, settle};
 use crate::state::rows;
 use crate::state::view::{Fault, View};
@@ -35,8 +36,10 @@ pub fn screen(view: &dyn View, key: NodeId, op: &Op) -> Result<Result<(), WireEr
 }
 
 fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
-    require_supported(op)?;
     match op {
+        Op::Delegate(_) if !rules::hold(view, 6)? => Ok(require_supported(op)?),
+        // The leader prepares the request before `apply` checks it.
+        Op::Delegate(request) => Ok(check_inode(view, key, request.directory)??),
         Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => Ok(require_unreserved(name)?),
         Op::Publish { xattrs, .. } | Op::PublishOver { xattrs, .. } => {
             Ok(xattrs.iter().try_for_each(|(name, _)| require_unreserved(name))?)

@@ -1,5 +1,6 @@
+mod delegations;
+
 use dfs_proto::msg::admin::Trash;
-use dfs_proto::msg::delegation::DelegationRequest;
 use dfs_proto::msg::gateway::{Condition, LeaseChange, NewFile, Unvisited};
 use dfs_proto::msg::keys::{KeyInfo, NOBODY, RESTRICTED_IDS, Renewal};
 use dfs_proto::msg::meta::{ChunkCommit, LockClaim, NewNode, OpReply, OpenedFile, RenameMode, Step};
@@ -204,9 +205,6 @@ fn a_subtree_key_cannot_name_anything_outside_by_number() {
     assert_eq!(others.iter().map(|other| other.attr.inode).collect::<Vec<_>>(), [file]);
     let page = t.query(Query::ReadDir { inode: ours, after: 0, limit: 9, attrs: false });
     assert!(matches!(page, Ok(Answer::Page(page)) if page.parent == ours));
-    let request =
-        DelegationRequest { directory: ours, held: false, name: None, from: 0, subtrees: true, unopened: Vec::new() };
-    assert_eq!(kind_of(t.op(Op::Delegate(Box::new(request)))), Some(ErrorKind::NotSupported));
     assert_eq!(kind_of(check_inode(&t.rig.state, KEY, secret).unwrap()), DENIED);
 }
 
