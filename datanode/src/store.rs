@@ -16,6 +16,7 @@ mod chunks;
 mod copy;
 mod error;
 mod format;
+mod frame_cache;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod index;
@@ -55,6 +56,7 @@ use choice::Rotation;
 use chunk_file::ChunkFile;
 use chunks::Chunks;
 use copy::Copying;
+use frame_cache::FrameCache;
 use labels::Labels;
 use pace::PaceMeter;
 use register::{Found, Known, Register};
@@ -80,6 +82,7 @@ pub struct Store {
     /// By number. Only grows: a volume that goes out of use keeps its place.
     volumes: RwLock<Vec<Arc<Volume>>>,
     chunks: Chunks,
+    frame_cache: FrameCache,
     /// Chunks whose files are held open for appending and syncing.
     open: Mutex<HashMap<ChunkId, Arc<OpenChunk>>>,
     copying: Copying,
@@ -145,6 +148,7 @@ impl Store {
             cluster: config.cluster,
             volumes: RwLock::new(volumes),
             chunks: Chunks::default(),
+            frame_cache: FrameCache::default(),
             open: Mutex::default(),
             copying: Copying::default(),
             gates: (0..GATES).map(|_| Mutex::default()).collect(),

@@ -19,6 +19,7 @@ pub use mount::{MountOptions, fusermount, mountinfo, run};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::losses::{EXIT_REPORT, LOSSES_ATTRIBUTE, set_recovery_directory};
+    pub use crate::mount::set_read_ahead;
     pub use crate::restart::control::hand_over;
     pub use crate::restart::supervisor::supervise;
     pub use crate::restart::worker::Worker;

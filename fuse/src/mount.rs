@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
@@ -33,9 +33,9 @@ use crate::losses::recovery_directory;
 /// How much longer than the client's own deadline an operation may take before it is answered without the client.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(10);
 
-/// Read-ahead of one sequential reader, in KiB: four requests of 1 MiB in flight. The kernel's 128 KiB would wait
-/// for the network at each step, and FUSE cannot ask for more in any other way.
-const READ_AHEAD_KIB: u32 = 4096;
+/// The kernel's read-ahead, if the user has chosen one. It is also what a page fault fetches, so the default stays at the
+/// kernel's 128 KiB, and the client prefetches for sequential readers.
+static READ_AHEAD_KIB: OnceLock<u64> = OnceLock::new();
 
 /// How long programs that have files open on a detached mount may go on with them.
 const LINGER: Duration = Duration::from_secs(2);
@@ -214,10 +214,16 @@ async fn finish(dfs: Dfs, fs: &Fs) -> anyhow::Result<()> {
     closed.context(report.clone()).and(Err(anyhow::anyhow!(report)))
 }
 
+/// Sets the kernel's read-ahead for the mounts of this process. Only the first call has an effect.
+pub fn set_read_ahead(bytes: u64) {
+    READ_AHEAD_KIB.get_or_init(|| bytes >> 10);
+}
+
 /// Best effort: in a container `/sys` is often read-only.
 fn read_ahead(device: &str) {
+    let Some(kib) = READ_AHEAD_KIB.get() else { return };
     let path = format!("/sys/class/bdi/{device}/read_ahead_kb");
-    if let Err(error) = fs::write(&path, READ_AHEAD_KIB.to_string()) {
-        tracing::warn!(path, %error, "cannot increase the kernel's read-ahead");
+    if let Err(error) = fs::write(&path, kib.to_string()) {
+        tracing::warn!(path, %error, "cannot set the kernel's read-ahead");
     }
 }

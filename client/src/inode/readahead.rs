@@ -87,6 +87,8 @@ pub(crate) struct Sequential {
     ahead: u64,
     /// Small reads that have yet to go on.
     doubts: u32,
+    /// Where the reads began after the last jump.
+    jumped_to: Option<u64>,
 }
 
 impl Sequential {
@@ -96,13 +98,13 @@ impl Sequential {
         let slack = if end - start >= LONG { SLACK_OF_LONG } else { SLACK };
         let goes_on = start + slack >= self.next && start <= self.next + slack;
         if !goes_on {
-            *self = Sequential { next: end, ahead: 0, doubts: DOUBTS };
+            *self = Sequential { next: end, ahead: 0, doubts: DOUBTS, jumped_to: Some(start) };
             return None;
         }
         // The first read of a handle at the start of a file may be its only one.
         let first = self.next == 0;
         self.next = self.next.max(end);
-        if end - start < SMALL && self.doubts > 0 {
+        if end - start <= SMALL && self.doubts > 0 {
             self.doubts -= 1;
             return None;
         }
@@ -110,7 +112,9 @@ impl Sequential {
         if first {
             return None;
         }
-        self.ahead = (self.ahead * 2).clamp(1, AHEAD_MAX);
+        // The kernel cuts one long random read into many short ones, so after a jump the bytes count, not the reads.
+        let earned = self.jumped_to.map_or(AHEAD_MAX, |start| (self.next - start) / BLOCK);
+        self.ahead = (self.ahead * 2).min(earned).clamp(1, AHEAD_MAX);
         let behind = end.div_ceil(BLOCK);
         Some(behind.max(self.next / BLOCK)..behind + self.ahead)
     }

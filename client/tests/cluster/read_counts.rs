@@ -122,3 +122,19 @@ async fn a_small_file_of_another_client_takes_one_round_trip_to_a_namenode_and_o
         assert_eq!((queries, requests), (1, 1));
     }
 }
+
+#[tokio::test]
+async fn a_random_page_fault_fetches_only_the_window_that_the_kernel_asks_for() {
+    const WINDOW: usize = 128 << 10;
+    let cluster = Cluster::start(3).await;
+    let content = pattern(1, 16 * MIB);
+    let inode = written(&cluster.client().await, "image", 1, &content).await.inode();
+    let file = cluster.client().await.open(&ROOT, inode, OpenMode::READ).await.unwrap();
+    // Some faults are close to each other by chance.
+    for at in [9, 10, 3, 14, 13, 6].map(|mebibyte| mebibyte * MIB) {
+        take_counts(&cluster);
+        assert!(file.read(at as u64, WINDOW).await.unwrap() == content[at..at + WINDOW]);
+        let (_, _, bytes) = take_counts(&cluster);
+        assert!(bytes < WINDOW + 1024, "{bytes} bytes");
+    }
+}

@@ -40,8 +40,13 @@ pub struct ChunkFile {
     zeros_end: AtomicU64,
     /// Large reads may go past the page cache.
     is_streamed: bool,
+    /// The first entries of the index, which are then not read from the file.
+    cached_index: Bytes,
     chunk: ChunkId,
 }
+
+/// The device, the inode number and the change time of a file.
+pub type Stamp = (u64, u64, i64, i64);
 
 /// Frames that lie one behind the other, with their bytes.
 #[derive(Debug, Default)]
@@ -97,6 +102,10 @@ impl ChunkFile {
         ChunkFile { is_streamed: true, ..self }
     }
 
+    pub fn with_index(self, cached_index: Bytes) -> ChunkFile {
+        ChunkFile { cached_index, ..self }
+    }
+
     fn new(file: File, chunk: ChunkId) -> ChunkFile {
         ChunkFile {
             file,
@@ -105,6 +114,7 @@ impl ChunkFile {
             synced_past_cache: AtomicU64::new(0),
             zeros_end: AtomicU64::new(0),
             is_streamed: false,
+            cached_index: Bytes::new(),
             chunk,
         }
     }
@@ -213,6 +223,19 @@ impl ChunkFile {
         self.file.metadata().map_or(0, |file| file.ino())
     }
 
+    pub fn stamp(&self) -> io::Result<Stamp> {
+        self.file.metadata().map(|file| (file.dev(), file.ino(), file.ctime(), file.ctime_nsec()))
+    }
+
+    /// `count` encoded entries of the index, from number `first` on.
+    pub fn entries(&self, first: u32, count: u32) -> Result<Bytes, ReadFault> {
+        let range = first as usize * ENTRY_LEN..(first + count) as usize * ENTRY_LEN;
+        if range.end <= self.cached_index.len() {
+            return Ok(self.cached_index.slice(range));
+        }
+        self.read_at(entry_offset(first), range.len()).map(Bytes::from).map_err(|e| ended_early(e, first))
+    }
+
     /// Bytes of the chunk that the file is long enough to hold.
     pub fn data_len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len().saturating_sub(format::DATA_START))
@@ -221,7 +244,7 @@ impl ChunkFile {
     /// The number of the frame that holds byte `offset`, in a chunk of `frames` frames.
     ///
     /// Frames are mostly of one size, so the first guess is mostly right; otherwise a binary search
-    /// over the entries on disk. No index is kept in memory.
+    /// over the entries.
     pub fn find_frame(&self, offset: u32, frames: u32, len: u32) -> Result<u32, ReadFault> {
         let (mut low, mut high) = (0, frames);
         let mut guess = (u64::from(offset) * u64::from(frames)).checked_div(u64::from(len)).unwrap_or(0) as u32;
@@ -242,9 +265,7 @@ impl ChunkFile {
 
     /// Reads one entry. It must lie below the number of frames known to be there.
     pub fn entry(&self, number: u32) -> Result<FrameHeader, ReadFault> {
-        let mut bytes = [0; ENTRY_LEN];
-        self.file.read_exact_at(&mut bytes, entry_offset(number)).map_err(|e| ended_early(e, number))?;
-        format::decode_entry(self.chunk, number, &bytes).ok_or(ReadFault::Entry(number))
+        format::decode_entry(self.chunk, number, &self.entries(number, 1)?).ok_or(ReadFault::Entry(number))
     }
 
     /// The bytes of one frame, whatever they are.
@@ -254,8 +275,7 @@ impl ChunkFile {
 
     /// Reads all entries, which must follow each other from the start of the chunk.
     pub fn index(&self, frames: u32) -> Result<Vec<FrameHeader>, ReadFault> {
-        let mut entries = vec![0; frames as usize * ENTRY_LEN];
-        self.file.read_exact_at(&mut entries, entry_offset(0)).map_err(|e| ended_early(e, 0))?;
+        let entries = self.entries(0, frames)?;
         let mut index: Vec<FrameHeader> = Vec::with_capacity(frames as usize);
         for (number, entry) in (0..).zip(entries.chunks_exact(ENTRY_LEN)) {
             let follows = |frame: &FrameHeader| index.last().map_or(0, FrameHeader::end) == frame.offset;
@@ -274,8 +294,7 @@ impl ChunkFile {
     /// that is not valid or does not follow; fails if that is the first one. Digests are not checked.
     pub fn load(&self, first: u32, frames: u32, end: u32, bytes_max: u32) -> Result<Batch, ReadFault> {
         let count = frames.saturating_sub(first).min(BATCH_ENTRIES);
-        let mut entries = vec![0; count as usize * ENTRY_LEN];
-        self.file.read_exact_at(&mut entries, entry_offset(first)).map_err(|e| ended_early(e, first))?;
+        let entries = self.entries(first, count)?;
         let mut batch = Batch { first, ..Batch::default() };
         let mut bytes = 0;
         for (number, entry) in (first..).zip(entries.chunks_exact(ENTRY_LEN)) {

@@ -10,6 +10,9 @@ use super::error::StoreError;
 use super::format::State;
 use super::{Replica, Store};
 
+/// A read up to this length takes its index entries from the cache. For a longer one, the second disk read matters little.
+const SHORT_READ_MAX: u32 = 128 << 10;
+
 /// Goes through the frames that overlap a range. Holds the file: what is deleted meanwhile can be read on.
 pub struct Reader {
     chunk: ChunkId,
@@ -43,6 +46,9 @@ impl Store {
             return Err(StoreError::Short { chunk, here: replica.len, asked: end });
         }
         let file = self.open_to_read(chunk, &replica)?;
+        let is_short = replica.state == State::Sealed && len <= SHORT_READ_MAX;
+        let index = is_short.then(|| self.frame_cache.get_or_load(chunk, &file, replica.frames)).flatten();
+        let file = file.with_index(index.unwrap_or_default());
         // Who wants more than a batch goes through the file, and the kernel reads ahead for him.
         let file = if replica.state == State::Sealed && len <= BATCH_BYTES { file.streamed() } else { file };
         let next =

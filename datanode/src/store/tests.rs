@@ -4,6 +4,7 @@ mod classes;
 mod crashes;
 mod journal;
 mod reframing;
+mod short_reads;
 mod start;
 mod volumes;
 

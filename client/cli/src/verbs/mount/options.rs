@@ -1,6 +1,7 @@
 //! `-o ro,allow_other,subdir=/projects`: what `mount` and fstab say.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ pub struct MountWishes {
     pub slow: Option<Duration>,
     /// Where the mount keeps data that it cannot store.
     pub recovery: Option<PathBuf>,
+    /// The kernel's read-ahead in bytes.
+    pub read_ahead: Option<u64>,
     read_only: bool,
     allow_other: Option<bool>,
     suid: bool,
@@ -91,7 +94,7 @@ const REMOUNT: [(&str, &str, MountFlags); 4] = [
 const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, dirsync, \
     root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
     suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, recovery=DIR, remount, \
-    and the generic fstab options";
+    readahead=SIZE, and the generic fstab options";
 
 impl MountWishes {
     /// Of several that contradict each other the last one counts, as everywhere.
@@ -140,6 +143,7 @@ impl MountWishes {
             ("fsname", Some(name)) => self.fsname = Some(name.to_owned()),
             ("cluster", Some(file)) => self.cluster = Some(file.into()),
             ("recovery", Some(dir)) => self.recovery = Some(dir.into()),
+            ("readahead", Some(text)) => self.read_ahead = Some(size(option, text, 4 << 10..=64 << 20)?),
             ("subdir", Some(dir)) => self.subdir = Some(subdir(dir)?),
             ("threads", Some(number)) => self.threads = Some(parse(option, number)?.clamp(1, 64) as usize),
             ("deadline", Some(time)) => self.deadline = Some(deadline(option, time)?),
@@ -263,6 +267,13 @@ fn retry(option: &str, time: &str) -> Result<Duration> {
     minutes.or_else(|_| units::parse_duration(time)).map_err(|cause| {
         Failure::usage(format!("-o {option}: {cause}")).hint("for example retry=5 (minutes) or retry=90s")
     })
+}
+
+fn size(option: &str, text: &str, allowed: RangeInclusive<u64>) -> Result<u64> {
+    let invalid = |cause: String| Failure::usage(format!("-o {option}: {cause}"));
+    let (bytes, min, max) =
+        (units::parse_size(text).map_err(invalid)?, units::human(*allowed.start()), units::human(*allowed.end()));
+    if allowed.contains(&bytes) { Ok(bytes) } else { Err(invalid(format!("the size must be between {min} and {max}"))) }
 }
 
 fn user_or_group(option: &str, id: &str) -> Result<u32> {

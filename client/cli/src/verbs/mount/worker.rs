@@ -45,6 +45,9 @@ pub async fn run(
     let (cluster_file, subdir) = (cluster.to_owned(), mount_options.subdir.clone());
     dfs_fuse::origin::publish(Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode());
     dfs_fuse::internal::set_recovery_directory(recovery);
+    if let Some(bytes) = wishes.read_ahead {
+        dfs_fuse::internal::set_read_ahead(bytes);
+    }
     if let Some(threshold) = wishes.slow {
         dfs_metrics::set_slow_threshold(threshold);
     }
