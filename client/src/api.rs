@@ -6,6 +6,7 @@ pub(crate) mod bulk;
 pub(crate) mod content_hash;
 pub(crate) mod dfs;
 pub(crate) mod diagnose;
+pub mod disk_cache;
 pub(crate) mod fencing;
 pub(crate) mod file;
 pub(crate) mod hadoop;

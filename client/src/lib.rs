@@ -118,6 +118,7 @@ pub mod admin {
 pub mod internal {
     pub use dfs_meta::internal::AccessAcl;
 
+    pub use crate::api::disk_cache;
     pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::file::content_tag;
     pub use crate::api::hadoop::{advance_lease, resume_call};

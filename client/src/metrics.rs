@@ -11,6 +11,7 @@ pub(crate) struct Cache {
 
 pub(crate) static NAMES: LazyLock<Cache> = LazyLock::new(|| Cache::new("names"));
 pub(crate) static ATTRIBUTES: LazyLock<Cache> = LazyLock::new(|| Cache::new("attributes"));
+pub(crate) static DISK: LazyLock<Cache> = LazyLock::new(|| Cache::new("disk"));
 pub(crate) static PREFETCH: LazyLock<Cache> = LazyLock::new(|| Cache::new("prefetch"));
 
 impl Cache {

@@ -595,6 +595,7 @@ impl Filesystem for Adapter {
             match crate::origin::value(&name) {
                 Some(value) => Ok(value),
                 None if name == crate::losses::LOSSES_ATTRIBUTE => Ok(fs.loss_summary().into_bytes()),
+                None if name == dfs_client::internal::disk_cache::STATUS_XATTR => Ok(fs.cache_status()),
                 None => Ok(Vec::from(fs.get_xattr(who, inode, &name).await?)),
             }
         };

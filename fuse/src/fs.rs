@@ -97,4 +97,8 @@ impl Fs {
     pub fn loss_summary(&self) -> String {
         dfs_client::internal::loss_summary(&self.dfs).unwrap_or_default()
     }
+
+    pub fn cache_status(&self) -> Vec<u8> {
+        dfs_client::internal::disk_cache::Status::encoded(&self.dfs)
+    }
 }

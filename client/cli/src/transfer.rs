@@ -24,7 +24,7 @@ mod pace;
 mod pending;
 mod pieces;
 mod plan;
-mod progress;
+pub mod progress;
 mod queue;
 mod session;
 mod temporary;
@@ -88,7 +88,7 @@ pub async fn copy(
         }
     };
     let counts = Arc::new(Counts::default());
-    let mut progress = Progress::new(&context.out, verb, &options, Arc::clone(&counts), tally);
+    let mut progress = Progress::new(&context.out, verb, Some(&options), Arc::clone(&counts), tally);
     let (events, mut received) = mpsc::channel(EVENTS_MAX);
     let trees = (tree(in_cluster, None), tree(destination.in_cluster, destination.view.clone()));
     let overlap = Overlap::new(remote, remote.dfs.root().await?, devices);

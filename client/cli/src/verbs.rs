@@ -64,6 +64,7 @@ pub mod up;
 mod upgrade;
 mod volume;
 mod wait_healthy;
+mod warmup;
 mod watch;
 mod what_if;
 
@@ -93,6 +94,7 @@ pub enum Verb {
     WhatIf(what_if::Args),
     Mount(mount::Args),
     Umount(umount::Args),
+    Warmup(warmup::Args),
     Gateway(Box<gateway::Args>),
     S3(s3::Args),
     Namenode(namenode::Args),
@@ -215,6 +217,7 @@ impl Verb {
             Verb::WhatIf(args) => what_if::run(context, args).await,
             Verb::Mount(args) => mount::run(context, args).await,
             Verb::Umount(args) => umount::run(context, args).await,
+            Verb::Warmup(args) => warmup::run(context, args).await,
             Verb::Gateway(args) => gateway::run(context, *args).await,
             Verb::S3(args) => s3::run(context, args).await,
             Verb::Namenode(args) => namenode::run(context, args).await,

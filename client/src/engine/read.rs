@@ -12,8 +12,8 @@ mod seek;
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::boxed::Boxed;
+use crate::chunk::disk_cache::DiskCache;
 use crate::chunk::read_order::Turn;
 use crate::chunk::reader::Reader;
 use crate::config::Options;
@@ -59,6 +60,7 @@ pub(crate) struct Reads {
     /// never comes back, so nothing here is ever out of date in a way that matters.
     ends: Mutex<HashMap<ChunkId, u32>>,
     pub reader: Reader,
+    pub disk_cache: OnceLock<DiskCache>,
     neighbours: Mutex<Neighbours>,
     fragmented: Mutex<defragment::Fragmented>,
     /// Bytes that may be read ahead.
@@ -76,6 +78,7 @@ impl Reads {
             partial: Mutex::default(),
             ends: Mutex::default(),
             reader,
+            disk_cache: OnceLock::new(),
             neighbours: Mutex::default(),
             fragmented: Mutex::default(),
             ahead: Arc::new(Semaphore::new(options.readahead_max_bytes.min(Semaphore::MAX_PERMITS))),
@@ -294,6 +297,12 @@ impl Client {
         let deadline = self.deadline();
         loop {
             let extents = self.extents(file, start, end).await?;
+            let cache = self.reads.disk_cache.get().filter(|_| !extents.is_empty());
+            if let Some(cache) = cache
+                && let Some(bytes) = Box::pin(cache.read(&extents, start..end)).await
+            {
+                return Ok(Front::all(bytes));
+            }
             let fetched = match &extents[..] {
                 [] => return Ok(Front::all(BytesMut::zeroed((end - start) as usize).freeze())),
                 [one] if one.file_offset == start && one.file_end() == end => {
@@ -305,7 +314,7 @@ impl Client {
                         self.note_prefetched(file, start, extents.len());
                     }
                     let mut buffer = BytesMut::zeroed((end - start) as usize);
-                    let left = Box::pin(self.read_fragments(file, extents, start, &mut buffer, deadline)).await;
+                    let left = Box::pin(self.read_fragments(file, &extents, start, &mut buffer, deadline)).await;
                     let mut pieces = stream::iter(left)
                         .map(|extent| async move { (extent, self.fetch(file, &extent, deadline, None).await) })
                         .buffered(FETCHES);
@@ -332,7 +341,12 @@ impl Client {
                 }
             };
             match fetched {
-                Ok(front) => return Ok(front),
+                Ok(front) => {
+                    if let Some(cache) = cache.filter(|_| front.rest.is_none()) {
+                        Box::pin(cache.store(&extents, start, front.bytes.clone())).await;
+                    }
+                    return Ok(front);
+                }
                 // Overwritten or rewritten by somebody: the bytes are elsewhere now.
                 Err(Moved) => file.inner.lock().map.clear(),
             }

@@ -115,14 +115,16 @@ pub struct Progress<'a> {
 }
 
 impl<'a> Progress<'a> {
+    /// `options` are those of a copy.
     pub fn new(
         out: &'a Output,
         verb: &'static str,
-        options: &Options,
+        options: Option<&Options>,
         counts: Arc<Counts>,
         tally: Tally,
     ) -> Progress<'a> {
-        let shown = out.stderr_is_terminal && !out.quiet && !out.json && !options.dry_run;
+        let dry_run = options.is_some_and(|options| options.dry_run);
+        let shown = out.stderr_is_terminal && !out.quiet && !out.json && !dry_run;
         let target = if shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let bar = ProgressBar::with_draw_target(None, target);
         if let Ok(style) = ProgressStyle::with_template("{wide_msg}") {
@@ -132,8 +134,8 @@ impl<'a> Progress<'a> {
         Progress {
             out,
             verb,
-            dry_run: options.dry_run,
-            file_cost: if options.bytes_per_s.is_some() { 1 } else { FILE_COST_BYTES },
+            dry_run,
+            file_cost: if options.is_some_and(|options| options.bytes_per_s.is_some()) { 1 } else { FILE_COST_BYTES },
             counts,
             bar,
             start,

@@ -49,8 +49,9 @@ pub struct Args {
     /// Comma-separated mount options: ro, cluster=FILE, subdir=DIR, allow_other, root_squash, all_squash, anonuid=N,
     /// anongid=N, hard, soft, noatime, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg
     /// (wait in the background), suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT (serve metrics),
-    /// slow=TIME (log slower operations), recovery=DIR (where to keep data that cannot be stored), remount; generic fstab options (noauto,
-    /// nofail, _netdev, x-...) are accepted and ignored
+    /// slow=TIME (log slower operations), recovery=DIR (where to keep data that cannot be stored),
+    /// cache_dir=DIR and cache_size=SIZE (keep what is read on a local disk), readahead=SIZE, remount; generic fstab
+    /// options (noauto, nofail, _netdev, x-...) are accepted and ignored
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
     /// Write the ID of the mount process to this file
@@ -108,12 +109,13 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     // Before anything else: what is wrong with the cluster file is told here and not in a log.
     let config = context.config_at(&cluster)?;
     let recovery = recovery::directory(wishes.recovery.as_deref(), &absolute(&args.dir)?)?;
+    let cache = wishes.cache(&absolute(&args.dir)?)?;
     mounts::check_device()?;
     if !args.foreground {
         return start_in_background(context, &args, &wishes, &cluster).await;
     }
     match args.worker {
-        true => Box::pin(worker::run(&args, &wishes, &cluster, &config, recovery)).await,
+        true => Box::pin(worker::run(&args, &wishes, &cluster, &config, recovery, cache)).await,
         false => supervisor::run(context, &args, &cluster).await,
     }
 }

@@ -21,13 +21,13 @@ impl Client {
     pub(super) async fn read_fragments(
         self: &Arc<Self>,
         file: &FileState,
-        extents: Vec<Extent>,
+        extents: &[Extent],
         start: u64,
         buffer: &mut [u8],
         deadline: Deadline,
     ) -> Vec<Extent> {
         if extents.iter().filter(|extent| is_short(extent)).count() < FRAGMENTS_MIN {
-            return extents;
+            return extents.to_vec();
         }
         let (mut left, mut read_bytes) = (Vec::new(), 0);
         for window in extents.chunks(READ_RANGES_MAX) {

@@ -11,6 +11,7 @@ use rustix::mount::MountFlags;
 
 use super::wait::Wait;
 use crate::error::{Failure, Result};
+use crate::text::quote_path;
 use crate::units;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -35,6 +36,8 @@ pub struct MountWishes {
     pub recovery: Option<PathBuf>,
     /// The kernel's read-ahead in bytes.
     pub read_ahead: Option<u64>,
+    cache_dir: Option<PathBuf>,
+    cache_size: Option<u64>,
     read_only: bool,
     allow_other: Option<bool>,
     suid: bool,
@@ -94,7 +97,11 @@ const REMOUNT: [(&str, &str, MountFlags); 4] = [
 const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, dirsync, \
     root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
     suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, recovery=DIR, remount, \
-    readahead=SIZE, and the generic fstab options";
+    cache_dir=DIR, cache_size=SIZE, readahead=SIZE, and the generic fstab options";
+
+/// An eviction must free a segment of 1 MiB, and lists all segments in memory.
+const CACHE_SIZES: RangeInclusive<u64> = 16 << 20..=16 << 40;
+const CACHE_SIZE_DEFAULT: u64 = 10 << 30;
 
 impl MountWishes {
     /// Of several that contradict each other the last one counts, as everywhere.
@@ -144,6 +151,8 @@ impl MountWishes {
             ("cluster", Some(file)) => self.cluster = Some(file.into()),
             ("recovery", Some(dir)) => self.recovery = Some(dir.into()),
             ("readahead", Some(text)) => self.read_ahead = Some(size(option, text, 4 << 10..=64 << 20)?),
+            ("cache_dir", Some(dir)) => self.cache_dir = Some(dir.into()),
+            ("cache_size", Some(text)) => self.cache_size = Some(size(option, text, CACHE_SIZES)?),
             ("subdir", Some(dir)) => self.subdir = Some(subdir(dir)?),
             ("threads", Some(number)) => self.threads = Some(parse(option, number)?.clamp(1, 64) as usize),
             ("deadline", Some(time)) => self.deadline = Some(deadline(option, time)?),
@@ -181,6 +190,21 @@ impl MountWishes {
     /// How long the mount waits for the cluster before it gives up.
     pub fn wait(&self) -> Wait {
         Wait::of(self.retry, self.background, self.hard, self.deadline.unwrap_or(Options::default().op_deadline))
+    }
+
+    /// The directory and the size of the persistent cache, if the mount has one.
+    pub fn cache(&self, mountpoint: &Path) -> Result<Option<(PathBuf, u64)>> {
+        match (&self.cache_dir, self.cache_size) {
+            (None, None) => Ok(None),
+            (None, Some(_)) => Err(Failure::usage("-o cache_size needs -o cache_dir=DIR")),
+            (Some(dir), size) if dir.is_absolute() && !dir.starts_with(mountpoint) => {
+                Ok(Some((dir.clone(), size.unwrap_or(CACHE_SIZE_DEFAULT))))
+            }
+            (Some(dir), _) => Err(Failure::usage(format!(
+                "the cache directory {} must be an absolute path outside the mount",
+                quote_path(dir)
+            ))),
+        }
     }
 
     /// Whether reading sets atime.
@@ -371,6 +395,17 @@ mod tests {
         }
         for bad in ["retry", "retry=", "retry=-1", "retry=soon", "retry=99999999999999999999", "bg=1"] {
             assert_eq!(parse(bad).unwrap_err().exit, crate::error::Exit::Usage, "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_cache_needs_a_directory_outside_the_mount_and_sizes_have_limits() {
+        let cache = |text| parse(text).and_then(|wishes| wishes.cache(Path::new("/mnt")));
+        assert_eq!(cache("readahead=4M").unwrap(), None);
+        assert_eq!(cache("cache_dir=/ssd").unwrap(), Some(("/ssd".into(), 10 << 30)));
+        assert_eq!(cache("cache_size=1G,cache_dir=/ssd").unwrap(), Some(("/ssd".into(), 1 << 30)));
+        for bad in ["cache_size=1G", "cache_dir=", "cache_dir=/mnt/c", "cache_dir=/c,cache_size=5", "readahead=1G"] {
+            assert_eq!(cache(bad).unwrap_err().exit, crate::error::Exit::Usage, "{bad}");
         }
     }
 

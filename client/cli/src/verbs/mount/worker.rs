@@ -6,6 +6,7 @@ use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dfs_client::internal::disk_cache;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_fuse::internal::Worker;
 
@@ -27,6 +28,7 @@ pub async fn run(
     cluster: &Path,
     config: &ClusterConfig,
     recovery: PathBuf,
+    cache: Option<(PathBuf, u64)>,
 ) -> Result {
     let failed = |error: anyhow::Error| mount_failed(&args.dir, &error);
     let stop = role::stop_signal()?;
@@ -51,11 +53,12 @@ pub async fn run(
     if let Some(threshold) = wishes.slow {
         dfs_metrics::set_slow_threshold(threshold);
     }
+    let enable_cache = |dfs: &Dfs| cache.iter().for_each(|(dir, size)| disk_cache::enable(dfs, dir, *size));
     if let Some(dir) = worker.inherited().map(Path::to_owned) {
         if wishes.http.is_some() {
             dfs_metrics::install();
         }
-        let dfs = Dfs::connect(config, options).await?;
+        let dfs = Dfs::connect(config, options).await.inspect(enable_cache)?;
         return tokio::select! {
             never = take_over_endpoints(worker.in_charge(), wishes.http, dir, dfs.clone()) => match never {},
             served = worker.run(dfs, mount_options) => served.map_err(failed),
@@ -71,7 +74,7 @@ pub async fn run(
         write_pid_file()?;
     }
     let connected = stop.run_until_cancelled(wishes.wait().connect(config, &options)).await;
-    let dfs = connected.unwrap_or_else(|| Err(Failure::interrupted()))?;
+    let dfs = connected.unwrap_or_else(|| Err(Failure::interrupted())).inspect(enable_cache)?;
     if !wishes.background {
         write_pid_file()?;
     }
