@@ -173,10 +173,7 @@ impl Dfs {
     /// # Errors
     /// `NoAttribute` if it does not exist.
     pub async fn get_xattr(&self, caller: &Caller, inode: InodeId, name: &XattrName) -> Result<XattrValue> {
-        match self.client.query(caller, Query::GetXattr { inode, name: name.clone() }).await? {
-            Answer::Xattr(value) => Ok(value),
-            _ => Err(unexpected_answer("GetXattr")),
-        }
+        self.client.get_xattr(caller, inode, name).await
     }
 
     /// Lists the extended attributes that the caller may see.

@@ -12,8 +12,13 @@ use std::time::Duration;
 
 use dfs_meta::internal::Effects;
 use dfs_proto::limits::READDIR_PAGE_MAX;
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query, RenameMode, Revocation, RevocationDone, Told};
-use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, WireError};
+use dfs_proto::msg::meta::{
+    Answer, FileRead, MetaReply, MetaRequest, Op, Query, RenameMode, Revocation, RevocationDone, Told,
+};
+use dfs_proto::{
+    Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, WireError, XattrKinds, XattrName,
+    XattrValue,
+};
 use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -85,6 +90,28 @@ impl Watch {
     pub fn while_believed<T>(&self, attr: &Attr, now: Moment, work: impl FnOnce(Moment) -> T) -> Option<T> {
         let memory = self.memory.lock();
         memory.believed_until(attr, now).map(work)
+    }
+
+    /// The cached attributes, if they differ from these in the access time at most.
+    pub fn unchanged(&self, attr: &Attr, now: Moment) -> Option<Attr> {
+        let memory = self.memory.lock();
+        memory.believed_until(attr, now).and(memory.attr(attr.inode, now).cloned())
+    }
+
+    /// Whether the leader will invalidate the inode when it changes, even if the cache lease has expired.
+    pub fn has_attr(&self, inode: InodeId) -> bool {
+        self.memory.lock().has_attr(inode)
+    }
+
+    /// The first number changes when the cache is emptied because it may be stale, the second when it overflows.
+    pub fn resets(&self) -> (u64, u64) {
+        self.memory.lock().resets()
+    }
+
+    /// The leader has applied these access times. The reply shows no other change, so the files stay cached.
+    pub fn reads_noted(&self, reads: &[FileRead]) {
+        let mut memory = self.memory.lock();
+        reads.iter().for_each(|read| memory.note_read(read));
     }
 
     /// As of now; see `may_learn`.
@@ -264,8 +291,12 @@ impl Client {
         {
             return Ok(attr.clone());
         }
+        // A listing would not help if only the lease has expired.
+        let is_cached = self.watch.memory.lock().has_name(parent, name);
         let attr = attr_in(self.watched(caller, query).await)?;
-        self.watch.memory.lock().ahead.missed(parent);
+        if !is_cached {
+            self.watch.memory.lock().ahead.missed(parent);
+        }
         Ok(attr)
     }
 
@@ -297,6 +328,27 @@ impl Client {
             Some(known) => Ok(self.merged(known)),
             None => Ok(self.merged(attr_in(self.watched(caller, Query::GetAttr { inode }).await)?)),
         }
+    }
+
+    /// An extended attribute. The kernel asks for the access ACL at each permission check, and every user may read it, so
+    /// the client caches it with the inode's attributes.
+    pub async fn get_xattr(self: &Arc<Self>, caller: &Caller, inode: InodeId, name: &XattrName) -> Result<XattrValue> {
+        let (query, is_acl) = (Query::GetXattr { inode, name: name.clone() }, name.kind() == XattrKinds::ACCESS_ACL);
+        if let Some(Answer::Xattr(value)) = self.answer_privately(caller, &query).await? {
+            return Ok(value);
+        }
+        let asked = {
+            let memory = self.watch.memory.lock();
+            if let Some(acl) = memory.acl(inode, Moment::now()).filter(|_| is_acl) {
+                return Ok(acl.clone());
+            }
+            (is_acl && self.options.remember && memory.has_attr(inode)).then(|| memory.ask(Moment::now()))
+        };
+        let Answer::Xattr(value) = self.query(caller, query).await? else { return Err(unexpected_answer("GetXattr")) };
+        if let Some(asked) = asked {
+            self.watch.memory.lock().learn_acl(asked, inode, &value);
+        }
+        Ok(value)
     }
 
     /// Asks, and remembers the answer where that is allowed.
@@ -443,6 +495,7 @@ async fn hear(
         watch.memory.lock().forget(&inodes);
         if let Some(client) = client.upgrade() {
             client.private.others_changed(&inodes);
+            client.close_invalidated(&inodes, number == 0).await;
         }
         watch.lent.take_back_for_others(&inodes).await;
         if let Some(client) = client.upgrade().filter(|_| !recalled.is_empty()) {

@@ -23,6 +23,7 @@ use crate::deadline::Deadline;
 use crate::engine::cache::Watch;
 use crate::engine::locks::Books;
 use crate::engine::loss::Losses;
+use crate::engine::open::cached::CachedOpens;
 use crate::engine::open::prefetch::OpenedAhead;
 use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
@@ -48,6 +49,7 @@ pub(crate) struct Client {
     pub files: Files,
     pub holding: Arc<Holding>,
     pub ahead: OpenedAhead,
+    pub cached_opens: CachedOpens,
     pub locks: Books,
     pub epochs: Epochs,
     pub writes: Writes,
@@ -86,6 +88,7 @@ impl Client {
             files: Files::default(),
             holding: Arc::default(),
             ahead: OpenedAhead::default(),
+            cached_opens: CachedOpens::default(),
             locks: Books::default(),
             epochs: Epochs::default(),
             writes: Writes::new(&options),
@@ -181,6 +184,7 @@ impl Client {
         // Until its end, whatever that is.
         let mut changing = self.watch.changing(&op);
         self.watch.lent.take_back_for_change(changing.inodes(), changing.removed(), changing.moves_from()).await;
+        let reads = if let Op::NoteReads { reads } = &op { Some(reads.clone()) } else { None };
         let ticket = session.begin();
         let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), caller.clone());
         let told = (self.options.remember || self.watch.caches_paths()) && changing.names_any();
@@ -204,11 +208,17 @@ impl Client {
         match answered.reply {
             MetaReply::Mutated(reply) => Ok(reply),
             MetaReply::MutatedWatched { reply, changed } => {
-                self.watch.changed(&changed, &changing);
+                if let Some(reads) = reads {
+                    self.watch.reads_noted(&reads);
+                } else {
+                    self.watch.changed(&changed, &changing);
+                    self.drop_opens(&changed);
+                }
                 Ok(reply)
             }
             MetaReply::MutatedTold { reply, changed, told, valid_ms } => {
                 self.watch.told(&changed, changing, &told, Duration::from_millis(valid_ms.into()));
+                self.drop_opens(&changed);
                 Ok(reply)
             }
             _ => Err(CallError { error: unexpected_answer("Mutate"), unknown: true }),

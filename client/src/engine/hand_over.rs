@@ -39,7 +39,13 @@ impl Client {
             losses: self.save_losses().await,
             session: self.sessions.current().map(|session| session.save()),
             files: self.files.save(),
-            closed: [self.ahead.inodes(), self.private.replaced(), self.holding.unsettled()].concat(),
+            closed: [
+                self.ahead.inodes(),
+                self.cached_opens.inodes(),
+                self.private.replaced(),
+                self.holding.unsettled(),
+            ]
+            .concat(),
             locks,
             sync_errors: self.private.sync_errors(),
         })

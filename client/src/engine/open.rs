@@ -1,6 +1,8 @@
 //! Opens and closes files, and keeps their grants valid.
 
+pub(crate) mod cached;
 pub(crate) mod prefetch;
+mod scan;
 pub(crate) mod tracking;
 
 use std::sync::Arc;
@@ -78,6 +80,14 @@ impl Client {
                 }
             }
             let only_read = mode.read && !mode.write;
+            if only_read && self.cached_opens.holds(inode) {
+                // Renews the cache lease if it has expired. The open reports any error that persists.
+                if let Err(error) = self.getattr(caller, inode).await
+                    && error.kind.retryable()
+                {
+                    return Err(error);
+                }
+            }
             if only_read && let Some(handle) = self.open_from_ahead(caller, inode, mode) {
                 return Ok(handle);
             }

@@ -347,8 +347,11 @@ impl Client {
                     }
                     return Ok(front);
                 }
-                // Overwritten or rewritten by somebody: the bytes are elsewhere now.
-                Err(Moved) => file.inner.lock().map.clear(),
+                // The bytes were overwritten, or compacted together with those of other files.
+                Err(Moved) => {
+                    file.inner.lock().map.clear();
+                    self.drop_cached_opens();
+                }
             }
             if deadline.passed() {
                 return Err(timed_out("locating the file's data"));

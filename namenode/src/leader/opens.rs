@@ -136,6 +136,21 @@ impl Opens {
         self.known.lock().by_session.get(&session).is_some_and(|open| open.contains(&inode))
     }
 
+    /// Which of these inodes each session other than `asker` has open.
+    pub fn of_others(
+        &self,
+        asker: SessionId,
+        inodes: impl IntoIterator<Item = InodeId>,
+    ) -> HashMap<SessionId, Vec<InodeId>> {
+        let (known, mut open) = (self.known.lock(), HashMap::<_, Vec<_>>::new());
+        for inode in inodes {
+            for session in known.by_inode.get(&inode).into_iter().flatten().filter(|session| **session != asker) {
+                open.entry(*session).or_default().push(inode);
+            }
+        }
+        open
+    }
+
     pub fn is_open_anywhere(&self, inode: InodeId) -> bool {
         self.known.lock().by_inode.contains_key(&inode)
     }

@@ -37,6 +37,9 @@ const QUEUE: usize = 256;
 /// Debts that are kept before those that are settled are swept out.
 const SWEEP_AT: usize = 1024;
 
+/// How long a removal or a delegation waits for a session to close its cached opens. It is correct without that.
+const CLOSE_WAIT: Duration = Duration::from_millis(200);
+
 pub struct Watches {
     table: Mutex<Table>,
     /// A session of this group has answered, or is gone.
@@ -82,6 +85,8 @@ struct Life {
     valid_until: Moment,
     sent: u64,
     done: u64,
+    /// The unanswered requests to close files, and when the leader stops waiting for them.
+    closing: Option<(usize, Moment)>,
 }
 
 /// A session owes the answer to a revocation, until its validity is over.
@@ -251,7 +256,8 @@ impl Watches {
         table.last_life += 1;
         let number = table.last_life;
         let revocations = Some(revocations);
-        let life = Life { number, revocations, watched: HashSet::new(), valid_until: now, sent: 0, done: 0 };
+        let life =
+            Life { number, revocations, watched: HashSet::new(), valid_until: now, sent: 0, done: 0, closing: None };
         table.lives.insert(session, life);
         (number, receiver)
     }
@@ -267,6 +273,10 @@ impl Watches {
     pub fn done(&self, session: SessionId, life: u64, number: u64) {
         if let Some(current) = self.table.lock().lives.get_mut(&session).filter(|current| current.number == life) {
             current.done = current.done.max(number.min(current.sent));
+            if number == 0 {
+                current.closing =
+                    current.closing.filter(|(count, _)| *count > 1).map(|(count, until)| (count - 1, until));
+            }
         }
         self.progress_of(session).notify_waiters();
     }
@@ -362,6 +372,31 @@ impl Watches {
             // yet. A session that does not keep up is asked again.
             let revocation = Revocation { number: 0, inodes: Vec::new(), recalled: piece.to_vec(), store: 0 };
             let _ = stream.try_send(revocation);
+        }
+    }
+
+    /// Asks each session to close those of its files that it has only cached, and waits briefly for the answers. A session
+    /// that does not answer causes one wait.
+    pub async fn ask_to_close(&self, files: &HashMap<SessionId, Vec<InodeId>>) {
+        let until = Moment::now() + CLOSE_WAIT;
+        for (session, inodes) in files {
+            let mut table = self.table.lock();
+            let Some(Life { revocations: Some(stream), closing, .. }) = table.lives.get_mut(session) else { continue };
+            // A full queue would cost the session its stream at the next invalidation.
+            for piece in inodes.chunks(REVOKED_MAX).take_while(|_| stream.capacity() > QUEUE / 2) {
+                let revocation = Revocation { number: 0, inodes: piece.to_vec(), recalled: Vec::new(), store: 0 };
+                if stream.try_send(revocation).is_ok() {
+                    closing.get_or_insert((0, until)).0 += 1;
+                }
+            }
+        }
+        for &session in files.keys() {
+            self.wait(|table, now| {
+                let life = table.lives.get(&session)?;
+                let until = until.min(life.closing?.1);
+                (now < until).then_some(Debt { session, life: life.number, number: 0, since: now, until })
+            })
+            .await;
         }
     }
 

@@ -238,6 +238,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     let (kept, command): (Option<Kept>, _) = match unlinked {
         Some(name) => {
             let expected = namenode.read(|view| rows::dentry(view, name.0, &name.1))?.map(|entry| entry.inode);
+            namenode.watches.ask_to_close(&namenode.opens.of_others(id.session, expected)).await;
             let (guard, Knowledge { holders, undecided }) = namenode.opens.remove(name, expected);
             let undecided = opens::grant_grace(namenode, &op, expected)? || undecided;
             let removal = opens::Removal::new(namenode, guard, expected, holders.clone());

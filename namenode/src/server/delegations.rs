@@ -27,6 +27,8 @@ pub async fn prepare(
     if !namenode.opens.is_complete() {
         return Err(WireError::new(ErrorKind::NotPermitted, "the new leader does not know all open files yet"));
     }
+    let open = namenode.opens.of_others(id.session, selected.iter().flat_map(DelegatedDirectory::files));
+    namenode.watches.ask_to_close(&open).await;
     let mut guards = Vec::new();
     for file in selected.iter().flat_map(DelegatedDirectory::files) {
         let (guard, holders) = namenode.opens.settle(file);

@@ -211,7 +211,8 @@ pub struct Told {
 /// are directories.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Revocation {
-    /// From 1 on, one after the other; 0 if there is nothing to forget.
+    /// From 1 on, one after the other; 0 if no change waits for the answer. With 0 and `inodes`, the client reports those
+    /// that it has closed before it answers.
     pub number: u64,
     /// At most `limits::REVOKED_MAX`.
     pub inodes: Vec<InodeId>,

@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::time::Duration;
 
-use dfs_proto::msg::meta::Told;
-use dfs_proto::{Attr, FileKind, InodeId, Name, RequestId};
+use dfs_proto::msg::meta::{FileRead, Told};
+use dfs_proto::{Attr, FileKind, InodeId, Name, RequestId, XattrValue};
 use dfs_rpc::Moment;
 
 use super::ahead::Ahead;
@@ -13,11 +13,16 @@ use super::ahead::Ahead;
 /// Names and attributes kept; when there are more all are forgotten. About 40 MiB.
 const ENTRIES_MAX: usize = 128 << 10;
 
+/// A longer ACL, with more than 31 entries, is not cached.
+const ACL_BYTES_MAX: usize = 256;
+
 /// Inodes share so many marks of the last time they were forgotten.
 const MARKS: usize = 4096;
 
 pub(crate) struct Memory {
     attrs: HashMap<InodeId, Attr>,
+    /// The access ACLs of some inodes in `attrs`.
+    acls: HashMap<InodeId, XattrValue>,
     /// By directory. `None`: there is nothing of that name.
     names: HashMap<InodeId, HashMap<Name, Option<InodeId>>>,
     /// Directories of which every name is in `names`: they were seen empty, and nobody else has touched them since.
@@ -66,6 +71,7 @@ impl Memory {
     pub fn new() -> Memory {
         Memory {
             attrs: HashMap::new(),
+            acls: HashMap::new(),
             names: HashMap::new(),
             whole: HashSet::new(),
             dropped: 0,
@@ -156,6 +162,37 @@ impl Memory {
         self.attrs.get(&inode).filter(|_| now < self.valid_until && !self.changing.contains_key(&inode))
     }
 
+    pub fn has_attr(&self, inode: InodeId) -> bool {
+        self.attrs.contains_key(&inode)
+    }
+
+    pub fn has_name(&self, parent: InodeId, name: &Name) -> bool {
+        self.names.get(&parent).and_then(|names| *names.get(name)?).is_some_and(|inode| self.has_attr(inode))
+    }
+
+    pub fn resets(&self) -> (u64, u64) {
+        (self.cleared, self.dropped)
+    }
+
+    pub fn acl(&self, inode: InodeId, now: Moment) -> Option<&XattrValue> {
+        self.attr(inode, now).and(self.acls.get(&inode))
+    }
+
+    /// The inode's attributes must have been cached at `asked`, because the query for an ACL registers no watch.
+    pub fn learn_acl(&mut self, asked: Asked, inode: InodeId, acl: &XattrValue) {
+        if self.may_learn(asked, &[inode]) && self.has_attr(inode) && acl.as_bytes().len() <= ACL_BYTES_MAX {
+            self.acls.insert(inode, acl.clone());
+        }
+    }
+
+    /// Sets an access time by the rule of the namenodes.
+    pub fn note_read(&mut self, read: &FileRead) {
+        let is_due = |attr: &&mut Attr| attr.ctime == read.seen_ctime && attr.wants_atime(read.at);
+        if let Some(attr) = self.attrs.get_mut(&read.inode).filter(is_due) {
+            attr.atime = read.at;
+        }
+    }
+
     /// Until when these attributes are believed, if they are the latest known. The atime need not be: reads of this
     /// client's own go into it later.
     pub fn believed_until(&self, attr: &Attr, now: Moment) -> Option<Moment> {
@@ -217,8 +254,7 @@ impl Memory {
     pub fn forget(&mut self, inodes: &[InodeId]) {
         self.clock += 1;
         for inode in inodes {
-            self.marks[mark_of(*inode)] = self.clock;
-            self.entries -= usize::from(self.attrs.remove(inode).is_some());
+            self.forget_attr(*inode);
             self.entries -= self.names.remove(inode).map_or(0, |names| names.len());
             self.whole.remove(inode);
             self.ahead.forget(*inode);
@@ -237,6 +273,7 @@ impl Memory {
 
     fn forget_attr(&mut self, inode: InodeId) {
         self.marks[mark_of(inode)] = self.clock;
+        self.acls.remove(&inode);
         self.entries -= usize::from(self.attrs.remove(&inode).is_some());
     }
 
@@ -260,6 +297,7 @@ impl Memory {
         self.clock += 1;
         self.cleared = self.clock;
         self.attrs.clear();
+        self.acls.clear();
         self.names.clear();
         self.whole.clear();
         self.entries = 0;
@@ -294,6 +332,7 @@ impl Memory {
     fn make_room(&mut self) {
         if self.entries + self.whole.len() >= ENTRIES_MAX {
             self.attrs.clear();
+            self.acls.clear();
             self.names.clear();
             self.whole.clear();
             self.dropped += 1;

@@ -232,6 +232,12 @@ impl OpenedAhead {
         self.0.lock().kept.keys().copied().collect()
     }
 
+    /// Forgets these files, and returns those that were kept.
+    pub fn remove(&self, inodes: &[InodeId]) -> Vec<InodeId> {
+        let kept = &mut self.0.lock().kept;
+        inodes.iter().copied().filter(|inode| kept.remove(inode).is_some()).collect()
+    }
+
     /// Forgets those whose time is over.
     fn end(&self, inodes: &[InodeId], now: Moment) -> Vec<InodeId> {
         let kept = &mut self.0.lock().kept;
@@ -250,17 +256,19 @@ impl Client {
         }
     }
 
-    /// A handle on a file that was opened ahead, if the leader would answer now what it answered then.
+    /// A handle on a file that was opened ahead or earlier, if the leader would answer now what it answered then.
     pub(crate) fn open_from_ahead(self: &Arc<Self>, caller: &Caller, inode: InodeId, mode: OpenMode) -> Option<Handle> {
         // The leader is not told that it is closed while this lives.
         let _opening = self.try_opening(inode)?;
         let session = self.sessions.current()?;
         let now = Moment::now();
-        let OpenedFile { attr, grant, front } = self.ahead.get(inode, caller, session.id(), now)?;
+        let prefetched = self.ahead.get(inode, caller, session.id(), now);
+        let OpenedFile { attr, grant, front } =
+            self.cached_opens.get(inode, caller, session.id(), now).or(prefetched)?;
         if self.files.get(inode).is_some_and(|file| !file.inner.lock().writes.is_empty()) {
             return None;
         }
-        self.watch.while_believed(&attr, now, |_| ())?;
+        let attr = self.watch.unchanged(&attr, now)?;
         let handle = self.opened(caller, &attr, &grant, mode);
         self.learn_front(&handle.file, front);
         self.open_more(caller, inode);
@@ -283,16 +291,23 @@ impl Client {
 
     /// Opens a file for reading, and those with it that are probably wanted next.
     pub(crate) async fn open_with_next(self: &Arc<Self>, caller: &Caller, inode: InodeId) -> Result<OpenedFile> {
-        let Some(next) = self.ahead.missed(inode) else {
+        let Some(directory) = self.ahead.0.lock().parents.get(&inode).copied() else {
             return self.open_alone(caller, inode).await;
         };
-        let directory = next.directory;
-        let opening: Vec<_> =
-            self.next_files(inode, next).into_iter().filter_map(|inode| self.try_opening(inode)).collect();
+        let next = self.ahead.missed(inode);
+        let is_walk = next.as_ref().is_some_and(|next| next.beyond);
+        let in_order = next.map(|next| self.next_files(inode, next)).unwrap_or_default();
+        let mut opening: Vec<_> = in_order.iter().filter_map(|inode| self.try_opening(*inode)).collect();
+        if (!is_walk || in_order.len() < 2 * FIRST) && Box::pin(self.continue_scan(caller, directory, inode)).await {
+            let listed = std::iter::from_fn(|| self.next_of_scan()).filter(|other| self.is_unused(*other));
+            opening.extend(listed.filter_map(|other| self.try_opening(other)).take(OPEN_AHEAD_MAX - opening.len()));
+        }
         if opening.is_empty() {
             return self.open_alone(caller, inode).await;
         }
-        let (opened, others) = self.open_together(caller, inode, &opening).await?;
+        let (opened, mut others) = self.open_together(caller, inode, &opening).await?;
+        // The files of a scan say nothing about the order in which the program reads.
+        others.retain(|other| in_order.contains(&other.attr.inode));
         self.keep_open(caller, directory, others, false);
         // What the leader has noted and did not give is closed again by this.
         drop(opening);
@@ -331,7 +346,10 @@ impl Client {
     ) -> Result<(OpenedFile, Vec<OpenedFile>)> {
         let others = others.iter().map(|opening| opening.inode).collect();
         match self.query(caller, Query::OpenAhead { inode, others }).await? {
-            Answer::OpenedAhead { opened, others } => Ok((opened, others)),
+            Answer::OpenedAhead { opened, others } => {
+                others.iter().chain([&opened]).for_each(|file| self.cache_open(caller, file));
+                Ok((opened, others))
+            }
             _ => Err(unexpected_answer("OpenAhead")),
         }
     }
@@ -352,7 +370,10 @@ impl Client {
 
     async fn open_alone(self: &Arc<Self>, caller: &Caller, inode: InodeId) -> Result<OpenedFile> {
         match self.query(caller, Query::Open { inode, read: true, write: false }).await? {
-            Answer::Opened(opened) => Ok(opened),
+            Answer::Opened(opened) => {
+                self.cache_open(caller, &opened);
+                Ok(opened)
+            }
             _ => Err(unexpected_answer("Open")),
         }
     }
@@ -374,15 +395,13 @@ impl Client {
             let files: Vec<_> = files.filter(|other| next.binary_search(other).is_err()).collect();
             next.extend(files);
         }
-        let idle = |other: &InodeId| {
-            !self.ahead.holds(*other)
-                && !self.holding.is_opening(*other)
-                && self.files.get(*other).is_none_or(|file| {
-                    let inner = file.inner.lock();
-                    inner.handles == 0 && inner.writes.is_empty()
-                })
-        };
-        next.into_iter().filter(idle).take(count).collect()
+        next.into_iter().filter(|other| self.is_unused(*other)).take(count).collect()
+    }
+
+    fn is_unused(&self, inode: InodeId) -> bool {
+        !self.holds(inode)
+            && !self.holding.is_opening(inode)
+            && self.files.get(inode).is_none_or(|file| file.inner.lock().writes.is_empty())
     }
 }
 

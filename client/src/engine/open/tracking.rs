@@ -121,9 +121,9 @@ impl Client {
         Some(Opening { client: self.clone(), inode })
     }
 
-    /// Whether the inode is open here, or was opened for somebody who may come.
-    fn holds(&self, inode: InodeId) -> bool {
-        self.ahead.holds(inode) || self.files.is_open(inode)
+    /// Whether the inode has a handle, or a prefetched or cached open.
+    pub(super) fn holds(&self, inode: InodeId) -> bool {
+        self.ahead.holds(inode) || self.cached_opens.holds(inode) || self.files.is_open(inode)
     }
 
     /// Starts the task that tells what is closed. Must be called within a tokio runtime.
@@ -192,7 +192,7 @@ impl Client {
     pub(crate) async fn announce(self: &Arc<Self>, session: &Session) -> Result<()> {
         let _alone = self.holding.telling.lock().await;
         // Before the handles that somebody may be making of them.
-        let mut open = self.ahead.inodes();
+        let mut open = [self.ahead.inodes(), self.cached_opens.inodes()].concat();
         open.extend(self.files.open_inodes());
         {
             let inodes = self.holding.inodes.lock();

@@ -86,6 +86,7 @@ impl Client {
                 Err(error) if error.kind == ErrorKind::SessionExpired => self.session_expired(session.id()),
                 Err(error) if error.kind == ErrorKind::CapabilityExpired && !deadline.passed() => {
                     file.inner.lock().drop_grants();
+                    self.drop_cached_opens();
                 }
                 other => return other,
             }
@@ -115,10 +116,14 @@ impl Client {
         }
         inner.map.learn(start, end, &map);
         drop(inner);
-        let mut behind: Vec<(ChunkId, u32)> =
-            map.extents.iter().map(|extent| (extent.chunk, extent.chunk_end())).collect();
+        self.learn_chunks(&map.extents, map.chunks);
+    }
+
+    /// Takes the locations that came with these extents.
+    pub(crate) fn learn_chunks(&self, extents: &[Extent], locations: Vec<ChunkLocation>) {
+        let mut behind: Vec<(ChunkId, u32)> = extents.iter().map(|extent| (extent.chunk, extent.chunk_end())).collect();
         behind.sort_unstable();
-        for location in map.chunks {
+        for location in locations {
             // The answer is of one moment: an extent that reaches further than its chunk names what is lost.
             let last =
                 behind.partition_point(|(chunk, _)| *chunk <= location.chunk).checked_sub(1).map(|at| behind[at]);

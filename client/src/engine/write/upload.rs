@@ -267,6 +267,7 @@ impl Client {
 
     async fn tick(self: &Arc<Self>) {
         self.files.sweep();
+        self.expire_cached_opens();
         self.close_idle_books();
         let client = self.clone();
         tokio::spawn(async move { client.tell_reads().await });
