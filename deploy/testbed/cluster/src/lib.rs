@@ -1,6 +1,7 @@
 //! The test bed: a real local cluster of separate processes, faults to give it, work to do on it, and
 //! checks of what it promised. It knows the product only through the `dfs` program and the mount.
 
+pub mod acl;
 mod audit;
 mod check;
 pub mod classes;

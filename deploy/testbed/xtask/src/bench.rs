@@ -19,6 +19,8 @@ mod scale;
 mod seaweedfs;
 mod servers;
 mod table;
+mod teams;
+mod training;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -45,20 +45,27 @@ impl Mounts {
     }
 
     /// Stores what A has written, and empties the caches.
-    fn settle(&self) -> Result<()> {
+    pub fn settle(&self) -> Result<()> {
         File::open(&self.a)?.sync_all()?;
         drop_caches();
         Ok(())
     }
 }
 
-fn visible(path: &Path) -> Result<()> {
+pub fn visible(path: &Path) -> Result<()> {
     poll_until(VISIBLE, &format!("{} is visible", path.display()), || Ok(path.exists()))
 }
 
 /// Calls `work` with each number below `count`, spread over `workers` threads.
 fn spread(workers: u64, count: u64, work: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
     at_once(workers, |worker| (worker..count).step_by(workers as usize).try_for_each(&work))
+}
+
+/// The numbers below `count`, in another fixed order for each `pass`.
+pub fn shuffled(count: u64, pass: u64) -> Vec<u64> {
+    let mut order: Vec<u64> = (0..count).collect();
+    order.sort_by_key(|n| *blake3::hash(&(pass * count + n).to_le_bytes()).as_bytes());
+    order
 }
 
 impl Rows {
@@ -89,8 +96,7 @@ impl Rows {
         self.rate("100 KB files: 8 write", count, PerSecond, || {
             spread(WORKERS, count, |n| Ok(fs::write(top.a.join(name(n)), &piece)?))
         })?;
-        let mut order: Vec<u64> = (0..count).collect();
-        order.sort_by_key(|n| *blake3::hash(&n.to_le_bytes()).as_bytes());
+        let order = shuffled(count, 0);
         for (row, workers) in [("100 KB files: 1 reads, shuffled", 1), ("100 KB files: 8 read, shuffled", WORKERS)] {
             mounts.settle()?;
             self.rate(row, count, PerSecond, || {

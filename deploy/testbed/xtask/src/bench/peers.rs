@@ -180,7 +180,12 @@ impl Comparison<'_> {
         let rows = match side {
             Side::Dfs | Side::Before | Side::Dirsync => {
                 let cluster = self.start_dfs(program, &home, &mounts, side == Side::Dirsync)?;
-                let rows = self.measure(side, mounts, round)?;
+                let mut rows = self.measure(side, mounts.clone(), round)?;
+                if self.options.wants(Part::Teams) {
+                    // Last, because every change in a cluster costs more once it has a quota.
+                    let [a, b] = mounts;
+                    rows.with_quota(&cluster, &Mounts { a, b }, self.sizes.files / 2)?;
+                }
                 cluster.down()?;
                 rows
             }

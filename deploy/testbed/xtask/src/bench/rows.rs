@@ -49,6 +49,10 @@ pub enum Part {
     Fallocate,
     /// A large file that the other mount reads before and after random writes
     Image,
+    /// Changes under an ACL or an attribute and at the top of the mount; O_APPEND, fsync and hard links
+    Teams,
+    /// Shuffled passes over small files, a mapped file, and the start of Python
+    Training,
     /// pgbench, and Redis with appendfsync everysec
     Applications,
     /// Many files in one directory; dfs only, in the first round
@@ -127,6 +131,8 @@ impl Rows {
             Part::Append => self.appends(mounts, sizes.duration),
             Part::Fallocate => self.growing_image(mounts, sizes.files),
             Part::Image => self.image(mounts, sizes.large_bytes / 4),
+            Part::Teams => self.teams(mounts, sizes.files / 2),
+            Part::Training => self.training(mounts, sizes.files * 3 / 2, sizes.large_bytes * 3 / 4),
             Part::Applications => {
                 let dir = mounts.existing("applications")?.a;
                 self.redis(&dir, sizes.duration)?;
