@@ -364,7 +364,9 @@ impl Client {
                         let is_ordered = truncates || !Touched::by_op(op).names.is_empty();
                         let after = if is_ordered { self.private.state.read().last() } else { after };
                         self.sent(after, deadline).await?;
-                        let open = [&left[..], &open].concat();
+                        let mut open = [&left[..], &open].concat();
+                        open.sort_unstable();
+                        open.dedup();
                         if let Some(session) = self.sessions.current().filter(|_| !open.is_empty()) {
                             Box::pin(self.announce_open(session.id(), &open, deadline)).await?;
                         }

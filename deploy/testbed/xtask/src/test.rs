@@ -17,6 +17,7 @@ use steps::{Steps, all};
 /// Tests that run only with `--long`, because they are slow or need an optimised build.
 const LONG_TESTS: &[&str] = &[
     "changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fifty_operations",
+    "each_kind_of_change_in_a_volume_needs_one_commit_per_fifty_operations",
     "a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move",
     "backlog::a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks",
     "machine::ops::lock::tests::an_inode_has_a_bounded_number_of_locks_and_unlocking_works_at_the_bound",

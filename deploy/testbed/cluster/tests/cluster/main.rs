@@ -25,6 +25,7 @@ mod hdfs_namespace;
 mod keys;
 mod large;
 mod links;
+mod local_cache;
 mod logs;
 mod lost_writes;
 mod machines;

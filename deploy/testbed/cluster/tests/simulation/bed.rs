@@ -276,11 +276,21 @@ impl Bed {
     /// A client of a machine of its own. One that remembers names is like a mount; one that writes behind is like a
     /// mount without `-o dirsync`.
     pub async fn client(&self, id: u64, remember: bool, write_behind: bool) -> Result<Dfs> {
-        let tls = certificate(&self.authority, self.dir.path(), Role::Client, 200 + id)?;
+        self.client_with(id, 200 + id, Options { remember, write_behind, ..Options::default() }).await
+    }
+
+    /// Gives a client the persistent cache that all clients share.
+    pub fn with_cache(&self, dfs: Dfs) -> Dfs {
+        dfs_client::internal::disk_cache::enable(&dfs, &self.dir.path().join("cache"), 16 << 20);
+        dfs
+    }
+
+    pub async fn client_with(&self, id: u64, key: u64, options: Options) -> Result<Dfs> {
+        let tls = certificate(&self.authority, self.dir.path(), Role::Client, key)?;
         let config = ClusterConfig { tls, ..self.config.clone() };
         let description = format!("client {id}");
         let network = self.fabric.host(ip(3, id));
-        let options = Options { remember, write_behind, description, network, ..Options::default() };
+        let options = Options { description, network, ..options };
         Ok(Dfs::connect(&config, options).await?)
     }
 

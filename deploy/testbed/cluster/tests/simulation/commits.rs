@@ -1,11 +1,13 @@
 //! How many Raft commits everyday work needs. Virtual time does not pass while the host is busy, so no timer adds commits
 //! on a slow machine.
 
+pub mod teams;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dfs_client::{Caller, Dfs, ErrorKind, InodeId, MakeOptions, Name, NewNode, OpenMode, RenameMode};
+use dfs_client::{Caller, Dfs, ErrorKind, File, InodeId, MakeOptions, Name, NewNode, OpenMode, RenameMode};
 use dfs_proto::msg::admin::ProblemKind;
 use dfs_proto::{FileKind, SetAttr, XattrMode, XattrName, XattrValue};
 use tokio::time::sleep;
@@ -15,7 +17,7 @@ use crate::bed::Bed;
 const ROOT: Caller = Caller::ROOT;
 
 /// With this seed, the first and the third client write behind, as mounts do.
-const TWO_MOUNTS: u64 = 2;
+pub const TWO_MOUNTS: u64 = 2;
 
 const OPERATIONS: usize = 1500;
 
@@ -136,6 +138,8 @@ enum Change {
     Save(String),
     Unlink(String),
     Mkdir(String),
+    Link(String, String),
+    Append(String),
 }
 
 impl Change {
@@ -162,6 +166,19 @@ impl Change {
                 look_up(&text).await?;
                 dfs.unlink(&ROOT, dir, &name(&text)).await?;
             }
+            Change::Link(from, to) => {
+                let inode = look_up(&from).await?.inode;
+                look_up(&to).await.ok();
+                dfs.link(&ROOT, inode, dir, &name(&to)).await?;
+            }
+            Change::Append(text) => {
+                look_up(&text).await.ok();
+                let file = open_or_create(dfs, dir, &text, OpenMode::APPEND).await?;
+                for piece in text.as_bytes().chunks(2) {
+                    file.append_buffered(piece.to_vec().into()).await?;
+                }
+                file.settle().await?;
+            }
             Change::Mkdir(text) => {
                 look_up(&text).await.ok();
                 mkdir(dfs, dir, &text).await?;
@@ -182,12 +199,12 @@ async fn log_index(bed: &Bed) -> Result<u64> {
     status.namenodes.iter().map(|node| node.last_log_index).max().context("no namenode answers")
 }
 
-async fn mkdir(dfs: &Dfs, parent: InodeId, text: &str) -> Result<InodeId> {
+pub async fn mkdir(dfs: &Dfs, parent: InodeId, text: &str) -> Result<InodeId> {
     Ok(dfs.make(&ROOT, parent, &name(text), NewNode::Directory, 0o755, MakeOptions::default()).await?.attr.inode)
 }
 
 /// Creates a file that contains its name, and closes it as a mount does.
-async fn create(dfs: &Dfs, dir: InodeId, text: &str) -> dfs_client::Result<()> {
+pub async fn create(dfs: &Dfs, dir: InodeId, text: &str) -> dfs_client::Result<()> {
     dfs.lookup(&ROOT, dir, &name(text)).await.ok();
     let options = MakeOptions { exclusive: true, open: Some(OpenMode::WRITE), ..MakeOptions::default() };
     let file = dfs.make(&ROOT, dir, &name(text), NewNode::File, 0o644, options).await?.file.expect("it was opened");
@@ -196,7 +213,12 @@ async fn create(dfs: &Dfs, dir: InodeId, text: &str) -> dfs_client::Result<()> {
     file.store().await
 }
 
-async fn read(dfs: &Dfs, dir: InodeId, text: &str) -> Result<String> {
+pub async fn open_or_create(dfs: &Dfs, dir: InodeId, text: &str, mode: OpenMode) -> dfs_client::Result<File> {
+    let options = MakeOptions { open: Some(mode), ..MakeOptions::default() };
+    Ok(dfs.make(&ROOT, dir, &name(text), NewNode::File, 0o644, options).await?.file.expect("it was opened"))
+}
+
+pub async fn read(dfs: &Dfs, dir: InodeId, text: &str) -> Result<String> {
     let file = dfs.open(&ROOT, dfs.lookup(&ROOT, dir, &name(text)).await?.inode, OpenMode::READ).await?;
     Ok(String::from_utf8(file.read(0, 100).await?.to_vec())?)
 }
@@ -214,6 +236,6 @@ async fn empty(dfs: &Dfs, dir: InodeId) -> Result<()> {
     Ok(())
 }
 
-fn name(text: &str) -> Name {
+pub fn name(text: &str) -> Name {
     Name::new(text).expect("a valid name")
 }

@@ -4,6 +4,7 @@
 //! * `faults`: partitions, slow links and stopped nodes.
 //! * `model`: the seeded test of all features together.
 //! * `commits`: how many Raft commits everyday work needs.
+//! * `reads`: how many requests repeated and shuffled reads need.
 //! * `versions`: the S3 gateway's versioning, with interrupted requests.
 //! * `returning`, `moved`, `restored`, `rewritten`, `sessions`: fixed scenarios that a seed is unlikely to produce.
 
@@ -13,6 +14,7 @@ mod disk;
 mod faults;
 mod model;
 mod moved;
+mod reads;
 mod restored;
 mod returning;
 mod rewritten;
@@ -67,6 +69,47 @@ fn changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fift
 #[test]
 fn creates_in_a_directory_made_by_s3_need_one_commit_per_fifty_files() {
     in_virtual_time(commits::in_a_directory_made_by_s3()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn each_kind_of_change_in_a_volume_needs_one_commit_per_fifty_operations() {
+    in_virtual_time(commits::teams::each_change_in_a_volume()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn a_volume_and_the_root_need_one_commit_per_fifty_operations() {
+    in_virtual_time(commits::teams::in_a_volume_and_in_the_root()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn new_subdirectories_under_an_acl_are_batched_and_a_synced_file_needs_one_commit() {
+    in_virtual_time(commits::teams::of_new_subdirectories_and_synced_files())
+        .unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn delegated_directories_keep_their_quotas() {
+    in_virtual_time(commits::teams::keep_their_quotas()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn delegated_files_keep_their_link_counts() {
+    in_virtual_time(commits::teams::keep_link_counts()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn appends_in_a_delegated_directory_stay_atomic_during_an_outage() {
+    in_virtual_time(commits::teams::keep_appends_atomic()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn shuffled_passes_need_few_requests_to_the_leader_and_a_warm_cache_no_datanode() {
+    in_virtual_time(reads::of_a_data_set()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn a_cached_open_hides_no_change_and_keeps_no_removed_file() {
+    in_virtual_time(reads::after_changes()).unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 #[test]

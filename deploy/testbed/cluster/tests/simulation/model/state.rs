@@ -127,7 +127,7 @@ pub fn top(directory: usize) -> String {
     format!("/d{directory}")
 }
 
-/// The directory that has the files. Unlike its parent, it can be delegated.
+/// The directory that has the files.
 pub fn folder(directory: usize) -> String {
     format!("{}/in", top(directory))
 }

@@ -3,6 +3,7 @@
 mod appending;
 mod delegating;
 mod locking;
+mod project;
 mod work;
 
 use std::time::Duration;
@@ -19,6 +20,7 @@ use super::user::User;
 use crate::bed::Bed;
 use appending::Appending;
 use delegating::Counting;
+use project::Project;
 use work::Work;
 
 /// For this long after the cluster has recovered, the clients continue and no call may fail.
@@ -27,15 +29,17 @@ const CALM: Duration = Duration::from_secs(8);
 pub struct Traffic {
     contention: Option<Work>,
     delegations: Option<(Counting, Appending)>,
+    project: Option<Project>,
 }
 
 impl Traffic {
     pub async fn start(bed: &Bed, features: &[Feature], seed: u64) -> Result<Traffic> {
-        let mut traffic = Traffic { contention: None, delegations: None };
+        let mut traffic = Traffic { contention: None, delegations: None, project: None };
         if features.contains(&Feature::Contention) {
             traffic.contention = Some(Work::start(bed, seed).await?);
         }
         if features.contains(&Feature::Delegations) {
+            traffic.project = Some(Project::start(bed, seed, features.contains(&Feature::Quotas)).await?);
             traffic.delegations = Some((Counting::start(bed, seed).await?, Appending::start(bed, seed).await?));
         }
         Ok(traffic)
@@ -44,6 +48,7 @@ impl Traffic {
     /// Call it when the cluster has recovered.
     pub async fn finish(self, bed: &Bed, user: &mut User) -> Result<()> {
         self.contention.iter().for_each(Work::expect_no_error);
+        self.project.iter().for_each(Project::expect_no_error);
         if let Some((counting, appending)) = &self.delegations {
             counting.expect_no_error();
             appending.expect_no_error();
@@ -52,6 +57,9 @@ impl Traffic {
             sleep(CALM).await;
         }
         let mut verdict = Verdict::default();
+        if let Some(project) = self.project {
+            project.finish(bed, &mut verdict).await?;
+        }
         if let Some((counting, appending)) = self.delegations {
             let local = [counting.finish(bed, &mut verdict).await?, appending.finish(bed, &mut verdict).await?];
             info!("renames and appends under a delegation: {local:?}");

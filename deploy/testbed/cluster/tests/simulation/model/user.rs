@@ -83,7 +83,9 @@ impl User {
     pub async fn connect(&mut self, bed: &Bed) -> Result<()> {
         self.admin = bed.observer.clone();
         for at in 0..3 {
-            self.clients.push(bed.client(at as u64 + 1, at != GATEWAY, at != GATEWAY).await?);
+            let dfs = bed.client(at as u64 + 1, at != GATEWAY, at != GATEWAY).await?;
+            // The first mount has a persistent cache, which also outlasts restores.
+            self.clients.push(if at == 0 { bed.with_cache(dfs) } else { dfs });
         }
         Ok(())
     }

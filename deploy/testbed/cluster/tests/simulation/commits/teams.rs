@@ -1,0 +1,210 @@
+//! Commits in directories as teams set them up: with ACLs, a quota or a policy, and at the top of a mount.
+
+use dfs_client::Options;
+use dfs_client::admin::{KeyInfo, Policy, Quota, Scope, Trash};
+use dfs_cluster::acl;
+use dfs_proto::msg::keys::RESTRICTED_IDS;
+use dfs_proto::{NodeId, Role};
+
+use super::*;
+
+const QUOTA: Quota = Quota { bytes: Some(1 << 40), files: Some(1 << 20) };
+
+/// Each kind of change starts without a delegation.
+pub async fn each_change_in_a_volume() -> Result<()> {
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (mount, dir) = volume(&bed).await?;
+    let changes: [(_, &dyn Fn(usize) -> Change); 5] = [
+        ("create with O_APPEND", &|n| Change::Append(format!("f{n}"))),
+        ("link", &|n| Change::Link(format!("f{n}"), format!("l{n}"))),
+        ("rename a link", &|n| Change::Rename(format!("l{n}"), format!("r{n}"))),
+        ("unlink a link", &|n| Change::Unlink(format!("f{n}"))),
+        ("link one file", &|n| Change::Link("r7".into(), format!("s{n}"))),
+    ];
+    for (what, change) in changes {
+        expect_batched(&bed, &mount, dir, what, (0..OPERATIONS).map(change).collect()).await?;
+        sleep(IDLE).await;
+    }
+    ensure!(read(&bed.observer, dir, "s99").await? == "f7", "a link has other content");
+    mount.shutdown().await?;
+    finish(bed).await
+}
+
+pub async fn in_a_volume_and_in_the_root() -> Result<()> {
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (restricted, dir) = volume(&bed).await?;
+    let life = |n| {
+        let [file, link, renamed] = ["f", "l", "r"].map(|prefix| format!("{prefix}{n}"));
+        [
+            Change::Append(file.clone()),
+            Change::Link(file.clone(), link.clone()),
+            Change::Rename(link, renamed),
+            Change::Unlink(file),
+        ]
+    };
+    let lives = || (0..OPERATIONS / 4).flat_map(life).collect();
+    expect_batched(&bed, &restricted, dir, "in a volume", lives()).await?;
+    let (here, there) =
+        (restricted.lookup(&ROOT, dir, &name("r99")).await?, bed.observer.resolve(&ROOT, "/volume/r99").await?);
+    ensure!(here == there && there.replication == 2, "the mount has {here:?}, and the leader {there:?}");
+    restricted.shutdown().await?;
+
+    let mount = &bed.clients[0].dfs;
+    expect_batched(&bed, mount, InodeId::ROOT, "in the root", lives()).await?;
+    bed.observer.take_snapshot(&name("first")).await?;
+    for number in 0..20 {
+        create(mount, InodeId::ROOT, &number.to_string()).await?;
+    }
+    ensure!(mount.read_file(&ROOT, "/.snapshots/first/r99").await? == "f99", "the snapshot has other content");
+    bed.observer.set_trash(Trash { keep_s: 100, min_age_s: 0 }).await?;
+    mount.resolve(&ROOT, "/.trash").await?;
+    finish(bed).await
+}
+
+pub async fn of_new_subdirectories_and_synced_files() -> Result<()> {
+    const SYNCED: u64 = 100;
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (mount, dir) = volume(&bed).await?;
+    let before = log_index(&bed).await?;
+    for number in 0..OPERATIONS / 50 {
+        let sub = mkdir(&mount, dir, &format!("d{number}")).await?;
+        for number in 0..49 {
+            create(&mount, sub, &number.to_string()).await?;
+        }
+    }
+    mount.store_all().await?;
+    require_batched("new subdirectories", log_index(&bed).await? - before, OPERATIONS)?;
+
+    let before = log_index(&bed).await?;
+    for text in (0..SYNCED).map(|number| number.to_string()) {
+        let file = open_or_create(&mount, dir, &text, OpenMode::WRITE).await?;
+        file.write(0, text.into()).await.and(file.sync().await).and(file.settle().await)?;
+    }
+    let commits = log_index(&bed).await? - before;
+    // The leader appends one entry of its own every ten seconds.
+    ensure!((SYNCED..=SYNCED + 1).contains(&commits), "{commits} commits for {SYNCED} synced files");
+    bed.nodes.iter().for_each(|node| bed.fabric.cut(bed.clients[0].ip, node.ip));
+    ensure!(read(&bed.observer, dir, "99").await? == "99", "a synced file did not survive its mount");
+    bed.fabric.mend_all();
+    finish(bed).await
+}
+
+/// The mount holds two directories with different quotas, and their parent.
+pub async fn keep_their_quotas() -> Result<()> {
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (mount, top) = (&bed.clients[0].dfs, mkdir(&bed.observer, InodeId::ROOT, "top").await?);
+    let (small, large) = (mkdir(&bed.observer, top, "small").await?, mkdir(&bed.observer, top, "large").await?);
+    bed.observer.set_quota(small, Quota { bytes: None, files: Some(30) }).await?;
+    bed.observer.set_quota(large, QUOTA).await?;
+    let mut refusals = Vec::new();
+    for (dir, number) in [top, large, small].into_iter().flat_map(|dir| (0..40).map(move |number| (dir, number))) {
+        refusals.extend(create(mount, dir, &number.to_string()).await.err().map(|error| error.kind));
+    }
+    let files = bed.observer.governance(small).await?.own(small).context("the quota is missing")?.usage.files;
+    ensure!(
+        files == 30 && refusals.iter().all(|kind| *kind == ErrorKind::QuotaExceeded),
+        "{files} files, {refusals:?}"
+    );
+    let link = mount.link(&ROOT, mount.lookup(&ROOT, large, &name("39")).await?.inode, top, &name("link")).await;
+    ensure!(link.as_ref().is_err_and(|error| error.kind == ErrorKind::CrossQuota), "a link out of a quota: {link:?}");
+    finish(bed).await
+}
+
+/// The mount holds files whose other names lie in a directory that it does not hold.
+pub async fn keep_link_counts() -> Result<()> {
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (mount, other) = (&bed.clients[0].dfs, &bed.observer);
+    let (held, shared) = (mkdir(other, InodeId::ROOT, "held").await?, mkdir(other, InodeId::ROOT, "shared").await?);
+    let mut files = Vec::new();
+    for text in (0..20).map(|number| number.to_string()) {
+        create(other, held, &text).await?;
+        files.push(
+            other.link(&ROOT, other.lookup(&ROOT, held, &name(&text)).await?.inode, shared, &name(&text)).await?.inode,
+        );
+    }
+    sleep(Duration::from_secs(1)).await;
+    for number in 0..20 {
+        Change::Chmod(number.to_string()).apply(mount, held).await?;
+    }
+    let open = mount.open(&ROOT, files[17], OpenMode::READ).await?;
+    mount.unlink(&ROOT, held, &name("19")).await?;
+    ensure!(other.lookup(&ROOT, shared, &name("19")).await?.nlink == 1, "another client counts a removed name");
+    for (dfs, number) in [(other, 18), (mount, 17)] {
+        dfs.unlink(&ROOT, shared, &name(&number.to_string())).await?;
+        ensure!(mount.getattr(&ROOT, files[number]).await?.nlink == 1, "the mount counts the removed name {number}");
+    }
+    other.unlink(&ROOT, held, &name("17")).await?;
+    ensure!(open.read(0, 9).await? == "17", "an open file went with its last name");
+    drop(open);
+    finish(bed).await
+}
+
+/// The holder of a directory cannot reach the datanodes for longer than a recall waits for other data.
+pub async fn keep_appends_atomic() -> Result<()> {
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (mount, other) = (&bed.clients[0], &bed.observer);
+    let dir = mkdir(&mount.dfs, InodeId::ROOT, "logs").await?;
+    bed.datanodes().into_iter().for_each(|node| bed.fabric.cut(mount.ip, bed.nodes[node].ip));
+    let log = open_or_create(&mount.dfs, dir, "log", OpenMode::APPEND).await?;
+    log.append_buffered("first,".into()).await?;
+    let append = async {
+        for _ in 0..10 {
+            if let Ok(file) = other.open_file(&ROOT, "/logs/log", OpenMode::APPEND).await {
+                return file.append("second".into()).await.map(drop);
+            }
+        }
+        Ok(())
+    };
+    let mend = async {
+        sleep(Duration::from_secs(40)).await;
+        bed.fabric.mend_all();
+    };
+    tokio::join!(append, mend).0?;
+    log.close().await?;
+    let found = read(other, dir, "log").await?;
+    ensure!(found == "first,second", "the log has {found:?}");
+    finish(bed).await
+}
+
+/// A directory with a quota, a policy and a default ACL, and a mount whose key is limited to it.
+async fn volume(bed: &Bed) -> Result<(Dfs, InodeId)> {
+    let (admin, key) = (&bed.observer, RESTRICTED_IDS.start);
+    let dir = mkdir(admin, InodeId::ROOT, "volume").await?;
+    admin.set_quota(dir, QUOTA).await?;
+    // A policy needs datanodes, for which a write waits.
+    create(admin, InodeId::ROOT, "first").await?;
+    admin.set_policy(dir, Policy { replication: Some(2), ..Policy::default() }).await?;
+    admin
+        .set_xattr(&ROOT, dir, &XattrName::new(acl::DEFAULT)?, XattrValue::new(acl::shared_with(5))?, XattrMode::Set)
+        .await?;
+    let (scope, name, subtree_path) =
+        (Scope { subtree: Some(dir), ..Scope::default() }, "pod".into(), "/volume".into());
+    admin
+        .register_key(KeyInfo {
+            id: NodeId(key),
+            name,
+            role: Role::Client,
+            scope,
+            subtree_path,
+            expires: None,
+            temporary: false,
+        })
+        .await?;
+    Ok((bed.client_with(1, key, Options { remember: true, write_behind: true, ..Options::default() }).await?, dir))
+}
+
+async fn expect_batched(bed: &Bed, mount: &Dfs, dir: InodeId, what: &str, changes: Vec<Change>) -> Result<()> {
+    mount.getattr(&ROOT, dir).await?;
+    let (before, operations) = (log_index(bed).await?, changes.len());
+    for (number, change) in changes.into_iter().enumerate() {
+        change.apply(mount, dir).await.with_context(|| format!("{what} {number}"))?;
+    }
+    mount.store_all().await?;
+    require_batched(what, log_index(bed).await? - before, operations)
+}
+
+async fn finish(bed: Bed) -> Result<()> {
+    let report = bed.observer.fsck(InodeId::ROOT).await?;
+    ensure!(report.problems.iter().all(|problem| problem.kind != ProblemKind::Inconsistent), "{report:?}");
+    bed.stop().await
+}

@@ -1,0 +1,123 @@
+//! How many requests repeated and shuffled reads need, and that cached opens hide no change.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use dfs_client::admin::Quota;
+use dfs_client::{Caller, Dfs, ErrorKind, InodeId, OpenMode, Options, XattrMode, XattrName, XattrValue};
+use dfs_cluster::{Dice, acl};
+use tokio::time::sleep;
+
+use crate::bed::Bed;
+use crate::commits::{TWO_MOUNTS, create, mkdir, name, read};
+
+const ROOT: Caller = Caller::ROOT;
+
+pub async fn of_a_data_set() -> Result<()> {
+    const FILES: usize = 1000;
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (writer, mut files) = (&bed.clients[0].dfs, Vec::new());
+    for class in 0..4 {
+        let dir = mkdir(writer, InodeId::ROOT, &class.to_string()).await?;
+        for number in 0..FILES / 4 {
+            let text = format!("{class}-{number}");
+            create(writer, dir, &text).await?;
+            files.push((dir, text));
+        }
+        bed.observer.getattr(&ROOT, dir).await?;
+    }
+    let mut dice = Dice::new(1);
+    let mut pass = async |dfs: &Dfs| {
+        dice.shuffle(&mut files);
+        // Access times are sent meanwhile, and the cache lease expires.
+        sleep(Duration::from_secs(3)).await;
+        let before = requests(&bed).await;
+        for (dir, text) in &files {
+            ensure!(read(dfs, *dir, text).await? == *text, "{text} has other content");
+        }
+        Ok(requests(&bed).await - before)
+    };
+    let mount = async || bed.client_with(3, 203, Options { remember: true, atime: true, ..Options::default() }).await;
+    let reader = bed.with_cache(mount().await?);
+    let (first, second) = (pass(&reader).await?, pass(&reader).await?);
+    println!("{first} and {second} requests to the leader for {FILES} files");
+    ensure!(first <= FILES / 20 && second <= 1, "{first} and {second} requests to the leader for {FILES} files");
+    reader.shutdown().await?;
+
+    bed.datanodes().into_iter().for_each(|node| bed.fabric.cut(bed.clients[2].ip, bed.nodes[node].ip));
+    let remounted = bed.with_cache(mount().await?);
+    pass(&remounted).await?;
+
+    // The other mount's cached opens must not keep these files from being delegated.
+    let before = requests(&bed).await;
+    for (dir, text) in &files {
+        writer.unlink(&ROOT, *dir, &name(text)).await?;
+    }
+    let needed = requests(&bed).await - before;
+    ensure!(needed <= FILES / 20, "{needed} requests to remove {FILES} files");
+    remounted.shutdown().await?;
+    bed.stop().await
+}
+
+pub async fn after_changes() -> Result<()> {
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (mount, other, user) = (&bed.clients[0].dfs, &bed.observer, Caller { uid: 5, gid: 5, groups: Vec::new() });
+    let dir = mkdir(other, InodeId::ROOT, "dir").await?;
+    other.set_quota(dir, Quota { bytes: Some(100), files: None }).await?;
+    mount.getattr(&ROOT, dir).await?;
+    let access = XattrName::new(acl::ACCESS)?;
+    for changer in [other, mount] {
+        create(other, dir, "file").await?;
+        let inode = other.lookup(&ROOT, dir, &name("file")).await?.inode;
+        let share = async |uid| {
+            anyhow::Ok(
+                changer
+                    .set_xattr(&ROOT, inode, &access, XattrValue::new(acl::shared_with(uid))?, XattrMode::Set)
+                    .await?,
+            )
+        };
+        let open = async || {
+            mount.lookup(&user, dir, &name("file")).await?;
+            mount.get_xattr(&user, inode, &access).await?;
+            mount.open(&user, inode, OpenMode::READ).await
+        };
+        share(5).await?;
+        open().await?;
+        let before = requests(&bed).await;
+        for _ in 0..10 {
+            open().await?;
+        }
+        ensure!(requests(&bed).await - before <= 1, "repeated opens ask the leader");
+
+        changer.write_file(&ROOT, "/dir/file", "changed".into()).await?;
+        ensure!(open().await?.read(0, 99).await? == "changed", "a cached open has old content");
+        share(6).await?;
+        ensure!(open().await.is_err_and(|error| error.kind == ErrorKind::AccessDenied), "a cached open ignores an ACL");
+        ensure!(mount.get_xattr(&user, inode, &access).await?.as_bytes() == acl::shared_with(6), "the ACL is old");
+
+        share(5).await?;
+        open().await?;
+        sleep(Duration::from_secs(2)).await;
+        changer.unlink(&ROOT, dir, &name("file")).await?;
+        let used = other.governance(dir).await?.own(dir).map(|own| own.usage.bytes);
+        ensure!(used == Some(0), "a cached open keeps {used:?} bytes of a removed file");
+    }
+    create(other, dir, "kept").await?;
+    read(mount, dir, "kept").await?;
+    sleep(Duration::from_secs(2)).await;
+    let kept = mount.open_file(&ROOT, "/dir/kept", OpenMode::READ).await?;
+    other.unlink(&ROOT, dir, &name("kept")).await?;
+    sleep(Duration::from_secs(2)).await;
+    ensure!(
+        mount.getattr(&ROOT, kept.inode()).await?.nlink == 0 && kept.read(0, 9).await? == "kept",
+        "an open file is gone"
+    );
+    drop(kept);
+    bed.stop().await
+}
+
+/// The queries and changes that the namenodes have served.
+async fn requests(bed: &Bed) -> usize {
+    let counters = bed.observer.activity().await.into_iter();
+    counters.map(|(_, activity)| activity.expect("every namenode answers").total.requests as usize).sum()
+}
