@@ -29,7 +29,7 @@ use dfs_proto::{
     SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue,
 };
 
-use self::Rule::{Allocates, Any, KeepsSetId, Never, OpensAsRoot, Reads, Secret, Snapshots, Writes};
+use self::Rule::{Allocates, Any, Delegates, KeepsSetId, Never, OpensAsRoot, Reads, Secret, Snapshots, Writes};
 
 /// The attribute that the root directory, and each directory and file of the test, has a secret in.
 pub const SECRET_NAME: &str = "trusted.dfs.s3-key.TEST";
@@ -43,6 +43,8 @@ pub enum Rule {
     Reads,
     /// As `Reads`, but no read-only key.
     Writes,
+    /// As `Writes`, but only keys that can act as the directory's owner, who is root.
+    Delegates,
     /// All but read-only keys. The request names no file.
     Allocates,
     /// Only keys that may write as root.
@@ -259,14 +261,15 @@ fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
         Allocates: RenewLeases { holder: "test".into() },
         Any: Unlock { inode, owner: CLAIM.owner, range: CLAIM.range },
         Any: Release { inodes: vec![inode] },
+        Delegates: Delegate(Box::new(DelegationRequest {
+            directory: parent, held: false, name: None, from: 0, subtrees: true, unopened: Vec::new(),
+        })),
+        // This returns the delegation, for which other sessions would wait.
         Any: Share { inodes: vec![parent] },
         Any: Return { inodes: vec![inode] },
         Any: CloseSession,
         // The directory is not delegated to the session.
         Never: Passed { directory: parent, entries: 1, changes: 1 },
-        Never: Delegate(Box::new(DelegationRequest {
-            directory: parent, held: false, name: None, from: 0, subtrees: true, unopened: Vec::new(),
-        })),
     }
 }
 

@@ -35,6 +35,7 @@ fn is_served(rule: Rule, options: &[&str], within_reach: bool) -> Option<bool> {
         Rule::Any => true,
         Rule::Reads => within_reach || !is_confined,
         Rule::Writes => writes && (within_reach || !is_confined),
+        Rule::Delegates => writes && !is_mapped && (within_reach || !is_confined),
         Rule::Allocates => writes,
         Rule::KeepsSetId => writes && !is_mapped,
         Rule::OpensAsRoot => !is_mapped,
