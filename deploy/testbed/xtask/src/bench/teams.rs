@@ -57,7 +57,7 @@ impl Rows {
         self.rate("default ACL: new subdirs", count, PerSecond, || {
             for n in 0..count {
                 let sub = dir.join((n / FILES_PER_SUBDIRECTORY).to_string());
-                if n % FILES_PER_SUBDIRECTORY == 0 {
+                if n.is_multiple_of(FILES_PER_SUBDIRECTORY) {
                     fs::create_dir(&sub)?;
                 }
                 fs::write(sub.join(n.to_string()), &piece)?;

@@ -102,7 +102,7 @@ fn a_partial_copy_that_loads_and_evicts_entries_decides_as_the_cluster_does() {
             pair.rig.set_xattr(pair.top, DEFAULT, &acl("u::rwx,u:5:rwx,g::r,m::rwx,o::")).unwrap();
         }
         let mut directories = vec![pair.top];
-        directories.extend((seed % 3 == 0).then_some(InodeId::ROOT));
+        directories.extend(matches!(seed, 3 | 6).then_some(InodeId::ROOT));
         for text in &names[8..] {
             directories.push(pair.rig.mkdir(*dice.pick(&directories), text).inode);
         }
