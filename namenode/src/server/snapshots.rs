@@ -61,8 +61,10 @@ pub async fn take_one(
             shared => drop(shared?),
         }
         match namenode.propose(command(Flush { late, anyway })).await {
-            // One that had begun before.
-            Err(error) if error.kind == ErrorKind::Private => {}
+            // A journal had begun before, or this is the first snapshot, which changes the root.
+            Err(error) if error.kind == ErrorKind::Private => {
+                super::delegations::recall_directory(&mut Recall::new(namenode), InodeId::ROOT).await?;
+            }
             outcome => {
                 outcome?;
                 info!(target: "audit", %name, timed_out_clients = late, "snapshot taken");

@@ -26,6 +26,7 @@ mod history;
 mod keys;
 mod large;
 mod links;
+mod local_cache;
 mod logs;
 mod lost_writes;
 mod machines;

@@ -81,6 +81,7 @@ pub(crate) fn record(tx: &mut Tx<'_>, snapshot: SnapshotId, row: &SnapshotRow) -
 
 /// Makes the directory in which snapshots have their names.
 fn begin(tx: &mut Tx<'_>, now: Timestamp) -> Result<SnapshotsRow, Failure> {
+    private::require_shared(tx.view(), InodeId::ROOT)?;
     let name = past::directory_name()?;
     if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
         let message = format!("`/{name}` already exists and this feature needs the name; rename it first");
