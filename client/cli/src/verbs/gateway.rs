@@ -1,6 +1,7 @@
 //! `dfs gateway`: one process and one session that serve the namespace over other protocols.
 
 pub mod hdfs;
+mod kerberos;
 pub mod s3;
 
 use std::net::SocketAddr;
@@ -28,6 +29,8 @@ pub struct Args {
     http: Option<SocketAddr>,
     #[command(flatten)]
     hdfs: hdfs::Args,
+    #[command(flatten)]
+    kerberos: kerberos::Args,
     #[command(flatten)]
     s3: s3::Args,
 }
@@ -71,8 +74,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if args.s3.is_enabled() || !args.hdfs.is_enabled() {
         servers.push(s3::start(args.s3, &dfs, stop.clone()).await?);
     }
-    if args.hdfs.is_enabled() {
-        servers.push(hdfs::start(args.hdfs, &dfs, &config, stop.clone()).await?);
+    if args.hdfs.is_enabled() || args.kerberos.is_enabled() {
+        servers.push(hdfs::start(args.hdfs, args.kerberos, &dfs, &config, stop.clone()).await?);
     }
     endpoints.iter().for_each(|endpoints| endpoints.connected(&dfs));
     let _ = service::supervise(&stop).send(());

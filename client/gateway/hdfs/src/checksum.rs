@@ -124,6 +124,14 @@ pub fn of_file(scheme: Scheme, mut block_md5s: Vec<u8>, block_bytes: u64) -> (St
     (format!("MD5-of-{crcs_per_block}MD5-of-{chunk_bytes}{crc}"), bytes)
 }
 
+pub fn hex(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use crate::auth::secret::Secret;
 use crate::config::Endpoint;
 use crate::data::probe;
 use crate::exception::{Class, Exception, Result};
@@ -59,7 +60,7 @@ impl Contact {
     }
 
     /// Runs the checks, until it is dropped.
-    pub async fn monitor(&self, dfs: &Dfs, peers: &[Endpoint]) {
+    pub async fn monitor(&self, dfs: &Dfs, peers: &[Endpoint], secret: Option<&Secret>) {
         if peers.is_empty() {
             return;
         }
@@ -72,19 +73,19 @@ impl Contact {
             };
             tokio::select! {
                 () = reached => self.set(false),
-                () = self.compare_with(peers) => {}
+                () = self.compare_with(peers, secret) => {}
             }
             sleep(SLOW).await;
         }
     }
 
-    async fn compare_with(&self, peers: &[Endpoint]) {
+    async fn compare_with(&self, peers: &[Endpoint], secret: Option<&Secret>) {
         let mut rounds = 0;
         loop {
             sleep(PROBE_INTERVAL).await;
             let mut probes = Vec::new();
             for peer in peers.choose_multiple(&mut rand::rng(), PROBED_PEERS) {
-                probes.push(Box::pin(probe::ask(peer.addr)));
+                probes.push(Box::pin(probe::ask(peer.addr, secret)));
             }
             let has_leader = matches!(timeout(PROBE_INTERVAL, select_ok(probes)).await, Ok(Ok(_)));
             rounds = if has_leader { ROUNDS.min(rounds + 1) } else { 0 };

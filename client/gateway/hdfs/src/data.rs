@@ -1,8 +1,10 @@
 //! The data transfer protocol: reading, writing and summing blocks. A connection carries one operation at a time.
 
+pub mod credentials;
 pub mod packet;
 pub mod probe;
 mod read;
+mod sasl;
 mod write;
 
 use std::io;
@@ -11,11 +13,12 @@ use std::time::{Duration, Instant};
 
 use dfs_client::File;
 use prost::Message;
-use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::auth::layer::{self, Reader, Writer};
+use crate::auth::login::Method;
 use crate::exception::{Class, Exception};
 use crate::messages::{BlockHeader, BlockResponse};
 use crate::metrics;
@@ -93,16 +96,17 @@ impl From<Exception> for Failure {
 struct Connection {
     shared: Arc<Shared>,
     peer: Peer,
-    reader: BufReader<OwnedReadHalf>,
-    writer: OwnedWriteHalf,
+    reader: Reader,
+    writer: Writer,
     /// The file that was read last. Columnar formats read many short ranges of one file.
     open: Option<File>,
 }
 
 pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Result<()> {
-    let (reader, writer) = stream.into_split();
+    let (reader, writer) = layer::split(stream);
     let stop = shared.stop.clone();
-    let mut connection = Connection { shared, peer, reader: BufReader::new(reader), writer, open: None };
+    let mut pending_handshake = shared.kerberos.as_ref();
+    let mut connection = Connection { shared: shared.clone(), peer, reader, writer, open: None };
     loop {
         let waited = stop.run_until_cancelled(within(IDLE_DEADLINE, connection.reader.fill_buf())).await;
         if waited.transpose()?.is_none_or(<[u8]>::is_empty) {
@@ -112,13 +116,21 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Re
         within(REQUEST_DEADLINE, connection.reader.read_exact(&mut head)).await?;
         let start = Instant::now();
         let (name, done) = match (u16::from_be_bytes([head[0], head[1]]), head[2]) {
+            // A probe has its own authentication, which admits no other operation.
+            (VERSION, probe::PROBE) => ("probe", Box::pin(connection.answer_probe()).await),
+            _ if let Some(kerberos) = pending_handshake.take() => {
+                let done =
+                    tokio::time::timeout(REQUEST_DEADLINE, Box::pin(connection.authenticate(kerberos, head))).await;
+                let done = done.unwrap_or_else(|elapsed| Err(Failure::Connection(elapsed.into())));
+                metrics::authentication("data", done.is_ok().then_some(Method::Token));
+                ("handshake", done)
+            }
             (VERSION, READ_BLOCK) => ("readBlock", Box::pin(connection.read_block()).await),
             (VERSION, WRITE_BLOCK) => ("writeBlock", Box::pin(connection.write_block()).await),
             (VERSION, BLOCK_CHECKSUM) => ("blockChecksum", Box::pin(connection.block_checksum()).await),
             (VERSION, TRANSFER_BLOCK) => ("transferBlock", Box::pin(connection.transfer_block()).await),
-            (VERSION, probe::PROBE) => ("probe", Box::pin(connection.answer_probe()).await),
             (VERSION, op) => (metrics::UNKNOWN, Err(unsupported(&format!("data transfer operation {op}")))),
-            _ => (metrics::UNKNOWN, Err(unsupported("SASL, or data transfer versions other than 28"))),
+            _ => (metrics::UNKNOWN, Err(unsupported("SASL without Kerberos, or data transfer versions other than 28"))),
         };
         let exception = match &done {
             Err(Failure::Refused(_, exception) | Failure::Aborted(exception)) => Some(exception),
@@ -151,12 +163,12 @@ impl Connection {
     }
 
     async fn respond(&mut self, response: BlockResponse) -> io::Result<()> {
-        within(REQUEST_DEADLINE, self.writer.write_all(&response.encode_length_delimited_to_vec())).await
+        within(REQUEST_DEADLINE, self.writer.send(&response.encode_length_delimited_to_vec()[..])).await
     }
 
     /// The token alone decides which file is meant, and whether it may be read or written.
-    async fn claims(&self, header: &BlockHeader, writes: bool) -> Result<Claims, Failure> {
-        let claims = self.shared.contact.guard(self.shared.key.get(&self.shared.fs.dfs)).await??.verify(&header.token);
+    async fn claims(&mut self, header: &BlockHeader, writes: bool) -> Result<Claims, Failure> {
+        let claims = self.shared.contact.guard(self.shared.verify_block_token(&header.token)).await??;
         claims.filter(|claims| claims.epoch.is_some() == writes).ok_or_else(|| {
             Failure::Refused(Status::BadToken, Class::AccessControl.with("the block token is invalid or has expired"))
         })

@@ -12,6 +12,9 @@ pub enum Class {
     FileNotFound,
     AccessControl,
     Authorization,
+    /// The caller has not authenticated.
+    Sasl,
+    InvalidToken,
     FileAlreadyExists,
     ParentNotDirectory,
     NotEmpty,
@@ -39,6 +42,8 @@ impl Class {
             Class::FileNotFound => "java.io.FileNotFoundException",
             Class::AccessControl => "org.apache.hadoop.security.AccessControlException",
             Class::Authorization => "org.apache.hadoop.security.authorize.AuthorizationException",
+            Class::Sasl => "javax.security.sasl.SaslException",
+            Class::InvalidToken => "org.apache.hadoop.security.token.SecretManager$InvalidToken",
             Class::FileAlreadyExists => "org.apache.hadoop.fs.FileAlreadyExistsException",
             Class::ParentNotDirectory => "org.apache.hadoop.fs.ParentNotDirectoryException",
             Class::NotEmpty => "org.apache.hadoop.fs.PathIsNotEmptyDirectoryException",

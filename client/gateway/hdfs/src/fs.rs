@@ -5,6 +5,7 @@ mod attributes;
 mod blocks;
 mod leases;
 mod namespace;
+pub mod own;
 mod quotas;
 mod status;
 mod trash;
@@ -12,7 +13,7 @@ mod trash;
 use bytes::Bytes;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, File, FileKind, InodeId};
 
-pub use attributes::xattr_mode;
+pub use attributes::{set_time, xattr_mode};
 pub use blocks::{Host, Span, write_hosts};
 pub use leases::{Creation, Writer, lease_error};
 pub use namespace::Mode;

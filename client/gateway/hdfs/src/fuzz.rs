@@ -4,16 +4,23 @@ use bytes::Bytes;
 use futures::FutureExt;
 use prost::Message;
 
+use crate::auth::Protection;
+use crate::auth::delegation::format::{Identifier, from_url, to_url};
+use crate::auth::digest::{Challenge, Direction, Response};
+use crate::auth::rules::Rules;
+use crate::auth::secret::Secret;
 use crate::checksum::Scheme;
 use crate::data::packet::Lengths;
-use crate::data::read_delimited;
+use crate::data::{credentials, read_delimited};
 use crate::fs::acl::Entry;
-use crate::messages::{Create, WriteBlock};
+use crate::messages::{Create, DataSasl, Token, WriteBlock};
 use crate::path::Path;
-use crate::rpc::frame::{self, Body};
+use crate::rpc::frame::{self, Body, SaslState};
+use crate::web::auth::parse_negotiate;
 use crate::web::request::Request;
 
-/// Gives the input to each parser: as an RPC frame, a data transfer request, a packet and a WebHDFS URL.
+/// Gives the input to each parser: as an RPC frame, a data transfer request, a packet, a WebHDFS URL, a SASL message,
+/// a token and `auth_to_local` rules.
 pub fn parsers(input: &[u8]) {
     rpc_frame(input);
     if let Some(Ok(request)) = read_delimited::<WriteBlock>(&mut &input[..]).now_or_never() {
@@ -21,6 +28,49 @@ pub fn parsers(input: &[u8]) {
     }
     packet(input);
     url(&String::from_utf8_lossy(input));
+    sasl(input);
+    tokens(input);
+    rules(&String::from_utf8_lossy(input));
+}
+
+/// No input passes a handshake or a message's check, and no input lowers the protection.
+fn sasl(input: &[u8]) {
+    let in_rpc = frame::parse_sasl(input.to_vec(), SaslState::Initiate).ok().and_then(|message| message.token);
+    let in_data = DataSasl::decode(input).ok().map(|message| message.payload);
+    for bytes in [Some(input.to_vec()), in_rpc, in_data].into_iter().flatten() {
+        let Ok(response) = Response::parse(&bytes) else { continue };
+        let password = credentials::password(&Secret::new(b"secret"), response.user(), 0).unwrap_or_default();
+        assert!(Challenge::new("0", &[Protection::Privacy]).verify(&response, &password).is_err());
+    }
+    for level in [Protection::Integrity, Protection::Privacy] {
+        assert_eq!(Protection::chosen(input, &[level]).unwrap_or(level), level);
+        let session: [u8; 16] = rand::random();
+        let new = || Direction::new(&session, "client-to-server", level);
+        assert!(new().open(input.to_vec()).is_err());
+        assert_eq!(new().seal(input).and_then(|sealed| new().open(sealed)).as_deref(), Ok(input));
+    }
+}
+
+/// A token that decodes survives a round trip.
+fn tokens(input: &[u8]) {
+    if let Some(identifier) = Identifier::decode(input) {
+        assert_eq!(Identifier::decode(&identifier.encode()), Some(identifier));
+    }
+    let (text, unsigned) = (String::from_utf8_lossy(input), Token { identifier: input.to_vec(), ..Token::default() });
+    assert_eq!(credentials::verify_block_token(&Secret::new(b"secret"), &unsigned, 0), None);
+    for token in from_url(&text).into_iter().chain([unsigned]) {
+        assert_eq!(from_url(&to_url(&token)), Some(token));
+    }
+    assert!(parse_negotiate(&text).is_none_or(|ticket| !ticket.is_empty()));
+}
+
+/// The first line is a principal. The rules after it give a plain user name or none.
+fn rules(text: &str) {
+    // The administrator writes the rules, and a long one may take long.
+    let Some((principal, rules)) = text.split_once('\n').filter(|_| text.len() <= 256) else { return };
+    if let Ok(Ok(user)) = Rules::parse(rules, "R").map(|rules| rules.user_of(principal)) {
+        assert!(!user.is_empty() && !user.contains(['/', '@']));
+    }
 }
 
 /// Every frame gets a reply whose length is right, and a path that is accepted is in its normal form afterwards.
@@ -84,6 +134,12 @@ mod tests {
             WriteBlock::default().encode_length_delimited_to_vec(),
             [crate::data::packet::head(512, 1, b"data"), b"data".to_vec()].concat(),
             b"a%20b/c+d?xattr.value=0x6869&aclspec=default:user:ann:rw-,mask::r--".to_vec(),
+            br#"username="1 dfs AQAAAAAAAAAA",nonce="a\"b",qop=auth-conf,cipher=rc4"#.to_vec(),
+            b"\x02\x18\x41\x07\x10\x02\x1a\x03a=b".to_vec(),
+            Identifier { owner: "etl".into(), end_ms: 1 << 40, ..Identifier::default() }.encode(),
+            to_url(&Token { password: vec![1; 130], ..Token::default() }).into_bytes(),
+            b"Negotiate YWJj".to_vec(),
+            b"nn/a@R\nRULE:[2:$1@$0](n.@R)s/(.*)@R/$1x/g/L DEFAULT".to_vec(),
         ]
     }
 

@@ -7,6 +7,7 @@
 // The futures of the client library nest deeply.
 #![recursion_limit = "256"]
 
+mod auth;
 mod checksum;
 mod config;
 mod contact;
@@ -27,3 +28,10 @@ mod web;
 pub use config::{Config, DATA_PORT, Endpoint, parse_network};
 pub use ipnet::IpNet;
 pub use server::Gateway;
+
+/// For the other crates of dfs. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::auth::{Kerberos, Protection, Settings};
+    pub use crate::server::{Security, secured};
+}

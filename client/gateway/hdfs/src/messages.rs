@@ -45,6 +45,15 @@ messages! {
     }
     Sasl {
         2 required uint32 state: u32,
+        3 optional bytes token: Option<Vec<u8>>,
+        4 repeated message methods: Vec<SaslMethod>,
+    }
+    SaslMethod {
+        1 required string method: String,
+        2 required string mechanism: String,
+        3 required string service: String,
+        4 required string host: String,
+        5 optional bytes challenge: Option<Vec<u8>>,
     }
 }
 
@@ -256,6 +265,9 @@ messages! {
         2 required message xattr: Xattr,
         3 optional uint32 flags: Option<u32>,
     }
+    TokenRequest {
+        1 required message token: Token,
+    }
     GetXattrs {
         1 required string path: String,
         2 repeated message xattrs: Vec<Xattr>,
@@ -280,9 +292,18 @@ messages! {
         3 required uint32 packet_bytes: u32,
         4 required uint32 replication: u32,
         5 required uint32 buffer_bytes: u32,
+        6 required bool encrypts_data: bool,
         7 required uint64 trash_minutes: u64,
         8 required uint32 checksum: u32,
         10 required uint32 storage_policy: u32,
+    }
+    EncryptionKey {
+        1 required uint32 id: u32,
+        2 required string pool: String,
+        3 required bytes nonce: Vec<u8>,
+        4 required bytes key: Vec<u8>,
+        5 required uint64 expiry_ms: u64,
+        6 required string cipher: String,
     }
     FsStats {
         1 required uint64 capacity: u64,
@@ -322,6 +343,26 @@ messages! {
 
 // The data transfer protocol.
 messages! {
+    DataSasl {
+        1 required uint32 status: u32,
+        2 required bytes payload: Vec<u8>,
+        3 optional string message: Option<String>,
+        4 repeated message ciphers: Vec<CipherOption>,
+        6 optional bool is_bad_token: Option<bool>,
+    }
+    /// The directions are those of the gateway.
+    CipherOption {
+        1 required uint32 suite: u32,
+        2 required bytes in_key: Vec<u8>,
+        3 required bytes in_iv: Vec<u8>,
+        4 required bytes out_key: Vec<u8>,
+        5 required bytes out_iv: Vec<u8>,
+    }
+    /// Clients decode a block token's identifier, and skip the field that HDFS does not have.
+    BlockIdentifier {
+        1 required uint64 expiry_ms: u64,
+        15 required message claims: crate::token::Claims,
+    }
     BlockHeader {
         1 required message block: Block,
         2 required message token: Token,

@@ -7,6 +7,7 @@ use std::time::Instant;
 use dfs_metrics::{Counter, Family, Gauge, Operation, counter, gauge};
 use parking_lot::RwLock;
 
+use crate::auth::login::Method;
 use crate::exception::{Class, Exception};
 
 static OPERATIONS: Family = Family {
@@ -35,6 +36,18 @@ pub fn record(name: &str, start: Instant, failure: Option<&Exception>) {
     if let Some(exception) = failure {
         tracing::debug!(op = name, class = ?exception.class, error = ?exception.message, "HDFS operation failed");
     }
+}
+
+/// Counts a caller that has authenticated by `method`, or has failed to.
+pub fn authentication(port: &str, method: Option<Method>) {
+    let result = match method {
+        Some(Method::Kerberos) => "kerberos",
+        Some(Method::Token) => "token",
+        Some(Method::Simple) | None => "failed",
+    };
+    let labels = [("port", port), ("result", result)];
+    counter("dfs_hdfs_authentications_total", "Attempts to authenticate to a gateway with Kerberos.", &labels)
+        .increment(1);
 }
 
 pub fn connections(port: &str) -> Gauge {

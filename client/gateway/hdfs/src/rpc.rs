@@ -4,6 +4,7 @@ mod calls;
 mod convert;
 pub mod frame;
 mod retries;
+mod sasl;
 
 use std::io;
 use std::sync::Arc;
@@ -13,18 +14,20 @@ use bytes::Bytes;
 use dfs_client::internal::{HadoopCall, Sent};
 use futures::future::BoxFuture;
 use prost::Message;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use self::calls::Call;
 use self::calls::pipeline::Pipelines;
-use self::frame::{Body, Fatal};
+use self::frame::{Body, Fatal, SaslState};
 use self::retries::Retries;
+use self::sasl::Handshake;
+use crate::auth::layer::{self, Reader, Writer};
+use crate::auth::login::{Login, Method};
 use crate::exception::{Class, Exception, Result};
-use crate::messages::{MethodHeader, RequestHeader, Sasl, UserInformation};
+use crate::messages::{MethodHeader, RequestHeader, UserInformation};
 use crate::metrics;
 use crate::server::{Peer, REQUEST_DEADLINE, Shared, within};
 
@@ -40,6 +43,8 @@ const CONNECTION_CALLS_MAX: usize = 64;
 /// Some clients keep one connection and treat its end as a failure of the server.
 const IDLE_DEADLINE: Duration = Duration::from_secs(3600);
 const REPLY_DEADLINE: Duration = Duration::from_secs(30);
+/// For the client to read a fatal error. Closing with unread calls could discard it.
+const LINGER_DEADLINE: Duration = Duration::from_secs(1);
 
 /// What the connections of the RPC port share.
 pub struct State {
@@ -61,18 +66,20 @@ impl Default for State {
 struct Connection {
     shared: Arc<Shared>,
     peer: Peer,
-    writer: Mutex<OwnedWriteHalf>,
+    writer: Mutex<Writer>,
     /// Cancelled when a call gets no complete reply, or the gateway stops. No further call is read.
     closing: CancellationToken,
 }
 
 pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Result<()> {
-    let (reader, writer) = stream.into_split();
+    let (mut reader, writer) = layer::split(stream);
     let closing = shared.stop.child_token();
     let connection = Arc::new(Connection { shared, peer, writer: Mutex::new(writer), closing: closing.clone() });
-    match closing.run_until_cancelled(read_calls(&connection, BufReader::new(reader))).await.transpose()?.flatten() {
+    match closing.run_until_cancelled(read_calls(&connection, &mut reader)).await.transpose()?.flatten() {
         Some(fatal) => {
             connection.send(&fatal.encode()).await;
+            connection.close(&mut *connection.writer.lock().await).await;
+            _ = within(LINGER_DEADLINE, tokio::io::copy_buf(&mut reader, &mut tokio::io::sink())).await;
             Err(fatal.exception.into())
         }
         None => Ok(()),
@@ -80,14 +87,15 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Re
 }
 
 /// Returns when the client closes the connection or breaks the protocol.
-async fn read_calls(connection: &Arc<Connection>, mut reader: BufReader<OwnedReadHalf>) -> io::Result<Option<Fatal>> {
+async fn read_calls(connection: &Arc<Connection>, reader: &mut Reader) -> io::Result<Option<Fatal>> {
     let mut greeting = [0; 7];
     within(REQUEST_DEADLINE, reader.read_exact(&mut greeting)).await?;
-    if let Err(fatal) = frame::check_greeting(greeting) {
-        return Ok(Some(fatal));
-    }
+    let mut proven = match connection.authenticate(greeting, reader).await {
+        Ok(proven) => proven,
+        Err(fatal) => return Ok(Some(fatal)),
+    };
     let slots = Arc::new(Semaphore::new(CONNECTION_CALLS_MAX));
-    let mut user: Option<Arc<UserInformation>> = None;
+    let mut user: Option<Arc<Login>> = None;
     loop {
         let slot = slots.clone().acquire_owned().await.map_err(io::Error::other)?;
         if within(if user.is_some() { IDLE_DEADLINE } else { REQUEST_DEADLINE }, reader.fill_buf()).await?.is_empty() {
@@ -109,9 +117,14 @@ async fn read_calls(connection: &Arc<Connection>, mut reader: BufReader<OwnedRea
         };
         match (body, user.clone()) {
             (Body::Ping, _) => {}
-            // State 0 is "success", which tells the client to go on with SIMPLE authentication.
-            (Body::Sasl, None) => connection.send(&frame::reply(&header, &Ok(Sasl { state: 0 }.encode_to_vec()))).await,
-            (Body::Context(named), None) => user = Some(Arc::new(named)),
+            // An immediate success tells the client to go on with SIMPLE authentication.
+            (Body::Sasl(_), None) if proven.is_none() => {
+                connection.send(&frame::reply(&header, &Ok(SaslState::Success.with(None).encode_to_vec()))).await;
+            }
+            (Body::Context(named), None) => match connection.log_in(proven.take(), named) {
+                Ok(login) => user = Some(Arc::new(login)),
+                Err(exception) => return Ok(Some(Fatal::unauthorized(exception))),
+            },
             (Body::Call(method, argument), Some(user)) => {
                 let answered = answer(connection.clone(), user, header, method, argument, permits);
                 connection.shared.spawn(Box::pin(answered));
@@ -124,15 +137,15 @@ async fn read_calls(connection: &Arc<Connection>, mut reader: BufReader<OwnedRea
 /// Runs in its own task, so that a change is completed and its reply cached although the connection breaks.
 async fn answer(
     connection: Arc<Connection>,
-    user: Arc<UserInformation>,
+    login: Arc<Login>,
     header: RequestHeader,
     method: MethodHeader,
     argument: Bytes,
     _permits: [OwnedSemaphorePermit; 2],
 ) {
     let start = Instant::now();
-    let hadoop = HadoopCall::new(retries::attempt(user.name(), &header, &method.method, &argument));
-    let executing = Box::pin(execute(&connection, &user, &hadoop, &method, argument));
+    let hadoop = HadoopCall::new(retries::attempt(&login.user, &header, &method.method, &argument));
+    let executing = Box::pin(execute(&connection, &login, &hadoop, &method, argument));
     let (name, mut result) = match connection.shared.contact.guard(executing).await.and_then(|executed| executed) {
         Ok(result) if !result.as_ref().is_err_and(|refusal| refusal.class == Class::NoSuchMethod) => {
             (method.method.as_str(), result)
@@ -155,7 +168,7 @@ async fn answer(
 /// The outer error is a refusal that comes before the method's name is looked at.
 async fn execute(
     connection: &Connection,
-    user: &UserInformation,
+    login: &Login,
     hadoop: &HadoopCall,
     method: &MethodHeader,
     argument: Bytes,
@@ -164,9 +177,9 @@ async fn execute(
         return Err(Class::NoSuchProtocol.with(format!("Unknown protocol: {:.100}", method.protocol)));
     }
     let shared = &*connection.shared;
-    let identity = shared.fs.users.identify(user.name(), user.real.as_deref()).await?;
+    let identity = login.identify(shared, connection.peer.client).await?;
     let attempt = hadoop.attempt();
-    let call = Call { shared, fs: &shared.fs, peer: &connection.peer, caller: &identity.caller, argument };
+    let call = Call { shared, fs: &shared.fs, peer: &connection.peer, caller: &identity.caller, login, argument };
     let run: BoxFuture<'_, _> = match attempt.filter(|attempt| attempt.number > 0) {
         Some(retry) => Box::pin(call.retry(&method.method, retry)),
         None => call.run(&method.method),
@@ -179,23 +192,36 @@ async fn execute(
     Ok(result.map_err(|exception| identity.explain(exception)))
 }
 
-impl UserInformation {
-    fn name(&self) -> &str {
-        self.effective.as_deref().or(self.real.as_deref()).unwrap_or("nobody")
-    }
-}
-
 impl Connection {
+    /// `None` if Kerberos is off.
+    async fn authenticate(&self, greeting: [u8; 7], reader: &mut Reader) -> std::result::Result<Option<Login>, Fatal> {
+        let wants_sasl = frame::check_greeting(greeting)?;
+        let Some(kerberos) = &self.shared.kerberos else { return Ok(None) };
+        let writer = &mut *self.writer.lock().await;
+        let login = Box::pin(Handshake { shared: &self.shared, kerberos, reader, writer }.run(wants_sasl)).await;
+        metrics::authentication("rpc", login.as_ref().ok().map(|login| login.method));
+        login.map(Some).map_err(Fatal::unauthorized)
+    }
+
+    /// Combines the result of the handshake with the users that the connection context names.
+    fn log_in(&self, proven: Option<Login>, UserInformation { effective, real }: UserInformation) -> Result<Login> {
+        if let Some((login, kerberos)) = proven.zip(self.shared.kerberos.as_ref()) {
+            return login.acting_for(kerberos, effective.as_deref());
+        }
+        let user = effective.or_else(|| real.clone()).unwrap_or_else(|| "nobody".to_owned());
+        Ok(Login { method: Method::Simple, user, proxy: real })
+    }
+
     async fn send(&self, frame: &[u8]) {
         let mut writer = self.writer.lock().await;
-        if within(REPLY_DEADLINE, writer.write_all(frame)).await.is_err() {
+        if within(REPLY_DEADLINE, writer.send(frame)).await.is_err() {
             // Nothing may follow a part of a frame.
             self.close(&mut writer).await;
         }
     }
 
-    async fn close(&self, writer: &mut OwnedWriteHalf) {
-        _ = writer.shutdown().await;
+    async fn close(&self, writer: &mut Writer) {
+        writer.close().await;
         self.closing.cancel();
     }
 }

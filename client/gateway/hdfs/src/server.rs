@@ -6,15 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_client::Dfs;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, OptionFuture, join_all};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
+use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
+use crate::auth::Kerberos;
+use crate::auth::delegation::{Tokens, records};
 use crate::config::{Config, Endpoint};
 use crate::contact::Contact;
+use crate::exception::Exception;
 use crate::fs::Fs;
 use crate::token::LazyKey;
 use crate::{data, metrics, rpc, web};
@@ -32,6 +36,21 @@ pub(crate) const STREAM_DEADLINE: Duration = Duration::from_secs(480);
 pub struct Gateway {
     ports: Vec<(Port, TcpListener)>,
     fs: Fs,
+    security: Security,
+}
+
+#[derive(Default)]
+pub struct Security {
+    pub kerberos: Option<Kerberos>,
+    pub web_tls: Option<TlsAcceptor>,
+}
+
+/// Makes a gateway authenticate its callers, serve WebHDFS over TLS, or both.
+pub fn secured(gateway: Gateway, security: Security) -> Gateway {
+    if let Some(kerberos) = &security.kerberos {
+        info!(secret_id = kerberos.secret.id(), "HDFS clients must authenticate with Kerberos or a delegation token");
+    }
+    Gateway { security, ..gateway }
 }
 
 #[derive(Clone, Copy)]
@@ -73,6 +92,8 @@ impl Port {
 pub(crate) struct Shared {
     pub fs: Fs,
     pub key: LazyKey,
+    pub kerberos: Option<Kerberos>,
+    pub web_tls: Option<TlsAcceptor>,
     pub contact: Contact,
     pub rpc: rpc::State,
     pub data: data::State,
@@ -83,6 +104,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    pub fn tokens(&self) -> Result<Tokens<'_>, Exception> {
+        let tokens = self.kerberos.as_ref().map(|kerberos| Tokens { kerberos, dfs: &self.fs.dfs });
+        tokens.ok_or_else(|| Exception::unsupported("delegation tokens without Kerberos"))
+    }
+
     /// Starts a task that a shutdown waits for, up to its deadline.
     pub fn spawn<T: Send + 'static>(&self, task: BoxFuture<'static, T>) -> tokio::task::JoinHandle<Option<T>> {
         self.tasks.spawn(self.abort.clone().run_until_cancelled_owned(task))
@@ -112,7 +138,7 @@ impl Gateway {
             ports.push((port, TcpListener::bind(addr).await.map_err(failed)?));
             info!(%addr, port = port.name(), "serving HDFS");
         }
-        Ok(Gateway { ports, fs: Fs::new(dfs, config) })
+        Ok(Gateway { ports, fs: Fs::new(dfs, config), security: Security::default() })
     }
 
     /// Serves until `stop` is cancelled, then gives running operations ten seconds to finish.
@@ -121,6 +147,8 @@ impl Gateway {
             data: data::State::new(self.fs.config.streams_max as usize),
             fs: self.fs,
             key: LazyKey::default(),
+            kerberos: self.security.kerberos,
+            web_tls: self.security.web_tls,
             contact: Contact::default(),
             rpc: rpc::State::default(),
             stop: stop.clone(),
@@ -131,9 +159,11 @@ impl Gateway {
         for (port, listener) in self.ports {
             ports.push(accept(shared.clone(), port, listener));
         }
-        let monitor = Box::pin(shared.contact.monitor(&shared.fs.dfs, &shared.fs.config.peers));
+        let secret = shared.kerberos.as_ref().map(|kerberos| &kerberos.secret);
+        let monitor = Box::pin(shared.contact.monitor(&shared.fs.dfs, &shared.fs.config.peers, secret));
+        let sweep = OptionFuture::from(secret.map(|_| Box::pin(records::keep_sweeping(&shared.fs.dfs))));
         let trash = Box::pin(shared.fs.keep_emptying_trash());
-        stop.run_until_cancelled(async { tokio::join!(join_all(ports), monitor, trash) }).await;
+        stop.run_until_cancelled(async { tokio::join!(join_all(ports), monitor, trash, sweep) }).await;
         shared.tasks.close();
         _ = tokio::time::timeout(DRAIN_DEADLINE, shared.tasks.wait()).await;
         shared.abort.cancel();

@@ -1,18 +1,21 @@
 //! Block tokens: the proof, for a data port, that an RPC port has checked the path and the permissions.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, XattrMode, XattrName, XattrValue};
 use prost::Message;
 use ring::hmac;
 
+use crate::auth::now_ms;
+use crate::data::credentials;
 use crate::exception::Result;
 use crate::messages::Token;
+use crate::server::Shared;
 
 /// The extended attribute of the root directory that holds the key of all gateways. Only root can read it.
 const KEY_XATTR: &str = "trusted.dfs.block-token-key";
 /// As in HDFS. A client asks for a new token when its own is refused.
-const LIFETIME: Duration = Duration::from_secs(10 * 3600);
+pub const LIFETIME: Duration = Duration::from_secs(10 * 3600);
 const TAG_BYTES: usize = 32;
 
 #[derive(Clone, PartialEq, Message)]
@@ -39,6 +42,7 @@ impl Claims {
     }
 }
 
+/// Signs block tokens while Kerberos is off.
 pub struct Key(hmac::Key);
 
 impl Key {
@@ -82,13 +86,29 @@ impl Key {
 pub struct LazyKey(tokio::sync::OnceCell<Key>);
 
 impl LazyKey {
-    pub async fn get(&self, dfs: &Dfs) -> Result<&Key> {
+    async fn get(&self, dfs: &Dfs) -> Result<&Key> {
         Ok(self.0.get_or_try_init(|| Box::pin(Key::load(dfs))).await?)
     }
 }
 
+impl Shared {
+    pub async fn block_token(&self, claims: Claims) -> Result<Token> {
+        Ok(match &self.kerberos {
+            Some(kerberos) => credentials::block_token(&kerberos.secret, claims, now_ms()),
+            None => self.key.get(&self.fs.dfs).await?.sign(&claims),
+        })
+    }
+
+    pub async fn verify_block_token(&self, token: &Token) -> Result<Option<Claims>> {
+        Ok(match &self.kerberos {
+            Some(kerberos) => credentials::verify_block_token(&kerberos.secret, token, now_ms()),
+            None => self.key.get(&self.fs.dfs).await?.verify(token),
+        })
+    }
+}
+
 fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    now_ms() / 1000
 }
 
 #[cfg(test)]

@@ -85,6 +85,22 @@ impl Users {
         Ok(Identity { name: name.to_owned(), caller })
     }
 
+    /// The user of an authenticated name. Such names must stay apart, so an unknown one does not become `nobody`, and a
+    /// number does not become the user with that ID.
+    pub async fn authenticated(&self, name: &str) -> Result<Identity> {
+        check_name(name)?;
+        if self.is_superuser(name) {
+            return Ok(Identity { name: name.to_owned(), caller: Caller::ROOT });
+        }
+        let refuse =
+            |advice: &str| Class::AccessControl.with(format!("the gateway's machine has no user {name}; {advice}"));
+        let account = self.account(name).await?.ok_or_else(|| refuse("create it there, or set --hdfs-id-range"))?;
+        if number(name).is_some() && self.user_names.get(account.uid).await?.as_deref() != Some(name) {
+            return Err(refuse("map the principal to a name that is not a number"));
+        }
+        Ok(Identity { name: name.to_owned(), caller: squash(Some(account)) })
+    }
+
     /// Shortens a Kerberos principal, `USER[/HOST]@REALM`, unless the gateway knows the whole name.
     async fn short_name<'a>(&self, name: &'a str) -> Result<&'a str> {
         check_name(name)?;
@@ -145,7 +161,7 @@ impl Users {
         name.unwrap_or_else(|| id.to_string())
     }
 
-    fn is_proxy_user(&self, name: &str) -> bool {
+    pub fn is_proxy_user(&self, name: &str) -> bool {
         self.proxy_users.iter().any(|user| user == name)
     }
 
@@ -154,7 +170,7 @@ impl Users {
     }
 }
 
-fn check_name(name: &str) -> Result<()> {
+pub fn check_name(name: &str) -> Result<()> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         let message = format!("a user or group name must have 1 to {NAME_BYTES_MAX} bytes and no control characters");
         return Err(Class::IllegalArgument.with(message));
@@ -239,6 +255,15 @@ mod tests {
         assert_eq!(users.identify("54321", None).await.unwrap().caller.uid, 54_321);
         assert_eq!((users.user_name(0).await, users.user_name(54_321).await), ("admin".into(), "54321".into()));
         assert!(users.identify("a\nb", None).await.is_err() && users.uid("no-such-user").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn an_authenticated_name_must_be_a_known_name() {
+        let users = Users::new(&Config::default(), None);
+        assert_eq!(users.authenticated("root").await.unwrap().caller.uid, NOBODY);
+        for name in ["1", "+1", "54321", "no-such-user"] {
+            assert_eq!(users.authenticated(name).await.unwrap_err().class, Class::AccessControl, "{name}");
+        }
     }
 
     #[test]

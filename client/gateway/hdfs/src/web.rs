@@ -1,5 +1,6 @@
 //! WebHDFS: HTTP connections, and the form of responses.
 
+pub mod auth;
 mod json;
 mod operations;
 pub mod request;
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dfs_client::internal::HadoopCall;
 use futures::{Stream, TryStreamExt};
-use http::header::{CONTENT_TYPE, HOST, ORIGIN, X_CONTENT_TYPE_OPTIONS};
+use http::header::{CONTENT_TYPE, HOST, ORIGIN, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -23,13 +24,14 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
 use self::operations::Call;
 use self::request::Request;
 use crate::exception::{Class, Exception, Result};
 use crate::metrics;
-use crate::server::{Peer, STREAM_DEADLINE, Shared};
+use crate::server::{Peer, STREAM_DEADLINE, Shared, within};
 
 /// The request line and the headers. An escaped path alone can have 12 KiB.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -41,10 +43,22 @@ const BINARY: &str = "application/octet-stream";
 type Body = UnsyncBoxBody<Bytes, io::Error>;
 type Response = http::Response<Body>;
 
+/// A connection with or without TLS.
+trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
+
 pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Result<()> {
     // Ends a connection whose client has stopped reading, for which hyper has no deadline.
     rustix::net::sockopt::set_tcp_user_timeout(&stream, STREAM_DEADLINE.as_millis() as u32)?;
     let stop = shared.stop.clone();
+    let stream: Box<dyn Transport> = match &shared.web_tls {
+        Some(tls) => match stop.run_until_cancelled(within(HEAD_DEADLINE, tls.accept(stream))).await {
+            Some(accepted) => Box::new(accepted?),
+            None => return Ok(()),
+        },
+        None => Box::new(stream),
+    };
     let service = service_fn(move |request| {
         // In its own task, so that an upload releases its lease although the connection breaks.
         let task = shared.spawn(Box::pin(answer(shared.clone(), peer.clone(), request)));
@@ -65,13 +79,16 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Re
 }
 
 async fn answer(shared: Arc<Shared>, peer: Peer, request: http::Request<Incoming>) -> Response {
-    let start = Instant::now();
-    let (name, result) = match execute(shared, peer, request).await {
+    let (start, mut proof) = (Instant::now(), None);
+    let (name, result) = match execute(shared, peer, request, &mut proof).await {
         Ok(served) => served,
         Err(exception) => (metrics::UNKNOWN.to_owned(), Err(exception)),
     };
     metrics::record(&name, start, result.as_ref().err());
-    result.unwrap_or_else(|exception| failure(&exception))
+    let mut response = result.unwrap_or_else(|exception| failure(&exception));
+    let challenge = (response.status() == StatusCode::UNAUTHORIZED).then(|| HeaderValue::from_static(auth::NEGOTIATE));
+    response.headers_mut().extend(challenge.or(proof).map(|value| (WWW_AUTHENTICATE, value)));
+    response
 }
 
 /// Returns the operation's name with its result, or the reason why no operation ran.
@@ -79,6 +96,7 @@ async fn execute(
     shared: Arc<Shared>,
     peer: Peer,
     request: http::Request<Incoming>,
+    proof: &mut Option<HeaderValue>,
 ) -> Result<(String, Result<Response>)> {
     let (head, body) = request.into_parts();
     if head.headers.contains_key(ORIGIN) {
@@ -86,11 +104,11 @@ async fn execute(
         return Err(Class::AccessControl.with("requests from web pages are refused"));
     }
     let request = Request::parse(head.uri.path(), head.uri.query().unwrap_or_default())?;
+    let login = auth::log_in(&shared, &request, &head.headers, proof).await?;
     shared.contact.require()?;
-    let real = request.text("user.name").unwrap_or("nobody");
-    let identity = shared.fs.users.identify(request.text("doas").unwrap_or(real), Some(real)).await?;
+    let identity = login.identify(&shared, peer.client).await?;
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).map(str::to_owned);
-    let call = Call { shared, peer, identity, request, host };
+    let call = Call { shared, peer, login, identity, request, host };
     let running = HadoopCall::default().scope(call.run(head.method.as_str(), body)?);
     let result = match head.method {
         Method::GET => call.shared.contact.guard(running).await.and_then(|result| result),
@@ -103,11 +121,12 @@ async fn execute(
 fn failure(exception: &Exception) -> Response {
     let (status, class) = match exception.class {
         Class::FileNotFound => (StatusCode::NOT_FOUND, exception.class.java_name()),
+        Class::Sasl => (StatusCode::UNAUTHORIZED, exception.class.java_name()),
         Class::IllegalArgument => (StatusCode::BAD_REQUEST, "java.lang.IllegalArgumentException"),
         Class::InvalidPath | Class::Unsupported => (StatusCode::BAD_REQUEST, exception.class.java_name()),
         _ => (StatusCode::FORBIDDEN, exception.class.java_name()),
     };
-    let short = class.rsplit('.').next();
+    let short = class.rsplit(['.', '$']).next();
     let remote = json!({"exception": short, "javaClassName": class, "message": exception.message});
     let mut response = with_json(&json!({"RemoteException": remote}));
     *response.status_mut() = status;

@@ -134,6 +134,7 @@ Architecture: {architecture}
 Maintainer: The dfs project
 Installed-Size: {size_kib}
 Depends: {}, fuse3
+Suggests: libgssapi-krb5-2
 Section: admin
 Priority: optional
 Description: distributed file system

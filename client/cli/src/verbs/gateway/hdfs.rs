@@ -2,12 +2,14 @@
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 use dfs_client::{ClusterConfig, Dfs};
+use dfs_hdfs::internal::{Security, secured};
 use dfs_hdfs::{Config, Endpoint, Gateway, IpNet, parse_network};
 use tokio_util::sync::CancellationToken;
 
-use super::{Serving, parse_listen};
+use super::{Serving, kerberos, parse_listen};
 use crate::context::host_name;
 use crate::error::{Failure, Result};
 
@@ -16,19 +18,19 @@ const HEADING: &str = "HDFS and WebHDFS";
 #[derive(clap::Args, Debug)]
 #[group(id = "hdfs-options")]
 pub struct Args {
-    /// Serve hdfs:// on this address, or on this loopback port. Clients are not authenticated
+    /// Serve hdfs:// on this address, or on this loopback port. Only --hdfs-keytab makes clients authenticate
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = HEADING)]
     hdfs: Option<SocketAddr>,
     /// Serve the file data of hdfs:// here [default: the host of --hdfs, port 9001]
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, requires = "hdfs", help_heading = HEADING)]
     hdfs_data: Option<SocketAddr>,
-    /// Serve WebHDFS on this address, or on this loopback port. Clients are not authenticated
+    /// Serve WebHDFS on this address, or on this loopback port. Only --hdfs-keytab makes clients authenticate
     #[arg(long, value_name = "ADDR", value_parser = parse_listen, help_heading = HEADING)]
     webhdfs: Option<SocketAddr>,
-    /// Admit only clients in these networks, such as 10.0.0.0/24 [default: loopback]
+    /// Admit only clients in these networks, such as 10.0.0.0/24 [default: loopback; with Kerberos, all]
     #[arg(long, value_name = "NET", value_parser = parse_network, value_delimiter = ',', help_heading = HEADING)]
     hdfs_allow: Vec<IpNet>,
-    /// Let this user name act as root. Any admitted client can claim it
+    /// Let this user name act as root. Without Kerberos, any admitted client can claim it
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     hdfs_superuser: Option<String>,
     /// Let these users act for other users, as Hive does
@@ -57,6 +59,12 @@ pub struct Args {
     /// The start of WebHDFS's redirects, behind a proxy, such as https://files.example.com
     #[arg(long, value_name = "URL", value_parser = parse_url, requires = "webhdfs", help_heading = HEADING)]
     webhdfs_url: Option<String>,
+    /// Serve WebHDFS over TLS (swebhdfs://) with this PEM certificate chain
+    #[arg(long, value_name = "FILE", requires_all = ["webhdfs", "webhdfs_key"], help_heading = HEADING)]
+    webhdfs_cert: Option<PathBuf>,
+    /// The PEM private key of --webhdfs-cert
+    #[arg(long, value_name = "FILE", requires = "webhdfs_cert", help_heading = HEADING)]
+    webhdfs_key: Option<PathBuf>,
 }
 
 impl Args {
@@ -85,7 +93,13 @@ fn parse_url(text: &str) -> std::result::Result<String, String> {
 }
 
 /// Binds the ports. The result serves them until `stop` is cancelled.
-pub async fn start(args: Args, dfs: &Dfs, cluster: &ClusterConfig, stop: CancellationToken) -> Result<Serving> {
+pub async fn start(
+    args: Args,
+    kerberos: kerberos::Args,
+    dfs: &Dfs,
+    cluster: &ClusterConfig,
+    stop: CancellationToken,
+) -> Result<Serving> {
     let mut config = Config::default();
     (config.rpc, config.data, config.web) = (args.hdfs, args.hdfs_data, args.webhdfs);
     (config.allow, config.superuser, config.proxy_users) = (args.hdfs_allow, args.hdfs_superuser, args.hdfs_proxy_user);
@@ -95,6 +109,12 @@ pub async fn start(args: Args, dfs: &Dfs, cluster: &ClusterConfig, stop: Cancell
     (config.trash_minutes, config.streams_max) = (args.hdfs_trash_minutes, args.hdfs_streams);
     config.replication = cluster.replication;
     config.host_name = host_name();
+    let tls = args.webhdfs_cert.zip(args.webhdfs_key).map(|(cert, key)| dfs_rpc::https_config(&cert, &key));
+    let tls = tls.transpose().map_err(|error| Failure::failed(format!("cannot serve WebHDFS: {error}")))?;
+    let security = Security { kerberos: kerberos.load(&config, tls.is_some())?, web_tls: tls.map(Into::into) };
+    if security.kerberos.is_some() && config.allow.is_empty() {
+        config.allow = ["0.0.0.0/0", "::/0"].into_iter().flat_map(parse_network).collect();
+    }
     if let Some(addr) = config.exposed() {
         return Err(Failure::usage(format!(
             "{addr} is not a loopback address, and HDFS clients are not authenticated"
@@ -105,7 +125,7 @@ pub async fn start(args: Args, dfs: &Dfs, cluster: &ClusterConfig, stop: Cancell
         Failure::failed(error.to_string()).hint("choose other addresses with --hdfs, --hdfs-data and --webhdfs")
     })?;
     Ok(Box::pin(async move {
-        gateway.serve(stop).await;
+        secured(gateway, security).serve(stop).await;
         Ok(())
     }))
 }

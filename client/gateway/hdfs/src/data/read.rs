@@ -2,7 +2,6 @@
 
 use bytes::{Buf, Bytes};
 use dfs_client::{Caller, File, InodeId, OpenMode};
-use tokio::io::AsyncWriteExt;
 
 use super::{Connection, Failure, admit, packet, read_delimited};
 use crate::checksum::{self, CHUNK_BYTES, Kind, Scheme};
@@ -34,8 +33,8 @@ impl Connection {
         for sequence in 0.. {
             let data = piece.unwrap_or_default();
             let len = data.len() as u64;
-            let mut packet = Bytes::from(packet::head(offset, sequence, &data)).chain(data);
-            within(STREAM_DEADLINE, self.writer.write_all_buf(&mut packet)).await?;
+            let packet = Bytes::from(packet::head(offset, sequence, &data)).chain(data);
+            within(STREAM_DEADLINE, self.writer.send(packet)).await?;
             if len == 0 {
                 break;
             }

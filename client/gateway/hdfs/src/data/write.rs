@@ -10,14 +10,14 @@ use std::time::Duration;
 use dfs_client::internal::advance_lease;
 use dfs_client::{Caller, InodeId, LeasedFile};
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::packet::{HEARTBEAT, Lengths};
 use super::{Connection, Failure, Status, admit, unsupported};
+use crate::auth::layer::{Reader, Writer};
 use crate::checksum::Scheme;
 use crate::config::Endpoint;
 use crate::exception::{Class, Exception};
@@ -127,7 +127,7 @@ impl Connection {
     /// Waits until the client has closed the connection. Closing it first, with unread packets, could discard the notice.
     async fn announce_restart(&mut self) -> io::Result<()> {
         let notice = Ack { sequence: OUT_OF_BAND, status: Status::Restarting as u32 };
-        self.writer.write_all(&notice.encode_length_delimited_to_vec()).await?;
+        self.writer.send(&notice.encode_length_delimited_to_vec()[..]).await?;
         tokio::io::copy_buf(&mut self.reader, &mut tokio::io::sink()).await.map(drop)
     }
 
@@ -167,7 +167,7 @@ enum End {
 
 /// Writes packets to the file.
 async fn receive(
-    reader: &mut BufReader<OwnedReadHalf>,
+    reader: &mut Reader,
     shared: &Shared,
     Target { file, start, acknowledged, scheme }: &Target,
     on_stop: OnStop,
@@ -220,7 +220,7 @@ async fn store(shared: &Shared, work: impl Future<Output = dfs_client::Result<()
 
 /// Flushes and acknowledges the received packets in groups.
 async fn acknowledge(
-    writer: &mut OwnedWriteHalf,
+    writer: &mut Writer,
     shared: &Shared,
     file: &LeasedFile,
     mut packets: mpsc::Receiver<Received>,
@@ -240,7 +240,7 @@ async fn acknowledge(
                 break;
             }
         }
-        within(STREAM_DEADLINE, writer.write_all(&bytes)).await?;
+        within(STREAM_DEADLINE, writer.send(&bytes[..])).await?;
         if let Some((_, exception)) = failure {
             return Err(Failure::Aborted(exception));
         }

@@ -33,7 +33,8 @@ impl Fs {
 
     /// A negative time changes nothing.
     pub async fn set_times(&self, caller: &Caller, path: &Path, mtime_ms: i64, atime_ms: i64) -> Result<()> {
-        self.set(caller, path, SetAttr { mtime: time(mtime_ms), atime: time(atime_ms), ..SetAttr::default() }).await
+        self.set(caller, path, SetAttr { mtime: set_time(mtime_ms), atime: set_time(atime_ms), ..SetAttr::default() })
+            .await
     }
 
     /// Returns `false` unless the path is a file.
@@ -99,7 +100,7 @@ impl Fs {
     }
 }
 
-fn time(ms: i64) -> Option<SetTime> {
+pub fn set_time(ms: i64) -> Option<SetTime> {
     (ms >= 0).then(|| SetTime::At(Timestamp { secs: ms / 1000, nanos: (ms % 1000) as u32 * 1_000_000 }))
 }
 

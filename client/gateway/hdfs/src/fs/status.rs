@@ -4,6 +4,7 @@ use dfs_client::proto::trash;
 use dfs_client::{Attr, Caller, FileKind, InodeId, Summary, XattrKinds};
 
 use super::{Fs, Limits};
+use crate::auth::delegation::records;
 use crate::exception::{At, Result};
 use crate::path::Path;
 use crate::users::registry;
@@ -79,8 +80,10 @@ impl Fs {
             for entry in page.entries {
                 after = entry.name.into();
                 let Ok(name) = str::from_utf8(&after) else { continue };
-                // So that `distcp /` and `rm -r '/*'` skip the trash and the names of users.
-                if dir.inode != InodeId::ROOT || ![trash::DIRECTORY, registry::DIRECTORY].contains(&name) {
+                // So that `distcp /` and `rm -r '/*'` skip the trash and the gateways' own directories.
+                if dir.inode != InodeId::ROOT
+                    || ![trash::DIRECTORY, registry::DIRECTORY, records::DIRECTORY].contains(&name)
+                {
                     entries.push(self.describe(caller, entry.attr, name.to_owned()).await);
                 }
             }

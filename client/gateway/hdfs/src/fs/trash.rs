@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use dfs_client::{Caller, ErrorKind, FileKind, InodeId, Name, NamedEntry, RenameMode, Result};
+use dfs_client::{Caller, FileKind, InodeId, Name, NamedEntry, RenameMode, Result};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use tracing::warn;
 
 use super::Fs;
+use super::own::{next_entries, unless_raced};
 
 const PERIOD_MAX_S: i64 = 3600;
-const PAGE_ENTRIES: u32 = 1000;
 
 /// The decisions of one pass over all users.
 struct Pass {
@@ -68,7 +68,7 @@ impl Fs {
         let Some(homes) = unless_raced(self.dfs.resolve(&Caller::ROOT, "/user").await)? else { return Ok(()) };
         let mut after = Some(Vec::new());
         while after.is_some() {
-            for home in self.next_directories(homes.inode, &mut after).await? {
+            for home in next_entries(&self.dfs, homes.inode, FileKind::Directory, &mut after).await? {
                 if let Err(error) = unless_raced(Box::pin(self.empty_trash(home.attr.inode)).await) {
                     warn!(user = ?home.name.to_string(), %error, "cannot empty a user's Hadoop trash");
                 }
@@ -83,7 +83,7 @@ impl Fs {
         let trash = self.dfs.lookup(&root, home, &Name::new(".Trash")?).await?.inode;
         let mut after = Some(Vec::new());
         while after.is_some() {
-            for NamedEntry { name, .. } in self.next_directories(trash, &mut after).await? {
+            for NamedEntry { name, .. } in next_entries(&self.dfs, trash, FileKind::Directory, &mut after).await? {
                 if name.as_bytes() == b"Current" {
                     let checkpoint = Name::new(self.trash_pass().checkpoint())?;
                     unless_raced(
@@ -95,24 +95,6 @@ impl Fs {
             }
         }
         Ok(())
-    }
-
-    /// The subdirectories in the page that follows `after`, which becomes `None` at the end.
-    async fn next_directories(&self, dir: InodeId, after: &mut Option<Vec<u8>>) -> Result<Vec<NamedEntry>> {
-        let from = after.take().unwrap_or_default();
-        let mut page = self.dfs.list_by_name(&Caller::ROOT, dir, &from, &[], PAGE_ENTRIES, None).await?;
-        *after = page.entries.last().filter(|_| !page.end).map(|last| last.name.as_bytes().to_vec());
-        page.entries.retain(|entry| entry.attr.kind == FileKind::Directory);
-        Ok(page.entries)
-    }
-}
-
-/// `None` if there is no such directory, or another gateway has done the work.
-fn unless_raced<T>(result: Result<T>) -> Result<Option<T>> {
-    use ErrorKind::{Exists, NotADirectory, NotFound, Stale};
-    match result {
-        Err(error) if matches!(error.kind, Exists | NotADirectory | NotFound | Stale) => Ok(None),
-        result => result.map(Some),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The methods of Hadoop's ClientProtocol.
 
 pub mod pipeline;
+mod tokens;
 
 use bytes::Bytes;
 use dfs_client::internal::resume_call;
@@ -12,6 +13,8 @@ use prost::Message;
 use tracing::info;
 
 use super::convert;
+use crate::auth::Kerberos;
+use crate::auth::login::Login;
 use crate::checksum::{CHUNK_BYTES, Kind};
 use crate::exception::{Class, Exception, Result};
 use crate::fs::acl::Change;
@@ -36,6 +39,7 @@ pub struct Call<'a> {
     pub fs: &'a Fs,
     pub peer: &'a Peer,
     pub caller: &'a Caller,
+    pub login: &'a Login,
     pub argument: Bytes,
 }
 
@@ -92,6 +96,10 @@ impl Call<'_> {
             "removeAclEntries" => Box::pin(self.change_acl(Change::RemoveEntries)),
             "removeDefaultAcl" => Box::pin(self.change_acl(Change::RemoveDefault)),
             "removeAcl" => Box::pin(self.change_acl(Change::RemoveAll)),
+
+            "getDelegationToken" => Box::pin(self.issue_token()),
+            "renewDelegationToken" => Box::pin(self.renew_token()),
+            "cancelDelegationToken" => Box::pin(self.cancel_token()),
             _ => Box::pin(std::future::ready(self.without_the_cluster(method))),
         }
     }
@@ -118,10 +126,12 @@ impl Call<'_> {
                 packet_bytes: PACKET_BYTES,
                 replication: config.replication.into(),
                 buffer_bytes: 4096,
+                encrypts_data: self.shared.kerberos.as_ref().is_some_and(Kerberos::encrypts_data),
                 trash_minutes: config.trash_minutes.into(),
                 checksum: Kind::Crc32c as u32,
                 storage_policy: HOT.0,
             }]),
+            "getDataEncryptionKey" => self.encryption_key(),
             "getPreferredBlockSize" => reply(Number { value: config.block_bytes }),
             "getHAServiceState" => reply(Number { value: HA_ACTIVE }),
             "getEnclosingRoot" => reply(Text { text: "/".to_owned() }),
@@ -143,12 +153,9 @@ impl Call<'_> {
             "msync" | "reportBadBlocks" | "unsetStoragePolicy" => empty(),
             "listEncryptionZones" | "listCachePools" | "listCacheDirectives" => reply(m::EmptyPage { has_more: false }),
             // An empty reply means that there is none.
-            "getDelegationToken"
-            | "getDataEncryptionKey"
-            | "getEZForPath"
-            | "getErasureCodingPolicy"
-            | "getErasureCodingPolicies"
-            | "getSnapshottableDirListing" => empty(),
+            "getEZForPath" | "getErasureCodingPolicy" | "getErasureCodingPolicies" | "getSnapshottableDirListing" => {
+                empty()
+            }
             _ => {
                 let method = format!("{method:.100}");
                 info!(?method, "an HDFS client called an unsupported method");
@@ -226,7 +233,7 @@ impl Call<'_> {
     async fn readable_blocks(&self, path: &Path, offset: u64, len: u64) -> Result<m::LocatedBlocks> {
         let file = self.fs.permitted_file(self.caller, path, READ).await?;
         let claims = Claims { version: file.version, ..Claims::new(self.caller, file.inode) };
-        let token = self.shared.key.get(&self.fs.dfs).await?.sign(&claims);
+        let token = self.shared.block_token(claims).await?;
         self.blocks(&file, offset, len, token).await
     }
 

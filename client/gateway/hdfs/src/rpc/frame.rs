@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::exception::{Class, Exception, Result};
-use crate::messages::{ConnectionContext, MethodHeader, RequestHeader, ResponseHeader, UserInformation};
+use crate::messages::{ConnectionContext, MethodHeader, RequestHeader, ResponseHeader, Sasl, UserInformation};
 
 const VERSION: u8 = 9;
 // Call IDs with a meaning of their own.
@@ -18,10 +18,28 @@ const CLIENT_ID_BYTES_MAX: usize = 64;
 #[derive(Debug, PartialEq)]
 pub enum Body {
     Ping,
-    Sasl,
+    /// The message still has its length in front.
+    Sasl(Bytes),
     Context(UserInformation),
     /// The argument still has its length in front.
     Call(MethodHeader, Bytes),
+}
+
+/// The discriminants are those of the wire.
+#[derive(Clone, Copy, Debug)]
+pub enum SaslState {
+    Success = 0,
+    Negotiate = 1,
+    Initiate = 2,
+    Challenge = 3,
+    Response = 4,
+    Wrap = 5,
+}
+
+impl SaslState {
+    pub fn with(self, token: Option<Vec<u8>>) -> Sasl {
+        Sasl { state: self as u32, token, methods: Vec::new() }
+    }
 }
 
 /// An error that ends the connection.
@@ -36,16 +54,21 @@ impl Fatal {
         Fatal { exception: Class::BadRpc.with(message), detail: 12 }
     }
 
+    pub fn unauthorized(exception: Exception) -> Fatal {
+        Fatal { exception, detail: 15 }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let request = RequestHeader { call_id: -1, ..RequestHeader::default() };
         encode(&failure(&request, 2, &self.exception, self.detail), None)
     }
 }
 
-pub fn check_greeting(greeting: [u8; 7]) -> std::result::Result<(), Fatal> {
+/// Returns whether the client asks for SASL.
+pub fn check_greeting(greeting: [u8; 7]) -> std::result::Result<bool, Fatal> {
     let mismatch = |message: String| Err(Fatal { exception: Class::BadRpc.with(message), detail: 14 });
     match greeting {
-        [b'h', b'r', b'p', b'c', VERSION, _, auth] if auth == 0 || auth == SASL as u8 => Ok(()),
+        [b'h', b'r', b'p', b'c', VERSION, _, auth] if auth == 0 || auth == SASL as u8 => Ok(auth != 0),
         [b'h', b'r', b'p', b'c', VERSION, ..] => Err(Fatal::malformed("unknown authentication protocol")),
         [b'h', b'r', b'p', b'c', version, ..] => {
             mismatch(format!("Server IPC version {VERSION} cannot communicate with client version {version}"))
@@ -61,13 +84,26 @@ pub fn parse(mut frame: Bytes) -> std::result::Result<(RequestHeader, Body), Fat
     }
     let body = match header.call_id {
         PING => Body::Ping,
-        SASL => Body::Sasl,
+        SASL => Body::Sasl(frame),
         CONTEXT => Body::Context(take::<ConnectionContext>(&mut frame)?.user),
         id if id < 0 => return Err(Fatal::malformed(format!("unknown call ID {id}"))),
         _ if header.kind != Some(KIND_PROTOBUF) => return Err(Fatal::malformed("only protobuf calls are supported")),
         _ => Body::Call(take(&mut frame)?, frame),
     };
     Ok((header, body))
+}
+
+pub fn parse_sasl(frame: Vec<u8>, state: SaslState) -> Result<Sasl> {
+    let message = match parse(frame.into()) {
+        Ok((_, Body::Sasl(mut message))) => take::<Sasl>(&mut message).ok(),
+        _ => None,
+    };
+    let expected = message.filter(|message| message.state == state as u32);
+    expected.ok_or_else(|| Class::Sasl.with(format!("expected the SASL message {state:?}")))
+}
+
+pub fn sasl_frame(message: &Sasl) -> Vec<u8> {
+    reply(&RequestHeader { call_id: SASL, ..RequestHeader::default() }, &Ok(message.encode_to_vec()))
 }
 
 fn take<M: Message + Default>(frame: &mut Bytes) -> std::result::Result<M, Fatal> {

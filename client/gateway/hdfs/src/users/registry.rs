@@ -7,11 +7,12 @@
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
-use dfs_client::{Caller, Dfs, Error, ErrorKind, FileKind, InodeId, MakeOptions, Name, NewNode, Result};
+use dfs_client::{Caller, Dfs, Error, ErrorKind, FileKind, InodeId, Name, NewNode, Result};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 use super::CACHE_ENTRIES_MAX;
+use crate::fs::own::ensure;
 
 pub const DIRECTORY: &str = ".hdfs-names";
 /// Bounds the queries for one name. A range that is half full almost never needs as many.
@@ -69,16 +70,8 @@ impl Registry {
 
     /// Another gateway may take the ID first.
     async fn register(&self, id: u32, name: &str) -> Result<()> {
-        let directory = self.ensure(InodeId::ROOT, DIRECTORY, NewNode::Directory).await?;
-        self.ensure(directory, &id.to_string(), NewNode::Symlink(name.into())).await.map(drop)
-    }
-
-    async fn ensure(&self, parent: InodeId, name: &str, node: NewNode) -> Result<InodeId> {
-        let (root, name) = (Caller::ROOT, Name::new(name)?);
-        match self.dfs.make(&root, parent, &name, node, 0o755, MakeOptions::default()).await {
-            Err(error) if error.kind == ErrorKind::Exists => Ok(self.dfs.lookup(&root, parent, &name).await?.inode),
-            made => Ok(made?.attr.inode),
-        }
+        let directory = ensure(&self.dfs, InodeId::ROOT, DIRECTORY, NewNode::Directory, 0o755).await?.inode;
+        ensure(&self.dfs, directory, &id.to_string(), NewNode::Symlink(name.into()), 0o755).await.map(drop)
     }
 }
 

@@ -95,11 +95,3 @@ fn location(span: &Span) -> Value {
         "storageTypes": each(|_| "DISK".to_owned()),
     })
 }
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
-}

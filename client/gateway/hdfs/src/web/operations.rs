@@ -13,7 +13,9 @@ use serde_json::{Value, json};
 
 use super::request::{Request, invalid, missing};
 use super::{JSON, Response, empty, json as objects, streamed, with_json};
-use crate::checksum::{CHUNK_BYTES, Kind};
+use crate::auth::Kerberos;
+use crate::auth::login::Login;
+use crate::checksum::{CHUNK_BYTES, Kind, hex};
 use crate::exception::{Class, Exception, Result};
 use crate::fs::acl::{Change, parse_rights};
 use crate::fs::{Fs, Limits, Mode, Page, READ, Span, UNCHANGED, xattr_mode};
@@ -24,6 +26,7 @@ use crate::users::Identity;
 pub struct Call {
     pub shared: Arc<Shared>,
     pub peer: Peer,
+    pub login: Login,
     pub identity: Identity,
     pub request: Request,
     /// The `Host` header.
@@ -76,9 +79,12 @@ impl Call {
             ("PUT", "REMOVEDEFAULTACL") => Box::pin(self.change_acl(Change::RemoveDefault)),
             ("PUT", "REMOVEACL") => Box::pin(self.change_acl(Change::RemoveAll)),
 
+            ("GET", "GETDELEGATIONTOKEN") => Box::pin(self.issue_token()),
+            ("PUT", "RENEWDELEGATIONTOKEN") => Box::pin(self.renew_token()),
+            ("PUT", "CANCELDELEGATIONTOKEN") => Box::pin(self.cancel_token()),
+
             ("GET", "GETHOMEDIRECTORY") => known(json!({"Path": format!("/user/{}", self.identity.name)})),
             ("GET", "GETTRASHROOT") => known(json!({"Path": format!("/user/{}/.Trash", self.identity.name)})),
-            ("GET", "GETDELEGATIONTOKEN") => known(json!({"Token": null})),
             ("GET", "GETSERVERDEFAULTS") => known(json!({"FsServerDefaults": {
                 "blockSize": self.fs().config.block_bytes,
                 "bytesPerChecksum": CHUNK_BYTES,
@@ -86,7 +92,7 @@ impl Call {
                 "writePacketSize": 65_536,
                 "fileBufferSize": 4096,
                 "replication": self.fs().config.replication,
-                "encryptDataTransfer": false,
+                "encryptDataTransfer": self.shared.kerberos.as_ref().is_some_and(Kerberos::encrypts_data),
                 "trashInterval": self.fs().config.trash_minutes,
                 "keyProviderUri": "",
             }})),
@@ -237,7 +243,7 @@ impl Call {
         let (fs, caller, path) = self.parts();
         let found = fs.xattrs(caller, path, self.request.all("xattr.name")).await?;
         let encode = |value: &[u8]| match self.request.text("encoding").map(str::to_ascii_lowercase).as_deref() {
-            Some("hex") => format!("0x{}", objects::hex(value)),
+            Some("hex") => format!("0x{}", hex(value)),
             Some("base64") => format!("0s{}", STANDARD.encode(value)),
             _ => format!("\"{}\"", String::from_utf8_lossy(value)),
         };

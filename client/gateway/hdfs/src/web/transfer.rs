@@ -16,8 +16,8 @@ use serde_json::json;
 
 use super::operations::{Call, Reply, boolean, object};
 use super::request::{DATA, missing};
-use super::{BINARY, empty, json as objects, streamed};
-use crate::checksum::{self, Scheme};
+use super::{BINARY, empty, streamed};
+use crate::checksum::{self, Scheme, hex};
 use crate::exception::{At, Class, Exception, Result};
 use crate::fs::{Creation, PIECE_BYTES, Pieces, READ, WRITE, Writer, lease_error};
 use crate::metrics::{READ_BYTES, WRITTEN_BYTES};
@@ -36,7 +36,7 @@ impl Call {
         };
         if !self.request.flag(DATA, false)? {
             available(fs.permitted_file(caller, path, READ).await?.size_bytes)?;
-            return self.redirect();
+            return self.redirect().await;
         }
         let file = self.open_file().await?;
         let len = available(file.attr().size_bytes)?.min(wanted.unwrap_or(u64::MAX));
@@ -52,7 +52,7 @@ impl Call {
 
     pub(super) async fn checksum(&self) -> Reply {
         if self.request.flag("noredirect", false)? {
-            return self.redirect();
+            return self.redirect().await;
         }
         let ((fs, caller, _), file) = (self.parts(), self.open_file().await?);
         let (attr, mut md5s) = (file.attr(), Vec::new());
@@ -61,7 +61,7 @@ impl Call {
             md5s.extend(checksum::md5_of_crcs(scheme, &file, span.offset, span.len).await?);
         }
         let (algorithm, bytes) = checksum::of_file(scheme, md5s, fs.config.block_bytes);
-        object(json!({"FileChecksum": {"algorithm": algorithm, "bytes": objects::hex(&bytes), "length": bytes.len()}}))
+        object(json!({"FileChecksum": {"algorithm": algorithm, "bytes": hex(&bytes), "length": bytes.len()}}))
     }
 
     pub(super) async fn create(&self, body: Incoming) -> Reply {
@@ -77,7 +77,7 @@ impl Call {
         };
         if !request.flag(DATA, false)? {
             fs.check_create(caller, path, &how).await?;
-            return self.redirect();
+            return self.redirect().await;
         }
         let holder = new_holder();
         let writer = Writer { caller, holder: &holder };
@@ -89,7 +89,7 @@ impl Call {
         let (fs, caller, path) = self.parts();
         if !self.request.flag(DATA, false)? {
             fs.permitted_file(caller, path, WRITE).await?;
-            return self.redirect();
+            return self.redirect().await;
         }
         let holder = new_holder();
         let writer = Writer { caller, holder: &holder };
@@ -128,14 +128,17 @@ impl Call {
     }
 
     /// The address comes from the request, so that it also works behind a port mapping.
-    fn redirect(&self) -> Reply {
-        let bad_host = || Class::IllegalArgument.with("the request needs a valid Host header");
-        let base = match (&self.fs().config.web_url, &self.host) {
-            (Some(url), _) => url.clone(),
-            (None, Some(host)) if host.parse::<Authority>().is_ok() => format!("http://{host}"),
-            _ => return Err(bad_host()),
-        };
-        let location = format!("{base}{}", self.request.redirected());
+    pub(super) fn base_url(&self) -> Result<String> {
+        let scheme = if self.shared.web_tls.is_some() { "https" } else { "http" };
+        match (&self.fs().config.web_url, &self.host) {
+            (Some(url), _) => Ok(url.clone()),
+            (None, Some(host)) if host.parse::<Authority>().is_ok() => Ok(format!("{scheme}://{host}")),
+            _ => Err(bad_host()),
+        }
+    }
+
+    async fn redirect(&self) -> Reply {
+        let location = [self.base_url()?, self.request.redirected(), self.redirect_credential().await?].concat();
         if self.request.flag("noredirect", false)? {
             return object(json!({"Location": location}));
         }
@@ -143,6 +146,10 @@ impl Call {
         response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(|_| bad_host())?);
         Ok(response)
     }
+}
+
+fn bad_host() -> Exception {
+    Class::IllegalArgument.with("the request needs a valid Host header")
 }
 
 /// Each request is a writer of its own.

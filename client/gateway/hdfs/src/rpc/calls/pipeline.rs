@@ -127,7 +127,7 @@ impl Call<'_> {
 
     async fn writable(&self, inode: InodeId, epoch: u64, span: Span, first_alias: u64) -> Reply {
         let claims = Claims { epoch: Some(epoch), ..Claims::new(self.caller, inode) };
-        let mut block = convert::block(inode, epoch, span, self.shared.key.get(&self.fs.dfs).await?.sign(&claims));
+        let mut block = convert::block(inode, epoch, span, self.shared.block_token(claims).await?);
         for (node, alias) in block.locations.iter_mut().zip(first_alias..) {
             node.id.set_alias(alias);
         }

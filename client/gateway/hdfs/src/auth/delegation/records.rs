@@ -1,0 +1,107 @@
+//! The cluster's records of delegation tokens: empty files whose modification time is the token's expiry.
+
+use std::time::Duration;
+
+use dfs_client::{
+    Attr, Caller, Dfs, Error, ErrorKind, FileKind, InodeId, Name, NewNode, RemoveOptions, Result, SetAttr,
+};
+use ring::digest::{SHA256, digest};
+use tracing::warn;
+
+use crate::auth::now_ms;
+use crate::checksum::hex;
+use crate::fs::own::{ensure, next_entries, unless_raced};
+use crate::fs::set_time;
+
+pub const DIRECTORY: &str = ".hdfs-tokens";
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+/// Covers the differences between clocks, and a record whose expiry is being set.
+const KEEP_EXPIRED_MS: u64 = 600_000;
+
+pub struct Record {
+    pub inode: InodeId,
+    pub expiry_ms: u64,
+}
+
+impl Record {
+    fn of(file: &Attr) -> Record {
+        Record { inode: file.inode, expiry_ms: file.mtime.as_millis().max(0) as u64 }
+    }
+}
+
+pub async fn create(dfs: &Dfs, identifier: &[u8]) -> Result<InodeId> {
+    let dir = match directory(dfs).await? {
+        Some(dir) => dir,
+        None => trusted(&ensure(dfs, InodeId::ROOT, DIRECTORY, NewNode::Directory, 0o700).await?)?,
+    };
+    Ok(ensure(dfs, dir, &name(identifier), NewNode::File, 0o600).await?.inode)
+}
+
+pub async fn find(dfs: &Dfs, identifier: &[u8]) -> Result<Option<Record>> {
+    let path = [Name::new(DIRECTORY)?, Name::new(name(identifier))?];
+    let resolved = dfs.resolve_from(&Caller::ROOT, InodeId::ROOT, &path, None).await?;
+    resolved.attrs.get(1).map(trusted).transpose()?;
+    Ok(resolved.target().map(Record::of))
+}
+
+/// Returns whether the record still exists.
+pub async fn set_expiry(dfs: &Dfs, record: InodeId, expiry_ms: u64) -> Result<bool> {
+    let set = SetAttr { mtime: set_time(expiry_ms as i64), ..SetAttr::default() };
+    Ok(unless_raced(dfs.setattr(&Caller::ROOT, record, set, None).await)?.is_some())
+}
+
+pub async fn remove(dfs: &Dfs, identifier: &[u8]) -> Result<()> {
+    let Some(dir) = directory(dfs).await? else { return Ok(()) };
+    unlink(dfs, dir, &Name::new(name(identifier))?).await
+}
+
+/// Runs until it is dropped.
+pub async fn keep_sweeping(dfs: &Dfs) {
+    loop {
+        if let Err(error) = sweep(dfs).await {
+            warn!(%error, "cannot remove the records of expired delegation tokens");
+        }
+        tokio::time::sleep(SWEEP_INTERVAL).await;
+    }
+}
+
+async fn sweep(dfs: &Dfs) -> Result<()> {
+    let Some(dir) = directory(dfs).await? else { return Ok(()) };
+    // The time precedes the listing, so that a slow pass cannot remove a record that was renewed meanwhile.
+    let (mut after, limit_ms) = (Some(Vec::new()), now_ms().saturating_sub(KEEP_EXPIRED_MS));
+    while after.is_some() {
+        for entry in next_entries(dfs, dir, FileKind::File, &mut after).await? {
+            if is_record(entry.name.as_bytes()) && Record::of(&entry.attr).expiry_ms < limit_ms {
+                unlink(dfs, dir, &entry.name).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Bypasses the trash, from which a cancelled token could return.
+async fn unlink(dfs: &Dfs, dir: InodeId, name: &Name) -> Result<()> {
+    let options = RemoveOptions { skip_trash: true, wait: false };
+    unless_raced(Box::pin(dfs.remove_tree_with(&Caller::ROOT, dir, name, options)).await).map(drop)
+}
+
+async fn directory(dfs: &Dfs) -> Result<Option<InodeId>> {
+    let resolved = dfs.resolve_from(&Caller::ROOT, InodeId::ROOT, &[Name::new(DIRECTORY)?], None).await?;
+    resolved.target().map(trusted).transpose()
+}
+
+/// A user who can write to `/` could otherwise supply the directory, and revive cancelled tokens.
+fn trusted(dir: &Attr) -> Result<InodeId> {
+    if dir.kind != FileKind::Directory || dir.uid != 0 || dir.mode & 0o077 != 0 {
+        return Err(Error::new(ErrorKind::Internal, format!("/{DIRECTORY} must be a directory of root with mode 700")));
+    }
+    Ok(dir.inode)
+}
+
+fn name(identifier: &[u8]) -> String {
+    hex(digest(&SHA256, identifier).as_ref())
+}
+
+fn is_record(name: &[u8]) -> bool {
+    name.len() == 2 * SHA256.output_len() && name.iter().all(u8::is_ascii_hexdigit)
+}

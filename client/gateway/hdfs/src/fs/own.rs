@@ -1,0 +1,37 @@
+//! Helpers for the directories that all gateways maintain together, as root.
+
+use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, MakeOptions, Name, NamedEntry, NewNode, Result};
+
+const PAGE_ENTRIES: u32 = 1000;
+
+/// Creates an entry, or returns the one that has its name.
+pub async fn ensure(dfs: &Dfs, parent: InodeId, name: &str, node: NewNode, mode: u16) -> Result<Attr> {
+    let (root, name) = (Caller::ROOT, Name::new(name)?);
+    match dfs.make(&root, parent, &name, node, mode, MakeOptions::default()).await {
+        Err(error) if error.kind == ErrorKind::Exists => dfs.lookup(&root, parent, &name).await,
+        made => Ok(made?.attr),
+    }
+}
+
+/// The entries of one kind in the page that follows `after`, which becomes `None` at the end.
+pub async fn next_entries(
+    dfs: &Dfs,
+    dir: InodeId,
+    kind: FileKind,
+    after: &mut Option<Vec<u8>>,
+) -> Result<Vec<NamedEntry>> {
+    let from = after.take().unwrap_or_default();
+    let mut page = dfs.list_by_name(&Caller::ROOT, dir, &from, &[], PAGE_ENTRIES, None).await?;
+    *after = page.entries.last().filter(|_| !page.end).map(|last| last.name.as_bytes().to_vec());
+    page.entries.retain(|entry| entry.attr.kind == kind);
+    Ok(page.entries)
+}
+
+/// `None` if there is no such entry, or another gateway has done the work.
+pub fn unless_raced<T>(result: Result<T>) -> Result<Option<T>> {
+    use ErrorKind::{Exists, NotADirectory, NotFound, Stale};
+    match result {
+        Err(error) if matches!(error.kind, Exists | NotADirectory | NotFound | Stale) => Ok(None),
+        result => result.map(Some),
+    }
+}
