@@ -8,18 +8,23 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.fs.TestDFSIO;
 import org.apache.hadoop.util.ToolRunner;
 
-/** The client of `cargo xtask bench hdfs`: {@code Bench URI write|read MIB}, or {@code Bench URI names FILES}. */
+/** The client of `cargo xtask bench hdfs`: {@code Bench URI write MIB|read MIB|names FILES|flush RECORDS}. */
 public final class Bench {
   private static final int STREAMS = 4;
   private static final int THREADS = 8;
 
   private interface Operation {
     boolean apply(Path file) throws IOException;
+  }
+
+  private interface Flush {
+    void apply(FSDataOutputStream out) throws IOException;
   }
 
   public static void main(String[] args) {
@@ -32,6 +37,9 @@ public final class Bench {
         // The first round lets the JVMs of the client and of HDFS compile their code.
         names(fs, size);
         names(fs, size).forEach(System.out::println);
+      } else if (args[1].equals("flush")) {
+        System.out.println(flushes(FileSystem.get(conf), "hflush", size, FSDataOutputStream::hflush));
+        System.out.println(flushes(FileSystem.get(conf), "hsync", size, FSDataOutputStream::hsync));
       } else {
         System.out.println(testDfsIo(conf, args[1], size));
       }
@@ -66,6 +74,27 @@ public final class Bench {
   private static double figure(java.nio.file.Path report, String label) throws IOException {
     String line = Files.readAllLines(report).stream().filter(text -> text.contains(label)).findFirst().orElseThrow();
     return Double.parseDouble(line.split(":")[1]);
+  }
+
+  /** One stream waits for each record, as a write-ahead log does. Only the second round counts. */
+  private static String flushes(FileSystem fs, String name, int records, Flush flush) throws IOException {
+    Path file = new Path("/bench/" + name);
+    byte[] record = new byte[1024];
+    double seconds = 0;
+    try (FSDataOutputStream out = fs.create(file)) {
+      for (int round = 0; round < 2; round++) {
+        long start = System.nanoTime();
+        for (int number = 0; number < records; number++) {
+          out.write(record);
+          flush.apply(out);
+        }
+        seconds = (System.nanoTime() - start) / 1e9;
+      }
+    }
+    if (fs.getFileStatus(file).getLen() != 2L * records * record.length) {
+      throw new IOException(file + " lacks records");
+    }
+    return row(name + " of 1 KiB, calls/s", records / seconds);
   }
 
   private static List<String> names(FileSystem fs, int files) throws Exception {

@@ -35,6 +35,9 @@ pub struct Options {
     /// Number of files that each of eight threads creates, stats, renames and deletes
     #[arg(long, value_name = "N", default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..))]
     files: u64,
+    /// Number of records of 1 KiB that one stream writes with `hflush`, and with `hsync`
+    #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..))]
+    flushes: u64,
     /// Make the datanodes of HDFS sync each block that they close
     #[arg(long)]
     synced: bool,
@@ -70,7 +73,8 @@ impl Hadoop {
 
     fn run_client(&self, dir: &Path, uri: &str, options: &Options) -> Result<Vec<(String, f64)>> {
         let mut rates = Vec::new();
-        for (step, size) in [("write", options.mib), ("read", options.mib), ("names", options.files)] {
+        let Options { mib, files, flushes, .. } = *options;
+        for (step, size) in [("write", mib), ("read", mib), ("names", files), ("flush", flushes)] {
             drop_caches();
             let log =
                 Running::start(step, dir, self.java(dir).args(["Bench", uri, step, &size.to_string()]), DEADLINE)?
@@ -93,6 +97,7 @@ pub fn run(options: &Options) -> Result<()> {
     println!("dfs syncs two copies before it acknowledges data, and each change of a name on");
     println!("two of three namenodes. HDFS syncs each change of a name on its one namenode,");
     println!("and {}.", if options.synced { "each block when it is closed" } else { "no data" });
+    println!("Only for `hsync` does HDFS sync each record; dfs does so for `hflush` too.");
     println!("HDFS is set to declare a datanode dead after 11 s instead of its default 630 s.");
     Ok(fs::remove_dir_all(&dir)?)
 }
