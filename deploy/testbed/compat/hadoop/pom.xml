@@ -91,6 +91,16 @@
         </dependency>
       </dependencies>
     </profile>
+    <profile>
+      <id>yarn</id>
+      <dependencies>
+        <dependency>
+          <groupId>org.apache.hadoop</groupId>
+          <artifactId>hadoop-minicluster</artifactId>
+          <version>${hadoop.version}</version>
+        </dependency>
+      </dependencies>
+    </profile>
     <!-- TestDFSIO, for `cargo xtask bench hdfs`. -->
     <profile>
       <id>bench</id>

@@ -92,7 +92,8 @@ const FOR_CLUSTER_TESTS: [Package; 5] = [
     ("fonts-dejavu-core", &["/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"]),
 ];
 
-const FOR_HADOOP: [Package; 2] = [("default-jdk-headless", &["/usr/bin/javac"]), ("maven", &["/usr/bin/mvn"])];
+const FOR_HADOOP: [Package; 3] =
+    [("default-jdk-headless", &["/usr/bin/javac"]), ("maven", &["/usr/bin/mvn"]), ("curl", &["/usr/bin/curl"])];
 
 const FOR_GATEWAY_CLIENTS: [Package; 3] = [
     ("python3-venv", &["/var/lib/dpkg/info/python3-venv.list"]),

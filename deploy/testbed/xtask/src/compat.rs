@@ -35,12 +35,15 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 18] = [
+const SUITES: [(&str, Suite, &str); 21] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "38 passed, 0 skipped, 0 excluded"),
     ("hdfs-shell", hadoop::shell, "94 passed, 0 skipped, 0 excluded"),
     ("hdfs-clients", clients::run, "18 passed, 0 skipped, 0 excluded"),
+    ("kerberos", hadoop::kerberos, "27 passed, 0 skipped, 0 excluded"),
+    ("kerberos-failover", hadoop::kerberos_failover, "4 passed, 0 skipped, 0 excluded"),
+    ("kerberos-yarn", hadoop::kerberos_yarn, "1 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
     ("python", package::short, "213 passed, 0 skipped"),
@@ -57,7 +60,7 @@ const SUITES: [(&str, Suite, &str); 18] = [
 ];
 
 /// The suites of `cargo xtask test` without `--long`.
-const SHORT: [&str; 5] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "python", "s3"];
+const SHORT: [&str; 6] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "kerberos", "python", "s3"];
 
 pub fn run(options: &Options) -> Result<()> {
     let only = &options.only;

@@ -53,19 +53,25 @@ pub fn prometheus() -> Result<PathBuf> {
     unpacked("prometheus")
 }
 
-/// The directory with the programs of a Debian package. It is unpacked, because installing it would start a server on
-/// this machine.
+/// The directory with the programs of a Debian package.
 pub fn unpacked(package: &str) -> Result<PathBuf> {
+    Ok(unpacked_with(package, &[])?.join("usr/bin"))
+}
+
+/// The root of the files of Debian packages. They are unpacked, because installing them would start a server on this
+/// machine.
+pub fn unpacked_with(package: &str, others: &[&str]) -> Result<PathBuf> {
     let root = target_dir()?.join("tools").join(package);
     if !root.exists() {
         prerequisites::update_package_lists()?;
         let download = root.with_extension("partial");
         _ = fs::remove_dir_all(&download);
         fs::create_dir_all(&download)?;
-        let script = "apt-get download -qq \"$1\" && dpkg-deb --extract ./*.deb files";
-        must(Command::new("sh").args(["-c", script, "sh", package]).current_dir(&download))?;
+        let script =
+            r#"set -e; apt-get download -qq "$@"; for deb in ./*.deb; do dpkg-deb --extract "$deb" files; done"#;
+        must(Command::new("sh").args(["-c", script, "sh", package]).args(others).current_dir(&download))?;
         fs::rename(download.join("files"), &root)?;
         fs::remove_dir_all(&download)?;
     }
-    Ok(root.join("usr/bin"))
+    Ok(root)
 }

@@ -2,6 +2,8 @@ import java.io.IOException;
 import java.net.ConnectException;
 import java.net.InetSocketAddress;
 import java.net.Socket;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
@@ -52,6 +54,10 @@ final class GatewayProcess implements AutoCloseable {
         Thread.sleep(20);
       }
     }
+  }
+
+  String mappedFiles() throws IOException {
+    return Files.readString(Path.of("/proc/" + process.pid() + "/maps"));
   }
 
   void kill() throws InterruptedException {

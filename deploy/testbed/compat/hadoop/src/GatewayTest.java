@@ -24,6 +24,17 @@ abstract class GatewayTest {
   static FileSystem web;
   Path dir;
   Path file;
+  /** The Kerberos suite replaces these two, to repeat a test with its own flags and credentials. */
+  static Starter starter = GatewayProcess::start;
+  static Connector connector = FileSystem::newInstance;
+
+  interface Starter {
+    void start(GatewayProcess gateway, String... flags) throws Exception;
+  }
+
+  interface Connector {
+    FileSystem connect(Configuration conf) throws IOException;
+  }
 
   @BeforeAll
   static void connect() throws Exception {
@@ -42,7 +53,7 @@ abstract class GatewayTest {
   /** A client that fails over between these RPC addresses, beginning with the first. */
   static DistributedFileSystem failingOver(String... addresses) throws IOException {
     Configuration conf = GatewayProcess.nameService(Main.configuration(URI.create("file:///")), addresses);
-    return (DistributedFileSystem) FileSystem.newInstance(conf);
+    return (DistributedFileSystem) connector.connect(conf);
   }
 
   /** A new client, which is a lease holder of its own. */

@@ -30,10 +30,10 @@ public final class Partitions extends GatewayTest {
         GatewayProcess healthy = new GatewayProcess(direct.getPath())) {
       Files.writeString(relayed.toPath(),
           config.substring(0, port.start(2)) + relay.socket.getLocalPort() + config.substring(port.end(2)));
-      lost.start("--hdfs-peer=" + healthy.data());
-      healthy.start("--hdfs-peer=" + lost.data());
+      starter.start(lost, "--hdfs-peer=" + healthy.data());
+      starter.start(healthy, "--hdfs-peer=" + lost.data());
       FileSystem fs = failingOver(lost.rpc(), healthy.rpc());
-      FileSystem bound = FileSystem.newInstance(Main.configuration(URI.create("hdfs://" + lost.rpc())));
+      FileSystem bound = connector.connect(Main.configuration(URI.create("hdfs://" + lost.rpc())));
       FSDataOutputStream out = fs.create(file);
       out.writeBytes("before,");
       out.hflush();

@@ -22,8 +22,8 @@ public final class Pipelines extends GatewayTest {
   @Test
   void streamsSurviveWhileTwoGatewaysAreKilledAndStoppedInTurn() throws Exception {
     try (GatewayProcess first = new GatewayProcess(); GatewayProcess second = new GatewayProcess()) {
-      first.start("--hdfs-peer=" + second.data());
-      second.start("--hdfs-peer=" + first.data());
+      starter.start(first, "--hdfs-peer=" + second.data());
+      starter.start(second, "--hdfs-peer=" + first.data());
       FileSystem fs = failingOver(first.rpc(), second.rpc());
       int rounds = 5;
       int step = BLOCK / 2 + 77;
@@ -70,7 +70,7 @@ public final class Pipelines extends GatewayTest {
   @Test
   void aStreamWaitsForTheRestartOfItsOnlyGateway() throws Exception {
     try (GatewayProcess gateway = new GatewayProcess()) {
-      gateway.start();
+      starter.start(gateway);
       try (FSDataOutputStream out = failingOver(gateway.rpc()).create(file)) {
         out.writeBytes("before,");
         out.hflush();

@@ -8,6 +8,11 @@ use dfs_cluster::{Cluster, Layout};
 
 use super::bed::Bed;
 use super::{counts, java, sources};
+use crate::tools;
+
+/// `kadmin.local`, and the libraries that must have the KDC's version or that few machines have.
+const WITH_KDC: &str = "krb5-admin-server libkrb5-3 libkrb5support0 libk5crypto3 libgssapi-krb5-2 libkdb5-10 \
+                        libkadm5srv-mit12 libgssrpc4 libverto1 libverto-libev1 libev4 libss2";
 
 pub fn hdfs_contract(bed: &Bed) -> Result<String> {
     run(bed, "hdfs-contract", &["Contracts", "hdfs"])
@@ -24,12 +29,34 @@ pub fn s3a_contract(bed: &Bed) -> Result<String> {
 }
 
 pub fn gateways(bed: &Bed) -> Result<String> {
-    // A gateway keeps using a relay only if no other namenode tells it the leader's real address.
-    let layout = Layout { namenodes: 1, datanodes: 3, ..Layout::default() };
-    let small = Cluster::up(&bed.program, &bed.dir.join("small"), layout)?;
+    let small = small_cluster(bed, "small")?;
     let mut java = runner(bed, "")?;
     java.env("DFS_SMALL_CLUSTER", small.config()).arg("Gateways,Retries,Pipelines,Partitions,Semantics");
     counts(&bed.start_suite("hdfs-gateways", &mut java)?.finish()?)
+}
+
+/// A gateway keeps using a relay only if no other namenode tells it the leader's real address.
+fn small_cluster(bed: &Bed, name: &str) -> Result<Cluster> {
+    Cluster::up(&bed.program, &bed.dir.join(name), Layout { namenodes: 1, datanodes: 3, ..Layout::default() })
+}
+
+pub fn kerberos(bed: &Bed) -> Result<String> {
+    run_with_kdc(bed, "kerberos", runner(bed, "")?.arg("Handshakes,DelegationTokens,Spnego"))
+}
+
+pub fn kerberos_failover(bed: &Bed) -> Result<String> {
+    let (small, mut java) = (small_cluster(bed, "small-kerberos")?, runner(bed, "")?);
+    run_with_kdc(bed, "kerberos-failover", java.env("DFS_SMALL_CLUSTER", small.config()).arg("ProtectedFailover"))
+}
+
+pub fn kerberos_yarn(bed: &Bed) -> Result<String> {
+    run_with_kdc(bed, "kerberos-yarn", runner(bed, "yarn")?.arg("YarnJob"))
+}
+
+/// The suite writes `krb5.conf` and starts the KDC.
+fn run_with_kdc(bed: &Bed, name: &str, java: &mut Command) -> Result<String> {
+    java.env("KDC_ROOT", tools::unpacked_with("krb5-kdc", &WITH_KDC.split(' ').collect::<Vec<_>>())?);
+    counts(&bed.start_suite(name, java.env("KRB5_CONFIG", bed.dir.join(name).join("krb5.conf")))?.finish()?)
 }
 
 pub fn shell(bed: &Bed) -> Result<String> {
@@ -52,7 +79,8 @@ fn run(bed: &Bed, name: &str, args: &[&str]) -> Result<String> {
 fn runner(bed: &Bed, profile: &str) -> Result<Command> {
     let (dir, classes) = (sources().join("hadoop"), bed.dir.join("classes"));
     let jars = java::libraries("hadoop", profile)?;
-    let files = fs::read_dir(dir.join("src"))?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    let entries = fs::read_dir(dir.join("src"))?.chain(fs::read_dir(dir.join("kerberos"))?);
+    let files = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     java::compile(&files, &jars, &classes)?;
     let mut java = java::command(&classes, &dir.join("resources"), &jars);
     java.arg("Main");
