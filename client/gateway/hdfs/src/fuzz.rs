@@ -6,7 +6,7 @@ use prost::Message;
 
 use crate::auth::Protection;
 use crate::auth::delegation::format::{Identifier, from_url, to_url};
-use crate::auth::digest::{Challenge, Direction, Response};
+use crate::auth::digest::{Challenge, Cipher, Direction, Response};
 use crate::auth::rules::Rules;
 use crate::auth::secret::Secret;
 use crate::checksum::Scheme;
@@ -44,8 +44,10 @@ fn sasl(input: &[u8]) {
     }
     for level in [Protection::Integrity, Protection::Privacy] {
         assert_eq!(Protection::chosen(input, &[level]).unwrap_or(level), level);
+    }
+    for cipher in [Cipher::None, Cipher::Rc4, Cipher::TripleDes] {
         let session: [u8; 16] = rand::random();
-        let new = || Direction::new(&session, "client-to-server", level);
+        let new = || Direction::new(&session, "client-to-server", cipher);
         assert!(new().open(input.to_vec()).is_err());
         assert_eq!(new().seal(input).and_then(|sealed| new().open(sealed)).as_deref(), Ok(input));
     }

@@ -1,14 +1,15 @@
 //! The server's side of DIGEST-MD5 (RFC 2831), with which Hadoop's clients prove that they hold a token.
 
+mod direction;
+
 use std::collections::HashMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hmac::{Hmac, Mac};
 use md5::{Digest, Md5};
-use rc4::{KeyInit, Rc4, StreamCipher};
 use subtle::ConstantTimeEq;
 
+pub use self::direction::{Cipher, Direction};
 use super::secret::WRONG_PASSWORD;
 use super::{NOT_OFFERED, Protection, refusal};
 use crate::checksum::hex;
@@ -16,8 +17,6 @@ use crate::exception::Result;
 
 /// The limit of the RFC.
 const RESPONSE_BYTES_MAX: usize = 4096;
-const MAC_BYTES: usize = 10;
-const MESSAGE_TYPE: [u8; 2] = [0, 1];
 
 fn qop(level: Protection) -> &'static str {
     match level {
@@ -49,7 +48,7 @@ impl Challenge {
 
     pub fn encode(&self) -> Vec<u8> {
         let Challenge { realm, nonce, levels } = self;
-        let cipher = if levels.contains(&Protection::Privacy) { r#"cipher="rc4","# } else { "" };
+        let cipher = if levels.contains(&Protection::Privacy) { r#"cipher="3des,rc4","# } else { "" };
         let levels = levels.iter().copied().map(qop).collect::<Vec<_>>().join(",");
         format!(r#"realm="{realm}",nonce="{nonce}",qop="{levels}",charset=utf-8,{cipher}algorithm=md5-sess"#).into()
     }
@@ -66,8 +65,12 @@ impl Challenge {
         }
         let chosen = response.0.get("qop").map_or("auth", String::as_str);
         let level = levels.into_iter().find(|level| qop(*level) == chosen);
-        let level = level.filter(|level| *level != Protection::Privacy || response.get("cipher") == "rc4");
-        let level = level.ok_or_else(|| refusal(NOT_OFFERED))?;
+        let (level, cipher) = match (level, response.get("cipher")) {
+            (Some(level @ Protection::Privacy), "3des") => (level, Cipher::TripleDes),
+            (Some(level @ Protection::Privacy), "rc4") => (level, Cipher::Rc4),
+            (Some(Protection::Privacy) | None, _) => return Err(refusal(NOT_OFFERED)),
+            (Some(level), _) => (level, Cipher::None),
+        };
 
         let (cnonce, uri) = (response.get("cnonce"), response.get("digest-uri"));
         let acts_as = response.0.get("authzid").map(|name| format!(":{name}")).unwrap_or_default();
@@ -82,7 +85,7 @@ impl Challenge {
             return Err(refusal(WRONG_PASSWORD));
         }
         let [incoming, outgoing] =
-            ["client-to-server", "server-to-client"].map(|name| Direction::new(&session, name, level));
+            ["client-to-server", "server-to-client"].map(|name| Direction::new(&session, name, cipher));
         Ok(Verified { reply: format!("rspauth={}", proof("")).into(), level, incoming, outgoing })
     }
 }
@@ -131,54 +134,6 @@ fn directives(mut rest: &str) -> Option<HashMap<String, String>> {
     Some(found)
 }
 
-/// Protects the messages of one direction.
-pub struct Direction {
-    key: [u8; 16],
-    cipher: Option<Box<Rc4>>,
-    sequence: u32,
-}
-
-impl Direction {
-    pub fn new(session: &[u8], name: &str, level: Protection) -> Direction {
-        let sealing = md5_of_both(session, &format!("Digest H(A1) to {name} sealing key magic constant"));
-        let cipher = || Box::new(Rc4::new_from_slice(&sealing).expect("RC4 takes 16 bytes"));
-        Direction {
-            key: md5_of_both(session, &format!("Digest session key to {name} signing key magic constant")),
-            cipher: (level == Protection::Privacy).then(cipher),
-            sequence: 0,
-        }
-    }
-
-    pub fn seal(&mut self, message: &[u8]) -> Result<Vec<u8>> {
-        let mut sealed = [message, &self.trailer(message)?].concat();
-        self.apply_cipher(&mut sealed[..message.len() + MAC_BYTES]);
-        Ok(sealed)
-    }
-
-    pub fn open(&mut self, mut message: Vec<u8>) -> Result<Vec<u8>> {
-        let invalid = || refusal("a SASL message was changed or repeated");
-        let len = message.len().checked_sub(MAC_BYTES + MESSAGE_TYPE.len() + size_of::<u32>()).ok_or_else(invalid)?;
-        self.apply_cipher(&mut message[..len + MAC_BYTES]);
-        let trailer = message.split_off(len);
-        if self.trailer(&message)?.ct_eq(&trailer).into() { Ok(message) } else { Err(invalid()) }
-    }
-
-    /// The MAC, the type and the sequence number of the next message.
-    fn trailer(&mut self, message: &[u8]) -> Result<Vec<u8>> {
-        let sequence = self.sequence.to_be_bytes();
-        self.sequence = self.sequence.checked_add(1).ok_or_else(|| refusal("the sequence numbers are used up"))?;
-        let mac = Hmac::<Md5>::new_from_slice(&self.key).expect("HMAC takes any key");
-        let mac = mac.chain_update(sequence).chain_update(message).finalize().into_bytes();
-        Ok([&mac[..MAC_BYTES], &MESSAGE_TYPE, &sequence].concat())
-    }
-
-    fn apply_cipher(&mut self, bytes: &mut [u8]) {
-        if let Some(cipher) = &mut self.cipher {
-            cipher.apply_keystream(bytes);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,23 +158,6 @@ mod tests {
         assert_eq!(Response::parse(br#"a=1, UserName="x, \"y=""#).unwrap().user(), r#"x, "y="#);
         for bad in [&b"a=1,A=2"[..], b"a=\"1", b"a", b"a=\xff", &[b'='; 4097]] {
             assert!(Response::parse(bad).is_err());
-        }
-    }
-
-    #[test]
-    fn changed_repeated_and_reordered_messages_are_refused() {
-        for level in [Protection::Integrity, Protection::Privacy] {
-            let new = || Direction::new(b"session", "client-to-server", level);
-            let (mut sender, mut receiver) = (new(), new());
-            let [first, second] = [b"one", b"two"].map(|message| sender.seal(message).unwrap());
-            assert_eq!(first.starts_with(b"one"), level == Protection::Integrity);
-            assert_eq!(receiver.open(first.clone()).unwrap(), b"one");
-            assert!(receiver.open(first.clone()).is_err() && new().open(second).is_err());
-            for at in 0..first.len() {
-                let mut changed = first.clone();
-                changed[at] ^= 1;
-                assert!(new().open(changed).is_err() && new().open(first[..at].to_vec()).is_err());
-            }
         }
     }
 }

@@ -20,8 +20,8 @@ const STATUS_ERROR: u32 = 2;
 const SUITE_AES_CTR: u32 = 2;
 /// Java wraps a whole packet, whatever the handshake allows.
 const INCOMING_BYTES_MAX: u32 = 17 << 20;
-/// With its trailer, a message fits the default buffer of RFC 2831.
-const OUTGOING_BYTES_MAX: usize = (64 << 10) - 16;
+/// With its padding and trailer, a message fits the default buffer of RFC 2831.
+const OUTGOING_BYTES_MAX: usize = (64 << 10) - 24;
 
 impl Connection {
     /// `head` is the start of the connection. On success, the connection has the protection that the client chose.

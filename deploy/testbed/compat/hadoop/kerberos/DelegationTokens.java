@@ -101,6 +101,8 @@ public final class DelegationTokens extends KerberosTest {
       second.start(flags("--hdfs-peer=" + first.data()));
       assertRefused("No common protection", () -> userOf(client(token, protectedBy("integrity", first.rpc()))));
       Configuration conf = conf(first.rpc(), second.rpc());
+      // Without AES, the stream uses RC4, which the gateway names in its encryption key.
+      conf.unset("dfs.encrypt.data.transfer.cipher.suites");
       token = client(Realm.logIn("daemon"), conf).getDelegationToken("");
       FileSystem fs = client(token, conf);
       byte[] data = Main.bytes(300_000);
