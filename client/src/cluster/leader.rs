@@ -64,8 +64,10 @@ struct Namenode {
     node: NodeId,
     name: String,
     addr: RwLock<SocketAddr>,
-    /// The remembered address, if the configuration has another. Either may be the newer one, so the client dials both
-    /// until one answers.
+    /// The first known address. If the configuration has a host name, dialling this one resolves the name again.
+    first_addr: SocketAddr,
+    /// The remembered address at the start, and the first address after silence at another. Either may be the current
+    /// one, so the client dials both until one answers.
     alternative: RwLock<Option<SocketAddr>>,
     /// It was removed from the group: asked only when nobody else is left to ask.
     gone: AtomicBool,
@@ -81,6 +83,7 @@ impl Namenode {
             node,
             name,
             addr: RwLock::new(addr),
+            first_addr: addr,
             alternative: RwLock::new(None),
             gone: AtomicBool::new(false),
             silent: Mutex::new(None),
@@ -90,6 +93,13 @@ impl Namenode {
 
     fn target(&self) -> Target {
         Target { plane: Plane::Meta, role: Role::Namenode, node: self.node, addr: *self.addr.read() }
+    }
+
+    /// Makes the next connection also try the first address, if the client has learned another since.
+    fn fall_back(&self) {
+        if self.target().addr != self.first_addr {
+            *self.alternative.write() = Some(self.first_addr);
+        }
     }
 }
 
@@ -462,6 +472,8 @@ impl Group {
         let namenode = self.at(index);
         if Arc::strong_count(&namenode.scans) == 1 {
             self.pool.forget(&namenode.target());
+            self.pool.forget(&Target { addr: namenode.first_addr, ..namenode.target() });
+            namenode.fall_back();
         }
         *namenode.silent.lock() = Some(Instant::now());
     }

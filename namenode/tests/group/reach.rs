@@ -102,3 +102,25 @@ fn a_client_with_an_old_address_of_the_leader_learns_the_new_one() {
     assert_eq!((status.from, status.leader), (NodeId(3), Some(NodeId(3))));
     assert_eq!(group.runtime.block_on(for_members.group_members()).unwrap().from, NodeId(3));
 }
+
+/// A configured host name leads to a namenode's newest address in the same way.
+#[test]
+fn a_client_returns_to_the_configured_addresses_when_the_learned_ones_are_silent() {
+    let mut group = Group::formed(3, |_| {});
+    let dfs = group.dfs(500, Options::default());
+    let configured = [0, 1, 2].map(|index| group.nodes[index].addr());
+    for index in 0..3 {
+        group.stop(index).unwrap();
+        let addr = group.change_address(index);
+        group.restart(index);
+        until("the client learns the new address", || {
+            group.runtime.block_on(dfs.group_members()).ok().filter(|known| known.members[index].addr == addr)
+        });
+    }
+    (0..3).for_each(|index| group.stop(index).unwrap());
+    for (index, addr) in configured.into_iter().enumerate() {
+        group.set_address(index, addr);
+        group.restart(index);
+    }
+    group.runtime.block_on(dfs.ready()).unwrap();
+}

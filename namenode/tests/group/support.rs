@@ -146,8 +146,12 @@ impl Group {
 
     /// Gives a stopped namenode another address for clients, in its own configuration only.
     pub fn change_address(&mut self, index: usize) -> SocketAddr {
+        self.set_address(index, free_addr())
+    }
+
+    pub fn set_address(&mut self, index: usize, addr: SocketAddr) -> SocketAddr {
         let config = &mut self.nodes[index].config;
-        config.listen = free_addr();
+        config.listen = addr;
         config.peers.retain(|peer| peer.id != config.node);
         config.listen
     }

@@ -55,6 +55,7 @@ const LONG_TESTS: &[&str] = &[
     "procedures::renewed_certificates_outlast_the_old_ones_without_a_restart",
     "procedures::replacing_a_lost_machine_loses_nothing",
     "procedures::the_compose_file_forms_a_cluster_that_survives_new_addresses",
+    "reach::a_client_returns_to_the_configured_addresses_when_the_learned_ones_are_silent",
     "restarts::no_call_hangs_when_a_worker_is_replaced_during_an_outage",
     "stripes::a_whole_stripe_changes_its_class_after_its_first_member_is_deleted",
     "stripes::compacted_and_repaired_chunks_are_on_the_datanodes_that_the_hash_selects",
