@@ -12,6 +12,7 @@ mod completion;
 mod config;
 mod console;
 mod cp;
+mod csi;
 mod datanode;
 mod df;
 mod doctor;
@@ -95,6 +96,7 @@ pub enum Verb {
     Umount(umount::Args),
     Gateway(Box<gateway::Args>),
     S3(s3::Args),
+    Csi(csi::Args),
     Namenode(namenode::Args),
     Datanode(datanode::Args),
     Scrub(scrub::Args),
@@ -159,7 +161,7 @@ impl Verb {
             Verb::Namenode(args) => args.is_role(),
             Verb::Datanode(args) => args.is_role(),
             Verb::Mount(args) => args.is_role(),
-            Verb::Gateway(_) => true,
+            Verb::Gateway(_) | Verb::Csi(_) => true,
             _ => false,
         }
     }
@@ -216,6 +218,7 @@ impl Verb {
             Verb::Mount(args) => mount::run(context, args).await,
             Verb::Umount(args) => umount::run(context, args).await,
             Verb::Gateway(args) => gateway::run(context, *args).await,
+            Verb::Csi(args) => csi::run(context, args).await,
             Verb::S3(args) => s3::run(context, args).await,
             Verb::Namenode(args) => namenode::run(context, args).await,
             Verb::Datanode(args) => datanode::run(context, args).await,

@@ -1,5 +1,6 @@
 //! `dfs cluster`: a cluster of several machines.
 
+mod helm;
 mod keys;
 mod renew;
 
@@ -61,6 +62,8 @@ enum Task {
     Revoke(keys::Revoke),
     /// Replace certificates before they expire, without restarting nodes or mounts
     Renew(renew::Renew),
+    /// Generate, extend or renew the keys of a cluster in Kubernetes, as a values file for the Helm chart
+    Helm(helm::Helm),
 }
 
 #[derive(clap::Args, Debug)]
@@ -103,7 +106,7 @@ const TRASH_KEEP_S: u64 = 86_400;
 
 impl Args {
     pub fn creates_directory(&self) -> bool {
-        matches!(self.task, Task::New(_))
+        matches!(self.task, Task::New(_) | Task::Helm(_))
     }
 
     pub fn reports_progress(&self) -> bool {
@@ -120,6 +123,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::Keys(list) => keys::list(context, list).await,
         Task::Revoke(key) => keys::revoke(context, key).await,
         Task::Renew(renewal) => renew::run(context, renewal).await,
+        Task::Helm(keys) => helm::run(context, &keys),
     }
 }
 

@@ -1,0 +1,24 @@
+//! The CSI driver, which gives directories of a cluster to Kubernetes as volumes. `DRIVER.md` specifies it.
+
+mod capability;
+mod controller;
+mod grpc;
+mod identity;
+mod locks;
+mod messages;
+mod mounter;
+mod node;
+mod parameters;
+mod socket;
+mod state_dir;
+mod status;
+mod volume;
+
+/// For the `dfs` command. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::controller::run as run_controller;
+    pub use crate::identity::DriverName;
+    pub use crate::mounter::run as run_mounter;
+    pub use crate::node::{NodeConfig, run as run_node};
+}

@@ -1,0 +1,25 @@
+//! Errors as gRPC reports them.
+
+use dfs_client::ErrorKind;
+use tonic::{Code, Status};
+
+pub type Result<T = ()> = std::result::Result<T, Status>;
+
+/// Kubernetes takes `Unavailable` to mean that the call may have taken effect, and cleans up after it.
+pub fn of_cluster(error: dfs_client::Error) -> Status {
+    let code = match error.kind {
+        ErrorKind::NotFound | ErrorKind::Stale => Code::NotFound,
+        ErrorKind::InvalidArgument | ErrorKind::NameTooLong => Code::InvalidArgument,
+        ErrorKind::AccessDenied | ErrorKind::NotPermitted | ErrorKind::Forbidden => Code::PermissionDenied,
+        ErrorKind::NoSpace | ErrorKind::QuotaExceeded => Code::ResourceExhausted,
+        ErrorKind::NotSupported | ErrorKind::ReadOnly => Code::FailedPrecondition,
+        ErrorKind::Exists => Code::Aborted,
+        kind if kind.retryable() || kind == ErrorKind::SessionExpired => Code::Unavailable,
+        _ => Code::Internal,
+    };
+    Status::new(code, error.message)
+}
+
+pub fn missing(field: &str) -> Status {
+    Status::invalid_argument(format!("the request has no {field}"))
+}
