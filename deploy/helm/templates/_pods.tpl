@@ -1,0 +1,116 @@
+{{/* Parts of the workloads. Most take a list of the root context and the name of a component. */}}
+
+{{- define "dfs.labels" -}}
+{app.kubernetes.io/name: dfs, app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}, app.kubernetes.io/component: {{ last . }}}
+{{- end }}
+
+{{- define "dfs.metadata" -}}
+metadata:
+  name: {{ (first .).Release.Name }}-{{ last . }}
+  namespace: {{ (first .).Release.Namespace | quote }}
+  labels: {{ include "dfs.labels" . }}
+{{- end }}
+
+{{/* The selector and the start of the pod template, up to the first keys of its `spec`. */}}
+{{- define "dfs.template" -}}
+{{- $ := first . -}}
+{{- $component := last . -}}
+{{- $own := get $.Values $component | default dict -}}
+{{- if has $component (list "node" "mounter") }}{{ $own = $.Values.csi }}{{ end -}}
+{{- if ne $component "form" -}}
+selector:
+  matchLabels: {{ include "dfs.labels" . }}
+{{ end -}}
+template:
+  metadata:
+    labels: {{ include "dfs.labels" . }}
+    annotations:
+      kubectl.kubernetes.io/default-container: dfs
+      {{- /* Restarts the pods after a renewal or a change of `config`, but not when a datanode is added. */}}
+      checksum/config: {{ list (dig "holders" "admin" "cert" "" $.Values.keys) $own.config | toJson | sha256sum | quote }}
+  spec:
+    automountServiceAccountToken: {{ eq $component "controller" }}
+    enableServiceLinks: false
+    nodeSelector: {{ merge (dict "kubernetes.io/os" "linux") ($own.nodeSelector | default dict) | toJson }}
+    tolerations: {{ $own.tolerations | default list | toJson }}
+    imagePullSecrets: [{{ range $.Values.imagePullSecrets }}{name: {{ quote . }}}, {{ end }}]
+    {{- if and $.Values.cluster.enabled (not (has $component (list "namenode" "admin"))) }}
+    # dfs exits if no namenode's name resolves, which would fail `helm install --wait`.
+    initContainers:
+      - name: wait-for-namenodes
+        image: {{ include "dfs.image" . }}
+        {{- include "dfs.unprivileged" 10001 | nindent 8 }}
+        command:
+          - sh
+          - -c
+          - |
+            trap 'exit 1' TERM
+            found() { getent hosts "$1" || nslookup "$1"; } >/dev/null 2>&1
+            until false{{ range until (len $.Values.namenode.nodes) }} || found {{ include "dfs.host" (list $ "namenode" .) }}{{ end }}; do sleep 2; done
+    {{- end }}
+{{- end }}
+
+{{- define "dfs.image" -}}
+{{- $values := (first .).Values -}}
+{{- $image := required "set `image` to the dfs image in your registry" $values.image -}}
+{{ and (has (last .) (list "controller" "node" "mounter")) $values.csi.image | default $image | quote }}
+{{- end }}
+
+{{/* The first keys of a dfs container. */}}
+{{- define "dfs.container" -}}
+{{- $ := first . -}}
+name: dfs
+image: {{ include "dfs.image" . }}
+env:
+  - {name: DFS_CLUSTER, value: /etc/dfs/cluster.toml}
+  - {name: CACHE_DIRECTORY, value: /tmp}
+  - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+  - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+  {{- range $name, $value := $.Values.env }}
+  - {name: {{ quote $name }}, value: {{ include "dfs.text" $value }}}
+  {{- end }}
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* Quotes a string or an integer. Helm reads 1000000 as a float, which `quote` would write as 1e+06. */}}
+{{- define "dfs.text" -}}
+{{ kindIs "float64" . | ternary (int64 .) . | quote }}
+{{- end }}
+
+{{/* For a container that runs as this user. */}}
+{{- define "dfs.unprivileged" -}}
+securityContext:
+  runAsUser: {{ . }}
+  runAsGroup: {{ . }}
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities: {drop: [ALL]}
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "dfs.probes" -}}
+startupProbe: {httpGet: {path: /healthz, port: http}, timeoutSeconds: 5, periodSeconds: 5, failureThreshold: 360}
+livenessProbe: {httpGet: {path: /healthz, port: http}, timeoutSeconds: 5, failureThreshold: 6}
+readinessProbe: {httpGet: {path: /readyz, port: http}, timeoutSeconds: 5, periodSeconds: 5}
+{{- end }}
+
+{{/* The component is the holder of the key. */}}
+{{- define "dfs.volumes" -}}
+- {name: key, secret: {secretName: {{ (first .).Release.Name }}-{{ last . }}, defaultMode: 0440}}
+- {name: tmp, emptyDir: {}}
+{{- end }}
+
+{{- define "dfs.clientMounts" -}}
+- {name: key, mountPath: /etc/dfs, readOnly: true}
+- {name: tmp, mountPath: /tmp}
+{{- end }}
+
+{{- define "dfs.budget" -}}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+{{ include "dfs.metadata" . }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{ include "dfs.labels" . }}
+{{- end }}

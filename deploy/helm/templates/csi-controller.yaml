@@ -1,0 +1,64 @@
+{{- if .Values.csi.enabled }}
+{{- $this := list . "controller" }}
+{{- $role := printf "%s-controller" .Values.csi.driverName }}
+{{- $sidecars := .Values.csi.sidecars }}
+apiVersion: v1
+kind: ServiceAccount
+{{ include "dfs.metadata" $this }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $role }}
+rules:
+  - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update]}
+  - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
+  - {apiGroups: [""], resources: [events], verbs: [create, patch]}
+  - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+  - {apiGroups: [storage.k8s.io], resources: [storageclasses, volumeattributesclasses], verbs: [get, list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $role }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $role }}}
+subjects:
+  - {kind: ServiceAccount, name: {{ .Release.Name }}-controller, namespace: {{ quote .Release.Namespace }}}
+---
+apiVersion: apps/v1
+kind: Deployment
+{{ include "dfs.metadata" $this }}
+spec:
+  # One pod is enough: without it, only new, expanded and deleted claims wait.
+  strategy: {type: Recreate}
+  {{- include "dfs.template" $this | nindent 2 }}
+      serviceAccountName: {{ .Release.Name }}-controller
+      securityContext: {fsGroup: 10001}
+      containers:
+        - command: [dfs, csi, controller, --endpoint=/csi/csi.sock, --driver-name={{ .Values.csi.driverName }}]
+          {{- include "dfs.container" $this | nindent 10 }}
+          {{- include "dfs.unprivileged" 10001 | nindent 10 }}
+          resources:
+            requests: {cpu: 10m, memory: 64Mi}
+          volumeMounts:
+            {{- include "dfs.clientMounts" . | nindent 12 }}
+            - {name: socket, mountPath: /csi}
+        {{- range list "provisioner" "resizer" }}
+        - name: {{ . }}
+          image: {{ printf "%s/%s" $sidecars.repository (get $sidecars .) | quote }}
+          args:
+            - --csi-address=/csi/csi.sock
+            - --timeout=2m
+            {{- if eq . "resizer" }}
+            # Volumes grow while they are in use, so the resizer need not watch pods.
+            - --handle-volume-inuse-error=false
+            {{- end }}
+          {{- include "dfs.unprivileged" 10001 | nindent 10 }}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+        {{- end }}
+      volumes:
+        {{- include "dfs.volumes" $this | nindent 8 }}
+        - {name: socket, emptyDir: {}}
+{{- end }}

@@ -1,0 +1,29 @@
+{{- if .Values.csi.enabled }}
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata:
+  name: {{ quote .Values.csi.driverName }}
+spec:
+  attachRequired: false
+  # The driver gives a pod's fsGroup to the top directory. The kubelet would change every file.
+  fsGroupPolicy: None
+  # An inline volume would let a pod choose its directory.
+  volumeLifecycleModes: [Persistent]
+{{- if .Values.storageClass.enabled }}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata:
+  name: {{ quote .Release.Name }}
+provisioner: {{ quote .Values.csi.driverName }}
+allowVolumeExpansion: true
+reclaimPolicy: {{ .Values.storageClass.reclaimPolicy }}
+mountOptions: {{ toJson .Values.storageClass.mountOptions }}
+{{- with .Values.storageClass.parameters }}
+parameters:
+  {{- range $name, $value := . }}
+  {{ quote $name }}: {{ include "dfs.text" $value }}
+  {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,86 @@
+# docs/kubernetes.md is the manual.
+
+# The image from `cargo xtask image` or deploy/docker/Dockerfile, with its tag. Required.
+image: ""
+# The names of Secrets.
+imagePullSecrets: []
+# Environment variables of every dfs process, such as DFS_LOG_FORMAT: json.
+env: {}
+
+# `dfs cluster helm` writes these to keys.json.
+keys: {}
+
+cluster:
+  # Off: the driver and the gateway use a cluster outside Kubernetes.
+  enabled: true
+  # The default replication with which the cluster is formed.
+  replication: 3
+  # Off: several namenodes or datanodes can share a machine, whose failure can then lose data.
+  onePerMachine: true
+  # The DNS suffix of Kubernetes.
+  domain: cluster.local
+
+namenode:
+  # Pod N runs entry N of this list, counted from 0. Never reorder it.
+  nodes: [nn1, nn2, nn3]
+  # An empty class is the default StorageClass. Kubernetes refuses later changes to these two.
+  storageClass: ""
+  size: 20Gi
+  # Further lines of namenode.toml.
+  config: ""
+  # On: the pods keep their volumes but run no node, for commands such as `dfs backup restore`.
+  stopped: false
+  resources:
+    requests: {cpu: 250m, memory: 1Gi}
+  nodeSelector: {}
+  tolerations: []
+
+# The keys mean the same as for the namenodes.
+datanode:
+  nodes: [dn1, dn2, dn3, dn4]
+  storageClass: ""
+  size: 100Gi
+  config: ""
+  stopped: false
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+  nodeSelector: {}
+  tolerations: []
+
+gateway:
+  # 0 turns the S3 gateway off.
+  replicas: 0
+  # Further flags of `dfs gateway`.
+  args: []
+  # A Secret of the type kubernetes.io/tls, for HTTPS.
+  tlsSecret: ""
+  resources:
+    requests: {cpu: 100m, memory: 512Mi}
+  nodeSelector: {}
+  tolerations: []
+
+csi:
+  enabled: true
+  # Each release in one Kubernetes cluster needs its own name.
+  driverName: dfs.csi
+  # Empty: the same as `image`.
+  image: ""
+  kubeletDir: /var/lib/kubelet
+  # The machines on which pods can use volumes.
+  nodeSelector: {}
+  tolerations: [{operator: Exists}]
+  # For all mounts of a machine together. Reaching a memory limit can end all of them.
+  mounterResources:
+    requests: {cpu: 100m, memory: 512Mi}
+  sidecars:
+    repository: registry.k8s.io/sig-storage
+    provisioner: csi-provisioner:v6.4.1
+    resizer: csi-resizer:v2.3.1
+    registrar: csi-node-driver-registrar:v2.15.0
+
+# Named after the release. Kubernetes refuses later changes to its parameters and reclaim policy.
+storageClass:
+  enabled: true
+  reclaimPolicy: Delete
+  parameters: {}
+  mountOptions: []
