@@ -81,6 +81,13 @@ const FOR_SYSTEMD: [Package; 4] = [
     ("curl", &["/usr/bin/curl"]),
 ];
 
+const FOR_KUBERNETES: [Package; 4] = [
+    ("iproute2", &["/usr/sbin/ip", "/sbin/ip"]),
+    ("openssl", &["/usr/bin/openssl"]),
+    ("curl", &["/usr/bin/curl"]),
+    ("procps", &["/usr/bin/pgrep"]),
+];
+
 const CHROMIUM: Package = ("chromium", &["/usr/bin/chromium"]);
 
 /// The programs that the cluster tests compare with or drive.
@@ -153,6 +160,10 @@ pub fn install_for_manual() -> Result<()> {
 
 pub fn install_for_systemd() -> Result<()> {
     install_missing(&FOR_SYSTEMD)
+}
+
+pub fn install_for_kubernetes() -> Result<()> {
+    install_missing(&FOR_KUBERNETES)
 }
 
 pub fn install_for_cluster_tests() -> Result<()> {

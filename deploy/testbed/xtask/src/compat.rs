@@ -4,6 +4,7 @@
 mod applications;
 mod bed;
 mod clients;
+mod csi;
 mod hadoop;
 pub mod java;
 pub mod package;
@@ -35,7 +36,7 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 18] = [
+const SUITES: [(&str, Suite, &str); 20] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "38 passed, 0 skipped, 0 excluded"),
@@ -43,6 +44,8 @@ const SUITES: [(&str, Suite, &str); 18] = [
     ("hdfs-clients", clients::run, "18 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
+    ("csi", csi::driver, "10 passed, 0 skipped"),
+    ("csi-sanity", csi::sanity, "40 passed, 62 skipped"),
     ("python", package::short, "213 passed, 0 skipped"),
     ("python-long", package::long, "219 passed, 0 skipped"),
     ("spark", applications::spark, "12 passed"),
@@ -57,7 +60,7 @@ const SUITES: [(&str, Suite, &str); 18] = [
 ];
 
 /// The suites of `cargo xtask test` without `--long`.
-const SHORT: [&str; 5] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "python", "s3"];
+const SHORT: [&str; 6] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "csi", "python", "s3"];
 
 pub fn run(options: &Options) -> Result<()> {
     let only = &options.only;
@@ -132,7 +135,7 @@ pub fn s5cmd() -> Result<PathBuf> {
 }
 
 /// The directory with the programs of these conda-forge packages.
-fn conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
+pub fn conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
     let prefix = target_dir()?.join("tools").join(name);
     let (complete, list) = (prefix.join("complete"), packages.join(" "));
     if !fs::read_to_string(&complete).is_ok_and(|installed| installed == list) {

@@ -4,6 +4,9 @@ mod bench;
 mod compat;
 mod fixture;
 mod fuzz;
+mod go;
+mod image;
+mod kubernetes;
 #[cfg(test)]
 mod layers;
 mod manual;
@@ -52,6 +55,10 @@ enum Task {
     Manual(manual::Options),
     /// Run the package's services under systemd in a container, and renew their certificates
     Systemd(systemd::Options),
+    /// Build the container image in target/image, without a container engine
+    Image(image::Options),
+    /// Install the Helm chart in a one-node Kubernetes in its own namespaces, and use volumes under faults
+    Kubernetes(kubernetes::Options),
     /// Fuzz the parsers with cargo-fuzz
     Fuzz(fuzz::Options),
 }
@@ -70,6 +77,8 @@ fn main() -> ExitCode {
         Task::Package(options) => package::run(&options),
         Task::Manual(options) => manual::run(&options),
         Task::Systemd(options) => systemd::run(&options),
+        Task::Image(options) => image::run(&options),
+        Task::Kubernetes(options) => kubernetes::run(&options),
         Task::Fuzz(options) => fuzz::run(&options),
     };
     run::exit_code(result)

@@ -56,6 +56,11 @@ pub fn prometheus() -> Result<PathBuf> {
 /// The directory with the programs of a Debian package. It is unpacked, because installing it would start a server on
 /// this machine.
 pub fn unpacked(package: &str) -> Result<PathBuf> {
+    Ok(unpacked_root(package)?.join("usr/bin"))
+}
+
+/// The directory with all files of a Debian package.
+pub fn unpacked_root(package: &str) -> Result<PathBuf> {
     let root = target_dir()?.join("tools").join(package);
     if !root.exists() {
         prerequisites::update_package_lists()?;
@@ -67,5 +72,5 @@ pub fn unpacked(package: &str) -> Result<PathBuf> {
         fs::rename(download.join("files"), &root)?;
         fs::remove_dir_all(&download)?;
     }
-    Ok(root.join("usr/bin"))
+    Ok(root)
 }

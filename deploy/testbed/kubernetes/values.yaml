@@ -1,0 +1,17 @@
+# The chart on one small machine.
+cluster: {onePerMachine: false}
+namenode:
+  resources: {requests: {cpu: 10m, memory: 64Mi}}
+  # The machine also runs Kubernetes.
+  config: |
+    [timers]
+    heartbeat_interval_ms = 400
+    election_timeout_min_ms = 1000
+    election_timeout_max_ms = 2000
+datanode:
+  resources: {requests: {cpu: 10m, memory: 64Mi}}
+gateway: {replicas: 1}
+csi:
+  sidecars: {repository: localhost, registrar: "registrar:test"}
+storageClass:
+  parameters: {replication: 3, maxFiles: 1000000}
