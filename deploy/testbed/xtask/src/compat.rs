@@ -4,6 +4,7 @@
 mod applications;
 mod bed;
 mod clients;
+mod csi;
 mod hadoop;
 pub mod java;
 pub mod package;
@@ -35,7 +36,7 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 21] = [
+const SUITES: [(&str, Suite, &str); 23] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "38 passed, 0 skipped, 0 excluded"),
@@ -46,6 +47,8 @@ const SUITES: [(&str, Suite, &str); 21] = [
     ("kerberos-yarn", hadoop::kerberos_yarn, "1 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
+    ("csi", csi::driver, "10 passed, 0 skipped"),
+    ("csi-sanity", csi::sanity, "40 passed, 62 skipped"),
     ("python", package::short, "213 passed, 0 skipped"),
     ("python-long", package::long, "219 passed, 0 skipped"),
     ("spark", applications::spark, "12 passed"),
@@ -60,7 +63,7 @@ const SUITES: [(&str, Suite, &str); 21] = [
 ];
 
 /// The suites of `cargo xtask test` without `--long`.
-const SHORT: [&str; 6] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "kerberos", "python", "s3"];
+const SHORT: [&str; 7] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "kerberos", "csi", "python", "s3"];
 
 pub fn run(options: &Options) -> Result<()> {
     let only = &options.only;
@@ -135,7 +138,7 @@ pub fn s5cmd() -> Result<PathBuf> {
 }
 
 /// The directory with the programs of these conda-forge packages.
-fn conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
+pub fn conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
     let prefix = target_dir()?.join("tools").join(name);
     let (complete, list) = (prefix.join("complete"), packages.join(" "));
     if !fs::read_to_string(&complete).is_ok_and(|installed| installed == list) {
