@@ -8,7 +8,7 @@ use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::meta::MetaReply;
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
 
-use super::{client, safe_mode, snapshots};
+use super::{client, delegations, safe_mode, snapshots};
 use crate::namenode::Namenode;
 
 pub async fn answer(
@@ -57,7 +57,8 @@ async fn apply(
             snapshots::take_one(&namenode, namenode.snapshots.begin(), name, command).await?;
         }
     } else {
-        namenode.propose(command(Flush::default())).await?;
+        // The first schedule creates the directory of snapshots in the root.
+        delegations::propose_recalling(&namenode, InodeId::ROOT, command(Flush::default())).await?;
         namenode.sweep_wanted.notify_one();
     }
     Ok(())

@@ -121,5 +121,9 @@ pub async fn would_take(namenode: &Arc<Namenode>, command: impl Fn(Flush) -> Bod
     namenode.process.reserve.admit_growth()?;
     let trial = dfs_meta::Command { now: namenode.consensus.now(), body: command(Flush { late: 0, anyway: true }) };
     let mut applied = namenode.read_long(move |view| dfs_meta::apply(view, &[trial])).await?;
-    applied.outcomes.remove(0).map(|_| !applied.changes.is_empty())
+    match applied.outcomes.remove(0) {
+        // `take_one` recalls the delegation.
+        Err(error) if error.kind == ErrorKind::Private => Ok(true),
+        outcome => outcome.map(|_| !applied.changes.is_empty()),
+    }
 }

@@ -83,6 +83,12 @@ fn a_volume_and_the_root_need_one_commit_per_fifty_operations() {
 }
 
 #[test]
+fn the_first_directory_snapshot_or_schedule_recalls_a_delegated_root() {
+    in_virtual_time(commits::teams::first_snapshot_or_schedule_in_a_delegated_root())
+        .unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
 fn new_subdirectories_under_an_acl_are_batched_and_a_synced_file_needs_one_commit() {
     in_virtual_time(commits::teams::of_new_subdirectories_and_synced_files())
         .unwrap_or_else(|error| panic!("{error:?}"));

@@ -3,6 +3,7 @@
 use dfs_client::Options;
 use dfs_client::admin::{KeyInfo, Policy, Quota, Scope, Trash};
 use dfs_cluster::acl;
+use dfs_proto::msg::history::Retention;
 use dfs_proto::msg::keys::RESTRICTED_IDS;
 use dfs_proto::{NodeId, Role};
 
@@ -59,6 +60,25 @@ pub async fn in_a_volume_and_in_the_root() -> Result<()> {
     bed.observer.set_trash(Trash { keep_s: 100, min_age_s: 0 }).await?;
     mount.resolve(&ROOT, "/.trash").await?;
     finish(bed).await
+}
+
+/// Both create `/.snapshots`.
+pub async fn first_snapshot_or_schedule_in_a_delegated_root() -> Result<()> {
+    for is_scheduled in [false, true] {
+        let bed = Bed::start(TWO_MOUNTS).await?;
+        let (mount, team) = (&bed.clients[0].dfs, mkdir(&bed.observer, InodeId::ROOT, "team").await?);
+        for number in 0..20 {
+            create(mount, InodeId::ROOT, &number.to_string()).await?;
+        }
+        match is_scheduled {
+            true => bed.observer.set_schedule(&ROOT, team, Retention { daily: 1, ..Retention::default() }).await?,
+            false => drop(bed.observer.snapshot_directory(&ROOT, team, &name("first")).await?),
+        }
+        bed.observer.resolve(&ROOT, "/.snapshots").await?;
+        ensure!(read(&bed.observer, InodeId::ROOT, "19").await? == "19", "the mount's last file has other content");
+        finish(bed).await?;
+    }
+    Ok(())
 }
 
 pub async fn of_new_subdirectories_and_synced_files() -> Result<()> {
