@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_cluster::{Cluster, Layout};
 
 use crate::run::{cargo, must, output, program, workspace};
-use crate::{compat, manual, prerequisites, programs, systemd, tools, torture};
+use crate::{compat, kubernetes, manual, prerequisites, programs, systemd, tools, torture};
 use executables::{Build, Executable};
 use steps::{Steps, all};
 
@@ -154,6 +154,7 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
     if options.long {
         steps.check("programs under restarts", || programs::run_under_restarts(&program))?;
         steps.check("services under systemd", || systemd::run_units(&program))?;
+        steps.check("chart in Kubernetes", || kubernetes::run_chart(&program))?;
         steps.check("demo", || must(&mut cargo(["xtask", "demo", "--once"])))?;
     }
     Ok(())
