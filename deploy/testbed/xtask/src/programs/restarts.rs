@@ -2,11 +2,11 @@
 
 use std::fs::{self, File};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use dfs_cluster::worker_of;
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Signal, kill_process, test_kill_process};
 
 use super::{Check, Place};
 
@@ -21,6 +21,8 @@ pub enum Restart {
 pub const PROGRAMS: [&str; 5] = ["git", "sqlite-delete", "sqlite-wal", "fio", "fsx"];
 
 const HAND_OVER_EVERY: Duration = Duration::from_secs(1);
+
+const EXIT_WAIT: Duration = Duration::from_secs(30);
 
 /// One run of the program for each. The supervisor gives up on workers that keep dying within a second.
 const KILL_EVERY_MS: [u64; 3] = [1200, 2000, 3500];
@@ -95,20 +97,28 @@ fn repeating<T>(
     })
 }
 
+/// Waits until the worker is gone, because the kernel fails a request that a dying worker still takes.
 pub(super) fn kill_worker(place: &Place) -> Result<()> {
     let worker = place.mounted.supervisor.and_then(worker_of).context("the mount has no worker")?;
-    Ok(kill_process(worker, Signal::KILL)?)
+    kill_process(worker, Signal::KILL)?;
+    let start = Instant::now();
+    while test_kill_process(worker).is_ok() {
+        ensure!(start.elapsed() < EXIT_WAIT, "the killed worker did not end in time");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    Ok(())
 }
 
 /// After a loss, the next sync fails once.
 pub(super) fn clear_sync_error(place: &Place) -> Result<()> {
     let top = File::open(&place.mounted.dir)?;
-    Ok(top.sync_all().or_else(|_| top.sync_all())?)
+    top.sync_all().or_else(|_| top.sync_all()).context("the second sync after a kill failed")
 }
 
 /// Also waits until a worker serves.
 fn losses(place: &Place) -> Result<Vec<u8>> {
     let mut value = [0; 4096];
-    let len = rustix::fs::getxattr(&place.mounted.dir, "system.dfs.losses", &mut value[..])?;
+    let len = rustix::fs::getxattr(&place.mounted.dir, "system.dfs.losses", &mut value[..])
+        .context("read the mount's losses")?;
     Ok(value[..len].to_vec())
 }
