@@ -37,7 +37,7 @@ pub(super) async fn copy(dfs: &Dfs, caller: &Caller, want: &Attr, current: &Attr
             Err(error) if error.kind == ErrorKind::NotPermitted && name.as_bytes().starts_with(b"security.") => {
                 is_exact = false
             }
-            changed => drop(changed?),
+            changed => changed.map(drop)?,
         }
     }
     // Setting even the same mode clears the set-group-ID bit for a caller outside the group.
