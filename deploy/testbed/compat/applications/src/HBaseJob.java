@@ -1,9 +1,11 @@
 import java.io.File;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.hbase.HBaseConfiguration;
 import org.apache.hadoop.hbase.LocalHBaseCluster;
+import org.apache.hadoop.hbase.NamespaceDescriptor;
 import org.apache.hadoop.hbase.TableName;
 import org.apache.hadoop.hbase.client.ColumnFamilyDescriptorBuilder;
 import org.apache.hadoop.hbase.client.Connection;
@@ -53,7 +55,14 @@ public final class HBaseJob {
       connection.getAdmin().createTable(
           TableDescriptorBuilder.newBuilder(TABLE).setColumnFamily(ColumnFamilyDescriptorBuilder.of(FAMILY)).build());
       HRegionServer server = cluster.getRegionServer(0);
-      GatewayPair.Writer writer = record -> table.put(new Put(record.getBytes()).addColumn(FAMILY, FAMILY, record.getBytes()));
+      AtomicInteger count = new AtomicInteger();
+      GatewayPair.Writer writer = record -> {
+        table.put(new Put(record.getBytes()).addColumn(FAMILY, FAMILY, record.getBytes()));
+        // Hadoop's client gives up a stream after five recoveries without a write, so the master's log needs writes too.
+        if (count.incrementAndGet() % 25 == 0) {
+          connection.getAdmin().createNamespace(NamespaceDescriptor.create("n" + count).build());
+        }
+      };
       List<String> written = gateways.failInTurn(6, 25, List.of(writer));
       Suite.check(provider + ": both servers still run", server.isStopped() || cluster.getMaster(0).isStopped(), false);
 
