@@ -9,6 +9,7 @@ pub(crate) mod diagnose;
 pub mod disk_cache;
 pub(crate) mod fencing;
 pub(crate) mod file;
+pub mod full_backup;
 pub(crate) mod hadoop;
 pub(crate) mod history;
 mod kernel_cache;

@@ -134,6 +134,7 @@ pub mod internal {
     pub use crate::api::disk_cache;
     pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::file::content_tag;
+    pub use crate::api::full_backup;
     pub use crate::api::hadoop::{advance_lease, resume_call};
     pub use crate::api::history::subtree_trash;
     pub use crate::api::listing::list_keys;

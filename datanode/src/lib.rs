@@ -18,6 +18,7 @@ mod credentials;
 mod drain;
 mod gather;
 mod heartbeat;
+mod import;
 mod monitoring;
 mod node;
 mod orders;
@@ -35,6 +36,12 @@ pub use run::{prepare, run, run_monitored};
 #[cfg(any(test, fuzzing))]
 pub use store::fuzz;
 pub use store::{FileReport, VerifyError, directories, verify_file};
+
+/// For the other crates of dfs. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::import::Import;
+}
 
 #[cfg(test)]
 mod scratch;

@@ -1,7 +1,17 @@
 //! Backup files, and the restore of a namenode from one. `CONSISTENCY.md`, section 13.
 
 mod file;
+mod full;
 mod restore;
 
 pub use file::{BackupError, Writer, verify};
 pub use restore::restore;
+
+/// For the other crates of dfs. Not a stable interface.
+#[doc(hidden)]
+pub mod internal {
+    pub use dfs_meta::internal::full_backup::{Census, Homes, Stored};
+
+    pub use super::full::{Catalog, Export};
+    pub use super::restore::restore_onto;
+}

@@ -9,7 +9,7 @@ use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
 
 /// For one attempt at a request that takes the leader little work.
-const QUICK: Duration = Duration::from_secs(10);
+pub(super) const QUICK: Duration = Duration::from_secs(10);
 /// For one attempt at a request that waits for other clients, or reads many rows.
 const SLOW: Duration = Duration::from_secs(60);
 
@@ -69,7 +69,7 @@ impl Dfs {
         self.backup(BackupRequest::LeaveSafeMode, QUICK).await.map(|_| ())
     }
 
-    async fn backup(&self, request: BackupRequest, attempt: Duration) -> Result<BackupReply> {
+    pub(super) async fn backup(&self, request: BackupRequest, attempt: Duration) -> Result<BackupReply> {
         match self.admin(AdminRequest::Backup(request), attempt).await? {
             AdminReply::Backup(reply) => Ok(reply),
             _ => Err(unexpected_answer("Backup")),

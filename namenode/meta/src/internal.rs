@@ -11,6 +11,12 @@ pub use crate::machine::scope::screen::{require_unreserved, screen};
 pub use crate::state::acl::access::AccessAcl;
 pub use crate::state::rows::grown;
 
+/// Full backups: their chunks, their runs and their restore.
+pub mod full_backup {
+    pub use crate::inspect::query::full_backup::{answer_offline, locate_chunk};
+    pub use crate::machine::backup::full::{Census, Homes, Stage, Stored, runs};
+}
+
 /// Which chunks must exist, and the decisions of the workers that follow from it.
 pub mod retention {
     pub use crate::machine::stripes::may_resume;

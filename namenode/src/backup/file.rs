@@ -30,7 +30,7 @@ pub enum BackupError {
 
 /// Writes a backup file block by block.
 pub struct Writer<W> {
-    out: W,
+    pub(super) out: W,
     /// Has been fed every byte so far, except the checksums.
     hasher: blake3::Hasher,
 }
@@ -96,8 +96,7 @@ impl<R: Read> Reader<R> {
             return self.check_end().map(|()| None);
         }
         let BackupPage { table: name, rows } = decode(&block)?;
-        let table = Table::ALL.into_iter().find(|table| table.name() == name && *table != Table::Meta);
-        let table = table.ok_or_else(|| BackupError::Damaged(format!("it has rows of the unknown table {name:?}")))?;
+        let table = table_named(&name)?;
         rows.iter().for_each(|(key, value)| self.hash.change(table, key, None, Some(value)));
         Ok(Some(rows.into_iter().map(|(key, value)| Change { table, key, value: Some(value) }).collect()))
     }
@@ -143,6 +142,11 @@ impl<R: Read> Blocks<R> {
         self.offset += (len.len() + bytes + checksum.len()) as u64;
         Ok(payload)
     }
+}
+
+pub(super) fn table_named(name: &str) -> Result<Table, BackupError> {
+    let table = Table::ALL.into_iter().find(|table| table.name() == name && *table != Table::Meta);
+    table.ok_or_else(|| BackupError::Damaged(format!("it has rows of the unknown table {name:?}")))
 }
 
 fn decode<T: DeserializeOwned>(block: &[u8]) -> Result<T, BackupError> {

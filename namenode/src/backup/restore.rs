@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use dfs_meta::backup::{self, Restore};
+use dfs_meta::internal::full_backup::{Homes, Stage};
 use dfs_proto::NodeId;
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_rpc::Home;
@@ -28,6 +29,16 @@ const STAGING: &str = "restoring";
 /// A [`BackupError`](super::BackupError) if the backup cannot be read. Also if it belongs to another cluster, or if the
 /// namenode is running or has metadata.
 pub fn restore(config: &Config, input: impl Read, alone: bool) -> anyhow::Result<(BackupManifest, Vec<String>)> {
+    restore_onto(config, input, alone, None)
+}
+
+/// As [`restore`]. With `homes`, the datanodes have only what the restore of a full backup gives them.
+pub fn restore_onto(
+    config: &Config,
+    input: impl Read,
+    alone: bool,
+    homes: Option<&Homes>,
+) -> anyhow::Result<(BackupManifest, Vec<String>)> {
     let me = own_identity(config)?;
     let mut reader = Reader::new(input)?;
     let manifest = reader.manifest.clone();
@@ -49,7 +60,7 @@ pub fn restore(config: &Config, input: impl Read, alone: bool) -> anyhow::Result
     );
     let staging = dir.join(STAGING);
     remove_dir(&staging)?;
-    let built = build(&staging, &mut reader, config.node, &members).and_then(|()| install(&staging, dir));
+    let built = build(&staging, &mut reader, config.node, &members, homes).and_then(|()| install(&staging, dir));
     let removed = remove_dir(&staging);
     built?;
     removed?;
@@ -74,7 +85,13 @@ fn members(config: &Config, manifest: &BackupManifest, alone: bool) -> anyhow::R
     Ok(members)
 }
 
-fn build(dir: &Path, reader: &mut Reader<impl Read>, own: u64, members: &BTreeMap<u64, Member>) -> anyhow::Result<()> {
+fn build(
+    dir: &Path,
+    reader: &mut Reader<impl Read>,
+    own: u64,
+    members: &BTreeMap<u64, Member>,
+    homes: Option<&Homes>,
+) -> anyhow::Result<()> {
     let now = raft::machine_time().max(reader.manifest.taken);
     let mark = raft::found_group(own, members, &reader.manifest, now, dir)?;
     let state = StateStore::open(&dir.join("state"))?;
@@ -84,8 +101,15 @@ fn build(dir: &Path, reader: &mut Reader<impl Read>, own: u64, members: &BTreeMa
     let namenodes: Vec<_> = members.keys().copied().map(NodeId).collect();
     let BackupManifest { name, taken, .. } = &reader.manifest;
     let wanted = Restore { name, taken: *taken, now, namenodes: &namenodes, secret: rand::random() };
-    let changes = state.read(|view| backup::restore(view, &wanted))?;
-    state.latest().write(&changes, &mark, None)?;
+    let mut next = Some(Stage::FIRST);
+    while let Some(stage) = next {
+        let changes;
+        (changes, next) = state.read(|view| match homes {
+            Some(homes) => stage.run(view, &wanted, homes),
+            None => Ok((backup::restore(view, &wanted)?, None)),
+        })?;
+        state.latest().write(&changes, &mark, None)?;
+    }
     Ok(state.sync()?)
 }
 

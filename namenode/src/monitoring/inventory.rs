@@ -47,7 +47,7 @@ fn merge(keys: Vec<KeyInfo>, reports: &[Expiring], revoked: &[NodeId]) -> Vec<Ce
 /// Oldest first. Unlike `dfs backup list`, this reads no chunks.
 pub fn backups(view: &dyn View) -> Result<Vec<BackupInfo>, Fault> {
     let info = |pin: rows::Pin| BackupInfo {
-        complete: pin.next_chunk.is_some(),
+        complete: pin.is_complete(),
         name: pin.name,
         location: pin.location,
         taken: pin.taken,
@@ -58,6 +58,9 @@ pub fn backups(view: &dyn View) -> Result<Vec<BackupInfo>, Fault> {
 /// The leader's metrics. Can block on the disk.
 pub fn sample(namenode: &Namenode, view: &dyn View, sample: &Sample) -> Result<(), Fault> {
     sample_backups(&backups(view)?, namenode.consensus.now().secs, sample);
+    let newest_full = dfs_meta::internal::full_backup::runs(view)?.into_iter().rfind(|run| run.complete);
+    let age_s = newest_full.map_or(0, |run| namenode.consensus.now().secs.saturating_sub(run.taken.secs).max(1) as u64);
+    sample.level("dfs_cluster_full_backup_age_seconds", "Age of the newest full backup; 0 without one.", age_s);
     let in_safe_mode = rows::safe_mode(view)?.is_some();
     sample.level("dfs_cluster_safe_mode", "1 while the cluster is read-only after a restore.", in_safe_mode.into());
 

@@ -94,7 +94,9 @@ pub async fn answer(
         }
         AdminRequest::TakeSnapshot { name, mark } => snapshots::take(namenode, name, mark).await,
         AdminRequest::RemoveSnapshot { name } => snapshots::remove(namenode, name).await,
-        AdminRequest::Backup(request) => backups::answer(namenode, caller, request).await.map(AdminReply::Backup),
+        AdminRequest::Backup(request) => {
+            backups::answer(namenode, connection.peer().id, caller, request).await.map(AdminReply::Backup)
+        }
         AdminRequest::Upgrade(request) => super::upgrade::answer(namenode, connection.peer().id, request).await,
         AdminRequest::Snapshots => snapshots::list(namenode).await,
         AdminRequest::Disk => {

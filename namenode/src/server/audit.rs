@@ -65,7 +65,9 @@ impl Pending {
             }
             MetaRequest::OpenSession { description } => pending.detail = Some(shortened(description)),
             // One record for the start of a backup is enough.
-            MetaRequest::Admin(AdminRequest::Backup(BackupRequest::Page { .. } | BackupRequest::List)) => {}
+            MetaRequest::Admin(AdminRequest::Backup(
+                BackupRequest::Page { .. } | BackupRequest::Locate { .. } | BackupRequest::List,
+            )) => {}
             MetaRequest::Admin(admin) if permitted(Role::Admin, request) && !permitted(Role::Client, request) => {
                 pending.detail = Some(describe(admin));
             }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dfs_meta::backup::{self, BackupCommand};
+use dfs_meta::internal::full_backup;
 use dfs_meta::{Body, Fault, View, rows};
 use dfs_proto::msg::backup::{BackupManifest, BackupReply, BackupRequest};
 use dfs_proto::msg::group::NamenodeAddr;
@@ -20,6 +21,7 @@ use crate::store::state::mark_and_hash;
 
 pub async fn answer(
     namenode: &Arc<Namenode>,
+    peer: NodeId,
     caller: &mut SendStream,
     request: BackupRequest,
 ) -> Result<BackupReply, WireError> {
@@ -36,6 +38,16 @@ pub async fn answer(
         BackupRequest::List => {
             let slot = scans::slot(&namenode.process.scanning);
             return scans::run(namenode, caller, slot, |_, view| backup::list(view)).await.map(BackupReply::List);
+        }
+        BackupRequest::Locate { name, chunk } => {
+            namenode.read_barrier().await?;
+            let (now, nodes) = (namenode.consensus.now(), |node| namenode.liveness(node));
+            let found = namenode.read(|view| full_backup::locate_chunk(view, &name, chunk, peer, now, &nodes))?;
+            return found.map(BackupReply::Located);
+        }
+        BackupRequest::RecordRun { name, complete } => {
+            namenode.propose(Body::Backup(BackupCommand::RecordRun { name, complete })).await?;
+            return Ok(BackupReply::Runs(namenode.read(full_backup::runs)?.into_iter().map(|run| run.name).collect()));
         }
         BackupRequest::SafeMode => return safe_mode::status(namenode).map(BackupReply::SafeMode),
         BackupRequest::Finish { name } => finish(namenode, &name).await?,

@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::attr::Timestamp;
-use crate::ids::{ClusterId, NodeId};
+use crate::ids::{ChunkId, ClusterId, NodeId};
 use crate::msg::group::NamenodeAddr;
+use crate::msg::meta::ChunkLocation;
 
 /// Backups that pin chunks at one time.
 pub const BACKUPS_MAX: usize = 256;
@@ -14,6 +15,10 @@ pub const BACKUP_TEXT_MAX: usize = 1024;
 
 /// Bytes of keys and values in one page, unless its only row is larger: half of `CONTROL_FRAME_MAX`.
 pub const BACKUP_PAGE_BYTES: usize = 512 << 10;
+
+/// Part of the name of every full backup. Such a backup has a pin only until it is complete.
+#[doc(hidden)]
+pub const FULL_BACKUP_MARK: &str = "-full-";
 
 /// All requests go to the leader. Only `SafeMode` is allowed without an administrator's certificate.
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -33,6 +38,10 @@ pub enum BackupRequest {
     SafeMode,
     /// Answer: `Done`.
     LeaveSafeMode,
+    /// The replicas of a chunk, with a capability to read it. Refused as `Stale` without the pin. Answer: `Located`.
+    Locate { name: String, chunk: ChunkId },
+    /// Records a run of a full backup. Refused as `Stale` without the pin. Answer: `Runs`.
+    RecordRun { name: String, complete: bool },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -47,6 +56,9 @@ pub enum BackupReply {
     List(Backups),
     /// `None` unless the cluster is in safe mode.
     SafeMode(Option<SafeMode>),
+    Located(ChunkLocation),
+    /// The names of the recorded runs of full backups.
+    Runs(Vec<String>),
 }
 
 /// Describes one backup. It is also the first block of a backup file.

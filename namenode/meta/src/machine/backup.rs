@@ -1,5 +1,6 @@
 //! Backups: the pins that keep their chunks, the restore, and safe mode. `CONSISTENCY.md`, section 13.
 
+pub(crate) mod full;
 mod restore;
 pub(crate) mod retention;
 
@@ -49,6 +50,11 @@ pub enum BackupCommand {
         len: u32,
     },
     LeaveSafeMode,
+    /// Records the run of a full backup that has this pin.
+    RecordRun {
+        name: String,
+        complete: bool,
+    },
 }
 
 pub(crate) fn apply(tx: &mut Tx<'_>, now: Timestamp, command: &BackupCommand) -> Result<Reply, Failure> {
@@ -85,6 +91,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, now: Timestamp, command: &BackupCommand) ->
             chunks::cut(tx, *chunk, *epoch, *len)?;
         }
         BackupCommand::LeaveSafeMode => tx.delete(SafeModeRow::key()),
+        BackupCommand::RecordRun { name, complete } => full::record(tx, name, *complete)?,
     }
     Ok(Reply::Done)
 }
@@ -177,12 +184,8 @@ fn after(page: &[(ChunkId, RetainedRow)]) -> Option<ChunkId> {
 
 /// Reads every retained chunk.
 pub fn list(view: &dyn View) -> Result<Backups, Fault> {
-    let info = |Pin { name, location, taken, next_chunk, .. }| BackupInfo {
-        name,
-        location,
-        taken,
-        complete: next_chunk.is_some(),
-    };
+    let info =
+        |pin: Pin| BackupInfo { complete: pin.is_complete(), name: pin.name, location: pin.location, taken: pin.taken };
     let mut found = Backups { list: rows::backups(view)?.pins.into_iter().map(info).collect(), ..Backups::default() };
     let mut next = Some(ChunkId(0));
     while let Some(first) = next {

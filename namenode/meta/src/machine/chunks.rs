@@ -122,6 +122,27 @@ pub(crate) fn drop_replica(tx: &mut Tx<'_>, chunk: ChunkId, mut row: ChunkRow, n
     Ok(())
 }
 
+/// Gives a sealed chunk a new epoch, and `home` as its only replica.
+pub(crate) fn rehome(
+    tx: &mut Tx<'_>,
+    chunk: ChunkId,
+    row: ChunkRow,
+    epoch: Epoch,
+    home: Option<NodeId>,
+) -> Result<(), Fault> {
+    for node in &row.replicas {
+        tx.delete(NodeChunkRow::key(*node, chunk));
+        flip_digest(tx, *node, chunk, &row)?;
+    }
+    let row = ChunkRow { epoch, replicas: Vec::new(), ..row };
+    if let Some(home) = home {
+        return add_replica(tx, chunk, row, home);
+    }
+    classes::forget(tx, chunk)?;
+    tx.put(ChunkRow::key(chunk), &row)?;
+    note_attention(tx, chunk, &row)
+}
+
 /// Keeps the `Attention` row of a chunk whose replicas or target have changed.
 pub(crate) fn note_attention(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
     let noted = tx.get(&AttentionRow::key(chunk))?.is_some();

@@ -5,7 +5,7 @@ mod steps;
 
 pub use steps::is_needed;
 pub(crate) use steps::{
-    apply, counts_of, forget, inherit, keep_unused, list_of, raise_replication, release_spare, replica_dropped,
+    apply, counts_of, forget, inherit, keep_unused, list_of, raise_replication, release_spare, remove, replica_dropped,
     set_coding, set_replication,
 };
 

@@ -100,6 +100,8 @@ use serde::de::DeserializeOwned;
 
 use crate::state::view::{Fault, Table, View};
 
+pub use backups::FullRun;
+pub(crate) use backups::FullRunsRow;
 pub use backups::{BackupsRow, Pin, RetainedRow, SafeModeRow, backups, retained_from, safe_mode};
 pub(crate) use backups::{DecodingRow, OldPinsRow};
 pub use calls::{CallQueueRow, CallRow, QueuedCallRow};

@@ -55,14 +55,23 @@ fn unused_from(counter: u64, wanted: &Restore<'_>) -> u64 {
 
 /// The changes to the rows of a backup that put the cluster into safe mode.
 pub fn restore(view: &dyn View, wanted: &Restore<'_>) -> Result<Vec<Change>, Fault> {
-    let mut tx = Tx::open(view)?;
-    tx.now = wanted.now;
-    let done = tx.attempt(|tx| change(tx, wanted).and_then(|()| domain::settle(tx, Check::Never)))?;
-    done.map_err(|refusal| Fault(refusal.message))?;
-    Ok(tx.finish()?.0)
+    Ok(changes(view, wanted.now, |tx| change(tx, wanted))?.0)
 }
 
-fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failure> {
+/// Runs `work` outside the log, and returns its changes and its result.
+pub(super) fn changes<T>(
+    view: &dyn View,
+    now: Timestamp,
+    work: impl FnOnce(&mut Tx<'_>) -> Result<T, Failure>,
+) -> Result<(Vec<Change>, T), Fault> {
+    let mut tx = Tx::open(view)?;
+    tx.now = now;
+    let done = tx.attempt(|tx| work(tx).and_then(|result| domain::settle(tx, Check::Never).map(|()| result)))?;
+    let result = done.map_err(|refusal| Fault(refusal.message))?;
+    Ok((tx.finish()?.0, result))
+}
+
+pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failure> {
     let floor = time_floor(wanted.now);
     let backups = rows::backups(tx.view())?;
     let own = backups.pin(wanted.name).ok_or_else(|| Fault("the backup does not contain its own pin".into()))?;

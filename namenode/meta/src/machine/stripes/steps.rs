@@ -213,7 +213,7 @@ fn needs(view: &dyn View, stripe: &StripeRow) -> Result<Vec<(ChunkId, Need)>, Fa
 
 /// Deletes a stripe with the chunks that only it needs. The others get their replication back, and are due again if
 /// they want a scheme. Parity and deleted chunks stay if a backup may have the stripe.
-fn remove(tx: &mut Tx<'_>, id: ChunkId, stripe: &StripeRow) -> Result<(), Fault> {
+pub(crate) fn remove(tx: &mut Tx<'_>, id: ChunkId, stripe: &StripeRow) -> Result<(), Fault> {
     let mut unneeded = Vec::new();
     for (chunk, need) in needs(tx.view(), stripe)? {
         let coding = member_coding(tx.view(), chunk)?;

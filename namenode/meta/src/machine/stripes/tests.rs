@@ -14,6 +14,7 @@ use crate::state::rows::{CodingRow, StripeList};
 use crate::testing::{NODES, Rig, kind_of};
 
 mod backups;
+mod full_backups;
 
 const ROOT: InodeId = InodeId::ROOT;
 const TWO_TWO: Scheme = Scheme { data: 2, parity: 2 };

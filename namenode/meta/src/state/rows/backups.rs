@@ -1,5 +1,6 @@
 //! The pins of backups, the chunks that only backups need, and safe mode.
 
+use dfs_proto::msg::backup::FULL_BACKUP_MARK;
 use dfs_proto::{ChunkId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -23,6 +24,14 @@ pub struct Pin {
     pub taken: Timestamp,
     /// The first chunk ID that the backup does not know. `None` while the backup is being written.
     pub next_chunk: Option<ChunkId>,
+}
+
+impl Pin {
+    /// Whether the backup can be restored.
+    #[doc(hidden)]
+    pub fn is_complete(&self) -> bool {
+        self.next_chunk.is_some() && !self.name.contains(FULL_BACKUP_MARK)
+    }
 }
 
 impl Row for BackupsRow {
@@ -133,5 +142,26 @@ impl Row for OldPinsRow {
 impl OldPinsRow {
     pub fn key() -> Key<OldPinsRow> {
         Key::new(b"old_pins".to_vec())
+    }
+}
+
+/// The latest runs of full backups, oldest first. `client/backup/FORMAT.md`, section 3.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub(crate) struct FullRunsRow(pub Vec<FullRun>);
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct FullRun {
+    pub name: String,
+    pub taken: Timestamp,
+    pub complete: bool,
+}
+
+impl Row for FullRunsRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl FullRunsRow {
+    pub fn key() -> Key<FullRunsRow> {
+        Key::new(b"full_runs".to_vec())
     }
 }

@@ -411,6 +411,8 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
             Never: Remove { name: text() },
             Never: List,
             Never: LeaveSafeMode,
+            Never: Locate { name: text(), chunk: dfs_proto::ChunkId(1) },
+            Never: RecordRun { name: text(), complete: false },
         }, AdminRequest::Backup),
         Upgrade => wrap(rows! { UpgradeRequest:
             Any: Status,

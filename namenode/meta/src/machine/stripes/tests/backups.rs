@@ -12,7 +12,7 @@ impl World {
         backup::list(&self.rig.state).unwrap().retained_chunks
     }
 
-    fn take(&mut self, name: &str) {
+    pub(super) fn take(&mut self, name: &str) {
         let (name, next_chunk) = (name.to_owned(), self.rig.totals().next_chunk);
         self.rig.apply(Body::Backup(BackupCommand::Pin { name: name.clone(), location: "here".into() })).unwrap();
         self.rig.apply(Body::Backup(BackupCommand::Complete { name, next_chunk })).unwrap();
