@@ -131,6 +131,14 @@ groups:
           summary: "The cluster has no metadata backup from the last two days."
           runbook_url: docs/operations.md#dfsbackupoverdue
 
+      - alert: DfsFullBackupOverdue
+        expr: max by (cluster) (dfs_cluster_full_backup_age_seconds) > 2 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The newest full backup is more than two days old."
+          runbook_url: docs/operations.md#dfsfullbackupoverdue
+
       - alert: DfsBackupLimitNear
         expr: max by (cluster) (dfs_cluster_backups) >= 240
         for: 1h

@@ -253,6 +253,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'dfs_cluster_full_backup_age_seconds{cluster="stale",instance="nn1"}'
+        values: 172500+60x90
+      - series: 'dfs_cluster_full_backup_age_seconds{cluster="none",instance="nn1"}'
+        values: 0x90
+    alert_rule_test:
+      - {alertname: DfsFullBackupOverdue, eval_time: 59m, exp_alerts: []}
+      - alertname: DfsFullBackupOverdue
+        eval_time: 70m
+        exp_alerts:
+          - exp_labels: {cluster: "stale", severity: "warning"}
+            exp_annotations:
+              summary: "The newest full backup is more than two days old."
+              runbook_url: docs/operations.md#dfsfullbackupoverdue
+
+  - interval: 1m
+    input_series:
       - series: 'dfs_cluster_backups{cluster="c",instance="nn1"}'
         values: 239x9 240x90
     alert_rule_test:

@@ -7,6 +7,7 @@
 //! prints them.
 
 mod attrs;
+mod backup;
 mod census;
 mod cluster;
 mod content;
@@ -39,13 +40,15 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+pub use self::backup::extract;
 use self::cluster::ClusterTree;
 pub use self::decide::{Delete, Existing, Keep, Options};
 use self::engine::{Bridge, Engine};
 pub use self::filter::Filter;
-pub use self::flags::{CommonFlags, CopyFlags, split_operands};
+pub use self::flags::{CommonFlags, CopyFlags, parse_rate, split_operands};
 use self::local::LocalTree;
 use self::overlap::Overlap;
+pub use self::pace::Pace;
 pub use self::pieces::{READ_BYTES, read_ahead};
 pub use self::plan::{Destination, Sources};
 use self::progress::{Counts, Progress};
@@ -72,12 +75,9 @@ pub async fn copy(
     destination: Destination,
     options: Options,
 ) -> Result {
-    let Sources { found, in_cluster, operands, tally } = sources;
-    if found.is_empty() {
-        return tally.end();
+    if sources.found.is_empty() {
+        return sources.tally.end();
     }
-    // Reading the mask changes it for a moment, so no worker may be the first to read it.
-    crate::users::umask();
     let bridge = Bridge::new(context.interrupt.child_token());
     let devices = Arc::new(Devices::read(context.config()?.cluster.to_string()));
     let tree = |in_cluster: bool, view| -> Box<dyn Tree> {
@@ -87,11 +87,31 @@ pub async fn copy(
             Box::new(LocalTree::new(&devices, &bridge))
         }
     };
+    let trees = (tree(sources.in_cluster, None), tree(destination.in_cluster, destination.view.clone()));
+    let overlap = Overlap::new(Some(remote), remote.dfs.root().await?, devices);
+    run(context, Sides { trees, overlap, bridge }, verb, sources, destination, options).await
+}
+
+struct Sides {
+    /// The source and the target.
+    trees: (Box<dyn Tree>, Box<dyn Tree>),
+    overlap: Overlap,
+    bridge: Bridge,
+}
+
+async fn run(
+    context: &Context,
+    Sides { trees, overlap, bridge }: Sides,
+    verb: &'static str,
+    Sources { found, operands, tally, .. }: Sources,
+    destination: Destination,
+    options: Options,
+) -> Result {
+    // Reading the mask changes it for a moment, so no worker may be the first to read it.
+    crate::users::umask();
     let counts = Arc::new(Counts::default());
     let mut progress = Progress::new(&context.out, verb, Some(&options), Arc::clone(&counts), tally);
     let (events, mut received) = mpsc::channel(EVENTS_MAX);
-    let trees = (tree(in_cluster, None), tree(destination.in_cluster, destination.view.clone()));
-    let overlap = Overlap::new(remote, remote.dfs.root().await?, devices);
     let engine = Engine::new(trees, overlap, options, bridge.clone(), counts, events, context.out.verbose);
     let running = tokio::task::spawn_blocking(move || engine.run(found, operands, &destination));
     let timer = bridge.clone();

@@ -77,7 +77,7 @@ pub fn split_operands<T>(operands: &[T]) -> crate::error::Result<(&[T], &T)> {
 }
 
 /// Bytes per second. A plain number means KiB, as in rsync and rclone.
-fn parse_rate(text: &str) -> Result<u64, String> {
+pub fn parse_rate(text: &str) -> Result<u64, String> {
     let size = text.trim().trim_end_matches("/s");
     if size.ends_with(|c: char| c.is_ascii_digit()) {
         return units::parse_size(&format!("{size}K"))

@@ -1,6 +1,6 @@
 //! Keeps a copy from overwriting, deleting or endlessly copying its own source.
 //!
-//! One side of a copy is always the cluster, so the sides can overlap only there. Files are compared by their inode
+//! At most one side of a copy is local, so they can overlap only in the cluster. Files are compared by their inode
 //! numbers in the cluster. A local file has one if it lies in any mount of that cluster, however the path leads there.
 
 use std::collections::{HashMap, HashSet};
@@ -19,7 +19,8 @@ use crate::operands::mounts::Devices;
 use crate::remote::Remote;
 
 pub struct Overlap {
-    remote: Remote,
+    /// `None` if the source is a backup, which overlaps with nothing.
+    remote: Option<Remote>,
     /// What `/` means to the command's key.
     root: InodeId,
     devices: Arc<Devices>,
@@ -43,10 +44,10 @@ struct Known {
 }
 
 impl Overlap {
-    pub fn new(remote: &Remote, root: InodeId, devices: Arc<Devices>) -> Overlap {
+    pub fn new(remote: Option<&Remote>, root: InodeId, devices: Arc<Devices>) -> Overlap {
         let local_root = super::local::stat(Path::new("/"), true).ok().map(|node| node.meta.id);
         Overlap {
-            remote: remote.clone(),
+            remote: remote.cloned(),
             root,
             devices,
             local_root,
@@ -70,7 +71,7 @@ impl Overlap {
         let Some(mut at) = self.inode(tree, &dir.meta).filter(|inode| inode.snapshot().is_none()) else {
             return Ok(Vec::new());
         };
-        let Remote { dfs, caller } = &self.remote;
+        let Some(Remote { dfs, caller }) = &self.remote else { return Ok(Vec::new()) };
         // Only the parent is used, so the caller needs no permission to read the directory, unless the key maps root.
         let caller = if engine.bridge.wait(dfs.scope())??.users == Users::Any { &Caller::ROOT } else { caller };
         let mut line = vec![at];

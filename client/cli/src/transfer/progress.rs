@@ -19,7 +19,7 @@ use crate::text::plural;
 use crate::units;
 
 pub const TICK: Duration = Duration::from_millis(200);
-const LINE_INTERVAL: Duration = Duration::from_secs(10);
+pub const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The time left is estimated from so many recent ticks.
 const SAMPLES: usize = 100;

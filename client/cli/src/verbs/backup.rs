@@ -1,7 +1,8 @@
-//! `dfs backup`: copies of the metadata, for the loss of all namenodes.
+//! `dfs backup`: copies of the metadata, for the loss of all namenodes. `full` also copies the data.
 
 mod create;
 mod files;
+mod full;
 
 use std::fs::File;
 use std::io::BufReader;
@@ -19,7 +20,7 @@ use crate::table::Table;
 use crate::text::{escape, plural};
 use crate::{role, service, units};
 
-/// Back up the metadata, or restore it after the loss of all namenodes
+/// Back up and restore the metadata, or the whole cluster with its data
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "\
@@ -29,8 +30,9 @@ Examples:
   dfs backup verify /backups            check the newest backup in /backups
   dfs backup restore /backups --config /var/lib/dfs/nn1/namenode.toml",
     after_help = "\
-A backup holds no file data. Instead, the datanodes keep the chunks that it
-names until it is removed. It contains the cluster's secrets: keep it private."
+Only `dfs backup full` copies file data. For any other backup, the datanodes
+keep the chunks that it names until it is removed. Its file contains the
+cluster's secrets: keep it private."
 )]
 pub struct Args {
     #[command(subcommand)]
@@ -78,6 +80,7 @@ their data directories must be empty. If one namenode still has its disk, use
         #[arg(long)]
         alone: bool,
     },
+    Full(Box<full::Args>),
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -87,6 +90,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::Verify { backup } => verify(context, &files::choose(&backup)?).await,
         Task::Remove { names } => remove(context, &names).await,
         Task::Restore { backup, config, alone } => restore(context, &files::choose(&backup)?, &config, alone).await,
+        Task::Full(args) => Box::pin(full::run(context, *args)).await,
     }
 }
 
@@ -160,11 +164,15 @@ async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool
         return context.out.object(object);
     }
     context.out.say(format!("restored {} into {}", contents(&manifest), escape(&config.name)))?;
+    explain_start(context, &config.name, &others)
+}
+
+fn explain_start(context: &Context, namenode: &str, others: &[String]) -> Result {
     let others = match others.is_empty() {
         true => String::new(),
         false => format!(", and {} with empty data directories", others.join(" and ")),
     };
-    context.out.say(escape(&format!("Next: start {}{others}. The cluster starts in safe mode:", config.name)))?;
+    context.out.say(escape(&format!("Next: start {namenode}{others}. The cluster starts in safe mode:")))?;
     context.out.command("dfs safe-mode")?;
     context.out.warning(
         "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke` as soon as the \

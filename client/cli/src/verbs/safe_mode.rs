@@ -71,7 +71,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     check_complete(&dfs, &current, &names).await?;
                 }
                 dfs.leave_safe_mode().await?;
-                context.out.note("all other backups are now invalid; create a new one with `dfs backup create`");
+                context
+                    .out
+                    .note("all other metadata backups are now invalid; create a new one with `dfs backup create`");
             }
         }
     }
@@ -99,7 +101,9 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
     if report.chunks.missing > 0 || report.problems.iter().any(|problem| problem.kind == ProblemKind::Inconsistent) {
         return Err(Failure::failed("some data of the backup is missing or inconsistent")
             .cause("`dfs fsck` names the affected files")
-            .hint("restore a newer backup, or accept the loss with --force"));
+            .hint(
+                "restore a newer backup, restore a full backup into every datanode, or accept the loss with --force",
+            ));
     }
     Ok(())
 }

@@ -22,7 +22,8 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 
 /// Files and directories of the checkout, and their places below `/usr`.
-const COPIED: [(&str, &str); 6] = [
+const COPIED: [(&str, &str); 7] = [
+    ("deploy/systemd/dfs-full-backup.timer", "lib/systemd/system/dfs-full-backup.timer"),
     ("deploy/systemd/dfs-backup.timer", "lib/systemd/system/dfs-backup.timer"),
     ("deploy/systemd/sysusers.conf", "lib/sysusers.d/dfs.conf"),
     ("deploy/sysctl/60-dfs.conf", "lib/sysctl.d/60-dfs.conf"),
@@ -102,6 +103,7 @@ fn units() -> Result<Vec<(String, String)>> {
         ("dfs-namenode@.service".to_owned(), fill("node.service.in", "namenode")?),
         ("dfs-datanode@.service".to_owned(), fill("node.service.in", "datanode")?),
         ("dfs-backup.service".to_owned(), fill("backup.service.in", "")?),
+        ("dfs-full-backup.service".to_owned(), fill("full-backup.service.in", "")?),
         ("dfs-gateway.service".to_owned(), fill("gateway.service.in", "")?),
     ])
 }

@@ -1,0 +1,266 @@
+//! A run of a backup: `FORMAT.md`, sections 2 and 3.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek, Write};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dfs_client::internal::full_backup::{read_chunk, record_run};
+use dfs_client::{Dfs, Error, ErrorKind, Result};
+use dfs_namenode::backup::internal::{Export, Stored};
+use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
+use dfs_proto::{ChunkId, ClusterId, NodeId};
+use futures::{StreamExt, TryStreamExt, stream};
+use tracing::{info, warn};
+
+use crate::format::{self, BACKUPS, Entry, METADATA, Manifest, PIECE_BYTES, Piece};
+use crate::lock::Lock;
+use crate::repository::Repository;
+use crate::store::Listing;
+use crate::verify::Depth;
+use crate::{PARALLEL, Progress, failed, spawned, temporary_dir, temporary_failed};
+
+/// An election or a client that does not flush ends an attempt.
+const ATTEMPTS: usize = 3;
+/// Two pauses outlast the session of a dead client.
+const LATE_PAUSE: Duration = Duration::from_secs(10);
+
+/// A backup whose metadata is stored, and whose chunks are pinned.
+pub struct Pinned {
+    manifest: Manifest,
+    /// The ID, the length and the home of each chunk, by ID. The list can exceed the memory.
+    chunks: File,
+}
+
+impl Lock {
+    /// Fixes the moment of a backup, and stores its metadata. The caller must call [`Lock::unpin`] after any outcome.
+    pub async fn begin(&self, dfs: &Dfs, cluster: ClusterId) -> Result<Pinned> {
+        self.repository.require_writable(cluster)?;
+        if !dfs.upgrade_status().await?.is_some_and(|status| status.finalized) {
+            return Err(needs_upgrade());
+        }
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            self.unpin(dfs).await?;
+            let begun = dfs.begin_backup(&format::new_name(), &self.pin_location()).await?;
+            if begun.late > 0 && attempts < ATTEMPTS {
+                tokio::time::sleep(LATE_PAUSE).await;
+                continue;
+            }
+            match self.store_metadata(dfs, begun).await {
+                Err(error) if error.kind == ErrorKind::Stale && attempts < ATTEMPTS => {
+                    info!("the leader changed; starting again")
+                }
+                stored => return stored,
+            }
+        }
+    }
+
+    /// Removes the pins of all runs for this repository, unless another process has taken the lock.
+    pub async fn unpin(&self, dfs: &Dfs) -> Result<()> {
+        for pin in dfs.backups().await?.list.iter().filter(|pin| pin.location == self.pin_location()) {
+            self.confirm().await?;
+            dfs.remove_backup(&pin.name).await?;
+        }
+        Ok(())
+    }
+
+    fn pin_location(&self) -> String {
+        format!("repository {}", self.repository.header.id)
+    }
+
+    async fn store_metadata(&self, dfs: &Dfs, begun: BackupManifest) -> Result<Pinned> {
+        let (name, mut export) = (&begun.name, Export::new(&begun).map_err(failed)?);
+        let (mut metadata, mut chunks) =
+            (Vec::new(), tempfile::tempfile_in(temporary_dir()).map_err(temporary_failed)?);
+        let store = async |number: usize, part: Vec<u8>| {
+            let key = self.repository.write_encrypted(METADATA, &format!("{name}_{number}"), vec![part.into()]).await?;
+            self.repository.read(&key).await.map(|_| key)
+        };
+        let mut next = Some(BackupCursor::default());
+        while let Some(from) = next {
+            let page;
+            (page, next) = dfs.backup_page(name, &from).await?;
+            write_chunks(&mut chunks, &export.add(&page).map_err(failed)?).map_err(temporary_failed)?;
+            if let Some(part) = export.take(PIECE_BYTES as usize) {
+                metadata.push(store(metadata.len(), part).await?);
+            }
+        }
+        let (rest, census) = export.finish().map_err(failed)?;
+        metadata.push(store(metadata.len(), rest).await?);
+        dfs.finish_backup(name).await?;
+        chunks.rewind().map_err(temporary_failed)?;
+        let manifest = Manifest {
+            name: name.clone(),
+            cluster: begun.cluster.to_string(),
+            taken: begun.taken,
+            files: begun.files,
+            directories: begun.directories,
+            chunks: census.chunks,
+            bytes: census.bytes,
+            late: begun.late,
+            lost_chunks: census.lost_chunks,
+            epoch: census.epoch(begun.taken),
+            datanodes: census.datanodes,
+            metadata,
+            indexes: BTreeMap::new(),
+            runs: BTreeSet::new(),
+        };
+        Ok(Pinned { manifest, chunks })
+    }
+
+    /// Uploads the missing pieces and the manifest, and removes the pin. With `read_back`, it reads every piece from the
+    /// repository, and replaces the damaged ones.
+    pub async fn finish(&self, dfs: &Dfs, pinned: Pinned, read_back: bool, progress: &Progress) -> Result<Manifest> {
+        let run = Run {
+            repository: self.repository.clone(),
+            dfs: dfs.clone(),
+            name: pinned.manifest.name.clone(),
+            read_back,
+        };
+        let finished = async {
+            let manifest = run.store_data(pinned, progress).await?;
+            self.commit(&manifest).await?;
+            record_run(dfs, &run.name, manifest.late == 0).await.map(|_| manifest)
+        };
+        // Unlike `unpin`, this works while the repository is unreachable.
+        let (finished, unpinned) = (finished.await, dfs.remove_backup(&run.name).await);
+        finished.and_then(|manifest| unpinned.map(|()| manifest))
+    }
+
+    pub(crate) async fn commit(&self, manifest: &Manifest) -> Result<()> {
+        let repository = &self.repository;
+        repository.verify(manifest, &Depth::Sizes, &Progress::default()).await?;
+        self.confirm().await?;
+        let key =
+            repository.write(BACKUPS, &manifest.name, serde_json::to_vec(manifest).map_err(failed)?.into()).await?;
+        let confirmed = repository.read(&key).await.and(self.confirm().await);
+        if confirmed.is_err() {
+            repository.store.delete(&[key]).await?;
+        }
+        confirmed
+    }
+}
+
+#[derive(Clone)]
+struct Run {
+    repository: Repository,
+    dfs: Dfs,
+    name: String,
+    read_back: bool,
+}
+
+impl Run {
+    async fn store_data(&self, Pinned { mut manifest, chunks }: Pinned, progress: &Progress) -> Result<Manifest> {
+        let ancestors = self.ancestors().await?;
+        progress.total_bytes.store(manifest.bytes, Ordering::Relaxed);
+        let mut input = BufReader::new(chunks);
+        let mut chunks = (0..manifest.chunks).map(|_| read_stored(&mut input).map_err(temporary_failed)).peekable();
+        while let Some(first) = chunks.next().transpose()? {
+            let (group, mut members) = (format::group_of(first.chunk), vec![first]);
+            while let Some(next) =
+                chunks.next_if(|next| next.as_ref().is_ok_and(|it| format::group_of(it.chunk) == group))
+            {
+                members.push(next?);
+            }
+            let dir = format::group_dir(group);
+            let entries = self
+                .store_group(&members, reusable(self.repository.store.list(&dir).await?, &ancestors), progress)
+                .await?;
+            manifest.runs.extend(entries.iter().filter_map(|entry| Some(Piece::parse(&entry.key)?.1.to_owned())));
+            manifest
+                .indexes
+                .insert(group, self.repository.write(&dir, "index", format::encode_index(&entries).into()).await?);
+        }
+        Ok(manifest)
+    }
+
+    /// Records this run, and returns the runs whose chunk IDs name the same data as the cluster's.
+    async fn ancestors(&self) -> Result<BTreeSet<String>> {
+        let recorded = record_run(&self.dfs, &self.name, false).await;
+        let mut runs = BTreeSet::from_iter(
+            recorded.map_err(|error| if error.kind == ErrorKind::NotSupported { needs_upgrade() } else { error })?,
+        );
+        for (name, key) in self.repository.backups().await?.iter().rev() {
+            if runs.contains(name) {
+                match self.repository.read_manifest(key).await {
+                    Err(error) if error.kind == ErrorKind::Corrupt => warn!(%error, "ignoring a damaged backup"),
+                    manifest => runs.extend(manifest?.runs),
+                }
+            }
+        }
+        Ok(runs)
+    }
+
+    async fn store_group(
+        &self,
+        chunks: &[Stored],
+        mut present: BTreeMap<Piece, String>,
+        progress: &Progress,
+    ) -> Result<Vec<Entry>> {
+        let pieces = chunks.iter().flat_map(|it| Piece::all_of(it.chunk, it.len).map(move |piece| (piece, it.home)));
+        let store = |(piece, home)| {
+            let existing = present.remove(&piece);
+            async move {
+                let key = spawned(self.clone().store_piece(piece, existing.clone())).await?;
+                progress.advance(piece.len, existing.as_ref() != Some(&key));
+                Result::Ok(Entry { piece, key, home })
+            }
+        };
+        let mut entries: Vec<Entry> = stream::iter(pieces).map(store).buffer_unordered(PARALLEL).try_collect().await?;
+        entries.sort_unstable_by_key(|entry| entry.piece);
+        Ok(entries)
+    }
+
+    /// Returns the key of the piece.
+    async fn store_piece(self, piece: Piece, existing: Option<String>) -> Result<String> {
+        if let Some(key) = existing {
+            match self.checked(key).await {
+                Err(error) if error.kind == ErrorKind::Corrupt => warn!(%error, "uploading a damaged piece again"),
+                checked => return checked,
+            }
+        }
+        let parts = read_chunk(&self.dfs, &self.name, piece.chunk, piece.offset..piece.end()).await?;
+        let dir = format::group_dir(format::group_of(piece.chunk));
+        self.checked(self.repository.write_encrypted(&dir, &piece.stem(&self.name), parts).await?).await
+    }
+
+    async fn checked(&self, key: String) -> Result<String> {
+        if self.read_back {
+            self.repository.read(&key).await?;
+        }
+        Ok(key)
+    }
+}
+
+/// The key of each piece that one of the `runs` has uploaded. A newer run's piece wins, because it may replace a damaged one.
+pub fn reusable(listing: Listing, runs: &BTreeSet<String>) -> BTreeMap<Piece, String> {
+    let mut found = BTreeMap::new();
+    for (key, size) in listing {
+        if let Some((piece, run)) = Piece::parse(&key).filter(|_| format::check_size(&key, Some(size)).is_ok())
+            && runs.contains(run)
+        {
+            found.insert(piece, key);
+        }
+    }
+    found
+}
+
+fn needs_upgrade() -> Error {
+    Error::new(ErrorKind::NotSupported, "a full backup needs a finalized upgrade")
+        .with_hint("`dfs upgrade status` shows what is left; `dfs backup create` backs up the metadata meanwhile")
+}
+
+fn write_chunks(out: &mut File, chunks: &[Stored]) -> io::Result<()> {
+    let numbers = chunks.iter().flat_map(|it| [it.chunk.0, it.len.into(), it.home.0]);
+    out.write_all(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<_>>())
+}
+
+fn read_stored(input: &mut impl Read) -> io::Result<Stored> {
+    let mut numbers = [[0; 8]; 3];
+    input.read_exact(numbers.as_flattened_mut())?;
+    let [chunk, len, home] = numbers.map(u64::from_le_bytes);
+    Ok(Stored { chunk: ChunkId(chunk), len: len as u32, home: NodeId(home) })
+}

@@ -1,0 +1,90 @@
+//! Removes backups, and the objects that no other backup needs: `FORMAT.md`, section 4.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dfs_client::{Error, ErrorKind, Result};
+
+use crate::format::{self, BACKUPS, DATA, Key, METADATA};
+use crate::lock::Lock;
+use crate::repository::no_backup;
+
+/// Deletions between two checks of the lock.
+const BATCH: usize = 256;
+
+#[derive(Default, Debug)]
+pub struct Pruned {
+    pub backups: Vec<String>,
+    pub freed_bytes: u64,
+}
+
+/// The keys that the remaining manifests name.
+#[derive(Default)]
+struct Kept {
+    metadata: BTreeSet<String>,
+    indexes: BTreeMap<u64, BTreeSet<String>>,
+}
+
+impl Lock {
+    /// Keeps the newest `keep` backups. `new` is among them even if the clock has gone back.
+    pub async fn rotate(&self, new: &str, keep: usize) -> Result<Pruned> {
+        let others = self.repository.backups().await?.into_iter().map(|(name, _)| name).filter(|name| name != new);
+        self.remove(others.rev().skip(keep.saturating_sub(1)).collect()).await
+    }
+
+    /// Also deletes what interrupted runs have left.
+    pub async fn remove(&self, names: Vec<String>) -> Result<Pruned> {
+        let repository = &self.repository;
+        let (doomed, remaining): (Vec<_>, Vec<_>) =
+            repository.backups().await?.into_iter().partition(|(name, _)| names.contains(name));
+        if let Some(name) = names.iter().find(|name| doomed.iter().all(|(found, _)| found != *name)) {
+            return Err(no_backup(Some(name)));
+        }
+        let mut kept = Kept::default();
+        for (name, key) in &remaining {
+            self.keep(key, &mut kept).await.map_err(|error| refusal(name, error))?;
+        }
+        let mut freed_bytes = self.sweep(BACKUPS, |key| doomed.iter().all(|(_, doomed)| doomed != key)).await?;
+        freed_bytes += self.sweep(METADATA, |key| kept.metadata.contains(key)).await?;
+        let groups: BTreeSet<u64> =
+            repository.store.children(DATA).await?.iter().filter_map(|name| name.parse().ok()).collect();
+        for group in groups {
+            let mut needed = kept.indexes.remove(&group).unwrap_or_default();
+            for index in needed.clone() {
+                needed.extend(repository.read_index(group, &index).await?.into_iter().map(|entry| entry.key));
+            }
+            freed_bytes += self.sweep(&format::group_dir(group), |key| needed.contains(key)).await?;
+        }
+        Ok(Pruned { backups: names, freed_bytes })
+    }
+
+    async fn keep(&self, key: &str, kept: &mut Kept) -> Result<()> {
+        let manifest = self.repository.read_manifest(key).await?;
+        kept.metadata.extend(manifest.metadata);
+        for (group, index) in manifest.indexes {
+            if kept.indexes.entry(group).or_default().insert(index.clone()) {
+                self.repository.read_index(group, &index).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes that it has deleted.
+    async fn sweep(&self, dir: &str, is_needed: impl Fn(&str) -> bool) -> Result<u64> {
+        let store = &self.repository.store;
+        let unused = store.list(dir).await?.into_iter().filter(|(key, _)| Key::parse(key).is_some() && !is_needed(key));
+        let (keys, sizes): (Vec<String>, Vec<u64>) = unused.unzip();
+        for batch in keys.chunks(BATCH) {
+            self.confirm().await?;
+            store.delete(batch).await?;
+        }
+        store.tidy(dir).await.map(|()| sizes.into_iter().fold(0, u64::saturating_add))
+    }
+}
+
+fn refusal(name: &str, error: Error) -> Error {
+    let error = error.context(format!("nothing was pruned, because backup {name} is unreadable"));
+    match error.kind {
+        ErrorKind::Corrupt => error.with_hint("remove all unreadable backups with one `dfs backup full remove`"),
+        _ => error,
+    }
+}

@@ -1,0 +1,215 @@
+//! An open repository. Everything that it returns has been verified against its key.
+
+use std::io::{self, Read};
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use dfs_client::{Error, ErrorKind, Result};
+use dfs_proto::ClusterId;
+use tokio::runtime::Handle;
+
+use crate::config::{Config, Location};
+use crate::crypto::{Identity, Recipients};
+use crate::format::{self, BACKUPS, Entry, FORMAT, HEADER, Header, KEYS, Key, Manifest};
+use crate::store::{Store, Throttle};
+use crate::{blocking, damaged, failed, invalid};
+
+/// For the archive of the cluster's directory, which is one object.
+pub const KEYS_BYTES_MAX: u64 = 60 << 20;
+
+#[derive(Clone)]
+pub struct Repository {
+    pub(crate) store: Store,
+    pub(crate) header: Arc<Header>,
+    /// From the local file. Those in the header are only compared, because the store's operator can change them.
+    recipients: Arc<Recipients>,
+}
+
+impl Repository {
+    /// Creates a repository in an empty folder or prefix.
+    pub async fn init(config: &Config, cluster: ClusterId) -> Result<()> {
+        let (location, recipients) = (&config.location, Recipients::parse(&config.recipients)?.names());
+        if recipients.is_empty() {
+            return Err(invalid("`recipients` is empty").with_hint("`dfs backup full keygen FILE` creates a key"));
+        }
+        if let Location::Folder(dir) = location {
+            std::fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(dir)
+                .map_err(|error| failed(format!("cannot create {location}: {error}")))?;
+        }
+        let store = Store::open(location, None)?;
+        if store.get(HEADER).await?.is_some() {
+            return Err(Error::new(ErrorKind::Exists, format!("{location} is already a repository")));
+        }
+        if store.children("").await?.iter().any(|name| name != "lost+found") {
+            return Err(Error::new(ErrorKind::NotEmpty, format!("{location} is not empty")));
+        }
+        let header = Header {
+            format: FORMAT,
+            id: format!("{:016x}", rand::random::<u64>()),
+            cluster: cluster.to_string(),
+            recipients,
+        };
+        store.put(HEADER, serde_json::to_vec_pretty(&header).map_err(failed)?.into()).await
+    }
+
+    pub async fn open(config: &Config, throttle: Option<Throttle>) -> Result<Repository> {
+        let (location, recipients) = (&config.location, Arc::new(Recipients::parse(&config.recipients)?));
+        let absent = || {
+            Error::new(ErrorKind::NotFound, format!("there is no repository at {location}")).with_hint(
+                "check that the bucket exists or the disk is mounted; `dfs backup full init` creates a repository",
+            )
+        };
+        if matches!(location, Location::Folder(dir) if dir.try_exists().is_ok_and(|exists| !exists)) {
+            return Err(absent());
+        }
+        let store = Store::open(location, throttle)?;
+        let unreadable = |error| damaged(format!("{HEADER} in {location} is damaged: {error}"));
+        let header: serde_json::Value =
+            serde_json::from_slice(&store.get(HEADER).await?.ok_or_else(absent)?).map_err(unreadable)?;
+        if let Some(format) = header["format"].as_u64().filter(|format| *format > u64::from(FORMAT)) {
+            return Err(Error::new(
+                ErrorKind::NotSupported,
+                format!("a newer version of dfs wrote the repository (format {format})"),
+            ));
+        }
+        Ok(Repository { store, header: Arc::new(serde_json::from_value(header).map_err(unreadable)?), recipients })
+    }
+
+    pub(crate) fn require_cluster(&self, cluster: &str) -> Result<()> {
+        match &self.header.cluster {
+            own if own == cluster => Ok(()),
+            own => Err(invalid(format!("the repository belongs to cluster {own}, not to cluster {cluster}"))),
+        }
+    }
+
+    /// With other recipients, no identity could read both the new and the reused pieces of a backup.
+    pub(crate) fn require_writable(&self, cluster: ClusterId) -> Result<()> {
+        if self.recipients.names() != self.header.recipients {
+            return Err(invalid("`recipients` differs from the keys with which the repository was created")
+                .with_hint("other keys need a new repository"));
+        }
+        self.require_cluster(&cluster.to_string())
+    }
+
+    /// Returns the object's key.
+    pub(crate) async fn write(&self, dir: &str, stem: &str, bytes: Bytes) -> Result<String> {
+        let key = Key::of(dir, stem, &bytes);
+        self.store.put(&key, bytes).await.map(|()| key)
+    }
+
+    pub(crate) async fn write_encrypted(&self, dir: &str, stem: &str, parts: Vec<Bytes>) -> Result<String> {
+        let recipients = self.recipients.clone();
+        self.write(dir, stem, blocking(move || recipients.encrypt(parts)).await?).await
+    }
+
+    pub(crate) async fn read(&self, key: &str) -> Result<Bytes> {
+        let found = self.store.get(key).await?;
+        format::check_content(key, found.as_deref())?;
+        Ok(found.unwrap_or_default())
+    }
+
+    async fn read_encrypted(&self, key: &str, identity: &Identity) -> Result<Bytes> {
+        let (stored, identity) = (self.read(key).await?, identity.clone());
+        blocking(move || identity.decrypt(&stored)).await
+    }
+
+    pub(crate) async fn read_piece(&self, entry: &Entry, identity: &Identity) -> Result<Bytes> {
+        let bytes = Some(self.read_encrypted(&entry.key, identity).await?);
+        bytes
+            .filter(|bytes| bytes.len() == entry.piece.len as usize)
+            .ok_or_else(|| damaged(format!("a piece has a wrong length: {}", entry.key)))
+    }
+
+    pub(crate) async fn read_index(&self, group: u64, key: &str) -> Result<Vec<Entry>> {
+        format::decode_index(group, &self.read(key).await?)
+            .ok_or_else(|| damaged(format!("an index is invalid: {key}")))
+    }
+
+    /// The stems and the keys of a directory's objects, oldest first.
+    pub(crate) async fn named(&self, dir: &str) -> Result<Vec<(String, String)>> {
+        let named = |key: String| Some((Key::parse(&key)?.stem.to_owned(), key));
+        Ok(self.store.list(dir).await?.into_keys().filter_map(named).collect())
+    }
+
+    /// The names of the backups with the keys of their manifests, oldest first.
+    pub async fn backups(&self) -> Result<Vec<(String, String)>> {
+        self.named(BACKUPS).await
+    }
+
+    pub async fn read_manifest(&self, key: &str) -> Result<Manifest> {
+        let manifest: Manifest = serde_json::from_slice(&self.read(key).await?)
+            .map_err(|error| damaged(format!("{key} is invalid: {error}")))?;
+        if manifest.cluster != self.header.cluster {
+            return Err(damaged(format!(
+                "the backup belongs to cluster {}, but its repository to {}",
+                manifest.cluster, self.header.cluster
+            )));
+        }
+        Ok(manifest)
+    }
+
+    /// The manifest of the named backup, or of the newest.
+    pub async fn manifest(&self, name: Option<&str>) -> Result<Manifest> {
+        let found = self.backups().await?.into_iter().rfind(|(found, _)| name.is_none_or(|name| name == found));
+        self.read_manifest(&found.ok_or_else(|| no_backup(name))?.1).await
+    }
+
+    /// Runs `work` on the backup's metadata file, on a thread that may block.
+    pub(crate) async fn with_metadata<T: Send + 'static>(
+        &self,
+        manifest: &Manifest,
+        identity: &Identity,
+        work: impl FnOnce(&mut dyn Read) -> anyhow::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (this, identity, runtime) = (self.clone(), identity.clone(), Handle::current());
+        let parts = manifest
+            .metadata
+            .clone()
+            .into_iter()
+            .map(move |key| runtime.block_on(this.read_encrypted(&key, &identity)));
+        let mut input = Joined { parts, current: Bytes::new(), error: None };
+        blocking(move || work(&mut input).map_err(|error| input.error.unwrap_or_else(|| failed(error)))).await
+    }
+
+    /// Stores an archive of the cluster's directory, and reads it back.
+    pub async fn save_keys(&self, cluster: ClusterId, archive: Bytes) -> Result<()> {
+        self.require_writable(cluster)?;
+        self.read(&self.write_encrypted(KEYS, &format::new_name(), vec![archive]).await?).await.map(drop)
+    }
+
+    pub async fn has_keys(&self) -> Result<bool> {
+        Ok(!self.named(KEYS).await?.is_empty())
+    }
+
+    /// The newest archive of the cluster's directory.
+    pub async fn load_keys(&self, identity: &Identity) -> Result<Bytes> {
+        let absent = || Error::new(ErrorKind::NotFound, "the repository has no copy of the cluster's keys");
+        self.read_encrypted(&self.named(KEYS).await?.pop().ok_or_else(absent)?.1, identity).await
+    }
+}
+
+pub fn no_backup(name: Option<&str>) -> Error {
+    let name = name.map_or(String::new(), |name| format!(" `{name}`"));
+    Error::new(ErrorKind::NotFound, format!("the repository has no complete backup{name}"))
+}
+
+/// Reads parts as one file.
+struct Joined<I> {
+    parts: I,
+    current: Bytes,
+    error: Option<Error>,
+}
+
+impl<I: Iterator<Item = Result<Bytes>>> Read for Joined<I> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            let Some(part) = self.parts.next() else { break };
+            self.current = part.inspect_err(|error| self.error = Some(error.clone())).map_err(io::Error::other)?;
+        }
+        (&mut self.current).reader().read(buffer)
+    }
+}

@@ -1,0 +1,108 @@
+//! Restores a backup into stopped, empty nodes: `FORMAT.md`, section 5.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use dfs_client::Result;
+use dfs_datanode::internal::Import;
+use dfs_namenode::backup::internal::{Homes, restore_onto};
+use dfs_proto::NodeId;
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+
+use crate::crypto::Identity;
+use crate::format::{Entry, Manifest};
+use crate::repository::Repository;
+use crate::verify::Depth;
+use crate::{PARALLEL, Progress, blocking, failed, invalid, spawned};
+
+impl Manifest {
+    fn homes(&self, without: &[NodeId]) -> Result<Homes> {
+        without.iter().try_for_each(|node| require_among(*node, &self.datanodes, "the backup's datanodes"))?;
+        let datanodes: Vec<_> = self.datanodes.iter().copied().filter(|node| !without.contains(node)).collect();
+        if datanodes.is_empty() && self.chunks > 0 {
+            return Err(invalid("at least one datanode must be restored"));
+        }
+        Ok(Homes { datanodes, epoch: self.epoch })
+    }
+}
+
+fn require_among(node: NodeId, nodes: &[NodeId], what: &str) -> Result<()> {
+    let ids = || nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    nodes.contains(&node).then_some(()).ok_or_else(|| invalid(format!("node {node} is not among {what} ({})", ids())))
+}
+
+impl Repository {
+    /// Returns the names of the other namenodes, which must start empty.
+    pub async fn restore_namenode(
+        &self,
+        manifest: &Manifest,
+        identity: &Identity,
+        without: &[NodeId],
+        config: dfs_namenode::Config,
+        alone: bool,
+    ) -> Result<Vec<String>> {
+        self.require_cluster(&config.cluster)?;
+        let homes = manifest.homes(without)?;
+        self.verify(manifest, &Depth::Sizes, &Progress::default()).await?;
+        self.with_metadata(manifest, identity, move |input| Ok(restore_onto(&config, input, alone, Some(&homes))?.1))
+            .await
+    }
+
+    /// Writes the datanode's share of the chunks, or what an earlier attempt has left of it.
+    pub async fn restore_datanode(
+        &self,
+        manifest: &Manifest,
+        identity: &Identity,
+        without: &[NodeId],
+        config: dfs_datanode::Config,
+        progress: &Progress,
+    ) -> Result<()> {
+        self.require_cluster(&config.cluster.to_string())?;
+        let (homes, me, epoch) = (manifest.homes(without)?, config.identity().id, manifest.epoch);
+        require_among(me, &homes.datanodes, "the datanodes to restore")
+            .map_err(|error| error.with_hint("this datanode gets no data from the backup; start it empty"))?;
+        let own_entries = async |group: u64, index: &str| {
+            let mut entries = self.read_index(group, index).await?;
+            entries.retain(|entry| homes.of(entry.piece.chunk, entry.home) == me);
+            Result::Ok(entries)
+        };
+        for (group, index) in &manifest.indexes {
+            let bytes = own_entries(*group, index).await?.iter().map(|entry| u64::from(entry.piece.len)).sum();
+            progress.total_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+        let import = Arc::new(Mutex::new(blocking(move || Import::open(&config, epoch).map_err(failed)).await?));
+        for (group, index) in &manifest.indexes {
+            self.import(&import, &own_entries(*group, index).await?, identity, progress).await?;
+        }
+        Ok(())
+    }
+
+    async fn import(
+        &self,
+        import: &Arc<Mutex<Import>>,
+        entries: &[Entry],
+        identity: &Identity,
+        progress: &Progress,
+    ) -> Result<()> {
+        let mut missing = Vec::new();
+        for pieces in entries.chunk_by(|one, next| one.piece.chunk == next.piece.chunk) {
+            let len: u32 = pieces.iter().map(|entry| entry.piece.len).sum();
+            match import.lock().has(pieces[0].piece.chunk, len) {
+                true => progress.advance(len, false),
+                false => missing.extend(pieces.iter().map(|entry| (entry.clone(), len))),
+            }
+        }
+        let download = |(entry, len): (Entry, u32)| {
+            let (this, identity) = (self.clone(), identity.clone());
+            spawned(async move { Ok((entry.piece, len, this.read_piece(&entry, &identity).await?)) })
+        };
+        let mut downloads = stream::iter(missing).map(download).buffered(PARALLEL);
+        while let Some((piece, len, bytes)) = downloads.try_next().await? {
+            let import = import.clone();
+            blocking(move || import.lock().write(piece.chunk, len, piece.offset, &bytes).map_err(failed)).await?;
+            progress.advance(piece.len, true);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,202 @@
+//! The only HTTP client that `object_store` has. It reaches the configured endpoint and nothing else: no metadata service,
+//! no proxy and no target of a redirect.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use dfs_client::Result;
+use http::{Method, Request, Uri, header};
+use http_body_util::BodyExt;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use ureq::tls::{Certificate, RootCerts, TlsConfig};
+use ureq::{Agent, SendBody};
+
+use super::{DELETIONS, Throttle};
+use crate::config::S3;
+use crate::format::OBJECT_BYTES_MAX;
+use crate::invalid;
+
+const CONNECT: Duration = Duration::from_secs(15);
+const SILENCE: Duration = Duration::from_secs(60);
+/// Enough for the pieces in flight at 5 KiB/s.
+const REQUEST: Duration = Duration::from_secs(3 * 3600);
+/// Under a bandwidth limit.
+const STEP_BYTES: usize = 16 << 10;
+
+#[derive(Clone)]
+pub struct Transport {
+    agent: Agent,
+    endpoint: Uri,
+    throttle: Option<Throttle>,
+}
+
+impl Transport {
+    pub fn new(s3: &S3, throttle: Option<Throttle>) -> Result<Transport> {
+        let endpoint = s3.endpoint()?;
+        let roots = if endpoint.scheme_str() == Some("https") { roots(s3)? } else { Vec::new() };
+        let tls = TlsConfig::builder()
+            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .root_certs(RootCerts::new_with_certs(&roots));
+        let config = Agent::config_builder()
+            .tls_config(tls.build())
+            .proxy(None)
+            .max_redirects(0)
+            .http_status_as_error(false)
+            .max_idle_connections(DELETIONS)
+            .max_idle_connections_per_host(DELETIONS)
+            .timeout_resolve(Some(CONNECT))
+            .timeout_connect(Some(CONNECT))
+            .timeout_per_read(Some(SILENCE))
+            .timeout_per_write(Some(SILENCE))
+            .timeout_global(Some(REQUEST));
+        Ok(Transport { agent: config.build().new_agent(), endpoint, throttle })
+    }
+
+    fn send(&self, mut head: http::request::Parts, body: &Bytes) -> std::result::Result<HttpResponse, ureq::Error> {
+        let reader = Paced(io::Cursor::new(body.clone()), self.throttle.clone());
+        let has_body = head.method == Method::PUT;
+        if has_body {
+            head.headers.insert(header::CONTENT_LENGTH, body.len().into());
+        }
+        let body = if has_body { SendBody::from_owned_reader(reader) } else { SendBody::none() };
+        let (head, body) = self.agent.run(Request::from_parts(head, body))?.into_parts();
+        let mut bytes = Vec::with_capacity(body.content_length().unwrap_or(0).min(OBJECT_BYTES_MAX) as usize);
+        Paced(body.into_with_config().limit(OBJECT_BYTES_MAX + 1).reader(), self.throttle.clone())
+            .read_to_end(&mut bytes)?;
+        Ok(HttpResponse::from_parts(head, bytes.into()))
+    }
+}
+
+fn roots(s3: &S3) -> Result<Vec<Certificate<'static>>> {
+    let found = match &s3.ca_file {
+        Some(file) => rustls_native_certs::load_certs_from_paths(Some(file), None),
+        None => rustls_native_certs::load_native_certs(),
+    };
+    if found.certs.is_empty() {
+        let reason = found.errors.first().map_or(String::new(), |error| format!(": {error}"));
+        return Err(invalid(format!("there are no CA certificates for the endpoint{reason}"))
+            .with_hint("set `ca_file` to a PEM file, or install the system's CA certificates"));
+    }
+    Ok(found.certs.iter().map(|der| Certificate::from_der(der).to_owned()).collect())
+}
+
+fn origin(uri: &Uri) -> (Option<&str>, Option<String>, u16) {
+    let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
+    (uri.scheme_str(), uri.host().map(str::to_ascii_lowercase), port)
+}
+
+/// Every request of a backup is idempotent, so only a refused certificate ends the retries early.
+fn classify(error: ureq::Error) -> HttpError {
+    let is_tls = match &error {
+        ureq::Error::Io(error) => error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()),
+        error => matches!(error, ureq::Error::Rustls(_) | ureq::Error::Tls(_)),
+    };
+    HttpError::new(if is_tls { HttpErrorKind::Unknown } else { HttpErrorKind::Request }, error)
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
+        if origin(request.uri()) != origin(&self.endpoint) {
+            let refusal = io::Error::other("the request is not for the configured endpoint");
+            return Err(HttpError::new(HttpErrorKind::InvalidRequest, refusal));
+        }
+        let ((head, body), this) = (request.into_parts(), self.clone());
+        let body = body.collect().await?.to_bytes();
+        let sent = tokio::task::spawn_blocking(move || this.send(head, &body).map_err(classify)).await;
+        sent.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl std::fmt::Debug for Transport {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Transport({})", self.endpoint)
+    }
+}
+
+struct Paced<R>(R, Option<Throttle>);
+
+impl<R: Read> Read for Paced<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(throttle) = &self.1 else { return self.0.read(buffer) };
+        let step = buffer.len().min(STEP_BYTES);
+        let len = self.0.read(&mut buffer[..step])?;
+        std::thread::sleep(throttle(len).saturating_duration_since(Instant::now()));
+        Ok(len)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+    use crate::config::Location;
+    use crate::store::Store;
+
+    /// A server that gives these answers in turn.
+    fn serve(answers: Vec<String>) -> S3 {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", server.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for answer in answers {
+                let (mut stream, _) = server.accept().unwrap();
+                BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
+                write!(stream, "HTTP/1.1 {answer}").unwrap();
+            }
+        });
+        S3 {
+            endpoint,
+            region: None,
+            access_key_id: "a".into(),
+            secret_access_key: "s".into(),
+            session_token: None,
+            ca_file: None,
+        }
+    }
+
+    fn bucket(s3: S3) -> Location {
+        Location::Bucket { name: "b".into(), prefix: String::new(), s3: Box::new(s3) }
+    }
+
+    #[tokio::test]
+    async fn no_request_or_redirect_leaves_the_endpoint() {
+        let other = TcpListener::bind("127.0.0.1:0").unwrap();
+        other.set_nonblocking(true).unwrap();
+        let url = format!("http://{}/", other.local_addr().unwrap());
+        let s3 = serve(vec![format!("307 Moved\r\nlocation: {url}\r\ncontent-length: 0\r\n\r\n")]);
+        let request = Request::get(url).body(Bytes::new().into()).unwrap();
+        assert_eq!(
+            Transport::new(&s3, None).unwrap().call(request).await.unwrap_err().kind(),
+            HttpErrorKind::InvalidRequest
+        );
+        assert!(Store::open(&bucket(s3), None).unwrap().get("key").await.unwrap_err().message.contains("307"));
+        assert_eq!(other.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
+    #[tokio::test]
+    async fn a_truncated_answer_is_retried_and_counts_against_the_limit() {
+        let answer = |body| format!("200 OK\r\netag: \"e\"\r\ncontent-length: 5\r\nconnection: close\r\n\r\n{body}");
+        static PACED: AtomicUsize = AtomicUsize::new(0);
+        let throttle = Arc::new(|bytes| {
+            PACED.fetch_add(bytes, Ordering::Relaxed);
+            Instant::now()
+        });
+        let store = Store::open(&bucket(serve(vec![answer("wh"), answer("whole")])), Some(throttle)).unwrap();
+        assert_eq!(store.get("key").await.unwrap().unwrap(), "whole");
+        assert_eq!(PACED.load(Ordering::Relaxed), 7);
+    }
+}
