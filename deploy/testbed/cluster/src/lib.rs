@@ -5,6 +5,7 @@ pub mod acl;
 mod audit;
 mod check;
 pub mod classes;
+pub mod conda;
 mod dice;
 pub mod erasure;
 pub mod fault;

@@ -139,17 +139,7 @@ pub fn s5cmd() -> Result<PathBuf> {
 
 /// The directory with the programs of these conda-forge packages.
 pub fn conda(name: &str, packages: &[&str]) -> Result<PathBuf> {
-    let prefix = target_dir()?.join("tools").join(name);
-    let (complete, list) = (prefix.join("complete"), packages.join(" "));
-    if !fs::read_to_string(&complete).is_ok_and(|installed| installed == list) {
-        eprintln!("installing {list} with micromamba");
-        _ = fs::remove_dir_all(&prefix);
-        let mut create = Command::new("micromamba");
-        create.args(["create", "--quiet", "--yes", "--override-channels", "-c", "conda-forge", "-p"]).arg(&prefix);
-        must(create.args(packages)).context("cannot install from conda-forge; micromamba must be on the PATH")?;
-        fs::write(complete, list)?;
-    }
-    Ok(prefix.join("bin"))
+    dfs_cluster::conda::install(&target_dir()?.join("tools").join(name), packages)
 }
 
 /// Where to keep what was installed from a list of packages. A changed list gets another path.

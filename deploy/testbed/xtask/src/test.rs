@@ -48,6 +48,7 @@ const LONG_TESTS: &[&str] = &[
     "large::info_lists_a_million_extents",
     "large::namenodes_catch_up_from_a_large_snapshot_without_an_election",
     "memory::a_large_copy_does_not_grow_the_mount_past_its_limits",
+    "procedures::a_full_backup_in_an_s3_server_restores_a_lost_site",
     "procedures::a_laptop_reads_one_directory_until_its_key_is_revoked",
     "procedures::a_team_is_held_to_its_quota",
     "procedures::adding_a_machine_and_replacing_a_disk_lose_nothing",

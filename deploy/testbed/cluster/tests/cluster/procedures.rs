@@ -13,6 +13,10 @@ use crate::mounting::is_root;
 const DIR: &str = env!("CARGO_MANIFEST_DIR");
 
 fn run(script: &str) {
+    run_with(script, &[]);
+}
+
+fn run_with(script: &str, arguments: &[&Path]) {
     if !is_root() {
         return;
     }
@@ -33,7 +37,10 @@ fn run(script: &str) {
         "--kill-child",
         "bash",
     ]);
-    shell.arg(Path::new(&package).join("tests/cluster/procedures").join(script)).current_dir(dir.path());
+    shell
+        .arg(Path::new(&package).join("tests/cluster/procedures").join(script))
+        .args(arguments)
+        .current_dir(dir.path());
     shell.env("DFS_TEST_PROGRAM", program().canonicalize().unwrap()).env_remove("DFS_CLUSTER").env_remove("DFS_LOG");
     let status = shell.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output).status().unwrap();
     if !status.success() {
@@ -45,6 +52,17 @@ fn run(script: &str) {
 #[test]
 fn a_restore_returns_every_file_of_the_backup() {
     run("restore.sh");
+}
+
+#[test]
+fn a_full_backup_in_a_folder_restores_a_deleted_cluster() {
+    run("full_backup.sh");
+}
+
+#[test]
+fn a_full_backup_in_an_s3_server_restores_a_lost_site() {
+    let prefix = Path::new(env!("CARGO_TARGET_TMPDIR")).join("seaweedfs");
+    run_with("lose_site.sh", &[&dfs_cluster::conda::install(&prefix, &["seaweedfs=4.18"]).unwrap()]);
 }
 
 #[test]

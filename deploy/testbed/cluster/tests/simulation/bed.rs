@@ -32,7 +32,7 @@ pub const KEPT_ENTRIES: u64 = 500;
 /// So soon that chunks are compacted and merged while the faults come.
 const COMPACTION_AFTER_MS: u64 = 1000;
 
-const CLUSTER: ClusterId = ClusterId([7; 16]);
+pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 
 /// A node that is told to stop has ended after that long.
 const STOP: Duration = Duration::from_secs(60);
@@ -75,7 +75,7 @@ pub struct Node {
 }
 
 #[derive(Clone)]
-enum Config {
+pub enum Config {
     Namenode(Box<dfs_namenode::Config>),
     Datanode(Box<dfs_datanode::Config>),
 }
@@ -193,24 +193,36 @@ impl Bed {
         (NAMENODES as usize..self.nodes.len()).collect()
     }
 
-    /// Wipes all namenodes, restores a backup into the first, and starts them. The observer gets a new session.
+    /// Wipes all namenodes, restores a backup into the first, and starts them.
     pub async fn restore(&mut self, backup: &[u8]) -> Result<()> {
-        let options = Options { network: self.fabric.host(ip(4, 1)), ..Options::default() };
-        let observer = Dfs::connect(&self.config, options).await?;
-        std::mem::replace(&mut self.observer, observer).shutdown().await?;
-        for node in &mut self.nodes[..NAMENODES as usize] {
-            node.stop().await?;
-        }
-        for node in &mut self.nodes {
-            let Config::Namenode(config) = &mut node.config else { continue };
-            std::fs::remove_dir_all(&config.data_dir)?;
-            config.data_dir.as_mut_os_string().push("+");
-            if config.node == 1 {
-                dfs_namenode::backup::restore(config, backup, false)?;
-            }
+        if let Config::Namenode(config) = &self.wipe(NAMENODES as usize).await?[0] {
+            dfs_namenode::backup::restore(config, backup, false)?;
         }
         self.make_whole();
         Ok(())
+    }
+
+    /// Stops and wipes the first `count` nodes, and returns their configurations. The observer gets a new session.
+    pub async fn wipe(&mut self, count: usize) -> Result<Vec<Config>> {
+        let options = Options { network: self.fabric.host(ip(4, 1)), ..Options::default() };
+        let observer = Dfs::connect(&self.config, options).await?;
+        std::mem::replace(&mut self.observer, observer).shutdown().await?;
+        for node in self.nodes[..count].iter_mut().rev() {
+            node.stop().await?;
+        }
+        for node in &mut self.nodes[..count] {
+            node.disks.iter().try_for_each(Disk::wipe)?;
+            let dir = match &mut node.config {
+                Config::Namenode(config) => &mut config.data_dir,
+                Config::Datanode(config) => {
+                    config.volumes = node.disks.iter().map(Disk::volume).collect();
+                    &mut config.data_dir
+                }
+            };
+            std::fs::remove_dir_all(&dir)?;
+            dir.as_mut_os_string().push("+");
+        }
+        Ok(self.nodes[..count].iter().map(|node| node.config.clone()).collect())
     }
 
     fn namenode(&self, id: u64) -> Result<Node> {

@@ -6,6 +6,7 @@
 //! * `user`, `gateway`, `buckets`, `admin`: operations, which change the cluster and the model alike.
 //! * `events`, `volumes`, `disasters`: faults, and the operator's responses.
 //! * `history`: a directory snapshot, a restore, diffs and the change feed.
+//! * `full_backup`: backups with data, and the loss of every node.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
 //! * `coverage`, `runner`: the counts of features, and one process for each seed.
@@ -16,6 +17,7 @@ mod checks;
 mod coverage;
 mod disasters;
 mod events;
+mod full_backup;
 mod gateway;
 mod history;
 mod layout;
@@ -44,6 +46,7 @@ const ROOT: Caller = Caller::ROOT;
 struct World {
     bed: Bed,
     user: User,
+    offsite: full_backup::Offsite,
     features: Vec<Feature>,
     decommissioning: Option<NodeId>,
     /// The position of the datanode that the balancer is relieving.
@@ -90,6 +93,7 @@ impl World {
         let mut world = World {
             bed,
             user,
+            offsite: full_backup::Offsite::new().await?,
             features,
             decommissioning: None,
             crowded: None,
@@ -115,11 +119,13 @@ impl World {
         if self.features.contains(&Feature::History) {
             Box::pin(self.user.damage_and_restore()).await.context("restore a directory")?;
         }
+        Box::pin(self.begin_full_backup()).await?;
         for (event, operations) in &round.events {
             self.user.set_up(&event.setup).await?;
             info!("{:?}", event.kind);
             self.inject(event, operations).await.with_context(|| format!("{:?}", event.kind))?;
         }
+        Box::pin(self.finish_full_backup()).await?;
         self.finish_events().await?;
         self.check().await?;
         for disaster in &round.disasters {

@@ -47,6 +47,7 @@ check_installed() {
     grep -q rmem_max /usr/lib/sysctl.d/60-dfs.conf
     test -s /usr/share/dfs/config/datanode.toml
     test -s /usr/lib/systemd/system/dfs-backup.timer
+    test -s /usr/lib/systemd/system/dfs-full-backup.timer
     for unit in /usr/lib/systemd/system/dfs-*.service; do
         id "$(sed -n 's/^User=//p' "$unit")" >/dev/null
         # The threshold is in tenths.

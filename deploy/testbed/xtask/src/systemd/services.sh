@@ -111,6 +111,15 @@ eventually has_more_backups_than "$count"
 systemctl stop dfs-backup.timer
 dfs backup verify /var/lib/dfs-backup
 
+step "run a full backup"
+offsite=/etc/dfs-backup/offsite.toml
+printf 'location = "/var/backups/offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen backup.key)" >$offsite
+mkdir -p /var/backups
+dfs backup full init $offsite
+chown -R dfs-backup: $offsite /var/backups/offsite
+systemctl start dfs-full-backup.service
+dfs backup full verify $offsite -i backup.key
+
 for unit in dfs-namenode@nn1 dfs-datanode@dn1 dfs-gateway; do
     test "$(systemctl show --value -p NRestarts "$unit")" = 0
 done

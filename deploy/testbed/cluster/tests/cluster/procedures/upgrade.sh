@@ -81,10 +81,13 @@ follow "Upgrade without an outage" 1 2
 use new
 ssh 10.0.0.1 systemctl restart dfs-nn1 dfs-dn1
 settle
+printf 'location = "offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen backup.key)" >offsite.toml
+dfs backup full init offsite.toml
 for leader in nn2 nn1; do
     dfs namenode transfer-leader "$leader"
     exercise "under-$leader"
     refused 1 'dfs upgrade finalize' new_feature
+    refused 1 'needs a finalized upgrade' dfs backup full create offsite.toml
     refused 1 'namenode nn2 runs the previous release' dfs upgrade finalize
 done
 dfs upgrade status
@@ -125,6 +128,7 @@ settle
 prints 'not finalized' dfs status
 follow "Upgrade without an outage" 6
 prints 'upgrade +finalized' dfs upgrade status
+dfs backup full create offsite.toml
 new_feature
 
 echo "== The previous release is refused, and damages nothing"

@@ -18,7 +18,7 @@ impl World {
         match disaster {
             Disaster::DamageStripes => self.features.contains(&Feature::Erasure),
             Disaster::ExpireBackup => self.user.backups.len() > 1,
-            Disaster::LoseDatanodes => true,
+            Disaster::LoseDatanodes | Disaster::LoseSite => true,
             Disaster::LoseNamenodes => !self.user.backups.is_empty(),
         }
     }
@@ -30,6 +30,7 @@ impl World {
             Disaster::ExpireBackup => self.user.remove_backup(0).await,
             Disaster::LoseDatanodes => self.lose_datanodes(dice).await,
             Disaster::LoseNamenodes => self.lose_namenodes(dice).await,
+            Disaster::LoseSite => Box::pin(self.lose_site(dice)).await,
         }
     }
 
@@ -115,16 +116,35 @@ impl World {
     /// Restores every kept backup in safe mode, and continues from one of them.
     async fn lose_namenodes(&mut self, dice: &mut Dice) -> Result<()> {
         let mut backups = std::mem::take(&mut self.user.backups);
-        self.user.disconnect().await?;
-        for client in self.bed.clients.drain(..) {
-            client.dfs.shutdown().await?;
-        }
+        self.disconnect_all().await?;
         dice.shuffle(&mut backups);
         for backup in backups {
             self.restore(&backup, dice).await.with_context(|| format!("restore backup {}", backup.name))?;
             self.user.exercised.push(Feature::Restores);
             self.user.state = backup.state;
         }
+        self.leave_safe_mode().await
+    }
+
+    pub async fn disconnect_all(&mut self) -> Result<()> {
+        self.user.disconnect().await?;
+        for client in self.bed.clients.drain(..) {
+            client.dfs.shutdown().await?;
+        }
+        Ok(())
+    }
+
+    pub async fn may_leave_safe_mode(&self) -> Result<()> {
+        let admin = &self.bed.observer;
+        let state = admin.safe_mode().await?.context("the cluster is not in safe mode")?;
+        ensure!(state.unreported.is_empty(), "{state:?}");
+        let report = admin.fsck(InodeId::ROOT).await?;
+        let is_whole = report.problems.iter().all(|problem| problem.kind == ProblemKind::UnderReplicated);
+        ensure!(is_whole && report.chunks.missing == 0, "{report:?}");
+        Ok(())
+    }
+
+    pub async fn leave_safe_mode(&mut self) -> Result<()> {
         let admin = &self.bed.observer;
         info!("  leaving safe mode");
         admin.leave_safe_mode().await?;
@@ -153,15 +173,7 @@ impl World {
             refusal == Some(ErrorKind::ReadOnly),
             "check `backups`: a change in safe mode had the error {refusal:?}"
         );
-        let may_leave = async || {
-            let state = admin.safe_mode().await?.context("the cluster is not in safe mode")?;
-            ensure!(state.unreported.is_empty(), "{state:?}");
-            let report = admin.fsck(InodeId::ROOT).await?;
-            let is_whole = report.problems.iter().all(|problem| problem.kind == ProblemKind::UnderReplicated);
-            ensure!(is_whole && report.chunks.missing == 0, "{report:?}");
-            Ok(())
-        };
-        eventually(may_leave).await.context("check `backups`")?;
+        eventually(async || self.may_leave_safe_mode().await).await.context("check `backups`")?;
         if let Some(index) = absent {
             self.bed.stop_node(index).await;
         }

@@ -22,7 +22,7 @@ macro_rules! features {
 features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
-    Versioning, AbsentDisks, RetiredDisks, Setups, History
+    Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups
 }
 
 impl Feature {
@@ -37,6 +37,8 @@ impl Feature {
             Versioning | Setups | History => 4,
             // These displace wipes and bit flips.
             AbsentDisks | RetiredDisks => 3,
+            // A running backup pins all chunks during the events.
+            FullBackups => 2,
             _ => 6,
         }
     }
@@ -159,6 +161,7 @@ pub enum Disaster {
     ExpireBackup,
     LoseDatanodes,
     LoseNamenodes,
+    LoseSite,
 }
 
 /// Each disaster with its feature, and the mean number of rounds between two of them.

@@ -11,6 +11,7 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::AbsentDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: true })),
     (Feature::RetiredDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: false })),
     (Feature::Setups, Planner::add_setups),
+    (Feature::FullBackups, Planner::lose_site),
     // Its steps are the same in every round.
     (Feature::History, |_, _| {}),
 ];
@@ -43,7 +44,7 @@ impl Disaster {
             Disaster::ExpireBackup => &[Encode, CreateOnEachClient, AwaitEncoding, BackUp, Purge, BackUp, Replicate],
             // A full stripe without spare replicas.
             Disaster::LoseDatanodes => &[Encode, CreateOnEachClient],
-            Disaster::LoseNamenodes => &[],
+            Disaster::LoseNamenodes | Disaster::LoseSite => &[],
         }
     }
 }
@@ -78,6 +79,15 @@ impl Planner {
         match events.iter_mut().find(|(step, _)| is_damage(&step.kind)) {
             Some((step, _)) => step.kind = event,
             None => events.insert(0, (self.step(event), self.operations(3))),
+        }
+    }
+
+    /// After the last round, and in some seeds also earlier, so that a restored cluster is backed up again.
+    fn lose_site(&mut self, rounds: &mut [Round]) {
+        for (at, round) in rounds.iter_mut().enumerate() {
+            if at == ROUNDS - 1 || self.dice.one_in(4) {
+                round.disasters.push(self.step(Disaster::LoseSite));
+            }
         }
     }
 
