@@ -24,6 +24,7 @@ mod placement;
 pub(crate) mod policy;
 pub(crate) mod publish;
 pub mod restart;
+pub mod rotation;
 pub(crate) mod stream;
 mod stripes;
 pub(crate) mod trees;

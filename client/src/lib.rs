@@ -140,6 +140,7 @@ pub mod internal {
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
     pub use crate::api::publish::publish_over;
     pub use crate::api::restart;
+    pub use crate::api::rotation;
     pub use crate::api::urls;
     pub use crate::cluster::hadoop::{HadoopCall, Sent};
     pub use crate::config::discovery;

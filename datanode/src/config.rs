@@ -12,6 +12,7 @@ use dfs_proto::class::Class;
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
 use dfs_rpc::address::require_resolved;
+use dfs_rpc::internal::encryption::Encryption;
 use dfs_rpc::{Network, TlsFiles};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -139,6 +140,13 @@ mod default {
     }
 }
 
+/// As [`Config::load_monitored`], with the table `[encryption]`. The public functions refuse that table, because their
+/// callers would create unencrypted directories.
+pub fn load_config(path: &Path) -> anyhow::Result<(Config, Settings, Encryption)> {
+    let (config, settings) = Config::load_except(path, &["classes", "encryption"])?;
+    Ok((config, settings, Encryption::load(path).map_err(anyhow::Error::msg)?))
+}
+
 impl Config {
     /// A configuration with every default.
     pub fn new(
@@ -179,13 +187,16 @@ impl Config {
 
     /// As [`Config::load`], with the file's monitoring keys.
     pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
+        Config::load_except(path, &["classes"])
+    }
+
+    fn load_except(path: &Path, skipped: &[&str]) -> anyhow::Result<(Config, Settings)> {
         let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         // Absolute, so that what is noted about a volume does not depend on where the node is started.
         let path = std::path::absolute(path)?;
         let (base, place) =
             (path.parent().unwrap_or(Path::new("/")), || format!("invalid configuration in {}", path.display()));
-        let (mut config, settings): (Config, _) =
-            Settings::split_except(&text, base, &["classes"]).with_context(place)?;
+        let (mut config, settings): (Config, _) = Settings::split_except(&text, base, skipped).with_context(place)?;
         config.resolve(base);
         config.check().with_context(place)?;
         ensure!(

@@ -1,4 +1,4 @@
-//! The revocation list and this node's renewed certificate, which the datanode fetches from the leader.
+//! The revocation list and this node's new roots and certificate, which the datanode fetches from the leader.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
-use dfs_proto::msg::keys::{KeyReply, KeyRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, WireError};
+use dfs_rpc::internal::rotation::{apply, check_in};
 use dfs_rpc::{Connection, call};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
@@ -76,17 +76,17 @@ pub async fn refresh(node: &Node, leader: &Connection) {
     }
     *refreshed = Some(Instant::now());
     let (tls, revoked_digest) = (node.pool.endpoint().tls(), node.revocations.digest.load(Ordering::Relaxed));
-    let request = AdminRequest::Keys(KeyRequest::Refresh { expires: tls.stored_expiry(), revoked_digest });
-    let reply = match call(leader, &MetaRequest::Admin(request), CALL_DEADLINE).await {
-        Ok(MetaReply::Admin(reply)) => *reply,
-        other => return debug!(reply = ?other, "cannot refresh the credentials"),
+    let ask = |request| async move {
+        let reply = call(leader, &MetaRequest::Admin(AdminRequest::Keys(request)), CALL_DEADLINE).await?;
+        let MetaReply::Admin(reply) = reply else { return Ok(None) };
+        Ok(if let AdminReply::Keys(reply) = *reply { Some(reply) } else { None })
     };
-    if let AdminReply::Keys(KeyReply::Refreshed { certificate, revoked }) = reply {
-        if let Some((ids, digest)) = revoked {
-            node.revocations.add(ids, digest).await;
-        }
-        if let Some(pem) = certificate {
-            tls.install(pem).await;
-        }
+    let updates = match check_in(tls, revoked_digest, ask).await {
+        Ok(updates) => updates,
+        Err(error) => return debug!(%error, "cannot refresh the credentials"),
+    };
+    if let Some((ids, digest)) = updates.revoked {
+        node.revocations.add(ids, digest).await;
     }
+    apply(tls, updates.roots, updates.certificate).await;
 }

@@ -36,6 +36,14 @@ pub use run::{prepare, run, run_monitored};
 pub use store::fuzz;
 pub use store::{FileReport, VerifyError, directories, verify_file};
 
+/// Items for the other crates of dfs. They are outside the compatibility promise, and can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::config::load_config;
+    pub use crate::run::run_with_encryption;
+    pub use crate::store::volumes_in_use;
+}
+
 #[cfg(test)]
 mod scratch;
 #[cfg(test)]

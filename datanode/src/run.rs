@@ -4,6 +4,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use dfs_metrics::{Listener, Router, Settings};
 use dfs_proto::Plane;
+use dfs_rpc::internal::encryption::Encryption;
 use dfs_rpc::{Endpoint, Pool, Tls, serve};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -52,14 +53,27 @@ pub fn run_monitored(
     started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
+    run_with_encryption(config, settings, classes, Encryption::default(), started, shutdown)
+}
+
+/// As [`run_monitored`], with the key commands of the configuration file.
+pub fn run_with_encryption(
+    config: Config,
+    settings: Settings,
+    classes: VolumeClasses,
+    encryption: Encryption,
+    started: oneshot::Sender<()>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, anyhow::Result<()>> {
     // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(config, settings, classes, started, shutdown))
+    Box::pin(live(config, settings, classes, encryption, started, shutdown))
 }
 
 async fn live(
     config: Config,
     settings: Settings,
     classes: VolumeClasses,
+    encryption: Encryption,
     started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -74,8 +88,9 @@ async fn live(
         tls.identity()
     );
     let opening = config.clone();
-    let store =
-        tokio::task::spawn_blocking(move || Store::open(&opening)).await?.context("cannot open the chunk store")?;
+    let store = tokio::task::spawn_blocking(move || Store::open_with(&opening, encryption))
+        .await?
+        .context("cannot open the chunk store")?;
     store.configure_classes(classes)?;
     let endpoint = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Data])
         .with_context(|| format!("cannot listen on {}", config.listen))?;
@@ -104,6 +119,7 @@ async fn live(
     tasks.spawn(local::run(data, accepting.clone(), DRAIN));
     tasks.spawn(upkeep::sync_lazily(node.clone(), background.clone()));
     tasks.spawn(upkeep::maintain_volumes(node.clone(), background.clone()));
+    tasks.spawn(upkeep::unlock_volumes(node.clone(), background.clone()));
     tasks.spawn(drain::run(node.clone(), background.clone()));
     tasks.spawn(scrub::run_all(node.clone(), background.clone()));
     let scan = node.clone();

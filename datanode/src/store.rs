@@ -14,6 +14,7 @@ mod choice;
 mod chunk_file;
 mod chunks;
 mod copy;
+mod encrypted;
 mod error;
 mod format;
 mod frame_cache;
@@ -45,6 +46,7 @@ use anyhow::{Context, bail};
 use dfs_proto::msg::data::{ReplicaState, ReplicaStatus};
 use dfs_proto::msg::node::{Pace, ReplicaReport, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
+use dfs_rpc::internal::encryption::Encryption;
 use dfs_rpc::{Home, HomeError};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::time::Instant;
@@ -95,6 +97,7 @@ pub struct Store {
     /// Replicas found damaged since the start.
     damaged: AtomicU64,
     pace: PaceMeter,
+    encryption: Encryption,
     _home: Home,
     #[cfg(test)]
     faults: faults::Faults,
@@ -113,20 +116,21 @@ impl Store {
     /// Fails if a directory belongs to another node or is in use. A known volume that is missing or empty is kept as
     /// failed and is not created again. The store opens even if all volumes have failed, so that they can be replaced.
     pub fn open(config: &Config) -> anyhow::Result<Store> {
-        let home = open_home(config, &config.data_dir)?;
+        Store::open_with(config, Encryption::default())
+    }
+
+    /// As [`Store::open`], with key commands for the volumes. The node's own directory holds no data of users.
+    /// Also fails if a volume is locked and no other one is usable.
+    pub fn open_with(config: &Config, encryption: Encryption) -> anyhow::Result<Store> {
+        let home = open_home(config, &Encryption::default(), &config.data_dir)?;
         let mut register = Register::load(&config.data_dir)?;
-        let mut dirs = config.volume_dirs();
-        let is_retired = |dir: &PathBuf| register.known(dir).is_some_and(|known| known.retired);
-        for dir in config.volumes.iter().filter(|dir| is_retired(dir)) {
+        for dir in config.volumes.iter().filter(|dir| register.known(dir).is_some_and(|known| known.retired)) {
             warn!(volume = %dir.display(), "this entry of `volumes` has no effect, because the volume was drained");
         }
-        dirs.retain(|dir| !is_retired(dir));
-        let added = register.volumes().iter().filter(|known| known.added && !known.retired);
-        let added: Vec<PathBuf> = added.map(|known| known.path.clone()).filter(|path| !dirs.contains(path)).collect();
-        dirs.extend(added);
+        let dirs = volume_dirs(config, &register);
         let mut volumes = Vec::new();
         for (number, dir) in dirs.iter().enumerate() {
-            let volume = open_volume(config, &mut register, number, dir.clone())?;
+            let volume = open_volume(config, &encryption, &mut register, number, dir.clone())?;
             volume.set_draining(register.known(dir).is_some_and(|known| known.draining));
             volumes.push(Arc::new(volume));
         }
@@ -142,6 +146,11 @@ impl Store {
             }
         }
         if volumes.iter().all(|volume| volume.check().is_err()) {
+            // An outage of the key service hits all datanodes at once. If they ran, the leader would take every replica
+            // for lost, and drop the intact ones as soon as the first volume is unlocked.
+            if let Some(reason) = volumes.iter().find_map(|volume| volume.locked()) {
+                bail!(reason);
+            }
             error!("no volume is usable; waiting for `dfs volume add` or `dfs volume replace`");
         }
         Ok(Store {
@@ -158,6 +167,7 @@ impl Store {
             scanned: AtomicBool::new(false),
             damaged: AtomicU64::new(0),
             pace: PaceMeter::default(),
+            encryption,
             _home: home,
             #[cfg(test)]
             faults: faults::Faults::default(),
@@ -356,11 +366,36 @@ pub fn directories(config: &Config) -> anyhow::Result<Vec<PathBuf>> {
     Ok(config.volume_dirs().into_iter().chain(added).chain([config.data_dir.clone()]).collect())
 }
 
+/// The volumes that the datanode opens at its start.
+pub fn volumes_in_use(config: &Config) -> anyhow::Result<Vec<PathBuf>> {
+    Ok(volume_dirs(config, &Register::load(&config.data_dir)?))
+}
+
+fn volume_dirs(config: &Config, register: &Register) -> Vec<PathBuf> {
+    let configured = config.volume_dirs();
+    let added = register.volumes().iter().filter(|known| known.added && !configured.contains(&known.path));
+    let all = configured.iter().chain(added.map(|known| &known.path));
+    all.filter(|dir| !register.known(dir).is_some_and(|known| known.retired)).cloned().collect()
+}
+
 /// Opens one volume as the register and the folder say.
-fn open_volume(config: &Config, register: &mut Register, number: usize, dir: PathBuf) -> anyhow::Result<Volume> {
+fn open_volume(
+    config: &Config,
+    encryption: &Encryption,
+    register: &mut Register,
+    number: usize,
+    dir: PathBuf,
+) -> anyhow::Result<Volume> {
     let known = register.known(&dir);
     if let Some(Known { failed: Some(reason), .. }) = known {
         return Ok(Volume::failed(number, dir, reason.clone()));
+    }
+    if known.is_some()
+        && let Err(error) = encryption.unlock(&dir)
+    {
+        let volume = Volume::absent(number, dir, error.to_string());
+        volume.set_locked(Some(error.to_string()));
+        return Ok(volume);
     }
     let home = match known {
         Some(_) => match Home::open(&dir, config.identity()) {
@@ -373,7 +408,7 @@ fn open_volume(config: &Config, register: &mut Register, number: usize, dir: Pat
             }
             other => other?,
         },
-        None => open_home(config, &dir)?,
+        None => open_home(config, encryption, &dir)?,
     };
     match register.found(&dir, home.disk()).context("cannot register the volume")? {
         Found::Known(None) => {}
@@ -384,16 +419,18 @@ fn open_volume(config: &Config, register: &mut Register, number: usize, dir: Pat
     if register.known(&dir).is_some_and(|known| known.mounted != mounted) {
         register.change(&dir, |known| known.mounted = mounted).context("cannot register the volume")?;
     }
-    Ok(Volume::open(number, home, config.reserve_bytes)
+    Ok(encrypted::encrypt_if_empty(encryption, home, config.identity())
+        .and_then(|home| Volume::open(number, home, config.reserve_bytes))
         .unwrap_or_else(|error| Volume::failed(number, dir, format!("initialization failed: {error}"))))
 }
 
 /// Opens a folder of this node, or makes it where that is allowed.
-fn open_home(config: &Config, dir: &Path) -> Result<Home, HomeError> {
-    match config.must_exist {
-        true => Home::open(dir, config.identity()),
-        false => Home::create_or_open(dir, config.identity()),
+fn open_home(config: &Config, encryption: &Encryption, dir: &Path) -> anyhow::Result<Home> {
+    if config.must_exist {
+        encryption.unlock(dir)?;
+        return Ok(Home::open(dir, config.identity())?);
     }
+    Ok(encryption.prepare(dir)?.create_or_open(dir, config.identity())?)
 }
 
 #[cfg(test)]

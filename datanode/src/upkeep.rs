@@ -20,6 +20,9 @@ const HANGS: Duration = Duration::from_secs(120);
 const CHECK_BATCH: usize = 64;
 const CHECK_PAUSE_FACTOR: u32 = 4;
 
+/// How often the key command runs for a locked volume.
+const UNLOCK_INTERVAL_MS: u64 = 5000;
+
 /// Compares the replicas that the start took from an index with their files. Damage shows in the next heartbeat.
 pub async fn check_indexed(store: &Arc<Store>) {
     for shard in 0..DIGEST_SHARDS {
@@ -65,6 +68,17 @@ pub async fn maintain_volumes(node: Arc<Node>, stop: CancellationToken) {
                 }
             }
             Err(error) => warn!(%error, "volume maintenance failed"),
+        }
+    }
+}
+
+/// Unlocks the volumes that were locked or unmounted at the start; `maintain_volumes` then opens them. It is a separate
+/// task because a key command can hang.
+pub async fn unlock_volumes(node: Arc<Node>, stop: CancellationToken) {
+    let mut rounds = Rounds::every(UNLOCK_INTERVAL_MS, stop.clone());
+    while rounds.next().await {
+        for volume in node.store.awaited_volumes() {
+            stop.run_until_cancelled(node.store.blocking(move |store| store.try_unlock(&volume))).await;
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use dfs_metrics::Settings;
 use dfs_proto::ClusterId;
+use dfs_rpc::internal::encryption::Encryption;
 use dfs_rpc::{Network, TlsFiles};
 use serde::{Deserialize, Serialize};
 
@@ -142,6 +143,13 @@ fn default_log_keep_entries() -> u64 {
     10_000
 }
 
+/// As [`Config::load_monitored`], with the table `[encryption]`. The public functions refuse that table, because their
+/// callers would create unencrypted directories.
+pub fn load_config(path: &Path) -> anyhow::Result<(Config, Settings, Encryption)> {
+    let (config, settings) = Config::load_except(path, &["encryption"])?;
+    Ok((config, settings, Encryption::load(path).map_err(anyhow::Error::msg)?))
+}
+
 impl Config {
     /// Reads the file; relative paths in it are meant relative to the file's folder.
     pub fn load(path: &Path) -> anyhow::Result<Config> {
@@ -150,9 +158,13 @@ impl Config {
 
     /// As [`Config::load`], with the file's monitoring keys.
     pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
+        Config::load_except(path, &[])
+    }
+
+    fn load_except(path: &Path, skipped: &[&str]) -> anyhow::Result<(Config, Settings)> {
         let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         let base = path.parent().unwrap_or(Path::new("."));
-        let (mut config, settings): (Config, _) = Settings::split(&text, base)
+        let (mut config, settings): (Config, _) = Settings::split_except(&text, base, skipped)
             .with_context(|| format!("{} is not a valid namenode configuration", path.display()))?;
         for path in [&mut config.data_dir, &mut config.tls.ca, &mut config.tls.cert, &mut config.tls.key] {
             *path = base.join(&path);

@@ -2,6 +2,7 @@
 //! on their way. All of it is soft: a new leader builds it again from the rows and from heartbeats.
 
 mod board;
+mod check_ins;
 mod compaction_hints;
 mod encodings;
 mod exports;
@@ -26,6 +27,7 @@ mod watches;
 use std::time::Duration;
 
 pub use board::{Board, CopyInFlight};
+pub use check_ins::CheckIns;
 pub use compaction_hints::{CompactionHints, Hinted};
 pub use encodings::{Encodings, Progress, Task};
 pub use exports::{Exports, Frozen, page as export_page};

@@ -34,3 +34,10 @@ pub use recover::{Left, look, recover};
 pub use run::{run, run_monitored};
 #[doc(hidden)]
 pub use synthetic::synthesize;
+
+/// Items for the other crates of dfs. They are outside the compatibility promise, and can change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::config::load_config;
+    pub use crate::recover::prepare_directory;
+}

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use dfs_proto::{NodeId, PeerIdentity, Role, Timestamp};
+use dfs_rpc::internal::encryption::{Encryption, Prepared, contents};
 use dfs_rpc::{Home, Tls};
 
 use crate::config::Config;
@@ -23,8 +24,8 @@ pub struct Left {
 /// # Errors
 /// When the namenode runs, its folder is damaged or another's, or it never took part in a group.
 pub fn look(config: &Config) -> anyhow::Result<Left> {
-    let _home = own_folder(config)?;
-    let raft::Left { others, last_index, applied_at } = raft::look(config.node, &config.data_dir)?;
+    let home = own_folder(config)?;
+    let raft::Left { others, last_index, applied_at } = raft::look(config.node, &contents(&home))?;
     let name = |(id, member): (u64, raft::Member)| match member.name.is_empty() {
         true => format!("namenode {id}"),
         false => member.name,
@@ -38,8 +39,16 @@ pub fn look(config: &Config) -> anyhow::Result<Left> {
 /// # Errors
 /// As `look`.
 pub fn recover(config: &Config) -> anyhow::Result<()> {
-    let _home = own_folder(config)?;
-    raft::go_alone(config.node, &config.member(), &config.data_dir)?;
+    let home = own_folder(config)?;
+    raft::go_alone(config.node, &config.member(), &contents(&home))?;
+    Ok(())
+}
+
+/// Unlocks the data directory, or creates it if it is to be encrypted. Must precede a start or a restore.
+pub fn prepare_directory(config: &Config, encryption: &Encryption) -> anyhow::Result<()> {
+    if let new @ Prepared::New(Some(_)) = encryption.prepare(&config.data_dir)? {
+        new.create_or_open(&config.data_dir, own_identity(config)?).context("cannot use the data directory")?;
+    }
     Ok(())
 }
 

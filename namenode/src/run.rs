@@ -8,6 +8,7 @@ use dfs_console::HealthRules;
 use dfs_meta::Event;
 use dfs_metrics::{Listener, Settings};
 use dfs_proto::{NodeId, Plane, Role};
+use dfs_rpc::internal::encryption::contents;
 use dfs_rpc::{Endpoint, Home, Tls};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
@@ -82,6 +83,7 @@ async fn live(
         me.cluster
     );
     let home = Home::create_or_open(&config.data_dir, me).context("cannot use the data directory")?;
+    let config = Config { data_dir: contents(&home), ..config };
     let meta = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Meta])?;
     let raft = Endpoint::server_on(&config.network, &tls, config.raft_listen, &[Plane::Raft])?;
     let listener = Listener::of_node(&settings, config.listen)?;

@@ -18,6 +18,7 @@ mod locks;
 pub mod opens;
 pub mod placement;
 mod policy;
+pub mod rotation;
 pub mod safe_mode;
 mod scans;
 mod settings;

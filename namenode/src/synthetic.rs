@@ -25,9 +25,9 @@ const LEN: u64 = CHUNK_MAX as u64;
 /// # Errors
 /// If the namenode is running or has peers, if the cluster has ever had a chunk, or if it has no file.
 pub fn synthesize(config: &Config, holders: &[[u32; 3]]) -> anyhow::Result<()> {
-    let _home = own_folder(config)?;
+    let home = own_folder(config)?;
     ensure!(config.peers.iter().all(|peer| peer.id == config.node), "the cluster must have only one namenode");
-    let state = StateStore::open(&config.data_dir.join("state"))?;
+    let state = StateStore::open(&dfs_rpc::internal::encryption::contents(&home).join("state"))?;
     let mut totals = state.read(rows::totals)?;
     ensure!(totals.next_chunk == ChunkId(1), "the cluster has stored data; use a new one");
     let mut files = Vec::new();

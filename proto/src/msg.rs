@@ -23,6 +23,8 @@ pub mod node;
 pub mod pages;
 pub mod placement;
 pub mod policy;
+#[doc(hidden)]
+pub mod rotation;
 pub mod stripes;
 pub mod upgrade;
 pub mod write_behind;

@@ -38,4 +38,6 @@ pub const CHUNK_FILE_VERSION: u16 = 1;
 /// Version of the `IDENTITY` file that every data folder holds.
 ///
 /// 1: cluster, role, node, disk.
+///
+/// Version 2 marks an encrypted directory (`docs/encryption.md`).
 pub const IDENTITY_VERSION: u32 = 1;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use dfs_client::Dfs;
 use dfs_proto::msg::keys::{KeyInfo, Scope};
 use dfs_proto::{ClusterId, NodeId, Role};
+use dfs_rpc::internal::rotation::validity;
 use dfs_rpc::pki::{self, Described};
 
 use crate::error::{Failure, Result};
@@ -19,6 +20,13 @@ pub struct Stored {
     pub path: PathBuf,
     pub pem: String,
     pub certificate: Described,
+}
+
+impl Stored {
+    /// The generation of the authority that signed it.
+    pub fn issuer(&self) -> u32 {
+        validity(&self.pem).map_or(0, |validity| validity.issuer)
+    }
 }
 
 /// A node or key of which the cluster has a record, the directory has a certificate, or both.

@@ -225,17 +225,17 @@ pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program
     let (dir, program) = (text::quote_path(&layout.dir), text::quote_path(program));
     let (home, place) = (setup.home.display(), setup.program.display());
     // A running program can be replaced by a rename, but not written to.
-    // Nodes of one cluster have the same ca.pem. The local shell expands `$ca` and `$units`; the rest runs remotely.
+    // Each node's configuration has the cluster's ID. The local shell expands `$id` and `$units`; the rest runs remotely.
     format!(
         r#"  dir={dir}
   program={program}
-  ca=$(cksum <"$dir/{PKI}/ca.pem")
+  id=$(cat "$dir/{PKI}/cluster")
 {each}
     units=$(cd "$dir/$m{suffix}" && echo *.service)
     scp "$program" "root@{host}:{place}.new" &&
     (cd "$dir/$m{suffix}" && tar -c .) | ssh "root@$m" "
       mkdir -p {home} && cd {home} || exit
-      if cksum */ca.pem 2>/dev/null | grep -v '^$ca '; then
+      if grep -sL '$id' */*node.toml | grep .; then
         echo 'these files in {home} belong to another cluster:' >&2
         echo 'stop its services and move its files away' >&2; exit 1
       fi

@@ -20,6 +20,7 @@ mod df;
 mod doctor;
 mod down;
 mod du;
+mod encryption;
 mod find;
 mod fsck;
 pub mod gateway;
@@ -107,6 +108,7 @@ pub enum Verb {
     Datanode(datanode::Args),
     Scrub(scrub::Args),
     Volume(volume::Args),
+    Encryption(encryption::Args),
     Balance(balance::Args),
     Config(config::Args),
     Quota(quota::Args),
@@ -235,6 +237,7 @@ impl Verb {
             Verb::Datanode(args) => datanode::run(context, args).await,
             Verb::Scrub(args) => scrub::run(context, args).await,
             Verb::Volume(args) => volume::run(context, args).await,
+            Verb::Encryption(args) => encryption::run(context, &args),
             Verb::Balance(args) => balance::run(context, args).await,
             Verb::Config(args) => config::run(context, args).await,
             Verb::Quota(args) => quota::run(context, args).await,

@@ -100,7 +100,7 @@ impl Dfs {
         all
     }
 
-    async fn ask_keys(&self, request: KeyRequest) -> Result<KeyReply> {
+    pub(super) async fn ask_keys(&self, request: KeyRequest) -> Result<KeyReply> {
         self.client.key.ask(request, self.client.deadline()).await
     }
 }

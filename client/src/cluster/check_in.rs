@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::group::GroupStatus;
-use dfs_proto::msg::keys::{EXPIRY_WARNING_S, KeyReply, KeyRequest};
+use dfs_proto::msg::keys::{EXPIRY_WARNING_S, KeyRequest};
 use dfs_proto::msg::meta::MetaRequest;
+use dfs_rpc::internal::rotation::{apply, check_in, reload};
 use tokio::sync::Mutex;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -23,11 +23,8 @@ use crate::config::NodeAddr;
 use crate::config::remembered::Remembered;
 use crate::deadline::Deadline;
 
-/// How often a running client asks for the members, and for a certificate that is due.
+/// How often a running client asks for the members, roots and certificate. A rotation of the authority relies on it.
 const PERIOD: Duration = Duration::from_secs(5);
-
-/// How often it asks for a renewed certificate while its own has a long time left.
-const CERTIFICATE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Within this time of its end, a certificate is due.
 const DUE_S: i64 = 3 * EXPIRY_WARNING_S;
@@ -93,29 +90,26 @@ impl Group {
         }
     }
 
-    /// Whether the certificate in the client's file expires so soon that the client asks for a new one often.
+    /// Whether the certificate in the client's file expires so soon that a renewed one may be waiting.
     pub fn certificate_is_due(&self) -> bool {
         self.tls().stored_expiry().is_some_and(|expires| expires.secs - now().secs < DUE_S)
     }
 
-    /// Reports the end of the certificate to the leader, and installs a renewed one if there is any.
+    /// Reports its certificate and roots to the leader, and installs newer ones if there are any.
     pub async fn refresh_certificate(&self, leader: usize) {
-        // The second report tells the leader whether the client could save the new certificate.
+        let ask = |request| async move {
+            self.attempt(leader, &MetaRequest::Admin(AdminRequest::Keys(request)), PATIENCE).await.map(key_reply)
+        };
+        // The second report tells the leader whether the client could save them.
         for _ in 0..2 {
-            if self.tls().stored_expiry().is_none() {
+            let updates = match check_in(self.tls(), 0, ask).await {
+                Ok(updates) => updates,
+                Err(error) => return debug!(%error, "cannot ask for a renewed certificate"),
+            };
+            if !apply(self.tls(), updates.roots, updates.certificate).await {
                 return;
             }
-            match self.attempt(leader, &self.refresh_request(), PATIENCE).await.map(key_reply) {
-                Ok(Some(KeyReply::Refreshed { certificate: Some(pem), .. })) => self.tls().install(pem).await,
-                Ok(_) => return,
-                Err(error) => return debug!(%error, "cannot ask for a renewed certificate"),
-            }
         }
-    }
-
-    fn refresh_request(&self) -> MetaRequest {
-        let request = KeyRequest::Refresh { expires: self.tls().stored_expiry(), revoked_digest: 0 };
-        MetaRequest::Admin(AdminRequest::Keys(request))
     }
 
     /// Checks in periodically, until `stopped` or until the client is dropped.
@@ -126,20 +120,19 @@ impl Group {
 }
 
 async fn check_in_periodically(group: Weak<Group>) {
-    let mut refreshed = Instant::now();
     loop {
         tokio::time::sleep(PERIOD).await;
         let Some(group) = group.upgrade() else { return };
         if !group.learn_within(group.leader(), ATTEMPT).await {
             // An idle client has no other request that would find a new leader. Only a leader serves this one.
-            if group.call(&group.refresh_request(), ATTEMPT, Deadline::after(ATTEMPT)).await.is_err() {
+            let request = MetaRequest::Admin(AdminRequest::Keys(KeyRequest::Scope));
+            if group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await.is_err() {
+                // The client may have missed a rotation of the authority.
+                reload(group.tls()).await;
                 continue;
             }
             group.learn_within(group.leader(), ATTEMPT).await;
         }
-        if group.certificate_is_due() || refreshed.elapsed() >= CERTIFICATE_PERIOD {
-            refreshed = Instant::now();
-            group.refresh_certificate(group.leader()).await;
-        }
+        group.refresh_certificate(group.leader()).await;
     }
 }

@@ -38,7 +38,7 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
         | Manage::LabelVolume { path, .. }
         | Manage::SameFileSystem { path } => (peer.role == Role::Admin, path.as_str()),
         Manage::EmptyTrash | Manage::Probe { disks: true } => (peer.role == Role::Admin, ""),
-        Manage::Replicas { .. } | Manage::Probe { disks: false } => {
+        Manage::Replicas { .. } | Manage::Probe { disks: false } | Manage::Encryption => {
             (matches!(peer.role, Role::Admin | Role::Client), "")
         }
     };
@@ -64,11 +64,17 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
         }
         Manage::Probe { disks } => {
             let directories = if disks { node.store.scratch_directories() } else { Vec::new() };
+            let (volumes, directories): (Vec<_>, _) = directories.into_iter().unzip();
             let mut probe = probe::machine(connection.peer_ip(), directories).await;
             // Administrators know a volume by its own path.
-            probe.disks.iter_mut().for_each(|disk| disk.path.truncate(disk.path.rfind('/').unwrap_or(0)));
+            probe.disks.iter_mut().zip(volumes).for_each(|(disk, volume)| disk.path = volume.display().to_string());
             Ok(ManageReply::Probe(probe))
         }
+        Manage::Encryption => node
+            .store
+            .blocking(|store| ManageReply::Encryption(store.protections()))
+            .await
+            .map_err(|error| error.to_wire()),
         Manage::SameFileSystem { path } => {
             let others = node.store.blocking(move |store| store.on_same_file_system(&PathBuf::from(path))).await;
             others.map(ManageReply::Volumes).map_err(|error| error.to_wire())
@@ -121,6 +127,7 @@ fn refusal(error: &VolumeError) -> WireError {
         VolumeError::Unknown(_) | VolumeError::Missing(_) => ErrorKind::NotFound,
         VolumeError::InUse(_) => ErrorKind::Exists,
         VolumeError::Working(_) | VolumeError::SameDisk(_) | VolumeError::OtherDisk(_) => ErrorKind::NotEmpty,
+        VolumeError::Encryption(_) => ErrorKind::Unavailable,
         VolumeError::Only(_) | VolumeError::NotMounted(_) => ErrorKind::NotSupported,
         VolumeError::Home(HomeError::NotOurs(_) | HomeError::Foreign { .. } | HomeError::InUse(_)) => {
             ErrorKind::NotEmpty

@@ -101,8 +101,9 @@ impl Store {
     }
 
     /// A directory on each working volume from which the next start removes temporary files.
-    pub fn scratch_directories(&self) -> Vec<PathBuf> {
-        self.working_volumes().map(|volume| volume.path().join("incoming")).collect()
+    /// Each follows the path of its volume.
+    pub fn scratch_directories(&self) -> Vec<(PathBuf, PathBuf)> {
+        self.working_volumes().map(|volume| (volume.path().to_owned(), volume.incoming_dir())).collect()
     }
 
     fn working_volumes(&self) -> impl Iterator<Item = Arc<Volume>> {

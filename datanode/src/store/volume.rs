@@ -11,6 +11,7 @@ use dfs_proto::limits::RESERVE_SHARE;
 use dfs_proto::msg::node::VolumeStatus;
 use dfs_proto::{ChunkId, Epoch};
 use dfs_rpc::Home;
+use dfs_rpc::internal::encryption;
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW};
 use tokio::time::Instant;
@@ -39,11 +40,15 @@ pub struct Volume {
     /// Its place among the node's volumes.
     pub number: usize,
     path: PathBuf,
+    /// Holds `chunks`, `incoming` and `trash`. It differs from `path` if the volume is encrypted.
+    contents: PathBuf,
+    /// Why the last attempt to unlock an absent volume failed.
+    locked: Mutex<Option<String>>,
     /// Holds the folder's lock; `None` if it could not be opened, and once it is out of use.
     home: Mutex<Option<Home>>,
     /// Device and inode of the folder's `IDENTITY` when it was opened; `None` if it was not.
     identity: Option<(u64, u64)>,
-    /// It was not there when the node started.
+    /// It was missing or locked when the node started.
     is_absent: bool,
     /// All its replicas have been entered into the table.
     scanned: AtomicBool,
@@ -66,19 +71,19 @@ pub struct Volume {
 impl Volume {
     /// Takes an identified folder into use: makes what is missing in it and removes unfinished copies.
     pub fn open(number: usize, home: Home, reserve_bytes: u64) -> io::Result<Volume> {
-        let path = home.path().to_owned();
+        let (path, contents) = (home.path().to_owned(), encryption::contents(&home));
         for folder in ["chunks", "incoming", "trash"] {
-            let folder = path.join(folder);
+            let folder = contents.join(folder);
             fs::create_dir_all(&folder)?;
             // Files of all users: a disk's own folder is open to everybody, as a rule.
             fs::set_permissions(&folder, Permissions::from_mode(0o700))?;
         }
         for number in 0..FANOUT {
-            fs::create_dir_all(path.join("chunks").join(format!("{number:02x}")))?;
+            fs::create_dir_all(contents.join("chunks").join(format!("{number:02x}")))?;
         }
-        sync_dir(&path.join("chunks"))?;
-        sync_dir(&path)?;
-        for entry in fs::read_dir(path.join("incoming"))? {
+        sync_dir(&contents.join("chunks"))?;
+        sync_dir(&contents)?;
+        for entry in fs::read_dir(contents.join("incoming"))? {
             let entry = entry?;
             if entry.file_name() != index::NAME {
                 fs::remove_file(entry.path())?;
@@ -86,7 +91,7 @@ impl Volume {
         }
         let identity = Some(identity_of(&path)?);
         let home = Mutex::new(Some(home));
-        let volume = Volume { home, identity, ..Volume::unopened(number, path, reserve_bytes) };
+        let volume = Volume { home, identity, ..Volume::unopened(number, path, contents, reserve_bytes) };
         volume.index.open();
         volume.refresh_room()?;
         Ok(volume)
@@ -99,22 +104,41 @@ impl Volume {
 
     /// Whether the folder of an absent volume has become one of a node.
     pub fn has_come(&self) -> bool {
-        self.is_absent && self.is_in_use() && identity_of(&self.path).is_ok()
+        self.is_awaited() && identity_of(&self.path).is_ok() && !self.lacks_key() && self.locked().is_none()
+    }
+
+    pub fn is_awaited(&self) -> bool {
+        self.is_absent && self.is_in_use()
+    }
+
+    /// Records why an absent volume cannot be unlocked, and returns the previous reason.
+    pub fn set_locked(&self, reason: Option<String>) -> Option<String> {
+        std::mem::replace(&mut self.locked.lock(), reason)
+    }
+
+    pub fn locked(&self) -> Option<String> {
+        self.locked.lock().clone()
+    }
+
+    fn lacks_key(&self) -> bool {
+        encryption::is_locked(&self.path).unwrap_or(false)
     }
 
     /// A volume that cannot be used, kept to be reported.
     pub fn failed(number: usize, path: PathBuf, reason: String) -> Volume {
-        let volume = Volume::unopened(number, path, 0);
+        let volume = Volume::unopened(number, path.clone(), path, 0);
         let _ = volume.failed.set(reason);
         volume
     }
 
-    fn unopened(number: usize, path: PathBuf, reserve_bytes: u64) -> Volume {
+    fn unopened(number: usize, path: PathBuf, contents: PathBuf, reserve_bytes: u64) -> Volume {
         Volume {
             number,
-            trash: Trash::in_directory(path.join("trash")),
-            index: Index::in_directory(path.join("incoming")),
+            trash: Trash::in_directory(contents.join("trash")),
+            index: Index::in_directory(contents.join("incoming")),
             path,
+            contents,
+            locked: Mutex::new(None),
             home: Mutex::new(None),
             identity: None,
             is_absent: false,
@@ -143,22 +167,26 @@ impl Volume {
     }
 
     pub fn chunk_dir(&self, chunk: ChunkId) -> PathBuf {
-        self.path.join("chunks").join(format!("{:02x}", chunk.0 % FANOUT))
+        self.contents.join("chunks").join(format!("{:02x}", chunk.0 % FANOUT))
     }
 
     pub fn chunk_path(&self, chunk: ChunkId) -> PathBuf {
         self.chunk_dir(chunk).join(format!("{:016x}.chunk", chunk.0))
     }
 
+    pub fn incoming_dir(&self) -> PathBuf {
+        self.contents.join("incoming")
+    }
+
     pub fn incoming_path(&self, chunk: ChunkId) -> PathBuf {
-        self.path.join("incoming").join(format!("{:016x}.copy", chunk.0))
+        self.incoming_dir().join(format!("{:016x}.copy", chunk.0))
     }
 
     /// Every chunk file with its inode number, from the directory entries alone. Other files are left alone.
     pub fn chunk_files(&self) -> io::Result<Vec<(ChunkId, u64)>> {
         let mut chunks = Vec::new();
         for number in 0..FANOUT {
-            for entry in fs::read_dir(self.path.join("chunks").join(format!("{number:02x}")))? {
+            for entry in fs::read_dir(self.contents.join("chunks").join(format!("{number:02x}")))? {
                 let entry = entry?;
                 let name = entry.file_name();
                 let is_its_path = |chunk: &ChunkId| {
@@ -224,6 +252,9 @@ impl Volume {
                 return Err("its directory is missing, or its disk is no longer mounted".to_owned());
             }
             Err(error) => return Err(format!("cannot stat its directory: {error}")),
+        }
+        if self.contents != self.path && self.lacks_key() {
+            return Err(format!("it is {}: its key was removed from the kernel", encryption::LOCKED));
         }
         let stat = rustix::fs::statvfs(&self.path).map_err(|error| format!("cannot query its file system: {error}"))?;
         if stat.f_flag.contains(StatVfsMountFlags::RDONLY) {
@@ -300,7 +331,7 @@ impl Volume {
             total_bytes: self.total_bytes.load(Ordering::Relaxed),
             free_bytes: self.free_bytes(),
             chunks,
-            failed: self.failed.get().cloned(),
+            failed: self.locked().or_else(|| self.failed.get().cloned()),
             draining: self.is_draining(),
         }
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use dfs_proto::ChunkId;
 use dfs_proto::class::Class;
+use dfs_rpc::internal::encryption::EncryptionError;
 use dfs_rpc::{Home, HomeError};
 use tracing::{info, warn};
 
@@ -44,6 +45,8 @@ pub enum VolumeError {
     ClassConfigured(PathBuf, Class),
     #[error(transparent)]
     Home(#[from] HomeError),
+    #[error(transparent)]
+    Encryption(#[from] EncryptionError),
     #[error("cannot open the volume: {0}")]
     Open(String),
     #[error("cannot register the volume: {0}")]
@@ -78,6 +81,8 @@ impl Store {
     /// (`scan_added`), which may take its time.
     pub fn add_volume(&self, config: &Config, dir: &Path) -> Result<Option<usize>, VolumeError> {
         require_absolute(dir)?;
+        // Outside the lock, because a key command can hang.
+        let prepared = self.encryption.prepare(dir)?;
         let mut register = self.register.lock();
         let old = self.volume_at(dir);
         if let Some(old) = &old
@@ -107,11 +112,11 @@ impl Store {
             return Err(VolumeError::Missing(dir.to_owned()));
         } else {
             // Made before it is noted: a folder that was emptied earlier may be used again as well.
-            drop(Home::create_or_open(dir, config.identity())?);
+            drop(prepared.create_or_open(dir, config.identity())?);
             register.forget(dir)?;
         }
         let number = self.volumes.read().len();
-        let volume = open_volume(config, &mut register, number, dir.to_owned())
+        let volume = open_volume(config, &self.encryption, &mut register, number, dir.to_owned())
             .map_err(|error| VolumeError::Open(format!("{error:#}")))?;
         if let Err(error) = volume.check() {
             return Err(VolumeError::Open(error.to_string()));
@@ -219,6 +224,7 @@ impl Store {
     /// replicas have left the digests when it failed.
     pub fn replace_volume(&self, config: &Config, dir: &Path) -> Result<Option<usize>, VolumeError> {
         require_absolute(dir)?;
+        let prepared = self.encryption.prepare(dir)?;
         {
             let mut register = self.register.lock();
             let old = self.volume_at(dir);
@@ -232,7 +238,7 @@ impl Store {
             }
             let known_disk = known.disk.clone();
             // Made here if the folder is empty; refused if it holds anything else.
-            let home = match Home::create_or_open(dir, config.identity()) {
+            let home = match prepared.create_or_open(dir, config.identity()) {
                 // Locked by this very process: the disk that failed is still there.
                 Err(HomeError::InUse(dir)) => return Err(VolumeError::SameDisk(dir)),
                 other => other?,

@@ -11,6 +11,12 @@ pub use crate::machine::scope::screen::{require_unreserved, screen};
 pub use crate::state::acl::access::AccessAcl;
 pub use crate::state::rows::grown;
 
+/// Rotation of the certificate authority.
+pub mod rotation {
+    pub use crate::machine::ops::rotation::RotationCommand;
+    pub use crate::state::rows::rotation::{CertificateRow, RootsRow, certificate, report, reports, roots};
+}
+
 /// Which chunks must exist, and the decisions of the workers that follow from it.
 pub mod retention {
     pub use crate::machine::stripes::may_resume;

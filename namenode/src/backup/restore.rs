@@ -9,7 +9,9 @@ use anyhow::{Context, ensure};
 use dfs_meta::backup::{self, Restore};
 use dfs_proto::NodeId;
 use dfs_proto::msg::backup::BackupManifest;
-use dfs_rpc::Home;
+use dfs_rpc::internal::encryption::contents;
+use dfs_rpc::internal::rotation::generations;
+use dfs_rpc::{Home, Tls};
 
 use super::file::Reader;
 use crate::config::Config;
@@ -39,17 +41,18 @@ pub fn restore(config: &Config, input: impl Read, alone: bool) -> anyhow::Result
         me.cluster
     );
     let members = members(config, &manifest, alone)?;
-    let _home = Home::create_or_open(dir, me).context("cannot use the data directory")?;
+    let home = Home::create_or_open(dir, me).context("cannot use the data directory")?;
+    let dir = &contents(&home);
     let has_snapshot = fs::read_dir(dir.join("snapshots")).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(
         !has_snapshot && StateStore::open(&dir.join("state"))?.mark()?.is_none(),
         "{name} already has metadata in {}; if it is intact, use `dfs namenode recover`, which loses less; otherwise \
          move that directory away",
-        dir.display()
+        config.data_dir.display()
     );
     let staging = dir.join(STAGING);
     remove_dir(&staging)?;
-    let built = build(&staging, &mut reader, config.node, &members).and_then(|()| install(&staging, dir));
+    let built = build(&staging, &mut reader, config, &members).and_then(|()| install(&staging, dir));
     let removed = remove_dir(&staging);
     built?;
     removed?;
@@ -74,19 +77,36 @@ fn members(config: &Config, manifest: &BackupManifest, alone: bool) -> anyhow::R
     Ok(members)
 }
 
-fn build(dir: &Path, reader: &mut Reader<impl Read>, own: u64, members: &BTreeMap<u64, Member>) -> anyhow::Result<()> {
+fn build(
+    dir: &Path,
+    reader: &mut Reader<impl Read>,
+    config: &Config,
+    members: &BTreeMap<u64, Member>,
+) -> anyhow::Result<()> {
     let now = raft::machine_time().max(reader.manifest.taken);
-    let mark = raft::found_group(own, members, &reader.manifest, now, dir)?;
+    let mark = raft::found_group(config.node, members, &reader.manifest, now, dir)?;
     let state = StateStore::open(&dir.join("state"))?;
     while let Some(rows) = reader.next_rows()? {
         state.latest().write(&rows, &mark, None)?;
     }
+    require_current_roots(config, &state)?;
     let namenodes: Vec<_> = members.keys().copied().map(NodeId).collect();
     let BackupManifest { name, taken, .. } = &reader.manifest;
     let wanted = Restore { name, taken: *taken, now, namenodes: &namenodes, secret: rand::random() };
     let changes = state.read(|view| backup::restore(view, &wanted))?;
     state.latest().write(&changes, &mark, None)?;
     Ok(state.sync()?)
+}
+
+/// An outdated copy of a namenode's files would make it trust a retired authority again.
+fn require_current_roots(config: &Config, state: &StateStore) -> anyhow::Result<()> {
+    let (oldest, _) = generations(&Tls::load(&config.tls)?).roots;
+    ensure!(
+        state.read(dfs_meta::internal::rotation::roots)?.is_none_or(|row| row.span.0 <= oldest),
+        "{} has a certificate authority that was retired before the backup; use the current copy of the namenode's files",
+        config.tls.ca.display()
+    );
+    Ok(())
 }
 
 /// The state comes last. Until then the namenode refuses to start, because its log begins after its state ends, and the

@@ -1,6 +1,6 @@
 //! The soft state that is valid for one term only.
 
-use super::{Board, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space};
+use super::{Board, CheckIns, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space};
 
 #[derive(Default)]
 pub struct TermState {
@@ -14,13 +14,25 @@ pub struct TermState {
     pub journals: Journals,
     pub exports: Exports,
     pub lock_waits: LockWaits,
+    pub check_ins: CheckIns,
 }
 
 impl TermState {
     /// Forgets the previous term. The pattern names every field, so that a new one does not compile until it is cleared.
     pub fn reset(&self) {
-        let TermState { orders, reports, placer, space, losses, board, gatherings, journals, exports, lock_waits } =
-            self;
+        let TermState {
+            orders,
+            reports,
+            placer,
+            space,
+            losses,
+            board,
+            gatherings,
+            journals,
+            exports,
+            lock_waits,
+            check_ins,
+        } = self;
         orders.clear();
         reports.clear();
         placer.clear();
@@ -31,5 +43,6 @@ impl TermState {
         journals.clear();
         exports.clear();
         lock_waits.clear();
+        check_ins.clear();
     }
 }

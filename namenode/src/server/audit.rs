@@ -205,6 +205,7 @@ impl Pending {
 fn describe(request: &AdminRequest) -> String {
     match request {
         AdminRequest::Keys(KeyRequest::Publish(renewal)) => format!("Renew {{ id: {} }}", renewal.id),
+        AdminRequest::Keys(KeyRequest::PublishRoots(_)) => "PublishRoots".to_owned(),
         _ => shortened(&format!("{request:?}")),
     }
 }

@@ -9,6 +9,7 @@ use dfs_meta::{Fault, View, risk, rows};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, FAILED_MAX, Forecast, INODES_MAX};
 use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
+use dfs_rpc::internal::encryption::protection;
 use dfs_rpc::{SendStream, probe};
 use tokio::time::Instant;
 
@@ -55,6 +56,11 @@ pub async fn answer(
             scan(namenode, caller, move |namenode, view| forecast(namenode, view, &failed))
                 .await
                 .map(DiagnoseReply::Forecast)
+        }
+        DiagnoseRequest::Encryption => {
+            let dir = namenode.process.config.data_dir.clone();
+            let found = tokio::task::spawn_blocking(move || vec![(dir.display().to_string(), protection(&dir))]).await;
+            found.map(DiagnoseReply::Encryption).map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))
         }
         DiagnoseRequest::Probe { disks } => {
             let directories = Vec::from_iter(disks.then(|| namenode.process.config.data_dir.clone()));

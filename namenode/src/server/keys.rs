@@ -10,12 +10,15 @@ use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyReply, KeyRequest, expires_soon};
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::placement::PlacementRequest;
+use dfs_proto::msg::rotation::{Generations, Updates};
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError};
+use dfs_rpc::internal::rotation::generations;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::rotation;
 use crate::namenode::Namenode;
 use crate::raft::machine_time;
 
@@ -65,9 +68,9 @@ fn rule(request: &MetaRequest) -> Rule {
             | AdminRequest::Activity { detail: false }
             | AdminRequest::Group(GroupRequest::Show)
             | AdminRequest::Backup(BackupRequest::SafeMode)
-            | AdminRequest::Keys(KeyRequest::Scope | KeyRequest::Refresh { .. } | KeyRequest::Expiring) => {
-                Rule::Allowed
-            }
+            | AdminRequest::Keys(
+                KeyRequest::Scope | KeyRequest::Refresh { .. } | KeyRequest::CheckIn { .. } | KeyRequest::Expiring,
+            ) => Rule::Allowed,
             AdminRequest::FileInfo { inode } | AdminRequest::FileInfoPage { inode, .. } => Rule::Reaches(*inode),
             AdminRequest::Stripes(StripeRequest::Status) => Rule::Allowed,
             AdminRequest::Stripes(StripeRequest::OfChunks { inode, .. }) => Rule::Reaches(*inode),
@@ -124,12 +127,14 @@ pub fn check_restricted(namenode: &Namenode, key: NodeId, request: &MetaRequest)
 /// Which roles may send a request about keys.
 pub fn permitted(role: Role, request: &KeyRequest) -> bool {
     match request {
-        KeyRequest::Register(_) | KeyRequest::Publish(_) => role == Role::Admin,
-        KeyRequest::Refresh { .. } => true,
+        KeyRequest::Register(_) | KeyRequest::Publish(_) | KeyRequest::PublishRoots(_) => role == Role::Admin,
+        KeyRequest::CheckIn { .. } | KeyRequest::Refresh { .. } => true,
         KeyRequest::List { .. }
         | KeyRequest::Revoked
         | KeyRequest::Scope
         | KeyRequest::Expiring
+        | KeyRequest::Progress { .. }
+        | KeyRequest::Generations
         | KeyRequest::Addresses => {
             matches!(role, Role::Client | Role::Admin)
         }
@@ -137,15 +142,13 @@ pub fn permitted(role: Role, request: &KeyRequest) -> bool {
 }
 
 pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest) -> Result<KeyReply, WireError> {
-    if !matches!(request, KeyRequest::Expiring) {
+    if !matches!(request, KeyRequest::Expiring | KeyRequest::Generations) {
         namenode.leading()?;
         namenode.read_barrier().await?;
     }
     match request {
         KeyRequest::Register(key) => namenode.propose(Body::RegisterKey(key)).await.map(|_| KeyReply::Done),
-        KeyRequest::Publish(renewal) => {
-            namenode.propose(Body::PublishCertificate(renewal)).await.map(|_| KeyReply::Done)
-        }
+        KeyRequest::Publish(renewal) => rotation::publish_certificate(namenode, renewal).await.map(|()| KeyReply::Done),
         KeyRequest::List { from } => {
             namenode.read(|view| rows::key_infos(view, from, KEY_PAGE_MAX)).map(KeyReply::Page)
         }
@@ -153,23 +156,20 @@ pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest
         KeyRequest::Scope => namenode.read(|view| scope::of_key(view, peer.id))?.map(KeyReply::Scope),
         KeyRequest::Addresses => Ok(KeyReply::Addresses(namenode.sessions.addresses(CLIENTS_MAX))),
         KeyRequest::Refresh { expires, revoked_digest } => {
-            let credentials = &namenode.process.credentials;
-            let certificate = renewed(namenode, peer.id, expires)?;
-            let mut warning = warning(peer, expires);
-            // A temporary key is meant to expire, unless an administrator has renewed it.
-            if warning.is_some()
-                && certificate.is_none()
-                && namenode.read(|view| rows::key_info(view, peer.id))?.is_some_and(|key| key.temporary)
-            {
-                warning = None;
-            }
-            // Datanodes have no key record, so monitoring needs their reports however far away the end is.
-            let of_datanode = expires.filter(|_| peer.role == Role::Datanode);
-            let report = warning.or(of_datanode.map(|expires| Expiring { id: peer.id, role: peer.role, expires }));
-            credentials.reported(peer.id, report, certificate.is_some(), Instant::now());
-            let revoked = if peer.role == Role::Datanode { credentials.revoked_unless(revoked_digest) } else { None };
+            let Updates { certificate, revoked, .. } =
+                refresh(namenode, peer, Generations::FIRST, expires, revoked_digest)?;
             Ok(KeyReply::Refreshed { certificate, revoked })
         }
+        KeyRequest::CheckIn { expires, revoked_digest, generations } => {
+            rotation::note(namenode, peer.id, generations).await?;
+            refresh(namenode, peer, generations, expires, revoked_digest).map(KeyReply::Updates)
+        }
+        KeyRequest::PublishRoots(bundle) => rotation::publish_roots(namenode, bundle).await.map(|()| KeyReply::Done),
+        KeyRequest::Progress { from } => rotation::progress(namenode, from).map(KeyReply::Progress),
+        KeyRequest::Generations => Ok(KeyReply::Generations(
+            NodeId(namenode.process.config.node),
+            generations(&namenode.process.credentials.tls),
+        )),
         KeyRequest::Expiring => {
             let (credentials, leads) = (&namenode.process.credentials, namenode.leading().is_ok());
             let mut all = if leads { credentials.reports(Instant::now()) } else { Vec::new() };
@@ -180,16 +180,35 @@ pub async fn answer(namenode: &Namenode, peer: PeerIdentity, request: KeyRequest
     }
 }
 
+/// Notes when a holder's certificate expires, and returns what the holder lacks.
+fn refresh(
+    namenode: &Namenode,
+    peer: PeerIdentity,
+    has: Generations,
+    expires: Option<Timestamp>,
+    revoked_digest: u64,
+) -> Result<Updates, WireError> {
+    let credentials = &namenode.process.credentials;
+    let updates = rotation::updates(namenode, peer.id, has, expires)?;
+    let mut warning = warning(peer, expires);
+    // A temporary key is meant to expire, unless an administrator has renewed it.
+    if warning.is_some()
+        && updates.certificate.is_none()
+        && namenode.read(|view| rows::key_info(view, peer.id))?.is_some_and(|key| key.temporary)
+    {
+        warning = None;
+    }
+    // Datanodes have no key record, so monitoring needs their reports however far away the end is.
+    let of_datanode = expires.filter(|_| peer.role == Role::Datanode);
+    let report = warning.or(of_datanode.map(|expires| Expiring { id: peer.id, role: peer.role, expires }));
+    credentials.reported(peer.id, report, updates.certificate.is_some(), Instant::now());
+    let revoked = if peer.role == Role::Datanode { credentials.revoked_unless(revoked_digest) } else { None };
+    Ok(Updates { revoked, ..updates })
+}
+
 fn warning(holder: PeerIdentity, expires: Option<Timestamp>) -> Option<Expiring> {
     let expires = expires.filter(|expires| expires_soon(*expires, machine_time().secs))?;
     Some(Expiring { id: holder.id, role: holder.role, expires })
-}
-
-/// The published certificate of a holder, if it lasts longer than the one that the holder has.
-pub fn renewed(namenode: &Namenode, id: NodeId, expires: Option<Timestamp>) -> Result<Option<String>, WireError> {
-    let Some(expires) = expires else { return Ok(None) };
-    let renewal = namenode.read(|view| rows::renewal(view, id))?;
-    Ok(renewal.filter(|renewal| renewal.expires > expires).map(|renewal| renewal.pem))
 }
 
 pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {

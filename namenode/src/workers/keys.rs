@@ -1,14 +1,15 @@
-//! Follows the revocation list, installs this namenode's renewed certificate, and rotates the capability secret.
+//! Follows the revocation list, installs this namenode's new roots and certificate, and rotates the capability secret.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::{chunk_keys, rows};
-use dfs_proto::{NodeId, WireError};
+use dfs_proto::WireError;
+use dfs_rpc::internal::rotation::{apply, generations};
 
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
-use crate::server::keys;
+use crate::server::{keys, rotation};
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -28,9 +29,8 @@ impl Worker for Keys {
 async fn step(namenode: &Namenode) -> Result<(), WireError> {
     namenode.process.credentials.set_revoked(namenode.read(rows::revoked)?);
     let tls = &namenode.process.credentials.tls;
-    if let Some(pem) = keys::renewed(namenode, NodeId(namenode.process.config.node), tls.stored_expiry())? {
-        tls.install(pem).await;
-    }
+    let updates = rotation::updates(namenode, tls.identity().id, generations(tls), tls.stored_expiry())?;
+    apply(tls, updates.roots, updates.certificate).await;
     if namenode.leading().is_ok()
         && namenode.read(|view| chunk_keys::rotation_is_due(view, namenode.consensus.now()))?
     {

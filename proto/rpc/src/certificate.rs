@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use dfs_proto::msg::rotation::Validity;
 use dfs_proto::{PeerIdentity, Timestamp};
 use parking_lot::RwLock;
 use rustls::SignatureScheme;
@@ -17,6 +18,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use crate::moment::since_1970;
+use crate::roots::issuer_of;
 use crate::tls::identity_of;
 
 /// A certificate that lasts beyond this time, in the year 3871, counts as one without an end.
@@ -27,6 +29,11 @@ pub(crate) fn expiry_of(cert: &CertificateDer<'_>) -> Option<Timestamp> {
     let (_, cert) = x509_parser::parse_x509_certificate(cert).ok()?;
     let secs = cert.validity().not_after.timestamp();
     (secs < NEVER_S).then_some(Timestamp { secs, nanos: 0 })
+}
+
+/// The oldest issuer in a chain counts, because an intermediate certificate can claim any generation.
+pub(crate) fn validity_of(chain: &[CertificateDer<'_>]) -> Validity {
+    Validity { issuer: chain.iter().map(issuer_of).min().unwrap_or(0), expires: chain.first().and_then(expiry_of) }
 }
 
 pub(crate) fn has_passed(expires: Option<Timestamp>) -> bool {
@@ -47,15 +54,15 @@ pub(crate) struct Own {
 #[derive(Clone, Debug)]
 pub(crate) struct Current {
     pub certified: Arc<CertifiedKey>,
-    pub expires: Option<Timestamp>,
-    /// The end of the certificate in the file, which is the one that a restart finds.
-    pub stored_expires: Option<Timestamp>,
+    pub validity: Validity,
+    /// Of the certificate in the file, which is the one that a restart finds.
+    pub stored: Validity,
 }
 
 impl Own {
     pub fn new(path: PathBuf, identity: PeerIdentity, certified: CertifiedKey) -> Own {
-        let expires = certified.cert.first().and_then(expiry_of);
-        let current = Current { certified: Arc::new(certified), expires, stored_expires: expires };
+        let validity = validity_of(&certified.cert);
+        let current = Current { certified: Arc::new(certified), validity, stored: validity };
         Own { path, identity, current: RwLock::new(current) }
     }
 
@@ -74,28 +81,31 @@ impl Own {
         Ok(certified)
     }
 
-    /// Uses a successor for new connections, unless the current certificate lasts longer. Returns whether it is the one
+    /// Uses a successor for new connections, unless the current certificate outranks it. Returns whether it is the one
     /// in use now.
     pub fn adopt(&self, certified: CertifiedKey) -> bool {
-        let expires = certified.cert.first().and_then(expiry_of);
-        let end = |expires: Option<Timestamp>| expires.map_or(i64::MAX, |time| time.secs);
+        let validity = validity_of(&certified.cert);
         let mut current = self.current.write();
-        let lasts = end(expires) >= end(current.expires);
-        if lasts {
-            (current.certified, current.expires) = (Arc::new(certified), expires);
+        let is_adopted = !current.validity.outranks(validity);
+        if is_adopted {
+            (current.certified, current.validity) = (Arc::new(certified), validity);
         }
-        lasts
+        is_adopted
     }
 
     /// The file has the certificate that is in use.
     pub fn stored(&self) {
         let mut current = self.current.write();
-        current.stored_expires = current.expires;
+        current.stored = current.validity;
+    }
+
+    pub fn validity(&self) -> Validity {
+        self.current.read().validity
     }
 
     /// An expired certificate cannot fetch its successor, so an administrator puts that into the file.
     fn for_handshake(&self) -> Arc<CertifiedKey> {
-        if has_passed(self.current().expires)
+        if has_passed(self.validity().expires)
             && let Ok(pem) = fs::read(&self.path)
             && let Ok(certified) = self.successor(&pem)
             && self.adopt(certified)
@@ -126,7 +136,7 @@ impl ResolvesClientCert for Own {
 pub(crate) fn replace_file(path: &Path, text: &str) -> io::Result<()> {
     use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
     let path = path.canonicalize()?;
-    match rename_over(&path, text) {
+    match rename_over(&path, text.as_bytes()) {
         // The holder may own only the file, or the file may be a mount point in a container.
         Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | ResourceBusy) => {
             overwrite(&path, text).map_err(|_| error)
@@ -144,7 +154,7 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Replaces a file atomically, and keeps it readable for those who could read it.
-fn rename_over(path: &Path, text: &str) -> io::Result<()> {
+pub(crate) fn rename_over(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let old = fs::metadata(path)?;
     let temporary = path.with_extension(format!("new-{:08x}", rand::random::<u32>()));
     let write = || {
@@ -152,9 +162,9 @@ fn rename_over(path: &Path, text: &str) -> io::Result<()> {
         let new = file.metadata()?;
         let keeps_owner =
             (new.uid(), new.gid()) == (old.uid(), old.gid()) || fchown(&file, Some(old.uid()), Some(old.gid())).is_ok();
-        // A service may not change owners. A certificate holds no secret.
+        // A service may not change owners. Neither a certificate nor a wrapped key is a secret.
         file.set_permissions(fs::Permissions::from_mode(if keeps_owner { old.mode() } else { old.mode() | 0o444 }))?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&temporary, path)
     };

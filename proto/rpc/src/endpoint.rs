@@ -2,8 +2,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::msg::rotation::Validity;
 use dfs_proto::release::Release;
-use dfs_proto::{ErrorKind, NodeId, PeerIdentity, Plane, Role, Timestamp, WireError};
+use dfs_proto::{ErrorKind, NodeId, PeerIdentity, Plane, Role, WireError};
 use quinn::VarInt;
 
 use crate::error::RpcError;
@@ -11,6 +12,7 @@ use crate::near::Near;
 use crate::network::Network;
 use crate::stream::{RecvStream, SendStream};
 use crate::tls::Tls;
+use crate::trust::Trust;
 use crate::{certificate, memory, quic, route};
 
 /// A handshake that takes longer is given up, by either side.
@@ -130,11 +132,12 @@ impl Endpoint {
     /// Connects within 3 s, or says why not. The peer has then proved to be `target.node` of our cluster.
     pub async fn connect(&self, target: &Target) -> Result<Connection, RpcError> {
         let expected = PeerIdentity { cluster: self.identity().cluster, role: target.role, id: target.node };
+        let own_issuer = self.tls.own.validity().issuer;
         let line = match &self.inner {
             Inner::Quic(endpoint) => Line::Quic(endpoint.connect(target, expected).await?),
             Inner::Memory(endpoint) => Line::Memory(endpoint.connect(target, expected).await?),
         };
-        Ok(Connection::new(line, expected, target.plane))
+        Ok(Connection::new(line, expected, target.plane, &self.tls, own_issuer))
     }
 
     /// The next connection attempt; `None` once the endpoint is closed.
@@ -161,11 +164,7 @@ impl Endpoint {
         };
         match (peer.filter(|peer| peer.cluster == self.identity().cluster), plane) {
             (Some(peer), Some(plane)) => {
-                let expires = match &line {
-                    Line::Quic(line) => quic::peer_certificate(line).as_ref().and_then(certificate::expiry_of),
-                    Line::Memory(_) => None,
-                };
-                Ok(Connection { expires, ..Connection::new(line, peer, plane) })
+                Ok(Connection::new(line, peer, plane, &self.tls, self.tls.own.validity().issuer))
             }
             _ => {
                 line.close(1, "not a member of this cluster");
@@ -201,8 +200,15 @@ pub struct Connection {
     plane: Plane,
     release: Release,
     near: Arc<Near>,
-    /// Of an accepted connection: when the certificate expires that the peer has presented.
-    expires: Option<Timestamp>,
+    handshake: Arc<Handshake>,
+}
+
+/// The certificates that both sides have presented.
+#[derive(Debug)]
+struct Handshake {
+    peer: Validity,
+    own_issuer: u32,
+    trust: Arc<Trust>,
 }
 
 #[derive(Clone, Debug)]
@@ -221,16 +227,31 @@ impl Line {
 }
 
 impl Connection {
-    fn new(line: Line, peer: PeerIdentity, plane: Plane) -> Connection {
-        let release = match &line {
-            Line::Quic(line) => quic::protocol(line).map_or(Release::Previous, |(_, release)| release),
-            Line::Memory(_) => Release::Current,
+    fn new(line: Line, peer: PeerIdentity, plane: Plane, tls: &Tls, own_issuer: u32) -> Connection {
+        let (release, validity) = match &line {
+            Line::Quic(line) => (
+                quic::protocol(line).map_or(Release::Previous, |(_, release)| release),
+                certificate::validity_of(&quic::peer_chain(line)),
+            ),
+            // The network in memory checks certificates only in the handshake.
+            Line::Memory(_) => (Release::Current, Validity { issuer: u32::MAX, expires: None }),
         };
-        Connection { line, peer, plane, release, near: Arc::default(), expires: None }
+        let handshake = Arc::new(Handshake { peer: validity, own_issuer, trust: tls.trust.clone() });
+        Connection { line, peer, plane, release, near: Arc::default(), handshake }
     }
 
     pub(crate) fn has_expired(&self) -> bool {
-        certificate::has_passed(self.expires)
+        certificate::has_passed(self.handshake.peer.expires)
+    }
+
+    /// Whether the authority that signed the peer's certificate has been retired since the handshake.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.handshake.trust.has_retired(self.handshake.peer.issuer)
+    }
+
+    /// Whether either side will close the connection because of a rotation of the authority.
+    pub(crate) fn is_outdated(&self, tls: &Tls) -> bool {
+        self.is_retired() || self.handshake.own_issuer < tls.own.validity().issuer
     }
 
     pub(crate) fn near(&self) -> &Near {
@@ -252,6 +273,9 @@ impl Connection {
 
     /// A stream for one request. Waits while the peer has `STREAMS_MAX` of ours under way.
     pub async fn open(&self) -> Result<(SendStream, RecvStream), RpcError> {
+        if self.is_retired() {
+            self.close();
+        }
         match &self.line {
             Line::Quic(line) => {
                 let (send, recv) = line.open_bi().await?;

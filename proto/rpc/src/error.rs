@@ -53,11 +53,12 @@ impl From<quinn::ConnectionError> for RpcError {
 
 impl From<quinn::WriteError> for RpcError {
     fn from(error: quinn::WriteError) -> Self {
-        RpcError::Closed(error.to_string())
+        lost(error)
     }
 }
 
 /// A connection or a stream of it has ended, and this is what it said.
-pub(crate) fn lost(error: impl std::fmt::Display) -> RpcError {
-    RpcError::Closed(error.to_string())
+pub(crate) fn lost(error: impl std::error::Error) -> RpcError {
+    // quinn's stream errors name the cause, such as a refused certificate, only in their source.
+    RpcError::Closed(error.source().map_or_else(|| error.to_string(), |cause| cause.to_string()))
 }

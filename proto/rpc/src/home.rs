@@ -2,14 +2,19 @@
 
 use std::fs::{self, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use dfs_proto::version::IDENTITY_VERSION;
 use dfs_proto::{NodeId, PeerIdentity, Role};
 use serde::{Deserialize, Serialize};
 
-const IDENTITY: &str = "IDENTITY";
+use crate::encryption::{self, NewKey};
+
+/// The version of `IDENTITY` in an encrypted directory, which programs without encryption refuse.
+const ENCRYPTED_VERSION: u32 = 2;
+
+pub(crate) const IDENTITY: &str = "IDENTITY";
 const LOCK: &str = "LOCK";
 
 #[derive(Debug, thiserror::Error)]
@@ -37,12 +42,13 @@ pub enum HomeError {
 pub struct Home {
     dir: PathBuf,
     disk: u64,
+    pub(crate) is_encrypted: bool,
     _lock: File,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct IdentityFile {
+pub(crate) struct IdentityFile {
     version: u32,
     cluster: String,
     role: String,
@@ -51,20 +57,18 @@ struct IdentityFile {
     disk: String,
 }
 
+impl IdentityFile {
+    pub fn is_encrypted(&self) -> bool {
+        self.version == ENCRYPTED_VERSION
+    }
+}
+
 impl Home {
     /// Opens a folder that must have been made for `me` before.
     pub fn open(dir: &Path, me: PeerIdentity) -> Result<Home, HomeError> {
         let path = dir.join(IDENTITY);
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(HomeError::Empty(dir.to_owned())),
-            Err(source) => return Err(HomeError::Io { path, source }),
-        };
+        let file = read_identity(dir)?;
         let damaged = |reason: String| HomeError::Damaged { path: path.clone(), reason };
-        let file: IdentityFile = toml::from_str(&text).map_err(|e| damaged(e.message().to_owned()))?;
-        if file.version > IDENTITY_VERSION {
-            return Err(damaged(format!("format version {} is newer than this program supports", file.version)));
-        }
         let disk = u64::from_str_radix(&file.disk, 16).map_err(|e| damaged(e.to_string()))?;
         let found = Role::parse(&file.role)
             .zip(file.cluster.parse().ok())
@@ -73,43 +77,63 @@ impl Home {
         if found != me {
             return Err(HomeError::Foreign { dir: dir.to_owned(), found: found.to_string(), me: me.to_string() });
         }
-        Home::locked(dir, disk)
+        let unreadable = |reason: String| HomeError::Damaged { path: dir.to_owned(), reason };
+        if file.is_encrypted() && encryption::is_locked(dir).map_err(|error| unreadable(error.to_string()))? {
+            return Err(unreadable(format!("it is {}", encryption::LOCKED)));
+        }
+        Home::locked(dir, disk, file.is_encrypted())
     }
 
     /// Opens the folder, or makes it `me`'s if it is absent or empty.
     pub fn create_or_open(dir: &Path, me: PeerIdentity) -> Result<Home, HomeError> {
+        Home::create_or_open_with(dir, me, None)
+    }
+
+    /// With a key, a new directory is encrypted.
+    pub(crate) fn create_or_open_with(dir: &Path, me: PeerIdentity, key: Option<&NewKey>) -> Result<Home, HomeError> {
         let io = |source| HomeError::Io { path: dir.to_owned(), source };
         fs::create_dir_all(dir).map_err(io)?;
         if dir.join(IDENTITY).exists() {
             return Home::open(dir, me);
         }
-        let ours = [LOCK, "lost+found"];
+        let mut ours = vec![LOCK, "lost+found", "IDENTITY.new"];
+        if key.is_some() {
+            ours.extend(NewKey::leftovers(dir));
+        }
         for entry in fs::read_dir(dir).map_err(io)? {
             if !ours.iter().any(|name| entry.as_ref().is_ok_and(|entry| entry.file_name() == *name)) {
                 return Err(HomeError::NotOurs(dir.to_owned()));
             }
         }
-        let home = Home::locked(dir, rand::random())?;
-        let file = IdentityFile {
-            version: IDENTITY_VERSION,
-            cluster: me.cluster.to_string(),
-            role: me.role.as_str().into(),
-            node: me.id.0,
-            disk: format!("{:016x}", home.disk),
-        };
-        let text = toml::to_string(&file).map_err(|e| io(io::Error::other(e)))?;
-        write_durably(dir, IDENTITY, text.as_bytes()).map_err(io)?;
+        let mut home = Home::locked(dir, rand::random(), false)?;
+        home.identify(me, key).map_err(io)?;
         Ok(home)
     }
 
-    fn locked(dir: &Path, disk: u64) -> Result<Home, HomeError> {
+    /// Writes `IDENTITY`. With a key, it first creates the encrypted part, in which the node keeps its data from then on.
+    pub(crate) fn identify(&mut self, me: PeerIdentity, key: Option<&NewKey>) -> io::Result<()> {
+        if let Some(key) = key {
+            key.install(&self.dir)?;
+            self.is_encrypted = true;
+        }
+        let file = IdentityFile {
+            version: if self.is_encrypted { ENCRYPTED_VERSION } else { IDENTITY_VERSION },
+            cluster: me.cluster.to_string(),
+            role: me.role.as_str().into(),
+            node: me.id.0,
+            disk: format!("{:016x}", self.disk),
+        };
+        write_durably(&self.dir, IDENTITY, toml::to_string(&file).map_err(io::Error::other)?.as_bytes(), 0o666)
+    }
+
+    fn locked(dir: &Path, disk: u64, is_encrypted: bool) -> Result<Home, HomeError> {
         let path = dir.join(LOCK);
         let io = |source| HomeError::Io { path: path.clone(), source };
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(io)?;
         // Whoever can open it can lock it, and would keep the node from starting.
         lock.set_permissions(Permissions::from_mode(0o600)).map_err(io)?;
         match lock.try_lock() {
-            Ok(()) => Ok(Home { dir: dir.to_owned(), disk, _lock: lock }),
+            Ok(()) => Ok(Home { dir: dir.to_owned(), disk, is_encrypted, _lock: lock }),
             Err(TryLockError::WouldBlock) => Err(HomeError::InUse(dir.to_owned())),
             Err(TryLockError::Error(source)) => Err(io(source)),
         }
@@ -125,11 +149,26 @@ impl Home {
     }
 }
 
+pub(crate) fn read_identity(dir: &Path) -> Result<IdentityFile, HomeError> {
+    let path = dir.join(IDENTITY);
+    let text = match fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(HomeError::Empty(dir.to_owned())),
+        Err(source) => return Err(HomeError::Io { path, source }),
+    };
+    let damaged = |reason: String| HomeError::Damaged { path: path.clone(), reason };
+    let file: IdentityFile = toml::from_str(&text).map_err(|e| damaged(e.message().to_owned()))?;
+    if file.version > ENCRYPTED_VERSION {
+        return Err(damaged(format!("format version {} is newer than this program supports", file.version)));
+    }
+    Ok(file)
+}
+
 /// Writes a file so that after a crash it is there whole or not at all: temporary name, sync, rename,
 /// sync of the folder.
-fn write_durably(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_durably(dir: &Path, name: &str, bytes: &[u8], mode: u32) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.new"));
-    let mut file = File::create(&temporary)?;
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, dir.join(name))?;

@@ -7,6 +7,19 @@ use parking_lot::Mutex;
 
 pub use crate::address::is_numeric_host;
 
+/// Rotation of the certificate authority.
+pub mod rotation {
+    pub use crate::pki::rotation::{Rotation, reissue, validity};
+    pub use crate::tls::updates::{apply, check_bundle, check_in, generations, reload, was_issued};
+}
+
+/// Encryption at rest.
+pub mod encryption {
+    pub use crate::encryption::{
+        Encryption, EncryptionError, LOCKED, Prepared, contents, is_encrypted, is_locked, protection,
+    };
+}
+
 /// A process has one certificate and one list of namenodes, so further messages only repeat these.
 const UNSAVED_MAX: usize = 8;
 

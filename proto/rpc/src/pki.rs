@@ -1,5 +1,7 @@
 //! The cluster's own certificate authority: one key that signs the certificates of every node and client.
 
+pub(crate) mod rotation;
+
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -17,6 +19,7 @@ use rustls_pki_types::pem::PemObject;
 use crate::certificate::{expiry_of, replace_file};
 use crate::moment::since_1970;
 use crate::quantity::parse_duration;
+use crate::roots::{self, Roots};
 use crate::tls::identity_of;
 
 const CERT: &str = "ca.pem";
@@ -80,9 +83,13 @@ pub fn replace_certificate(path: &Path, cert_pem: &str) -> Result<(), PkiError> 
 
 impl Authority {
     pub fn create(cluster: ClusterId) -> Result<Authority, PkiError> {
+        Authority::named(cluster, format!("dfs cluster {cluster}"))
+    }
+
+    fn named(cluster: ClusterId, name: String) -> Result<Authority, PkiError> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(Vec::new())?;
-        params.distinguished_name.push(DnType::CommonName, format!("dfs cluster {cluster}"));
+        params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let cert_pem = params.self_signed(&key)?.pem();
@@ -91,22 +98,18 @@ impl Authority {
 
     /// Loads what `save` wrote.
     pub fn load(dir: &Path) -> Result<Authority, PkiError> {
-        let read = |name: &str| {
-            let path = dir.join(name);
-            fs::read_to_string(&path).map_err(|source| PkiError::Io { path: path.display().to_string(), source })
-        };
-        let cert_pem = read(CERT)?;
-        let issuer = Issuer::from_ca_cert_pem(&cert_pem, KeyPair::from_pem(&read(KEY)?)?)?;
+        let read = |name: &str| read_text(&dir.join(name));
+        let (cert_pem, key) = (read(CERT)?, KeyPair::from_pem(&read(KEY)?)?);
+        let root =
+            root_of(&cert_pem, &key).ok_or_else(|| invalid(&dir.join(KEY), format!("it is not the key of {CERT}")))?;
+        let issuer = Issuer::from_ca_cert_pem(&root, key)?;
         let cluster = read(CLUSTER)?.trim().parse();
         let cluster = cluster.map_err(|_| PkiError::NoCluster(dir.join(CLUSTER).display().to_string()))?;
         let lifetime = match read(LIFETIME) {
             Err(PkiError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Some(DEFAULT_LIFETIME),
             Err(error) => return Err(error),
             Ok(text) if text.trim() == "never" => None,
-            Ok(text) => Some(parse_duration(&text).map_err(|cause| PkiError::Io {
-                path: dir.join(LIFETIME).display().to_string(),
-                source: io::Error::new(io::ErrorKind::InvalidData, cause),
-            })?),
+            Ok(text) => Some(parse_duration(&text).map_err(|cause| invalid(&dir.join(LIFETIME), cause))?),
         };
         Ok(Authority { cluster, cert_pem, issuer, lifetime })
     }
@@ -133,6 +136,7 @@ impl Authority {
         self.cluster
     }
 
+    /// The roots that holders trust: this authority, and during a rotation also the other one.
     pub fn cert_pem(&self) -> &str {
         &self.cert_pem
     }
@@ -140,34 +144,46 @@ impl Authority {
     /// A new key and a certificate that says who holds it.
     pub fn issue(&self, role: Role, id: NodeId) -> Result<Issued, PkiError> {
         let key = KeyPair::generate()?;
-        Ok(Issued { cert_pem: self.sign(role, id, &key)?, key_pem: key.serialize_pem() })
+        Ok(Issued { cert_pem: self.sign(role, id, &key, self.end())?, key_pem: key.serialize_pem() })
     }
 
-    /// A new certificate for the holder and the key of an old one, which may have expired. `None` if this authority has
-    /// not signed the old one.
+    /// A new certificate for the holder and the key of an old one, which may have expired. `None` if no trusted root has
+    /// signed the old one.
     pub fn renew(&self, cert_pem: &str) -> Result<Option<String>, PkiError> {
+        self.sign_again(cert_pem, self.end())
+    }
+
+    fn sign_again(&self, cert_pem: &str, end: Option<Duration>) -> Result<Option<String>, PkiError> {
         let signed = || {
-            let own = CertificateDer::from_pem_slice(self.cert_pem.as_bytes()).ok()?;
-            let old = CertificateDer::from_pem_slice(cert_pem.as_bytes()).ok()?;
-            let (_, authority) = x509_parser::parse_x509_certificate(&own).ok()?;
-            let (_, parsed) = x509_parser::parse_x509_certificate(&old).ok()?;
-            parsed.verify_signature(Some(authority.public_key())).ok()?;
-            let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw).ok()?;
+            let trusted = Roots::parse(self.cert_pem.as_bytes()).ok()?;
+            let old =
+                CertificateDer::from_pem_slice(cert_pem.as_bytes()).ok().filter(|old| trusted.have_signed(old))?;
+            let key = SubjectPublicKeyInfo::from_der(roots::parse(&old)?.public_key().raw).ok()?;
             Some((identity_of(&old)?, key))
         };
-        signed().map(|(holder, key)| self.sign(holder.role, holder.id, &key)).transpose()
+        signed().map(|(holder, key)| self.sign(holder.role, holder.id, &key, end)).transpose()
+    }
+
+    /// When a certificate that is signed now expires, as the time since 1970.
+    fn end(&self) -> Option<Duration> {
+        self.lifetime.map(|lifetime| since_1970() + lifetime.min(LIFETIME_MAX))
     }
 
     /// Validity begins in 1975, so a clock that is behind breaks no handshake.
-    fn sign(&self, role: Role, id: NodeId, key: &impl PublicKeyData) -> Result<String, PkiError> {
+    fn sign(
+        &self,
+        role: Role,
+        id: NodeId,
+        key: &impl PublicKeyData,
+        end: Option<Duration>,
+    ) -> Result<String, PkiError> {
         let identity = PeerIdentity { cluster: self.cluster, role, id };
         let mut params = CertificateParams::new(vec![identity.to_string()])?;
         params.distinguished_name.push(DnType::CommonName, format!("dfs {} {id}", role.as_str()));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        if let Some(lifetime) = self.lifetime {
-            let end_s = (since_1970() + lifetime.min(LIFETIME_MAX)).as_secs();
-            params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(end_s);
+        if let Some(end) = end {
+            params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(end.as_secs());
         }
         Ok(params.signed_by(key, &self.issuer)?.pem())
     }
@@ -179,6 +195,21 @@ impl Issued {
         write_private(&dir.join(format!("{name}.key")), &self.key_pem)?;
         write_private(&dir.join(format!("{name}.pem")), &self.cert_pem)
     }
+}
+
+/// The certificate in `pem` that belongs to the key.
+fn root_of(pem: &str, key: &KeyPair) -> Option<String> {
+    let public_key = |block: &str| roots::public_key(&CertificateDer::from_pem_slice(block.as_bytes()).ok()?);
+    let mut blocks = pem.split_inclusive("-----END CERTIFICATE-----").map(|block| format!("{}\n", block.trim()));
+    blocks.find(|block| public_key(block).as_deref() == Some(key.public_key_raw()))
+}
+
+fn read_text(path: &Path) -> Result<String, PkiError> {
+    fs::read_to_string(path).map_err(|source| PkiError::Io { path: path.display().to_string(), source })
+}
+
+fn invalid(path: &Path, cause: String) -> PkiError {
+    PkiError::Io { path: path.display().to_string(), source: io::Error::new(io::ErrorKind::InvalidData, cause) }
 }
 
 fn write_private(path: &Path, text: &str) -> Result<(), PkiError> {

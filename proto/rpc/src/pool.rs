@@ -22,8 +22,9 @@ struct Slot {
 }
 
 impl Slot {
-    fn usable(&self) -> Option<Connection> {
-        self.connection.lock().as_ref().filter(|connection| !connection.is_closed()).cloned()
+    fn usable(&self, endpoint: &Endpoint) -> Option<Connection> {
+        let is_usable = |connection: &&Connection| !connection.is_closed() && !connection.is_outdated(endpoint.tls());
+        self.connection.lock().as_ref().filter(is_usable).cloned()
     }
 }
 
@@ -39,7 +40,7 @@ impl Pool {
     /// The connection to `target`, dialled if there is none that lives.
     pub async fn get(&self, target: &Target) -> Result<Connection, RpcError> {
         let slot = self.slots.lock().entry(*target).or_default().clone();
-        match slot.usable() {
+        match slot.usable(&self.endpoint) {
             Some(connection) => Ok(connection),
             // In a box, as it is seldom needed and large: every request's future has this one in it.
             None => Box::pin(self.dial(&slot, target)).await,
@@ -48,7 +49,7 @@ impl Pool {
 
     async fn dial(&self, slot: &Slot, target: &Target) -> Result<Connection, RpcError> {
         let _dialling = slot.dialling.lock().await;
-        if let Some(connection) = slot.usable() {
+        if let Some(connection) = slot.usable(&self.endpoint) {
             return Ok(connection);
         }
         let connection = self.endpoint.connect(target).await?;

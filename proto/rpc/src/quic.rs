@@ -133,7 +133,7 @@ impl Endpoint {
             .await
             .map_err(|_| unreachable("the handshake timed out".into()))?
             .map_err(|e| unreachable(e.to_string()))?;
-        let peer = peer_certificate(&inner).as_ref().and_then(identity_of);
+        let peer = peer_chain(&inner).first().and_then(identity_of);
         let plane = protocol(&inner).map(|(plane, _)| plane);
         Ok((inner, peer, plane))
     }
@@ -162,8 +162,8 @@ pub(crate) fn protocol(connection: &quinn::Connection) -> Option<(Plane, Release
     Plane::of_alpn(&connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol?)
 }
 
-pub(crate) fn peer_certificate(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
-    connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?.first().cloned()
+pub(crate) fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+    connection.peer_identity().and_then(|chain| chain.downcast().ok()).map_or_else(Vec::new, |chain| *chain)
 }
 
 /// Binds a socket and runs QUIC on it.

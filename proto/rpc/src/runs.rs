@@ -98,7 +98,7 @@ impl SendStream {
             let mut left = &mut slices[..];
             while !left.is_empty() {
                 match beside(&self.beside, half.write_vectored(left)).await? {
-                    0 => return Err(lost(io::ErrorKind::WriteZero)),
+                    0 => return Err(lost(io::Error::from(io::ErrorKind::WriteZero))),
                     written => IoSlice::advance_slices(&mut left, written),
                 }
                 self.broken = !left.is_empty();

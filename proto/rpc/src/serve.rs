@@ -117,8 +117,8 @@ async fn serve_connection<H: Handler>(
             () = shutdown.cancelled() => break,
             stream = connection.accept() => match stream {
                 // A peer with a renewed certificate presents it when it connects again.
-                Ok(_) if connection.has_expired() => {
-                    info!("closing the connection: the peer's certificate has expired");
+                Ok(_) if connection.has_expired() || connection.is_retired() => {
+                    info!("closing the connection: the peer's certificate has expired, or its authority was retired");
                     connection.close();
                     break;
                 }

@@ -1,22 +1,24 @@
 //! Mutual TLS 1.3 under the cluster's own authority. There is no mode without it.
 
+pub(crate) mod updates;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use dfs_proto::release::Release;
 use dfs_proto::{PeerIdentity, Plane, Timestamp};
+use rustls::CipherSuite;
+use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
-use rustls::{CipherSuite, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use serde::{Deserialize, Serialize};
-use tracing::{debug, info, warn};
 
 use crate::certificate::{self, Own};
 use crate::error::RpcError;
+use crate::trust::Trust;
 
 /// Where a process finds its own certificate and key, and the authority it trusts. PEM files.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -31,8 +33,10 @@ pub struct TlsFiles {
 #[derive(Clone)]
 pub struct Tls {
     identity: PeerIdentity,
-    roots: Arc<RootCertStore>,
-    own: Arc<Own>,
+    pub(crate) trust: Arc<Trust>,
+    pub(crate) own: Arc<Own>,
+    /// Held while the files are read or replaced.
+    updating: Arc<parking_lot::Mutex<()>>,
     key: Arc<PrivateKeyDer<'static>>,
     /// The protocol versions that are offered and accepted, best first.
     releases: &'static [Release],
@@ -41,13 +45,7 @@ pub struct Tls {
 impl Tls {
     pub fn load(files: &TlsFiles) -> Result<Tls, RpcError> {
         let read = |path: &PathBuf, e: rustls_pki_types::pem::Error| RpcError::Tls(format!("{}: {e}", path.display()));
-        let mut roots = RootCertStore::empty();
-        for cert in CertificateDer::pem_file_iter(&files.ca).map_err(|e| read(&files.ca, e))? {
-            roots.add(cert.map_err(|e| read(&files.ca, e))?).map_err(|e| RpcError::Tls(e.to_string()))?;
-        }
-        if roots.is_empty() {
-            return Err(RpcError::Tls(format!("{} contains no certificate", files.ca.display())));
-        }
+        let trust = Trust::load(&files.ca).map_err(|e| RpcError::Tls(format!("{}: {e}", files.ca.display())))?;
         let chain = CertificateDer::pem_file_iter(&files.cert)
             .and_then(|certs| certs.collect::<Result<Vec<_>, _>>())
             .map_err(|e| read(&files.cert, e))?;
@@ -58,14 +56,28 @@ impl Tls {
             .ok_or_else(|| RpcError::Tls(format!("{}: the certificate has no dfs identity", files.cert.display())))?;
         let certified = CertifiedKey::from_der(chain, key.clone_key(), &provider()).map_err(unusable)?;
         let own = Arc::new(Own::new(files.cert.clone(), identity, certified));
-        if let Some(expired) = own.current().expires.filter(|expires| certificate::has_passed(Some(*expires))) {
+        if let Some(expired) = own.validity().expires.filter(|expires| certificate::has_passed(Some(*expires))) {
             return Err(RpcError::Tls(format!(
                 "the certificate {} expired at {}; replace the file after `dfs cluster renew`",
                 files.cert.display(),
                 certificate::date(expired)
             )));
         }
-        Ok(Tls { identity, roots: Arc::new(roots), own, key: Arc::new(key), releases: &Release::ALL })
+        if trust.has_retired(own.validity().issuer) {
+            return Err(RpcError::Tls(format!(
+                "the certificate {} was signed by a retired authority; copy its successor from the cluster's directory, \
+                 or create a new key",
+                files.cert.display()
+            )));
+        }
+        Ok(Tls {
+            identity,
+            trust: Arc::new(trust),
+            own,
+            updating: Arc::default(),
+            key: Arc::new(key),
+            releases: &Release::ALL,
+        })
     }
 
     /// Offers and accepts only the protocol versions of the previous release, for tests.
@@ -81,41 +93,13 @@ impl Tls {
 
     /// When the certificate in this process's file expires; `None` if it never does.
     pub fn stored_expiry(&self) -> Option<Timestamp> {
-        self.own.current().stored_expires
+        self.own.current().stored.expires
     }
 
     /// Uses a renewed certificate for new connections and writes it to the certificate's file. A failure is logged, and
     /// [`Tls::stored_expiry`] then stays as it was.
     pub async fn install(&self, pem: String) {
-        let tls = self.clone();
-        // It fails only when the runtime shuts down.
-        let _ = tokio::task::spawn_blocking(move || tls.install_now(&pem)).await;
-    }
-
-    fn install_now(&self, pem: &str) {
-        let (path, before) = (self.own.path.display(), self.own.current().expires);
-        let verified = self.own.successor(pem.as_bytes()).and_then(|new| self.verify_chain(&new.cert).map(|_| new));
-        match verified.map(|new| self.own.adopt(new)) {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => return info!(error, "cannot use the renewed certificate"),
-        }
-        let expires = self.own.current().expires;
-        match certificate::replace_file(&self.own.path, pem) {
-            Ok(()) => {
-                self.own.stored();
-                info!(%path, expires = expires.map(certificate::date), "installed a renewed certificate");
-            }
-            Err(error) if expires == before => debug!(%path, %error, "still cannot save the renewed certificate"),
-            Err(error) => {
-                warn!(%path, %error, "cannot save the renewed certificate; it is used until a restart");
-                let end = self.stored_expiry().map(certificate::date).unwrap_or_default();
-                crate::internal::note_unsaved(format!(
-                    "cannot save the renewed certificate in {path} ({error}); the old one expires at {end}, so make \
-                     its directory writable or copy the new file there"
-                ));
-            }
-        }
+        updates::apply(self, None, Some(pem)).await;
     }
 
     pub fn identity(&self) -> PeerIdentity {
@@ -126,7 +110,8 @@ impl Tls {
         let mut config = rustls::ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(unusable)?
-            .with_root_certificates(self.roots.clone())
+            .dangerous()
+            .with_custom_certificate_verifier(self.trust.clone())
             .with_client_cert_resolver(self.own.clone());
         config.resumption = Resumption::disabled();
         config.alpn_protocols = self.protocols(&[plane]);
@@ -134,13 +119,10 @@ impl Tls {
     }
 
     pub(crate) fn server_config(&self, planes: &[Plane]) -> Result<rustls::ServerConfig, RpcError> {
-        let verifier = WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider())
-            .build()
-            .map_err(|e| RpcError::Tls(e.to_string()))?;
         let mut config = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(unusable)?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(self.trust.clone())
             .with_cert_resolver(self.own.clone());
         // A resumed session would keep the peer's certificate from before its renewal or expiry.
         config.send_tls13_tickets = 0;
@@ -163,12 +145,7 @@ impl Tls {
         let certified = peer.own.current().certified;
         let (own, others) = certified.cert.split_first().ok_or("no certificate")?;
         let name = ServerName::try_from(expected.to_string()).map_err(|e| e.to_string())?;
-        WebPkiServerVerifier::builder_with_provider(self.roots.clone(), provider())
-            .build()
-            .map_err(|e| e.to_string())?
-            .verify_server_cert(own, others, &name, &[], UnixTime::now())
-            .map(drop)
-            .map_err(|e| e.to_string())
+        self.trust.verify_server_cert(own, others, &name, &[], UnixTime::now()).map(drop).map_err(|e| e.to_string())
     }
 
     /// What the one who is dialled finds out: who the peer is, if its certificate is of our authority.
@@ -178,11 +155,7 @@ impl Tls {
 
     fn verify_chain(&self, chain: &[CertificateDer<'static>]) -> Result<PeerIdentity, String> {
         let (own, others) = chain.split_first().ok_or("no certificate")?;
-        WebPkiClientVerifier::builder_with_provider(self.roots.clone(), provider())
-            .build()
-            .map_err(|e| e.to_string())?
-            .verify_client_cert(own, others, UnixTime::now())
-            .map_err(|e| e.to_string())?;
+        self.trust.verify_client_cert(own, others, UnixTime::now()).map_err(|e| e.to_string())?;
         identity_of(own).ok_or_else(|| "the certificate has no dfs identity".into())
     }
 
@@ -200,7 +173,7 @@ pub(crate) fn identity_of(cert: &CertificateDer<'static>) -> Option<PeerIdentity
 
 /// One provider for both sides, whatever else a process may have installed. It offers first what costs a processor
 /// least.
-fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)

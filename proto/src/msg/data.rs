@@ -11,7 +11,7 @@ use crate::class::Class;
 use crate::error::WireError;
 use crate::ids::{ChunkId, Epoch, NodeId};
 use crate::limits::{CHUNK_MAX, FRAME_MAX};
-use crate::msg::diagnose::Probe;
+use crate::msg::diagnose::{Probe, Protection};
 use crate::msg::meta::ReplicaAt;
 use crate::msg::stripes::StripeTicket;
 
@@ -143,6 +143,8 @@ pub enum Manage {
     SameFileSystem { path: String },
     /// Sets or removes the storage class of a volume. Answer: `Done`.
     LabelVolume { path: String, class: Option<Class> },
+    /// What encrypts each volume. Clients may ask this too. Answer: `Encryption`.
+    Encryption,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -155,6 +157,7 @@ pub enum ManageReply {
     },
     Probe(Probe),
     Volumes(Vec<String>),
+    Encryption(Vec<(String, Protection)>),
 }
 
 /// One replica as its node knows it.

@@ -27,6 +27,8 @@ pub enum DiagnoseRequest {
     Forecast { failed: Vec<NodeId> },
     /// Answered by any namenode about itself. `disks` also times syncs, for administrators only. Answer: `Probe`.
     Probe { disks: bool },
+    /// Answered by any namenode about its data directory. Answer: `Encryption`.
+    Encryption,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -45,6 +47,18 @@ pub enum DiagnoseReply {
     Paths(Vec<Option<Vec<u8>>>),
     Forecast(Forecast),
     Probe(Probe),
+    Encryption(Vec<(String, Protection)>),
+}
+
+/// What encrypts a directory of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[non_exhaustive]
+pub enum Protection {
+    None,
+    Fscrypt,
+    DmCrypt,
+    /// As `Fscrypt`, but the kernel lacks the key.
+    Locked,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

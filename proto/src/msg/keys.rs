@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::attr::{Caller, Timestamp};
 use crate::identity::Role;
 use crate::ids::{InodeId, NodeId, SessionId};
+use crate::msg::rotation::{Generations, Progress, RootBundle, Updates};
 
 /// The IDs of restricted keys. The ID alone says that a key has restrictions, so other keys cost no look-up, and a
 /// cluster that has no record of a restricted key refuses it.
@@ -142,6 +143,14 @@ pub enum KeyRequest {
     Expiring,
     /// Answer: `Addresses`.
     Addresses,
+    /// As `Refresh`, with the authorities in the sender's files. Answer: `Updates`.
+    CheckIn { expires: Option<Timestamp>, revoked_digest: u64, generations: Generations },
+    /// Stores the next roots until the holders ask with `CheckIn`. Answer: `Done`.
+    PublishRoots(RootBundle),
+    /// What the datanodes and keys with IDs from `from` on have reported. Answer: `Progress`.
+    Progress { from: NodeId },
+    /// Answered by any namenode about its own files. Answer: `Generations`.
+    Generations,
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -160,6 +169,9 @@ pub enum KeyReply {
     Expiring(Vec<Expiring>),
     /// The address from which the leader last heard each session, for at most `limits::CLIENTS_MAX` sessions.
     Addresses(Vec<(SessionId, IpAddr)>),
+    Updates(Updates),
+    Progress(Progress),
+    Generations(NodeId, Generations),
 }
 
 #[cfg(test)]

@@ -181,8 +181,8 @@ pub fn add_mount(layout: &Layout, config: &mut ClusterConfig, dir: PathBuf, opti
 fn monitoring(layout: &Layout, member: Member) -> Option<(SocketAddr, dfs_metrics::Settings)> {
     let path = layout.config(member);
     match member.kind {
-        Kind::Namenode => dfs_namenode::Config::load_monitored(&path).map(|(node, keys)| (node.listen, keys)).ok(),
-        Kind::Datanode => dfs_datanode::Config::load_monitored(&path).map(|(node, keys)| (node.listen, keys)).ok(),
+        Kind::Namenode => dfs_namenode::internal::load_config(&path).map(|(node, keys, _)| (node.listen, keys)).ok(),
+        Kind::Datanode => dfs_datanode::internal::load_config(&path).map(|(node, keys, _)| (node.listen, keys)).ok(),
         Kind::Mount | Kind::Gateway => None,
     }
 }

@@ -145,9 +145,14 @@ async fn verified(path: &Path) -> Result<BackupManifest> {
 }
 
 async fn restore(context: &Context, path: &Path, config_path: &Path, alone: bool) -> Result {
-    let config = dfs_namenode::Config::load(config_path).map_err(|error| role::bad_config(config_path, &error))?;
+    let (config, _, encryption) =
+        dfs_namenode::internal::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
     let (input, node) = (open(path)?, config.clone());
-    let restored = blocking(move || dfs_namenode::backup::restore(&node, input, alone)).await?;
+    let restored = blocking(move || {
+        dfs_namenode::internal::prepare_directory(&node, &encryption)?;
+        dfs_namenode::backup::restore(&node, input, alone)
+    })
+    .await?;
     // Also after a failure: the namenode must be able to use what root has created.
     service::inherit_owner(config_path, &config.data_dir)?;
     let (manifest, others) = restored.map_err(|error| match error.downcast_ref() {

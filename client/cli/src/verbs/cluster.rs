@@ -3,6 +3,7 @@
 mod helm;
 mod keys;
 mod renew;
+mod rotate;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -39,6 +40,7 @@ Examples:
       the same, limited to reading /pub for 90 days
   dfs cluster keys                      list the keys
   dfs cluster renew                     extend certificates without a restart
+  dfs cluster rotate-ca begin           start to replace the authority
   dfs cluster revoke laptop             revoke a lost or compromised key")]
 pub struct Args {
     #[command(subcommand)]
@@ -62,6 +64,8 @@ enum Task {
     Revoke(keys::Revoke),
     /// Replace certificates before they expire, without restarting nodes or mounts
     Renew(renew::Renew),
+    /// Replace the certificate authority, without restarting nodes or mounts
+    RotateCa(rotate::Args),
     /// Generate, extend or renew the keys of a cluster in Kubernetes, as a values file for the Helm chart
     Helm(helm::Helm),
 }
@@ -123,6 +127,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::Keys(list) => keys::list(context, list).await,
         Task::Revoke(key) => keys::revoke(context, key).await,
         Task::Renew(renewal) => renew::run(context, renewal).await,
+        Task::RotateCa(step) => rotate::run(context, step).await,
         Task::Helm(keys) => helm::run(context, &keys),
     }
 }

@@ -121,7 +121,7 @@ fn address(bound: SocketAddr, host: Option<&str>, namenode: SocketAddr, https: b
 /// The address of the first console of a local cluster.
 pub fn local_address(layout: &Layout, config: &ClusterConfig) -> Option<String> {
     scaffold::namenodes(config).into_iter().zip(&config.namenodes).find_map(|(member, node)| {
-        let (own, settings) = dfs_namenode::Config::load_monitored(&layout.config(member)).ok()?;
+        let (own, settings, _) = dfs_namenode::internal::load_config(&layout.config(member)).ok()?;
         let (bound, host) = (settings.addr(own.listen)?, settings.http_hosts.first().map(String::as_str));
         Some(address(bound, host, node.addr, dfs_namenode::uses_https(&settings, bound)))
     })

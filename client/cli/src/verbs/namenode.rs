@@ -110,17 +110,17 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn serve(path: PathBuf) -> Result {
-    let (config, settings) =
-        dfs_namenode::Config::load_monitored(&path).map_err(|error| role::bad_config(&path, &error))?;
+    let (config, settings, encryption) =
+        dfs_namenode::internal::load_config(&path).map_err(|error| role::bad_config(&path, &error))?;
     let cluster = config.cluster_id().map_err(|error| role::bad_config(&path, &error))?;
     let me = PeerIdentity { cluster, role: Role::Namenode, id: NodeId(config.node) };
     role::check_node(&path, &config.tls, me, &[config.listen, config.raft_listen])?;
     let name = config.name.clone();
     let rules = super::console::health_rules(&path, &config).map_err(|error| role::bad_config(&path, &error))?;
+    let failed = |error| role::failed(&format!("namenode {name} failed"), &error);
+    dfs_namenode::internal::prepare_directory(&config, &encryption).map_err(failed)?;
     let stop = role::stop_signal()?;
-    dfs_namenode::run_monitored(config, settings, Some(rules), service::supervise(&stop), stop)
-        .await
-        .map_err(|error| role::failed(&format!("namenode {name} failed"), &error))
+    dfs_namenode::run_monitored(config, settings, Some(rules), service::supervise(&stop), stop).await.map_err(failed)
 }
 
 async fn ask(context: &Context, question: Question) -> Result {

@@ -4,6 +4,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use dfs_rpc::internal::encryption::Encryption;
+
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::{role, service};
@@ -37,9 +39,14 @@ pub fn run(context: &Context, args: &Args) -> Result {
     if fs::metadata(home).map_err(|error| Failure::local(home, &error))?.uid() == uid {
         return Ok(());
     }
-    let (directories, tls) = files(args.role, &config).map_err(|error| role::bad_config(&config, &error))?;
+    let (directories, tls, encryption) =
+        files(args.role, &config).map_err(|error| role::bad_config(&config, &error))?;
     // A directory with foreign content is a mistake in the configuration, which the node reports.
     let is_used = |dir: &&PathBuf| dir.join("IDENTITY").exists() || fs::read_dir(dir).is_ok_and(is_empty);
+    // The kernel changes the owner of an encrypted file only while it has the key.
+    for error in directories.iter().filter_map(|dir| encryption.unlock(dir).err()) {
+        context.out.warning(error.to_string());
+    }
     for path in directories.iter().filter(is_used).chain([&tls.ca, &tls.cert, &tls.key]) {
         service::change_owner(path, uid, gid)?;
     }
@@ -61,18 +68,18 @@ fn is_empty(mut entries: fs::ReadDir) -> bool {
     entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
 }
 
-/// The directories in which a node stores data, and its valid certificate files.
-fn files(role: Role, config: &Path) -> anyhow::Result<(Vec<PathBuf>, dfs_rpc::TlsFiles)> {
-    let (directories, tls) = match role {
+/// The directories in which a node stores data, its valid certificate files, and its key commands.
+fn files(role: Role, config: &Path) -> anyhow::Result<(Vec<PathBuf>, dfs_rpc::TlsFiles, Encryption)> {
+    let (directories, tls, encryption) = match role {
         Role::Namenode => {
-            let config = dfs_namenode::Config::load(config)?;
-            (vec![config.data_dir], config.tls)
+            let (config, _, encryption) = dfs_namenode::internal::load_config(config)?;
+            (vec![config.data_dir], config.tls, encryption)
         }
         Role::Datanode => {
-            let config = dfs_datanode::Config::load(config)?;
-            (dfs_datanode::directories(&config)?, config.tls)
+            let (config, _, encryption) = dfs_datanode::internal::load_config(config)?;
+            (dfs_datanode::directories(&config)?, config.tls, encryption)
         }
     };
     dfs_rpc::Tls::load(&tls)?;
-    Ok((directories, tls))
+    Ok((directories, tls, encryption))
 }

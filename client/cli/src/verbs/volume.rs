@@ -7,6 +7,7 @@ use dfs_proto::msg::admin::{DatanodeStatus, Liveness, Status};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::VolumeStatus;
+use dfs_rpc::internal::encryption::LOCKED;
 use serde_json::json;
 
 use crate::context::Context;
@@ -236,6 +237,13 @@ fn state(node: &DatanodeStatus, volume: &VolumeStatus) -> &'static str {
 fn advice(node: &str, state: &str, volume: &VolumeStatus) -> Vec<(String, String)> {
     let (shown, path) = (escape(&volume.path), quote(&volume.path));
     match (&volume.failed, state) {
+        (Some(reason), _) if reason.contains(LOCKED) => vec![(
+            format!(
+                "{shown} of {node} cannot be used: {}\nCorrect the cause. If the volume does not return, run:",
+                escape(reason)
+            ),
+            format!("dfs volume add {node} {path}"),
+        )],
         (Some(reason), _) => vec![
             (
                 format!("{shown} of {node} failed: {}\nAfter mounting a new disk there, run:", escape(reason)),

@@ -91,7 +91,11 @@ const FOR_KUBERNETES: [Package; 4] = [
 const CHROMIUM: Package = ("chromium", &["/usr/bin/chromium"]);
 
 /// The programs that the cluster tests compare with or drive.
-const FOR_CLUSTER_TESTS: [Package; 5] = [
+const FOR_CLUSTER_TESTS: [Package; 9] = [
+    ("age", &["/usr/bin/age"]),
+    ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
+    ("jq", &["/usr/bin/jq"]),
+    ("openssl", &["/usr/bin/openssl"]),
     ("curl", &["/usr/bin/curl"]),
     ("systemd", &["/usr/bin/systemd-analyze"]),
     ("b3sum", &["/usr/bin/b3sum"]),

@@ -49,6 +49,7 @@ const LONG_TESTS: &[&str] = &[
     "large::namenodes_catch_up_from_a_large_snapshot_without_an_election",
     "memory::a_large_copy_does_not_grow_the_mount_past_its_limits",
     "procedures::a_laptop_reads_one_directory_until_its_key_is_revoked",
+    "procedures::a_rotation_under_load_retires_the_old_authority_also_after_a_restore",
     "procedures::a_team_is_held_to_its_quota",
     "procedures::adding_a_machine_and_replacing_a_disk_lose_nothing",
     "procedures::recovery_from_a_lost_quorum_loses_nothing",

@@ -11,7 +11,7 @@ use crate::machine::ops::rename::Rename;
 use crate::machine::ops::{
     allocate, clone, commit, compact, concat, datanode, fallocate, genesis, journal, keys, lease, link, lock, namenode,
     note_reads, open, passed, publish, reclaim, recover, release, remove_tree, replica, reserve, revoke, rmdir,
-    sequence, session, set_attr, share, snapshot, trash, unlink, write_off, xattr,
+    rotation, sequence, session, set_attr, share, snapshot, trash, unlink, write_off, xattr,
 };
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
@@ -259,6 +259,7 @@ fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Fai
         Body::RevokeKey { client } => revoke::apply(tx, *client),
         Body::RegisterKey(key) => keys::register(tx, key),
         Body::PublishCertificate(renewal) => keys::publish(tx, renewal),
+        Body::Rotation(command) => rotation::apply(tx, command),
         Body::RotateChunkKey { key } => chunk_keys::rotate(tx, now, key),
         Body::IndexDirectory { directory, names } => parents::index_directory(tx, *directory, names),
         Body::Domain(command) => domain::apply(tx, command),

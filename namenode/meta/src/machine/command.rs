@@ -20,6 +20,7 @@ use crate::machine::backup::BackupCommand;
 use crate::machine::classes::ClassCommand;
 use crate::machine::domain::DomainCommand;
 use crate::machine::history::HistoryCommand;
+use crate::machine::ops::rotation::RotationCommand;
 use crate::machine::stripes::StripeCommand;
 use crate::state::view::Change;
 
@@ -174,6 +175,8 @@ pub enum Body {
     ResumeCall(CallAttempt),
     /// Changes directory snapshots, schedules, the link index or the change feed. Needs rules 6.
     History(HistoryCommand),
+    /// Records a step in the rotation of the certificate authority.
+    Rotation(RotationCommand),
 }
 
 /// Which sessions have open the file that may lose its name. The fields are those of `Body::Removal`.
@@ -223,6 +226,7 @@ impl Body {
             | Body::RevokeKey { .. }
             | Body::RegisterKey(_)
             | Body::PublishCertificate(_)
+            | Body::Rotation(_)
             | Body::RotateChunkKey { .. }
             | Body::IndexDirectory { .. }
             | Body::Domain(_)

@@ -33,6 +33,7 @@ pub(crate) mod replica;
 pub(crate) mod reserve;
 pub(crate) mod revoke;
 pub(crate) mod rmdir;
+pub(crate) mod rotation;
 pub(crate) mod sequence;
 pub(crate) mod session;
 pub(crate) mod set_attr;

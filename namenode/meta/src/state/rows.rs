@@ -45,7 +45,7 @@
 //! | `Counters` | `removals`; `removal/`, inode | [`RemovalsRow`], [`RemovalRow`]: detached trees |
 //! | `Delegations` | inode | [`DelegationRow`]: the session to which an existing inode was delegated |
 //! | `SessionDelegations` | session, inode | [`SessionDelegationRow`]: the reverse index of `Delegations` |
-//! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`RenewalRow`]: a renewed certificate |
+//! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`RenewalRow`]: a renewed certificate; the rows of `rotation` |
 //! | `Counters` | `scoped`, `chunk keys` | [`ScopedRow`], [`ChunkKeysRow`] |
 //! | `Counters` | `governed`, `defaults` | [`GovernedRow`], [`DefaultsRow`] |
 //! | `Domains` | kind (u8), inode | [`DomainRow`]: a directory's quota, policy and usage; [`WalkRow`] |
@@ -85,6 +85,7 @@ mod locks;
 mod parents;
 mod past_index;
 mod removals;
+pub(crate) mod rotation;
 mod sessions;
 mod settings;
 mod snapshots;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::Timestamp;
 use dfs_proto::msg::keys::Renewal;
+use dfs_rpc::internal::rotation::Rotation;
 use dfs_rpc::pki::{self, Authority};
 use serde_json::json;
 
@@ -43,6 +44,7 @@ pub async fn run(context: &Context, args: Renew) -> Result {
         }
         Err(failure) => return Err(failure),
     };
+    let (oldest, _) = Rotation { dir: layout.pki(), cluster: config.cluster }.target()?.roots;
     let mut renewed = Vec::new();
     for holder in choose(&holders, &args, unreachable.is_none())? {
         let name = escape(&holder.info.name);
@@ -50,6 +52,10 @@ pub async fn run(context: &Context, args: Renew) -> Result {
             context.out.warning(format!("cannot renew {name}: its directory is no longer in {}", layout.dir.display()));
             continue;
         };
+        // A rotation has left it out, because it was revoked or removed.
+        if stored.issuer() < oldest && args.names.is_empty() {
+            continue;
+        }
         let Some(renewal) = sign(&authority, stored)? else {
             if !args.names.is_empty() {
                 context.out.note(format!("the certificate of {name} already lasts at least that long"));
@@ -142,7 +148,7 @@ fn report(context: &Context, renewed: &[(&Stored, Timestamp)], is_published: boo
     if is_published {
         let count = plural(renewed.len(), "certificate");
         context.out.say(format!(
-            "Renewed {count}. Running nodes, mounts and gateways install theirs within a minute. Any other holder must \
+            "Renewed {count}. Running nodes, mounts and gateways install theirs within seconds. Any other holder must \
              connect once before its old certificate expires."
         ))?;
     }

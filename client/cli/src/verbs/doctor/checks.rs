@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use dfs_proto::msg::diagnose::{Probe, SocketBuffers};
+use dfs_proto::msg::diagnose::{Probe, Protection, SocketBuffers};
 use dfs_rpc::address;
 use dfs_rpc::probe::WANTED_BUFFERS;
 
@@ -86,6 +86,7 @@ pub fn all(machine: &Machine, cluster: Option<&Cluster>) -> Vec<Check> {
         disks(&machine.probe, cluster),
         versions(&machine.probe.version, nodes),
         fuse(&machine.fuse, machine.needs_fusermount),
+        encryption(nodes),
     ]
 }
 
@@ -310,6 +311,39 @@ fn disks(own: &Probe, cluster: Option<&Cluster>) -> Check {
                 "look for other load with `iostat -x 1`, or move the directory to a faster disk",
             ),
             None => {}
+        }
+    }
+    check
+}
+
+/// An unencrypted directory is a warning only in a cluster that encrypts another one.
+fn encryption(nodes: &[Node]) -> Check {
+    let told: Vec<_> = measured(nodes).filter_map(|(node, it)| Some((node, it.directories.as_ref()?))).collect();
+    if told.is_empty() {
+        return Check::skipped("encryption", "no node has reported its directories");
+    }
+    let all = || told.iter().flat_map(|(node, found)| found.iter().map(move |(path, kind)| (&node.name, path, *kind)));
+    let is_wanted = all().any(|(.., kind)| matches!(kind, Protection::Fscrypt | Protection::Locked));
+    let summary = format!("all data is encrypted on {} of {}", told.len(), text::plural(nodes.len(), "node"));
+    let mut check = Check::new("encryption", summary);
+    for (name, path, kind) in all() {
+        let subject = format!("{name}:{path}");
+        match kind {
+            Protection::None => check.add(
+                if is_wanted { Level::Warning } else { Level::Ok },
+                &subject,
+                "not encrypted",
+                "the directory was created without [encryption], and no dm-crypt device was found below it",
+                "if its disk can leave your control, see docs/encryption.md",
+            ),
+            Protection::Locked => check.add(
+                Level::Error,
+                &subject,
+                "encrypted and locked",
+                "the node cannot get the directory's key",
+                "run `dfs encryption check` with the node's configuration file, on its machine",
+            ),
+            _ => {}
         }
     }
     check

@@ -10,7 +10,7 @@ use std::time::Duration;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
-use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe};
+use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe, Protection};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
 use dfs_rpc::{Connection, Endpoint, RpcError, Target, Tls, address, call, probe, since_1970};
@@ -73,6 +73,8 @@ pub struct Measured {
     pub round_trip: Duration,
     /// Of the route from this machine.
     pub mtu: Option<u32>,
+    /// `None` if the node does not tell, as before an upgrade is finalized.
+    pub directories: Option<Vec<(String, Protection)>>,
 }
 
 #[derive(Default)]
@@ -199,7 +201,18 @@ async fn measure(connection: &Connection, disks: bool) -> std::result::Result<Me
         }
     }
     let probe = ask(connection, disks).await?;
-    Ok(Measured { probe, offset_ms, round_trip, mtu: probe::route_mtu(connection.peer_ip()) })
+    let directories = ask_encryption(connection).await;
+    Ok(Measured { probe, directories, offset_ms, round_trip, mtu: probe::route_mtu(connection.peer_ip()) })
+}
+
+async fn ask_encryption(connection: &Connection) -> Option<Vec<(String, Protection)>> {
+    if connection.plane() == Plane::Data {
+        let reply = call(connection, &DataRequest::Manage(Manage::Encryption), probe::DISK_DEADLINE).await;
+        return if let Ok(ManageReply::Encryption(found)) = reply { Some(found) } else { None };
+    }
+    let request = MetaRequest::Admin(AdminRequest::Diagnose(DiagnoseRequest::Encryption));
+    let Ok(MetaReply::Admin(reply)) = call(connection, &request, probe::DISK_DEADLINE).await else { return None };
+    if let AdminReply::Diagnose(DiagnoseReply::Encryption(found)) = *reply { Some(found) } else { None }
 }
 
 async fn ask(connection: &Connection, disks: bool) -> std::result::Result<Probe, RpcError> {

@@ -78,6 +78,24 @@ fn renewed_certificates_outlast_the_old_ones_without_a_restart() {
 }
 
 #[test]
+fn a_rotation_under_load_retires_the_old_authority_also_after_a_restore() {
+    run("rotate_authority.sh");
+}
+
+#[test]
+fn a_rotation_keeps_its_order_and_leaves_out_revoked_keys() {
+    run("rotate_local.sh");
+}
+
+#[test]
+fn encrypted_disks_reveal_nothing_and_never_look_empty() {
+    if !Path::new("/sys/fs/ext4/features/encryption").exists() {
+        return dfs_rpc::internal::skip_test("the kernel cannot encrypt ext4");
+    }
+    run("encryption.sh");
+}
+
+#[test]
 fn a_laptop_reads_one_directory_until_its_key_is_revoked() {
     run("laptop.sh");
 }

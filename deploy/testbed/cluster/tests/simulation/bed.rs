@@ -60,7 +60,7 @@ pub struct Bed {
     datanodes_added: u64,
     ended: Vec<String>,
     config: ClusterConfig,
-    authority: Authority,
+    pub authority: Authority,
     dir: TempDir,
 }
 
@@ -294,6 +294,11 @@ impl Bed {
         Ok(Dfs::connect(&config, options).await?)
     }
 
+    /// Holds the authority's files, and `ROLE-ID.pem`, `.key` and `.ca` of each holder.
+    pub fn keys_directory(&self) -> &Path {
+        self.dir.path()
+    }
+
     /// Every machine but the observer's.
     pub fn machines(&self) -> Vec<IpAddr> {
         self.nodes.iter().map(|node| node.ip).chain(self.clients.iter().map(|client| client.ip)).collect()
@@ -390,9 +395,13 @@ fn addr(kind: u8, id: u64, port: u16) -> SocketAddr {
 
 fn certificate(authority: &Authority, dir: &Path, role: Role, id: u64) -> Result<TlsFiles> {
     let name = format!("{}-{id}", role.as_str());
-    authority.issue(role, NodeId(id))?.save(dir, &name)?;
     let path = |ending: &str| dir.join(format!("{name}.{ending}"));
-    Ok(TlsFiles { ca: dir.join("ca.pem"), cert: path("pem"), key: path("key") })
+    // Several clients can share a key.
+    if !path("key").exists() {
+        authority.issue(role, NodeId(id))?.save(dir, &name)?;
+        std::fs::write(path("ca"), authority.cert_pem())?;
+    }
+    Ok(TlsFiles { ca: path("ca"), cert: path("pem"), key: path("key") })
 }
 
 /// What the nodes say, as `RUST_LOG` asks for it, with virtual time.

@@ -6,6 +6,7 @@
 //! * `user`, `gateway`, `buckets`, `admin`: operations, which change the cluster and the model alike.
 //! * `events`, `volumes`, `disasters`: faults, and the operator's responses.
 //! * `history`: a directory snapshot, a restore, diffs and the change feed.
+//! * `rotation`: one step of a rotation of the certificate authority in each round.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
 //! * `coverage`, `runner`: the counts of features, and one process for each seed.
@@ -20,6 +21,7 @@ mod gateway;
 mod history;
 mod layout;
 mod plan;
+mod rotation;
 mod runner;
 mod state;
 mod traffic;
@@ -115,6 +117,7 @@ impl World {
         if self.features.contains(&Feature::History) {
             Box::pin(self.user.damage_and_restore()).await.context("restore a directory")?;
         }
+        Box::pin(self.rotate()).await.context("rotate the authority")?;
         for (event, operations) in &round.events {
             self.user.set_up(&event.setup).await?;
             info!("{:?}", event.kind);

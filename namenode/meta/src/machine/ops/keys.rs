@@ -2,7 +2,7 @@
 
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::msg::keys::{CERTIFICATE_MAX, KEY_NAME_MAX, KeyInfo, Renewal, Scope, is_restricted};
-use dfs_proto::{ErrorKind, Role};
+use dfs_proto::{ErrorKind, NodeId, Role, Timestamp};
 
 use crate::machine::command::Reply;
 use crate::machine::tree;
@@ -43,21 +43,30 @@ pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure>
 
 /// Keeps the certificate that lasts longest. Its holder verifies it before using it.
 pub(crate) fn publish(tx: &mut Tx<'_>, renewal: &Renewal) -> Result<Reply, Failure> {
+    check_certificate(tx, renewal.id, &renewal.pem)?;
+    if rows::renewal(tx.view(), renewal.id)?.is_none_or(|known| known.expires < renewal.expires) {
+        tx.put(RenewalRow::key(renewal.id), &RenewalRow(renewal.clone()))?;
+        extend(tx, renewal.id, renewal.expires)?;
+    }
+    Ok(Reply::Done)
+}
+
+pub(super) fn check_certificate(tx: &mut Tx<'_>, id: NodeId, pem: &str) -> Result<(), Failure> {
     tx.config()?;
-    let id = renewal.id;
-    if renewal.pem.len() > CERTIFICATE_MAX {
+    if pem.len() > CERTIFICATE_MAX {
         return Err(refuse(ErrorKind::InvalidArgument, format!("the certificate exceeds {CERTIFICATE_MAX} bytes")));
     }
     if rows::revoked(tx.view())?.binary_search(&id).is_ok() {
         return Err(refuse(ErrorKind::NotPermitted, format!("key {id} cannot be renewed after its revocation")));
     }
-    if rows::renewal(tx.view(), id)?.is_some_and(|known| known.expires >= renewal.expires) {
-        return Ok(Reply::Done);
-    }
-    tx.put(RenewalRow::key(id), &RenewalRow(renewal.clone()))?;
+    Ok(())
+}
+
+/// Notes a new certificate's end in the key's record.
+pub(super) fn extend(tx: &mut Tx<'_>, id: NodeId, end: Timestamp) -> Result<(), Failure> {
     if let Some(key) = rows::key_info(tx.view(), id)? {
-        let expires = key.expires.map(|expires| expires.max(renewal.expires));
+        let expires = key.expires.map(|expires| expires.max(end));
         tx.put(KeyRow::key(id), &KeyRow(KeyInfo { expires, ..key }))?;
     }
-    Ok(Reply::Done)
+    Ok(())
 }

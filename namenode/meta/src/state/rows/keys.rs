@@ -10,8 +10,11 @@ use crate::state::view::{Fault, Table, View};
 /// The first byte of a key in `Table::Keys`.
 const RECORD: u8 = 0;
 const RENEWAL: u8 = 1;
+pub(super) const CERTIFICATE: u8 = 2;
+pub(super) const REPORT: u8 = 3;
+pub(super) const ROOTS: u8 = 4;
 
-fn key_of(kind: u8, id: NodeId) -> Vec<u8> {
+pub(super) fn key_of(kind: u8, id: NodeId) -> Vec<u8> {
     [&[kind][..], &id.0.to_be_bytes()].concat()
 }
 

@@ -18,6 +18,7 @@ fn findings(change: impl FnOnce(&mut Machine, &mut Cluster)) -> Vec<String> {
         contact: Contact::Measured(Measured {
             probe: probe(),
             offset_ms: 0,
+            directories: Some(vec![("/data".into(), Protection::DmCrypt)]),
             round_trip: Duration::from_millis(1),
             mtu: Some(1500),
         }),
@@ -125,4 +126,17 @@ fn other_versions_and_a_missing_fuse_device_are_reported() {
         "/dev/fuse: this machine: `dfs mount` cannot work; the other commands do",
     ];
     assert_eq!(found, expected);
+}
+
+#[test]
+fn an_unencrypted_directory_is_named_and_warns_only_if_another_one_is_encrypted() {
+    for (other, level) in
+        [(Protection::DmCrypt, Level::Ok), (Protection::Fscrypt, Level::Warning), (Protection::Locked, Level::Error)]
+    {
+        let found = findings(|_, cluster| {
+            of(cluster, 2).directories = Some(vec![("/a".into(), Protection::None), ("/b".into(), other)]);
+            assert_eq!(encryption(&cluster.nodes).level(), level);
+        });
+        assert_eq!(found[0], "encryption: dn1:/a: not encrypted");
+    }
 }

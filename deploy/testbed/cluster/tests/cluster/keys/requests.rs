@@ -21,6 +21,7 @@ use dfs_proto::msg::meta::{
 use dfs_proto::msg::node::{Heartbeat, NodeRequest};
 use dfs_proto::msg::placement::PlacementRequest;
 use dfs_proto::msg::policy::PolicyRequest;
+use dfs_proto::msg::rotation::{Generations, RootBundle};
 use dfs_proto::msg::stripes::{MemberAt, StripeLayout, StripeRequest, StripeTicket};
 use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::msg::write_behind::{LossReport, SpaceRequest};
@@ -388,6 +389,7 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
             Never: Paths { inodes: vec![inode] },
             Never: Forecast { failed: Vec::new() },
             Never: Probe { disks: false },
+            Never: Encryption,
         }, AdminRequest::Diagnose),
         Console => wrap(rows! { ConsoleRequest:
             Never: Login,
@@ -402,6 +404,10 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
             Never: Revoked,
             Never: Publish(Renewal { id: NODE, expires: TIME, pem: text() }),
             Never: Addresses,
+            Any: CheckIn { expires: None, revoked_digest: 0, generations: Generations::FIRST },
+            Never: PublishRoots(RootBundle { pem: text(), signature: Vec::new() }),
+            Never: Progress { from: NODE },
+            Never: Generations,
         }, AdminRequest::Keys),
         Backup => wrap(rows! { BackupRequest:
             Any: SafeMode,
@@ -477,6 +483,7 @@ pub fn data(Scene { at, .. }: &Scene) -> Rows<DataRequest> {
             Never: Replicas { chunks: vec![chunk] },
             Never: EmptyTrash,
             Never: Probe { disks: false },
+            Never: Encryption,
         }, DataRequest::Manage),
     }
 }

@@ -42,6 +42,10 @@ dfs_and_install() {
         return
     fi
     command dfs "$@" | tee "$SITE/printed"
+    install_printed
+}
+
+install_printed() {
     sed -n '/^  dir=/,/^  done$/p' "$SITE/printed" >"$SITE/install.sh"
     test -s "$SITE/install.sh"
     sh -e "$SITE/install.sh"

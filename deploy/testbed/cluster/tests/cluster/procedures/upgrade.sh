@@ -85,6 +85,11 @@ for leader in nn2 nn1; do
     dfs namenode transfer-leader "$leader"
     exercise "under-$leader"
     refused 1 'dfs upgrade finalize' new_feature
+    refused 1 'dfs upgrade finalize' dfs --json cluster rotate-ca begin
+    test ! -e dfs-data/pki/next.key
+    dfs doctor
+    dfs -q cluster renew
+    for n in 1 2; do eventually cmp "dfs-data/10.0.0.$n/dn$n/dn$n.pem" "$SITE/machines/10.0.0.$n/lib/dfs/dn$n/dn$n.pem"; done
     refused 1 'namenode nn2 runs the previous release' dfs upgrade finalize
 done
 dfs upgrade status

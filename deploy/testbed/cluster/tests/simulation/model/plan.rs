@@ -22,7 +22,7 @@ macro_rules! features {
 features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
-    Versioning, AbsentDisks, RetiredDisks, Setups, History
+    Rotation, Versioning, AbsentDisks, RetiredDisks, Setups, History
 }
 
 impl Feature {
@@ -37,6 +37,7 @@ impl Feature {
             Versioning | Setups | History => 4,
             // These displace wipes and bit flips.
             AbsentDisks | RetiredDisks => 3,
+            Rotation => 3,
             _ => 6,
         }
     }

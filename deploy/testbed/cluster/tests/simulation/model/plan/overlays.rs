@@ -11,6 +11,8 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::AbsentDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: true })),
     (Feature::RetiredDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: false })),
     (Feature::Setups, Planner::add_setups),
+    // It takes one step in each round.
+    (Feature::Rotation, |_, _| {}),
     // Its steps are the same in every round.
     (Feature::History, |_, _| {}),
 ];

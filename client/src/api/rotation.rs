@@ -1,0 +1,47 @@
+//! The administrator's requests during a rotation of the certificate authority.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dfs_proto::NodeId;
+use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::keys::{KeyReply, KeyRequest};
+use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::rotation::{PROGRESS_PAGE_MAX, Reported, RootBundle};
+use futures::future::join_all;
+
+use crate::api::dfs::Dfs;
+use crate::cluster::key::key_reply;
+use crate::error::{Result, unexpected_answer};
+
+/// A namenode that does not answer by then is left out.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Stores the roots that all holders are to trust.
+pub async fn publish_roots(dfs: &Dfs, bundle: RootBundle) -> Result<()> {
+    dfs.ask_keys(KeyRequest::PublishRoots(bundle)).await.map(drop)
+}
+
+/// Returns the authorities that each node and key has saved, and whether all running holders are among them.
+pub async fn progress(dfs: &Dfs) -> Result<(BTreeMap<NodeId, Reported>, bool)> {
+    let (mut all, mut is_complete) = (BTreeMap::<NodeId, _>::new(), true);
+    loop {
+        let from = all.last_key_value().map_or(NodeId(0), |(id, _)| NodeId(id.0.saturating_add(1)));
+        let KeyReply::Progress(page) = dfs.ask_keys(KeyRequest::Progress { from }).await? else {
+            return Err(unexpected_answer("Progress"));
+        };
+        is_complete &= page.is_complete;
+        all.extend(page.holders.iter().copied());
+        if page.holders.len() < PROGRESS_PAGE_MAX {
+            break;
+        }
+    }
+    let (group, request) = (&dfs.client.group, MetaRequest::Admin(AdminRequest::Keys(KeyRequest::Generations)));
+    let known = (0..group.len()).filter(|index| !group.is_gone(*index));
+    for answer in join_all(known.map(|index| group.ask(index, &request, PATIENCE))).await {
+        if let Some(KeyReply::Generations(node, generations)) = answer.ok().and_then(key_reply) {
+            all.insert(node, Reported { generations, is_running: true });
+        }
+    }
+    Ok((all, is_complete))
+}

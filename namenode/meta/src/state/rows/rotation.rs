@@ -1,0 +1,86 @@
+//! What the cluster delivers during a rotation of the certificate authority, and what the holders have reported.
+
+use dfs_proto::NodeId;
+use dfs_proto::msg::rotation::{FIRST_GENERATION, Generations, RootBundle, Validity};
+use serde::{Deserialize, Serialize};
+
+use super::keys::{CERTIFICATE, REPORT, ROOTS, key_of, renewal};
+use super::{Key, Row, get, scan};
+use crate::state::view::{Fault, Table, View};
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct RootsRow {
+    /// The oldest and the newest generation in the bundle.
+    pub span: (u32, u32),
+    pub bundle: RootBundle,
+}
+
+impl Row for RootsRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl RootsRow {
+    pub fn key() -> Key<RootsRow> {
+        Key::new(vec![ROOTS])
+    }
+}
+
+/// A holder's best certificate. Those of the first generation are stored as a `RenewalRow`.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct CertificateRow {
+    pub validity: Validity,
+    pub pem: String,
+}
+
+impl Row for CertificateRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl CertificateRow {
+    pub fn key(id: NodeId) -> Key<CertificateRow> {
+        Key::new(key_of(CERTIFICATE, id))
+    }
+}
+
+/// A holder's highest report. It outlasts elections, because some holders connect only once a day.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ReportRow(pub NodeId, pub Generations);
+
+impl Row for ReportRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl ReportRow {
+    pub fn key(id: NodeId) -> Key<ReportRow> {
+        Key::new(key_of(REPORT, id))
+    }
+}
+
+pub fn roots(view: &dyn View) -> Result<Option<RootsRow>, Fault> {
+    get(view, &RootsRow::key())
+}
+
+/// The best published certificate of any generation.
+pub fn certificate(view: &dyn View, id: NodeId) -> Result<Option<CertificateRow>, Fault> {
+    if let Some(row) = get(view, &CertificateRow::key(id))? {
+        return Ok(Some(row));
+    }
+    Ok(renewal(view, id)?.map(|first| CertificateRow {
+        validity: Validity { issuer: FIRST_GENERATION, expires: Some(first.expires) },
+        pem: first.pem,
+    }))
+}
+
+pub fn report(view: &dyn View, id: NodeId) -> Result<Generations, Fault> {
+    Ok(get(view, &ReportRow::key(id))?.map_or(Generations::FIRST, |row| row.1))
+}
+
+/// At most `limit` reports, from the ID `first` on.
+pub fn reports(view: &dyn View, first: NodeId, limit: usize) -> Result<Vec<(NodeId, Generations)>, Fault> {
+    let mut found = Vec::new();
+    scan::<ReportRow>(view, &key_of(REPORT, first), &[REPORT + 1], &mut |_, row| {
+        found.push((row.0, row.1));
+        found.len() < limit
+    })?;
+    Ok(found)
+}

@@ -1,0 +1,143 @@
+//! Fetches, verifies and saves this process's new roots and certificates.
+
+use std::path::Path;
+
+use dfs_proto::msg::keys::{KeyReply, KeyRequest};
+use dfs_proto::msg::rotation::{Generations, RootBundle, Updates};
+use dfs_proto::{ErrorKind, NodeId};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
+use tracing::{debug, info, warn};
+
+use super::{Tls, identity_of};
+use crate::certificate::{date, replace_file};
+use crate::error::RpcError;
+use crate::roots::Roots;
+
+/// The authorities in this process's files.
+pub fn generations(tls: &Tls) -> Generations {
+    Generations { roots: *tls.trust.stored.lock(), issuer: tls.own.current().stored.issuer }
+}
+
+/// The generations in a bundle, if this process would accept it.
+pub fn check_bundle(tls: &Tls, bundle: &RootBundle) -> Result<(u32, u32), String> {
+    tls.trust.roots().successor(bundle).map(|roots| roots.span)
+}
+
+/// Whether a trusted authority has issued this certificate to the holder. It may have expired.
+pub fn was_issued(tls: &Tls, pem: &str, holder: NodeId) -> bool {
+    CertificateDer::from_pem_slice(pem.as_bytes()).is_ok_and(|cert| {
+        identity_of(&cert).is_some_and(|identity| identity.id == holder) && tls.trust.roots().have_signed(&cert)
+    })
+}
+
+/// Tells the leader, through `ask`, what this process's files hold, and returns what the leader has for it.
+pub async fn check_in<F>(tls: &Tls, revoked_digest: u64, ask: impl Fn(KeyRequest) -> F) -> Result<Updates, RpcError>
+where
+    F: Future<Output = Result<Option<KeyReply>, RpcError>>,
+{
+    let expires = tls.stored_expiry();
+    let reply = match ask(KeyRequest::CheckIn { expires, revoked_digest, generations: generations(tls) }).await {
+        // The upgrade from 0.2.0 is not finalized.
+        Err(error) if error.kind() == ErrorKind::NotSupported => {
+            ask(KeyRequest::Refresh { expires, revoked_digest }).await
+        }
+        reply => reply,
+    };
+    match reply? {
+        Some(KeyReply::Updates(updates)) => Ok(updates),
+        Some(KeyReply::Refreshed { certificate, revoked }) => Ok(Updates { roots: None, certificate, revoked }),
+        _ => Err(RpcError::Malformed("the reply is not about certificates".into())),
+    }
+}
+
+/// Uses new roots and a new certificate, and saves them. Failures are logged. Returns whether there was either.
+pub async fn apply(tls: &Tls, roots: Option<RootBundle>, certificate: Option<String>) -> bool {
+    let has_any = roots.is_some() || certificate.is_some();
+    if has_any {
+        update(tls.clone(), roots, certificate).await;
+    }
+    has_any
+}
+
+/// Uses newer roots and a newer certificate that an administrator has copied into the files.
+pub async fn reload(tls: &Tls) {
+    update(tls.clone(), None, None).await;
+}
+
+async fn update(tls: Tls, roots: Option<RootBundle>, certificate: Option<String>) {
+    let work = move || {
+        let _updating = tls.updating.lock();
+        // Another process may share the files, and what it has saved must not be replaced by something older.
+        read_files(&tls);
+        if let Some(Err(error)) = roots.map(|bundle| install_roots(&tls, &bundle)) {
+            info!(error, "cannot use the new root certificates");
+        }
+        if let Some(Err(error)) = certificate.map(|pem| install_certificate(&tls, &pem)) {
+            info!(error, "cannot use the renewed certificate");
+        }
+    };
+    // It fails only when the runtime shuts down.
+    let _ = tokio::task::spawn_blocking(work).await;
+}
+
+/// Ignores files that are unreadable or belong to another key.
+fn read_files(tls: &Tls) {
+    let Some(own) = std::fs::read(&tls.own.path).ok().and_then(|pem| tls.own.successor(&pem).ok()) else { return };
+    if let Ok(roots) = Roots::read(&tls.trust.path)
+        && roots.have_signed(&own.cert[0])
+        && tls.trust.adopt(roots.clone()).is_ok()
+    {
+        *tls.trust.stored.lock() = roots.span;
+    }
+    if tls.verify_chain(&own.cert).is_ok() && tls.own.adopt(own) {
+        tls.own.stored();
+    }
+}
+
+fn install_roots(tls: &Tls, bundle: &RootBundle) -> Result<(), String> {
+    let roots = tls.trust.roots().successor(bundle)?;
+    let (span, path) = (roots.span, &tls.trust.path);
+    let is_new = tls.trust.adopt(roots)?;
+    let consequence = "the old ones stop working during the rotation";
+    if generations(tls).roots == span || save(path, &bundle.pem, is_new, "the new root certificates", consequence) {
+        *tls.trust.stored.lock() = span;
+        info!(path = %path.display(), oldest = span.0, newest = span.1, "installed new root certificates");
+    }
+    Ok(())
+}
+
+fn install_certificate(tls: &Tls, pem: &str) -> Result<(), String> {
+    let (before, new) = (tls.own.current(), tls.own.successor(pem.as_bytes())?);
+    tls.verify_chain(&new.cert)?;
+    if !tls.own.adopt(new) {
+        return Ok(());
+    }
+    let (validity, path) = (tls.own.validity(), &tls.own.path);
+    let consequence = match before.stored.expires.filter(|_| before.stored.issuer == validity.issuer) {
+        Some(end) => format!("the old one expires at {}", date(end)),
+        None => "the old one stops working after the rotation".to_owned(),
+    };
+    if before.stored == validity
+        || save(path, pem, validity != before.validity, "the renewed certificate", &consequence)
+    {
+        tls.own.stored();
+        info!(path = %path.display(), expires = validity.expires.map(date), "installed a renewed certificate");
+    }
+    Ok(())
+}
+
+/// Returns whether the file was replaced. Only the first attempt warns.
+fn save(path: &Path, pem: &str, is_first: bool, what: &str, consequence: &str) -> bool {
+    let (Err(error), path) = (replace_file(path, pem), path.display()) else { return true };
+    if is_first {
+        warn!(%path, %error, "cannot save {what}; a restart would use the old file");
+        crate::internal::note_unsaved(format!(
+            "cannot save {what} in {path} ({error}); {consequence}, so make its directory writable or copy the new \
+             file there"
+        ));
+    } else {
+        debug!(%path, %error, "still cannot save {what}");
+    }
+    false
+}
