@@ -37,9 +37,12 @@ pub use run::{prepare, run, run_monitored};
 pub use store::fuzz;
 pub use store::{FileReport, VerifyError, directories, verify_file};
 
-/// For the other crates of dfs. Not a stable interface.
+/// Items for the other crates of dfs. They are outside the compatibility promise, and can change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::config::load_config;
+    pub use crate::run::run_with_encryption;
+    pub use crate::store::volumes_in_use;
     pub use crate::import::Import;
 }
 

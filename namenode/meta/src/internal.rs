@@ -17,6 +17,12 @@ pub mod full_backup {
     pub use crate::machine::backup::full::{Census, Homes, Stage, Stored, runs};
 }
 
+/// Rotation of the certificate authority.
+pub mod rotation {
+    pub use crate::machine::ops::rotation::RotationCommand;
+    pub use crate::state::rows::rotation::{CertificateRow, RootsRow, certificate, report, reports, roots};
+}
+
 /// Which chunks must exist, and the decisions of the workers that follow from it.
 pub mod retention {
     pub use crate::machine::stripes::may_resume;

@@ -207,6 +207,7 @@ impl Pending {
 fn describe(request: &AdminRequest) -> String {
     match request {
         AdminRequest::Keys(KeyRequest::Publish(renewal)) => format!("Renew {{ id: {} }}", renewal.id),
+        AdminRequest::Keys(KeyRequest::PublishRoots(_)) => "PublishRoots".to_owned(),
         _ => shortened(&format!("{request:?}")),
     }
 }

@@ -22,7 +22,7 @@ macro_rules! features {
 features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
-    Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups
+    Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation
 }
 
 impl Feature {
@@ -39,6 +39,7 @@ impl Feature {
             AbsentDisks | RetiredDisks => 3,
             // A running backup pins all chunks during the events.
             FullBackups => 2,
+            Rotation => 3,
             _ => 6,
         }
     }

@@ -12,6 +12,8 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::RetiredDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: false })),
     (Feature::Setups, Planner::add_setups),
     (Feature::FullBackups, Planner::lose_site),
+    // It takes one step in each round.
+    (Feature::Rotation, |_, _| {}),
     // Its steps are the same in every round.
     (Feature::History, |_, _| {}),
 ];
