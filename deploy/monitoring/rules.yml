@@ -183,6 +183,14 @@ groups:
           summary: "The directory with inode {{ $labels.inode }} uses {{ $value | humanizePercentage }} of its quota."
           runbook_url: docs/operations.md#dfsquotanearlyfull
 
+      - alert: DfsMirrorLagging
+        expr: dfs_mirror_lag_seconds > 2 * dfs_mirror_interval_seconds + 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The newest copy of mirror {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
+          runbook_url: docs/operations.md#dfsmirrorlagging
+
       - alert: DfsMountErrors
         expr: sum by (cluster, instance) (increase(dfs_mount_operation_errors_total[5m])) > 0
         labels: {severity: warning}

@@ -365,6 +365,22 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'dfs_mirror_lag_seconds{cluster="c",instance="team"}'
+        values: 0+60x60
+      - series: 'dfs_mirror_interval_seconds{cluster="c",instance="team"}'
+        values: 900x60
+    alert_rule_test:
+      - {alertname: DfsMirrorLagging, eval_time: 44m, exp_alerts: []}
+      - alertname: DfsMirrorLagging
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {cluster: "c", instance: "team", severity: "warning"}
+            exp_annotations:
+              summary: "The newest copy of mirror team is 50m 0s old."
+              runbook_url: docs/operations.md#dfsmirrorlagging
+
+  - interval: 1m
+    input_series:
       - series: 'up{cluster="c",instance="dn1",job="dfs-datanode"}'
         values: 1x9 0x50
       - series: 'up{job="other"}'

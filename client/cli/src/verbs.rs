@@ -33,6 +33,7 @@ mod ln;
 mod lock;
 mod ls;
 mod manpages;
+mod mirror;
 mod mkdir;
 pub mod mount;
 mod mv;
@@ -130,6 +131,7 @@ pub enum Verb {
     Tail(tail::Args),
     Cp(cp::Args),
     Clone(clone::Args),
+    Mirror(mirror::Args),
     Sync(sync::Args),
     Mv(mv::Args),
     Rm(rm::Args),
@@ -171,6 +173,7 @@ impl Verb {
             Verb::Namenode(args) => args.is_role(),
             Verb::Datanode(args) => args.is_role(),
             Verb::Mount(args) => args.is_role(),
+            Verb::Mirror(args) => args.is_role(),
             Verb::Gateway(_) | Verb::Csi(_) => true,
             _ => false,
         }
@@ -244,6 +247,7 @@ impl Verb {
             Verb::Undo(args) => undo::run(context, args).await,
             Verb::Versions(args) => versions::run(context, args).await,
             Verb::Changes(args) => changes::run(context, args).await,
+            Verb::Mirror(args) => mirror::run(context, args).await,
             Verb::Clone(args) => clone::run(context, args).await,
             Verb::Backup(args) => backup::run(context, args).await,
             Verb::SafeMode(args) => safe_mode::run(context, args).await,

@@ -1,9 +1,11 @@
-//! Snapshots of directories and their schedules. The submodules compare, restore and clone trees, and read the feed.
+//! Snapshots of directories and their schedules. The submodules compare, restore, clone and mirror trees, and read the feed.
 
 pub(crate) mod clone;
 pub(crate) mod diff;
 pub(crate) mod feed;
+pub mod mirror;
 mod pairing;
+mod parallel;
 mod ranges;
 pub(crate) mod restore;
 pub(crate) mod versions;

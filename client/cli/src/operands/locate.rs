@@ -90,7 +90,7 @@ async fn translate(
     let mut clusters = places.iter().filter_map(|it| it.as_ref().map(|it| &it.origin.cluster).or(selected.as_ref()));
     if clusters.next().is_some_and(|first| clusters.any(|other| other != first)) {
         return Err(Failure::usage("the paths are in different clusters")
-            .hint("copy between clusters through a mount, with `dfs put` or `dfs get`"));
+            .hint("copy between clusters through a mount, with `dfs put` or `dfs get`, or use `dfs mirror`"));
     }
     if places.iter().all(Option::is_none) {
         return Ok(());

@@ -36,7 +36,7 @@ pub async fn with_session<T>(
 
 /// Where this user's copies record their sessions, so that the next copy can end the session of a killed one. It does
 /// not depend on the environment, which differs between a login and a cron job.
-fn session_folder() -> Option<PathBuf> {
+pub fn session_folder() -> Option<PathBuf> {
     let uid = rustix::process::geteuid().as_raw();
     let usable = |folder: &PathBuf| {
         let _ = fs::DirBuilder::new().mode(0o700).create(folder);

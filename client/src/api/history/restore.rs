@@ -2,7 +2,7 @@
 //!
 //! Each run compares the trees again, so repeating an interrupted restore completes it.
 
-mod attributes;
+pub(super) mod attributes;
 mod plan;
 mod steps;
 
@@ -12,6 +12,7 @@ use dfs_proto::msg::history::{Snapshot, present};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 
 use self::steps::Restorer;
+pub(super) use self::steps::fill;
 use super::diff::{Aspects, Difference};
 use super::pairing::Side;
 use super::versions::names_of;

@@ -102,6 +102,7 @@ fn units() -> Result<Vec<(String, String)>> {
         ("dfs-namenode@.service".to_owned(), fill("node.service.in", "namenode")?),
         ("dfs-datanode@.service".to_owned(), fill("node.service.in", "datanode")?),
         ("dfs-backup.service".to_owned(), fill("backup.service.in", "")?),
+        ("dfs-mirror@.service".to_owned(), fill("mirror.service.in", "")?),
         ("dfs-gateway.service".to_owned(), fill("gateway.service.in", "")?),
     ])
 }

@@ -6,12 +6,13 @@ use crate::api::dfs::Dfs;
 use crate::error::Result;
 
 /// Returns whether the result is exact. The time of another user's directory does not count.
-pub(super) async fn copy(dfs: &Dfs, caller: &Caller, want: &Attr, current: &Attr) -> Result<bool> {
+/// `want` is an inode of `source`, and `current` one of `dfs`.
+pub async fn copy(source: &Dfs, dfs: &Dfs, caller: &Caller, want: &Attr, current: &Attr) -> Result<bool> {
     let (inode, is_root) = (current.inode, caller.uid == 0);
     if !is_root && caller.uid != current.uid {
         let is_directory = want.kind == FileKind::Directory;
         return Ok(
-            is_directory && dfs.readable_xattrs(caller, want).await? == dfs.readable_xattrs(caller, current).await?
+            is_directory && source.readable_xattrs(caller, want).await? == dfs.readable_xattrs(caller, current).await?
         );
     }
     let uid = if is_root { want.uid } else { current.uid };
@@ -19,7 +20,7 @@ pub(super) async fn copy(dfs: &Dfs, caller: &Caller, want: &Attr, current: &Attr
     if (uid, gid) != (current.uid, current.gid) {
         dfs.setattr(caller, inode, SetAttr { uid: Some(uid), gid: Some(gid), ..SetAttr::default() }, None).await?;
     }
-    let (old, mut new) = (dfs.readable_xattrs(caller, current).await?, dfs.readable_xattrs(caller, want).await?);
+    let (old, mut new) = (dfs.readable_xattrs(caller, current).await?, source.readable_xattrs(caller, want).await?);
     new.retain(|name, _| gid == want.gid || name.kind() != XattrKinds::ACCESS_ACL);
     let mut changes: Vec<_> = old.keys().filter(|name| !new.contains_key(*name)).map(|name| (name, None)).collect();
     changes.extend(

@@ -6,8 +6,6 @@ use dfs_proto::msg::gateway::{Condition, NewFile};
 use dfs_proto::msg::history::TreeEntry;
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SetAttr};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use super::attributes;
@@ -15,6 +13,7 @@ use super::plan::{Action, Slot, Step};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::api::history::pairing::OUTSIDE;
+use crate::api::history::parallel::for_each;
 use crate::api::history::shown;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
@@ -43,22 +42,12 @@ impl<'a> Restorer<'a> {
         paths
     }
 
-    /// After an error it starts no further step, but lets those in flight end.
-    pub async fn run_all(&self, mut wave: Vec<Step<'_>>) -> Result<()> {
-        let (mut running, mut outcome) = (FuturesUnordered::new(), Ok(()));
-        loop {
-            while outcome.is_ok()
-                && running.len() < PARALLEL
-                && let Some(step) = wave.pop()
-            {
-                running
-                    .push(async move { self.run(&step).await.map_err(|error| error.context(shown(&step.entry.path))) });
-            }
-            match running.next().await {
-                Some(done) => outcome = outcome.and(done),
-                None => return outcome,
-            }
-        }
+    pub async fn run_all(&self, wave: Vec<Step<'_>>) -> Result<()> {
+        let wave = &wave;
+        let run = |at: usize| async move {
+            self.run(&wave[at]).await.map_err(|error| error.context(shown(&wave[at].entry.path)))
+        };
+        for_each((0..wave.len()).rev(), PARALLEL, run).await
     }
 
     async fn run(&self, Step { identity, entry, action }: &Step<'_>) -> Result<()> {
@@ -98,7 +87,7 @@ impl<'a> Restorer<'a> {
                         "another client has changed the file during the restore",
                     ));
                 }
-                Box::pin(self.fill(&file, attr)).await?;
+                Box::pin(fill(dfs, caller, &file, attr)).await?;
             }
             Action::SetAttributes => self.set_attributes(&dfs.getattr(caller, inode).await?, entry).await?,
         }
@@ -111,7 +100,7 @@ impl<'a> Restorer<'a> {
         let node = match want.attr.kind {
             FileKind::File => {
                 let file = dfs.create_nameless(caller, parent, NewFile { mode, ..NewFile::default() }).await?;
-                self.fill(&file, &want.attr).await?;
+                fill(dfs, caller, &file, &want.attr).await?;
                 self.set_attributes(&file.attr(), want).await?;
                 return Ok(dfs.publish(caller, &file, parent, &name, Condition::Absent, Vec::new()).await?.inode);
             }
@@ -127,35 +116,8 @@ impl<'a> Restorer<'a> {
         Ok(made.inode)
     }
 
-    /// Unlike `File::copy_from`, this shares even short ranges.
-    async fn fill(&self, file: &File, want: &Attr) -> Result<()> {
-        let source = self.dfs.open(self.caller, want.inode, OpenMode::READ).await?;
-        if file.attr().size_bytes > want.size_bytes {
-            file.set_size(want.size_bytes).await?;
-        }
-        let mut at = 0;
-        while at < want.size_bytes {
-            let (from, to, left) = (&source.handle.file, &file.handle.file, want.size_bytes - at);
-            let done = match self.dfs.client.share(self.caller, from, at, to, at, left).await? {
-                0 => file.copy_from(self.caller, &source, at, at, left).await?,
-                shared => shared,
-            };
-            if done == 0 {
-                break;
-            }
-            at += done;
-        }
-        // Only the clone of a single file has a source that can change.
-        let is_same =
-            want.inode.snapshot().is_some() || self.dfs.getattr(self.caller, want.inode).await?.version == want.version;
-        if at < want.size_bytes || !is_same {
-            return Err(Error::new(ErrorKind::Exists, "the source has changed during the copy"));
-        }
-        file.flush().await
-    }
-
     async fn set_attributes(&self, current: &Attr, want: &TreeEntry) -> Result<()> {
-        if !Box::pin(attributes::copy(self.dfs, self.caller, &want.attr, current)).await? {
+        if !Box::pin(attributes::copy(self.dfs, self.dfs, self.caller, &want.attr, current)).await? {
             self.inexact.lock().push(want.path.clone());
         }
         Ok(())
@@ -172,6 +134,32 @@ impl<'a> Restorer<'a> {
             None => (self.inode(*parent), Name::new(name.clone())?),
         })
     }
+}
+
+/// Unlike `File::copy_from`, this shares even short ranges.
+pub async fn fill(dfs: &Dfs, caller: &Caller, file: &File, want: &Attr) -> Result<()> {
+    let source = dfs.open(caller, want.inode, OpenMode::READ).await?;
+    if file.attr().size_bytes > want.size_bytes {
+        file.set_size(want.size_bytes).await?;
+    }
+    let mut at = 0;
+    while at < want.size_bytes {
+        let (from, to, left) = (&source.handle.file, &file.handle.file, want.size_bytes - at);
+        let done = match dfs.client.share(caller, from, at, to, at, left).await? {
+            0 => file.copy_from(caller, &source, at, at, left).await?,
+            shared => shared,
+        };
+        if done == 0 {
+            break;
+        }
+        at += done;
+    }
+    // Only the clone of a single file has a source that can change.
+    let is_same = want.inode.snapshot().is_some() || dfs.getattr(caller, want.inode).await?.version == want.version;
+    if at < want.size_bytes || !is_same {
+        return Err(Error::new(ErrorKind::Exists, "the source has changed during the copy"));
+    }
+    file.flush().await
 }
 
 fn private_mode(attr: &Attr) -> u16 {

@@ -54,6 +54,7 @@ pub fn files_name_exactly_what_is_exported(bed: &Monitored) {
         let has = |line: &str| pages.iter().any(|page| page.contains(line));
         has("\ndfs_raft_leader 1") && has("\ndfs_raft_follower_lag_entries") && !has("\ndfs_scrape_complete 0")
     });
+    pages.push(page_of_a_mirror(bed));
     let path = bed.dir.path().join("page");
     for page in &pages {
         fs::write(&path, page).unwrap();
@@ -71,6 +72,24 @@ pub fn files_name_exactly_what_is_exported(bed: &Monitored) {
     let tables: String = MONITORING.lines().filter(|line| line.starts_with('|')).collect();
     let differing: Vec<_> = names_in(&tables).symmetric_difference(&exported).copied().collect();
     assert!(differing.is_empty(), "either exported or in docs/monitoring.md, but not both: {differing:?}");
+}
+
+/// A mirror exports its metrics also while it cannot use its source.
+fn page_of_a_mirror(bed: &Monitored) -> String {
+    let (config, port) = (bed.cluster.config(), ReservedPort::reserve().unwrap());
+    let (id, source) = (dfs_client::ClusterConfig::load(&config).unwrap().cluster, config.with_file_name("other.toml"));
+    let other = dfs_client::ClusterId([1; 16]).to_string();
+    fs::write(&source, fs::read_to_string(&config).unwrap().replace(&id.to_string(), &other)).unwrap();
+    let mut command = bed.cluster.dfs(["mirror", "run", "/", "/", "--every=1h", "--log=off", "--http"]);
+    let mut mirror = command.arg(port.addr.to_string()).arg("--from").arg(source).spawn().unwrap();
+    let mut page = String::new();
+    wait_until("the mirror counts a failure", || {
+        page = get(port.addr, "/metrics").map(|(_, page)| page).unwrap_or_default();
+        page.contains("\ndfs_mirror_failed_passes_total 1")
+    });
+    mirror.kill().unwrap();
+    mirror.wait().unwrap();
+    page
 }
 
 /// A server with the shipped files, but the test cluster's addresses and short intervals. Dropping it kills it.

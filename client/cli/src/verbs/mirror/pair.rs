@@ -1,0 +1,74 @@
+//! The two directories of a mirror, and the connections to their clusters.
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+
+use dfs_client::Options;
+use dfs_client::internal::discovery::cluster_file;
+use dfs_client::internal::mirror::{Mirror, Mode, Site};
+
+use crate::context::Context;
+use crate::error::{Failure, Result};
+use crate::global::Global;
+use crate::path::DfsPath;
+use crate::remote::Remote;
+use crate::{operands, transfer};
+
+#[derive(clap::Args, Debug)]
+pub struct Pair {
+    /// Cluster file of the source, or its directory
+    #[arg(long, value_name = "FILE")]
+    from: PathBuf,
+    /// Directory in the cluster of --from
+    source: DfsPath,
+    /// Existing directory in this cluster
+    pub target: DfsPath,
+    /// Number of copies that the target keeps as snapshots
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=200))]
+    keep: u8,
+    /// Accept a snapshot for which clients of the source did not flush in time; it may be inconsistent
+    #[arg(long)]
+    allow_late: bool,
+}
+
+impl Pair {
+    /// Translates the operands, and returns the context of the source's cluster.
+    pub async fn locate(&mut self, context: &Context) -> Result<Context> {
+        let cluster = cluster_file(self.from.clone());
+        let source = Context::new(Global { cluster, cluster_is_default: false, ..context.global.clone() });
+        operands::locate(&source, [&mut self.source]).await?;
+        operands::locate(context, [&mut self.target]).await?;
+        if source.config()?.cluster == context.config()?.cluster {
+            return Err(Failure::usage("the source and the target are in the same cluster")
+                .hint("name the target's cluster with `--cluster`; `dfs clone` copies within a cluster"));
+        }
+        Ok(source)
+    }
+
+    /// Returns the number of changes.
+    pub async fn mirror(&self, source: &Context, target: &Site, mode: Mode, sent_bytes: &AtomicU64) -> Result<u64> {
+        let (keep, allow_late, mut is_open) = (self.keep.into(), self.allow_late, false);
+        let pass = with_site(source, &self.source, async |source| {
+            is_open = true;
+            Ok(Mirror { source, target, keep, allow_late, sent_bytes }.run(mode).await?)
+        });
+        pass.await.map_err(|failure| if is_open { failure } else { failure.at("source") })
+    }
+}
+
+/// Each pass has new sessions, so it inherits neither the caches nor the buffered writes of a failed one.
+pub async fn with_site<T>(context: &Context, path: &DfsPath, work: impl AsyncFnOnce(&Site) -> Result<T>) -> Result<T> {
+    let options = Options {
+        // The mirror reads in parallel by itself, and prefetching would read unchanged bytes.
+        readahead_max_bytes: 0,
+        dirty_max_bytes: 128 << 20,
+        session_folder: transfer::session_folder(),
+        ..Options::default()
+    };
+    let work = async |remote: &Remote| {
+        // Ends the session of a killed command, and with it the lock.
+        remote.dfs.ready().await?;
+        work(&Site::open(&remote.dfs, &path.to_bytes()).await?).await
+    };
+    Box::pin(context.with_remote_using(options, work)).await
+}

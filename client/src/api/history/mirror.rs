@@ -1,0 +1,176 @@
+//! Mirrors a directory to another cluster. `client/MIRROR.md` specifies the promises, the stored state and the steps.
+//!
+//! * `records`: the state in the snapshots' names, and the decisions that follow from it.
+//! * `site`: one of the two directories, with its snapshots and its lock.
+//! * `delta`, `fingerprint`: what differs between two snapshots.
+//! * `apply`, `content`, `transfer`: the changes to the target's names, inodes and data.
+//! * `rollback`: promotion, and the return to a common snapshot.
+
+mod apply;
+mod content;
+mod delta;
+mod fingerprint;
+mod paths;
+mod records;
+mod rollback;
+mod site;
+mod transfer;
+
+use std::sync::atomic::AtomicU64;
+
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, trash};
+
+use self::content::Origin;
+use self::delta::Delta;
+use self::paths::{Paths, entry};
+pub use self::records::{Kind, Pass, Record, Records, Role};
+use self::records::{RESET_HINT, Start, written_to};
+pub use self::site::Site;
+use self::transfer::Transfer;
+use super::shown;
+use crate::error::{Error, Result};
+
+/// Only root can read every file and set every owner.
+static ROOT: Caller = Caller::ROOT;
+
+/// Steps in flight. They share round trips to the source, and log entries at the target.
+const STEPS: usize = 64;
+
+/// Each attempt waits ten seconds for a late client, so the lease of a dead one ends before the last.
+const SNAPSHOT_ATTEMPTS: usize = 3;
+
+/// Two directories that do not overlap. Their clients must not use `write_behind`.
+pub struct Mirror<'a> {
+    /// Its client should not prefetch, or it reads bytes that have not changed.
+    pub source: &'a Site,
+    /// The directory that the mirror changes.
+    pub target: &'a Site,
+    /// The number of copies that the target keeps.
+    pub keep: usize,
+    /// Accepts a snapshot for which clients of the source did not flush in time.
+    pub allow_late: bool,
+    /// Grows by the file data that goes from the source to the target.
+    pub sent_bytes: &'a AtomicU64,
+}
+
+/// What may happen to the target before the pass.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Mode {
+    /// Nothing: it must be empty, or as the mirror left it.
+    Run,
+    /// If it is the former source of a promoted directory, it returns to their common snapshot.
+    Failback,
+    /// It returns to a common snapshot, or is emptied.
+    Reset,
+}
+
+impl Mirror<'_> {
+    /// Completes an interrupted pass and makes a new one. Returns the number of inodes that they changed.
+    pub async fn run(&self, mode: Mode) -> Result<u64> {
+        self.target.locked(Box::pin(self.run_locked(mode))).await
+    }
+
+    async fn run_locked(&self, mode: Mode) -> Result<u64> {
+        let (source, target) = (self.source.records().await?, self.target.records().await?);
+        let mut changes = 0;
+        match records::start(mode, &source, &target)? {
+            Start::Fill => self.target.require_empty().await?,
+            Start::Update => {}
+            Start::Resume => changes = Box::pin(self.complete()).await?,
+            Start::RollBack(common) => {
+                self.target.return_to(common).await?;
+                if common.is_none() {
+                    return self.pass(Kind::Filling).await;
+                }
+            }
+        }
+        let has_copy = self.target.records().await?.newest_copy().is_some();
+        Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }).await?)
+    }
+
+    async fn pass(&self, marker: Kind) -> Result<u64> {
+        let base = self.target.records().await?.newest_copy().map(|copy| copy.pass);
+        self.source.remove(self.source.records().await?.abandoned(self.link(), base)).await?;
+        let sent = self.snapshot_source().await?;
+        self.require_free_names(&sent).await?;
+        self.target.take(marker, sent.pass, false).await?;
+        Box::pin(self.complete()).await
+    }
+
+    async fn snapshot_source(&self) -> Result<Record> {
+        for _ in 0..SNAPSHOT_ATTEMPTS {
+            let sent = self.source.take(Kind::Sent, Pass::new(self.link()), false).await?;
+            if sent.snapshot.late == 0 || self.allow_late {
+                return Ok(sent);
+            }
+            self.source.remove([&sent]).await?;
+        }
+        Err(Error::new(ErrorKind::Timeout, "clients of the source did not flush in time for a consistent snapshot")
+            .with_hint("check them with `dfs clients`, or accept such snapshots with `--allow-late`"))
+    }
+
+    async fn require_free_names(&self, sent: &Record) -> Result<()> {
+        if self.target.directory != InodeId::ROOT || self.source.directory == InodeId::ROOT {
+            return Ok(());
+        }
+        for name in [trash::DIRECTORY, SnapshotId::DIRECTORY] {
+            if entry(&self.source.dfs, sent.root(), &Name::new(name)?).await?.is_some() {
+                let text = format!("the source has an entry `{name}`, and that name is reserved in the target's root");
+                return Err(Error::new(ErrorKind::InvalidArgument, text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Carries out the pass of the target's marker.
+    async fn complete(&self) -> Result<u64> {
+        let (source, target, dfs) = (self.source.records().await?, self.target.records().await?, &self.target.dfs);
+        let marker = target.markers().last().ok_or_else(|| written_to("the mirror's snapshots were removed"))?;
+        let (sent, copy) =
+            (source.require(marker.pass)?, target.newest_copy().filter(|_| marker.kind == Kind::Updating));
+        let base = copy.map(|copy| source.require(copy.pass)).transpose()?.map(Record::root);
+        let copy = copy.map(Record::root);
+        self.target.remove(target.uncommitted()).await?;
+        if copy.is_some()
+            && let Some(path) = Delta::load(dfs, copy, Some(marker.root())).await?.fingerprint().await?.example
+        {
+            self.target.remove([marker]).await?;
+            self.source.remove([sent]).await?;
+            return Err(written_to(&format!("`{}` differs from the newest copy", shown(&path))));
+        }
+
+        let delta = Delta::load(&self.source.dfs, base, Some(sent.root())).await?;
+        let seed = target.of_kind(Kind::Saved).last().filter(|_| copy.is_none());
+        let seed = seed.map(|saved| Paths::new(dfs, saved.root()));
+        let origin = Origin::Remote(Transfer::new(&self.source.dfs, dfs, self.sent_bytes), seed);
+        apply::apply(&delta, self.target, copy, origin).await.map_err(explain)?;
+        let wanted = delta.fingerprint().await?;
+        drop(delta);
+        // After a restore of the source, the snapshot's number can belong to another snapshot.
+        self.source.records().await?.require(sent.pass)?;
+        self.target.commit(sent.pass, false, copy, &wanted).await?;
+
+        self.source.remove(source.obsolete_at_source(sent.pass)).await?;
+        self.target.remove(self.target.records().await?.obsolete_at_target(sent.pass.link, self.keep)).await?;
+        Ok(wanted.changes)
+    }
+
+    fn link(&self) -> u32 {
+        self.source.identity() ^ self.target.identity()
+    }
+}
+
+fn explain(error: Error) -> Error {
+    match error.kind {
+        ErrorKind::Exists | ErrorKind::NotEmpty | ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::Stale
+            if error.hint().is_none() =>
+        {
+            error.context("the target or the mirror's snapshots were changed during the pass").with_hint(RESET_HINT)
+        }
+        ErrorKind::NoSpace | ErrorKind::QuotaExceeded => error
+            .context("the target is full")
+            .with_hint("the pass continues when the target has free space and quota; `dfs mirror reset` abandons it"),
+        _ => error,
+    }
+}

@@ -1,0 +1,156 @@
+//! Creates and updates single inodes of the target, and refuses those that another client has written.
+
+use dfs_proto::msg::history::{TreeEntry, present};
+use dfs_proto::msg::meta::NewNode;
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SetAttr, SetTime};
+
+use super::ROOT;
+use super::delta::{Change, OLD};
+use super::fingerprint::is_rewritten;
+use super::paths::Paths;
+use super::records::written_to;
+use super::transfer::{Transfer, concurrent_write};
+use crate::api::dfs::Dfs;
+use crate::api::file::File;
+use crate::api::history::restore::{attributes, fill};
+use crate::api::namespace::{Made, MakeOptions};
+use crate::error::Result;
+use crate::mode::OpenMode;
+
+/// With root as the owner, this mode marks what the mirror is writing, and keeps other users out.
+const UNFINISHED: u16 = 0o1000;
+
+/// Where file data comes from.
+pub(super) enum Origin<'a> {
+    /// A snapshot of the target.
+    Local,
+    /// The other cluster, unless this tree of the target has the same content at the same path.
+    Remote(Transfer<'a>, Option<Paths<'a>>),
+}
+
+pub(super) struct Content<'a> {
+    pub source: &'a Dfs,
+    pub target: &'a Dfs,
+    pub origin: Origin<'a>,
+}
+
+impl Content<'_> {
+    /// A directory stays unfinished.
+    pub async fn create(&self, (parent, name): (InodeId, Name), new: &TreeEntry) -> Result<InodeId> {
+        let (dfs, want, is_file) = (self.target, &new.attr, new.attr.kind == FileKind::File);
+        let node = match want.kind {
+            FileKind::File => NewNode::File,
+            FileKind::Directory => NewNode::Directory,
+            FileKind::Symlink => NewNode::Symlink(self.source.readlink(&ROOT, want.inode).await?),
+            special => NewNode::Special(special, want.rdev),
+        };
+        let open = is_file.then_some(OpenMode::READ_WRITE);
+        let options = MakeOptions { exclusive: true, open, ..MakeOptions::default() };
+        let (attr, file) = match dfs.make(&ROOT, parent, &name, node, UNFINISHED, options).await {
+            Err(error) if error.kind == ErrorKind::Exists => (dfs.lookup(&ROOT, parent, &name).await?, None),
+            made => made.map(|Made { attr, file, .. }| (attr, file))?,
+        };
+        if attr.kind != want.kind || (is_file && !is_unfinished(&attr) && !has_data_of(&attr, want)) {
+            return Err(written_to("another client has created or changed this entry"));
+        }
+        if is_file && is_unfinished(&attr) {
+            let file = match file {
+                Some(file) => file,
+                None => dfs.open(&ROOT, attr.inode, OpenMode::READ_WRITE).await?,
+            };
+            Box::pin(self.write(&file, new, None)).await?;
+        } else if want.kind != FileKind::Directory {
+            self.set_attributes(want, &attr).await?;
+        }
+        Ok(attr.inode)
+    }
+
+    /// `base` is the inode in the target's snapshot.
+    pub async fn update(&self, change: &Change, base: &Attr) -> Result<()> {
+        self.end_update(change, base, self.begin_update(change, base).await?).await
+    }
+
+    /// Returns whether the data has yet to be written. The file is then unfinished.
+    pub async fn begin_update(&self, change: &Change, base: &Attr) -> Result<bool> {
+        let current = self.target.getattr(&ROOT, present(base.inode)).await?;
+        let is_untouched = current.kind != FileKind::File || current.version == base.version;
+        match is_rewritten(change) {
+            false if is_untouched => Ok(false),
+            true if is_unfinished(&current) => Ok(true),
+            true if is_untouched => self.mark_unfinished(current.inode).await.map(|()| true),
+            true if has_data_of(&current, &change.entry().attr) => Ok(false),
+            _ => Err(written_to("another client has changed this file")),
+        }
+    }
+
+    pub async fn end_update(&self, change: &Change, base: &Attr, is_pending: bool) -> Result<()> {
+        let (inode, new) = (present(base.inode), change.entry());
+        if !is_pending {
+            return self.set_attributes(&new.attr, &self.target.getattr(&ROOT, inode).await?).await;
+        }
+        let file = self.target.open(&ROOT, inode, OpenMode::READ_WRITE).await?;
+        Box::pin(self.write(&file, new, change.first(OLD).map(|old| (&old.attr, base)))).await
+    }
+
+    /// `before` has the old version in the source and in the target.
+    async fn write(&self, file: &File, new: &TreeEntry, before: Option<(&Attr, &Attr)>) -> Result<()> {
+        let (dfs, want) = (self.target, &new.attr);
+        match &self.origin {
+            Origin::Local => fill(dfs, &ROOT, file, want).await?,
+            Origin::Remote(transfer, seed) => match self.equal_file(seed.as_ref(), new).await? {
+                Some(equal) => fill(dfs, &ROOT, file, &equal).await?,
+                None => transfer.send(file, want, before).await?,
+            },
+        }
+        // The fingerprints need a new version on both sides, also if the source's writes have cancelled each other.
+        if before.is_some_and(|(_, base)| base.version == file.attr().version) {
+            file.set_size(want.size_bytes + 1).await?;
+            file.set_size(want.size_bytes).await?;
+        }
+        let (version, mtime) = (file.attr().version, Some(SetTime::At(want.mtime)));
+        let current = dfs.setattr(&ROOT, file.inode(), SetAttr { mtime, ..SetAttr::default() }, None).await?;
+        if current.version == version {
+            self.set_attributes(want, &current).await?;
+        }
+        // Setting the time has hidden any other write from the fingerprint.
+        if file.attr().version != version {
+            self.mark_unfinished(file.inode()).await?;
+            return Err(concurrent_write());
+        }
+        Ok(())
+    }
+
+    async fn equal_file(&self, seed: Option<&Paths<'_>>, new: &TreeEntry) -> Result<Option<Attr>> {
+        let Some(seed) = seed else { return Ok(None) };
+        let found = match seed.attr(&new.path).await {
+            Err(error) if !error.kind.retryable() => return Ok(None),
+            found => found?,
+        };
+        let shape = |attr: &Attr| (attr.kind, attr.size_bytes, attr.mapped_bytes);
+        // A hash covers the holes too, which can be far larger than the data.
+        let is_equal = shape(&found) == shape(&new.attr)
+            && found.mapped_bytes > found.size_bytes / 2
+            && self.target.content_hash(&ROOT, found.inode).await.ok()
+                == Some(self.source.content_hash(&ROOT, new.attr.inode).await?);
+        Ok(is_equal.then_some(found))
+    }
+
+    pub async fn mark_unfinished(&self, inode: InodeId) -> Result<()> {
+        let set = SetAttr { mode: Some(UNFINISHED), uid: Some(0), ..SetAttr::default() };
+        self.target.setattr(&ROOT, inode, set, None).await.map(drop)
+    }
+
+    /// The fingerprints reveal an inexact result.
+    pub async fn set_attributes(&self, want: &Attr, current: &Attr) -> Result<()> {
+        Box::pin(attributes::copy(self.source, self.target, &ROOT, want, current)).await.map(drop)
+    }
+}
+
+fn is_unfinished(attr: &Attr) -> bool {
+    (attr.uid, attr.mode) == (0, UNFINISHED)
+}
+
+/// The mirror sets the time after the data, and a later write changes it.
+fn has_data_of(current: &Attr, want: &Attr) -> bool {
+    (current.size_bytes, current.mtime) == (want.size_bytes, want.mtime)
+}

@@ -1,0 +1,76 @@
+//! Summarises a delta without its inode numbers, so that the deltas of two clusters can be compared.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use dfs_proto::msg::history::TreeEntry;
+use dfs_proto::{Attr, FileKind};
+use parking_lot::Mutex;
+
+use super::delta::{Change, Delta, NEW, OLD};
+use super::{ROOT, STEPS};
+use crate::api::history::parallel::for_each;
+use crate::error::Result;
+
+/// It is compared only within one process.
+#[derive(PartialEq, Default, Debug)]
+pub(super) struct Fingerprint {
+    /// The number of inodes that differ.
+    pub changes: u64,
+    /// The last of their paths, which is an entry rather than its directory.
+    pub example: Option<Vec<u8>>,
+    sum: u64,
+}
+
+impl Delta<'_> {
+    pub async fn fingerprint(&self) -> Result<Fingerprint> {
+        let total = Mutex::<Fingerprint>::default();
+        let include = async |change: &Change| {
+            if self.differs(change).await? {
+                let (hash, mut total) = (self.hash(change).await?, total.lock());
+                total.changes += 1;
+                total.sum = total.sum.wrapping_add(hash);
+                total.example = total.example.take().max(Some(change.entry().path.clone()));
+            }
+            Ok(())
+        };
+        for_each(self.directories(), STEPS, |change| Box::pin(include(change))).await?;
+        Box::pin(self.for_each_file(&[OLD, NEW], include)).await?;
+        Ok(total.into_inner())
+    }
+
+    /// The leader also reports inodes that differ in what a mirror does not copy, such as the replication.
+    pub async fn differs(&self, change: &Change) -> Result<bool> {
+        let (Some(old), Some(new)) = (change.first(OLD), change.first(NEW)) else { return Ok(true) };
+        Ok(is_rewritten(change)
+            || attributes(old) != attributes(new)
+            || [OLD, NEW].iter().any(|side| !change.only(*side).is_empty())
+            || self.dfs.readable_xattrs(&ROOT, &old.attr).await? != self.dfs.readable_xattrs(&ROOT, &new.attr).await?)
+    }
+
+    async fn hash(&self, change: &Change) -> Result<u64> {
+        let mut hasher = DefaultHasher::new();
+        change.0.each_ref().map(|names| Vec::from_iter(names.iter().map(|name| &name.path))).hash(&mut hasher);
+        if let Some(new) = change.first(NEW) {
+            (attributes(new), is_rewritten(change)).hash(&mut hasher);
+            for (name, value) in self.dfs.readable_xattrs(&ROOT, &new.attr).await? {
+                (name.as_bytes(), value.as_bytes()).hash(&mut hasher);
+            }
+            if new.attr.kind == FileKind::Symlink {
+                self.dfs.readlink(&ROOT, new.attr.inode).await?.hash(&mut hasher);
+            }
+        }
+        Ok(hasher.finish())
+    }
+}
+
+pub(super) fn is_rewritten(change: &Change) -> bool {
+    let both = change.first(OLD).zip(change.first(NEW));
+    both.is_some_and(|(old, new)| new.attr.kind == FileKind::File && old.attr.version != new.attr.version)
+}
+
+/// Leaves out the time of the top. Every pass sets it, and the cluster changes that of its root when it creates the trash.
+fn attributes(entry: &TreeEntry) -> impl Hash + PartialEq + use<> {
+    let Attr { kind, mode, uid, gid, rdev, size_bytes, mtime, .. } = entry.attr;
+    let time = (!entry.path.is_empty()).then_some((mtime.secs, mtime.nanos));
+    (kind as u8, mode, uid, gid, rdev, (kind == FileKind::File).then_some(size_bytes), time)
+}

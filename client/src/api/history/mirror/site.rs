@@ -1,0 +1,126 @@
+//! One of a mirror's directories, with its snapshots and its lock.
+
+use std::time::Duration;
+
+use dfs_proto::msg::keys::Users;
+use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, limits};
+use tokio::time::{Instant, sleep};
+
+use super::ROOT;
+use super::delta::{Delta, is_trash};
+use super::fingerprint::Fingerprint;
+use super::records::{Kind, Pass, RESET_HINT, Record, Records, refusal, written_to};
+use crate::api::dfs::Dfs;
+use crate::error::{Error, Result};
+
+/// Longer than the default lease, with which the lock of a killed command ends.
+const LOCK_WAIT: Duration = Duration::from_secs(30);
+const LOCK_POLL: Duration = Duration::from_millis(500);
+
+/// A directory in a cluster.
+pub struct Site {
+    pub(super) dfs: Dfs,
+    pub(super) directory: InodeId,
+}
+
+impl Site {
+    /// Fails unless the path leads to a directory and the key can act as root.
+    pub async fn open(dfs: &Dfs, path: &[u8]) -> Result<Site> {
+        if dfs.scope().await?.users != Users::Any {
+            return Err(Error::new(ErrorKind::NotPermitted, "a mirror needs a key that can act as root")
+                .with_hint("use a key without `--user` and `--root-squash`; it may have `--subtree`"));
+        }
+        let attr = dfs.resolve(&ROOT, path).await?;
+        if attr.kind != FileKind::Directory {
+            return Err(
+                Error::new(ErrorKind::NotADirectory, "not a directory").context(crate::api::history::shown(path))
+            );
+        }
+        Ok(Site { dfs: dfs.clone(), directory: attr.inode })
+    }
+
+    /// Reads the mirror's state of this directory.
+    pub async fn records(&self) -> Result<Records> {
+        Ok(Records::new(self.dfs.list_snapshots(&ROOT, Some(self.directory)).await?))
+    }
+
+    pub(super) fn identity(&self) -> u32 {
+        let (cluster, _) = crate::api::restart::identity(&self.dfs);
+        let hash = blake3::Hasher::new().update(&cluster.0).update(&self.directory.0.to_be_bytes()).finalize();
+        u32::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
+    }
+
+    /// `may_repeat` says that the pass can already have a snapshot of this kind.
+    pub(super) async fn take(&self, kind: Kind, pass: Pass, may_repeat: bool) -> Result<Record> {
+        let number = if may_repeat { format!("-{}", rand::random::<u32>()) } else { String::new() };
+        let taken = self.dfs.snapshot_directory(&ROOT, self.directory, &Name::new(pass.name(kind) + &number)?).await;
+        let side = if kind == Kind::Sent { "source" } else { "target" };
+        let snapshot = taken.map_err(|error| error.context(format!("cannot take a snapshot of the {side}")))?;
+        Ok(Record { kind, pass, snapshot })
+    }
+
+    pub(super) async fn remove<'a>(&self, records: impl IntoIterator<Item = &'a Record>) -> Result<()> {
+        for Record { snapshot, .. } in records {
+            let removed = self.dfs.delete_snapshot(&ROOT, snapshot).await;
+            removed.map_err(|error| error.context(format!("cannot remove the snapshot `{}`", snapshot.name)))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the present tree the copy of a pass, if it differs from `base` in exactly the wanted way.
+    pub(super) async fn commit(
+        &self,
+        pass: Pass,
+        may_repeat: bool,
+        base: Option<InodeId>,
+        wanted: &Fingerprint,
+    ) -> Result<()> {
+        let copy = self.take(Kind::Copy, pass, may_repeat).await?;
+        if Delta::load(&self.dfs, base, Some(copy.root())).await?.fingerprint().await? != *wanted {
+            self.remove([&copy]).await?;
+            return Err(written_to("it has changes that the mirror did not make"));
+        }
+        self.remove(self.records().await?.markers()).await
+    }
+
+    pub(super) async fn require_empty(&self) -> Result<()> {
+        let page = self.dfs.scan_dir(&ROOT, self.directory, 0, false).await?;
+        match page.entries.iter().all(|entry| is_trash(self.directory, &entry.name)) {
+            true => Ok(()),
+            false => Err(refusal("the target is not empty").with_hint(RESET_HINT)),
+        }
+    }
+
+    /// Runs `work` while no other mirror command changes the directory.
+    pub(super) async fn locked<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let (session, end) = (self.dfs.lock_session().await?, Instant::now() + LOCK_WAIT);
+        let owner = LockOwner { space: LockSpace::Range, number: rand::random() };
+        let range = LockRange { first: limits::FILE_MAX, last: limits::FILE_MAX };
+        let claim = LockClaim { owner, range, mode: LockMode::Exclusive, process: std::process::id() };
+        while let Err(error) = self.dfs.lock_fenced(session, self.directory, claim).await {
+            match error.kind {
+                ErrorKind::WouldBlock if Instant::now() < end => sleep(LOCK_POLL).await,
+                ErrorKind::WouldBlock => {
+                    return Err(error
+                        .context("another mirror command is changing the target")
+                        .with_hint("stop it or wait for it; `dfs clients` shows its machine"));
+                }
+                _ => return Err(error),
+            }
+        }
+        let outcome = tokio::select! {
+            biased;
+            _ = self.dfs.lock_at_risk(session) => {
+                return Err(Error::new(ErrorKind::Unavailable, "the mirror could not renew its lock on the target"));
+            }
+            outcome = work => outcome,
+        };
+        // Writes of a failed pass must not arrive after the lock has ended. If they are stuck, it ends with the session.
+        let unlocked = match self.dfs.store_all().await {
+            Err(error) if error.kind.retryable() => Err(error),
+            stored => stored.and(self.dfs.unlock(session, self.directory, owner, range).await),
+        };
+        outcome.and_then(|done| unlocked.map(|()| done))
+    }
+}
