@@ -32,6 +32,7 @@ mod lost_writes;
 mod machines;
 mod manual;
 mod memory;
+mod mirror;
 mod monitoring;
 mod mounting;
 mod offline_disks;

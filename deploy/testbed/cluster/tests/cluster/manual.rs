@@ -40,12 +40,16 @@ pub fn run_examples(page: &str) {
     fs::create_dir(&home).unwrap();
     std::os::unix::fs::symlink(bed.cluster.dir(), home.join("dfs-data")).unwrap();
     // The page calls its mount point `mnt`.
-    let mount = format!("mnt={}\n", bed.mount().display());
+    run_blocks(&bed, &home, &format!("mnt={}\n", bed.mount().display()), page);
+}
+
+/// As `run_examples`, in the directory `home` and with these shell variables.
+pub fn run_blocks(bed: &Bed, home: &Path, variables: &str, page: &str) {
     let blocks: Vec<_> = page.split("```").skip(1).step_by(2).collect();
     let mut ran = 0;
     for (at, block) in blocks.iter().enumerate() {
         let Some(script) = block.strip_prefix("sh\n") else { continue };
-        let printed = shell(&bed, &home, &format!("{mount}{script}"));
+        let printed = shell(bed, home, &format!("{variables}{script}"));
         if let Some(shown) = blocks.get(at + 1).and_then(|next| next.strip_prefix("text\n")) {
             assert_eq!(printed.trim_end(), shown.trim_end(), "{script}");
         }

@@ -21,7 +21,7 @@ use self::replica::{Follower, Image, check_diff, list, read, require_equal};
 use crate::bed::Bed;
 
 const ROOT: Caller = Caller::ROOT;
-const TREE: &str = "/all/tree";
+pub const TREE: &str = "/all/tree";
 
 /// The leader has freed the data outside all snapshots after this time.
 const TRIMMED: Duration = Duration::from_secs(35);
@@ -87,7 +87,7 @@ async fn restore(dfs: &Dfs, snapshot: &Snapshot, image: &Image, dice: &mut Dice)
 }
 
 /// For each path, the first path of the same inode.
-async fn first_names(dfs: &Dfs, top: InodeId) -> Result<BTreeMap<String, String>> {
+pub async fn first_names(dfs: &Dfs, top: InodeId) -> Result<BTreeMap<String, String>> {
     let mut firsts = BTreeMap::new();
     let all = list(dfs, top).await?.into_iter();
     Ok(all.map(|(path, attr)| (path.clone(), firsts.entry(attr.inode).or_insert(path).clone())).collect())
@@ -115,7 +115,7 @@ async fn clone_and_conflict(dfs: &Dfs, top: InodeId) -> Result<()> {
 }
 
 /// There are few names, so that many operations collide. Those that the file system refuses change nothing.
-async fn change_something(dfs: &Dfs, dice: &mut Dice) -> Result<()> {
+pub async fn change_something(dfs: &Dfs, dice: &mut Dice) -> Result<()> {
     let (from, to) = (pick(dfs, dice).await?, pick(dfs, dice).await?);
     let make = async |node| dfs.make(&ROOT, from.0, &from.1, node, 0o755, MakeOptions::default()).await.map(drop);
     let rename = async |mode| dfs.rename(&ROOT, from.0, &from.1, to.0, &to.1, mode).await.map(drop);

@@ -3,6 +3,7 @@
 //! * `bed`, `disk`: the machines, their nodes, disks and clients.
 //! * `faults`: partitions, slow links and stopped nodes.
 //! * `model`: the seeded test of all features together.
+//! * `mirror`: mirrors between two clusters.
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
 //! * `versions`: the S3 gateway's versioning, with interrupted requests.
@@ -13,6 +14,7 @@ mod commits;
 mod disk;
 mod faults;
 mod history;
+mod mirror;
 mod model;
 mod moved;
 mod reads;

@@ -6,6 +6,7 @@
 //! * `user`, `gateway`, `buckets`, `admin`: operations, which change the cluster and the model alike.
 //! * `events`, `volumes`, `disasters`: faults, and the operator's responses.
 //! * `history`: a directory snapshot, a restore, diffs and the change feed.
+//! * `mirror`: a mirror to a second cluster.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
 //! * `coverage`, `runner`: the counts of features, and one process for each seed.
@@ -19,6 +20,7 @@ mod events;
 mod gateway;
 mod history;
 mod layout;
+mod mirror;
 mod plan;
 mod runner;
 mod state;
@@ -51,6 +53,7 @@ struct World {
     detached: Option<volumes::Detached>,
     needs_scrub: bool,
     follower: Option<Follower>,
+    second_site: Option<mirror::SecondSite>,
     /// The term, and the compactions and moves of its leader, at the last check.
     counted: (u64, u64, u64),
 }
@@ -65,6 +68,9 @@ async fn run(seed: u64, without: Vec<Feature>) -> Result<Vec<Vec<Feature>>> {
         info!("round {number}");
         world.play(round).await.with_context(|| format!("round {number}"))?;
         exercised.push(std::mem::take(&mut world.user.exercised));
+    }
+    if let Some(site) = world.second_site.take() {
+        site.bed.stop().await?;
     }
     info!("deleting everything");
     world.user.delete_everything().await.context("delete everything")?;
@@ -96,6 +102,7 @@ impl World {
             detached: None,
             needs_scrub: false,
             follower: None,
+            second_site: None,
             counted: (0, 0, 0),
         };
         world.label_disks().await?;
@@ -107,6 +114,9 @@ impl World {
             }
         }
         world.follow_changes().await?;
+        if world.features.contains(&Feature::Mirrors) {
+            world.second_site = Some(mirror::SecondSite::start(seed).await?);
+        }
         Ok(world)
     }
 

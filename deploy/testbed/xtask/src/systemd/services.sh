@@ -73,6 +73,24 @@ eventually cmp dfs-data/gateway/client.pem /etc/dfs-gateway/client.pem
 eventually cmp dfs-data/backup/client.pem /etc/dfs-backup/client.pem
 for node in nn1 dn1; do eventually cmp "dfs-data/10.0.0.1/$node/$node.pem" "/var/lib/dfs/$node/$node.pem"; done
 
+step "mirror a directory to a second cluster"
+dfs -q --cluster west/cluster.toml up --dir west --namenodes 1 --datanodes 1 --replication 1 --base-port 12000 >/dev/null
+mkdir -p /etc/dfs-mirror/team
+for side in dfs-data:source west:target; do
+    dfs --cluster "${side%:*}" mkdir /team
+    dfs -q --cluster "${side%:*}" cluster key mirror --subtree /team >/dev/null
+    cp -rp "${side%:*}/mirror" "/etc/dfs-mirror/team/${side#*:}"
+done
+chown -R dfs-mirror: /etc/dfs-mirror/team/{source,target}
+cp /usr/share/dfs/config/mirror.env /etc/dfs-mirror/team/
+dfs -q put file /team/file
+systemctl -q enable --now dfs-mirror@team
+eventually curl --silent --fail http://127.0.0.1:9004/readyz
+dfs --cluster west cat /team/file | cmp file -
+systemctl stop dfs-mirror@team
+test "$(systemctl show --value -p Result dfs-mirror@team)" = success
+dfs -q --cluster west down --dir west
+
 step "restart a stopped datanode with the command that the status suggests"
 suggestion() { dfs status | grep -o "ssh 10.0.0.$1 .*" >suggested; }
 restart_as_suggested() {

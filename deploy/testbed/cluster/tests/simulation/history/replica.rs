@@ -20,6 +20,12 @@ pub struct Node {
     data: Vec<u8>,
 }
 
+impl Node {
+    pub fn drop_secrets(&mut self) {
+        self.xattrs.retain(|(name, _)| !dfs_client::internal::is_secret_xattr(name.as_bytes()));
+    }
+}
+
 pub fn text(path: &[u8]) -> String {
     String::from_utf8_lossy(path).into_owned()
 }

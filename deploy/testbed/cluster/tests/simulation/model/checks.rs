@@ -47,6 +47,7 @@ impl World {
         self.user.state.tree = contents::compare(&reader, &self.user.state).await?;
         reader.shutdown().await?;
         Box::pin(self.check_history()).await?;
+        Box::pin(self.check_mirror()).await.context("check `mirror`")?;
         for directory in 0..self.user.state.policies.len() {
             eventually(async || self.user.check_usage(directory).await).await?;
         }

@@ -75,7 +75,7 @@ impl User {
     }
 
     pub async fn remove_directory_snapshots(&mut self) -> Result<()> {
-        self.state.directory_snapshot = None;
+        (self.state.directory_snapshot, self.state.mirrored) = (None, None);
         for snapshot in self.admin.list_snapshots(&ROOT, None).await?.iter().filter(|it| it.directory != InodeId::ROOT)
         {
             self.admin.delete_snapshot(&ROOT, snapshot).await?;

@@ -22,7 +22,7 @@ macro_rules! features {
 features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
-    Versioning, AbsentDisks, RetiredDisks, Setups, History
+    Versioning, AbsentDisks, RetiredDisks, Setups, History, Mirrors
 }
 
 impl Feature {
@@ -33,7 +33,7 @@ impl Feature {
             Writes => 8,
             Erasure | Backups => 7,
             // These take the most processor time.
-            Delegations | Contention | FullDisks | Kills | Partitions => 3,
+            Delegations | Contention | FullDisks | Kills | Partitions | Mirrors => 3,
             Versioning | Setups | History => 4,
             // These displace wipes and bit flips.
             AbsentDisks | RetiredDisks => 3,

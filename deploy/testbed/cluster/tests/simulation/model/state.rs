@@ -71,6 +71,8 @@ pub struct State {
     pub snapshots: BTreeMap<String, Snapshot>,
     /// Its root and its content.
     pub directory_snapshot: Option<(InodeId, Image)>,
+    /// The pass whose snapshot the mirror keeps in this cluster.
+    pub mirrored: Option<dfs_client::internal::mirror::Pass>,
     pub policies: [Policy; DIRECTORIES],
     /// Files whose data no policy has ever allowed to be encoded.
     pub never_encoded: BTreeSet<FileId>,

@@ -18,7 +18,8 @@ pub fn check(chunk: &Chunk, user: &User) -> Result<()> {
     ensure!(info.sealed, "it is open");
     // A snapshot has bytes in it that no file has.
     let mapped_bytes: u64 = uses.iter().map(|used| u64::from(used.extent.len)).sum();
-    let is_held = (!state.snapshots.is_empty() || state.directory_snapshot.is_some()) && info.live_bytes > mapped_bytes;
+    let has_snapshot = !state.snapshots.is_empty() || state.directory_snapshot.is_some() || state.mirrored.is_some();
+    let is_held = has_snapshot && info.live_bytes > mapped_bytes;
 
     let schemes: Option<Vec<_>> = uses.iter().map(|used| policy(used, state).and_then(scheme_of)).collect();
     let wanted = schemes.into_iter().flatten().max_by_key(|scheme| (scheme.parity, Reverse(scheme.data)));

@@ -11,7 +11,8 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::AbsentDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: true })),
     (Feature::RetiredDisks, |planner, rounds| planner.add_damage(rounds, Event::DetachDisk { returns: false })),
     (Feature::Setups, Planner::add_setups),
-    // Its steps are the same in every round.
+    // Their steps are the same in every round.
+    (Feature::Mirrors, |_, _| {}),
     (Feature::History, |_, _| {}),
 ];
 

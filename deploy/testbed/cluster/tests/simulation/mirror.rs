@@ -1,0 +1,213 @@
+//! Mirrors between two clusters: random trees, a kill at every step, other writers, and restored clusters.
+
+pub mod pair;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use dfs_client::admin::Trash;
+use dfs_client::internal::mirror::{Kind, Mode};
+use dfs_client::{Caller, Dfs, Name, OpenMode, RenameMode, SetAttr, SetTime};
+use dfs_cluster::Dice;
+use tokio::time::sleep;
+
+use self::pair::{Command, Pair, poll_at_most, small_cluster};
+use crate::bed::{Bed, download_backup};
+use crate::history::{TREE, change_something};
+
+const ROOT: Caller = Caller::ROOT;
+const RUN: Command = Command::Mirror(Mode::Run);
+const RESET: Command = Command::Mirror(Mode::Reset);
+const FAILBACK: Command = Command::Mirror(Mode::Failback);
+
+#[test]
+fn random_trees_survive_killed_passes_failovers_and_failbacks() {
+    crate::in_virtual_time(Box::pin(random_trees())).unwrap();
+}
+
+#[test]
+fn a_pass_and_a_promotion_can_be_killed_at_every_step() {
+    crate::in_virtual_time(Box::pin(killed_at_steps())).unwrap();
+}
+
+#[test]
+fn a_write_to_the_target_reaches_no_copy() {
+    crate::in_virtual_time(Box::pin(written_during_a_pass(29))).unwrap();
+}
+
+#[test]
+fn a_write_to_the_target_at_any_step_reaches_no_copy() {
+    crate::in_virtual_time(Box::pin(written_during_a_pass(1))).unwrap();
+}
+
+#[test]
+fn a_restored_cluster_is_refused_until_a_reset_which_sends_only_differences() {
+    crate::in_virtual_time(Box::pin(restored_from_backups())).unwrap();
+}
+
+async fn start() -> Result<[Bed; 2]> {
+    let beds = [small_cluster().await?, small_cluster().await?];
+    for bed in &beds {
+        bed.observer.set_trash(Trash { keep_s: 20, min_age_s: 0 }).await?;
+        bed.observer.mkdir_all(&ROOT, TREE, 0o755).await?;
+    }
+    Ok(beds)
+}
+
+async fn stop([east, west]: [Bed; 2]) -> Result<()> {
+    east.stop().await.and(west.stop().await)
+}
+
+/// Each command is first killed at a random point. The direction changes every fourth round.
+async fn random_trees() -> Result<()> {
+    let (beds, mut dice) = (start().await?, Dice::new(1));
+    let mut pair = Pair { source: &beds[0], target: &beds[1], path: TREE };
+    for round in 0..std::env::var("DFS_MIRROR_ROUNDS").map_or(Ok(8), |text| text.parse())? {
+        let dfs = &pair.source.observer;
+        // A snapshot between two passes comes and goes, as those of a schedule do.
+        for step in 0..30 {
+            match step {
+                10 => _ = dfs.take_snapshot(&Name::new("between")?).await?,
+                20 => dfs.remove_snapshot(&Name::new("between")?).await?,
+                _ => change_something(dfs, &mut dice).await?,
+            }
+        }
+        pair.kill_after(RUN, dice.between(1, 400)).await?;
+        let mut command = RUN;
+        if round % 4 == 3 {
+            pair.kill_after(Command::Promote, dice.between(1, 200)).await?;
+            let unsent = pair.tree_of(pair.source).await?;
+            pair.promote().await?;
+            let was_sent = pair.tree_of(pair.target).await? == unsent;
+            (pair, command) = (pair.reversed(), FAILBACK);
+            for _ in 0..10 {
+                change_something(&pair.source.observer, &mut dice).await?;
+            }
+            pair.kill_after(command, dice.between(1, 400)).await?;
+            pair.complete(command).await?;
+            ensure!(was_sent || pair.has_in_a_snapshot(&unsent).await?, "round {round}: the unsent changes are lost");
+            pair.remove_saved().await?;
+        }
+        pair.complete(command).await.with_context(|| format!("round {round}"))?;
+    }
+    stop(beds).await
+}
+
+async fn rename(dfs: &Dfs, from: &str, to: &str) -> Result<()> {
+    let (from, to) = (dfs.parent_and_name(&ROOT, at(from)).await?, dfs.parent_and_name(&ROOT, at(to)).await?);
+    Ok(dfs.rename(&ROOT, from.0, &from.1, to.0, &to.1, RenameMode::Replace).await.map(drop)?)
+}
+
+fn at(path: &str) -> String {
+    format!("{TREE}/{path}")
+}
+
+/// Gives each step of a pass some work, and leaves the same names for the next call.
+async fn change_everything(dfs: &Dfs, number: u64) -> Result<()> {
+    dfs.mkdir_all(&ROOT, at("a/b"), 0o755).await?;
+    let file = dfs.write_file(&ROOT, at("a/file"), format!("{number:09}").into()).await?;
+    let owner = SetAttr { uid: Some(number as u32), ..SetAttr::default() };
+    dfs.setattr(&ROOT, file.inode, owner, None).await?;
+    // The child replaces its parent.
+    for (from, to) in [("a/file", "a/b/file"), ("a/b", "b"), ("b", "a")] {
+        rename(dfs, from, to).await?;
+    }
+    dfs.mkdir_all(&ROOT, at("a/b"), 0o750).await?;
+    let (new, top) = (dfs.write_file(&ROOT, at("x"), "new".into()).await?, dfs.resolve(&ROOT, TREE).await?);
+    dfs.link(&ROOT, new.inode, top.inode, &Name::new("y")?).await?;
+    rename(dfs, "x", "first").await?;
+    rename(dfs, "y", "second").await
+}
+
+/// A step is one poll of the command, which is at most one request of each of its concurrent tasks.
+async fn killed_at_steps() -> Result<()> {
+    let beds = start().await?;
+    let pair = Pair { source: &beds[0], target: &beds[1], path: TREE };
+    change_everything(&pair.source.observer, 0).await?;
+    pair.complete(RUN).await?;
+    for command in [RUN, Command::Promote] {
+        for polls in 1.. {
+            change_everything(&if command == RUN { pair.source } else { pair.target }.observer, polls).await?;
+            let has_ended = pair.kill_after(command, polls).await.with_context(|| format!("{command:?} {polls}"))?;
+            let recovered = match command {
+                RUN => pair.complete(RUN).await,
+                _ => pair.promote().await.and(pair.complete(RESET).await),
+            };
+            recovered.with_context(|| format!("after {polls} steps of {command:?}"))?;
+            pair.remove_saved().await?;
+            if has_ended {
+                ensure!(polls > 50, "{command:?} has only {polls} steps");
+                println!("{command:?} ended within {polls} steps");
+                break;
+            }
+        }
+    }
+    stop(beds).await
+}
+
+/// A write during a pass reaches no copy. Unless its file was unfinished, the mirror refuses and a reset saves it.
+async fn written_during_a_pass(stride: usize) -> Result<()> {
+    let beds = start().await?;
+    let (pair, dfs) = (Pair { source: &beds[0], target: &beds[1], path: TREE }, &beds[1].observer);
+    pair.source.observer.write_file(&ROOT, at("still"), "unchanged".into()).await?;
+    change_everything(&pair.source.observer, 0).await?;
+    pair.complete(RUN).await?;
+    for (polls, path) in (1..).step_by(stride).zip(["still", "a/file", "stray"].into_iter().cycle()) {
+        change_everything(&pair.source.observer, polls).await?;
+        let known = dfs.resolve(&ROOT, at(path)).await.ok();
+        let mut running = Box::pin(pair.run(RUN));
+        if poll_at_most(&mut running, polls).await.transpose()?.is_some() {
+            break;
+        }
+        // The requests in flight arrive first.
+        sleep(Duration::from_millis(100)).await;
+        let file = match &known {
+            Some(attr) => dfs.open(&ROOT, attr.inode, OpenMode::WRITE).await?,
+            None => dfs.create_file(&ROOT, at(path)).await?,
+        };
+        let before = file.attr();
+        file.write(0, "foreign".into()).await.and(file.close().await)?;
+        if path == "still" {
+            let mtime = Some(SetTime::At(before.mtime));
+            dfs.setattr(&ROOT, before.inode, SetAttr { mtime, ..SetAttr::default() }, None).await?;
+        }
+        let (first, second) = (running.await, pair.run(RUN).await);
+        pair.check_copy().await.with_context(|| format!("`{path}` after {polls} steps"))?;
+        let written = pair.tree_of(pair.target).await?;
+        let is_kept =
+            second.is_err() && dfs.open(&ROOT, before.inode, OpenMode::READ).await?.read(0, 7).await? == "foreign";
+        ensure!(is_kept || before.mode == 0o1000, "`{path}` after {polls} steps: {first:?}, {second:?}");
+        pair.complete(RESET).await?;
+        ensure!(pair.has_in_a_snapshot(&written).await?, "the reset has lost `{path}`");
+        pair.remove_saved().await?;
+    }
+    stop(beds).await
+}
+
+/// First the source returns to a pass that the target still has, and then the target to one that the source has removed.
+async fn restored_from_backups() -> Result<()> {
+    let mut beds = start().await?;
+    beds[0].observer.write_file(&ROOT, at("large"), vec![7; 100_000].into()).await?;
+    for restored in 0..2 {
+        let pair = Pair { source: &beds[0], target: &beds[1], path: TREE };
+        pair.complete(RUN).await?;
+        let backup = download_backup(&beds[restored].observer, "backup").await?;
+        change_everything(&pair.source.observer, 1).await?;
+        pair.complete(RUN).await?;
+        beds[restored].restore(&backup).await?;
+        sleep(Duration::from_secs(30)).await;
+        beds[restored].observer.leave_safe_mode().await?;
+
+        let pair = Pair { source: &beds[0], target: &beds[1], path: TREE };
+        let before = pair.tree_of(pair.target).await?;
+        let refusal = format!("{:?}", pair.run(RUN).await);
+        ensure!(refusal.contains("lacks the snapshot") && pair.tree_of(pair.target).await? == before, "{refusal}");
+        let sent_bytes = pair.complete(RESET).await?;
+        ensure!(sent_bytes == [0, 12][restored], "the reset sent {sent_bytes} bytes");
+        pair.complete(RUN).await?;
+        ensure!(pair.records(pair.target).await?.of_kind(Kind::Saved).count() == 1);
+        ensure!(pair.has_in_a_snapshot(&before).await?, "the reset has lost the target's tree");
+        pair.remove_saved().await?;
+    }
+    stop(beds).await
+}

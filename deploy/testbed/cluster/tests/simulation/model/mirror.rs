@@ -1,0 +1,47 @@
+//! Mirrors one directory to a second cluster at each check. It changes neither the plan nor the model's files.
+
+use anyhow::{Result, ensure};
+use dfs_client::internal::mirror::{Kind, Mode};
+use dfs_cluster::Dice;
+
+use super::plan::Feature;
+use super::state::{DIRECTORIES, top};
+use super::{ROOT, World};
+use crate::bed::Bed;
+use crate::mirror::pair::{Command, Pair, small_cluster};
+
+pub struct SecondSite {
+    pub bed: Bed,
+    path: String,
+    dice: Dice,
+}
+
+impl SecondSite {
+    pub async fn start(seed: u64) -> Result<SecondSite> {
+        let (bed, mut dice) = (small_cluster().await?, Dice::apart(seed, "second site"));
+        let path = top(dice.throw() as usize % DIRECTORIES);
+        bed.observer.mkdir_all(&ROOT, &path, 0o755).await?;
+        Ok(SecondSite { bed, path, dice })
+    }
+}
+
+impl World {
+    /// A killed and repeated pass gives an equal tree. If a restore or an administrator has removed the source's snapshot,
+    /// the mirror refuses until it is reset.
+    pub async fn check_mirror(&mut self) -> Result<()> {
+        let Some(SecondSite { bed, path, dice }) = &mut self.second_site else { return Ok(()) };
+        let (pair, run) = (Pair { source: &self.bed, target: bed, path }, Command::Mirror(Mode::Run));
+        let newest = pair.records(pair.target).await?.newest_copy().map(|copy| copy.pass);
+        if newest.is_none() || newest == self.user.state.mirrored {
+            pair.kill_after(run, dice.between(1, 300)).await?;
+            pair.complete(run).await?;
+        } else {
+            let refusal = format!("{:?}", pair.run(run).await);
+            ensure!(refusal.contains("lacks the snapshot"), "a pass without its base gave {refusal}");
+            pair.complete(Command::Mirror(Mode::Reset)).await?;
+        }
+        self.user.state.mirrored = pair.records(pair.source).await?.of_kind(Kind::Sent).next().map(|sent| sent.pass);
+        self.user.exercised.push(Feature::Mirrors);
+        Ok(())
+    }
+}
