@@ -91,7 +91,7 @@ impl Mirror<'_> {
 
     async fn pass(&self, marker: Kind) -> Result<u64> {
         let base = self.target.records().await?.newest_copy().map(|copy| copy.pass);
-        self.source.remove(self.source.records().await?.abandoned(self.link(), base)).await?;
+        self.source.prune(self.source.records().await?.abandoned(self.link(), base)).await?;
         let sent = self.snapshot_source().await?;
         self.require_free_names(&sent).await?;
         self.target.take(marker, sent.pass, false).await?;
@@ -151,8 +151,8 @@ impl Mirror<'_> {
         self.source.records().await?.require(sent.pass)?;
         self.target.commit(sent.pass, false, copy, &wanted).await?;
 
-        self.source.remove(source.obsolete_at_source(sent.pass)).await?;
-        self.target.remove(self.target.records().await?.obsolete_at_target(sent.pass.link, self.keep)).await?;
+        self.source.prune(source.obsolete_at_source(sent.pass)).await?;
+        self.target.prune(self.target.records().await?.obsolete_at_target(sent.pass.link, self.keep)).await?;
         Ok(wanted.changes)
     }
 

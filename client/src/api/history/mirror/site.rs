@@ -68,6 +68,25 @@ impl Site {
         Ok(())
     }
 
+    /// Leaves the snapshots that a stronger key took, so that an administrator's command does not stop the service.
+    pub(super) async fn prune<'a>(&self, records: impl IntoIterator<Item = &'a Record>) -> Result<()> {
+        let mut has_left_copy = false;
+        for record in records {
+            // Without its promotion, an older copy would make the directory a target again.
+            if has_left_copy && record.kind == Kind::Promoted {
+                continue;
+            }
+            match self.remove([record]).await {
+                Err(error) if error.kind == ErrorKind::NotPermitted => {
+                    has_left_copy |= record.kind == Kind::Copy;
+                    tracing::warn!(%error, "an obsolete snapshot holds space until an administrator removes it");
+                }
+                removed => removed?,
+            }
+        }
+        Ok(())
+    }
+
     /// Makes the present tree the copy of a pass, if it differs from `base` in exactly the wanted way.
     pub(super) async fn commit(
         &self,

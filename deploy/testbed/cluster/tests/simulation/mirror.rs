@@ -45,6 +45,11 @@ fn a_restored_cluster_is_refused_until_a_reset_which_sends_only_differences() {
     crate::in_virtual_time(Box::pin(restored_from_backups())).unwrap();
 }
 
+#[test]
+fn a_pass_excludes_other_commands_and_discards_a_snapshot_with_a_late_client() {
+    crate::in_virtual_time(Box::pin(locked_and_late())).unwrap();
+}
+
 async fn start() -> Result<[Bed; 2]> {
     let beds = [small_cluster().await?, small_cluster().await?];
     for bed in &beds {
@@ -72,7 +77,7 @@ async fn random_trees() -> Result<()> {
                 _ => change_something(dfs, &mut dice).await?,
             }
         }
-        pair.kill_after(RUN, dice.between(1, 400)).await?;
+        pair.kill_after(RUN, dice.between(1, 250)).await?;
         let mut command = RUN;
         if round % 4 == 3 {
             pair.kill_after(Command::Promote, dice.between(1, 200)).await?;
@@ -83,7 +88,7 @@ async fn random_trees() -> Result<()> {
             for _ in 0..10 {
                 change_something(&pair.source.observer, &mut dice).await?;
             }
-            pair.kill_after(command, dice.between(1, 400)).await?;
+            pair.kill_after(command, dice.between(1, 250)).await?;
             pair.complete(command).await?;
             ensure!(was_sent || pair.has_in_a_snapshot(&unsent).await?, "round {round}: the unsent changes are lost");
             pair.remove_saved().await?;
@@ -209,5 +214,27 @@ async fn restored_from_backups() -> Result<()> {
         ensure!(pair.has_in_a_snapshot(&before).await?, "the reset has lost the target's tree");
         pair.remove_saved().await?;
     }
+    stop(beds).await
+}
+
+async fn locked_and_late() -> Result<()> {
+    let beds = start().await?;
+    let pair = Pair { source: &beds[0], target: &beds[1], path: TREE };
+    let mount = pair.source.client(7, true, true).await?;
+    change_everything(&mount, 0).await?;
+    pair.complete(RUN).await?;
+
+    mount.mkdir_all(&ROOT, at("delegated/below"), 0o755).await?;
+    pair.source.nodes.iter().for_each(|node| pair.source.fabric.cut([10, 0, 3, 7].into(), node.ip));
+    pair.run(RUN).await?;
+    ensure!(pair.records(pair.source).await?.of_kind(Kind::Sent).map(|sent| sent.snapshot.late).eq([0]));
+
+    let mut running = Box::pin(pair.run(RUN));
+    while pair.records(pair.target).await?.markers().next().is_none() {
+        ensure!(poll_at_most(&mut running, 1).await.is_none(), "the pass took no marker");
+    }
+    let refusal = format!("{:?}", pair.run(Command::Promote).await);
+    ensure!(refusal.contains("another mirror command"), "{refusal}");
+    drop(running);
     stop(beds).await
 }

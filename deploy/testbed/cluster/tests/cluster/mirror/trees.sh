@@ -74,6 +74,11 @@ compare /tree
 dfs --cluster west quota clear /tree
 pass
 
+# The subtree keys continue after an administrator's pass, whose snapshots they cannot remove.
+dfs --cluster west mirror run --from east /tree /tree
+for _ in 1 2; do "${mirror[@]}" --log warn 2> warnings; done
+grep -q "obsolete snapshot" warnings
+
 dfs --cluster east cluster key squashed --root-squash
 refused "can act as root" dfs --cluster west mirror run --from east/squashed /tree /tree
 refused "same cluster" dfs --cluster west mirror run --from west /tree /team

@@ -33,7 +33,7 @@ impl World {
         let (pair, run) = (Pair { source: &self.bed, target: bed, path }, Command::Mirror(Mode::Run));
         let newest = pair.records(pair.target).await?.newest_copy().map(|copy| copy.pass);
         if newest.is_none() || newest == self.user.state.mirrored {
-            pair.kill_after(run, dice.between(1, 300)).await?;
+            pair.kill_after(run, dice.between(1, 150)).await?;
             pair.complete(run).await?;
         } else {
             let refusal = format!("{:?}", pair.run(run).await);
