@@ -136,7 +136,7 @@ pub mod internal {
     pub use crate::api::file::content_tag;
     pub use crate::api::full_backup;
     pub use crate::api::hadoop::{advance_lease, resume_call};
-    pub use crate::api::history::subtree_trash;
+    pub use crate::api::history::{mirror, subtree_trash};
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
     pub use crate::api::publish::publish_over;

@@ -14,7 +14,8 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::FullBackups, Planner::lose_site),
     // It takes one step in each round.
     (Feature::Rotation, |_, _| {}),
-    // Its steps are the same in every round.
+    // Their steps are the same in every round.
+    (Feature::Mirrors, |_, _| {}),
     (Feature::History, |_, _| {}),
 ];
 
