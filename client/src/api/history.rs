@@ -100,6 +100,12 @@ impl Dfs {
     }
 }
 
+/// Renames a manual snapshot of a directory other than the root. The caller must be allowed to remove it.
+pub async fn rename_snapshot(dfs: &Dfs, caller: &Caller, snapshot: &Snapshot, name: &Name) -> Result<()> {
+    let change = SnapshotChange::Rename { snapshot: snapshot.id, name: name.clone() };
+    dfs.client.history(caller, HistoryRequest::Change { directory: snapshot.directory, change }).await.map(drop)
+}
+
 /// The entries of the trash that were removed from the key's subtree, each with its bin.
 pub async fn subtree_trash(dfs: &Dfs, caller: &Caller) -> Result<Vec<(InodeId, DirEntry)>> {
     let (mut all, mut position) = (Vec::new(), Some((0, 0)));

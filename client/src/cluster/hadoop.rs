@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dfs_proto::msg::hadoop::{CallAttempt, Part};
+use dfs_proto::msg::history::HistoryRequest;
 use dfs_proto::msg::meta::MetaRequest;
 use parking_lot::Mutex;
 
@@ -67,6 +68,19 @@ pub(crate) fn mark(request: MetaRequest) -> MetaRequest {
         *current.sent.lock() = if current.attempt.is_some() { Sent::Recorded } else { Sent::Unrecorded };
     }
     MetaRequest::HadoopMutate { id, acked_below, caller, op, life, call: current.attempt }
+}
+
+/// As [`mark`], for a change of snapshots.
+pub(crate) fn mark_history(request: HistoryRequest) -> HistoryRequest {
+    let (HistoryRequest::Change { directory, change }, Ok(current)) = (&request, CURRENT.try_with(HadoopCall::clone))
+    else {
+        return request;
+    };
+    *current.sent.lock() = if current.attempt.is_some() { Sent::Recorded } else { Sent::Unrecorded };
+    match current.attempt {
+        Some(call) => HistoryRequest::HadoopChange { directory: *directory, change: change.clone(), call },
+        None => request,
+    }
 }
 
 /// Undoes [`mark`], for a cluster whose upgrade is not finalized.

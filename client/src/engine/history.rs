@@ -7,6 +7,7 @@ use dfs_proto::msg::history::{HistoryReply, HistoryRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, SnapshotId};
 
+use crate::cluster::hadoop::mark_history;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -22,11 +23,12 @@ impl Client {
     pub async fn history(self: &Arc<Self>, caller: &Caller, request: HistoryRequest) -> Result<HistoryReply> {
         let long = Deadline::after(FLUSH_DEADLINE.max(self.options.op_deadline));
         let (attempt, deadline) = match request {
-            HistoryRequest::Change { .. } => (ATTEMPT, long),
+            HistoryRequest::Change { .. } | HistoryRequest::HadoopChange { .. } => (ATTEMPT, long),
             HistoryRequest::Differing { .. } => (FLUSH_ATTEMPT, long),
             _ => (ATTEMPT, self.deadline()),
         };
         self.send_queued().await?;
+        let request = mark_history(request);
         loop {
             let session = self.session(deadline).await?.id();
             let request = MetaRequest::History { session, caller: caller.clone(), request: Box::new(request.clone()) };

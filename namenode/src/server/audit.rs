@@ -59,7 +59,8 @@ impl Pending {
             }
             MetaRequest::History { caller, request, .. } => {
                 pending.uid = Some(caller.uid);
-                if let HistoryRequest::Change { change, .. } = &**request {
+                if let HistoryRequest::Change { change, .. } | HistoryRequest::HadoopChange { change, .. } = &**request
+                {
                     pending.detail = Some(shortened(&format!("{change:?}")));
                 }
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dfs_meta::internal::history::{self, Flush, HistoryCommand};
 use dfs_meta::{Body, query};
+use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::meta::MetaReply;
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
@@ -23,9 +24,10 @@ pub async fn answer(
     namenode.read_barrier().await?;
     namenode.read(|view| query::check_session(view, session, peer.id))??;
     match &request {
-        HistoryRequest::Change { directory, change } => {
+        HistoryRequest::Change { directory, change } | HistoryRequest::HadoopChange { directory, change, .. } => {
+            let call = if let HistoryRequest::HadoopChange { call, .. } = &request { Some(*call) } else { None };
             // The change continues if the client stops waiting. Its next attempt then finds the result.
-            let task = tokio::spawn(apply(namenode.clone(), peer, caller.clone(), *directory, change.clone()));
+            let task = tokio::spawn(apply(namenode.clone(), peer, caller.clone(), *directory, change.clone(), call));
             task.await.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))??;
         }
         // A comparison with the present tree includes the changes that mounts have buffered.
@@ -46,11 +48,15 @@ async fn apply(
     caller: Caller,
     directory: InodeId,
     change: SnapshotChange,
+    call: Option<CallAttempt>,
 ) -> Result<(), WireError> {
     safe_mode::require_off(&namenode)?;
     let command = |flush| {
         let (key, is_admin, caller, change) = (peer.id, peer.role == Role::Admin, caller.clone(), change.clone());
-        Body::History(HistoryCommand::Change { key, is_admin, caller, directory, change, flush })
+        Body::History(match call {
+            Some(call) => HistoryCommand::HadoopChange { key, is_admin, caller, directory, change, flush, call },
+            None => HistoryCommand::Change { key, is_admin, caller, directory, change, flush },
+        })
     };
     if let SnapshotChange::Take { name, .. } = &change {
         if snapshots::would_take(&namenode, command).await? {
@@ -68,6 +74,7 @@ async fn apply(
 pub fn subject(request: &HistoryRequest) -> Option<InodeId> {
     match request {
         HistoryRequest::Change { directory, .. }
+        | HistoryRequest::HadoopChange { directory, .. }
         | HistoryRequest::Listing { directory }
         | HistoryRequest::Changes { directory, .. }
         | HistoryRequest::Differing { sides: [directory, _], .. } => Some(*directory),

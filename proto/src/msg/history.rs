@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::msg::hadoop::CallAttempt;
 use crate::msg::meta::DirEntry;
 use crate::{Attr, FileKind, InodeId, Name, SnapshotId, Timestamp};
 
@@ -45,6 +46,8 @@ pub enum HistoryRequest {
     Changes { directory: InodeId, cursor: Option<Cursor> },
     /// The trash entries of a subtree key, after the cookies of a bin and of an entry. Reply: `Trash`.
     Trash { after: (u64, u64) },
+    /// A `Change` that the cluster records under a Hadoop client's call.
+    HadoopChange { directory: InodeId, change: SnapshotChange, call: CallAttempt },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -59,6 +62,11 @@ pub enum SnapshotChange {
     },
     /// Counts of zero remove the schedule.
     Schedule(Retention),
+    /// Only for a manual snapshot of a directory other than the root.
+    Rename {
+        snapshot: SnapshotId,
+        name: Name,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -34,10 +34,11 @@ fn dispatch(view: &dyn View, key: NodeId, caller: &Caller, request: &HistoryRequ
     let guard = Guard::of_key(view, key, SessionId(0))?;
     let viewer = Viewer { root: Guard::root(guard), caller: &Guard::caller(guard, caller) };
     match request {
-        HistoryRequest::Change { directory, change: SnapshotChange::Take { name, .. } } => {
+        HistoryRequest::Change { directory, change: SnapshotChange::Take { name, .. } }
+        | HistoryRequest::HadoopChange { directory, change: SnapshotChange::Take { name, .. }, .. } => {
             lists::named(view, viewer, *directory, name).map(HistoryReply::Taken)
         }
-        HistoryRequest::Change { .. } => Ok(HistoryReply::Done),
+        HistoryRequest::Change { .. } | HistoryRequest::HadoopChange { .. } => Ok(HistoryReply::Done),
         HistoryRequest::Listing { directory } => {
             scope::check_inode(view, key, *directory)??;
             listing::look_up(view, viewer.caller, *directory).map(HistoryReply::Listing)

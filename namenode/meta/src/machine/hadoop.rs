@@ -38,9 +38,22 @@ pub(crate) fn mutate<'v>(
     operate: impl FnOnce(&mut Tx<'v>) -> Result<OpReply, Failure>,
 ) -> Result<OpReply, Failure> {
     let part = Part::of(op).ok_or_else(|| refuse(ErrorKind::Malformed, "a Hadoop call cannot use this operation"))?;
-    let earlier = call.map(|call| require_latest(tx, call)).transpose()?.flatten();
+    match (call, part) {
+        (Some(call), Part::Recorded) => record(tx, call, operate),
+        (Some(call), Part::Repeatable) => require_latest(tx, call).and_then(|_| operate(tx)),
+        (None, _) => operate(tx),
+    }
+}
+
+/// Runs `operate` unless a later attempt has begun, and records its reply. A repetition with the same reply writes no row.
+pub(crate) fn record<'v>(
+    tx: &mut Tx<'v>,
+    call: CallAttempt,
+    operate: impl FnOnce(&mut Tx<'v>) -> Result<OpReply, Failure>,
+) -> Result<OpReply, Failure> {
+    let earlier = require_latest(tx, call)?;
     let reply = operate(tx)?;
-    if let (Some(call), Part::Recorded) = (call, part) {
+    if earlier.as_ref().is_none_or(|row| row.attempt != call.number || row.reply.as_ref() != Some(&reply)) {
         store(tx, call, Some(reply.clone()), earlier.is_none())?;
     }
     Ok(reply)

@@ -4,6 +4,7 @@ pub mod places;
 mod roots;
 pub mod schedules;
 
+use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::SnapshotChange;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::settings::Setting;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use self::places::Viewer;
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{feed, links, permission, rules, scope, tree};
+use crate::machine::{feed, hadoop, links, permission, rules, scope, tree};
 use crate::state::rows;
 use crate::state::rows::history::{Creator, RootRow};
 
@@ -29,6 +30,16 @@ pub enum HistoryCommand {
     Expire { directory: InodeId },
     /// Deletes a page of the change feed's expired records.
     TrimFeed,
+    /// A `Change` that is part of a Hadoop client's call.
+    HadoopChange {
+        key: NodeId,
+        is_admin: bool,
+        caller: Caller,
+        directory: InodeId,
+        change: SnapshotChange,
+        flush: Flush,
+        call: CallAttempt,
+    },
 }
 
 /// How the flush before a snapshot ended. The fields are those of `Body::TakeSnapshot`.
@@ -57,6 +68,20 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &HistoryCommand) -> Result<Reply, 
             let creator = Creator { key: *key, uid: viewer.caller.uid, is_admin: *is_admin };
             apply_change(tx, (viewer, creator), *directory, change, *flush)?;
         }
+        HistoryCommand::HadoopChange { key, .. } if is_restricted(*key) => {
+            return Err(refuse(ErrorKind::NotPermitted, "a restricted key cannot serve Hadoop's clients"));
+        }
+        &HistoryCommand::HadoopChange { key, is_admin, ref caller, directory, ref change, flush, call } => {
+            let plain = HistoryCommand::Change {
+                key,
+                is_admin,
+                caller: caller.clone(),
+                directory,
+                change: change.clone(),
+                flush,
+            };
+            hadoop::record(tx, call, |tx| apply(tx, &plain).and_then(|_| roots::reply_to(tx, directory, change)))?;
+        }
     }
     Ok(Reply::Done)
 }
@@ -83,6 +108,13 @@ fn apply_change(
             viewer.path_of_root(tx.view(), directory, *snapshot)?.ok_or_else(|| places::denied(directory))?;
             require_may_remove(creator, root.creator, "snapshot")?;
             roots::remove(tx, directory, *snapshot, &root.name)
+        }
+        SnapshotChange::Rename { snapshot, name } => {
+            viewer.path(tx.view(), directory)?.ok_or_else(|| places::denied(directory))?;
+            let root = tx.get(&RootRow::key(directory, *snapshot))?;
+            let root = root.ok_or_else(|| refuse(ErrorKind::NotFound, "the directory has no such snapshot"))?;
+            require_may_remove(creator, root.creator, "snapshot")?;
+            roots::rename(tx, directory, *snapshot, root, name)
         }
     }
 }

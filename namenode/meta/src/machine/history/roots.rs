@@ -1,13 +1,15 @@
-//! Takes and removes snapshots of directories.
+//! Takes, renames and removes snapshots of directories.
 
-use dfs_proto::msg::history::SCHEDULED_PREFIX;
+use dfs_proto::msg::history::{SCHEDULED_PREFIX, SnapshotChange};
+use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
 
 use super::schedules::SCHEDULED_MARK;
 use super::{Flush, require_below_limit};
-use crate::machine::feed;
 use crate::machine::ops::snapshot;
+use crate::machine::past::Past;
 use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{feed, tree};
 use crate::state::rows::history::{Creator, PartialRow, RootNameRow, RootRow};
 use crate::state::rows::{self, SnapshotRow};
 use crate::state::view::Fault;
@@ -23,8 +25,7 @@ pub(super) fn take(
     flush: Flush,
 ) -> Result<(), Failure> {
     if name.as_bytes().starts_with(SCHEDULED_PREFIX.as_bytes()) || mark == SCHEDULED_MARK {
-        let text = format!("names that begin with `{SCHEDULED_PREFIX}` are reserved for schedules");
-        return Err(refuse(ErrorKind::InvalidArgument, text));
+        return Err(reserved());
     }
     let row = SnapshotRow { name: name.clone(), taken: tx.now, mark, late: flush.late };
     if directory == InodeId::ROOT {
@@ -33,7 +34,7 @@ pub(super) fn take(
     if let Some(RootNameRow(existing)) = tx.get(&RootNameRow::key(directory, name))? {
         return match rows::snapshot(tx.view(), existing)?.is_some_and(|existing| existing.mark == mark) {
             true => Ok(()),
-            false => Err(refuse(ErrorKind::Exists, format!("snapshot `{name}` already exists"))),
+            false => Err(exists(name)),
         };
     }
     let manual: Vec<_> = rows::history::partials(tx.view())?.into_iter().filter_map(|(_, row)| row.creator).collect();
@@ -71,4 +72,45 @@ pub(super) fn remove(tx: &mut Tx<'_>, directory: InodeId, snapshot: SnapshotId, 
     }
     tx.delete(PartialRow::key(snapshot));
     snapshot::release(tx, snapshot)
+}
+
+/// A manual snapshot has one root, so the name in its own row changes too.
+pub(super) fn rename(
+    tx: &mut Tx<'_>,
+    directory: InodeId,
+    snapshot: SnapshotId,
+    root: RootRow,
+    name: &Name,
+) -> Result<(), Failure> {
+    let row = rows::snapshot(tx.view(), snapshot)?
+        .ok_or_else(|| Fault(format!("snapshot {snapshot} has a root but no row")))?;
+    if name.as_bytes().starts_with(SCHEDULED_PREFIX.as_bytes()) || row.mark == SCHEDULED_MARK {
+        return Err(reserved());
+    }
+    if let Some(RootNameRow(existing)) = tx.get(&RootNameRow::key(directory, name))? {
+        return if existing == snapshot { Ok(()) } else { Err(exists(name)) };
+    }
+    tx.delete(RootNameRow::key(directory, &root.name));
+    tx.put(RootNameRow::key(directory, name), &RootNameRow(snapshot))?;
+    tx.put(RootRow::key(directory, snapshot), &RootRow { name: name.clone(), ..root })?;
+    Ok(tx.put(SnapshotRow::key(snapshot), &SnapshotRow { name: name.clone(), ..row })?)
+}
+
+/// What the retry of a Hadoop call learns about a change: the root of a new snapshot, or only that the change was made.
+pub(super) fn reply_to(tx: &Tx<'_>, directory: InodeId, change: &SnapshotChange) -> Result<OpReply, Failure> {
+    if let SnapshotChange::Take { name, .. } = change
+        && let Some(RootNameRow(snapshot)) = tx.get(&RootNameRow::key(directory, name))?
+    {
+        let root = tree::directory(&Past::at(tx.view(), snapshot)?, directory)?;
+        return Ok(OpReply::Attr(root.attr(directory.in_snapshot(snapshot))));
+    }
+    Ok(OpReply::Done)
+}
+
+fn reserved() -> Failure {
+    refuse(ErrorKind::InvalidArgument, format!("names that begin with `{SCHEDULED_PREFIX}` are reserved for schedules"))
+}
+
+fn exists(name: &Name) -> Failure {
+    refuse(ErrorKind::Exists, format!("snapshot `{name}` already exists"))
 }

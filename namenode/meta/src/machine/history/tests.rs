@@ -100,6 +100,51 @@ fn sweep(rig: &mut Rig, uncovered: &mut Uncovered) -> u64 {
 }
 
 #[test]
+fn a_rename_needs_a_free_name_and_the_right_to_remove_the_snapshot() {
+    let (mut rig, ours, _) = tenants();
+    let (own, other) = (take(&mut rig, KEY, ours, "a").unwrap(), take(&mut rig, HOLDER, ours, "b").unwrap());
+    for (snapshot, text, refusal) in [
+        (other, "c", REFUSED),
+        (own, "b", Some(ErrorKind::Exists)),
+        (own, "auto-1", Some(ErrorKind::InvalidArgument)),
+        (SnapshotId(99), "c", Some(ErrorKind::NotFound)),
+        (own, "c", None),
+        (own, "c", None),
+    ] {
+        assert_eq!(
+            kind_of(change(&mut rig, KEY, ours, SnapshotChange::Rename { snapshot, name: name(text) })),
+            refusal
+        );
+    }
+    take(&mut rig, KEY, ours, "a").unwrap();
+    assert_eq!(list(&rig, KEY).into_iter().map(|it| it.name).collect::<Vec<_>>(), ["c", "b", "a"].map(name));
+}
+
+/// The leader flushes all mounts for a request that would write a row.
+#[test]
+fn a_repeated_hadoop_snapshot_writes_no_row_and_a_retry_fences_it() {
+    let (mut rig, directory, _) = tenants();
+    let (call, change) = (CallAttempt { id: [1; 16], number: 0 }, SnapshotChange::Take { name: name("a"), mark: 1 });
+    let (caller, flush) = (Caller::ROOT, Flush::default());
+    let body = Body::History(HistoryCommand::HadoopChange {
+        key: HOLDER,
+        is_admin: true,
+        caller,
+        directory,
+        change,
+        flush,
+        call,
+    });
+    rig.apply(body.clone()).unwrap();
+    rig.mkdir(directory, "later");
+    let again =
+        crate::apply(&rig.state, &[Command { now: Timestamp { secs: 0, nanos: 0 }, body: body.clone() }]).unwrap();
+    assert!(again.outcomes[0].is_ok() && again.changes.is_empty());
+    assert!(matches!(rig.apply(Body::ResumeCall(CallAttempt { number: 1, ..call })), Ok(Reply::Op(_))));
+    assert_eq!(kind_of(rig.apply(body)), Some(ErrorKind::StaleEpoch));
+}
+
+#[test]
 fn older_names_are_indexed_while_they_change() {
     let mut rig = Rig::under_rules(rules::PREVIOUS);
     let directory = rig.mkdir(ROOT, "d").inode;

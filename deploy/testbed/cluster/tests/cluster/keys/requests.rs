@@ -486,6 +486,10 @@ fn history(scene: &Scene) -> Rows<HistoryRequest> {
     rows! { HistoryRequest:
         Never: Change { directory: ROOT, change: SnapshotChange::Take { name: name("whole"), mark: 1 } },
         Allocates: Change { directory, change: SnapshotChange::Remove { snapshot: SnapshotId(4711) } },
+        Never: HadoopChange {
+            directory, change: SnapshotChange::Remove { snapshot: SnapshotId(4711) },
+            call: CallAttempt { id: [2; 16], number: 0 },
+        },
         Reads: Listing { directory },
         Reads: Differing { sides: [directory; 2], from: None },
         Snapshots: Differing { sides: [scene.past_root; 2], from: None },
