@@ -7,11 +7,13 @@ mod leases;
 mod namespace;
 pub mod own;
 mod quotas;
+pub mod snapshots;
 mod status;
 mod trash;
 
 use bytes::Bytes;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, File, FileKind, InodeId};
+use tokio::sync::Semaphore;
 
 pub use attributes::{set_time, xattr_mode};
 pub use blocks::{Host, Span, write_hosts};
@@ -33,6 +35,7 @@ pub struct Fs {
     pub dfs: Dfs,
     pub config: Config,
     pub users: Users,
+    diffs: Semaphore,
 }
 
 /// How far a path leads.
@@ -56,10 +59,10 @@ impl Fs {
     pub fn new(dfs: Dfs, config: Config) -> Fs {
         dfs.cache_paths();
         let registry = config.id_range.clone().map(|range| Registry::new(dfs.clone(), range));
-        Fs { dfs, users: Users::new(&config, registry), config }
+        Fs { dfs, users: Users::new(&config, registry), config, diffs: Semaphore::new(snapshots::diff::RUNNING_MAX) }
     }
 
-    /// Follows symlinks, except in the last component. Costs at most one query if the path has none.
+    /// Follows symlinks, except in the last component. Costs at most one query if the path has none and enters no snapshot.
     async fn find(&self, caller: &Caller, path: &Path) -> Result<Found> {
         let (mut start, mut depth) = (InodeId::ROOT, 0);
         loop {
@@ -71,6 +74,16 @@ impl Fs {
                 return Ok(Found::Exists { parent, attr });
             }
             match attr.kind {
+                FileKind::Directory
+                    if snapshots::is_listing(&path.names()[depth]) && self.is_snapshottable(&attr).await? =>
+                {
+                    match Box::pin(self.find_snapshot(caller, path, attr.inode, depth)).await? {
+                        Found::Exists { attr, .. } if depth + 2 < path.names().len() => {
+                            (start, depth) = (attr.inode, depth + 2)
+                        }
+                        found => return Ok(found),
+                    }
+                }
                 FileKind::Directory => return Ok(Found::Missing { dir: attr, depth }),
                 FileKind::Symlink => match self.follow(caller, &path.prefix(depth)).await? {
                     Some(target) if target.kind == FileKind::Directory => start = target.inode,
@@ -84,7 +97,7 @@ impl Fs {
     /// The directory of the path's last name, if the cache has that directory but cannot tell whether the name exists.
     /// A new name is usually free, so the caller attempts its change instead of asking first.
     fn parent_of_uncached(&self, caller: &Caller, path: &Path) -> Option<InodeId> {
-        if self.dfs.resolve_cached(caller, path.names()).is_some() {
+        if self.dfs.resolve_cached(caller, path.names()).is_some() || snapshots::is_listing(path.name()?) {
             return None;
         }
         let above = self.dfs.resolve_cached(caller, path.names().split_last()?.1)?;
@@ -92,7 +105,12 @@ impl Fs {
     }
 
     async fn follow(&self, caller: &Caller, link: &Path) -> Result<Option<Attr>> {
-        match Box::pin(self.dfs.resolve(caller, link.to_string())).await {
+        let text = link.to_string();
+        let mut resolved = Box::pin(self.dfs.resolve(caller, &text)).await;
+        if resolved.as_ref().is_err_and(|error| error.kind == ErrorKind::NotFound) && text.contains("/.snapshot/") {
+            resolved = Box::pin(self.dfs.resolve(caller, text.replacen("/.snapshot/", "/.snapshots/", 1))).await;
+        }
+        match resolved {
             Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
             resolved => resolved.map(Some).at(link),
         }

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use futures::FutureExt;
 use prost::Message;
+use tokio::io::AsyncReadExt;
 
 use crate::auth::Protection;
 use crate::auth::delegation::format::{Identifier, from_url, to_url};
 use crate::auth::digest::{Challenge, Cipher, Direction, Response};
+use crate::auth::layer::{self, Budget, Framing, Reader};
 use crate::auth::rules::Rules;
 use crate::auth::secret::Secret;
 use crate::checksum::Scheme;
@@ -29,6 +31,7 @@ pub fn parsers(input: &[u8]) {
     packet(input);
     url(&String::from_utf8_lossy(input));
     sasl(input);
+    sasl_frames(input);
     tokens(input);
     rules(&String::from_utf8_lossy(input));
 }
@@ -51,6 +54,23 @@ fn sasl(input: &[u8]) {
         assert!(new().open(input.to_vec()).is_err());
         assert_eq!(new().seal(input).and_then(|sealed| new().open(sealed)).as_deref(), Ok(input));
     }
+}
+
+/// A protected stream yields exactly its complete messages, up to the first that is too long.
+fn sasl_frames(input: &[u8]) {
+    const BYTES_MAX: u32 = 256;
+    let (mut rest, mut expected, mut found) = (input, Vec::new(), Vec::new());
+    while let Some((len, tail)) = rest.split_first_chunk().filter(|(len, _)| u32::from_be_bytes(**len) <= BYTES_MAX)
+        && let Some((message, tail)) = tail.split_at_checked(u32::from_be_bytes(*len) as usize)
+    {
+        expected.extend_from_slice(message);
+        rest = tail;
+    }
+    let mut reader: Reader = Box::new(std::io::Cursor::new(input.to_vec()));
+    layer::protect(&mut reader, Framing::Messages { bytes_max: BYTES_MAX, budget: Budget::default() }, Box::new(Ok));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime starts");
+    let is_complete = runtime.block_on(reader.read_to_end(&mut found)).is_ok();
+    assert_eq!((found, is_complete), (expected, rest.is_empty()));
 }
 
 /// A token that decodes survives a round trip.
@@ -140,6 +160,7 @@ mod tests {
             b"\x02\x18\x41\x07\x10\x02\x1a\x03a=b".to_vec(),
             Identifier { owner: "etl".into(), end_ms: 1 << 40, ..Identifier::default() }.encode(),
             to_url(&Token { password: vec![1; 130], ..Token::default() }).into_bytes(),
+            b"\0\0\0\x02ab\0\0\0\0\0\0\0\x01c".to_vec(),
             b"Negotiate YWJj".to_vec(),
             b"nn/a@R\nRULE:[2:$1@$0](n.@R)s/(.*)@R/$1x/g/L DEFAULT".to_vec(),
         ]

@@ -33,5 +33,6 @@ pub use server::Gateway;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::auth::{Kerberos, Protection, Settings};
+    pub use crate::rpc::direct::DirectGateway;
     pub use crate::server::{Security, secured};
 }

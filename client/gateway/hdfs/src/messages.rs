@@ -423,3 +423,61 @@ messages! {
         2 required uint32 status: u32,
     }
 }
+
+// Snapshots.
+messages! {
+    /// The argument of a rename or a diff.
+    TwoSnapshots {
+        1 required string path: String,
+        2 required string from: String,
+        3 required string to: String,
+        4 optional message cursor: Option<DiffCursor>,
+    }
+    Snapshottable {
+        1 required message status: FileStatus,
+        2 required uint32 quota: u32,
+        3 required uint32 snapshots: u32,
+        4 required string parent: String,
+    }
+    Snapshottables {
+        1 repeated message list: Vec<Snapshottable>,
+    }
+    Snapshot {
+        1 required message status: FileStatus,
+        2 required uint32 id: u32,
+        3 required string directory: String,
+        4 required bool is_deleted: bool,
+    }
+    Snapshots {
+        1 repeated message list: Vec<Snapshot>,
+    }
+    DiffEntry {
+        1 required string path: String,
+        2 required string label: String,
+        3 optional string target: Option<String>,
+    }
+    DiffReport {
+        1 required string path: String,
+        2 required string from: String,
+        3 required string to: String,
+        4 repeated message entries: Vec<DiffEntry>,
+    }
+    DiffCursor {
+        1 required bytes path: Vec<u8>,
+        2 required int32 index: i32,
+    }
+    ListedDiff {
+        1 required string path: String,
+        2 required uint64 directory_id: u64,
+        3 required bool is_reference: bool,
+        4 optional string target: Option<String>,
+        5 required uint64 id: u64,
+    }
+    DiffListing {
+        1 repeated message modified: Vec<ListedDiff>,
+        2 repeated message created: Vec<ListedDiff>,
+        3 repeated message deleted: Vec<ListedDiff>,
+        4 required bool is_forward: bool,
+        5 required message cursor: DiffCursor,
+    }
+}

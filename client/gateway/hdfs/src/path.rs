@@ -54,6 +54,10 @@ impl Path {
         Path { names: self.names[..depth].to_vec() }
     }
 
+    pub fn join(&self, names: &[Name]) -> Path {
+        Path { names: [&self.names, names].concat() }
+    }
+
     pub fn inode(&self) -> Option<InodeId> {
         if self.names.len() != 3 {
             return None;

@@ -2,6 +2,7 @@
 
 mod calls;
 mod convert;
+pub mod direct;
 pub mod frame;
 mod retries;
 mod sasl;
@@ -145,7 +146,7 @@ async fn answer(
 ) {
     let start = Instant::now();
     let hadoop = HadoopCall::new(retries::attempt(&login.user, &header, &method.method, &argument));
-    let executing = Box::pin(execute(&connection, &login, &hadoop, &method, argument));
+    let executing = Box::pin(execute(&connection.shared, &connection.peer, &login, &hadoop, &method, argument));
     let (name, mut result) = match connection.shared.contact.guard(executing).await.and_then(|executed| executed) {
         Ok(result) if !result.as_ref().is_err_and(|refusal| refusal.class == Class::NoSuchMethod) => {
             (method.method.as_str(), result)
@@ -167,7 +168,8 @@ async fn answer(
 
 /// The outer error is a refusal that comes before the method's name is looked at.
 async fn execute(
-    connection: &Connection,
+    shared: &Shared,
+    peer: &Peer,
     login: &Login,
     hadoop: &HadoopCall,
     method: &MethodHeader,
@@ -176,10 +178,9 @@ async fn execute(
     if method.protocol != PROTOCOL {
         return Err(Class::NoSuchProtocol.with(format!("Unknown protocol: {:.100}", method.protocol)));
     }
-    let shared = &*connection.shared;
-    let identity = login.identify(shared, connection.peer.client).await?;
+    let identity = login.identify(shared, peer.client).await?;
     let attempt = hadoop.attempt();
-    let call = Call { shared, fs: &shared.fs, peer: &connection.peer, caller: &identity.caller, login, argument };
+    let call = Call { shared, fs: &shared.fs, peer, caller: &identity.caller, login, argument };
     let run: BoxFuture<'_, _> = match attempt.filter(|attempt| attempt.number > 0) {
         Some(retry) => Box::pin(call.retry(&method.method, retry)),
         None => call.run(&method.method),

@@ -104,6 +104,21 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    pub fn new(fs: Fs, security: Security, stop: CancellationToken) -> Shared {
+        Shared {
+            data: data::State::new(fs.config.streams_max as usize),
+            fs,
+            key: LazyKey::default(),
+            kerberos: security.kerberos,
+            web_tls: security.web_tls,
+            contact: Contact::default(),
+            rpc: rpc::State::default(),
+            stop,
+            abort: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+        }
+    }
+
     pub fn tokens(&self) -> Result<Tokens<'_>, Exception> {
         let tokens = self.kerberos.as_ref().map(|kerberos| Tokens { kerberos, dfs: &self.fs.dfs });
         tokens.ok_or_else(|| Exception::unsupported("delegation tokens without Kerberos"))
@@ -143,18 +158,7 @@ impl Gateway {
 
     /// Serves until `stop` is cancelled, then gives running operations ten seconds to finish.
     pub async fn serve(self, stop: CancellationToken) {
-        let shared = Arc::new(Shared {
-            data: data::State::new(self.fs.config.streams_max as usize),
-            fs: self.fs,
-            key: LazyKey::default(),
-            kerberos: self.security.kerberos,
-            web_tls: self.security.web_tls,
-            contact: Contact::default(),
-            rpc: rpc::State::default(),
-            stop: stop.clone(),
-            abort: CancellationToken::new(),
-            tasks: TaskTracker::new(),
-        });
+        let shared = Arc::new(Shared::new(self.fs, self.security, stop.clone()));
         let mut ports = Vec::new();
         for (port, listener) in self.ports {
             ports.push(accept(shared.clone(), port, listener));

@@ -4,6 +4,7 @@ pub mod auth;
 mod json;
 mod operations;
 pub mod request;
+mod snapshots;
 mod transfer;
 
 use std::convert::Infallible;

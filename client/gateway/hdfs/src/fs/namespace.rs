@@ -80,11 +80,12 @@ impl Fs {
     /// The older rename: it moves into an existing directory, never replaces, and answers most refusals with `false`.
     pub async fn rename(&self, caller: &Caller, from: &Path, to: &Path) -> Result<bool> {
         to.require_unreserved()?;
-        let (Found::Exists { parent: from_parent, .. }, Some(from_name)) =
+        let (Found::Exists { parent: from_parent, attr }, Some(from_name)) =
             (self.find(caller, from).await?, from.name())
         else {
             return Ok(false);
         };
+        self.require_removable(&attr, from).await?;
         if let (Some(parent), Some(name)) = (self.parent_of_uncached(caller, to), to.name()) {
             let attempt = self.dfs.rename(caller, from_parent, from_name, parent, name, RenameMode::NoReplace);
             let renamed = Box::pin(attempt).await;
@@ -115,12 +116,13 @@ impl Fs {
     /// `rename2`: the target is the new name itself, and every refusal is an exception.
     pub async fn rename_exactly(&self, caller: &Caller, from: &Path, to: &Path, overwrite: bool) -> Result<()> {
         to.require_unreserved()?;
-        let Found::Exists { parent: from_parent, .. } = self.find(caller, from).await? else {
+        let Found::Exists { parent: from_parent, attr } = self.find(caller, from).await? else {
             return Err(Class::FileNotFound.with(format!("rename source {from} is not found.")));
         };
         let (Some(from_name), Some(to_name)) = (from.name(), to.name()) else {
             return Err(Class::Io.with("cannot rename from or to the root"));
         };
+        self.require_removable(&attr, from).await?;
         let to_parent = match self.parent_of_uncached(caller, to) {
             Some(parent) => parent,
             None => match self.find(caller, to).await? {
@@ -155,6 +157,7 @@ impl Fs {
                 !recursive && self.list(caller, path, &[]).await?.is_some_and(|page| !page.entries.is_empty());
             return if refused { Err(not_empty()) } else { Ok(false) };
         };
+        self.require_removable(&attr, path).await?;
         let removed = match (attr.kind, recursive) {
             (FileKind::Directory, true) => self.dfs.remove_tree(caller, parent, name).await,
             (FileKind::Directory, false) => self.dfs.rmdir(caller, parent, name).await,

@@ -1,6 +1,9 @@
 //! Helpers for the directories that all gateways maintain together, as root.
 
-use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, MakeOptions, Name, NamedEntry, NewNode, Result};
+use dfs_client::{
+    Attr, Caller, Dfs, Error, ErrorKind, FileKind, InodeId, MakeOptions, Name, NamedEntry, NewNode, RemoveOptions,
+    Result,
+};
 
 const PAGE_ENTRIES: u32 = 1000;
 
@@ -34,4 +37,31 @@ pub fn unless_raced<T>(result: Result<T>) -> Result<Option<T>> {
         Err(error) if matches!(error.kind, Exists | NotADirectory | NotFound | Stale) => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Removes an entry, if it exists, without the trash.
+pub async fn unlink(dfs: &Dfs, dir: InodeId, name: &Name) -> Result<()> {
+    let options = RemoveOptions { skip_trash: true, wait: false };
+    unless_raced(Box::pin(dfs.remove_tree_with(&Caller::ROOT, dir, name, options)).await).map(drop)
+}
+
+/// A directory in `/` that only root can enter, if it exists.
+pub async fn private(dfs: &Dfs, name: &str) -> Result<Option<InodeId>> {
+    let resolved = dfs.resolve_from(&Caller::ROOT, InodeId::ROOT, &[Name::new(name)?], None).await?;
+    resolved.target().map(|dir| trusted(dir, name)).transpose()
+}
+
+pub async fn ensure_private(dfs: &Dfs, name: &str) -> Result<InodeId> {
+    match private(dfs, name).await? {
+        Some(dir) => Ok(dir),
+        None => trusted(&ensure(dfs, InodeId::ROOT, name, NewNode::Directory, 0o700).await?, name),
+    }
+}
+
+/// A user who can write to `/` could otherwise supply the directory, and for example revive cancelled tokens.
+pub fn trusted(dir: &Attr, name: &str) -> Result<InodeId> {
+    if dir.kind != FileKind::Directory || dir.uid != 0 || dir.mode & 0o077 != 0 {
+        return Err(Error::new(ErrorKind::Internal, format!("/{name} must be a directory of root with mode 700")));
+    }
+    Ok(dir.inode)
 }

@@ -1,16 +1,18 @@
 //! File statuses, listings and totals.
 
+use dfs_client::proto::msg::history::listed_directory;
 use dfs_client::proto::trash;
 use dfs_client::{Attr, Caller, FileKind, InodeId, Summary, XattrKinds};
 
-use super::{Fs, Limits};
+use super::snapshots::allowed;
+use super::{Fs, Limits, READ};
 use crate::auth::delegation::records;
 use crate::exception::{At, Result};
 use crate::path::Path;
 use crate::users::registry;
 
 /// As in HDFS.
-const PAGE_ENTRIES: u32 = 1000;
+pub(super) const PAGE_ENTRIES: u32 = 1000;
 /// Bounds the work that one call can give the leader.
 const SUMMARY_ENTRIES_MAX: u64 = 50_000_000;
 
@@ -30,6 +32,7 @@ pub struct Status {
     pub mtime_ms: u64,
     pub atime_ms: u64,
     pub has_acl: bool,
+    pub is_snapshottable: bool,
 }
 
 pub struct Page {
@@ -58,6 +61,7 @@ impl Fs {
             mtime_ms: attr.mtime.as_millis().max(0) as u64,
             atime_ms: if is_file { attr.atime.as_millis().max(0) as u64 } else { 0 },
             has_acl: attr.xattrs.contains(XattrKinds::ACCESS_ACL) || attr.xattrs.contains(XattrKinds::DEFAULT_ACL),
+            is_snapshottable: self.is_snapshottable(&attr).await.unwrap_or(false),
             attr,
         }
     }
@@ -74,6 +78,10 @@ impl Fs {
         if dir.kind != FileKind::Directory {
             return Ok(Some(Page { entries: vec![self.describe(caller, dir, String::new()).await], more: false }));
         }
+        if let Some(directory) = listed_directory(dir.inode) {
+            self.dfs.access(caller, directory, READ).await.at(path)?;
+            return Box::pin(self.snapshot_page(caller, directory, after)).await.map(Some);
+        }
         let (mut after, mut entries) = (after.to_vec(), Vec::new());
         loop {
             let page = self.dfs.list_by_name(caller, dir.inode, &after, &[], PAGE_ENTRIES, None).await.at(path)?;
@@ -82,7 +90,7 @@ impl Fs {
                 let Ok(name) = str::from_utf8(&after) else { continue };
                 // So that `distcp /` and `rm -r '/*'` skip the trash and the gateways' own directories.
                 if dir.inode != InodeId::ROOT
-                    || ![trash::DIRECTORY, registry::DIRECTORY, records::DIRECTORY].contains(&name)
+                    || ![trash::DIRECTORY, registry::DIRECTORY, records::DIRECTORY, allowed::INDEX].contains(&name)
                 {
                     entries.push(self.describe(caller, entry.attr, name.to_owned()).await);
                 }

@@ -1,6 +1,7 @@
 //! The methods of Hadoop's ClientProtocol.
 
 pub mod pipeline;
+mod snapshots;
 mod tokens;
 
 use bytes::Bytes;
@@ -97,6 +98,16 @@ impl Call<'_> {
             "removeDefaultAcl" => Box::pin(self.change_acl(Change::RemoveDefault)),
             "removeAcl" => Box::pin(self.change_acl(Change::RemoveAll)),
 
+            "allowSnapshot" => Box::pin(self.allow_snapshots(true)),
+            "disallowSnapshot" => Box::pin(self.allow_snapshots(false)),
+            "createSnapshot" => Box::pin(self.create_snapshot(None)),
+            "deleteSnapshot" => Box::pin(self.delete_snapshot()),
+            "renameSnapshot" => Box::pin(self.rename_snapshot()),
+            "getSnapshottableDirListing" => Box::pin(self.snapshottable_directories()),
+            "getSnapshotListing" => Box::pin(self.snapshot_listing()),
+            "getSnapshotDiffReport" => Box::pin(self.snapshot_diff()),
+            "getSnapshotDiffReportListing" => Box::pin(self.snapshot_diff_listing()),
+
             "getDelegationToken" => Box::pin(self.issue_token()),
             "renewDelegationToken" => Box::pin(self.renew_token()),
             "cancelDelegationToken" => Box::pin(self.cancel_token()),
@@ -111,6 +122,7 @@ impl Call<'_> {
             ("create", Some(OpReply::Leased { attr, .. })) => self.created(&self.argument()?, attr).await,
             ("append", Some(OpReply::Leased { attr, .. })) => self.appended(attr).await,
             ("truncate", Some(OpReply::Leased { attr, .. })) => self.truncate(Some(attr.inode)).await,
+            ("createSnapshot", Some(OpReply::Attr(root))) => self.create_snapshot(Some(root.inode)).await,
             ("rename" | "delete" | "truncate", Some(_)) => reply(Flag { value: true }),
             (_, Some(_)) => empty(),
         }
@@ -153,9 +165,7 @@ impl Call<'_> {
             "msync" | "reportBadBlocks" | "unsetStoragePolicy" => empty(),
             "listEncryptionZones" | "listCachePools" | "listCacheDirectives" => reply(m::EmptyPage { has_more: false }),
             // An empty reply means that there is none.
-            "getEZForPath" | "getErasureCodingPolicy" | "getErasureCodingPolicies" | "getSnapshottableDirListing" => {
-                empty()
-            }
+            "getEZForPath" | "getErasureCodingPolicy" | "getErasureCodingPolicies" => empty(),
             _ => {
                 let method = format!("{method:.100}");
                 info!(?method, "an HDFS client called an unsupported method");

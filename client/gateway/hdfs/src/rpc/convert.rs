@@ -9,6 +9,7 @@ use crate::fs::{Host, Span, Status};
 use crate::messages::{AclEntry, Block, Datanode, DatanodeId, FileStatus, LocatedBlock, Number, Token, Xattr};
 
 pub const DISK: u32 = 1;
+const SNAPSHOT_ENABLED: u32 = 8;
 const POOL_PREFIX: &str = "dfs-inode-";
 /// By their numbers on the wire.
 const XATTR_NAMESPACES: [&str; 5] = ["user", "trusted", "security", "system", "raw"];
@@ -32,7 +33,7 @@ pub fn status(status: Status) -> FileStatus {
         block_bytes: status.block_bytes,
         locations: None,
         file_id: status.attr.inode.0,
-        flags: status.has_acl.into(),
+        flags: u32::from(status.has_acl) | if status.is_snapshottable { SNAPSHOT_ENABLED } else { 0 },
     }
 }
 

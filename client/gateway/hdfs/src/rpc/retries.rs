@@ -10,8 +10,20 @@ use tokio::sync::OnceCell;
 
 use crate::messages::RequestHeader;
 
-pub const AT_MOST_ONCE: [&str; 9] =
-    ["create", "append", "rename", "rename2", "delete", "concat", "truncate", "setXAttr", "removeXAttr"];
+pub const AT_MOST_ONCE: [&str; 12] = [
+    "create",
+    "append",
+    "rename",
+    "rename2",
+    "delete",
+    "concat",
+    "truncate",
+    "setXAttr",
+    "removeXAttr",
+    "createSnapshot",
+    "deleteSnapshot",
+    "renameSnapshot",
+];
 /// A few MiB. A client repeats a call within seconds, in which a cluster commits fewer changes than this.
 const REPLIES_MAX: usize = 16_384;
 

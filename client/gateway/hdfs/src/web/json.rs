@@ -27,6 +27,9 @@ pub fn status(status: &Status) -> Value {
     if status.has_acl {
         object["aclBit"] = true.into();
     }
+    if status.is_snapshottable {
+        object["snapshotEnabled"] = true.into();
+    }
     if let Some(target) = &status.symlink {
         object["symlink"] = target.as_str().into();
     }

@@ -79,6 +79,16 @@ impl Call {
             ("PUT", "REMOVEDEFAULTACL") => Box::pin(self.change_acl(Change::RemoveDefault)),
             ("PUT", "REMOVEACL") => Box::pin(self.change_acl(Change::RemoveAll)),
 
+            ("PUT", "ALLOWSNAPSHOT") => Box::pin(self.allow_snapshots(true)),
+            ("PUT", "DISALLOWSNAPSHOT") => Box::pin(self.allow_snapshots(false)),
+            ("PUT", "CREATESNAPSHOT") => Box::pin(self.create_snapshot()),
+            ("DELETE", "DELETESNAPSHOT") => Box::pin(self.delete_snapshot()),
+            ("PUT", "RENAMESNAPSHOT") => Box::pin(self.rename_snapshot()),
+            ("GET", "GETSNAPSHOTTABLEDIRECTORYLIST") => Box::pin(self.snapshottable_directories()),
+            ("GET", "GETSNAPSHOTLIST") => Box::pin(self.snapshot_listing()),
+            ("GET", "GETSNAPSHOTDIFF") => Box::pin(self.snapshot_diff()),
+            ("GET", "GETSNAPSHOTDIFFLISTING") => Box::pin(self.snapshot_diff_listing()),
+
             ("GET", "GETDELEGATIONTOKEN") => Box::pin(self.issue_token()),
             ("PUT", "RENEWDELEGATIONTOKEN") => Box::pin(self.renew_token()),
             ("PUT", "CANCELDELEGATIONTOKEN") => Box::pin(self.cancel_token()),
@@ -329,6 +339,6 @@ pub(super) fn boolean(value: bool) -> Reply {
     object(json!({"boolean": value}))
 }
 
-fn done((): ()) -> Response {
+pub(super) fn done((): ()) -> Response {
     empty(StatusCode::OK)
 }

@@ -23,7 +23,6 @@ import org.apache.hadoop.fs.permission.AclEntry;
 import org.apache.hadoop.fs.permission.FsAction;
 import org.apache.hadoop.fs.permission.FsPermission;
 import org.apache.hadoop.hdfs.DistributedFileSystem;
-import org.apache.hadoop.ipc.RpcNoSuchMethodException;
 import org.apache.hadoop.security.AccessControlException;
 import org.apache.hadoop.security.UserGroupInformation;
 import org.junit.jupiter.api.Test;
@@ -228,7 +227,7 @@ public final class Gateways extends GatewayTest {
     FileSystem fs = failingOver("127.0.0.1:" + refusing.getLocalPort(), System.getenv("GATEWAY_B_RPC"));
     assertThat(fs.exists(dir)).isTrue();
     refusing.close();
-    assertThatThrownBy(() -> fs.createSnapshot(dir)).isInstanceOf(RpcNoSuchMethodException.class);
+    assertThatThrownBy(() -> fs.satisfyStoragePolicy(dir)).hasMessageContaining("dfs does not support it");
     write(fs, file, "1".getBytes());
     assertThat(new String(read(a, file))).isEqualTo("1");
   }

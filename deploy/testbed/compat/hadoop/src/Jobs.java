@@ -22,7 +22,7 @@ import org.junit.jupiter.api.Test;
 /** MapReduce jobs, with the local job runner and a gateway as the default file system. */
 public final class Jobs {
   private static final long ROWS = 200_000;
-  private final URI gateway = Main.gateway("hdfs", "A");
+  private static final URI gateway = Main.gateway("hdfs", "A");
 
   @Test
   void teraSortSurvivesTheLossOfTheLeaderAndOfADatanode() throws Exception {
@@ -83,7 +83,7 @@ public final class Jobs {
     assertThat(fs.getFileStatus(new Path("/data/empty")).getLen()).isZero();
   }
 
-  private void run(Tool tool, String... args) throws Exception {
+  static void run(Tool tool, String... args) throws Exception {
     Configuration conf = Main.configuration(gateway);
     conf.setInt("mapreduce.client.completion.pollinterval", 100);
     conf.set("mapreduce.jobtracker.staging.root.dir", new File("staging").getAbsolutePath());

@@ -77,6 +77,25 @@ public final class Retries extends GatewayTest {
     assertThat(b.exists(file)).isTrue();
   }
 
+  @Test
+  void snapshotCallsTakeEffectOnce() throws Exception {
+    a.allowSnapshot(dir);
+    String generated = losingReply(fs -> fs.createSnapshot(dir)).getName();
+    losingReply(fs -> fs.createSnapshot(dir, "named"));
+    losingReply(fs -> { fs.renameSnapshot(dir, generated, "renamed"); return null; });
+    try (Attempt<Void> first = new Attempt<>(fs -> { fs.deleteSnapshot(dir, "named"); return null; })) {
+      first.deliver();
+      b.renameSnapshot(dir, "renamed", "named");
+      first.retry();
+    }
+    try (Attempt<Path> late = new Attempt<>(fs -> fs.createSnapshot(dir, "late"))) {
+      b.deleteSnapshot(dir, late.retry().getName());
+      late.deliver();
+    }
+    assertThat(Snapshots.names(b, dir)).containsExactly("named");
+    b.deleteSnapshot(dir, "named");
+  }
+
   private static <T> T losingReply(Call<T> call) throws Exception {
     try (Attempt<T> first = new Attempt<>(call)) {
       first.deliver();

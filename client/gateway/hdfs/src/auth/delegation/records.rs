@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use dfs_client::{
-    Attr, Caller, Dfs, Error, ErrorKind, FileKind, InodeId, Name, NewNode, RemoveOptions, Result, SetAttr,
-};
+use dfs_client::{Attr, Caller, Dfs, FileKind, InodeId, Name, NewNode, Result, SetAttr};
 use ring::digest::{SHA256, digest};
 use tracing::warn;
 
 use crate::auth::now_ms;
 use crate::checksum::hex;
-use crate::fs::own::{ensure, next_entries, unless_raced};
+use crate::fs::own::{ensure, ensure_private, next_entries, private, trusted, unless_raced, unlink};
 use crate::fs::set_time;
 
 pub const DIRECTORY: &str = ".hdfs-tokens";
@@ -30,17 +28,14 @@ impl Record {
 }
 
 pub async fn create(dfs: &Dfs, identifier: &[u8]) -> Result<InodeId> {
-    let dir = match directory(dfs).await? {
-        Some(dir) => dir,
-        None => trusted(&ensure(dfs, InodeId::ROOT, DIRECTORY, NewNode::Directory, 0o700).await?)?,
-    };
+    let dir = ensure_private(dfs, DIRECTORY).await?;
     Ok(ensure(dfs, dir, &name(identifier), NewNode::File, 0o600).await?.inode)
 }
 
 pub async fn find(dfs: &Dfs, identifier: &[u8]) -> Result<Option<Record>> {
     let path = [Name::new(DIRECTORY)?, Name::new(name(identifier))?];
     let resolved = dfs.resolve_from(&Caller::ROOT, InodeId::ROOT, &path, None).await?;
-    resolved.attrs.get(1).map(trusted).transpose()?;
+    resolved.attrs.get(1).map(|dir| trusted(dir, DIRECTORY)).transpose()?;
     Ok(resolved.target().map(Record::of))
 }
 
@@ -51,7 +46,7 @@ pub async fn set_expiry(dfs: &Dfs, record: InodeId, expiry_ms: u64) -> Result<bo
 }
 
 pub async fn remove(dfs: &Dfs, identifier: &[u8]) -> Result<()> {
-    let Some(dir) = directory(dfs).await? else { return Ok(()) };
+    let Some(dir) = private(dfs, DIRECTORY).await? else { return Ok(()) };
     unlink(dfs, dir, &Name::new(name(identifier))?).await
 }
 
@@ -66,7 +61,7 @@ pub async fn keep_sweeping(dfs: &Dfs) {
 }
 
 async fn sweep(dfs: &Dfs) -> Result<()> {
-    let Some(dir) = directory(dfs).await? else { return Ok(()) };
+    let Some(dir) = private(dfs, DIRECTORY).await? else { return Ok(()) };
     // The time precedes the listing, so that a slow pass cannot remove a record that was renewed meanwhile.
     let (mut after, limit_ms) = (Some(Vec::new()), now_ms().saturating_sub(KEEP_EXPIRED_MS));
     while after.is_some() {
@@ -80,24 +75,6 @@ async fn sweep(dfs: &Dfs) -> Result<()> {
 }
 
 /// Bypasses the trash, from which a cancelled token could return.
-async fn unlink(dfs: &Dfs, dir: InodeId, name: &Name) -> Result<()> {
-    let options = RemoveOptions { skip_trash: true, wait: false };
-    unless_raced(Box::pin(dfs.remove_tree_with(&Caller::ROOT, dir, name, options)).await).map(drop)
-}
-
-async fn directory(dfs: &Dfs) -> Result<Option<InodeId>> {
-    let resolved = dfs.resolve_from(&Caller::ROOT, InodeId::ROOT, &[Name::new(DIRECTORY)?], None).await?;
-    resolved.target().map(trusted).transpose()
-}
-
-/// A user who can write to `/` could otherwise supply the directory, and revive cancelled tokens.
-fn trusted(dir: &Attr) -> Result<InodeId> {
-    if dir.kind != FileKind::Directory || dir.uid != 0 || dir.mode & 0o077 != 0 {
-        return Err(Error::new(ErrorKind::Internal, format!("/{DIRECTORY} must be a directory of root with mode 700")));
-    }
-    Ok(dir.inode)
-}
-
 fn name(identifier: &[u8]) -> String {
     hex(digest(&SHA256, identifier).as_ref())
 }
