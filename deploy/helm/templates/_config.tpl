@@ -64,3 +64,8 @@ tls = { ca = "ca.pem", cert = "client.pem", key = "client.key" }
 {{- include "dfs.tables" (list $ "datanode" "datanodes") }}
 {{- end }}
 {{ end }}
+
+{{/* Not empty if snapshots are on and Kubernetes has their resource types. */}}
+{{- define "dfs.hasSnapshots" }}
+{{- if and .Values.snapshots.enabled (.Capabilities.APIVersions.Has "snapshot.storage.k8s.io/v1") }}true{{ end }}
+{{- end }}

@@ -2,6 +2,7 @@
 {{- $this := list . "controller" }}
 {{- $role := printf "%s-controller" .Values.csi.driverName }}
 {{- $sidecars := .Values.csi.sidecars }}
+{{- $names := list "provisioner" "resizer" }}
 apiVersion: v1
 kind: ServiceAccount
 {{ include "dfs.metadata" $this }}
@@ -17,6 +18,13 @@ rules:
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
   - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
   - {apiGroups: [storage.k8s.io], resources: [storageclasses, volumeattributesclasses], verbs: [get, list, watch]}
+  {{- if include "dfs.hasSnapshots" . }}
+  {{- $names = append $names "snapshotter" }}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotclasses], verbs: [get, list, watch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [get, list, watch, update]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents], verbs: [get, list, watch, update, patch]}
+  - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshotcontents/status], verbs: [update, patch]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -30,7 +38,7 @@ apiVersion: apps/v1
 kind: Deployment
 {{ include "dfs.metadata" $this }}
 spec:
-  # One pod is enough: without it, only new, expanded and deleted claims wait.
+  # One pod is enough: without it, only changes of claims and snapshots wait.
   strategy: {type: Recreate}
   {{- include "dfs.template" $this | nindent 2 }}
       serviceAccountName: {{ .Release.Name }}-controller
@@ -44,7 +52,7 @@ spec:
           volumeMounts:
             {{- include "dfs.clientMounts" . | nindent 12 }}
             - {name: socket, mountPath: /csi}
-        {{- range list "provisioner" "resizer" }}
+        {{- range $names }}
         - name: {{ . }}
           image: {{ printf "%s/%s" $sidecars.repository (get $sidecars .) | quote }}
           args:

@@ -9,6 +9,15 @@ spec:
   fsGroupPolicy: None
   # An inline volume would let a pod choose its directory.
   volumeLifecycleModes: [Persistent]
+{{- if include "dfs.hasSnapshots" . }}
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: {{ quote .Release.Name }}
+driver: {{ quote .Values.csi.driverName }}
+deletionPolicy: {{ .Values.snapshots.deletionPolicy }}
+{{- end }}
 {{- if .Values.storageClass.enabled }}
 ---
 apiVersion: storage.k8s.io/v1

@@ -31,8 +31,9 @@ openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=kubernetes -addext "subjectA
     -keyout key.pem -out cert.pem 2>/dev/null
 token=$(openssl rand -hex 16)
 echo "$token,admin,admin,system:masters" >tokens.csv
-config=/root/.kube/config
-install -D -m 600 /dev/stdin $config <<EOF
+# sandbox.sh has cleared the environment and set HOME, so kubectl and Helm read this file.
+config=$HOME/.kube/config
+install -D -m 600 /dev/stdin "$config" <<EOF
 apiVersion: v1
 kind: Config
 clusters: [{name: test, cluster: {server: "https://$api", certificate-authority: $PWD/cert.pem}}]
@@ -94,16 +95,16 @@ start kube-apiserver --etcd-servers http://127.0.0.1:2379 --watch-cache=false --
 eventually ctr version
 for image in /images/*.tar; do ctr -n k8s.io images import "$image" >/dev/null; done
 eventually kubectl get --raw /readyz
-start kube-controller-manager --kubeconfig $config --leader-elect=false --secure-port 0 --root-ca-file cert.pem \
+start kube-controller-manager --kubeconfig "$config" --leader-elect=false --secure-port 0 --root-ca-file cert.pem \
     --flex-volume-plugin-dir /var/lib/volume-plugins
-start kube-scheduler --kubeconfig $config --leader-elect=false --secure-port 0
-start kubelet --kubeconfig $config --config kubelet.yaml --node-ip $node
+start kube-scheduler --kubeconfig "$config" --leader-elect=false --secure-port 0
+start kubelet --kubeconfig "$config" --config kubelet.yaml --node-ip $node
 start coredns
 eventually kubectl wait --for condition=Ready node/node
 eventually kubectl get serviceaccount default
 step "Kubernetes is ready"
 
-cd /root
+cd "$HOME"
 bash /deploy/test.sh >/var/log/test.log && exit
 kubectl get pods,pvc --all-namespaces >&2
 kubectl events --all-namespaces >/var/log/events.log

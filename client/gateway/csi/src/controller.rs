@@ -1,27 +1,36 @@
 //! The Controller service: creates, expands and deletes dynamic volumes.
 
+mod copies;
+mod notes;
+mod snapshots;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use dfs_client::admin::{Policy, Quota};
 use dfs_client::{Caller, Dfs, InodeId, RemoveOptions};
 use futures::future::BoxFuture;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
+use self::copies::{COPIES_MAX, Source};
 use crate::capability::Access;
 use crate::identity::{self, DriverName};
 use crate::locks::Locks;
 use crate::messages::{
-    Capabilities, Confirmed, CreateVolume, Created, DeleteVolume, Empty, ExpandVolume, Expanded, ValidateVolume,
-    Validated, Volume, VolumeCapability, signed,
+    Capabilities, Confirmed, CreateVolume, Created, Empty, ExpandVolume, Expanded, Id, ValidateVolume, Validated,
+    Volume, VolumeCapability, signed,
 };
 use crate::parameters::{Parameters, Sizes};
 use crate::socket::Listener;
-use crate::status::{Result, missing, of_cluster};
+use crate::status::{Result, missing, of_cluster, unless_missing};
 use crate::volume::{VolumeId, directory};
 
 const CREATE_DELETE_VOLUME: i32 = 1;
+const CREATE_DELETE_SNAPSHOT: i32 = 5;
+const LIST_SNAPSHOTS: i32 = 6;
+const CLONE_VOLUME: i32 = 7;
 const EXPAND_VOLUME: i32 = 9;
 
 /// Serves until `stop` is cancelled. `dfs` needs an administrator's key.
@@ -32,72 +41,98 @@ pub fn run(
     stop: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     Box::pin(async move {
-        let controller = Arc::new(Controller { dfs, locks: Locks::default() });
+        let controller = Controller::new(dfs);
+        let services = [CREATE_DELETE_VOLUME, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS, CLONE_VOLUME, EXPAND_VOLUME];
         let mut server = identity::server(&name);
-        server
-            .constant("Controller/ControllerGetCapabilities", Capabilities::of(&[CREATE_DELETE_VOLUME, EXPAND_VOLUME]));
+        server.constant("Controller/ControllerGetCapabilities", Capabilities::of(&services));
         server.route("Controller/CreateVolume", &controller, Controller::create);
         server.route("Controller/DeleteVolume", &controller, Controller::delete);
         server.route("Controller/ControllerExpandVolume", &controller, Controller::expand);
         server.route("Controller/ValidateVolumeCapabilities", &controller, Controller::validate);
+        server.route("Controller/CreateSnapshot", &controller, Controller::create_snapshot);
+        server.route("Controller/DeleteSnapshot", &controller, Controller::delete_snapshot);
+        server.route("Controller/ListSnapshots", &controller, Controller::list_snapshots);
         server.serve(Listener::bind(&socket).await?, &stop).await;
         Ok(())
     })
 }
 
-struct Controller {
+pub struct Controller {
     dfs: Dfs,
     locks: Locks,
+    copies: Semaphore,
 }
 
 impl Controller {
-    async fn create(self: Arc<Self>, request: CreateVolume) -> Result<Created> {
+    pub fn new(dfs: Dfs) -> Arc<Controller> {
+        Arc::new(Controller { dfs, locks: Locks::default(), copies: Semaphore::new(COPIES_MAX) })
+    }
+
+    pub async fn create(self: Arc<Self>, request: CreateVolume) -> Result<Created> {
         let id = VolumeId::of_name(&request.name)?;
         check_all(&request.volume_capabilities)?;
-        if request.volume_content_source.is_some() {
-            return Err(Status::invalid_argument("the driver cannot create a volume from a snapshot or a volume"));
-        }
+        let source = request.volume_content_source.as_ref().map(Source::parse).transpose()?;
         if !request.mutable_parameters.is_empty() {
             return Err(Status::invalid_argument("the driver has no mutable parameters"));
         }
         let sizes = Sizes::of(&request.capacity_range.unwrap_or_default())?;
         let wanted = Parameters::parse(&request.parameters).map_err(Status::invalid_argument)?;
         let _lock = self.locks.lock(id.as_str()).await?;
-        let size = match self.existing(&id).await {
-            Ok((_, quota, policy)) => {
-                if !sizes.accepts(quota.bytes) || wanted != (Parameters { policy, quota_files: quota.files }) {
-                    return Err(Status::already_exists("the volume exists with another size or other parameters"));
-                }
-                quota.bytes
-            }
-            Err(status) if status.code() == Code::NotFound => {
-                let quota = Quota { bytes: sizes.of_new_volume(), files: wanted.quota_files };
-                self.make(&id, quota, wanted.policy).await?;
-                quota.bytes
-            }
-            Err(status) => return Err(status),
-        };
-        let volume = Volume { capacity_bytes: size.map_or(0, signed), volume_id: id.as_str().to_owned() };
-        Ok(Created { volume: Some(volume) })
+        if unless_missing(self.existing(&id).await)?.is_none() {
+            Box::pin(self.make_or_discard(&id, sizes, &wanted, source.as_ref())).await?;
+        }
+        let (outer, quota, policy) = self.existing(&id).await?;
+        if !sizes.accepts(quota.bytes)
+            || wanted != (Parameters { policy, quota_files: quota.files })
+            || !self.has_source(outer, source.as_ref()).await?
+        {
+            return Err(Status::already_exists(
+                "the volume exists with another size, another source or other parameters",
+            ));
+        }
+        self.remove_temporary_snapshots(&id, outer).await?;
+        let (capacity_bytes, content_source) = (quota.bytes.map_or(0, signed), request.volume_content_source);
+        Ok(Created { volume: Some(Volume { capacity_bytes, volume_id: id.as_str().to_owned(), content_source }) })
     }
 
-    async fn make(&self, id: &VolumeId, quota: Quota, policy: Policy) -> Result {
-        let (dfs, outer) = (&self.dfs, id.outer_path()?);
-        let inode = dfs.mkdir_all(&Caller::ROOT, &outer, 0o700).await.map_err(of_cluster)?.inode;
-        let complete = async {
-            dfs.set_policy(inode, policy).await?;
-            dfs.set_quota(inode, quota).await?;
-            // Pods run as any user. The parents keep the cluster's other users out.
-            dfs.mkdir_all(&Caller::ROOT, id.path(), 0o777).await
-        };
-        if let Err(error) = complete.await {
-            // Kubernetes does not delete a volume whose creation was refused.
-            if let Ok((home, name)) = dfs.parent_and_name(&Caller::ROOT, &outer).await {
-                let _ = dfs.rmdir(&Caller::ROOT, home, &name).await;
-            }
-            return Err(of_cluster(error));
+    /// Kubernetes repeats a call that may still take effect, but does not delete a volume whose creation was refused.
+    async fn make_or_discard(
+        &self,
+        id: &VolumeId,
+        sizes: Sizes,
+        wanted: &Parameters,
+        source: Option<&Source>,
+    ) -> Result {
+        let made = self.make(id, sizes, wanted, source).await;
+        if made.as_ref().is_err_and(|status| !matches!(status.code(), Code::Unavailable | Code::Aborted))
+            && unless_missing(directory(&self.dfs, &id.path()).await)?.is_none()
+        {
+            unless_missing(self.remove(id).await)?;
         }
-        tracing::info!(volume = id.as_str(), bytes = quota.bytes, "created a volume");
+        made
+    }
+
+    async fn make(&self, id: &VolumeId, sizes: Sizes, wanted: &Parameters, source: Option<&Source>) -> Result {
+        let (dfs, path) = (&self.dfs, id.outer_path()?);
+        if let Some(begun) = unless_missing(directory(dfs, &path).await)?
+            && !self.has_source(begun.inode, source).await?
+        {
+            self.remove(id).await?;
+        }
+        let outer = dfs.mkdir_all(&Caller::ROOT, &path, 0o700).await.map_err(of_cluster)?.inode;
+        dfs.set_policy(outer, wanted.policy.clone()).await.map_err(of_cluster)?;
+        let bytes = match source {
+            Some(source) => Box::pin(self.copy(id, outer, source, sizes)).await?,
+            None => sizes.of_new_volume(),
+        };
+        // After the copy, because its source may have overshot the same quota.
+        dfs.set_quota(outer, Quota { bytes, files: wanted.quota_files }).await.map_err(of_cluster)?;
+        match source {
+            Some(_) => self.publish_copy(outer).await?,
+            // Pods run as any user. The parents keep the cluster's other users out.
+            None => _ = dfs.mkdir_all(&Caller::ROOT, id.path(), 0o777).await.map_err(of_cluster)?,
+        }
+        tracing::info!(volume = id.as_str(), bytes, source = source.map(Source::text), "created a volume");
         Ok(())
     }
 
@@ -110,25 +145,25 @@ impl Controller {
         Ok((inode, quota, policy))
     }
 
-    async fn delete(self: Arc<Self>, request: DeleteVolume) -> Result<Empty> {
-        match self.remove(&request.volume_id).await {
-            Err(status) if status.code() != Code::NotFound => Err(status),
-            _ => Ok(Empty {}),
+    pub async fn delete(self: Arc<Self>, request: Id) -> Result<Empty> {
+        if let Some(id) = unless_missing(VolumeId::parse(&request.id))? {
+            let _lock = self.locks.lock(id.as_str()).await?;
+            unless_missing(self.remove(&id).await)?;
         }
+        Ok(Empty {})
     }
 
-    async fn remove(&self, id: &str) -> Result {
-        let outer = VolumeId::parse(id)?.outer_path()?;
-        let _lock = self.locks.lock(id).await?;
-        directory(&self.dfs, &outer).await?;
+    async fn remove(&self, id: &VolumeId) -> Result {
+        let outer = id.outer_path()?;
+        self.remove_temporary_snapshots(id, directory(&self.dfs, &outer).await?.inode).await?;
         let (home, name) = self.dfs.parent_and_name(&Caller::ROOT, &outer).await.map_err(of_cluster)?;
         let options = RemoveOptions { skip_trash: true, wait: false };
         self.dfs.remove_tree_with(&Caller::ROOT, home, &name, options).await.map_err(of_cluster)?;
-        tracing::info!(volume = id, "deleted a volume");
+        tracing::info!(volume = id.as_str(), "deleted a volume");
         Ok(())
     }
 
-    async fn expand(self: Arc<Self>, request: ExpandVolume) -> Result<Expanded> {
+    pub async fn expand(self: Arc<Self>, request: ExpandVolume) -> Result<Expanded> {
         let id = VolumeId::parse(&request.volume_id)?;
         let range = request.capacity_range.ok_or_else(|| missing("capacity range"))?;
         let sizes = Sizes::of(&range)?;

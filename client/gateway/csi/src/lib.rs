@@ -14,11 +14,14 @@ mod state_dir;
 mod status;
 mod volume;
 
-/// For the `dfs` command. Not a stable interface.
+/// For the `dfs` command and the model test. Not a stable interface.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::controller::run as run_controller;
+    pub use crate::controller::{Controller, run as run_controller};
     pub use crate::identity::DriverName;
+    pub use crate::messages::{
+        CapacityRange, ContentSource, CreateSnapshot, CreateVolume, Enumerated, ExpandVolume, Id, VolumeCapability,
+    };
     pub use crate::mounter::run as run_mounter;
     pub use crate::node::{NodeConfig, run as run_node};
 }

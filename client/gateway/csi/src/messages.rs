@@ -76,7 +76,7 @@ pub struct CreateVolume {
     #[prost(btree_map = "string, string", tag = 4)]
     pub parameters: BTreeMap<String, String>,
     #[prost(message, optional, tag = 6)]
-    pub volume_content_source: Option<Empty>,
+    pub volume_content_source: Option<ContentSource>,
     #[prost(btree_map = "string, string", tag = 8)]
     pub mutable_parameters: BTreeMap<String, String>,
 }
@@ -87,6 +87,8 @@ pub struct Volume {
     pub capacity_bytes: i64,
     #[prost(string, tag = 2)]
     pub volume_id: String,
+    #[prost(message, optional, tag = 4)]
+    pub content_source: Option<ContentSource>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -95,10 +97,78 @@ pub struct Created {
     pub volume: Option<Volume>,
 }
 
+/// A message whose only field is the ID of a volume or a snapshot.
 #[derive(Clone, PartialEq, Message)]
-pub struct DeleteVolume {
+pub struct Id {
     #[prost(string, tag = 1)]
-    pub volume_id: String,
+    pub id: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ContentSource {
+    #[prost(message, optional, tag = 1)]
+    pub snapshot: Option<Id>,
+    #[prost(message, optional, tag = 2)]
+    pub volume: Option<Id>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct CreateSnapshot {
+    #[prost(string, tag = 1)]
+    pub source_volume_id: String,
+    #[prost(string, tag = 2)]
+    pub name: String,
+    #[prost(btree_map = "string, string", tag = 4)]
+    pub parameters: BTreeMap<String, String>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Timestamp {
+    #[prost(int64, tag = 1)]
+    pub seconds: i64,
+    #[prost(uint32, tag = 2)]
+    pub nanos: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Snapshot {
+    #[prost(int64, tag = 1)]
+    pub size_bytes: i64,
+    #[prost(string, tag = 2)]
+    pub snapshot_id: String,
+    #[prost(string, tag = 3)]
+    pub source_volume_id: String,
+    #[prost(message, optional, tag = 4)]
+    pub creation_time: Option<Timestamp>,
+    #[prost(bool, tag = 5)]
+    pub ready_to_use: bool,
+}
+
+/// Also the reply to `CreateSnapshot`.
+#[derive(Clone, PartialEq, Message)]
+pub struct SnapshotEntry {
+    #[prost(message, optional, tag = 1)]
+    pub snapshot: Option<Snapshot>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ListSnapshots {
+    #[prost(int32, tag = 1)]
+    pub max_entries: i32,
+    #[prost(string, tag = 2)]
+    pub starting_token: String,
+    #[prost(string, tag = 3)]
+    pub source_volume_id: String,
+    #[prost(string, tag = 4)]
+    pub snapshot_id: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Snapshots {
+    #[prost(message, repeated, tag = 1)]
+    pub entries: Vec<SnapshotEntry>,
+    #[prost(string, tag = 2)]
+    pub next_token: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

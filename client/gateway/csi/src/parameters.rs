@@ -17,7 +17,7 @@ const KEYS: [&str; 7] = ["replication", "ec", "ecAfter", "class", "thenClass", "
 const NEEDS: [(&str, &str); 3] = [("ecAfter", "ec"), ("thenClass", "classAfter"), ("classAfter", "thenClass")];
 
 /// The provisioner adds keys with this prefix.
-const RESERVED: &str = "csi.storage.k8s.io/";
+pub const RESERVED: &str = "csi.storage.k8s.io/";
 
 /// As in `dfs policy set`.
 const ENCODE_AFTER_S: u64 = 86_400;
@@ -92,6 +92,16 @@ impl Sizes {
 
     pub fn of_new_volume(self) -> Option<u64> {
         self.min_bytes.or(self.max_bytes)
+    }
+
+    /// The size of a volume whose source has `source_bytes`.
+    pub fn of_copy(self, source_bytes: Option<u64>) -> Result<Option<u64>> {
+        match (self.of_new_volume(), source_bytes) {
+            (Some(size), Some(source)) if size < source => {
+                Err(Status::out_of_range(format!("the volume needs at least the {source} bytes of its source")))
+            }
+            (size, source) => Ok(size.or(source)),
+        }
     }
 
     pub fn accepts(self, size: Option<u64>) -> bool {

@@ -11,7 +11,7 @@ pub fn of_cluster(error: dfs_client::Error) -> Status {
         ErrorKind::NotFound | ErrorKind::Stale => Code::NotFound,
         ErrorKind::InvalidArgument | ErrorKind::NameTooLong => Code::InvalidArgument,
         ErrorKind::AccessDenied | ErrorKind::NotPermitted | ErrorKind::Forbidden => Code::PermissionDenied,
-        ErrorKind::NoSpace | ErrorKind::QuotaExceeded => Code::ResourceExhausted,
+        ErrorKind::NoSpace | ErrorKind::QuotaExceeded | ErrorKind::TooBig => Code::ResourceExhausted,
         ErrorKind::NotSupported | ErrorKind::ReadOnly => Code::FailedPrecondition,
         ErrorKind::Exists => Code::Aborted,
         kind if kind.retryable() || kind == ErrorKind::SessionExpired => Code::Unavailable,
@@ -22,4 +22,11 @@ pub fn of_cluster(error: dfs_client::Error) -> Status {
 
 pub fn missing(field: &str) -> Status {
     Status::invalid_argument(format!("the request has no {field}"))
+}
+
+pub fn unless_missing<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(status) if status.code() == Code::NotFound => Ok(None),
+        result => result.map(Some),
+    }
 }

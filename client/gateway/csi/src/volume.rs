@@ -9,6 +9,9 @@ use crate::status::{Result, missing, of_cluster};
 /// The directory of the dynamic volumes.
 pub const HOME: &str = "/csi-volumes";
 
+/// The directory of a dynamic volume that pods see.
+pub const DATA: &str = "data";
+
 /// CSI's limit for an ID.
 const ID_MAX_BYTES: usize = 128;
 
@@ -18,11 +21,7 @@ pub struct VolumeId(String);
 impl VolumeId {
     /// The ID of the dynamic volume with this name.
     pub fn of_name(name: &str) -> Result<VolumeId> {
-        match name {
-            "" => Err(missing("name")),
-            _ if is_dynamic(name) && !name.starts_with('_') => Ok(VolumeId(name.to_owned())),
-            _ => Ok(VolumeId(format!("_{}", blake3::hash(name.as_bytes())))),
-        }
+        id_of(name).map(VolumeId)
     }
 
     pub fn parse(id: &str) -> Result<VolumeId> {
@@ -52,7 +51,8 @@ impl VolumeId {
     /// The directory that has the quota and the policy of a dynamic volume.
     pub fn outer_path(&self) -> Result<String> {
         if self.is_static() {
-            let message = format!("{:?} is a static volume, which the driver neither resizes nor deletes", self.0);
+            let message =
+                format!("{:?} is a static volume, which the driver does not resize, snapshot, clone or delete", self.0);
             return Err(Status::invalid_argument(message));
         }
         Ok(format!("{HOME}/{}", self.0))
@@ -60,8 +60,21 @@ impl VolumeId {
 
     /// The directory that pods see.
     pub fn path(&self) -> String {
-        self.outer_path().map_or_else(|_| self.0.clone(), |outer| format!("{outer}/data"))
+        self.outer_path().map_or_else(|_| self.0.clone(), |outer| format!("{outer}/{DATA}"))
     }
+}
+
+/// The ID of a new volume or snapshot.
+pub fn id_of(name: &str) -> Result<String> {
+    match name {
+        "" => Err(missing("name")),
+        _ if is_dynamic(name) && !name.starts_with('_') => Ok(name.to_owned()),
+        _ => Ok(format!("_{}", blake3::hash(name.as_bytes()))),
+    }
+}
+
+pub fn name(text: &str) -> Result<Name> {
+    Name::new(text).map_err(|error| of_cluster(error.into()))
 }
 
 fn is_dynamic(id: &str) -> bool {
@@ -72,8 +85,7 @@ fn is_dynamic(id: &str) -> bool {
 
 /// Follows no symlink, because a pod that can write to a parent could point one at any directory.
 pub async fn directory(dfs: &Dfs, path: &str) -> Result<Attr> {
-    let names = path.split('/').filter(|part| !part.is_empty()).map(Name::new);
-    let names = names.collect::<std::result::Result<Vec<_>, _>>().map_err(|error| of_cluster(error.into()))?;
+    let names = path.split('/').filter(|part| !part.is_empty()).map(name).collect::<Result<Vec<_>>>()?;
     let found = dfs.resolve_from(&Caller::ROOT, InodeId::ROOT, &names, None).await.map_err(of_cluster)?;
     match (found.last().kind, found.complete) {
         (FileKind::Directory, true) => Ok(found.last().clone()),

@@ -1,85 +1,14 @@
-"""Calls the driver as Kubernetes does, and uses its mounts as pods do. The field numbers are those of csi.proto."""
+"""Creates volumes, and uses their mounts as pods do."""
 
 import errno
-import itertools
 import json
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from pathlib import Path
 
-import grpc
-import pytest
-
-from driver import DEADLINE_S, Driver, dfs, wait_until
-from wire import decode, encode
-
-MIB = 1 << 20
-MANY_READERS, MANY_WRITERS = 3, 5
-NUMBERS = itertools.count()
-
-
-@pytest.fixture(scope="module")
-def running():
-    with Driver(Path.cwd()) as driver:
-        yield driver
-
-
-@pytest.fixture
-def driver(running):
-    yield running
-    running.unmount_all()
-
-
-def call(driver, method, request):
-    service = "Node" if method.startswith("Node") else "Controller"
-    # Go's gRPC, and so Kubernetes, sends this authority.
-    with grpc.insecure_channel(driver.endpoint(service.lower()), [("grpc.default_authority", "localhost")]) as channel:
-        return decode(channel.unary_unary(f"/csi.v1.{service}/{method}")(encode(request), timeout=DEADLINE_S))
-
-
-@contextmanager
-def refused(code, text):
-    with pytest.raises(grpc.RpcError) as caught:
-        yield
-    assert caught.value.code().name == code and text in caught.value.details(), caught.value
-
-
-def fails_with(number):
-    return pytest.raises(OSError, match=os.strerror(number))
-
-
-class Volume:
-    def __init__(self, driver, path=None, mode=MANY_WRITERS, options=(), group=""):
-        self.driver = driver
-        self.id = path or f"pvc-{next(NUMBERS)}"
-        self.capability = {2: {2: list(options), 3: group}, 3: {1: mode}}
-        self.staging = driver.dir / f"staging {next(NUMBERS)}"
-        self.staging.mkdir()
-
-    def call(self, method, fields):
-        return call(self.driver, method, {1: self.id, **fields})
-
-    def create(self, size=MIB, **parameters):
-        pairs = [{1: key, 2: value} for key, value in parameters.items()]
-        reply = self.call("CreateVolume", {2: {1: size}, 3: self.capability, 4: pairs})
-        assert decode(reply[1][0]) == {1: [size], 2: [self.id.encode()]}
-        return self
-
-    def stage(self):
-        self.call("NodeStageVolume", {3: self.staging, 4: self.capability})
-        return self
-
-    def publish(self, target=None, read_only=False):
-        target = target or self.driver.dir / f"pod {next(NUMBERS)}"
-        self.call("NodePublishVolume", {3: self.staging, 4: target, 5: self.capability, 6: read_only})
-        return target
-
-    def release(self, *targets):
-        for target in targets:
-            self.call("NodeUnpublishVolume", {2: target})
-        self.call("NodeUnstageVolume", {2: self.staging})
+from calls import MANY_READERS, MIB, Volume, call, fails_with, refused
+from driver import dfs, wait_until
+from wire import decode
 
 
 def test_pods_share_a_volume_and_every_call_can_be_repeated(driver):
@@ -121,10 +50,10 @@ def test_a_refused_creation_leaves_nothing_and_an_interrupted_one_is_completed(d
         volume.create(replicas="2")
     with refused("INVALID_ARGUMENT", "6+3"):
         volume.create(ec="6+3")
-    with refused("INVALID_ARGUMENT", "snapshot"):
+    with refused("NOT_FOUND", "snapshot"):
         volume.call("CreateVolume", {3: volume.capability, 6: {1: {1: "snapshot"}}})
-    with refused("UNIMPLEMENTED", "CreateSnapshot"):
-        volume.call("CreateSnapshot", {})
+    with refused("UNIMPLEMENTED", "ListVolumes"):
+        volume.call("ListVolumes", {})
     # This fails if the directory exists.
     dfs("mkdir", f"/csi-volumes/{volume.id}")
     with refused("NOT_FOUND", volume.id):

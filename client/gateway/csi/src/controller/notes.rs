@@ -1,0 +1,21 @@
+//! The extended attributes of a volume's outer directory.
+
+use dfs_client::{Caller, Dfs, ErrorKind, InodeId, XattrMode, XattrName, XattrValue};
+
+use crate::status::{Result, of_cluster};
+
+pub const SOURCE: &str = "trusted.csi.source";
+pub const SIZE: &str = "trusted.csi.size";
+
+pub async fn read(dfs: &Dfs, outer: InodeId, name: &'static str) -> Result<Option<String>> {
+    match dfs.get_xattr(&Caller::ROOT, outer, &XattrName::new(name).expect("the name is valid")).await {
+        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
+        value => Ok(Some(String::from_utf8_lossy(value.map_err(of_cluster)?.as_bytes()).into_owned())),
+    }
+}
+
+pub async fn write(dfs: &Dfs, outer: InodeId, name: &'static str, text: String) -> Result {
+    let name = XattrName::new(name).expect("the name is valid");
+    let value = XattrValue::new(text.into_bytes()).map_err(|error| of_cluster(error.into()))?;
+    dfs.set_xattr(&Caller::ROOT, outer, &name, value, XattrMode::Set).await.map(drop).map_err(of_cluster)
+}

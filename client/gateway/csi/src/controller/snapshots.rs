@@ -1,0 +1,121 @@
+//! Creates, lists and deletes the snapshots of volumes.
+
+use std::sync::Arc;
+
+use dfs_client::Caller;
+use dfs_client::history::Snapshot;
+use tonic::Status;
+
+use super::{Controller, notes};
+use crate::messages::{self as m, CreateSnapshot, Empty, Id, ListSnapshots, SnapshotEntry, Snapshots, signed};
+use crate::parameters::RESERVED;
+use crate::status::{Result, missing, of_cluster, unless_missing};
+use crate::volume::{HOME, VolumeId, id_of, name};
+
+/// In the cluster, a snapshot's name is this and its ID.
+pub const PREFIX: &str = "csi-";
+
+impl Controller {
+    pub async fn create_snapshot(self: Arc<Self>, request: CreateSnapshot) -> Result<SnapshotEntry> {
+        let label = format!("{PREFIX}{}", id_of(&request.name)?);
+        let volume = VolumeId::parse(&request.source_volume_id)?;
+        if let Some(key) = request.parameters.keys().find(|key| !key.starts_with(RESERVED)) {
+            return Err(Status::invalid_argument(format!("unknown parameter {key:?}; snapshots have no parameters")));
+        }
+        let _lock = self.locks.lock(&format!("snapshot {label}")).await?;
+        self.describe(&self.ensure_snapshot(&volume, &label).await?).await
+    }
+
+    pub async fn delete_snapshot(self: Arc<Self>, Id { id }: Id) -> Result<Empty> {
+        if id.is_empty() {
+            return Err(missing("snapshot ID"));
+        }
+        let label = format!("{PREFIX}{id}");
+        let _lock = self.locks.lock(&format!("snapshot {label}")).await?;
+        self.remove_snapshot(&label).await.map(|()| Empty {})
+    }
+
+    /// A token is the number of the next snapshot, so it stays valid when snapshots come and go.
+    pub(super) async fn list_snapshots(self: Arc<Self>, request: ListSnapshots) -> Result<Snapshots> {
+        let limit =
+            usize::try_from(request.max_entries).map_err(|_| Status::invalid_argument("max_entries is negative"))?;
+        let first: u64 = match request.starting_token.as_str() {
+            "" => 0,
+            token => token.parse().map_err(|_| Status::aborted("the starting token is not from this driver"))?,
+        };
+        let matches =
+            |wanted: &str, found: Option<&str>| found.is_some_and(|found| wanted.is_empty() || wanted == found);
+        let (mut all, mut page) = (self.snapshots().await?, Snapshots::default());
+        all.retain(|it| {
+            it.id.0 >= first
+                && matches(&request.snapshot_id, snapshot_id(it))
+                && matches(&request.source_volume_id, volume_id(it))
+        });
+        for snapshot in all {
+            if limit > 0 && page.entries.len() == limit {
+                page.next_token = snapshot.id.0.to_string();
+                break;
+            }
+            page.entries.extend(unless_missing(self.describe(&snapshot).await)?);
+        }
+        Ok(page)
+    }
+
+    /// Takes the snapshot unless it exists.
+    pub(super) async fn ensure_snapshot(&self, volume: &VolumeId, label: &str) -> Result<Snapshot> {
+        match self.find_snapshot(label).await? {
+            Some(found) if volume_id(&found) == Some(volume.as_str()) => return Ok(found),
+            Some(_) => return Err(Status::already_exists("another volume has a snapshot of this name")),
+            None => {}
+        }
+        let (outer, quota, _) = self.existing(volume).await?;
+        notes::write(&self.dfs, outer, notes::SIZE, quota.bytes.unwrap_or(0).to_string()).await?;
+        let taken = self.dfs.snapshot_directory(&Caller::ROOT, outer, &name(label)?).await.map_err(of_cluster)?;
+        tracing::info!(volume = volume.as_str(), snapshot = label, timed_out_clients = taken.late, "took a snapshot");
+        Ok(taken)
+    }
+
+    pub(super) async fn remove_snapshot(&self, label: &str) -> Result {
+        if let Some(snapshot) = self.find_snapshot(label).await? {
+            self.dfs.delete_snapshot(&Caller::ROOT, &snapshot).await.map_err(of_cluster)?;
+            tracing::info!(snapshot = label, "deleted a snapshot");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn find_snapshot(&self, label: &str) -> Result<Option<Snapshot>> {
+        Ok(self.snapshots().await?.into_iter().find(|snapshot| snapshot.name.as_bytes() == label.as_bytes()))
+    }
+
+    /// The size that the snapshot's volume had, if it had a limit.
+    pub(super) async fn size_in(&self, snapshot: &Snapshot) -> Result<Option<u64>> {
+        let text = notes::read(&self.dfs, snapshot.root(), notes::SIZE).await?;
+        Ok(text.and_then(|text| text.parse().ok()).filter(|bytes| *bytes > 0))
+    }
+
+    /// The snapshots of outer directories, including deleted ones, oldest first.
+    async fn snapshots(&self) -> Result<Vec<Snapshot>> {
+        let mut all = self.dfs.list_snapshots(&Caller::ROOT, None).await.map_err(of_cluster)?;
+        all.retain(|snapshot| volume_id(snapshot).is_some());
+        Ok(all)
+    }
+
+    async fn describe(&self, snapshot: &Snapshot) -> Result<SnapshotEntry> {
+        let described = m::Snapshot {
+            size_bytes: self.size_in(snapshot).await?.map_or(0, signed),
+            snapshot_id: snapshot_id(snapshot).unwrap_or_default().to_owned(),
+            source_volume_id: volume_id(snapshot).unwrap_or_default().to_owned(),
+            creation_time: Some(m::Timestamp { seconds: snapshot.taken.secs, nanos: snapshot.taken.nanos }),
+            ready_to_use: true,
+        };
+        Ok(SnapshotEntry { snapshot: Some(described) })
+    }
+}
+
+fn snapshot_id(snapshot: &Snapshot) -> Option<&str> {
+    str::from_utf8(snapshot.name.as_bytes()).ok()?.strip_prefix(PREFIX)
+}
+
+fn volume_id(snapshot: &Snapshot) -> Option<&str> {
+    str::from_utf8(&snapshot.path).ok()?.strip_prefix(HOME)?.strip_prefix('/').filter(|id| !id.contains('/'))
+}
