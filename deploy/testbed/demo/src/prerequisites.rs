@@ -171,6 +171,10 @@ pub fn install_for_cluster_tests() -> Result<()> {
     install_missing(&FOR_CLUSTER_TESTS)
 }
 
+pub fn install_for_loopback() -> Result<()> {
+    install_missing(&[("iproute2", &["/usr/sbin/ip", "/sbin/ip"])])
+}
+
 pub fn install_for_hadoop() -> Result<()> {
     install_missing(&FOR_HADOOP)
 }

@@ -18,9 +18,9 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use self::bed::Bed;
-use crate::prerequisites;
 use crate::prerequisites::PYTHON;
 use crate::run::{must, program, target_dir, workspace};
+use crate::{loopback, prerequisites};
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -36,10 +36,10 @@ pub struct Options {
 type Suite = fn(&Bed) -> Result<String>;
 
 /// Each with the numbers that it must report, because these suites skip tests silently when something is missing.
-const SUITES: [(&str, Suite, &str); 23] = [
+const SUITES: [(&str, Suite, &str); 24] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
-    ("hdfs-gateways", hadoop::gateways, "38 passed, 0 skipped, 0 excluded"),
+    ("hdfs-gateways", hadoop::gateways, "44 passed, 0 skipped, 0 excluded"),
     ("hdfs-shell", hadoop::shell, "94 passed, 0 skipped, 0 excluded"),
     ("hdfs-clients", clients::run, "18 passed, 0 skipped, 0 excluded"),
     ("kerberos", hadoop::kerberos, "27 passed, 0 skipped, 0 excluded"),
@@ -47,7 +47,8 @@ const SUITES: [(&str, Suite, &str); 23] = [
     ("kerberos-yarn", hadoop::kerberos_yarn, "1 passed, 0 skipped, 0 excluded"),
     ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
-    ("csi", csi::driver, "10 passed, 0 skipped"),
+    ("distcp-diff", hadoop::distcp, "3 passed, 0 skipped, 0 excluded"),
+    ("csi", csi::driver, "15 passed, 0 skipped"),
     ("csi-sanity", csi::sanity, "40 passed, 62 skipped"),
     ("python", package::short, "213 passed, 0 skipped"),
     ("python-long", package::long, "219 passed, 0 skipped"),
@@ -64,6 +65,11 @@ const SUITES: [(&str, Suite, &str); 23] = [
 
 /// The suites of `cargo xtask test` without `--long`.
 const SHORT: [&str; 7] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "kerberos", "csi", "python", "s3"];
+
+/// The suites that start Hadoop's servers or other servers in their JVM, some of which listen on all interfaces. They get
+/// their own cluster, in a network namespace.
+const ISOLATED: [&str; 8] =
+    ["hdfs-shell", "kerberos-yarn", "mapreduce", "distcp-diff", "spark", "flink", "storm", "hbase"];
 
 pub fn run(options: &Options) -> Result<()> {
     let only = &options.only;
@@ -86,11 +92,23 @@ pub fn lint() -> Result<()> {
 }
 
 fn run_suites(program: &Path, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
-    let dir = std::env::temp_dir().join(format!("dfs-compat-{}", std::process::id()));
+    let wanted = SUITES.into_iter().filter(|(name, ..)| is_wanted(name));
+    let (isolated, others): (Vec<_>, Vec<_>) = wanted.partition(|(name, ..)| ISOLATED.contains(name));
+    let results = [
+        (!others.is_empty()).then(|| run_on_cluster(program, "compat", &others)),
+        (!isolated.is_empty()).then(|| loopback::inside(|| run_on_cluster(program, "compat-isolated", &isolated))),
+    ];
+    let errors: Vec<_> = results.into_iter().filter_map(|result| Some(format!("{:#}", result?.err()?))).collect();
+    ensure!(errors.is_empty(), "{}", errors.join("; "));
+    Ok(())
+}
+
+fn run_on_cluster(program: &Path, label: &str, suites: &[(&str, Suite, &str)]) -> Result<()> {
+    let dir = std::env::temp_dir().join(format!("dfs-{label}-{}", std::process::id()));
     fs::create_dir_all(&dir)?;
     let result = Bed::start(program, &dir).and_then(|bed| {
         let mut failed = Vec::new();
-        for (name, suite, expected) in SUITES.into_iter().filter(|(name, ..)| is_wanted(name)) {
+        for &(name, suite, expected) in suites {
             let start = Instant::now();
             let checked = suite(&bed).and_then(|counts| {
                 ensure!(counts == expected, "{counts}; expected {expected}");

@@ -9,6 +9,7 @@ mod image;
 mod kubernetes;
 #[cfg(test)]
 mod layers;
+mod loopback;
 mod manual;
 mod package;
 mod programs;

@@ -3,6 +3,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import java.io.File;
 import java.io.FileOutputStream;
 import java.io.IOException;
+import java.net.NetworkInterface;
 import java.net.Socket;
 import java.net.URI;
 import java.util.List;
@@ -31,6 +32,8 @@ public final class YarnJob extends KerberosTest {
 
   @Test
   void aJobRunsWithATokenWhoseGatewayIsDeadAndYarnRenewsAndCancelsIt() throws Exception {
+    // The application master and the shuffle service listen on all interfaces.
+    assertThat(NetworkInterface.networkInterfaces().map(NetworkInterface::getName)).containsExactly("lo");
     try (GatewayProcess first = new GatewayProcess(); GatewayProcess second = new GatewayProcess();
         Socket http = GatewayProcess.reservePort()) {
       first.start(flags("--hdfs-peer=" + second.data()));

@@ -8,7 +8,7 @@ use dfs_cluster::{Cluster, Layout};
 
 use super::bed::Bed;
 use super::{counts, java, sources};
-use crate::tools;
+use crate::{loopback, tools};
 
 /// `kadmin.local`, and the libraries that must have the KDC's version or that few machines have.
 const WITH_KDC: &str = "krb5-admin-server libkrb5-3 libkrb5support0 libk5crypto3 libgssapi-krb5-2 libkdb5-10 \
@@ -31,7 +31,7 @@ pub fn s3a_contract(bed: &Bed) -> Result<String> {
 pub fn gateways(bed: &Bed) -> Result<String> {
     let small = small_cluster(bed, "small")?;
     let mut java = runner(bed, "")?;
-    java.env("DFS_SMALL_CLUSTER", small.config()).arg("Gateways,Retries,Pipelines,Partitions,Semantics");
+    java.env("DFS_SMALL_CLUSTER", small.config()).arg("Gateways,Retries,Pipelines,Partitions,Semantics,Snapshots");
     counts(&bed.start_suite("hdfs-gateways", &mut java)?.finish()?)
 }
 
@@ -55,12 +55,19 @@ pub fn kerberos_yarn(bed: &Bed) -> Result<String> {
 
 /// The suite writes `krb5.conf` and starts the KDC.
 fn run_with_kdc(bed: &Bed, name: &str, java: &mut Command) -> Result<String> {
-    java.env("KDC_ROOT", tools::unpacked_with("krb5-kdc", &WITH_KDC.split(' ').collect::<Vec<_>>())?);
+    java.env(
+        "KDC_ROOT",
+        loopback::outside(|| tools::unpacked_with("krb5-kdc", &WITH_KDC.split(' ').collect::<Vec<_>>()))?,
+    );
     counts(&bed.start_suite(name, java.env("KRB5_CONFIG", bed.dir.join(name).join("krb5.conf")))?.finish()?)
 }
 
 pub fn shell(bed: &Bed) -> Result<String> {
     run(bed, "hdfs-shell", &["Shell"])
+}
+
+pub fn distcp(bed: &Bed) -> Result<String> {
+    run(bed, "distcp-diff", &["SnapshotDiffs"])
 }
 
 pub fn mapreduce(bed: &Bed) -> Result<String> {

@@ -7,8 +7,8 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::{installed, sources};
-use crate::prerequisites;
 use crate::run::{must, output};
+use crate::{loopback, prerequisites};
 
 /// The optimising compiler costs more time than it saves in runs as short as these.
 const QUICK_START: &str = "-XX:TieredStopAtLevel=1";
@@ -17,6 +17,10 @@ const CLASS_PATH_GOAL: &str = "org.apache.maven.plugins:maven-dependency-plugin:
 /// The libraries of `deploy/testbed/compat/PROJECT/pom.xml` with a profile, which may be empty. Downloads what is
 /// missing.
 pub fn libraries(project: &str, profile: &str) -> Result<String> {
+    loopback::outside(|| download(project, profile))
+}
+
+fn download(project: &str, profile: &str) -> Result<String> {
     prerequisites::install_for_hadoop()?;
     let dir = sources().join(project);
     let list = installed(&format!("{project}{profile}"), &dir.join("pom.xml"))?;
