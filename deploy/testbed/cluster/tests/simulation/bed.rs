@@ -380,7 +380,7 @@ pub async fn download_backup(admin: &Dfs, name: &str) -> Result<Vec<u8>> {
     Ok(writer.finish()?)
 }
 
-fn ip(kind: u8, id: u64) -> IpAddr {
+pub fn ip(kind: u8, id: u64) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 0, kind, id as u8))
 }
 

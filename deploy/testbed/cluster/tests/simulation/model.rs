@@ -6,6 +6,7 @@
 //! * `user`, `gateway`, `buckets`, `admin`: operations, which change the cluster and the model alike.
 //! * `events`, `volumes`, `disasters`: faults, and the operator's responses.
 //! * `history`: a directory snapshot, a restore, diffs and the change feed.
+//! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
 //! * `coverage`, `runner`: the counts of features, and one process for each seed.
@@ -14,9 +15,12 @@ mod admin;
 mod buckets;
 mod checks;
 mod coverage;
+mod csi;
 mod disasters;
 mod events;
 mod gateway;
+mod hadoop;
+mod hand_over;
 mod history;
 mod layout;
 mod plan;
@@ -119,6 +123,9 @@ impl World {
             self.user.set_up(&event.setup).await?;
             info!("{:?}", event.kind);
             self.inject(event, operations).await.with_context(|| format!("{:?}", event.kind))?;
+        }
+        if self.features.contains(&Feature::HandOvers) {
+            Box::pin(self.hand_client_over()).await.context("check `hand-over`")?;
         }
         self.finish_events().await?;
         self.check().await?;

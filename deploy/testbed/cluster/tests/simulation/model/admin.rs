@@ -170,6 +170,7 @@ impl User {
     }
 
     pub async fn delete_everything(&mut self) -> Result<()> {
+        self.delete_volumes().await?;
         self.delete_in(InodeId::ROOT, |name| name != ".trash").await?;
         self.empty_trash().await?;
         self.remove_snapshots_and_backups().await

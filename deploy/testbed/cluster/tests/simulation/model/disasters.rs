@@ -62,6 +62,8 @@ impl World {
 
     /// Two datanodes fail for good. The operator adds two others, deletes the lost files and accepts the loss.
     async fn lose_datanodes(&mut self, dice: &mut Dice) -> Result<()> {
+        // The layout lacks the files of volumes, so the model could not tell which of them are lost.
+        self.user.delete_volumes().await?;
         let layout = self.user.layout().await?;
         let mut nodes: Vec<_> = self.bed.datanodes().into_iter().map(|index| self.bed.nodes[index].id).collect();
         dice.shuffle(&mut nodes);

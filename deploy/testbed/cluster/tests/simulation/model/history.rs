@@ -4,6 +4,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
 use dfs_client::{Dfs, Error, ErrorKind, InodeId, RemoveOptions, RenameMode};
 
+use super::csi::is_of_volume;
 use super::plan::Feature;
 use super::state::{State, content, folder, path};
 use super::user::User;
@@ -22,7 +23,7 @@ impl World {
         let (Some(follower), dfs) = (&mut self.follower, &self.bed.observer) else { return Ok(()) };
         follower.check(dfs).await?;
         if self.features.contains(&Feature::History)
-            && let Some(oldest) = dfs.list_snapshots(&ROOT, None).await?.first()
+            && let Some(oldest) = dfs.list_snapshots(&ROOT, None).await?.iter().find(|it| !is_of_volume(it))
         {
             let (then, now) = (oldest.root(), oldest.directory);
             check_diff(dfs, (then, &read(dfs, then).await?), (now, &read(dfs, now).await?)).await?;
@@ -76,7 +77,12 @@ impl User {
 
     pub async fn remove_directory_snapshots(&mut self) -> Result<()> {
         self.state.directory_snapshot = None;
-        for snapshot in self.admin.list_snapshots(&ROOT, None).await?.iter().filter(|it| it.directory != InodeId::ROOT)
+        for snapshot in self
+            .admin
+            .list_snapshots(&ROOT, None)
+            .await?
+            .iter()
+            .filter(|it| it.directory != InodeId::ROOT && !is_of_volume(it))
         {
             self.admin.delete_snapshot(&ROOT, snapshot).await?;
         }

@@ -22,7 +22,7 @@ macro_rules! features {
 features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
-    Versioning, AbsentDisks, RetiredDisks, Setups, History
+    Versioning, AbsentDisks, RetiredDisks, Setups, History, HandOvers, CsiVolumes, HadoopRetries
 }
 
 impl Feature {
@@ -35,6 +35,7 @@ impl Feature {
             // These take the most processor time.
             Delegations | Contention | FullDisks | Kills | Partitions => 3,
             Versioning | Setups | History => 4,
+            HandOvers | CsiVolumes | HadoopRetries => 4,
             // These displace wipes and bit flips.
             AbsentDisks | RetiredDisks => 3,
             _ => 6,
@@ -67,6 +68,9 @@ pub enum Operation {
     BeginDraft,
     Publish,
     ChangeObject,
+    ChangeVolumes,
+    HadoopMove,
+    HadoopRemove,
     Pause,
     AwaitEncoding,
     Clone,

@@ -71,6 +71,7 @@ pub struct State {
     pub snapshots: BTreeMap<String, Snapshot>,
     /// Its root and its content.
     pub directory_snapshot: Option<(InodeId, Image)>,
+    pub volumes: super::csi::Volumes,
     pub policies: [Policy; DIRECTORIES],
     /// Files whose data no policy has ever allowed to be encoded.
     pub never_encoded: BTreeSet<FileId>,
@@ -100,6 +101,13 @@ impl Tree {
         found.directory == after.directory
             && (old.len()..=after.bytes.len()).contains(&found.bytes.len())
             && found.bytes.iter().enumerate().all(is_written)
+    }
+}
+
+impl Trashed {
+    /// The trash records whole seconds.
+    pub fn from_now(bytes: Bytes) -> Trashed {
+        Trashed { bytes, expires: Instant::now() + TRASH_RETENTION - Duration::from_secs(2) }
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use dfs_client::{Dfs, Error, ErrorKind, OpenMode, RemoveOptions, RenameMode};
 use dfs_cluster::Dice;
+use dfs_hdfs::internal::DirectGateway;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
@@ -45,6 +46,7 @@ pub struct User {
     pub exercised: Vec<Feature>,
     pub admin: Dfs,
     pub clients: Vec<Dfs>,
+    pub hdfs_gateways: Vec<DirectGateway>,
     /// The position of the client that performs the next operation.
     pub client: usize,
     /// The directory in which the next operation works.
@@ -65,6 +67,7 @@ impl User {
             exercised: Vec::new(),
             admin: bed.observer.clone(),
             clients: Vec::new(),
+            hdfs_gateways: Vec::new(),
             client: 0,
             directory: 1,
             draft: None,
@@ -79,13 +82,16 @@ impl User {
         Ok(user)
     }
 
-    /// Two mounts and a gateway. They share the machines of the bed's clients, and so their partitions.
+    /// Two mounts and the gateways. They share the machines of the bed's clients, and so their partitions.
     pub async fn connect(&mut self, bed: &Bed) -> Result<()> {
         self.admin = bed.observer.clone();
         for at in 0..3 {
             let dfs = bed.client(at as u64 + 1, at != GATEWAY, at != GATEWAY).await?;
             // The first mount has a persistent cache, which also outlasts restores.
             self.clients.push(if at == 0 { bed.with_cache(dfs) } else { dfs });
+        }
+        for machine in [1, 2] {
+            self.hdfs_gateways.push(DirectGateway::new(bed.client(machine, false, false).await?));
         }
         Ok(())
     }
@@ -95,7 +101,7 @@ impl User {
     }
 
     pub async fn disconnect(&mut self) -> Result<()> {
-        for client in self.clients.drain(..) {
+        for client in self.clients.drain(..).chain(self.hdfs_gateways.drain(..).map(|gateway| gateway.dfs().clone())) {
             client.shutdown().await.context("shut a client down")?;
         }
         Ok(())
@@ -150,6 +156,7 @@ impl User {
             (Operation::Pause, _) => sleep(Duration::from_millis(dice.between(500, 6000))).await,
             (Operation::AwaitEncoding, _) => sleep(ENCODING).await,
             (Operation::ChangeObject, _) => self.change_object(directory, len, dice).await?,
+            (Operation::ChangeVolumes, _) => Box::pin(self.change_volumes(len)).await?,
             (Operation::CreateLarge, _) => self.create(directory, LARGE_BYTES + len).await?,
             (Operation::ShrinkLarge, _) => self.shrink_large(dice).await?,
             (Operation::Undelete, _) => self.undelete(anywhere).await?,
@@ -188,6 +195,8 @@ impl User {
             (Operation::Truncate, Some(file)) => self.truncate(file, dice.between(0, size + size / 4)).await?,
             (Operation::Move, Some(file)) => self.move_to(file, anywhere).await?,
             (Operation::Remove, Some(file)) => self.remove(file).await?,
+            (Operation::HadoopMove, Some(file)) => self.call_hadoop(file, Some(anywhere)).await?,
+            (Operation::HadoopRemove, Some(file)) => self.call_hadoop(file, None).await?,
             (Operation::Read, Some(file)) => self.read(file).await?,
             (Operation::ReadBatch, Some(file)) => self.read_batch(file).await?,
             (Operation::Clone, Some(file)) => {
@@ -314,15 +323,14 @@ impl User {
 
     pub async fn remove(&mut self, file: FileId) -> Result<()> {
         let (path, old) = self.current(file);
-        // The trash records whole seconds.
-        let expires = Instant::now() + TRASH_RETENTION - Duration::from_secs(2);
+        let trashed = Trashed::from_now(old.bytes);
         let calls = async |dfs: &Dfs| {
             let (parent, name) = dfs.parent_and_name(&ROOT, path).await?;
             dfs.unlink(&ROOT, parent, &name).await.map(drop)
         };
         let feature = if self.has_trash { Feature::Trash } else { Feature::Writes };
         if self.change(feature, file, None, calls).await? && self.has_trash {
-            self.state.trash.insert(file, Trashed { bytes: old.bytes, expires });
+            self.state.trash.insert(file, trashed);
         }
         Ok(())
     }

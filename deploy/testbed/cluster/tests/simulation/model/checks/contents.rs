@@ -26,6 +26,7 @@ pub async fn compare(dfs: &Dfs, state: &State) -> Result<Tree> {
         objects::compare(dfs, &root, &snapshot.tree).await.with_context(|| format!("check `versions` of {root}"))?;
     }
     crate::model::history::compare_directory_snapshot(dfs, state).await?;
+    state.volumes.compare(dfs).await.context("check `volumes`")?;
     compare_trash(dfs, state).await.context("check `trash`")?;
     Ok(tree)
 }

@@ -13,6 +13,9 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::Setups, Planner::add_setups),
     // Its steps are the same in every round.
     (Feature::History, |_, _| {}),
+    (Feature::HandOvers, |_, _| {}),
+    (Feature::CsiVolumes, Planner::add_volumes),
+    (Feature::HadoopRetries, Planner::use_hadoop),
 ];
 
 pub(super) fn is_overlay(feature: Feature) -> bool {
@@ -48,6 +51,12 @@ impl Disaster {
     }
 }
 
+impl Round {
+    fn all_operations(&mut self) -> impl Iterator<Item = &mut Step<Operation>> {
+        self.operations.iter_mut().chain(self.events.iter_mut().flat_map(|(_, operations)| operations))
+    }
+}
+
 impl Planner {
     pub(super) fn apply_overlays(&mut self, seed: u64, without: &[Feature], rounds: &mut [Round]) {
         for (feature, overlay) in OVERLAYS {
@@ -62,12 +71,30 @@ impl Planner {
     /// Turns half of the simple operations on files into S3 requests, which thus also follow snapshots and backups.
     fn use_buckets(&mut self, rounds: &mut [Round]) {
         use Operation::*;
-        for Round { operations, events, .. } in rounds {
-            for step in operations.iter_mut().chain(events.iter_mut().flat_map(|(_, operations)| operations)) {
-                if matches!(step.kind, Create | Overwrite | Append | Truncate | Remove | Read) && self.dice.one_in(2) {
-                    step.kind = ChangeObject;
-                }
+        for step in rounds.iter_mut().flat_map(Round::all_operations) {
+            if matches!(step.kind, Create | Overwrite | Append | Truncate | Remove | Read) && self.dice.one_in(2) {
+                step.kind = ChangeObject;
             }
+        }
+    }
+
+    /// A step on volumes comes first in each round and each event, where an outage strikes it.
+    fn add_volumes(&mut self, rounds: &mut [Round]) {
+        for Round { operations, events, .. } in rounds {
+            for steps in events.iter_mut().map(|(_, operations)| operations).chain([operations]) {
+                steps.insert(0, self.step(Operation::ChangeVolumes));
+            }
+        }
+    }
+
+    /// Turns two in three moves and removals into HDFS calls.
+    fn use_hadoop(&mut self, rounds: &mut [Round]) {
+        for step in rounds.iter_mut().flat_map(Round::all_operations) {
+            step.kind = match step.kind {
+                Operation::Move if !self.dice.one_in(3) => Operation::HadoopMove,
+                Operation::Remove if !self.dice.one_in(3) => Operation::HadoopRemove,
+                other => other,
+            };
         }
     }
 
