@@ -131,8 +131,11 @@ impl Fs {
         })
     }
 
-    /// Refuses to delete or move a snapshottable directory that has snapshots.
+    /// Refuses to delete or move anything in a snapshot, or a snapshottable directory that has snapshots.
     pub(super) async fn require_removable(&self, attr: &Attr, path: &Path) -> Result<()> {
+        if attr.inode.snapshot().is_some() {
+            return Err(Class::ReadOnlySnapshot.with(format!("{path}: snapshots are read-only")));
+        }
         if self.is_snapshottable(attr).await? && !self.snapshots_of(attr.inode).await?.is_empty() {
             return Err(
                 Class::Snapshot.with(format!("{path} is snapshottable and already has snapshots; delete them first"))
