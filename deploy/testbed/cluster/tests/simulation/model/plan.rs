@@ -35,7 +35,7 @@ impl Feature {
             // These take the most processor time.
             Delegations | Contention | FullDisks | Kills | Partitions => 3,
             Versioning | Setups | History => 4,
-            HandOvers | CsiVolumes | HadoopRetries => 4,
+            CsiVolumes | HadoopRetries => 4,
             // These displace wipes and bit flips.
             AbsentDisks | RetiredDisks => 3,
             _ => 6,
