@@ -9,6 +9,7 @@
 //! * `full_backup`: backups with data, and the loss of every node.
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
 //! * `mirror`: a mirror to a second cluster.
+//! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
 //! * `coverage`, `runner`: the counts of features, and one process for each seed.
@@ -17,10 +18,13 @@ mod admin;
 mod buckets;
 mod checks;
 mod coverage;
+mod csi;
 mod disasters;
 mod events;
 mod full_backup;
 mod gateway;
+mod hadoop;
+mod hand_over;
 mod history;
 mod layout;
 mod mirror;
@@ -139,6 +143,9 @@ impl World {
             self.inject(event, operations).await.with_context(|| format!("{:?}", event.kind))?;
         }
         Box::pin(self.finish_full_backup()).await?;
+        if self.features.contains(&Feature::HandOvers) {
+            Box::pin(self.hand_client_over()).await.context("check `hand-over`")?;
+        }
         self.finish_events().await?;
         self.check().await?;
         for disaster in &round.disasters {

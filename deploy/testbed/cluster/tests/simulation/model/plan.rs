@@ -22,7 +22,8 @@ macro_rules! features {
 features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
-    Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation, Mirrors
+    Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation, Mirrors, HandOvers, CsiVolumes,
+    HadoopRetries
 }
 
 impl Feature {
@@ -35,6 +36,7 @@ impl Feature {
             // These take the most processor time.
             Delegations | Contention | FullDisks | Kills | Partitions | Mirrors => 3,
             Versioning | Setups | History => 4,
+            CsiVolumes | HadoopRetries => 4,
             // These displace wipes and bit flips.
             AbsentDisks | RetiredDisks => 3,
             // A running backup pins all chunks during the events.
@@ -70,6 +72,9 @@ pub enum Operation {
     BeginDraft,
     Publish,
     ChangeObject,
+    ChangeVolumes,
+    HadoopMove,
+    HadoopRemove,
     Pause,
     AwaitEncoding,
     Clone,
