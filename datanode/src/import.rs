@@ -3,6 +3,7 @@
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
+use dfs_rpc::internal::encryption::Encryption;
 
 use crate::config::Config;
 use crate::store::{Incoming, Store};
@@ -20,9 +21,9 @@ pub struct Import {
 
 impl Import {
     /// Creates and locks the datanode's directories. They may have only the replicas of an import with the same epoch.
-    pub fn open(config: &Config, epoch: Epoch) -> anyhow::Result<Import> {
+    pub fn open(config: &Config, encryption: Encryption, epoch: Epoch) -> anyhow::Result<Import> {
         config.check()?;
-        let store = Store::open(&Config { must_exist: false, ..config.clone() })?;
+        let store = Store::open_with(&Config { must_exist: false, ..config.clone() }, encryption)?;
         store.scan();
         for volume in store.volume_status() {
             if let Some(reason) = volume.failed {

@@ -41,9 +41,9 @@ pub use store::{FileReport, VerifyError, directories, verify_file};
 #[doc(hidden)]
 pub mod internal {
     pub use crate::config::load_config;
+    pub use crate::import::Import;
     pub use crate::run::run_with_encryption;
     pub use crate::store::volumes_in_use;
-    pub use crate::import::Import;
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use dfs_client::Result;
 use dfs_datanode::internal::Import;
 use dfs_namenode::backup::internal::{Homes, restore_onto};
 use dfs_proto::NodeId;
+use dfs_rpc::internal::encryption::Encryption;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
@@ -40,13 +41,17 @@ impl Repository {
         identity: &Identity,
         without: &[NodeId],
         config: dfs_namenode::Config,
+        encryption: Encryption,
         alone: bool,
     ) -> Result<Vec<String>> {
         self.require_cluster(&config.cluster)?;
         let homes = manifest.homes(without)?;
         self.verify(manifest, &Depth::Sizes, &Progress::default()).await?;
-        self.with_metadata(manifest, identity, move |input| Ok(restore_onto(&config, input, alone, Some(&homes))?.1))
-            .await
+        self.with_metadata(manifest, identity, move |input| {
+            dfs_namenode::internal::prepare_directory(&config, &encryption)?;
+            Ok(restore_onto(&config, input, alone, Some(&homes))?.1)
+        })
+        .await
     }
 
     /// Writes the datanode's share of the chunks, or what an earlier attempt has left of it.
@@ -56,6 +61,7 @@ impl Repository {
         identity: &Identity,
         without: &[NodeId],
         config: dfs_datanode::Config,
+        encryption: Encryption,
         progress: &Progress,
     ) -> Result<()> {
         self.require_cluster(&config.cluster.to_string())?;
@@ -71,7 +77,8 @@ impl Repository {
             let bytes = own_entries(*group, index).await?.iter().map(|entry| u64::from(entry.piece.len)).sum();
             progress.total_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
-        let import = Arc::new(Mutex::new(blocking(move || Import::open(&config, epoch).map_err(failed)).await?));
+        let import =
+            Arc::new(Mutex::new(blocking(move || Import::open(&config, encryption, epoch).map_err(failed)).await?));
         for (group, index) in &manifest.indexes {
             self.import(&import, &own_entries(*group, index).await?, identity, progress).await?;
         }

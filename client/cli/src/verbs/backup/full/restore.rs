@@ -64,9 +64,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 impl Restore {
     async fn namenode(&self, context: &Context, path: &Path, alone: bool) -> Result {
-        let config = dfs_namenode::Config::load(path).map_err(|error| role::bad_config(path, &error))?;
-        let work =
-            self.repository.restore_namenode(&self.manifest, &self.identity, &self.without, config.clone(), alone);
+        let (config, _, encryption) =
+            dfs_namenode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
+        let work = self.repository.restore_namenode(
+            &self.manifest,
+            &self.identity,
+            &self.without,
+            config.clone(),
+            encryption,
+            alone,
+        );
         let restored = progress::show(context, &Progress::default(), work).await;
         // Also after a failure: the node must be able to use what root has created.
         service::inherit_owner(path, &config.data_dir)?;
@@ -87,10 +94,17 @@ impl Restore {
     }
 
     async fn datanode(&self, context: &Context, path: &Path) -> Result {
-        let config = dfs_datanode::Config::load(path).map_err(|error| role::bad_config(path, &error))?;
+        let (config, _, encryption) =
+            dfs_datanode::internal::load_config(path).map_err(|error| role::bad_config(path, &error))?;
         let counts = Progress::default();
-        let work =
-            self.repository.restore_datanode(&self.manifest, &self.identity, &self.without, config.clone(), &counts);
+        let work = self.repository.restore_datanode(
+            &self.manifest,
+            &self.identity,
+            &self.without,
+            config.clone(),
+            encryption,
+            &counts,
+        );
         let restored = progress::show(context, &counts, work).await;
         for dir in dfs_datanode::directories(&config).unwrap_or_default() {
             service::inherit_owner(path, &dir)?;

@@ -106,3 +106,17 @@ PAGE=operations.md follow "Recover from the loss of all namenodes"
 test "$(findings)" = '["warning",["nn3:/var/lib/dfs/nn3/data","dn3:/var/lib/dfs/dn3/data/volume1"]]'
 dfs cat /MARKED-NAME | cmp - marked
 check_ledger
+
+echo "== a full backup is restored into encrypted directories"
+printf 'location = "offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen "$SITE/backup.key")" >"$SITE/offsite.toml"
+dfs backup full init "$SITE/offsite.toml"
+name=$(dfs backup full create "$SITE/offsite.toml")
+others=$(sed -n 's/^node = //p' dfs-data/10.0.0.[134]/dn*/datanode.toml | paste -sd,)
+crash nn{1..3} dn{1..4}
+on 2 rm -r nn2/data dn2/data
+for node in '--namenode nn2/namenode.toml' '--datanode dn2/datanode.toml'; do
+    on 2 "dfs backup full restore $SITE/offsite.toml $name -i $SITE/backup.key --without $others $node"
+done
+on 2 'grep -rq MARKED-CONTENT dn2/data/volume1/encrypted && test -d nn2/data/encrypted/state'
+detach 2
+test "$(markers 2)" = 'version = 2'

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context, Result, ensure};
 use dfs_backup::{Config, Depth, Identity, Location, Lock, Pinned, Progress, Repository};
 use dfs_cluster::Dice;
+use dfs_rpc::internal::encryption::Encryption;
 use tempfile::TempDir;
 use tracing::info;
 
@@ -80,10 +81,21 @@ impl World {
         for config in self.bed.wipe(self.bed.nodes.len()).await? {
             match config {
                 NodeConfig::Namenode(config) if config.node == 1 => {
-                    repository.restore_namenode(&manifest, identity, &without, *config, false).await?;
+                    repository
+                        .restore_namenode(&manifest, identity, &without, *config, Encryption::default(), false)
+                        .await?;
                 }
                 NodeConfig::Datanode(config) if restored.contains(&config.identity().id) => {
-                    repository.restore_datanode(&manifest, identity, &without, *config, &Progress::default()).await?;
+                    repository
+                        .restore_datanode(
+                            &manifest,
+                            identity,
+                            &without,
+                            *config,
+                            Encryption::default(),
+                            &Progress::default(),
+                        )
+                        .await?;
                 }
                 _ => {}
             }
