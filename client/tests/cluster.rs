@@ -33,8 +33,7 @@ use bytes::Bytes;
 use dfs_client::{Dfs, File, MakeOptions, OpenMode, Options};
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{
-    Attr, Caller, Epoch, ErrorKind, InodeId, Name, SessionId, SetAttr, SetTime, Timestamp, XattrMode, XattrName,
-    XattrValue,
+    Attr, Caller, Epoch, ErrorKind, InodeId, Name, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue,
 };
 
 use fake::{Cluster, Faults};
@@ -1116,7 +1115,7 @@ async fn an_expired_session_costs_unsaved_bytes_once_and_clean_files_nothing() {
     clean.flush().await.unwrap();
     let dirty = create(&dfs, "dirty").await;
     dirty.write(0, pattern(2, 1000)).await.unwrap();
-    cluster.namenode.expire(SessionId(1));
+    cluster.namenode.expire(cluster.namenode.first_writer());
     assert_eq!(dirty.flush().await.unwrap_err().kind, ErrorKind::SessionExpired);
     // Until a sync has said it.
     assert_eq!(dirty.write(0, pattern(3, 1000)).await.unwrap_err().kind, ErrorKind::SessionExpired);
@@ -1141,7 +1140,7 @@ async fn a_descriptor_keeps_its_access_over_the_end_of_a_session() {
     dfs.setattr(&ROOT, inode, set, None).await.unwrap();
     let file = dfs.open(&owner, inode, OpenMode::READ_WRITE).await.unwrap();
     dfs.setattr(&owner, inode, SetAttr { mode: Some(0), ..SetAttr::default() }, None).await.unwrap();
-    cluster.namenode.expire(SessionId(1));
+    cluster.namenode.expire(cluster.namenode.first_writer());
     // The client hears of it.
     dfs.lookup(&ROOT, InodeId::ROOT, &name("own")).await.unwrap();
     file.write(0, pattern(1, 1000)).await.unwrap();

@@ -198,7 +198,8 @@ impl Handler for Seat {
         if matches!(request, MetaRequest::Mutate { op: Op::Sequence { .. }, .. }) {
             drop(self.namenode.sequences.read().await);
         }
-        if matches!(request, MetaRequest::Mutate { .. } | MetaRequest::WatchedMutate { .. }) {
+        if let MetaRequest::Mutate { id, .. } | MetaRequest::WatchedMutate { id, .. } = &request {
+            self.namenode.first_writer.get_or_init(|| id.session);
             // The state that a client leaves if it dies before this request.
             self.namenode.crash_points.lock().iter_mut().for_each(|points| points.push(self.namenode.files()));
         }
@@ -334,6 +335,7 @@ pub struct Namenode {
     pub summary_waits: AtomicBool,
     /// Renewals and changes of this session wait, as if its process were paused.
     pub unheard: Mutex<Option<SessionId>>,
+    first_writer: std::sync::OnceLock<SessionId>,
     /// No datanode has room for another chunk.
     pub full: AtomicBool,
     /// Mutations of this kind cannot be carried out now.
@@ -371,6 +373,7 @@ impl Namenode {
             removals_seen: AtomicU32::new(0),
             summary_waits: AtomicBool::new(false),
             unheard: Mutex::default(),
+            first_writer: std::sync::OnceLock::new(),
             full: AtomicBool::new(false),
             unavailable: Mutex::default(),
             put_off: Mutex::default(),
@@ -462,6 +465,12 @@ impl Namenode {
 
     pub fn set_delegations(&self, enabled: bool) {
         self.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: enabled.into() }).unwrap();
+    }
+
+    /// The session that sent the first change. It need not be the first session, because a client whose `OpenSession`
+    /// times out opens another.
+    pub fn first_writer(&self) -> SessionId {
+        *self.first_writer.get().expect("no client has changed anything")
     }
 
     pub fn expire(&self, session: SessionId) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dfs_client::{Dfs, Error, MakeOptions, OpenMode, Options, Result};
 use dfs_proto::limits::RESERVE_MAX;
 use dfs_proto::msg::meta::{NewNode, RenameMode};
-use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr};
+use dfs_proto::{ErrorKind, InodeId, SetAttr};
 
 use crate::fake::Cluster;
 use crate::{ROOT, behind, name, pattern, read_elsewhere};
@@ -60,7 +60,7 @@ async fn bytes_that_took_the_place_of_older_ones_outlive_their_client() {
     // The names arrive, and no more bytes.
     let held = cluster.namenode.commits.write().await;
     dfs.sync_names().await.unwrap();
-    cluster.namenode.expire(SessionId(1));
+    cluster.namenode.expire(cluster.namenode.first_writer());
     drop((held, dfs));
     for text in ["replaced", "cut", "cut by name", "rewritten"] {
         assert!(read_elsewhere(&cluster, &format!("/own/{text}")).await == new, "{text}");
@@ -194,7 +194,7 @@ async fn everybody_who_waits_for_names_is_told_that_they_are_lost() {
     let held = cluster.namenode.sequences.write().await;
     write(&dfs, directory, "file", &pattern(1, 100)).await.unwrap();
     let lose = async {
-        cluster.namenode.expire(SessionId(1));
+        cluster.namenode.expire(cluster.namenode.first_writer());
         drop(held);
     };
     let (first, second, ()) = tokio::join!(dfs.sync_names(), dfs.sync_names(), lose);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_client::{Fallocate, File, OpenMode};
+use dfs_proto::ErrorKind;
 use dfs_proto::limits::{FILE_MAX, RANGE_EXTENTS_MAX};
-use dfs_proto::{ErrorKind, SessionId};
 
 use crate::fake::Cluster;
 use crate::{ROOT, create, pattern, read_elsewhere};
@@ -244,7 +244,7 @@ async fn bytes_in_a_chunk_that_another_client_writes_to_are_shared() {
     copy.flush().await.unwrap();
     assert_eq!(cluster.namenode.extents(open.inode()), cluster.namenode.extents(copy.inode()));
     // The copy outlives the writer's session.
-    cluster.namenode.expire(SessionId(1));
+    cluster.namenode.expire(cluster.namenode.first_writer());
     assert!(read_elsewhere(&cluster, "/copy").await == pattern(1, 100_000));
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dfs_client::internal::{MountInfo, loss_summary, serve_mount};
 use dfs_client::{Dfs, MakeOptions, OpenMode};
 use dfs_proto::msg::meta::NewNode;
-use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr};
+use dfs_proto::{ErrorKind, InodeId, SetAttr};
 use tempfile::TempDir;
 
 use crate::fake::Cluster;
@@ -69,10 +69,10 @@ async fn expect(cluster: &Cluster, files: &[(&str, &str)]) {
 
 /// Ignores the mount until its session has expired.
 async fn disconnect(cluster: &Cluster) {
-    *cluster.namenode.unheard.lock() = Some(SessionId(1));
+    *cluster.namenode.unheard.lock() = Some(cluster.namenode.first_writer());
     // The leader would not end the session earlier.
     tokio::time::sleep(LEASE).await;
-    cluster.namenode.expire(SessionId(1));
+    cluster.namenode.expire(cluster.namenode.first_writer());
 }
 
 async fn chmod(dfs: &Dfs, inode: InodeId, mode: u16) {
@@ -99,7 +99,7 @@ async fn every_kind_of_pending_change_is_stored() {
     let patched = dfs.lookup(&ROOT, directory, &name("patched")).await.unwrap().inode;
     let open = dfs.open(&ROOT, patched, OpenMode::WRITE).await.unwrap();
     open.write(0, Bytes::from("m")).await.unwrap();
-    cluster.namenode.expire(SessionId(1));
+    cluster.namenode.expire(cluster.namenode.first_writer());
     drop(held);
 
     open.sync().await.unwrap();
@@ -129,7 +129,7 @@ async fn a_batch_whose_reply_was_lost_is_not_applied_twice() {
     while !cluster.namenode.files().keys().any(|path| path.ends_with("new")) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    cluster.namenode.expire(SessionId(1));
+    cluster.namenode.expire(cluster.namenode.first_writer());
     *cluster.namenode.swallow.lock() = 0;
 
     mount.dfs.store_all().await.unwrap();
@@ -172,7 +172,7 @@ async fn open_files_are_not_written_after_the_mount_has_lost_a_lock() {
     let inode = mount.dfs.lookup(&ROOT, mount.directory, &name("database")).await.unwrap().inode;
     let open = mount.dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap();
     open.write(0, Bytes::from("late")).await.unwrap();
-    cluster.namenode.expire(SessionId(1));
+    cluster.namenode.expire(cluster.namenode.first_writer());
     drop(held);
 
     assert_eq!(open.sync().await.unwrap_err().kind, ErrorKind::SessionExpired);
@@ -197,7 +197,8 @@ async fn data_is_not_stored_without_the_permissions_that_protect_it() {
         chmod(&cluster.client().await, changed, 0o775).await;
         *cluster.namenode.unheard.lock() = None;
 
-        assert!(mount.dfs.sync_names().await.is_err() && mount.dfs.store_all().await.is_err());
+        assert!(mount.dfs.sync_names().await.is_err(), "mode {mode:o}");
+        assert!(mount.dfs.store_all().await.is_err(), "mode {mode:o}");
         expect(&cluster, &[("public", stored)]).await;
         assert_eq!(mount.kept().values().any(|kept| kept == "secret"), stored != "secret");
     };
