@@ -113,6 +113,9 @@ fn run_steps(options: &Options, steps: &mut Steps) -> Result<()> {
             prerequisites::install_for_torture()?;
             prerequisites::install_for_cluster_tests()?;
         }
+        if options.long {
+            prerequisites::install_applications()?;
+        }
         Ok(())
     })?;
     steps.step("format, ruff and links", || {

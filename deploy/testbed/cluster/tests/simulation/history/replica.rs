@@ -20,12 +20,6 @@ pub struct Node {
     data: Vec<u8>,
 }
 
-impl Node {
-    pub fn drop_secrets(&mut self) {
-        self.xattrs.retain(|(name, _)| !dfs_client::internal::is_secret_xattr(name.as_bytes()));
-    }
-}
-
 pub fn text(path: &[u8]) -> String {
     String::from_utf8_lossy(path).into_owned()
 }
@@ -48,6 +42,7 @@ pub async fn list(dfs: &Dfs, top: InodeId) -> Result<BTreeMap<String, Attr>> {
     Ok(all)
 }
 
+/// Leaves out the gateways' own attributes, as diffs and mirrors do.
 pub async fn read(dfs: &Dfs, top: InodeId) -> Result<Image> {
     let mut image = Image::new();
     for (path, attr) in list(dfs, top).await? {
@@ -60,6 +55,7 @@ pub async fn read(dfs: &Dfs, top: InodeId) -> Result<Image> {
         for name in if attr.xattrs.is_empty() { Vec::new() } else { dfs.list_xattrs(&ROOT, attr.inode).await? } {
             xattrs.push((name.clone(), dfs.get_xattr(&ROOT, attr.inode, &name).await?));
         }
+        xattrs.retain(|(name, _)| !dfs_client::internal::is_secret_xattr(name.as_bytes()));
         image.insert(
             path,
             Node { kind: attr.kind, permissions: (attr.uid, attr.gid, attr.mode), mtime: attr.mtime, xattrs, data },

@@ -36,8 +36,7 @@ pub struct Tree(Image, BTreeMap<String, String>);
 
 impl Tree {
     async fn read(bed: &Bed, top: InodeId) -> Result<Tree> {
-        let mut image = read(&bed.observer, top).await?;
-        image.values_mut().for_each(|node| node.drop_secrets());
+        let image = read(&bed.observer, top).await?;
         Ok(Tree(image, first_names(&bed.observer, top).await?))
     }
 
