@@ -66,10 +66,9 @@ const SUITES: [(&str, Suite, &str); 24] = [
 /// The suites of `cargo xtask test` without `--long`.
 const SHORT: [&str; 7] = ["hdfs-contract", "hdfs-gateways", "hdfs-clients", "kerberos", "csi", "python", "s3"];
 
-/// The suites that start Hadoop's servers or other servers in their JVM, some of which listen on all interfaces. They get
+/// The suites that start the servers of HDFS, YARN or HBase, some of which listen on all interfaces. They get
 /// their own cluster, in a network namespace.
-const ISOLATED: [&str; 8] =
-    ["hdfs-shell", "kerberos-yarn", "mapreduce", "distcp-diff", "spark", "flink", "storm", "hbase"];
+const ISOLATED: [&str; 5] = ["hdfs-shell", "kerberos-yarn", "mapreduce", "distcp-diff", "hbase"];
 
 pub fn run(options: &Options) -> Result<()> {
     let only = &options.only;
