@@ -1,6 +1,7 @@
 //! Gives a client a persistent cache, and describes it to `dfs warmup`.
 
 use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::api::dfs::Dfs;
 use crate::chunk::disk_cache::DiskCache;
@@ -15,6 +16,8 @@ pub struct Status {
     pub kept_bytes: u64,
     /// How much data this process has failed to store.
     pub unstored_bytes: u64,
+    /// The latest use of any data that this process has evicted.
+    pub evicted_up_to: SystemTime,
 }
 
 /// Makes the client cache what it reads below `directory`. Only the first call has an effect.
@@ -25,15 +28,22 @@ pub fn enable(dfs: &Dfs, directory: &Path, size_bytes: u64) {
 }
 
 impl Status {
-    /// The value of [`STATUS_XATTR`]: the two numbers in decimal, separated by a space.
+    /// The value of [`STATUS_XATTR`]: the fields in decimal, separated by spaces. The time is in Unix nanoseconds.
     pub fn encoded(dfs: &Dfs) -> Vec<u8> {
-        let encode = |cache: &DiskCache| format!("{} {}", cache.kept_bytes(), cache.unstored_bytes()).into_bytes();
+        let encode = |cache: &DiskCache| {
+            let evicted = cache.evicted_up_to().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+            format!("{} {} {evicted}", cache.kept_bytes(), cache.unstored_bytes()).into_bytes()
+        };
         dfs.client.reads.disk_cache.get().map(encode).unwrap_or_default()
     }
 
     /// `None` if the mount has no cache.
     pub fn decode(value: &[u8]) -> Option<Status> {
         let mut numbers = str::from_utf8(value).ok()?.split(' ').map(|number| number.parse().ok());
-        Some(Status { kept_bytes: numbers.next()??, unstored_bytes: numbers.next()?? })
+        Some(Status {
+            kept_bytes: numbers.next()??,
+            unstored_bytes: numbers.next()??,
+            evicted_up_to: UNIX_EPOCH + Duration::from_nanos(numbers.next()??),
+        })
     }
 }

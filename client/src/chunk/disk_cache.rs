@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use dfs_proto::{ClusterId, Extent, NodeId};
@@ -76,6 +76,10 @@ impl DiskCache {
     /// What this process has read from datanodes and failed to store.
     pub fn unstored_bytes(&self) -> u64 {
         self.unstored_bytes.load(Ordering::Relaxed)
+    }
+
+    pub fn evicted_up_to(&self) -> SystemTime {
+        *self.directory.evicted_up_to.lock()
     }
 
     /// The bytes of a range of a file that has these extents, if all of them are cached and intact.

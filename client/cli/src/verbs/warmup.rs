@@ -4,6 +4,7 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::SystemTime;
 
 use dfs_client::internal::disk_cache::{STATUS_XATTR, Status};
 use rustix::fs::{OFlags, SeekFrom};
@@ -77,17 +78,21 @@ impl Warmup {
                 "the files have {data}, but the cache may keep only {kept}; raise cache_size"
             )));
         }
-        let next = AtomicUsize::new(0);
+        let (next, started) = (AtomicUsize::new(0), SystemTime::now());
         let take = || files.get(next.fetch_add(1, Ordering::Relaxed)).filter(|_| !self.events.is_closed());
         std::thread::scope(|scope| {
             for _ in 0..jobs {
                 scope.spawn(|| self.read_files(std::iter::from_fn(take).map(|(_, path)| path.as_path())));
             }
         });
-        let unstored = cache_of(&paths[0])?.1.unstored_bytes.saturating_sub(before.unstored_bytes);
+        let after = cache_of(&paths[0])?.1;
+        let unstored = after.unstored_bytes.saturating_sub(before.unstored_bytes);
         if unstored > 0 {
             let failure = Failure::failed(format!("the mount could not write {} to its cache", units::human(unstored)));
             self.send(Event::Failure(failure.hint("the mount's log names the cause")));
+        } else if after.evicted_up_to >= started {
+            let failure = Failure::failed("the cache is full, so the mount has already evicted some of the files");
+            self.send(Event::Failure(failure.hint("raise cache_size, or free space on the cache's disk")));
         }
         Ok(())
     }

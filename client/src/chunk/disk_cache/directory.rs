@@ -22,12 +22,20 @@ pub(super) struct Directory {
     owner: u32,
     /// The threads of this process queue here, so that only one polls the lock.
     turn: Mutex<()>,
+    /// The latest use of any segment that this process has evicted.
+    pub evicted_up_to: Mutex<SystemTime>,
 }
 
 impl Directory {
     pub fn new(parent: &Path, size_bytes: u64) -> Directory {
         let owner = rustix::process::geteuid().as_raw();
-        Directory { path: parent.join(format!("dfs-v1-{owner}")), size_bytes, owner, turn: Mutex::default() }
+        Directory {
+            path: parent.join(format!("dfs-v1-{owner}")),
+            size_bytes,
+            owner,
+            turn: Mutex::default(),
+            evicted_up_to: Mutex::new(SystemTime::UNIX_EPOCH),
+        }
     }
 
     pub fn kept_bytes(&self) -> u64 {
@@ -102,12 +110,14 @@ impl Directory {
         let mut segments: Vec<_> = groups.flatten().filter_map(|entry| describe(entry.ok()?)).collect();
         segments.sort_unstable();
         let mut used: u64 = segments.iter().map(|(_, _, bytes)| bytes).sum();
-        for (_, name, bytes) in segments {
+        for (last_use, name, bytes) in segments {
             if used <= kept_bytes {
                 break;
             }
             if fs::remove_file(self.path_of(name)).is_ok() {
                 used -= bytes;
+                let mut latest = self.evicted_up_to.lock();
+                *latest = last_use.max(*latest);
             }
         }
         Ok(used)

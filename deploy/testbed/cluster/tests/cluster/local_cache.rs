@@ -35,7 +35,7 @@ fn a_warmed_data_set_needs_no_datanode_on_another_mount_or_after_a_hand_over_a_c
         1,
         3,
         2,
-        &["-o", &format!("cache_dir={},cache_size=64M", cache.path().display())],
+        &["-o", &format!("cache_dir={},cache_size=16M", cache.path().display())],
     );
     let (cluster, mount) = (&bed.cluster, bed.mount());
     fs::create_dir_all(mount.join("set/sub")).unwrap();
@@ -49,6 +49,11 @@ fn a_warmed_data_set_needs_no_datanode_on_another_mount_or_after_a_hand_over_a_c
     let report: serde_json::Value = serde_json::from_slice(&warm_up(&mount.join("set")).stdout).unwrap();
     assert!(report["files"] == SIZES.len() + 1 && report["copied_bytes"] == SIZES.iter().sum::<usize>(), "{report}");
     assert_eq!(warm_up(cache.path()).status.code(), Some(2));
+
+    fs::write(mount.join("too-large"), content(32 << 20)).unwrap();
+    File::open(mount.join("too-large")).unwrap().sync_all().unwrap();
+    assert_eq!(warm_up(&mount.join("too-large")).status.code(), Some(1));
+    fs::remove_file(mount.join("too-large")).unwrap();
 
     // An unusable cache fails the command, but no read.
     let own = fs::read_dir(cache.path()).unwrap().next().unwrap().unwrap().path();
