@@ -5,7 +5,7 @@ mod schedule;
 
 use dfs_client::history::Snapshot;
 use dfs_proto::msg::keys::Scope;
-use dfs_proto::{Caller, InodeId, Name, SnapshotId, Timestamp};
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 use serde_json::json;
 
 use crate::context::Context;
@@ -116,8 +116,8 @@ fn caller_for(remote: &Remote, directory: InodeId) -> Caller {
 
 async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Result {
     let Remote { dfs, caller } = remote;
-    let snapshots = match path {
-        Some(path) => dfs.snapshots_covering(caller, &remote.real(&path, false).await?.to_bytes()).await?,
+    let snapshots = match &path {
+        Some(path) => dfs.snapshots_covering(caller, &remote.real(path, false).await?.to_bytes()).await?,
         None => dfs.list_snapshots(caller, None).await?,
     };
     for Snapshot { name, taken, path, scheduled, .. } in &snapshots {
@@ -144,7 +144,8 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
         return context.out.object(json!({"snapshots": snapshots.len(), "kept_bytes": kept_bytes}));
     }
     if snapshots.is_empty() {
-        return context.out.line("there are no snapshots; `dfs snapshot create` takes one");
+        let of = path.map(|path| format!(" of {path}")).unwrap_or_default();
+        return context.out.line(format!("there are no snapshots{of}; `dfs snapshot create` takes one"));
     }
     let above = if snapshots.iter().all(|snapshot| snapshot.path == b"/") { "" } else { "DIRECTORY" };
     let kept = kept_bytes.map(|bytes| format!(" and hold up to {} of deleted data", units::human(bytes)));
@@ -158,7 +159,14 @@ async fn remove(context: &Context, remote: &Remote, dir: &DfsPath, names: &[Name
     own.retain(|snapshot| Some(snapshot.directory) == directory || snapshot.path == path);
     for name in names {
         match own.iter().rposition(|snapshot| snapshot.name == *name) {
-            _ if directory == Some(InodeId::ROOT) => dfs.remove_snapshot(name).await?,
+            _ if directory == Some(InodeId::ROOT) => {
+                dfs.remove_snapshot(name).await.map_err(|error| match error.kind {
+                    ErrorKind::NotFound => {
+                        error.with_hint("the snapshot of a directory needs --dir; see `dfs snapshot list`")
+                    }
+                    _ => error,
+                })?
+            }
             Some(position) => dfs.delete_snapshot(caller, &own.remove(position)).await?,
             None => return Err(find::missing(name, dir)),
         }
@@ -179,7 +187,7 @@ async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<
     };
     let late = match directory {
         InodeId::ROOT => dfs.take_snapshot(&name).await?,
-        _ => dfs.snapshot_directory(caller, directory, &name).await?.late,
+        _ => dfs.snapshot_directory(caller, directory, &name).await.map_err(|error| Failure::from(error).at(dir))?.late,
     };
     if late > 0 {
         context.out.warning(format!(

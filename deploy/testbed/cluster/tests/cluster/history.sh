@@ -75,6 +75,20 @@ dfs quota set /team --files 100
 team snapshot restore a /
 diff -r "$mnt/team" "$mnt/team/.snapshots/a"
 
+echo "== Removing a directory does not open its snapshot to a user who was shut out"
+for name in closed own; do
+    mkdir "$mnt/team/$name" && echo "$name" > "$mnt/team/$name/file"
+    [ $name = closed ] || chown 1000 "$mnt/team/$name"
+    dfs snapshot create early --dir /team/$name
+    chmod 700 "$mnt/team/$name"
+    dfs rm -r /team/$name
+done
+fails "no such snapshot" user clone /closed /copy --snapshot early
+user snapshot restore early /own
+equal "$(user cat /own/file)" own
+fails "/team/same" dfs snapshot create file --dir /team/same
+fails "--dir" dfs snapshot remove early
+
 echo "== A restore follows no symbolic link, and brings back a removed directory"
 rm -r "$mnt/team/sub"
 ln -s ../other "$mnt/team/sub"

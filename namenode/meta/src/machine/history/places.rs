@@ -28,7 +28,8 @@ impl Viewer<'_> {
         Ok(Some(links.into_iter().map(|(_, name)| name).collect()))
     }
 
-    /// As `path`, for the root of a snapshot. The snapshot supplies the directories that have been removed.
+    /// As `path`, for the root of a snapshot. The snapshot supplies the directories that have been removed. Their last
+    /// permissions are unknown and may have been stricter, so only root and the owner see a removed root.
     pub fn path_of_root(
         &self,
         view: &dyn View,
@@ -36,9 +37,10 @@ impl Viewer<'_> {
         snapshot: SnapshotId,
     ) -> Result<Option<Vec<Name>>, Fault> {
         let (past, mut removed) = (Past::at(view, snapshot)?, Vec::new());
+        let is_owner = rows::inode(&past, directory)?.is_some_and(|row| [0, row.uid].contains(&self.caller.uid));
         let mut then = links::path(&past, directory)?.unwrap_or_default();
         while links::path(view, directory)?.is_none() {
-            let (Some((parent, name)), true) = (then.pop(), self.may(&past, directory, EXECUTE)?) else {
+            let (Some((parent, name)), true) = (then.pop(), is_owner && self.may(&past, directory, EXECUTE)?) else {
                 return Ok(None);
             };
             removed.push(name);

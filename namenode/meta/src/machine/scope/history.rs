@@ -6,7 +6,7 @@ use dfs_proto::trash::Removed;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
 
 use super::Guard;
-use super::reach::{NAMES_MAX, any_user_may, no_snapshots, reaches_entries};
+use super::reach::{NAMES_MAX, any_user_may, may_act_as, no_snapshots, reaches_entries};
 use crate::machine::links;
 use crate::machine::parents::DEPTH_MAX;
 use crate::machine::past::{Past, coverage};
@@ -38,7 +38,7 @@ impl Guard {
                 if at != inode && !self.may_search(past, at)? {
                     break;
                 }
-                seeks_anchor |= past.is_root(at)?;
+                seeks_anchor |= past.is_root(at)? && (self.may_own(past, at)? || links::path(view, at)?.is_some());
                 if seeks_anchor && links::path(view, at)?.is_some() {
                     if reaches_entries(view, self, at)? {
                         return Ok(true);
@@ -77,6 +77,11 @@ impl Guard {
             | Op::Rmdir { parent, name } => Ok(self.owns_trashed(view, *parent, name)?.then_some(*parent)),
             _ => Ok(None),
         }
+    }
+
+    /// Whether the key can act as root or as the directory's owner.
+    fn may_own(&self, view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
+        Ok(rows::inode(view, directory)?.is_some_and(|row| may_act_as(self.scope.users, row.uid)))
     }
 
     fn may_search(&self, view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
