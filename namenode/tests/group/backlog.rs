@@ -14,7 +14,6 @@ const BATCHES: u64 = 65;
 #[test]
 fn a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks() {
     let group = Group::formed(1, |config| {
-        config.timers.session_lease_ms = 600_000;
         // The test needs its many small chunks.
         config.timers.merge_after_ms = 600_000;
     });

@@ -510,7 +510,6 @@ fn a_datanode_gets_no_new_chunks_until_it_has_read_its_disks() {
     let group = Group::formed(1, |config| {
         config.timers.datanode_suspect_ms = 60_000;
         config.timers.datanode_dead_ms = 120_000;
-        config.timers.session_lease_ms = 600_000;
     });
     let client = group.client(Role::Client, 100);
     let mut datanodes: Vec<_> = (11..=14).map(|id| Datanode::new(&group, id)).collect();

@@ -232,7 +232,7 @@ fn only_administrators_change_the_group_and_everybody_may_see_it() {
     assert_eq!(kind(group.client(Role::Client, 100).group(remove.clone())), Some(ErrorKind::Forbidden));
     assert_eq!(kind(group.client(Role::Datanode, 101).group(remove)), Some(ErrorKind::Forbidden));
     let client = group.client(Role::Datanode, 101);
-    let members = client.members(0).unwrap();
+    let members = until("the namenode lists the members", || client.members(0));
     assert_eq!((members.members[0].name.as_str(), members.members[0].addr), ("nn1", group.addr(0).addr));
     assert_eq!(members.members[0].raft_addr, Some(group.addr(0).raft_addr));
     let session = group.client(Role::Client, 100).open_session();

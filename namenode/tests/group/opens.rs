@@ -149,8 +149,7 @@ fn a_file_that_was_opened_by_its_name_and_is_gone_before_that_is_noted_is_not_op
 /// The caller is told that it is not known whether the name is gone; until it is, nobody must find the file by it.
 #[test]
 fn a_removal_that_nobody_waits_for_any_more_still_keeps_others_from_opening_the_file() {
-    // The sessions are not renewed while the test waits for two timeouts and a restart.
-    let mut group = Group::formed(3, |config| config.timers.session_lease_ms = 600_000);
+    let mut group = Group::formed(3, |_| {});
     let (a, b, file, leader);
     {
         let client = group.client(Role::Client, 100);

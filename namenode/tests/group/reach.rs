@@ -14,7 +14,7 @@ use crate::support::{Group, free_addr, kind, make, until};
 #[test]
 fn the_extents_of_a_file_are_read_in_pages() {
     const EXTENTS: u32 = 48_000;
-    let group = Group::formed(1, |config| config.timers.session_lease_ms = 120_000);
+    let group = Group::formed(1, |_| {});
     let client = group.admin();
     let mut datanodes = [11, 12, 13].map(|id| Datanode::new(&group, id));
     let (session, mut number) = (client.open_session().session, 0);

@@ -84,7 +84,8 @@ impl Group {
             raft_listen: own.raft_addr,
             peers: peers.to_vec(),
             tls: files(&self.authority, self.dir.path(), Role::Namenode, own.id),
-            timers: Timers::default(),
+            // The tests' clients do not renew their sessions.
+            timers: Timers { session_lease_ms: 600_000, ..Timers::default() },
             snapshot_log_entries: 10_000,
             log_keep_entries: 1000,
             store: dfs_namenode::StoreSettings::default(),
