@@ -88,7 +88,7 @@ impl Server {
         let span = span_of(&request, id);
         let (operation, (_, session, inode), began) = (events::operation_of(&request), about(&request), Instant::now());
         let pending = activity::Pending::of(&request);
-        let mut audited = audit::Pending::of(&request);
+        let mut audited = audit::Pending::of(&self.namenode, &request);
         let reply = async {
             self.admit(connection, &request)?;
             audited.prepare(&self.namenode).await?;

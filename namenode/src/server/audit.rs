@@ -6,7 +6,7 @@ use dfs_meta::audit::{self, Act, Action};
 use dfs_meta::scope;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
-use dfs_proto::msg::history::HistoryRequest;
+use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyRequest, Users, is_restricted};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, OpReply, Query};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Role, SessionId, WireError};
@@ -34,8 +34,24 @@ pub struct Pending {
     detail: Option<String>,
 }
 
+/// Call it before the change, while a removed snapshot still has its name.
+fn describe_change(namenode: &Namenode, change: &SnapshotChange) -> String {
+    let name_of = |id| match namenode.read(|view| dfs_meta::rows::snapshot(view, id)) {
+        Ok(Some(row)) => row.name.to_string(),
+        _ => format!("<number {}>", id.0),
+    };
+    match change {
+        SnapshotChange::Take { name, .. } => format!("create snapshot {name}"),
+        SnapshotChange::Remove { snapshot } => format!("remove snapshot {}", name_of(*snapshot)),
+        SnapshotChange::Rename { snapshot, name } => format!("rename snapshot {} to {name}", name_of(*snapshot)),
+        SnapshotChange::Schedule(kept) => {
+            format!("schedule {} hourly, {} daily and {} weekly snapshots", kept.hourly, kept.daily, kept.weekly)
+        }
+    }
+}
+
 impl Pending {
-    pub fn of(request: &MetaRequest) -> Pending {
+    pub fn of(namenode: &Namenode, request: &MetaRequest) -> Pending {
         let (kind, session, inode) = about(request);
         let (session, inode) = (session.map(SessionId), inode.map(InodeId));
         let mut pending =
@@ -61,7 +77,7 @@ impl Pending {
                 pending.uid = Some(caller.uid);
                 if let HistoryRequest::Change { change, .. } | HistoryRequest::HadoopChange { change, .. } = &**request
                 {
-                    pending.detail = Some(shortened(&format!("{change:?}")));
+                    pending.detail = Some(shortened(&describe_change(namenode, change)));
                 }
             }
             MetaRequest::OpenSession { description } => pending.detail = Some(shortened(description)),

@@ -42,7 +42,7 @@ async fn clone(context: &Context, remote: &Remote, Args { source, destination, s
     if !context.out.json {
         return context.out.say(format!("{destination}: cloned {}", plural(cloned.changes, "entry")));
     }
-    let mut object = json!({"entries": cloned.changes, "inexact": cloned.inexact.len()});
+    let mut object = json!({"entries": cloned.changes, "late": cloned.late, "inexact": cloned.inexact.len()});
     put_bytes(&mut object, "path", &destination.to_bytes());
     context.out.object(object)
 }

@@ -120,9 +120,9 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
         Some(path) => dfs.snapshots_covering(caller, &remote.real(path, false).await?.to_bytes()).await?,
         None => dfs.list_snapshots(caller, None).await?,
     };
-    for Snapshot { name, taken, path, scheduled, .. } in &snapshots {
+    for Snapshot { name, taken, path, scheduled, late, .. } in &snapshots {
         if context.out.json {
-            let mut object = json!({"taken": units::utc_time(*taken), "scheduled": scheduled});
+            let mut object = json!({"taken": units::utc_time(*taken), "scheduled": scheduled, "late": late});
             put_bytes(&mut object, "name", name.as_bytes());
             put_bytes(&mut object, "directory", path);
             context.out.object(object)?;
@@ -131,6 +131,9 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
             line.extend_from_slice(&context.out.name(name.as_bytes()));
             if path != b"/" {
                 line.extend([b"  ", &context.out.name(path)[..]].concat());
+            }
+            if *late > 0 {
+                line.extend(b"  (not fully flushed)");
             }
             context.out.line(line)?;
         }

@@ -45,14 +45,16 @@ impl Dfs {
         temporary: &Name,
         name: &Name,
     ) -> Result<Restored> {
+        let mut late = 0;
         if source.snapshot().is_none() {
             let taken = self.snapshot_directory(caller, source, temporary).await;
-            source = taken.map_err(|error| error.context("cannot take a snapshot of the source"))?.root();
+            let taken = taken.map_err(|error| error.context("cannot take a snapshot of the source"))?;
+            (source, late) = (taken.root(), taken.late);
         }
         let restore = Restore::plan(self, caller, Some((parent, temporary.clone())), None, source).await?;
         let cloned = restore.run().await?;
         self.rename(caller, parent, temporary, parent, name, RenameMode::NoReplace).await?;
-        Ok(cloned)
+        Ok(Restored { late, ..cloned })
     }
 
     async fn remove_leftovers(

@@ -32,6 +32,7 @@ pub struct Restore {
     sides: [Side; 2],
     differences: Vec<Difference>,
     backup: Option<Snapshot>,
+    late: u32,
 }
 
 /// The result of a restore or a clone.
@@ -42,6 +43,9 @@ pub struct Restored {
     pub changes: u64,
     /// The relative paths whose owner, group, time or extended attributes the caller was not allowed to set.
     pub inexact: Vec<Vec<u8>>,
+    /// The number of clients and files that did not flush in time. A clone may lack their latest changes, and a restore
+    /// may not undo them.
+    pub late: u32,
 }
 
 impl Dfs {
@@ -77,7 +81,8 @@ impl Dfs {
         let name = Name::new(format!("{BEFORE_RESTORE}{:08x}", rand::random::<u32>()))?;
         let backup = self.snapshot_directory(caller, directory, &name).await;
         let backup = backup.map_err(|error| error.context("cannot take a snapshot before the restore"))?;
-        match Restore::plan(self, caller, place, Some(current.inode.in_snapshot(backup.id)), source).await {
+        let planned = Restore::plan(self, caller, place, Some(current.inode.in_snapshot(backup.id)), source).await;
+        match planned.map(|restore| Restore { late: backup.late, ..restore }) {
             Ok(restore) if !restore.differences.is_empty() => Ok(Restore { backup: Some(backup), ..restore }),
             unused => {
                 let deleted = self.delete_snapshot(caller, &backup).await;
@@ -133,7 +138,7 @@ impl Restore {
         let mut sides = dfs.load_sides(&caller, current, source).await?;
         dfs.match_by_name(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, &sides).await?;
-        let restore = Restore { dfs: dfs.clone(), caller, place, sides, differences, backup: None };
+        let restore = Restore { dfs: dfs.clone(), caller, place, sides, differences, backup: None, late: 0 };
         for difference in &restore.differences {
             restore.check(difference).await.map_err(|error| error.context(shown(&difference.entry().path)))?;
         }
@@ -174,6 +179,6 @@ impl Restore {
         for wave in plan::waves(&self.sides, &self.differences, rand::random()) {
             restorer.run_all(wave).await?;
         }
-        Ok(Restored { changes: self.differences.len() as u64, inexact: restorer.into_inexact() })
+        Ok(Restored { changes: self.differences.len() as u64, inexact: restorer.into_inexact(), late: self.late })
     }
 }

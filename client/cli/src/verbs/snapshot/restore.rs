@@ -34,13 +34,20 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
         return context.out.say(format!("{path}: restored with {}", plural(changes, "change")));
     }
     let backup = backup.map(|backup| backup.name.to_string());
-    let mut object = json!({"changes": changes, "inexact": restored.inexact.len(), "undo_snapshot": backup});
+    let mut object =
+        json!({"changes": changes, "inexact": restored.inexact.len(), "late": restored.late, "undo_snapshot": backup});
     put_bytes(&mut object, "path", &target);
     put_bytes(&mut object, "snapshot", snapshot.name.as_bytes());
     context.out.object(object)
 }
 
 pub fn warn_of_inexact(context: &Context, top: &DfsPath, restored: &Restored) {
+    if restored.late > 0 {
+        let late = restored.late;
+        context.out.warning(format!(
+            "the command may have missed changes of clients or files that did not flush in time ({late})"
+        ));
+    }
     if let Some(first) = restored.inexact.first() {
         let (entries, first) = (plural(restored.inexact.len(), "entry"), quote(find::below(top, first)));
         context

@@ -98,4 +98,5 @@ dfs trash empty
 dfs undo /other --to 0s
 equal "$(cat "$mnt/other/secret")" other/secret
 dfs snapshot remove theirs --dir /other
+timeout 60 bash -c 'until grep -rqs --include=audit.log "remove snapshot theirs" "$0"; do sleep 0.2; done' "$keys"
 dfs fsck
