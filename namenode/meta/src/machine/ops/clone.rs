@@ -63,14 +63,14 @@ pub(crate) fn apply(
 
     let mut done_bytes = shared_to - source.offset;
     if done_bytes > 0 {
-        let (mut usage, mut file) = (Usage::default(), FileSpan { inode: to.inode, size_bytes: *size_bytes });
+        let (mut usage, file) = (Usage::default(), FileSpan { inode: to.inode, size_bytes: *size_bytes });
         let (mut grown, emptied_to) = usage.punch(tx, file, to.offset, to.offset + done_bytes)?;
         done_bytes = emptied_to - to.offset;
-        for extent in shared.iter().filter_map(|extent| extent.clip(source.offset, source.offset + done_bytes)) {
-            let moved = Extent { file_offset: extent.file_offset - source.offset + to.offset, ..extent };
-            grown += usage.write(tx, file, *replication, &moved, false)?;
-            file.size_bytes = file.size_bytes.max(moved.file_end());
-        }
+        let clipped = shared.iter().filter_map(|extent| extent.clip(source.offset, source.offset + done_bytes));
+        let moved =
+            clipped.map(|extent| Extent { file_offset: extent.file_offset - source.offset + to.offset, ..extent });
+        // One look-up per extent would scan all the rows that were just deleted each time.
+        grown += usage.write_all(tx, file, *replication, &moved.collect::<Vec<_>>(), false)?;
         usage.settle(tx)?;
         *mapped_bytes = shifted(*mapped_bytes, grown, "mapped bytes of a file")?;
         *size_bytes = (*size_bytes).max(to.offset + done_bytes);
