@@ -39,6 +39,8 @@ pub(crate) struct Quotas {
     trees: Mutex<HashMap<InodeId, Terms>>,
     /// The inodes that this client has tried to create.
     created: AtomicU64,
+    /// Allowances that expire up to this time are from before a move, which may have changed their quota.
+    outdated: Mutex<Option<Instant>>,
 }
 
 /// An allowance, less what the client had buffered when it asked.
@@ -94,6 +96,15 @@ impl Quotas {
         self.created.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// The leader has moved an entry to another directory for this client.
+    pub fn moved(&self) {
+        *self.outdated.lock() = Some(Instant::now() + Duration::from_millis(ALLOWANCE_MS));
+    }
+
+    fn is_current(&self, allowance: &ByteAllowance) -> bool {
+        Instant::now() < allowance.expires && *self.outdated.lock() < Some(allowance.expires)
+    }
+
     fn account(&self, directory: InodeId) -> Arc<Account> {
         let mut accounts = self.accounts.lock();
         if accounts.len() >= ENTRIES_MAX {
@@ -103,7 +114,7 @@ impl Quotas {
     }
 
     fn of_tree(&self, top: InodeId) -> Option<Terms> {
-        self.trees.lock().get(&top).filter(|terms| Instant::now() < terms.bytes.expires).cloned()
+        self.trees.lock().get(&top).filter(|terms| self.is_current(&terms.bytes)).cloned()
     }
 }
 
@@ -139,7 +150,7 @@ impl Client {
         }
         let admitted = {
             let inner = file.inner.lock();
-            let allowance = inner.allowance.as_ref().filter(|allowance| Instant::now() < allowance.expires);
+            let allowance = inner.allowance.as_ref().filter(|allowance| self.quotas.is_current(allowance));
             allowance.and_then(|allowance| allowance.admit(growth(&inner.attr, offset, len as u64)))
         };
         match admitted {

@@ -23,6 +23,7 @@ fn quotas_and_policies_hold_under_write_behind() {
     creations_stop_at_the_limit(&bed);
     tokio::runtime::Runtime::new().unwrap().block_on(two_clients_overshoot_by_at_most_the_quota(&bed));
     replication_is_inherited(&bed);
+    a_quota_applies_at_once_to_an_open_file_that_its_writer_moves_in(&bed);
     bed.cluster.run(["fsck"]).unwrap();
 }
 
@@ -160,4 +161,14 @@ fn replication_is_inherited(bed: &Bed) {
     bed.cluster.run(["config", "set", "replication", "1"]).unwrap();
     bed.cluster.run(["touch", "/single"]).unwrap();
     assert_eq!(replication("/single"), 1);
+}
+
+fn a_quota_applies_at_once_to_an_open_file_that_its_writer_moves_in(bed: &Bed) {
+    bed.cluster.run(["mkdir", "/moved-to", "/moved-from"]).unwrap();
+    bed.cluster.run(["quota", "set", "/moved-to", "--bytes", "1M"]).unwrap();
+    let (free, limited) = (bed.mount().join("moved-from/file"), bed.mount().join("moved-to/file"));
+    let mut file = File::create(&free).unwrap();
+    file.write_all(b"first").unwrap();
+    fs::rename(free, limited).unwrap();
+    assert_eq!(file.write_all(&vec![1; 2 << 20]).unwrap_err().kind(), ErrorKind::QuotaExceeded);
 }
