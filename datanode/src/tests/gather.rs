@@ -96,7 +96,13 @@ async fn has_nothing(rig: &Rig, node: u64) {
     let refused = rig.read(node, CHUNK, SECOND, 0, 1).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::BadReplica);
     let incoming = rig.data_dir(node).join("volume1/incoming");
-    assert_eq!(std::fs::read_dir(incoming).unwrap().flatten().filter(|file| file.file_name() != "REPLICAS").count(), 0);
+    // The node may have begun another attempt before the order was withdrawn.
+    let emptied = async {
+        while std::fs::read_dir(&incoming).unwrap().flatten().any(|file| file.file_name() != "REPLICAS") {
+            rig.next_heartbeats(node, 1).await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), emptied).await.expect("an incomplete replica is left");
 }
 
 #[tokio::test(flavor = "multi_thread")]
