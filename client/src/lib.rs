@@ -120,6 +120,7 @@ pub mod history {
     #[doc(inline)]
     pub use dfs_proto::msg::history::{Change, ChangeAction, Cursor, Retention, Schedule, Snapshot, TreeEntry};
 
+    pub use crate::api::history::clone::CLONE_IN_PROGRESS;
     pub use crate::api::history::diff::{DiffKind, Difference};
     pub use crate::api::history::feed::Changes;
     pub use crate::api::history::restore::{BEFORE_RESTORE, Restore, Restored};

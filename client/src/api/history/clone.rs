@@ -10,7 +10,7 @@ use crate::api::trees::RemoveOptions;
 use crate::error::{Error, Result};
 
 /// The temporary directory and the temporary snapshot of a clone have a name that begins with this.
-const TEMPORARY: &str = ".dfs-clone-";
+pub const CLONE_IN_PROGRESS: &str = ".dfs-clone-";
 
 impl Dfs {
     /// Copies a file or a tree as it is at one moment, with its attributes and hard links, and without copying data. The
@@ -30,7 +30,7 @@ impl Dfs {
             return Restore::plan(self, caller, Some((parent, name.clone())), None, source).await?.run().await;
         }
         let digest = blake3::Hasher::new().update(&parent.0.to_be_bytes()).update(name.as_bytes()).finalize();
-        let temporary = &Name::new(format!("{TEMPORARY}{}", &digest.to_hex()[..16]))?;
+        let temporary = &Name::new(format!("{CLONE_IN_PROGRESS}{}", &digest.to_hex()[..16]))?;
         self.remove_leftovers(caller, attr.inode, parent, temporary).await?;
         let cloned = self.build_clone(caller, attr.inode, parent, temporary, name).await;
         let removed = self.remove_leftovers(caller, attr.inode, parent, temporary).await;

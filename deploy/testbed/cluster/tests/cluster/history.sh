@@ -89,6 +89,21 @@ equal "$(user cat /own/file)" own
 fails "/team/same" dfs snapshot create file --dir /team/same
 fails "--dir" dfs snapshot remove early
 
+echo "== An undo skips the snapshot that an interrupted clone has left"
+dfs snapshot create good --dir /team/own
+dfs rm /team/own/file
+dfs snapshot create .dfs-clone-0 --dir /team/own
+dfs undo /team/own --to 0s
+equal "$(dfs cat /team/own/file)" own
+
+echo "== A cursor does not continue in a directory that replaced its own"
+dfs config set change-feed-hours 1
+cursor=$(dfs changes /team/own)
+dfs mv /team/own /team/former
+dfs mkdir /team/own
+fails "another directory" dfs changes /team/own --cursor "$cursor"
+dfs changes /team/former --cursor "$cursor"
+
 echo "== A restore follows no symbolic link, and brings back a removed directory"
 rm -r "$mnt/team/sub"
 ln -s ../other "$mnt/team/sub"

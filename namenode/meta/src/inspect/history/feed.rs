@@ -13,6 +13,10 @@ use crate::state::rows;
 use crate::state::rows::feed::{ChangeRow, FeedRow, Level, Place};
 use crate::state::view::View;
 
+/// Mixes a directory's number into its cursors, so that they fail for a directory that replaces it. The factor is odd, which
+/// keeps all numbers distinct.
+const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
+
 pub(super) fn page(
     view: &dyn View,
     viewer: Viewer<'_>,
@@ -25,9 +29,11 @@ pub(super) fn page(
         let text = "the change feed is off; an administrator turns it on with `dfs config set change-feed-hours 24`";
         return Err(refuse(ErrorKind::NotSupported, text));
     };
-    let mut next = cursor.unwrap_or(Cursor { generation: feed.generation, next: feed.next });
-    if next.generation != feed.generation || !(feed.first..=feed.next).contains(&next.next) {
-        return Err(refuse(ErrorKind::Stale, format!("cursor {next} has expired, so changes after it are missing")));
+    let generation = feed.generation ^ directory.0.wrapping_mul(SPREAD);
+    let mut next = cursor.unwrap_or(Cursor { generation, next: feed.next });
+    if next.generation != generation || !(feed.first..=feed.next).contains(&next.next) {
+        let text = format!("cursor {next} has expired or is of another directory, so changes after it are missing");
+        return Err(refuse(ErrorKind::Stale, text));
     }
     let ancestors = links::path(view, directory)?.into_iter().flatten().map(|(parent, _)| parent);
     let reader = Reader { caller: viewer.caller, directory, ancestry: ancestors.chain([directory]).collect() };
