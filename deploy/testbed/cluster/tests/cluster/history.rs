@@ -24,7 +24,8 @@ fn a_clone_and_a_restore_report_a_mount_that_does_not_flush() {
         let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
         bed.cluster.run(["mkdir", "/tree", "/other"]).unwrap();
         bed.cluster.run(["snapshot", "create", "old", "--dir", "/tree"]).unwrap();
-        std::fs::write(bed.mount().join("other/file"), "data").unwrap();
+        // The leader counts a silent mount only if it has created entries in a delegated directory; see docs/limits.md.
+        std::fs::create_dir_all(bed.mount().join("other/delegated/new")).unwrap();
         let paused = process::pause(&bed.cluster, "m1").unwrap();
         let report = bed.cluster.run(command);
         paused.undo().unwrap();
