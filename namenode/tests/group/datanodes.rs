@@ -257,6 +257,8 @@ fn until_all_agree(client: &Client<'_>, datanodes: &mut [Datanode<'_>]) {
 
 pub fn group() -> Group {
     Group::formed(1, |config| {
+        // A written file stays open until its session expires.
+        config.timers.session_lease_ms = 15_000;
         config.timers.datanode_suspect_ms = 500;
         config.timers.datanode_dead_ms = 2000;
     })
