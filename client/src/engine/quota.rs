@@ -164,7 +164,7 @@ impl Client {
         if !self.session(deadline).await?.is_governed() {
             return Ok(Admitted::default());
         }
-        let mut stored = None;
+        let (mut stored, mut has_waited) = (None, false);
         loop {
             let Terms { allowance, bytes, .. } = self.ask_terms(file.inode, stored.as_ref()).await?;
             let needed = {
@@ -179,6 +179,9 @@ impl Client {
                 return Ok(Admitted::default());
             };
             if stored.is_some() && free < needed {
+                if !std::mem::replace(&mut has_waited, true) && self.await_replaced().await? {
+                    continue;
+                }
                 let message = format!("disk quota exceeded: the write needs {needed} bytes, and {free} are left");
                 return Err(Error::new(ErrorKind::QuotaExceeded, message));
             }
@@ -310,6 +313,10 @@ impl Client {
         let mut terms = self.terms_of_tree(top).await?;
         if self.quotas.created.load(Ordering::Relaxed) >= terms.created_max {
             self.send_queued().await?;
+            self.quotas.trees.lock().remove(&top);
+            terms = self.terms_of_tree(top).await?;
+        }
+        if terms.allowance.files == Some(0) && self.await_replaced().await? {
             self.quotas.trees.lock().remove(&top);
             terms = self.terms_of_tree(top).await?;
         }

@@ -11,11 +11,12 @@ use dfs_rpc::Moment;
 use tokio::time::Instant;
 use tracing::{debug, error, warn};
 
+use crate::boxed::Boxed;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::private::Busy;
-use crate::engine::private::state::Recalled;
+use crate::engine::private::state::{REPLACED_KEPT, Recalled};
 use crate::error::{Error, Result};
 
 /// What nobody waits for is sent when it was there at so many looks, with this time between them. What is removed again
@@ -100,9 +101,30 @@ impl Client {
             if replaced.is_empty() {
                 return;
             }
-            let client = self.clone();
-            tokio::spawn(async move { client.release_all(replaced).await });
+            tokio::spawn(self.clone().release_boxed(replaced));
         }
+    }
+
+    /// Waits until the files that were replaced so far use no quota. Returns whether there were any.
+    pub(crate) async fn await_replaced(self: &Arc<Self>) -> Result<bool> {
+        if self.private.replaced().is_empty() {
+            return Ok(false);
+        }
+        tokio::time::sleep(REPLACED_KEPT).await;
+        loop {
+            let replaced = self.private.state.write().take_replaced();
+            if replaced.is_empty() {
+                return self.send_queued().await.map(|()| true);
+            }
+            let client = self.clone();
+            // A task of its own finishes even if the caller gives up. Its failure only leaves the quota in use.
+            let _ = tokio::spawn(client.release_boxed(replaced)).await;
+        }
+    }
+
+    /// A release is a change, whose admission can call `await_replaced`.
+    fn release_boxed(self: Arc<Self>, inodes: Vec<InodeId>) -> Boxed<'static, ()> {
+        Box::pin(async move { self.release_all(inodes).await })
     }
 
     async fn release_all(self: &Arc<Self>, inodes: Vec<InodeId>) {

@@ -54,7 +54,7 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 const RECALLED_MAX: usize = 4096;
 
 /// Between looking a name up and opening what it leads to less time passes than this, or the open fails.
-const REPLACED_KEPT: Duration = Duration::from_secs(1);
+pub(super) const REPLACED_KEPT: Duration = Duration::from_secs(1);
 
 /// Directories that were given up are shared after so long: those that are removed meanwhile need not be.
 const UNSHARED_KEPT: Duration = Duration::from_secs(1);
