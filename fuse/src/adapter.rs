@@ -530,7 +530,9 @@ impl Filesystem for Adapter {
 
     fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
         let (call, inode) = (call!("opendir", request, ino), self.inode(ino));
-        self.start(call, |_| async move { Ok(inode) }, opened_directory(self.fs.clone(), reply));
+        let who = self.requester(request);
+        let open = |fs: Arc<Fs>| async move { fs.may_open_directory(who, inode).await.map(|()| inode) };
+        self.start(call, open, opened_directory(self.fs.clone(), reply));
     }
 
     fn readdir(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {

@@ -22,6 +22,7 @@ mod open_inodes;
 mod recovery;
 mod rights;
 mod sqlite;
+mod squashed;
 mod targets;
 mod xattrs;
 

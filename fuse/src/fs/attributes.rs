@@ -134,7 +134,7 @@ impl Fs {
 
 /// The bits by which running a file gives its runner more rights. Set-group-id on a file that the group cannot
 /// execute is an old mark of mandatory locking and stays.
-fn privilege(mode: u16) -> u16 {
+pub(super) fn privilege(mode: u16) -> u16 {
     let group = if mode & GROUP_EXECUTE != 0 { mode & SET_GROUP_ID } else { 0 };
     mode & SET_USER_ID | group
 }

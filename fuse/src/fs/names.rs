@@ -163,6 +163,7 @@ impl Fs {
 
     pub async fn link(&self, who: Requester, inode: InodeId, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
         let name = &parse(name)?;
+        self.may_link(who, inode).await?;
         let link = move |caller: Caller| async move { self.dfs.link(&caller, inode, parent, name).await };
         match self.permitted(who, link).await {
             // If it is the file that is gone, ESTALE makes the kernel look its name up again.

@@ -220,6 +220,10 @@ fn squashed_users_are_somebody_else_to_the_cluster() {
     must(as_user(1001, &all.0, "echo by-1001 >>shared && mv shared renamed && chmod 640 renamed"));
     fs::write(all.path("of-local-root"), b"").unwrap();
     assert_eq!(owner(&all.path("of-local-root")), (1234, 1235));
+    must(as_user(1000, &all.0, "ln renamed own-link && mkdir -m 0 closed"));
+    expect_errno(File::open(all.path("closed")), Errno::ACCESS);
+    let is_protected = fs::read("/proc/sys/fs/protected_hardlinks").unwrap() != b"0\n";
+    assert_eq!(fs::hard_link(all.path("of-root"), all.path("link")).is_err(), is_protected);
     assert!(!as_user(1000, &all.0, "cat of-root").status.success());
     assert!(!as_user(1000, &all.0, "rm -f of-1000").status.success(), "another's file in a sticky directory");
     assert_eq!(fs::read_to_string(bed.mount().join("renamed")).unwrap(), "by-1000\nby-1001\n");
