@@ -74,6 +74,15 @@ pub fn entrance(table: &Table, text: &[u8]) -> Option<Entrance> {
     }
 }
 
+/// Whether a path is absolute and resolves without passing a mount point. No dfs mount is touched.
+pub fn is_absolute_outside(path: &Path, mountpoint: &Path) -> bool {
+    let (table, text) = (Table::read(), path.as_os_str().as_bytes());
+    let passes = |mut walk: Walk<'_>| {
+        text.split(|byte| *byte == b'/').any(|name| walk.step(name, true).is_ok() && walk.at.starts_with(mountpoint))
+    };
+    path.is_absolute() && !path.starts_with(mountpoint) && !Walk::start(text, Some(&table)).is_ok_and(passes)
+}
+
 pub struct Resolved {
     /// Absolute, and without symbolic links except an unfollowed last name.
     pub path: PathBuf,

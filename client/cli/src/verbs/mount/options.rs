@@ -11,6 +11,7 @@ use rustix::mount::MountFlags;
 
 use super::wait::Wait;
 use crate::error::{Failure, Result};
+use crate::operands::kernel::is_absolute_outside;
 use crate::text::quote_path;
 use crate::units;
 
@@ -197,7 +198,7 @@ impl MountWishes {
         match (&self.cache_dir, self.cache_size) {
             (None, None) => Ok(None),
             (None, Some(_)) => Err(Failure::usage("-o cache_size needs -o cache_dir=DIR")),
-            (Some(dir), size) if dir.is_absolute() && !dir.starts_with(mountpoint) => {
+            (Some(dir), size) if is_absolute_outside(dir, mountpoint) => {
                 Ok(Some((dir.clone(), size.unwrap_or(CACHE_SIZE_DEFAULT))))
             }
             (Some(dir), _) => Err(Failure::usage(format!(

@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use crate::error::{Failure, Result};
+use crate::operands::kernel::is_absolute_outside;
 use crate::text::quote_path;
 
 const NAME: &str = "dfs-recovery";
 
 /// `chosen` is the value of the option `recovery`. The result is not below the mount point, where it could not be written.
 pub fn directory(chosen: Option<&Path>, mountpoint: &Path) -> Result<PathBuf> {
-    let is_usable = |path: &Path| path.is_absolute() && !path.starts_with(mountpoint);
+    let is_usable = |path: &Path| is_absolute_outside(path, mountpoint);
     if let Some(chosen) = chosen {
         return match is_usable(chosen) {
             true => Ok(chosen.to_owned()),
@@ -31,6 +32,18 @@ pub fn directory(chosen: Option<&Path>, mountpoint: &Path) -> Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn symlinks_and_parent_directories_do_not_lead_into_the_mount() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        for name in ["mount", "other"] {
+            std::fs::create_dir(top.join(name)).unwrap();
+        }
+        std::os::unix::fs::symlink("mount", top.join("link")).unwrap();
+        let is_accepted = |path| directory(Some(&top.join(path)), &top.join("mount")).is_ok();
+        assert_eq!(["link/new", "other/../mount/new", "other/../new"].map(is_accepted), [false, false, true]);
+    }
 
     #[test]
     fn the_recovery_directory_is_outside_the_mount() {
