@@ -22,6 +22,7 @@ mod removal;
 mod repair;
 mod returned;
 mod room;
+mod scopes;
 mod sessions;
 mod snapshots;
 mod stripes;
@@ -84,6 +85,7 @@ pub fn start(
     workers.spawn(driver::run::<peer_space::PeerSpace>(namenode.clone(), shutdown.clone()));
     workers.spawn(room::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<keys::Keys>(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<scopes::Scopes>(namenode.clone(), shutdown.clone()));
     workers.spawn(crate::audit::run(namenode.clone(), shutdown.clone()));
     workers
 }

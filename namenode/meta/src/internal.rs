@@ -6,6 +6,7 @@ pub use crate::inspect::query::keys::walk;
 pub use crate::inspect::query::{needs_grace, reserved_by};
 pub use crate::machine::effects::Effects;
 pub use crate::machine::hadoop::for_hadoop;
+pub use crate::machine::scope::departed::departed_delegations;
 pub use crate::machine::scope::screen::is_secret_xattr;
 pub use crate::machine::scope::screen::{require_unreserved, screen};
 pub use crate::state::acl::access::AccessAcl;

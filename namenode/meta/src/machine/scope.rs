@@ -3,6 +3,7 @@
 //! name, and `screen` what the leader refuses before it proposes an operation. See CONSISTENCY.md, section 12.
 
 pub(crate) mod delegable;
+pub(crate) mod departed;
 mod history;
 mod needs;
 mod reach;

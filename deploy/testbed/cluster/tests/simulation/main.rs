@@ -102,6 +102,16 @@ fn delegated_directories_keep_their_quotas() {
 }
 
 #[test]
+fn a_key_loses_a_delegated_directory_that_leaves_its_scope() {
+    in_virtual_time(commits::teams::end_with_the_scope()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn saving_one_file_repeatedly_does_not_exhaust_a_quota() {
+    in_virtual_time(commits::teams::free_the_quota_of_replaced_files()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
 fn delegated_files_keep_their_link_counts() {
     in_virtual_time(commits::teams::keep_link_counts()).unwrap_or_else(|error| panic!("{error:?}"));
 }

@@ -10,6 +10,7 @@
 //! * `rotation`: one step of a rotation of the certificate authority in each round.
 //! * `mirror`: a mirror to a second cluster.
 //! * `csi`, `hadoop`, `hand_over`: the CSI controller's volumes, retried HDFS calls, and a client that replaces another.
+//! * `tenant`: a mount with a subtree key.
 //! * `traffic`: concurrent clients that run during outages and check their own histories.
 //! * `layout`, `checks`: where the data is, and what must hold after each round.
 //! * `coverage`, `runner`: the counts of features, and one process for each seed.
@@ -32,6 +33,7 @@ mod plan;
 mod rotation;
 mod runner;
 mod state;
+mod tenant;
 mod traffic;
 mod user;
 mod volumes;
@@ -145,6 +147,9 @@ impl World {
         Box::pin(self.finish_full_backup()).await?;
         if self.features.contains(&Feature::HandOvers) {
             Box::pin(self.hand_client_over()).await.context("check `hand-over`")?;
+        }
+        if self.features.contains(&Feature::RestrictedKeys) {
+            Box::pin(self.serve_tenant()).await.context("check `scope`")?;
         }
         self.finish_events().await?;
         self.check().await?;

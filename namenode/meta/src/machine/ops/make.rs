@@ -8,10 +8,11 @@ use dfs_proto::{ErrorKind, FileKind, Grant, InodeId, Name, XattrKinds};
 
 use crate::machine::apply::Client;
 use crate::machine::domain::{self, Pending};
-use crate::machine::ops::{reserve, trash};
+use crate::machine::ops::{delegate, reserve, trash};
 use crate::machine::permission::{self, EXECUTE, READ, WRITE};
+use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{tree, xattrs};
+use crate::machine::{rules, tree, xattrs};
 use crate::state::acl::{self, Which};
 use crate::state::rows::{self, Content, DentryRow, FIRST_COOKIE, InodeRow};
 use crate::state::view::Fault;
@@ -65,6 +66,13 @@ impl Make<'_> {
             NewInode { parent, node, mode, umask, replication, private }.allocate(tx, client, directory)?;
         tx.put(InodeRow::key(inode), &row)?;
         tree::insert(tx, self.parent, self.name, inode, row.kind(), client.now)?;
+        // The leader must find the directory if it leaves the key's scope.
+        if row.private().is_some()
+            && Guard::of_session(tx, client.session)?.is_some_and(|guard| guard.is_confined())
+            && rules::hold(tx.view(), 6)?
+        {
+            delegate::record(tx, client.session, inode)?;
+        }
 
         let grant = self.grant(tx, client, inode)?;
         Ok(OpReply::Made { attr: row.attr(inode), created: true, grant })

@@ -29,21 +29,34 @@ pub(super) fn require(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<
         return guard.require_in_snapshot(view, tag, own);
     }
     let Some(row) = rows::inode(view, inode)?.filter(|row| row.orphan != Some(RECLAIM_QUEUE)) else { return Ok(()) };
-    let found = match row.content {
-        Content::Directory { .. } if inode == guard.scope.root() || row.private() == Some(guard.session) => {
-            Found::Inside
-        }
-        Content::Directory { .. } if inode == InodeId::ROOT => Found::Outside,
-        Content::Directory { .. } => match above(view, inode, Some(row))? {
-            Some(parent) => below(view, guard, parent)?,
-            None => Found::Outside,
-        },
-        _ => file(view, guard, inode, &row)?,
+    // The client acknowledges changes of a delegated inode wherever it lies, and even after removing a file's last name.
+    let is_delegated = match row.content {
+        Content::Directory { private, .. } => private == Some(guard.session),
+        _ => rows::delegation(view, inode)? == Some(guard.session) && rules::hold(view, 6)?,
     };
+    let found = if is_delegated { Found::Inside } else { place(view, guard, inode, row)? };
     match found {
         Found::Inside => Ok(()),
         Found::InTrash => Err(refuse(ErrorKind::Stale, format!("inode {inode} was removed"))),
         Found::Outside => Err(refuse(ErrorKind::AccessDenied, format!("this key has no access to inode {inode}"))),
+    }
+}
+
+/// Whether the key could not name this inode without its delegation.
+pub(super) fn has_departed(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<bool, Fault> {
+    let Some(row) = rows::inode(view, inode)?.filter(|row| row.nlink > 0) else { return Ok(false) };
+    Ok(place(view, guard, inode, row)? != Found::Inside)
+}
+
+fn place(view: &dyn View, guard: &Guard, inode: InodeId, row: InodeRow) -> Result<Found, Fault> {
+    match row.content {
+        Content::Directory { .. } if inode == guard.scope.root() => Ok(Found::Inside),
+        Content::Directory { .. } if inode == InodeId::ROOT => Ok(Found::Outside),
+        Content::Directory { .. } => match above(view, inode, Some(row))? {
+            Some(parent) => below(view, guard, parent),
+            None => Ok(Found::Outside),
+        },
+        _ => file(view, guard, inode, &row),
     }
 }
 
@@ -52,10 +65,6 @@ pub(super) fn no_snapshots() -> Failure {
 }
 
 fn file(view: &dyn View, guard: &Guard, inode: InodeId, row: &InodeRow) -> Result<Found, Fault> {
-    // The client acknowledges changes of a delegated file even after it has removed the file's last name in the subtree.
-    if rows::delegation(view, inode)? == Some(guard.session) && rules::hold(view, 6)? {
-        return Ok(Found::Inside);
-    }
     let mut parents = rows::parents(view, inode, NAMES_MAX)?;
     parents.dedup();
     for parent in parents {
@@ -107,7 +116,7 @@ fn below(view: &dyn View, guard: &Guard, mut directory: InodeId) -> Result<Found
 fn step(view: &dyn View, guard: &Guard, directory: InodeId, row: Option<&InodeRow>) -> Result<Option<Found>, Fault> {
     if let Some(row) = row {
         // The client has acknowledged changes in a delegated directory, so they must be accepted even if an ancestor
-        // has been moved since. The first access by another client ends the delegation.
+        // has been moved since. The leader then recalls the delegation.
         if row.private() == Some(guard.session) {
             return Ok(Some(Found::Inside));
         }

@@ -7,7 +7,8 @@ use super::{Key, Row, get, number_at, numbers, pair, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// While this row exists, no other session may read or change the inode. Inodes that a session creates in its directories
-/// have no row: other sessions can learn their numbers only from the directory.
+/// have no row: other sessions can learn their numbers only from the directory. The exception is a directory that a
+/// confined key creates.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DelegationRow(pub SessionId);
 

@@ -186,9 +186,62 @@ pub async fn keep_appends_atomic() -> Result<()> {
     finish(bed).await
 }
 
+pub async fn end_with_the_scope() -> Result<()> {
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let top = mkdir(&bed.observer, InodeId::ROOT, "top").await?;
+    let mount = subtree_mount(&bed, 1, top, "/top").await?;
+    move_out_of_scope(&bed.observer, &mount, top).await?;
+    mount.shutdown().await?;
+    finish(bed).await
+}
+
+/// What `move_out_of_scope` leaves in the root.
+pub const MOVED_OUT: [&str; 2] = ["new", "existing"];
+
+/// No other client touches the delegated directories, which would recall them.
+pub async fn move_out_of_scope(admin: &Dfs, mount: &Dfs, top: InodeId) -> Result<()> {
+    for (text, creator) in MOVED_OUT.into_iter().zip([mount, admin]) {
+        let parent = mkdir(admin, top, text).await?;
+        let dir = mkdir(creator, parent, "dir").await?;
+        for number in 0..20 {
+            create(mount, dir, &format!("before{number}")).await?;
+        }
+        admin.rename(&ROOT, top, &name(text), InodeId::ROOT, &name(text), RenameMode::Replace).await?;
+        let mut accepted = 0;
+        let refusal = loop {
+            match mkdir(mount, dir, &accepted.to_string()).await {
+                Ok(_) => accepted += 1,
+                Err(error) => break error,
+            }
+            ensure!(accepted < 10, "the key keeps the {text} directory");
+            sleep(Duration::from_secs(1)).await;
+        };
+        ensure!(refusal.downcast::<dfs_client::Error>()?.kind == ErrorKind::AccessDenied, "another error");
+        ensure!(admin.getattr(&ROOT, dir).await?.nlink == 2 + accepted, "an acknowledged directory is missing");
+        ensure!(read(admin, dir, "before19").await? == "before19", "an acknowledged file has other content");
+    }
+    Ok(())
+}
+
+pub async fn free_the_quota_of_replaced_files() -> Result<()> {
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let mount = &bed.clients[0].dfs;
+    for (text, bytes, files) in [("bytes", Some(30), None), ("files", None, Some(10))] {
+        let top = mkdir(&bed.observer, InodeId::ROOT, text).await?;
+        bed.observer.set_quota(top, Quota { bytes, files }).await?;
+        sleep(IDLE).await;
+        let dir = mkdir(mount, top, "dir").await?;
+        for number in 0..40 {
+            Change::Save("target".into()).apply(mount, dir).await.with_context(|| format!("{text}, save {number}"))?;
+        }
+        ensure!(read(&bed.observer, dir, "target").await? == "tmp", "the saved file has other content");
+    }
+    finish(bed).await
+}
+
 /// A directory with a quota, a policy and a default ACL, and a mount whose key is limited to it.
 async fn volume(bed: &Bed) -> Result<(Dfs, InodeId)> {
-    let (admin, key) = (&bed.observer, RESTRICTED_IDS.start);
+    let admin = &bed.observer;
     let dir = mkdir(admin, InodeId::ROOT, "volume").await?;
     admin.set_quota(dir, QUOTA).await?;
     // A policy needs datanodes, for which a write waits.
@@ -197,8 +250,15 @@ async fn volume(bed: &Bed) -> Result<(Dfs, InodeId)> {
     admin
         .set_xattr(&ROOT, dir, &XattrName::new(acl::DEFAULT)?, XattrValue::new(acl::shared_with(5))?, XattrMode::Set)
         .await?;
+    Ok((subtree_mount(bed, 1, dir, "/volume").await?, dir))
+}
+
+pub async fn subtree_mount(bed: &Bed, machine: u64, dir: InodeId, path: &str) -> Result<Dfs> {
+    let admin = &bed.observer;
+    // Each directory gets a key of its own.
+    let key = RESTRICTED_IDS.start + dir.0 % (RESTRICTED_IDS.start - 1);
     let (scope, name, subtree_path) =
-        (Scope { subtree: Some(dir), ..Scope::default() }, "pod".into(), "/volume".into());
+        (Scope { subtree: Some(dir), ..Scope::default() }, format!("pod{key}"), path.into());
     admin
         .register_key(KeyInfo {
             id: NodeId(key),
@@ -210,7 +270,7 @@ async fn volume(bed: &Bed) -> Result<(Dfs, InodeId)> {
             temporary: false,
         })
         .await?;
-    Ok((bed.client_with(1, key, Options { remember: true, write_behind: true, ..Options::default() }).await?, dir))
+    bed.client_with(machine, key, Options { remember: true, write_behind: true, ..Options::default() }).await
 }
 
 async fn expect_batched(bed: &Bed, mount: &Dfs, dir: InodeId, what: &str, changes: Vec<Change>) -> Result<()> {

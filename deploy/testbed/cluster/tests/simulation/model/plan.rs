@@ -23,7 +23,7 @@ features! {
     Writes, Clones, Delegations, Contention, Quotas, Policies, Erasure, Classes, Compaction, Snapshots, Trash, Backups,
     Restores, Balancing, Decommissioning, FullDisks, Kills, Wipes, BitFlips, Partitions, Losses, Publishing, BatchedOpens,
     Versioning, AbsentDisks, RetiredDisks, Setups, History, FullBackups, Rotation, Mirrors, HandOvers, CsiVolumes,
-    HadoopRetries
+    HadoopRetries, RestrictedKeys
 }
 
 impl Feature {
@@ -41,7 +41,7 @@ impl Feature {
             AbsentDisks | RetiredDisks => 3,
             // A running backup pins all chunks during the events.
             FullBackups => 2,
-            Rotation => 3,
+            Rotation | RestrictedKeys => 3,
             _ => 6,
         }
     }

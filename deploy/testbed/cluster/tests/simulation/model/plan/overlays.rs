@@ -18,6 +18,7 @@ const OVERLAYS: &[(Feature, Overlay)] = &[
     (Feature::Mirrors, |_, _| {}),
     (Feature::History, |_, _| {}),
     (Feature::HandOvers, |_, _| {}),
+    (Feature::RestrictedKeys, |_, _| {}),
     (Feature::CsiVolumes, Planner::add_volumes),
     (Feature::HadoopRetries, Planner::use_hadoop),
 ];

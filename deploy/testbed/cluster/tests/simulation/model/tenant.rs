@@ -1,0 +1,28 @@
+//! A mount with a subtree key works in delegated directories, which then leave its scope.
+
+use anyhow::{Result, ensure};
+use dfs_client::{ErrorKind, InodeId, OpenMode};
+
+use super::plan::Feature;
+use super::{ROOT, World};
+use crate::commits::mkdir;
+use crate::commits::teams::{MOVED_OUT, move_out_of_scope, subtree_mount};
+
+const MACHINE: u64 = 92;
+
+impl World {
+    pub async fn serve_tenant(&mut self) -> Result<()> {
+        let admin = self.user.admin.clone();
+        let top = mkdir(&admin, InodeId::ROOT, "tenant").await?;
+        let mount = subtree_mount(&self.bed, MACHINE, top, "/tenant").await?;
+        for file in self.user.state.tree.files.keys() {
+            let (path, _) = self.user.current(*file);
+            let opened = mount.open(&ROOT, admin.resolve(&ROOT, &path).await?.inode, OpenMode::READ).await;
+            ensure!(opened.is_err_and(|error| error.kind == ErrorKind::AccessDenied), "{path} is not refused");
+        }
+        move_out_of_scope(&admin, &mount, top).await?;
+        mount.shutdown().await?;
+        self.user.exercised.push(Feature::RestrictedKeys);
+        self.user.delete_in(InodeId::ROOT, |name| name == "tenant" || MOVED_OUT.contains(&name)).await
+    }
+}
