@@ -11,6 +11,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod client;
+mod declaration;
 pub(crate) mod hand_over;
 mod history;
 pub(crate) mod kernel_cache;

@@ -121,7 +121,7 @@ pub mod history {
     pub use dfs_proto::msg::history::{Change, ChangeAction, Cursor, Retention, Schedule, Snapshot, TreeEntry};
 
     pub use crate::api::history::clone::CLONE_IN_PROGRESS;
-    pub use crate::api::history::diff::{DiffKind, Difference};
+    pub use crate::api::history::diff::{Comparison, DiffKind, Difference};
     pub use crate::api::history::feed::Changes;
     pub use crate::api::history::restore::{BEFORE_RESTORE, Restore, Restored};
     pub use crate::api::history::versions::Version;
@@ -137,7 +137,7 @@ pub mod internal {
     pub use crate::api::file::content_tag;
     pub use crate::api::full_backup;
     pub use crate::api::hadoop::{advance_lease, resume_call};
-    pub use crate::api::history::{mirror, rename_snapshot, subtree_trash};
+    pub use crate::api::history::{declare_mount, mirror, rename_snapshot, subtree_trash};
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
     pub use crate::api::publish::publish_over;

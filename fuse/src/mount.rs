@@ -16,7 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use dfs_client::Dfs;
 use dfs_client::internal::restart::{Recorded, Sink, record_in};
-use dfs_client::internal::{MountInfo, abandon_pending, loss_summary, serve_mount};
+use dfs_client::internal::{MountInfo, abandon_pending, declare_mount, loss_summary, serve_mount};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
 use futures::future::BoxFuture;
@@ -169,6 +169,7 @@ impl Mount {
         let weak = Arc::downgrade(&fs);
         let holds_locks = Box::new(move || weak.upgrade().is_some_and(|fs| fs.holds_locks()));
         serve_mount(&dfs, MountInfo { root, mountpoint, recovery: recovery_directory(), holds_locks });
+        declare_mount(&dfs, !options.read_only);
         Mount { dfs, fs, site, ended: CancellationToken::new() }
     }
 

@@ -102,6 +102,11 @@ impl Dfs {
     }
 }
 
+/// Makes the client declare its sessions as those of a mount, from its next request on.
+pub fn declare_mount(dfs: &Dfs, is_writable: bool) {
+    dfs.client.become_mount(is_writable);
+}
+
 /// Renames a manual snapshot of a directory other than the root. The caller must be allowed to remove it.
 pub async fn rename_snapshot(dfs: &Dfs, caller: &Caller, snapshot: &Snapshot, name: &Name) -> Result<()> {
     let change = SnapshotChange::Rename { snapshot: snapshot.id, name: name.clone() };

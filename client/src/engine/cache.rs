@@ -48,6 +48,7 @@ pub(crate) struct Watch {
     pub lent: Arc<Lent>,
     /// Whole paths are resolved from the cache.
     paths: AtomicBool,
+    has_watcher: AtomicBool,
     /// A request that ends the suspension of the cache is in flight.
     is_settling: AtomicBool,
 }
@@ -68,6 +69,7 @@ impl Watch {
             broken: Notify::new(),
             lent: Arc::default(),
             paths: AtomicBool::new(false),
+            has_watcher: AtomicBool::new(false),
         }
     }
 
@@ -414,7 +416,10 @@ impl Client {
         }
     }
 
-    fn spawn_watcher(self: &Arc<Self>) {
+    pub(super) fn spawn_watcher(self: &Arc<Self>) {
+        if self.watch.has_watcher.swap(true, Ordering::SeqCst) {
+            return;
+        }
         let (group, watch, stopped) = (self.group.clone(), self.watch.clone(), self.stopped.clone());
         tokio::spawn(keep_watching(Arc::downgrade(self), group, watch, stopped));
     }

@@ -21,6 +21,7 @@ use crate::cluster::session_file::SessionFiles;
 use crate::config::{ClusterConfig, Options};
 use crate::deadline::Deadline;
 use crate::engine::cache::Watch;
+use crate::engine::declaration::Declaration;
 use crate::engine::locks::Books;
 use crate::engine::loss::Losses;
 use crate::engine::open::cached::CachedOpens;
@@ -46,6 +47,7 @@ pub(crate) struct Client {
     pub key: Key,
     pub sessions: Sessions,
     pub session_files: SessionFiles,
+    pub declaration: Declaration,
     pub files: Files,
     pub holding: Arc<Holding>,
     pub ahead: OpenedAhead,
@@ -85,6 +87,7 @@ impl Client {
             key: Key::new(tls.clone(), group.clone()),
             sessions: Sessions::new(group.clone(), &options.description),
             session_files: SessionFiles::new(options.session_folder.clone(), &tls.identity()),
+            declaration: Declaration::default(),
             files: Files::default(),
             holding: Arc::default(),
             ahead: OpenedAhead::default(),
@@ -133,6 +136,9 @@ impl Client {
                 let (client, session) = (self.clone(), session.clone());
                 tokio::spawn(async move { client.announce(&session).await });
             }
+        }
+        if self.declaration.is_untried(session.id()) {
+            Box::pin(self.declare(session.id(), deadline)).await;
         }
         Ok(session)
     }
@@ -390,7 +396,7 @@ pub(super) async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
                     debug!(%error, "failed to report open files to the new leader");
                 }
             }
-            Ok(Renewed::Done) => {}
+            Ok(Renewed::Done) => client.declare(session.id(), Deadline::after(period / 4)).await,
         }
     }
 }

@@ -35,6 +35,7 @@ pub mod history {
     pub use crate::inspect::history::answer;
     pub use crate::inspect::history::lists::overview;
     pub use crate::machine::feed::needs_trim;
+    pub use crate::machine::history::mounts::{Buffering, buffering};
     pub use crate::machine::history::schedules::{due, expiring};
     pub use crate::machine::history::{Flush, HistoryCommand};
     pub use crate::machine::links::complete_from;

@@ -1,6 +1,6 @@
 //! What has to come before a snapshot is taken: everything that clients have done is stored, and no file has a journal.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -17,13 +17,18 @@ const STORE: Duration = Duration::from_secs(10);
 /// Who could not be asked is asked again after so long.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
+/// A mount whose session has expired can return and replay its changes. After this time the leader assumes that it is gone.
+const EXPIRED_KEPT: Duration = Duration::from_secs(600);
+
 pub struct Snapshots {
     /// Snapshots are taken one after the other.
     turn: Semaphore,
     /// No journal may begin.
     taking: AtomicBool,
-    /// Under which number sessions were asked last, and which have not answered yet.
+    /// The number of the latest flush, and the sessions that have confirmed it.
     asked: Mutex<(u64, BTreeSet<SessionId>)>,
+    /// The writable mounts whose sessions have expired since the last snapshot or backup.
+    expired: Mutex<BTreeMap<SessionId, Instant>>,
     progress: Notify,
 }
 
@@ -33,6 +38,7 @@ impl Default for Snapshots {
             turn: Semaphore::new(1),
             taking: AtomicBool::new(false),
             asked: Mutex::default(),
+            expired: Mutex::default(),
             progress: Notify::new(),
         }
     }
@@ -63,45 +69,51 @@ impl Snapshots {
         self.taking.load(Ordering::Acquire)
     }
 
+    pub fn mount_expires(&self, session: SessionId) {
+        let mut expired = self.expired.lock();
+        expired.retain(|_, at| at.elapsed() < EXPIRED_KEPT);
+        expired.insert(session, Instant::now());
+    }
+
     /// A session has stored everything that it had done when it was asked under this number.
     pub fn stored(&self, session: SessionId, number: u64) {
         let mut asked = self.asked.lock();
-        if asked.0 == number && asked.1.remove(&session) {
+        if asked.0 == number && asked.1.insert(session) {
             self.progress.notify_waiters();
         }
     }
 }
 
 impl Taking<'_> {
-    /// Has all clients store what they have done so far. Answers how many have not said in time that they have. `busy` tells
-    /// the sessions that have something to store for all that the rows say: those that cannot be asked at the moment are
-    /// asked when they can.
+    /// A snapshot or a backup has counted these sessions. The next one omits those that have expired, so that a dead mount
+    /// cannot block backups and mirrors.
+    pub fn reported(&self, late: &BTreeSet<SessionId>) {
+        self.snapshots.expired.lock().retain(|session, _| !late.contains(session));
+    }
+
+    /// Makes all clients flush, and returns the sessions that did not confirm it in time. `clients` lists those that can
+    /// write, each with whether it counts even while it has no watch stream.
     pub async fn store_all(
         &self,
         watches: &Watches,
-        busy: impl Fn() -> Result<Vec<SessionId>, WireError>,
-    ) -> Result<usize, WireError> {
-        let number = rand::random::<u64>().max(1);
-        let mut reached: BTreeSet<SessionId> = BTreeSet::new();
+        clients: impl Fn() -> Result<BTreeMap<SessionId, bool>, WireError>,
+    ) -> Result<BTreeSet<SessionId>, WireError> {
+        let (number, mut streams) = (rand::random::<u64>().max(1), BTreeMap::new());
         *self.snapshots.asked.lock() = (number, BTreeSet::new());
         let until = Instant::now() + STORE;
+        let is_unconfirmed = |session: &SessionId| !self.snapshots.asked.lock().1.contains(session);
         loop {
             let progress = self.snapshots.progress.notified();
             tokio::pin!(progress);
             progress.as_mut().enable();
-            let busy = busy()?;
-            let waits_for = {
-                // Held until they are noted: some may answer at once.
-                let mut asked = self.snapshots.asked.lock();
-                let asked_now = watches.have_stored(number, &reached);
-                reached.extend(&asked_now);
-                asked.1.extend(asked_now);
-                // Who has ended has nothing to store.
-                asked.1.retain(|session| watches.is_open(*session) || busy.contains(session));
-                asked.1.len() + busy.iter().filter(|session| !reached.contains(session)).count()
-            };
-            if waits_for == 0 || Instant::now() >= until {
-                return Ok(waits_for);
+            watches.ask_to_flush(number, &mut streams);
+            let mut awaited = clients()?;
+            awaited
+                .retain(|session, is_required| is_unconfirmed(session) && (*is_required || watches.is_open(*session)));
+            if awaited.is_empty() || Instant::now() >= until {
+                let mut expired = self.snapshots.expired.lock().clone();
+                expired.retain(|session, at| at.elapsed() < EXPIRED_KEPT && is_unconfirmed(session));
+                return Ok(awaited.into_keys().chain(expired.into_keys()).collect());
             }
             tokio::select! {
                 () = progress => {}
@@ -138,10 +150,10 @@ mod tests {
             quick.recv().await
         };
         let ended = tokio::select! {
-            late = taking.store_all(&watches, || Ok(Vec::new())) => late.unwrap(),
+            late = taking.store_all(&watches, || Ok([1, 2].map(|id| (SessionId(id), false)).into())) => late.unwrap(),
             _ = answer => panic!("asked again"),
         };
-        assert_eq!(ended, 1);
+        assert_eq!(ended, [SessionId(2)].into());
         drop(taking);
         assert!(!snapshots.is_taking());
     }
@@ -156,7 +168,36 @@ mod tests {
             snapshots.stored(SessionId(1), stream.recv().await.unwrap().store);
             stream
         };
-        let (left, _stream) = tokio::join!(taking.store_all(&watches, || Ok(vec![SessionId(1)])), late);
-        assert_eq!(left.unwrap(), 0);
+        let (left, _stream) = tokio::join!(taking.store_all(&watches, || Ok([(SessionId(1), true)].into())), late);
+        assert!(left.unwrap().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_mount_is_asked_again_on_its_next_stream_and_a_reader_is_not_awaited() {
+        let (snapshots, watches) = (Snapshots::default(), Watches::default());
+        let (_, mut first) = watches.begin(SessionId(1), Moment::now());
+        let _reader = watches.begin(SessionId(2), Moment::now());
+        let taking = snapshots.begin().unwrap();
+        let mount = tokio::time::timeout(STORE, async {
+            first.recv().await.unwrap();
+            let (_, mut second) = watches.begin(SessionId(1), Moment::now());
+            snapshots.stored(SessionId(1), second.recv().await.unwrap().store);
+        });
+        let clients = || Ok([(SessionId(1), true), (SessionId(3), false)].into());
+        assert!(tokio::join!(taking.store_all(&watches, clients), mount).0.unwrap().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_expired_mount_is_late_until_it_is_reported_or_old() {
+        let (snapshots, watches) = (Snapshots::default(), Watches::default());
+        let taking = snapshots.begin().unwrap();
+        let late = async || taking.store_all(&watches, || Ok(BTreeMap::new())).await.unwrap();
+        snapshots.mount_expires(SessionId(1));
+        snapshots.mount_expires(SessionId(2));
+        assert_eq!(late().await.len(), 2);
+        taking.reported(&[SessionId(1)].into());
+        assert_eq!(late().await.len(), 1);
+        tokio::time::sleep(EXPIRED_KEPT).await;
+        assert!(late().await.is_empty());
     }
 }

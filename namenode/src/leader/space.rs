@@ -156,6 +156,10 @@ impl Space {
         self.ledger.lock().chunks.remove(&chunk);
     }
 
+    pub fn has_reservation(&self, session: SessionId) -> bool {
+        self.ledger.lock().reservations.contains_key(&session)
+    }
+
     /// The end of a session seals its chunks.
     pub fn session_ended(&self, session: SessionId) {
         self.ledger.lock().reservations.remove(&session);

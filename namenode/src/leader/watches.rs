@@ -10,7 +10,7 @@
 //! Validity is never longer than the leader's own lease. Whoever leads next has therefore nothing to
 //! revoke: when it can be elected, all validities that its predecessor gave have run out.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
 use dfs_proto::limits::REVOKED_MAX;
@@ -407,15 +407,15 @@ impl Watches {
         }
     }
 
-    /// Asks all sessions that can be asked, but for these, to store what they have done so far. Answers which were.
-    pub fn have_stored(&self, number: u64, but_for: &BTreeSet<SessionId>) -> Vec<SessionId> {
-        let table = self.table.lock();
-        let asked = table.lives.iter().filter(|(session, life)| {
+    /// Asks each session to flush, once on each of its streams. `asked` has the stream that got the last request.
+    pub fn ask_to_flush(&self, number: u64, asked: &mut BTreeMap<SessionId, u64>) {
+        for (session, life) in &self.table.lock().lives {
             let revocation = Revocation { number: 0, inodes: Vec::new(), recalled: Vec::new(), store: number };
-            let stream = life.revocations.as_ref().filter(|_| !but_for.contains(session));
-            stream.is_some_and(|stream| stream.try_send(revocation).is_ok())
-        });
-        asked.map(|(session, _)| *session).collect()
+            let stream = life.revocations.as_ref().filter(|_| asked.get(session) != Some(&life.number));
+            if stream.is_some_and(|stream| stream.try_send(revocation).is_ok()) {
+                asked.insert(*session, life.number);
+            }
+        }
     }
 
     /// Whether the session has a stream.

@@ -72,7 +72,7 @@ async fn begin(namenode: &Arc<Namenode>, name: String, location: String) -> Resu
     let another = || WireError::new(ErrorKind::Unavailable, "a snapshot or another backup is being taken");
     // No journal begins until this is dropped.
     let taking = namenode.snapshots.begin().ok_or_else(another)?;
-    let late = taking.store_all(&namenode.watches, || namenode.read(snapshots::busy)).await? as u32;
+    let late = snapshots::flush(namenode, &taking).await?;
     let mut recall = Recall::new(namenode);
     loop {
         match recall.shared(snapshots::journals).await {

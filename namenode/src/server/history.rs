@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use dfs_meta::internal::history::{self, Flush, HistoryCommand};
+use dfs_meta::internal::history::{self, Buffering, Flush, HistoryCommand};
 use dfs_meta::{Body, query};
 use dfs_proto::msg::hadoop::CallAttempt;
-use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
+use dfs_proto::msg::history::{HistoryReply, HistoryRequest, SnapshotChange};
 use dfs_proto::msg::meta::MetaReply;
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
 
@@ -30,11 +30,16 @@ pub async fn answer(
             let task = tokio::spawn(apply(namenode.clone(), peer, caller.clone(), *directory, change.clone(), call));
             task.await.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))??;
         }
-        // A comparison with the present tree includes the changes that mounts have buffered.
-        HistoryRequest::Differing { sides, from: None } if sides.iter().any(|side| side.snapshot().is_none()) => {
+        &HistoryRequest::DeclareMount { is_writable } => {
+            let known = namenode.read(|view| history::buffering(view, session))?;
+            if known != Buffering::Mount && (is_writable || known != Buffering::Never) {
+                namenode.propose(Body::History(HistoryCommand::DeclareMount { session, is_writable })).await?;
+            }
+        }
+        HistoryRequest::Flush => {
             let taking = namenode.snapshots.begin().ok_or_else(snapshots::another_is_running)?;
-            taking.store_all(&namenode.watches, || namenode.read(snapshots::busy)).await?;
-            namenode.read_barrier().await?;
+            let late = taking.store_all(&namenode.watches, || snapshots::clients(namenode)).await?.len() as u32;
+            return Ok(MetaReply::History(Box::new(HistoryReply::Flushed { late })));
         }
         _ => {}
     }
@@ -78,6 +83,10 @@ pub fn subject(request: &HistoryRequest) -> Option<InodeId> {
         | HistoryRequest::Listing { directory }
         | HistoryRequest::Changes { directory, .. }
         | HistoryRequest::Differing { sides: [directory, _], .. } => Some(*directory),
-        HistoryRequest::Snapshots { .. } | HistoryRequest::Schedules { .. } | HistoryRequest::Trash { .. } => None,
+        HistoryRequest::Snapshots { .. }
+        | HistoryRequest::Schedules { .. }
+        | HistoryRequest::Trash { .. }
+        | HistoryRequest::DeclareMount { .. }
+        | HistoryRequest::Flush => None,
     }
 }

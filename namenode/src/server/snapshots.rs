@@ -1,8 +1,9 @@
 //! Snapshots of the whole tree: taken when everything that was done before is in the rows.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dfs_meta::internal::history::{self, Flush};
+use dfs_meta::internal::history::{self, Buffering, Flush};
 use dfs_meta::{Body, Fault, View, rows};
 use dfs_proto::msg::admin::{AdminReply, SnapshotInfo, Snapshots};
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, WireError};
@@ -48,7 +49,7 @@ pub async fn take_one(
     for reused in namenode.read(history::tags_to_reuse)? {
         namenode.watches.break_streams_with(|inode| inode.snapshot().is_some_and(|(tag, _)| tag == reused));
     }
-    let mut late = taking.store_all(&namenode.watches, || namenode.read(busy)).await? as u32;
+    let mut late = flush(namenode, &taking).await?;
     let (mut recall, mut anyway) = (Recall::new(namenode), false);
     loop {
         match recall.shared(journals).await {
@@ -81,16 +82,27 @@ async fn names_are_known(namenode: &Namenode) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Sessions that may have made names of which nobody has heard: mounts. A command that still runs has done nothing yet
-/// that could be asked for.
-pub(super) fn busy(view: &dyn View) -> Result<Vec<SessionId>, Fault> {
-    let mut busy = Vec::new();
-    for (session, _) in rows::sessions(view)? {
-        if !rows::session_inodes(view, session)?.is_empty() {
-            busy.push(session);
+/// Flushes all clients for a snapshot or a backup, and returns the number of those whose changes it may lack.
+pub(super) async fn flush(namenode: &Namenode, taking: &Taking<'_>) -> Result<u32, WireError> {
+    let late = taking.store_all(&namenode.watches, || clients(namenode)).await?;
+    taking.reported(&late);
+    Ok(late.len() as u32)
+}
+
+/// The sessions that can write, each with whether a flush waits for it even without a watch stream.
+pub(super) fn clients(namenode: &Namenode) -> Result<BTreeMap<SessionId, bool>, WireError> {
+    namenode.read(|view| {
+        let mut clients = BTreeMap::new();
+        for (session, _) in rows::sessions(view)? {
+            let is_required = match history::buffering(view, session)? {
+                Buffering::Never => continue,
+                Buffering::Mount | Buffering::Names => true,
+                Buffering::Unknown => namenode.term.space.has_reservation(session),
+            };
+            clients.insert(session, is_required);
         }
-    }
-    Ok(busy)
+        Ok(clients)
+    })
 }
 
 /// Files with a journal, and whose it is.

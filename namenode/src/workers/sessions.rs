@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::internal::history::{Buffering, buffering};
 use dfs_meta::{Body, rows};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -60,6 +61,12 @@ async fn expire(namenode: &Namenode) {
     let sessions = namenode.sessions.expired(SESSIONS_MAX, Instant::now());
     if sessions.is_empty() {
         return;
+    }
+    // Before the rows go, so that a flush finds each mount in one of the two places.
+    for &session in &sessions {
+        if matches!(namenode.read(|view| buffering(view, session)), Ok(Buffering::Mount)) {
+            namenode.snapshots.mount_expires(session);
+        }
     }
     match namenode.propose(Body::ExpireSessions { sessions: sessions.clone() }).await {
         Ok(_) => {

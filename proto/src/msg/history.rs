@@ -48,6 +48,10 @@ pub enum HistoryRequest {
     Trash { after: (u64, u64) },
     /// A `Change` that the cluster records under a Hadoop client's call.
     HadoopChange { directory: InodeId, change: SnapshotChange, call: CallAttempt },
+    /// The session belongs to a mount. A flush waits for it if, and only if, it is writable. Reply: `Done`.
+    DeclareMount { is_writable: bool },
+    /// Makes all mounts flush, before a comparison with the present tree. Reply: `Flushed`.
+    Flush,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -95,6 +99,10 @@ pub enum HistoryReply {
     Trash {
         list: Vec<(InodeId, DirEntry)>,
         next: Option<(u64, u64)>,
+    },
+    /// The number of clients that did not flush in time.
+    Flushed {
+        late: u32,
     },
 }
 

@@ -52,6 +52,16 @@ impl Difference {
     }
 }
 
+/// The differences between two trees, and whether they can be incomplete.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Comparison {
+    /// Ordered by path.
+    pub differences: Vec<Difference>,
+    /// The number of clients that did not flush in time. The present tree may lack their latest changes.
+    pub late: u32,
+}
+
 impl Dfs {
     /// Compares two files or trees, each in a snapshot or in the present, and returns the differences by path.
     ///
@@ -64,8 +74,27 @@ impl Dfs {
     /// # Errors
     /// `AccessDenied` if the caller may not list a directory that the comparison needs.
     pub async fn diff(&self, caller: &Caller, before: InodeId, after: InodeId) -> Result<Vec<Difference>> {
+        Ok(self.compare(caller, before, after).await?.differences)
+    }
+
+    /// Like [`Dfs::diff`], and also reports the clients that did not flush.
+    pub async fn compare(&self, caller: &Caller, before: InodeId, after: InodeId) -> Result<Comparison> {
+        let late = self.flush_for(caller, Some(before), after).await?;
         let sides = self.load_sides(caller, Some(before), after).await?;
-        self.differences(caller, &sides).await
+        Ok(Comparison { differences: self.differences(caller, &sides).await?, late })
+    }
+
+    /// Makes all mounts flush if a side is in the present tree. Returns the number of those that did not.
+    pub(super) async fn flush_for(&self, caller: &Caller, before: Option<InodeId>, after: InodeId) -> Result<u32> {
+        if before.into_iter().chain([after]).all(|side| side.snapshot().is_some()) {
+            return Ok(0);
+        }
+        match self.client.history(caller, HistoryRequest::Flush).await {
+            Ok(HistoryReply::Flushed { late }) => Ok(late),
+            Ok(_) => Err(unexpected_answer("Flush")),
+            Err(error) if error.kind == ErrorKind::NotSupported => Ok(0),
+            Err(error) => Err(error),
+        }
     }
 
     pub(super) async fn load_sides(

@@ -13,7 +13,7 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 
 use self::steps::Restorer;
 pub(super) use self::steps::fill;
-use super::diff::{Aspects, Difference};
+use super::diff::{Aspects, Comparison, Difference};
 use super::pairing::Side;
 use super::versions::names_of;
 use super::{shown, unless_missing};
@@ -53,10 +53,11 @@ impl Dfs {
     ///
     /// # Errors
     /// Those of [`Dfs::diff`] and [`Dfs::find_in`].
-    pub async fn preview_restore(&self, caller: &Caller, source: InodeId, path: &[u8]) -> Result<Vec<Difference>> {
+    pub async fn preview_restore(&self, caller: &Caller, source: InodeId, path: &[u8]) -> Result<Comparison> {
         let place = self.target_place(caller, path).await?;
         let current = self.find_in(caller, None, path).await?.map(|attr| attr.inode);
-        Ok(Restore::plan(self, caller, place, current, source).await?.differences)
+        let Restore { differences, late, .. } = Restore::plan(self, caller, place, current, source).await?;
+        Ok(Comparison { differences, late })
     }
 
     /// Prepares to make `path` equal to `source`, a file or directory in a snapshot. If the path exists, this takes a
@@ -135,10 +136,11 @@ impl Restore {
             return Err(Error::new(ErrorKind::NotSupported, "this operation needs a client without `write_behind`"));
         }
         let caller = dfs.scope().await?.users.map(caller).into_owned();
+        let late = dfs.flush_for(&caller, current, source).await?;
         let mut sides = dfs.load_sides(&caller, current, source).await?;
         dfs.match_by_name(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, &sides).await?;
-        let restore = Restore { dfs: dfs.clone(), caller, place, sides, differences, backup: None, late: 0 };
+        let restore = Restore { dfs: dfs.clone(), caller, place, sides, differences, backup: None, late };
         for difference in &restore.differences {
             restore.check(difference).await.map_err(|error| error.context(shown(&difference.entry().path)))?;
         }

@@ -108,6 +108,7 @@ impl Client {
         deadline: Deadline,
     ) -> Result<bool> {
         if !self.private.is_wanted() {
+            self.declaration.note_write();
             return Ok(true);
         }
         match self.writes.reservation.take(len) {

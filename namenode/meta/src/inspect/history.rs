@@ -38,7 +38,10 @@ fn dispatch(view: &dyn View, key: NodeId, caller: &Caller, request: &HistoryRequ
         | HistoryRequest::HadoopChange { directory, change: SnapshotChange::Take { name, .. }, .. } => {
             lists::named(view, viewer, *directory, name).map(HistoryReply::Taken)
         }
-        HistoryRequest::Change { .. } | HistoryRequest::HadoopChange { .. } => Ok(HistoryReply::Done),
+        HistoryRequest::Change { .. }
+        | HistoryRequest::HadoopChange { .. }
+        | HistoryRequest::DeclareMount { .. }
+        | HistoryRequest::Flush => Ok(HistoryReply::Done),
         HistoryRequest::Listing { directory } => {
             scope::check_inode(view, key, *directory)??;
             listing::look_up(view, viewer.caller, *directory).map(HistoryReply::Listing)

@@ -1,5 +1,6 @@
 //! The commands for directory snapshots and schedules, and their permissions. See CONSISTENCY.md, section 15.2.
 
+pub mod mounts;
 pub mod places;
 mod roots;
 pub mod schedules;
@@ -8,7 +9,7 @@ use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::SnapshotChange;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::settings::Setting;
-use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId};
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
 use self::places::Viewer;
@@ -40,6 +41,8 @@ pub enum HistoryCommand {
         flush: Flush,
         call: CallAttempt,
     },
+    /// Records that a session belongs to a mount.
+    DeclareMount { session: SessionId, is_writable: bool },
 }
 
 /// How the flush before a snapshot ended. The fields are those of `Body::TakeSnapshot`.
@@ -58,6 +61,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &HistoryCommand) -> Result<Reply, 
         HistoryCommand::TakeScheduled { name, flush } => schedules::take_due(tx, name, *flush)?,
         HistoryCommand::Expire { directory } => schedules::expire(tx, *directory)?,
         HistoryCommand::TrimFeed => feed::trim(tx)?,
+        HistoryCommand::DeclareMount { session, is_writable } => mounts::declare(tx, *session, *is_writable)?,
         HistoryCommand::Change { key, is_admin, caller, directory, change, flush } => {
             let scope = scope::of_key(tx.view(), *key)??;
             if scope.read_only {

@@ -37,8 +37,9 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     let path = remote.real(&args.path, false).await?;
     let before = find::in_named(remote, args.from.0.as_ref(), &path).await?;
     let after = find::in_named(remote, args.to.0.as_ref(), &path).await?;
-    let differences = remote.dfs.diff(&remote.caller, before.inode, after.inode).await?;
-    print(context, remote, &path, &differences, args.ranges).await
+    let compared = remote.dfs.compare(&remote.caller, before.inode, after.inode).await?;
+    super::restore::warn_of_late(context, compared.late);
+    print(context, remote, &path, &compared.differences, args.ranges).await
 }
 
 /// A directory's time changes with its entries, which have their own lines.

@@ -15,9 +15,10 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     let source = find::inside(remote, Some(snapshot), path).await?.inode;
     let origin = format!("snapshot {} of {}", snapshot.name, units::local_time(snapshot.taken));
     if dry_run {
-        let differences = dfs.preview_restore(caller, source, &target).await?;
+        let planned = dfs.preview_restore(caller, source, &target).await?;
         context.out.note(format!("dry run: {origin}"));
-        return diff::print(context, remote, path, &differences, false).await;
+        warn_of_late(context, planned.late);
+        return diff::print(context, remote, path, &planned.differences, false).await;
     }
     let restore = dfs.prepare_restore(caller, source, &target).await?;
     let command = |of: &Snapshot| format!("`dfs snapshot restore {} {}`", quote(of.name.as_bytes()), quote(&target));
@@ -41,13 +42,16 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     context.out.object(object)
 }
 
-pub fn warn_of_inexact(context: &Context, top: &DfsPath, restored: &Restored) {
-    if restored.late > 0 {
-        let late = restored.late;
+pub fn warn_of_late(context: &Context, late: u32) {
+    if late > 0 {
         context.out.warning(format!(
             "the command may have missed changes of clients or files that did not flush in time ({late})"
         ));
     }
+}
+
+pub fn warn_of_inexact(context: &Context, top: &DfsPath, restored: &Restored) {
+    warn_of_late(context, restored.late);
     if let Some(first) = restored.inexact.first() {
         let (entries, first) = (plural(restored.inexact.len(), "entry"), quote(find::below(top, first)));
         context

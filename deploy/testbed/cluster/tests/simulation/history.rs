@@ -81,7 +81,7 @@ async fn restore(dfs: &Dfs, snapshot: &Snapshot, image: &Image, dice: &mut Dice)
     }
     require_equal(&read(dfs, snapshot.directory).await?, image)?;
     require_equal(&first_names(dfs, snapshot.directory).await?, &first_names(dfs, snapshot.root()).await?)?;
-    let left = dfs.preview_restore(&ROOT, snapshot.root(), TREE.as_bytes()).await?;
+    let left = dfs.preview_restore(&ROOT, snapshot.root(), TREE.as_bytes()).await?.differences;
     ensure!(left.is_empty(), "a further restore would change {left:?}");
     Ok(())
 }

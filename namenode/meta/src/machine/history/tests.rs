@@ -429,3 +429,19 @@ fn a_subtree_key_lists_and_restores_only_its_own_trash() {
         assert_eq!(rename(&mut rig, (bin, text), (ours, text)).is_none(), position >= 2);
     }
 }
+
+#[test]
+fn a_mount_stays_writable_until_its_session_ends() {
+    use mounts::Buffering::{Mount, Never, Unknown};
+    let mut rig = Rig::new();
+    let session = rig.session;
+    let declare = |is_writable| Body::History(HistoryCommand::DeclareMount { session, is_writable });
+    assert_eq!(mounts::buffering(&rig.state, session).unwrap(), Unknown);
+    for (is_writable, expected) in [(false, Never), (true, Mount), (false, Mount)] {
+        rig.apply(declare(is_writable)).unwrap();
+        assert_eq!(mounts::buffering(&rig.state, session).unwrap(), expected);
+    }
+    rig.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
+    rig.apply(declare(true)).unwrap();
+    assert!(rig.state.rows().all(|(table, ..)| table != Table::History));
+}

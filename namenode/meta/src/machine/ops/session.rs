@@ -7,6 +7,7 @@ use dfs_proto::{ChunkId, ErrorKind, NodeId, SessionId, Timestamp};
 
 use crate::machine::chunks;
 use crate::machine::command::{Event, Reply};
+use crate::machine::history::mounts;
 use crate::machine::ops::{delegate, lock, reclaim};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
@@ -76,6 +77,7 @@ fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
     }
     lock::forget_session(tx, session)?;
     delegate::forget_session(tx, session)?;
+    mounts::forget_session(tx, session)?;
     for number in rows::replies_below(tx.view(), session, 0, u64::MAX)? {
         tx.delete(ReplyRow::key(session, number));
     }

@@ -1,7 +1,7 @@
-//! The roots of partial snapshots, and schedules.
+//! The roots of partial snapshots, schedules, and the sessions that a snapshot waits for.
 
 use dfs_proto::msg::history::Retention;
-use dfs_proto::{InodeId, Name, NodeId, SnapshotId, Timestamp};
+use dfs_proto::{InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Key, Row, number_at, scan, try_scan_prefix};
@@ -12,6 +12,7 @@ const PARTIAL: u8 = 0;
 const ROOT: u8 = 1;
 const NAME: u8 = 2;
 const SCHEDULE: u8 = 3;
+const MOUNT: u8 = 4;
 
 fn key_of<R: Row>(kind: u8, number: u64, rest: &[u8]) -> Key<R> {
     Key::new([&[kind][..], &number.to_be_bytes(), rest].concat())
@@ -92,6 +93,22 @@ impl Row for ScheduleRow {
 impl ScheduleRow {
     pub fn key(directory: InodeId) -> Key<ScheduleRow> {
         key_of(SCHEDULE, directory.0, &[])
+    }
+}
+
+/// The session belongs to a mount. The row ends with the session.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct MountRow {
+    pub is_writable: bool,
+}
+
+impl Row for MountRow {
+    const TABLE: Table = Table::History;
+}
+
+impl MountRow {
+    pub fn key(session: SessionId) -> Key<MountRow> {
+        key_of(MOUNT, session.0, &[])
     }
 }
 

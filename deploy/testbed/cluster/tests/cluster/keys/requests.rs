@@ -506,5 +506,7 @@ fn history(scene: &Scene) -> Rows<HistoryRequest> {
         Any: Snapshots { from: (ROOT, SnapshotId(0)), last: InodeId::LAST },
         Any: Schedules { from: ROOT },
         Any: Trash { after: (0, 0) },
+        Any: DeclareMount { is_writable: false },
+        Any: Flush,
     }
 }
