@@ -75,7 +75,16 @@ impl Dfs {
             };
             let (id, directory) = root.snapshot().ok_or_else(|| unexpected_answer("Lookup"))?;
             let (name, taken) = (info.name, info.taken);
-            all.push(Snapshot { id, directory, path: b"/".to_vec(), name, taken, scheduled: false, late: 0 });
+            all.push(Snapshot {
+                id,
+                directory,
+                path: b"/".to_vec(),
+                name,
+                taken,
+                scheduled: false,
+                late: 0,
+                directory_removed: false,
+            });
         }
         Ok(all)
     }

@@ -73,7 +73,7 @@ const SNAPSHOT_COLUMNS = [
   DIRECTORY_COLUMN,
   ["Name", (one) => one.name && name(one.name)],
   ["Taken", (one) => [dateTime(one.taken_ms), detail(one.scheduled ? "by its schedule" : "on request")]],
-  ["State", (one) => (one.late ? badge("warn", "a client did not flush") : badge("ok", "complete"))],
+  ["State", (one) => (one.late ? badge("warn", "a client did not flush") : badge("ok", one.directory_removed ? "complete; directory removed" : "complete"))],
 ];
 
 export const snapshots = {

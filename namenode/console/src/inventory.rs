@@ -76,10 +76,11 @@ pub fn quotas(Quotas { total, fullest }: &Quotas, logged_in: bool) -> Value {
 
 pub fn snapshots(seen: &Observation, overview: &Overview, logged_in: bool) -> Value {
     let text = |bytes: &[u8]| logged_in.then(|| String::from_utf8_lossy(bytes).into_owned());
-    let snapshot = |Snapshot { directory, path, name, taken, scheduled, late, .. }: &Snapshot| {
+    let snapshot = |Snapshot { directory, path, name, taken, scheduled, late, directory_removed, .. }: &Snapshot| {
         json!({
             "inode": directory.to_string(), "path": text(path), "name": text(name.as_bytes()),
             "taken_ms": taken.as_millis(), "scheduled": scheduled, "late": late,
+            "directory_removed": directory_removed,
         })
     };
     let schedule = |Schedule { directory, path, retention, last }: &Schedule| {

@@ -112,7 +112,7 @@ pub struct Snapshot {
     /// Later snapshots have higher numbers. Scheduled snapshots of different directories can share one.
     pub id: SnapshotId,
     pub directory: InodeId,
-    /// Where the directory is now, or where it was if it has been removed. The path begins at the key's root.
+    /// Where the directory is now, or where it was last if it has been removed. The path begins at the key's root.
     pub path: Vec<u8>,
     /// Unique within the directory.
     pub name: Name,
@@ -120,6 +120,8 @@ pub struct Snapshot {
     pub scheduled: bool,
     /// The number of clients and files that did not flush in time.
     pub late: u32,
+    /// The directory has been removed, so another one may have its path.
+    pub directory_removed: bool,
 }
 
 impl Snapshot {

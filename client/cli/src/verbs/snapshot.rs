@@ -120,9 +120,13 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
         Some(path) => dfs.snapshots_covering(caller, &remote.real(path, false).await?.to_bytes()).await?,
         None => dfs.list_snapshots(caller, None).await?,
     };
-    for Snapshot { name, taken, path, scheduled, late, .. } in &snapshots {
+    if let Some(path) = path.as_ref().filter(|_| snapshots.is_empty()) {
+        remote.stat(path).await?;
+    }
+    for Snapshot { name, taken, path, scheduled, late, directory_removed, .. } in &snapshots {
         if context.out.json {
             let mut object = json!({"taken": units::utc_time(*taken), "scheduled": scheduled, "late": late});
+            object["directory_removed"] = json!(directory_removed);
             put_bytes(&mut object, "name", name.as_bytes());
             put_bytes(&mut object, "directory", path);
             context.out.object(object)?;
@@ -131,6 +135,9 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
             line.extend_from_slice(&context.out.name(name.as_bytes()));
             if path != b"/" {
                 line.extend([b"  ", &context.out.name(path)[..]].concat());
+            }
+            if *directory_removed {
+                line.extend(b"  (directory removed)");
             }
             if *late > 0 {
                 line.extend(b"  (not fully flushed)");
@@ -160,6 +167,7 @@ async fn remove(context: &Context, remote: &Remote, dir: &DfsPath, names: &[Name
     let path = find::below(&remote.real(dir, false).await?, b"");
     let mut own = dfs.list_snapshots(caller, None).await?;
     own.retain(|snapshot| Some(snapshot.directory) == directory || snapshot.path == path);
+    own.sort_by_key(|snapshot| !snapshot.directory_removed);
     for name in names {
         match own.iter().rposition(|snapshot| snapshot.name == *name) {
             _ if directory == Some(InodeId::ROOT) => {

@@ -4,6 +4,7 @@ pub mod mounts;
 pub mod places;
 mod roots;
 pub mod schedules;
+pub mod tombstones;
 
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::SnapshotChange;

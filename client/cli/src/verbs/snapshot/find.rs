@@ -8,11 +8,13 @@ use crate::error::{Failure, Result};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 
-/// The snapshot of this name in the nearest directory at or above the path.
+/// The snapshot of this name in the nearest directory at or above the path. A present directory wins over a removed one.
 pub async fn named(remote: &Remote, name: &Name, path: &DfsPath) -> Result<Snapshot> {
     let covering = remote.dfs.snapshots_covering(&remote.caller, &path.to_bytes()).await?;
-    let nearest =
-        covering.into_iter().filter(|snapshot| snapshot.name == *name).max_by_key(|it| (it.path.len(), it.id));
+    let nearest = covering
+        .into_iter()
+        .filter(|snapshot| snapshot.name == *name)
+        .max_by_key(|it| (it.path.len(), !it.directory_removed, it.id));
     nearest.ok_or_else(|| missing(name, path))
 }
 

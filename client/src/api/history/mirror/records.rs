@@ -252,6 +252,7 @@ mod tests {
             taken: Timestamp { secs: 0, nanos: 0 },
             scheduled: false,
             late: 0,
+            directory_removed: false,
         };
         Records::new((1..).zip(names).map(snapshot).collect())
     }

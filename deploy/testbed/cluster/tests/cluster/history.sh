@@ -89,6 +89,29 @@ equal "$(user cat /own/file)" own
 fails "/team/same" dfs snapshot create file --dir /team/same
 fails "--dir" dfs snapshot remove early
 
+echo "== A removed directory keeps its last owner and path"
+mkdir -p "$mnt"/team/{given,moved/inner}
+echo old | tee "$mnt"/team/{given,moved/inner}/file
+chown 1000 "$mnt/team/given"
+for name in given moved/inner; do dfs snapshot create last --dir /team/$name; done
+chown 2000 "$mnt/team/given"
+dfs mv /team/moved /elsewhere
+dfs rm -r /team/given /elsewhere
+fails "no such snapshot" user clone /given /copy --snapshot last
+fails "no such snapshot" team clone /moved/inner /copy --snapshot last
+dfs snapshot list | grep "last  /elsewhere/inner  (directory removed)"
+dfs mkdir /elsewhere
+dfs snapshot restore last /elsewhere/inner
+equal "$(dfs cat /elsewhere/inner/file)" old
+
+echo "== A key whose directory is in the trash lists nothing, and works again when it returns"
+dfs cluster key gone --subtree /elsewhere/inner
+fails "no such file" dfs --cluster "$keys/gone/cluster.toml" snapshot list /typo
+dfs rm -r /elsewhere/inner
+fails "was removed" dfs --cluster "$keys/gone/cluster.toml" ls /
+dfs trash restore /elsewhere/inner
+equal "$(dfs --cluster "$keys/gone/cluster.toml" cat /file)" old
+
 echo "== An undo skips the snapshot that an interrupted clone has left"
 dfs snapshot create good --dir /team/own
 dfs rm /team/own/file

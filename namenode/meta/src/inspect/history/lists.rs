@@ -7,6 +7,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 use super::{PAGE, PAGE_BYTES};
 use crate::machine::history::places::{Viewer, joined};
 use crate::machine::history::schedules::SCHEDULED_MARK;
+use crate::machine::links;
 use crate::machine::ops::snapshot::of_whole_tree;
 use crate::machine::permission::{EXECUTE, READ};
 use crate::machine::scope::Guard;
@@ -55,6 +56,7 @@ fn describe(
     id: SnapshotId,
 ) -> Result<Option<Snapshot>, Fault> {
     let found = viewer.path_of_root(view, directory, id)?.zip(rows::snapshot(view, id)?);
+    let directory_removed = found.is_some() && links::path(view, directory)?.is_none();
     Ok(found.map(|(names, SnapshotRow { name, taken, mark, late })| Snapshot {
         id,
         directory,
@@ -63,6 +65,7 @@ fn describe(
         taken,
         scheduled: mark == SCHEDULED_MARK,
         late,
+        directory_removed,
     }))
 }
 

@@ -2,6 +2,7 @@
 
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 
+use super::tombstones;
 use crate::machine::links::{self, Link};
 use crate::machine::past::Past;
 use crate::machine::permission::{self, EXECUTE};
@@ -28,25 +29,27 @@ impl Viewer<'_> {
         Ok(Some(links.into_iter().map(|(_, name)| name).collect()))
     }
 
-    /// As `path`, for the root of a snapshot. The snapshot supplies the directories that have been removed. Their last
-    /// permissions are unknown and may have been stricter, so only root and the owner see a removed root.
+    /// As `path`, for the root of a snapshot. A removed one keeps its last path and permissions. Those cannot be changed
+    /// any more, so only root and its last owner see it.
     pub fn path_of_root(
         &self,
         view: &dyn View,
-        mut directory: InodeId,
+        directory: InodeId,
         snapshot: SnapshotId,
     ) -> Result<Option<Vec<Name>>, Fault> {
-        let (past, mut removed) = (Past::at(view, snapshot)?, Vec::new());
-        let is_owner = rows::inode(&past, directory)?.is_some_and(|row| [0, row.uid].contains(&self.caller.uid));
-        let mut then = links::path(&past, directory)?.unwrap_or_default();
-        while links::path(view, directory)?.is_none() {
-            let (Some((parent, name)), true) = (then.pop(), is_owner && self.may(&past, directory, EXECUTE)?) else {
+        let Some(last) = tombstones::ancestry(view, directory)? else {
+            let sees_all = self.root == InodeId::ROOT && self.caller.uid == 0;
+            return if sees_all { self.path(&Past::at(view, snapshot)?, directory) } else { Ok(None) };
+        };
+        let is_owner = rows::inode(&last.view, directory)?.is_some_and(|row| permission::owns(&row, self.caller));
+        let Some(mut names) = self.path(view, last.anchor)? else { return Ok(None) };
+        for (removed, name) in last.removed.into_iter().rev() {
+            if !is_owner || !self.may(&last.view, removed, EXECUTE)? {
                 return Ok(None);
-            };
-            removed.push(name);
-            directory = parent;
+            }
+            names.push(name);
         }
-        Ok(self.path(view, directory)?.map(|anchor| anchor.into_iter().chain(removed.into_iter().rev()).collect()))
+        Ok(Some(names))
     }
 
     /// Only directories are restricted, so that a caller who names a file learns that it is not a directory.

@@ -5,7 +5,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
 
 use super::schedules::SCHEDULED_MARK;
-use super::{Flush, require_below_limit};
+use super::{Flush, require_below_limit, tombstones};
 use crate::machine::ops::snapshot;
 use crate::machine::past::Past;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -64,6 +64,7 @@ pub(super) fn take_partial(
 pub(super) fn remove(tx: &mut Tx<'_>, directory: InodeId, snapshot: SnapshotId, name: &Name) -> Result<(), Failure> {
     tx.delete(RootRow::key(directory, snapshot));
     tx.delete(RootNameRow::key(directory, name));
+    tombstones::release(tx, directory)?;
     let partial = tx.get(&PartialRow::key(snapshot))?;
     let partial = partial.ok_or_else(|| Fault(format!("snapshot {snapshot} has a root but is not partial")))?;
     if partial.roots > 1 {

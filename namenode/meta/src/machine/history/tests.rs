@@ -445,3 +445,63 @@ fn a_mount_stays_writable_until_its_session_ends() {
     rig.apply(declare(true)).unwrap();
     assert!(rig.state.rows().all(|(table, ..)| table != Table::History));
 }
+
+fn paths(rig: &Rig, key: NodeId) -> Vec<String> {
+    list(rig, key).into_iter().map(|snapshot| String::from_utf8(snapshot.path).unwrap()).collect()
+}
+
+#[test]
+fn a_removal_does_not_return_snapshots_to_the_key_that_their_directory_has_left() {
+    let removals: [fn(&mut Rig, InodeId); 3] = [
+        |rig, parent| drop(rig.rmdir(parent, "moved").unwrap()),
+        |rig, parent| {
+            rig.mkdir(parent, "new");
+            let (from_name, to_name, mode) = (name("new"), name("moved"), RenameMode::Replace);
+            rig.op(Op::Rename { from_parent: parent, from_name, to_parent: parent, to_name, mode, hold: None })
+                .unwrap();
+        },
+        |rig, parent| {
+            rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+            let moved = rig.lookup(parent, "moved").unwrap().inode;
+            rig.rmdir(parent, "moved").unwrap();
+            let (bin, entry) = links::first_name(&rig.state, moved).unwrap().unwrap();
+            assert_eq!(list(rig, KEY), []);
+            rig.rmdir(bin, &entry.to_string()).unwrap();
+        },
+    ];
+    for remove in removals {
+        let (mut rig, ours, theirs) = tenants();
+        let outer = rig.mkdir(ours, "outer").inode;
+        let inner = rig.mkdir(outer, "inner").inode;
+        let snapshot = take(&mut rig, HOLDER, inner, "s").unwrap();
+        rig.rmdir(outer, "inner").unwrap();
+        assert_eq!(paths(&rig, KEY), ["/outer/inner"]);
+        rename(&mut rig, (ours, "outer"), (theirs, "moved"));
+        remove(&mut rig, theirs);
+        assert_eq!((reach(&rig, inner.in_snapshot(snapshot)), list(&rig, KEY)), (DENIED, vec![]));
+        assert_eq!(paths(&rig, HOLDER), ["/theirs/moved/inner"]);
+        change(&mut rig, HOLDER, inner, SnapshotChange::Remove { snapshot }).unwrap();
+        assert!(rig.state.rows().all(|(table, ..)| table != Table::History));
+    }
+}
+
+#[test]
+fn the_last_owner_and_modes_decide_who_sees_a_removed_directory() {
+    for (owner, outer_mode, expected) in [(1000, 0o755, [1, 0]), (2000, 0o755, [0, 1]), (1000, 0o700, [0, 0])] {
+        let (mut rig, ours, _) = tenants();
+        let outer = rig.mkdir(ours, "outer").inode;
+        let inner = rig.mkdir(outer, "inner").inode;
+        let chown = |uid| dfs_proto::SetAttr { uid: Some(uid), ..Default::default() };
+        rig.set_attr(inner, chown(1000)).unwrap();
+        take(&mut rig, HOLDER, inner, "s").unwrap();
+        rig.set_attr(inner, chown(owner)).unwrap();
+        rig.rmdir(outer, "inner").unwrap();
+        rig.chmod(outer, outer_mode).unwrap();
+        rig.rmdir(ours, "outer").unwrap();
+        let seen = [1000, 2000].map(|uid| {
+            rig.become_user(uid, uid);
+            list(&rig, KEY).len()
+        });
+        assert_eq!(seen, expected);
+    }
+}

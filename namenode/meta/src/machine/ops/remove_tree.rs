@@ -8,6 +8,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 use crate::machine::apply::{Client, Knowledge};
 use crate::machine::command::{Pruned, Reply};
+use crate::machine::history::tombstones;
 use crate::machine::ops::{rmdir, trash, unlink};
 use crate::machine::permission::{self, EXECUTE, READ};
 use crate::machine::private::{self, Touched};
@@ -141,6 +142,7 @@ fn dispose(
     now: Timestamp,
 ) -> Result<(), Fault> {
     let mut row = tree::existing(tx.view(), inode)?;
+    tombstones::record(tx, lost, inode)?;
     if !trash::keep(tx, lost, inode, &mut row, keeping(skip_trash), now)? {
         rmdir::forget_directory(tx, inode, &row)?;
     }

@@ -4,6 +4,7 @@ use dfs_proto::msg::meta::{OpReply, RenameMode};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
+use crate::machine::history::tombstones;
 use crate::machine::ops::{rmdir, trash};
 use crate::machine::permission::{self, EXECUTE, WRITE};
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -131,6 +132,7 @@ impl Rename<'_> {
                 let mut gone = tree::existing(tx.view(), to.inode)?;
                 rmdir::require_empty(tx, to.inode, &gone, self.to_name)?;
                 let lost = (self.to_parent, self.to_name);
+                tombstones::record(tx, lost, to.inode)?;
                 let is_kept = trash::has_kept_entries(tx, to.inode)?
                     && trash::keep(tx, lost, to.inode, &mut gone, trash::Keeping::AtAnyAge, client.now)?;
                 gone.nlink = 0;

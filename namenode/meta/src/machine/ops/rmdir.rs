@@ -4,6 +4,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
+use crate::machine::history::tombstones;
 use crate::machine::ops::{delegate, trash};
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -23,6 +24,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, parent: InodeId, name:
     }
     require_empty(tx, entry.inode, &victim, name)?;
     tree::remove(tx, parent, name, &entry, client.now)?;
+    tombstones::record(tx, (parent, name), entry.inode)?;
     if !trash::keep(tx, (parent, name), entry.inode, &mut victim, trash::Keeping::IfOld, client.now)? {
         forget_directory(tx, entry.inode, &victim)?;
     }

@@ -7,12 +7,13 @@ use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
 
 use super::Guard;
 use super::reach::{NAMES_MAX, any_user_may, may_act_as, no_snapshots, reaches_entries};
-use crate::machine::links;
+use crate::machine::history::tombstones;
+use crate::machine::links::{self, is_bin};
 use crate::machine::parents::DEPTH_MAX;
 use crate::machine::past::{Past, coverage};
 use crate::machine::permission::EXECUTE;
 use crate::machine::tx::{Failure, refuse};
-use crate::state::rows::{self, Content};
+use crate::state::rows;
 use crate::state::view::{Fault, View};
 
 impl Guard {
@@ -33,22 +34,27 @@ impl Guard {
         }
         for parent in links::parents(past, inode, NAMES_MAX)? {
             let above = links::path(past, parent)?.unwrap_or_default();
-            let mut seeks_anchor = false;
             for at in [inode, parent].into_iter().chain(above.iter().rev().map(|(directory, _)| *directory)) {
                 if at != inode && !self.may_search(past, at)? {
                     break;
                 }
-                seeks_anchor |= past.is_root(at)? && (self.may_own(past, at)? || links::path(view, at)?.is_some());
-                if seeks_anchor && links::path(view, at)?.is_some() {
-                    if reaches_entries(view, self, at)? {
-                        return Ok(true);
-                    }
-                    // The snapshot may have another root above this one.
-                    seeks_anchor = false;
+                // The snapshot may have another root above this one.
+                if past.is_root(at)? && self.reaches_root(view, at)? {
+                    return Ok(true);
                 }
             }
         }
         Ok(false)
+    }
+
+    fn reaches_root(&self, view: &dyn View, root: InodeId) -> Result<bool, Fault> {
+        let Some(last) = tombstones::ancestry(view, root)? else { return Ok(false) };
+        for (directory, _) in &last.removed {
+            if !self.may_search(&last.view, *directory)? {
+                return Ok(false);
+            }
+        }
+        Ok((last.removed.is_empty() || self.may_own(&last.view, root)?) && reaches_entries(view, self, last.anchor)?)
     }
 
     /// Whether this is an entry of the trash that was removed from the key's subtree.
@@ -88,10 +94,4 @@ impl Guard {
         let row = rows::inode(view, directory)?;
         row.map_or(Ok(false), |row| any_user_may(view, self.scope.users, directory, &row, EXECUTE))
     }
-}
-
-fn is_bin(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
-    let trash = rows::trash(view)?.and_then(|row| row.directory);
-    let content = rows::inode(view, directory)?.map(|row| row.content);
-    Ok(matches!(content, Some(Content::Directory { parent, .. }) if Some(parent) == trash))
 }

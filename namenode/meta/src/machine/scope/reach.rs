@@ -29,6 +29,13 @@ pub(super) fn require(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<
         return guard.require_in_snapshot(view, tag, own);
     }
     let Some(row) = rows::inode(view, inode)?.filter(|row| row.orphan != Some(RECLAIM_QUEUE)) else { return Ok(()) };
+    if let Content::Directory { parent, .. } = row.content
+        && guard.scope.subtree == Some(inode)
+        && links::is_bin(view, parent)?
+        && rules::hold(view, 6)?
+    {
+        return Err(refuse(ErrorKind::Stale, "the directory of this key was removed, and is in the trash"));
+    }
     // The client acknowledges changes of a delegated inode wherever it lies, and even after removing a file's last name.
     let is_delegated = match row.content {
         Content::Directory { private, .. } => private == Some(guard.session),

@@ -4,7 +4,7 @@ use dfs_proto::msg::history::Retention;
 use dfs_proto::{InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, number_at, scan, try_scan_prefix};
+use super::{InodeRow, Key, Row, XattrRow, number_at, scan, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::History`.
@@ -13,6 +13,8 @@ const ROOT: u8 = 1;
 const NAME: u8 = 2;
 const SCHEDULE: u8 = 3;
 const MOUNT: u8 = 4;
+const TOMBSTONE: u8 = 5;
+const TOMBSTONE_CHILD: u8 = 6;
 
 fn key_of<R: Row>(kind: u8, number: u64, rest: &[u8]) -> Key<R> {
     Key::new([&[kind][..], &number.to_be_bytes(), rest].concat())
@@ -94,6 +96,44 @@ impl ScheduleRow {
     pub fn key(directory: InodeId) -> Key<ScheduleRow> {
         key_of(SCHEDULE, directory.0, &[])
     }
+}
+
+/// A directory at its latest removal. It has snapshots, or is the parent of another tombstone.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TombstoneRow {
+    pub parent: InodeId,
+    pub name: Name,
+    pub inode: InodeRow,
+    pub acl: Option<XattrRow>,
+}
+
+impl Row for TombstoneRow {
+    const TABLE: Table = Table::History;
+}
+
+impl TombstoneRow {
+    pub fn key(directory: InodeId) -> Key<TombstoneRow> {
+        key_of(TOMBSTONE, directory.0, &[])
+    }
+}
+
+/// Finds a [`TombstoneRow`] by its parent.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TombstoneChildRow;
+
+impl Row for TombstoneChildRow {
+    const TABLE: Table = Table::History;
+}
+
+impl TombstoneChildRow {
+    pub fn key(parent: InodeId, directory: InodeId) -> Key<TombstoneChildRow> {
+        key_of(TOMBSTONE_CHILD, parent.0, &directory.0.to_be_bytes())
+    }
+}
+
+pub fn has_tombstones_in(view: &dyn View, parent: InodeId) -> Result<bool, Fault> {
+    let prefix = key_of::<TombstoneChildRow>(TOMBSTONE_CHILD, parent.0, &[]);
+    Ok(!super::numbers::<TombstoneChildRow>(view, prefix.bytes(), prefix.bytes().len(), 1)?.is_empty())
 }
 
 /// The session belongs to a mount. The row ends with the session.
