@@ -123,6 +123,7 @@ pub mod history {
     pub use crate::api::history::clone::CLONE_IN_PROGRESS;
     pub use crate::api::history::diff::{Comparison, DiffKind, Difference};
     pub use crate::api::history::feed::Changes;
+    pub use crate::api::history::restore::risks::RestoreRisk;
     pub use crate::api::history::restore::{BEFORE_RESTORE, Restore, Restored};
     pub use crate::api::history::versions::Version;
 }

@@ -68,13 +68,27 @@ impl Dfs {
         Ok((files, chunks.is_empty()))
     }
 
+    /// For each chunk, the path of one file in a snapshot that keeps deleted data in it. Needs an administrator's certificate.
+    pub async fn snapshot_paths_of(&self, chunks: &[ChunkId]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.paths_by_pages(chunks, CHUNKS_MAX, |chunks| DiagnoseRequest::SnapshotPaths { chunks }).await
+    }
+
     /// One path for each inode; `None` for a file without a name. Needs an administrator's certificate.
     pub async fn paths_of(&self, inodes: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>> {
+        self.paths_by_pages(inodes, INODES_MAX, |inodes| DiagnoseRequest::Paths { inodes }).await
+    }
+
+    async fn paths_by_pages<T: Copy>(
+        &self,
+        ids: &[T],
+        page_max: usize,
+        request: fn(Vec<T>) -> DiagnoseRequest,
+    ) -> Result<Vec<Option<Vec<u8>>>> {
         let mut paths = Vec::new();
-        while paths.len() < inodes.len() {
-            let page: Vec<_> = inodes[paths.len()..].iter().copied().take(INODES_MAX).collect();
+        while paths.len() < ids.len() {
+            let page: Vec<_> = ids[paths.len()..].iter().copied().take(page_max).collect();
             let asked = page.len();
-            match self.diagnose(DiagnoseRequest::Paths { inodes: page }).await? {
+            match self.diagnose(request(page)).await? {
                 DiagnoseReply::Paths(found) if (1..=asked).contains(&found.len()) => paths.extend(found),
                 _ => return Err(unexpected_answer("Paths")),
             }

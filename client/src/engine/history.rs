@@ -24,7 +24,9 @@ impl Client {
         let long = Deadline::after(FLUSH_DEADLINE.max(self.options.op_deadline));
         let (attempt, deadline) = match request {
             HistoryRequest::Change { .. } | HistoryRequest::HadoopChange { .. } => (ATTEMPT, long),
-            HistoryRequest::Differing { .. } | HistoryRequest::Flush => (FLUSH_ATTEMPT, long),
+            HistoryRequest::Differing { .. } | HistoryRequest::Flush | HistoryRequest::Unreadable { .. } => {
+                (FLUSH_ATTEMPT, long)
+            }
             _ => (ATTEMPT, self.deadline()),
         };
         self.send_queued().await?;

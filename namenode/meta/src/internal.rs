@@ -33,6 +33,7 @@ pub mod retention {
 /// Directory snapshots, schedules, the link index and the change feed.
 pub mod history {
     pub use crate::inspect::history::answer;
+    pub use crate::inspect::history::damage::{snapshot_paths, unreadable};
     pub use crate::inspect::history::lists::overview;
     pub use crate::machine::feed::needs_trim;
     pub use crate::machine::history::mounts::{Buffering, buffering};

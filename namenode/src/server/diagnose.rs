@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use dfs_meta::internal::history::snapshot_paths;
 use dfs_meta::repair::{self, ChunkView, Known, NodeView, Trouble};
 use dfs_meta::{Fault, View, risk, rows};
 use dfs_proto::msg::admin::Liveness;
@@ -50,6 +51,10 @@ pub async fn answer(
         DiagnoseRequest::Paths { inodes } => {
             at_most(inodes.len(), INODES_MAX, "inodes")?;
             scan(namenode, caller, move |_, view| risk::paths(view, &inodes)).await.map(DiagnoseReply::Paths)
+        }
+        DiagnoseRequest::SnapshotPaths { chunks } => {
+            at_most(chunks.len(), CHUNKS_MAX, "chunks")?;
+            scan(namenode, caller, move |_, view| snapshot_paths(view, &chunks)).await.map(DiagnoseReply::Paths)
         }
         DiagnoseRequest::Forecast { failed } => {
             let failed = registered(namenode, failed)?;

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use dfs_meta::internal::history::{self, Buffering, Flush, HistoryCommand};
-use dfs_meta::{Body, query};
+use dfs_meta::repair::Known;
+use dfs_meta::{Body, View, query};
+use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, SnapshotChange};
 use dfs_proto::msg::meta::MetaReply;
@@ -41,10 +43,33 @@ pub async fn answer(
             let late = taking.store_all(&namenode.watches, || snapshots::clients(namenode)).await?.len() as u32;
             return Ok(MetaReply::History(Box::new(HistoryReply::Flushed { late })));
         }
+        HistoryRequest::Unreadable { files } => {
+            let mut files = unreadable(namenode, peer, files.clone()).await?;
+            if !files.is_empty() {
+                // A new leader may not have heard from their datanodes yet.
+                super::admin::datanodes_are_known(namenode).await?;
+                files = unreadable(namenode, peer, files).await?;
+            }
+            return Ok(MetaReply::History(Box::new(HistoryReply::Unreadable(files))));
+        }
         _ => {}
     }
     let reply = namenode.read_long(move |view| history::answer(view, peer.id, &caller, &request)).await??;
     Ok(MetaReply::History(Box::new(reply)))
+}
+
+async fn unreadable(
+    namenode: &Arc<Namenode>,
+    peer: PeerIdentity,
+    files: Vec<InodeId>,
+) -> Result<Vec<InodeId>, WireError> {
+    let me = namenode.clone();
+    let find = move |view: &dyn View| {
+        let live = |node| me.liveness(node) == Liveness::Live;
+        let known = Known { live: &live, bad: &|chunk, node| me.term.board.is_bad(chunk, node) };
+        history::unreadable(view, peer.id, &files, known)
+    };
+    namenode.read_long(find).await?
 }
 
 async fn apply(
@@ -87,6 +112,7 @@ pub fn subject(request: &HistoryRequest) -> Option<InodeId> {
         | HistoryRequest::Schedules { .. }
         | HistoryRequest::Trash { .. }
         | HistoryRequest::DeclareMount { .. }
-        | HistoryRequest::Flush => None,
+        | HistoryRequest::Flush
+        | HistoryRequest::Unreadable { .. } => None,
     }
 }

@@ -29,6 +29,8 @@ pub enum DiagnoseRequest {
     Probe { disks: bool },
     /// Answered by any namenode about its data directory. Answer: `Encryption`.
     Encryption,
+    /// For each chunk, one path in a snapshot that keeps deleted data in it. Administrators only. Answer: `Paths`.
+    SnapshotPaths { chunks: Vec<ChunkId> },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -12,6 +12,9 @@ use crate::{Attr, FileKind, InodeId, Name, SnapshotId, Timestamp};
 /// The names of scheduled snapshots begin with this.
 pub const SCHEDULED_PREFIX: &str = "auto-";
 
+/// The files in one `HistoryRequest::Unreadable`.
+pub const UNREADABLE_MAX: usize = 128;
+
 /// No snapshot has this tag. With it, a directory's number stands for the list of its snapshots.
 const LISTING: SnapshotId = SnapshotId::LAST;
 
@@ -52,6 +55,8 @@ pub enum HistoryRequest {
     DeclareMount { is_writable: bool },
     /// Makes all mounts flush, before a comparison with the present tree. Reply: `Flushed`.
     Flush,
+    /// Which of at most [`UNREADABLE_MAX`] files have data that no datanode can serve. Reply: `Unreadable`.
+    Unreadable { files: Vec<InodeId> },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -104,6 +109,7 @@ pub enum HistoryReply {
     Flushed {
         late: u32,
     },
+    Unreadable(Vec<InodeId>),
 }
 
 /// A snapshot of a directory, or of the whole tree.

@@ -4,6 +4,7 @@
 
 pub(super) mod attributes;
 mod plan;
+pub(crate) mod risks;
 mod steps;
 
 use std::collections::HashMap;
@@ -43,6 +44,8 @@ pub struct Restored {
     pub changes: u64,
     /// The relative paths whose owner, group, time or extended attributes the caller was not allowed to set.
     pub inexact: Vec<Vec<u8>>,
+    /// The relative paths of hard links that became separate files, because they are under different quotas now.
+    pub separated: Vec<Vec<u8>>,
     /// The number of clients and files that did not flush in time. A clone may lack their latest changes, and a restore
     /// may not undo them.
     pub late: u32,
@@ -181,6 +184,6 @@ impl Restore {
         for wave in plan::waves(&self.sides, &self.differences, rand::random()) {
             restorer.run_all(wave).await?;
         }
-        Ok(Restored { changes: self.differences.len() as u64, inexact: restorer.into_inexact(), late: self.late })
+        Ok(Restored { changes: self.differences.len() as u64, late: self.late, ..restorer.into_result() })
     }
 }

@@ -30,6 +30,7 @@ use std::rc::Rc;
 use dfs_proto::msg::admin::{Counts, FsckReport, Problem, ProblemKind};
 use dfs_proto::{ChunkId, InodeId, Name};
 
+use crate::inspect::history::damage;
 use crate::inspect::risk;
 use crate::plan::repair::{self, Known};
 use crate::state::rows::{self, ChunkRow, Content, InodeRow};
@@ -81,7 +82,22 @@ pub fn check(view: &dyn View, root: InodeId, known: Known<'_>) -> Result<FsckRep
     for (problem, path) in with_inode.zip(window::paths(view, root, &inodes)?) {
         problem.path = path;
     }
+    if root == InodeId::ROOT {
+        name_snapshots(view, &mut report.problems)?;
+    }
     Ok(report)
+}
+
+/// Gives unreadable data that no present file has a path in a snapshot.
+fn name_snapshots(view: &dyn View, problems: &mut [Problem]) -> Result<(), Fault> {
+    let unnamed = problems
+        .iter_mut()
+        .filter(|it| it.inode.is_none() && matches!(it.kind, ProblemKind::Missing | ProblemKind::Lost));
+    let (chunks, problems): (Vec<_>, Vec<_>) = unnamed.filter_map(|problem| Some((problem.chunk?, problem))).unzip();
+    for (problem, path) in problems.into_iter().zip(damage::snapshot_paths(view, &chunks)?) {
+        problem.path = path.map(|path| String::from_utf8_lossy(&path).into_owned());
+    }
+    Ok(())
 }
 
 fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result<(), Fault> {

@@ -1,5 +1,6 @@
 //! Answers `HistoryRequest`. See CONSISTENCY.md, section 15.
 
+pub mod damage;
 mod diff;
 mod feed;
 pub mod lists;
@@ -20,7 +21,7 @@ const PAGE: usize = if cfg!(test) { 3 } else { 1024 };
 /// A page ends when its paths exceed this size: a quarter of `CONTROL_FRAME_MAX`.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// The leader has checked the session, and has applied a `Change` before.
+/// The leader has checked the session, and has applied a `Change` before. It answers `Flush` and `Unreadable` itself.
 pub fn answer(
     view: &dyn View,
     key: NodeId,
@@ -41,7 +42,8 @@ fn dispatch(view: &dyn View, key: NodeId, caller: &Caller, request: &HistoryRequ
         HistoryRequest::Change { .. }
         | HistoryRequest::HadoopChange { .. }
         | HistoryRequest::DeclareMount { .. }
-        | HistoryRequest::Flush => Ok(HistoryReply::Done),
+        | HistoryRequest::Flush
+        | HistoryRequest::Unreadable { .. } => Ok(HistoryReply::Done),
         HistoryRequest::Listing { directory } => {
             scope::check_inode(view, key, *directory)??;
             listing::look_up(view, viewer.caller, *directory).map(HistoryReply::Listing)

@@ -33,6 +33,8 @@ pub struct Loss {
     /// There are more files than were counted.
     is_capped: bool,
     listed: Vec<(InodeId, Option<Vec<u8>>)>,
+    /// Examples of the affected files in snapshots, if no present file is affected.
+    in_snapshots: BTreeSet<String>,
 }
 
 impl Loss {
@@ -66,6 +68,9 @@ impl Loss {
                 None => context.out.line(format!("  inode {inode} (removed, but still in use)"))?,
             }
         }
+        for path in &self.in_snapshots {
+            context.out.line(format!("  {}", text::escape(path)))?;
+        }
         match self.files - self.listed.len() {
             more if more == 0 || self.listed.is_empty() => Ok(()),
             _ if self.is_capped => context.out.line("  and more; --all lists them"),
@@ -83,6 +88,7 @@ impl Loss {
             "chunks": self.amount.chunks, "size_bytes": self.amount.bytes,
             "file_count": self.files, "file_count_is_exact": !self.is_capped,
             "files": self.listed.iter().map(file).collect::<Vec<_>>(),
+            "snapshot_files": self.in_snapshots,
         })
     }
 }
@@ -97,6 +103,13 @@ pub async fn find_files(context: &Context, dfs: &Dfs, mut losses: Vec<&mut Loss>
         let (files, is_complete) = dfs.files_of_chunks(&chunks, limit.max(COUNTED_MAX)).await?;
         (loss.files, loss.is_capped) = (files.len(), !is_complete);
         loss.listed = files.into_iter().take(limit).map(|inode| (inode, None)).collect();
+        if loss.files == 0 {
+            let paths = match dfs.snapshot_paths_of(&chunks[..chunks.len().min(limit)]).await {
+                Err(error) if matches!(error.kind, ErrorKind::Forbidden | ErrorKind::NotSupported) => Vec::new(),
+                paths => paths?,
+            };
+            loss.in_snapshots = paths.iter().flatten().map(|path| String::from_utf8_lossy(path).into_owned()).collect();
+        }
         wanted.extend(loss.listed.iter().map(|(inode, _)| *inode));
     }
     let wanted: Vec<InodeId> = wanted.into_iter().collect();

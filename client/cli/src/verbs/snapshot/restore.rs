@@ -1,4 +1,4 @@
-use dfs_client::history::{Restored, Snapshot};
+use dfs_client::history::{Difference, RestoreRisk, Restored, Snapshot};
 use serde_json::json;
 
 use super::{diff, find};
@@ -18,6 +18,7 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
         let planned = dfs.preview_restore(caller, source, &target).await?;
         context.out.note(format!("dry run: {origin}"));
         warn_of_late(context, planned.late);
+        warn_of_risks(context, remote, path, &planned.differences).await?;
         return diff::print(context, remote, path, &planned.differences, false).await;
     }
     let restore = dfs.prepare_restore(caller, source, &target).await?;
@@ -26,6 +27,7 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     if let Some(backup) = &backup {
         context.out.note(format!("restoring {origin}; {} undoes this", command(backup)));
     }
+    let risks = warn_of_risks(context, remote, path, restore.differences()).await?;
     let changes = restore.differences().iter().filter(|difference| diff::is_shown(difference)).count();
     let restored = restore.run().await.map_err(|error| {
         Failure::from(error).at(path).hint(format!("the restore is incomplete; {} continues it", command(snapshot)))
@@ -37,9 +39,41 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     let backup = backup.map(|backup| backup.name.to_string());
     let mut object =
         json!({"changes": changes, "inexact": restored.inexact.len(), "late": restored.late, "undo_snapshot": backup});
+    object["separated"] = json!(restored.separated.len());
+    for (field, count) in risks {
+        object[field] = json!(count);
+    }
     put_bytes(&mut object, "path", &target);
     put_bytes(&mut object, "snapshot", snapshot.name.as_bytes());
     context.out.object(object)
+}
+
+/// Returns the number of paths with each risk, by its JSON field.
+async fn warn_of_risks(
+    context: &Context,
+    remote: &Remote,
+    top: &DfsPath,
+    differences: &[Difference],
+) -> Result<[(&'static str, usize); 3]> {
+    let found = remote.dfs.restore_risks(&remote.caller, differences).await?;
+    let kinds = [
+        (RestoreRisk::Damaged, "damaged", "the cluster cannot read all of the snapshot's data of"),
+        (RestoreRisk::LosesSettings, "settings_lost", "undoing this will not return the quota, policy or schedule of"),
+        (RestoreRisk::Irreversible, "irreversible", "only root can undo this, because you cannot read"),
+    ];
+    Ok(kinds.map(|(kind, field, text)| {
+        let paths: Vec<_> = found.iter().filter(|(risk, _)| *risk == kind).map(|(_, path)| path.clone()).collect();
+        warn_of_paths(context, top, text, &paths);
+        (field, paths.len())
+    }))
+}
+
+fn warn_of_paths(context: &Context, top: &DfsPath, text: &str, paths: &[Vec<u8>]) {
+    let Some(first) = paths.first().map(|path| quote(find::below(top, path))) else { return };
+    match paths.len() {
+        1 => context.out.warning(format!("{text} {first}")),
+        count => context.out.warning(format!("{text} {}, such as {first}", plural(count, "entry"))),
+    }
 }
 
 pub fn warn_of_late(context: &Context, late: u32) {
@@ -52,10 +86,6 @@ pub fn warn_of_late(context: &Context, late: u32) {
 
 pub fn warn_of_inexact(context: &Context, top: &DfsPath, restored: &Restored) {
     warn_of_late(context, restored.late);
-    if let Some(first) = restored.inexact.first() {
-        let (entries, first) = (plural(restored.inexact.len(), "entry"), quote(find::below(top, first)));
-        context
-            .out
-            .warning(format!("only root can set the original owner or attributes of {entries}, such as {first}"));
-    }
+    warn_of_paths(context, top, "only root can set the original owner or attributes of", &restored.inexact);
+    warn_of_paths(context, top, "a hard link cannot cross a quota, so a separate file replaces", &restored.separated);
 }

@@ -1,6 +1,6 @@
 //! Carries out the steps of a restore with ordinary operations, so permissions, quotas and the trash apply as usual.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use dfs_proto::msg::gateway::{Condition, NewFile};
 use dfs_proto::msg::history::TreeEntry;
@@ -8,8 +8,8 @@ use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SetAttr};
 use parking_lot::Mutex;
 
-use super::attributes;
 use super::plan::{Action, Slot, Step};
+use super::{Restored, attributes};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::api::history::pairing::OUTSIDE;
@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 use crate::mode::OpenMode;
 
 /// Steps in flight, which share the leader's log entries.
-const PARALLEL: usize = 32;
+pub(super) const PARALLEL: usize = 32;
 
 pub(super) struct Restorer<'a> {
     dfs: &'a Dfs,
@@ -28,24 +28,34 @@ pub(super) struct Restorer<'a> {
     top: Option<&'a (InodeId, Name)>,
     /// The new inodes by their identities.
     created: Mutex<HashMap<InodeId, InodeId>>,
-    inexact: Mutex<Vec<Vec<u8>>>,
+    moved_by_copy: Mutex<HashSet<InodeId>>,
+    result: Mutex<Restored>,
 }
 
 impl<'a> Restorer<'a> {
     pub fn new(dfs: &'a Dfs, caller: &'a Caller, top: Option<&'a (InodeId, Name)>) -> Restorer<'a> {
-        Restorer { dfs, caller, top, created: Mutex::default(), inexact: Mutex::default() }
+        Restorer {
+            dfs,
+            caller,
+            top,
+            created: Mutex::default(),
+            moved_by_copy: Mutex::default(),
+            result: Mutex::default(),
+        }
     }
 
-    pub fn into_inexact(self) -> Vec<Vec<u8>> {
-        let mut paths = self.inexact.into_inner();
-        paths.sort_unstable();
-        paths
+    pub fn into_result(self) -> Restored {
+        let mut result = self.result.into_inner();
+        result.inexact.sort_unstable();
+        result.separated.sort_unstable();
+        result
     }
 
     pub async fn run_all(&self, wave: Vec<Step<'_>>) -> Result<()> {
         let wave = &wave;
         let run = |at: usize| async move {
-            self.run(&wave[at]).await.map_err(|error| error.context(shown(&wave[at].entry.path)))
+            let path = &wave[at].entry.path;
+            self.run(&wave[at]).await.map_err(|error| if path.is_empty() { error } else { error.context(shown(path)) })
         };
         for_each((0..wave.len()).rev(), PARALLEL, run).await
     }
@@ -69,7 +79,15 @@ impl<'a> Restorer<'a> {
             },
             Action::Move(from, to) => {
                 let (from, to) = (self.place(from)?, self.place(to)?);
-                dfs.rename(caller, from.0, &from.1, to.0, &to.1, RenameMode::NoReplace).await?;
+                match dfs.rename(caller, from.0, &from.1, to.0, &to.1, RenameMode::NoReplace).await {
+                    Err(error) if error.kind == ErrorKind::CrossQuota && attr.kind != FileKind::Directory => {
+                        self.separate(to, entry).await?;
+                        self.moved_by_copy.lock().insert(inode);
+                        let version = dfs.getattr(caller, inode).await?.version;
+                        dfs.unlink_if(caller, from.0, &from.1, inode, version).await?;
+                    }
+                    moved => moved.map(drop)?,
+                }
             }
             Action::Create(slot) => {
                 let new = Box::pin(self.create(self.place(slot)?, entry)).await?;
@@ -77,8 +95,13 @@ impl<'a> Restorer<'a> {
             }
             Action::Link(slot) => {
                 let (parent, name) = self.place(slot)?;
-                dfs.link(caller, inode, parent, &name).await?;
+                match dfs.link(caller, inode, parent, &name).await {
+                    Err(error) if error.kind == ErrorKind::CrossQuota => self.separate((parent, name), entry).await?,
+                    linked => linked.map(drop)?,
+                }
             }
+            // The removal of its last name can follow a separation.
+            Action::Rewrite(_) | Action::SetAttributes if self.is_gone(inode).await => {}
             Action::Rewrite(expected) => {
                 let file = dfs.open(caller, inode, OpenMode::WRITE).await?;
                 if file.attr().version != expected.version {
@@ -91,6 +114,13 @@ impl<'a> Restorer<'a> {
             }
             Action::SetAttributes => self.set_attributes(&dfs.getattr(caller, inode).await?, entry).await?,
         }
+        Ok(())
+    }
+
+    /// Creates a file of its own in place of a hard link that a quota forbids.
+    async fn separate(&self, place: (InodeId, Name), want: &TreeEntry) -> Result<()> {
+        Box::pin(self.create(place, want)).await?;
+        self.result.lock().separated.push(want.path.clone());
         Ok(())
     }
 
@@ -118,9 +148,14 @@ impl<'a> Restorer<'a> {
 
     async fn set_attributes(&self, current: &Attr, want: &TreeEntry) -> Result<()> {
         if !Box::pin(attributes::copy(self.dfs, self.dfs, self.caller, &want.attr, current)).await? {
-            self.inexact.lock().push(want.path.clone());
+            self.result.lock().inexact.push(want.path.clone());
         }
         Ok(())
+    }
+
+    async fn is_gone(&self, inode: InodeId) -> bool {
+        let is_moved = self.moved_by_copy.lock().contains(&inode);
+        is_moved && self.dfs.getattr(self.caller, inode).await.is_err_and(|error| error.kind == ErrorKind::Stale)
     }
 
     fn inode(&self, identity: InodeId) -> InodeId {

@@ -5,6 +5,10 @@ fails() {
     local said
     if said=$("${@:2}" 2>&1) || [[ $said != *"$1"* ]]; then echo "line ${BASH_LINENO[0]}: no '$1' in '$said'" >&2; exit 1; fi
 }
+warns() {
+    local said
+    if ! said=$("${@:2}" 2>&1) || [[ $said != *"$1"* ]]; then echo "line ${BASH_LINENO[0]}: no '$1' in '$said'" >&2; exit 1; fi
+}
 keys=$(dirname "$DFS_CLUSTER")
 team() { dfs --cluster "$keys/team/cluster.toml" "$@"; }
 user() { dfs --cluster "$keys/user/cluster.toml" "$@"; }
@@ -111,6 +115,26 @@ dfs rm -r /elsewhere/inner
 fails "was removed" dfs --cluster "$keys/gone/cluster.toml" ls /
 dfs trash restore /elsewhere/inner
 equal "$(dfs --cluster "$keys/gone/cluster.toml" cat /file)" old
+
+echo "== A restore warns of what undoing it cannot bring back"
+user snapshot create plain --dir /own
+user mkdir /own/{limited,scheduled,ordinary}
+dfs quota set /team/own/limited --files 9
+user snapshot schedule /own/scheduled --weekly 1
+install -m 600 "$mnt/team/same" "$mnt/team/own/secret"
+warns "schedule of 2 entries, such as /own/limited" user snapshot restore plain /own --dry-run
+warns "you cannot read /own/secret" user snapshot restore plain /own
+
+echo "== A hard link across a newer quota returns as a separate file"
+mkdir -p "$mnt"/links/{x,y}
+for name in removed moved; do echo $name > "$mnt/links/x/$name" && ln "$mnt"/links/{x,y}/$name; done
+dfs snapshot create linked --dir /links
+rm "$mnt/links/y/removed"
+mv "$mnt/links/y/moved" "$mnt/links/x/second"
+echo more >> "$mnt/links/x/moved"
+dfs quota set /links/x --files 10
+warns "separate file replaces 2 entries" dfs snapshot restore linked /links
+diff -r "$mnt/links" "$mnt/links/.snapshots/linked"
 
 echo "== An undo skips the snapshot that an interrupted clone has left"
 dfs snapshot create good --dir /team/own

@@ -89,8 +89,8 @@ fn report_missing(
         let text = format!("chunk {chunk}, which only backups need, has no healthy replica");
         found.chunk(ProblemKind::Missing, chunk, None, text);
     }
-    if let Some(bytes) = rows::kept_of(view, chunk)?.map(|kept| kept.bytes) {
-        let text = format!("{bytes} bytes used only by snapshots are in chunk {chunk}, which has no healthy replica");
+    if let Some(bytes) = rows::kept_of(view, chunk)?.map(|kept| kept.bytes).filter(|_| !found.is_partial()) {
+        let text = format!("{bytes} bytes that snapshots keep are in chunk {chunk}, which has no healthy replica");
         found.chunk(ProblemKind::Missing, chunk, None, text);
     }
     let damaged: Vec<NodeId> = row.replicas.iter().copied().filter(|node| (known.live)(*node)).collect();

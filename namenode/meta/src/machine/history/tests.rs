@@ -505,3 +505,24 @@ fn the_last_owner_and_modes_decide_who_sees_a_removed_directory() {
         assert_eq!(seen, expected);
     }
 }
+
+#[test]
+fn unreadable_data_is_traced_to_a_snapshot_that_has_it() {
+    use crate::inspect::fsck;
+    use crate::plan::repair::Known;
+    for (is_whole, expected) in [(false, "/ours/.snapshots/s/file"), (true, "/.snapshots/s/ours/file")] {
+        let (mut rig, ours, theirs) = tenants();
+        let files = [rig.write_new(ours, "file", 10), rig.create(ours, "empty").inode];
+        let snapshot = take(&mut rig, HOLDER, if is_whole { ROOT } else { ours }, "s").unwrap();
+        take(&mut rig, HOLDER, theirs, "unrelated").unwrap();
+        rig.unlink(ours, "file", None).unwrap();
+        let dead = Known { live: &|_| false, bad: &|_, _| false };
+        let problems = fsck::check(&rig.state, ROOT, dead).unwrap().problems;
+        assert_eq!(problems.iter().map(|problem| problem.path.as_deref()).collect::<Vec<_>>(), [Some(expected)]);
+        let files = files.map(|file| file.in_snapshot(snapshot));
+        let unreadable = |key, known| history::damage::unreadable(&rig.state, key, &files, known).unwrap();
+        assert_eq!(unreadable(HOLDER, dead).unwrap(), files[..1]);
+        assert_eq!(unreadable(HOLDER, Known::ALL_WELL).unwrap(), []);
+        assert_eq!(unreadable(KEY, dead).is_err(), is_whole);
+    }
+}

@@ -387,6 +387,7 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
             Never: Exposed { failed: Vec::new(), from: ChunkId(0) },
             Never: Files { chunks: vec![at.extent.chunk], from: InodeId(0) },
             Never: Paths { inodes: vec![inode] },
+            Never: SnapshotPaths { chunks: Vec::new() },
             Never: Forecast { failed: Vec::new() },
             Never: Probe { disks: false },
             Never: Encryption,
@@ -508,5 +509,6 @@ fn history(scene: &Scene) -> Rows<HistoryRequest> {
         Any: Trash { after: (0, 0) },
         Any: DeclareMount { is_writable: false },
         Any: Flush,
+        Reads: Unreadable { files: vec![directory] },
     }
 }

@@ -1,0 +1,93 @@
+//! Finds what a restore cannot bring back, and what undoing it cannot.
+
+use std::collections::HashSet;
+
+use dfs_proto::msg::history::{HistoryReply, HistoryRequest, TreeEntry, UNREADABLE_MAX, present};
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
+use parking_lot::Mutex;
+
+use super::steps::PARALLEL;
+use crate::api::dfs::Dfs;
+use crate::api::history::diff::Difference;
+use crate::api::history::parallel::for_each;
+use crate::error::{Result, unexpected_answer};
+
+/// A reason to warn before a restore.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub enum RestoreRisk {
+    /// No datanode can serve a part of the file's data in the snapshot.
+    Damaged,
+    /// The restore removes a directory with a quota, a policy or a schedule. Snapshots do not have those.
+    LosesSettings,
+    /// The restore removes or overwrites a file that the caller cannot read, so the caller cannot undo it.
+    Irreversible,
+}
+
+impl Dfs {
+    /// Returns the risks of a restore with these differences, in order, each with its relative path.
+    pub async fn restore_risks(
+        &self,
+        caller: &Caller,
+        differences: &[Difference],
+    ) -> Result<Vec<(RestoreRisk, Vec<u8>)>> {
+        let caller = &self.scope().await?.users.map(caller).into_owned();
+        let scheduled: &HashSet<_> = &match self.schedules(caller).await {
+            Err(error) if error.kind == ErrorKind::NotSupported => HashSet::new(),
+            schedules => schedules?.iter().map(|schedule| schedule.directory).collect(),
+        };
+        let found = &Mutex::new(self.damaged(caller, differences).await?);
+        let examine = |at: usize| async move {
+            let Difference { before, after, data, .. } = &differences[at];
+            let Some(lost) = before.as_ref().filter(|_| *data || after.is_none()) else { return Ok(()) };
+            match self.risk_of_losing(caller, lost, scheduled).await {
+                // Another client has removed it.
+                Err(error) if error.kind == ErrorKind::Stale => {}
+                risk => found.lock().extend(risk?.map(|risk| (risk, lost.path.clone()))),
+            }
+            Ok(())
+        };
+        for_each(0..differences.len(), PARALLEL, examine).await?;
+        let mut found = std::mem::take(&mut *found.lock());
+        found.sort_unstable();
+        Ok(found)
+    }
+
+    async fn risk_of_losing(
+        &self,
+        caller: &Caller,
+        lost: &TreeEntry,
+        scheduled: &HashSet<InodeId>,
+    ) -> Result<Option<RestoreRisk>> {
+        let inode = present(lost.attr.inode);
+        match lost.attr.kind {
+            FileKind::Directory => {
+                let has_settings = scheduled.contains(&inode) || self.governance(inode).await?.own(inode).is_some();
+                Ok(has_settings.then_some(RestoreRisk::LosesSettings))
+            }
+            FileKind::File if caller.uid != 0 => match self.access(caller, lost.attr.inode, 4).await {
+                Err(error) if error.kind == ErrorKind::AccessDenied => Ok(Some(RestoreRisk::Irreversible)),
+                allowed => allowed.map(|()| None),
+            },
+            _ => Ok(None),
+        }
+    }
+
+    async fn damaged(&self, caller: &Caller, differences: &[Difference]) -> Result<Vec<(RestoreRisk, Vec<u8>)>> {
+        let mut written: Vec<_> =
+            differences.iter().filter(|it| it.data || it.before.is_none()).map(Difference::entry).collect();
+        written.retain(|entry| entry.attr.kind == FileKind::File && entry.attr.mapped_bytes > 0);
+        let mut found = Vec::new();
+        for page in written.chunks(UNREADABLE_MAX) {
+            let files = page.iter().map(|entry| entry.attr.inode).collect();
+            let reply = match self.client.history(caller, HistoryRequest::Unreadable { files }).await {
+                Err(error) if error.kind == ErrorKind::NotSupported => break,
+                reply => reply?,
+            };
+            let HistoryReply::Unreadable(files) = reply else { return Err(unexpected_answer("Unreadable")) };
+            let damaged = page.iter().filter(|entry| files.contains(&entry.attr.inode));
+            found.extend(damaged.map(|entry| (RestoreRisk::Damaged, entry.path.clone())));
+        }
+        Ok(found)
+    }
+}
