@@ -3,9 +3,10 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{Attr, SetAttr, WireError};
 
 use super::*;
+use crate::machine::command::Command;
 use crate::machine::usage::PIECE_EXTENTS_MAX;
 use crate::state::rows::ChunkFileRow;
-use crate::testing::{Rig, kind_of};
+use crate::testing::{Rig, Watched, kind_of};
 
 fn clone(
     rig: &mut Rig,
@@ -139,6 +140,31 @@ fn many_extents_are_cloned_piece_by_piece() {
     let moved = |extent: &Extent| Extent { file_offset: extent.file_offset + 33, ..*extent };
     assert_eq!(cloned, source.iter().map(moved).collect::<Vec<_>>());
     assert_eq!(rig.attr(b).mapped_bytes, 300);
+}
+
+/// Each scan passes the rows that the command has deleted, so a scan for each extent would take quadratic time.
+#[test]
+fn a_clone_over_a_fragmented_file_does_not_scan_it_for_each_extent() {
+    let work = |extents: usize, is_restore: bool| {
+        let mut rig = Rig::new();
+        let [mut source, inode] = ["a", "b"].map(|text| rig.write_scattered(InodeId::ROOT, text, extents as u32));
+        if is_restore {
+            let root = rig.snapshot_root("s");
+            source = rig.lookup(root, "a").unwrap().inode;
+        }
+        let (source_grant, grant, len) = (rig.grant(source), rig.grant(inode), 10 * extents as u64);
+        let op = Op::CloneRange { source, source_grant, source_offset: 0, inode, grant, offset: 0, len };
+        let command = Command { now: rig.attr(inode).ctime, body: rig.client(op, Vec::new()) };
+        let watched = Watched::new(&rig.state);
+        assert!(crate::apply(&watched, &[command]).unwrap().outcomes[0].is_ok());
+        let scans = watched.ends.borrow().iter().filter(|end| end.starts_with(&inode.0.to_be_bytes())).count();
+        (scans, watched.rows.get())
+    };
+    for is_restore in [false, true] {
+        assert_eq!(work(2, is_restore).0, work(PIECE_EXTENTS_MAX, is_restore).0);
+    }
+    let [three, four, five] = [3, 4, 5].map(|extents| work(extents, false).1);
+    assert!(three < four && five - four == four - three, "{three}, {four} and {five} rows");
 }
 
 #[test]
