@@ -326,7 +326,9 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         }
         MetaRequest::Admin(AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })) => role == Role::Admin,
         MetaRequest::Admin(AdminRequest::Diagnose(
-            DiagnoseRequest::Paths { .. } | DiagnoseRequest::SnapshotPaths { .. } | DiagnoseRequest::Probe { disks: true },
+            DiagnoseRequest::Paths { .. }
+            | DiagnoseRequest::SnapshotPaths { .. }
+            | DiagnoseRequest::Probe { disks: true },
         )) => role == Role::Admin,
         MetaRequest::Admin(
             AdminRequest::Fsck { .. }

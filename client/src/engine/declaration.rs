@@ -51,7 +51,7 @@ impl Client {
         self.watch.life(session);
         let request = Box::new(HistoryRequest::DeclareMount { is_writable });
         let request = MetaRequest::History { session, caller: Caller::ROOT, request };
-        let reply = self.group.call(&request, ATTEMPT, deadline).await;
+        let reply = self.group.call(&request, ATTEMPT, Deadline::after(deadline.cap(2 * ATTEMPT))).await;
         if let Some(mount) = self.declaration.0.lock().as_mut().filter(|mount| mount.is_writable == is_writable) {
             mount.tried = Some(session);
             match reply {

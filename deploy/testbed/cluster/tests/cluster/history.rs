@@ -1,5 +1,7 @@
 //! Directory snapshots, restores and the change feed, through the command line and mounts.
 
+use std::io::Write;
+
 use dfs_cluster::fault::process;
 
 use crate::bed::Bed;
@@ -18,18 +20,49 @@ fn snapshots_respect_users_keys_and_quotas_and_suit_backup_programs() {
     shell(&bed, bed.dir.path(), &format!("export DFS_CLUSTER={config:?} mnt={mount:?}; source {script:?}"));
 }
 
+/// Runs a command while the first mount is frozen, and returns whether it warns of that.
+fn warns_while_frozen<const N: usize>(bed: &Bed, command: [&str; N]) -> bool {
+    let paused = process::pause(&bed.cluster, "m1").unwrap();
+    let output = bed.cluster.output(command);
+    paused.undo().unwrap();
+    let output = output.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).contains("did not flush in time")
+}
+
 #[test]
-fn a_clone_and_a_restore_report_a_mount_that_does_not_flush() {
-    for command in [["--json", "clone", "--", "/tree", "/copy"], ["--json", "snapshot", "restore", "old", "/tree"]] {
-        let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
-        bed.cluster.run(["mkdir", "/tree", "/other"]).unwrap();
+fn a_snapshot_flushes_a_mount_without_a_cache_and_reports_it_when_it_is_frozen() {
+    let bed = Bed::start_with_default_mounts(1, 3, 1, &["-o", "root_squash"]);
+    bed.cluster.run(["chmod", "777", "/"]).unwrap();
+    let mut file = std::fs::File::create(bed.mount().join("file")).unwrap();
+    file.write_all(b"unsynced").unwrap();
+    assert!(bed.cluster.run(["--json", "snapshot", "create", "flushed"]).unwrap().contains(r#""late":0"#));
+    assert_eq!(bed.cluster.run(["cat", "/.snapshots/flushed/file"]).unwrap(), "unsynced");
+    // A child process would close its copy of the descriptor, and wait for the frozen mount.
+    drop(file);
+    assert!(warns_while_frozen(&bed, ["snapshot", "create", "frozen"]));
+}
+
+#[test]
+fn commands_report_a_frozen_mount_unless_it_is_read_only() {
+    type Warns = fn(&Bed) -> bool;
+    let cases: [(&str, Warns); 6] = [
+        ("rw", |bed| warns_while_frozen(bed, ["clone", "/tree", "/copy"])),
+        ("rw", |bed| warns_while_frozen(bed, ["snapshot", "restore", "old", "/tree"])),
+        ("rw", |bed| warns_while_frozen(bed, ["snapshot", "restore", "old", "/tree", "--dry-run"])),
+        ("dirsync", |bed| warns_while_frozen(bed, ["snapshot", "diff", "old", ".", "/tree"])),
+        // The lookup in a delegated directory waits until the mount's session has expired.
+        ("rw", |bed| {
+            std::fs::create_dir_all(bed.mount().join("delegated/new")).unwrap();
+            warns_while_frozen(bed, ["snapshot", "create", "late", "--dir", "/delegated"])
+        }),
+        ("ro", |bed| warns_while_frozen(bed, ["snapshot", "create", "new"])),
+    ];
+    for (number, (option, warns)) in cases.into_iter().enumerate() {
+        let bed = Bed::start_with_default_mounts(1, 3, 1, &["-o", option]);
+        bed.cluster.run(["mkdir", "/tree"]).unwrap();
         bed.cluster.run(["snapshot", "create", "old", "--dir", "/tree"]).unwrap();
-        // The leader counts a silent mount only if it has created entries in a delegated directory; see docs/limits.md.
-        std::fs::create_dir_all(bed.mount().join("other/delegated/new")).unwrap();
-        let paused = process::pause(&bed.cluster, "m1").unwrap();
-        let report = bed.cluster.run(command);
-        paused.undo().unwrap();
-        let report: serde_json::Value = serde_json::from_str(&report.unwrap()).unwrap();
-        assert!(report["late"].as_u64() > Some(0), "{report}");
+        assert!(bed.mount().join("tree").is_dir());
+        assert_eq!(warns(&bed), option != "ro", "case {number}");
     }
 }
