@@ -90,6 +90,7 @@ impl Fs {
         if entries.len() > ENTRIES_MAX {
             return Err(Class::Acl.with(format!("Invalid ACL: it has more than {ENTRIES_MAX} entries.")));
         }
+        let attr = self.owned(caller, path).await?;
         let mut given = Lists::default();
         for entry in entries {
             let key = match (entry.kind, entry.name.as_deref()) {
@@ -104,7 +105,6 @@ impl Fs {
             let list = if entry.default { &mut given.default } else { &mut given.access };
             list.insert(key, entry.rights);
         }
-        let attr = self.existing(caller, path).await?;
         let old = self.lists(caller, &attr).await.at(path)?;
         let new = apply(old.clone(), change, &given)?;
         if attr.kind != FileKind::Directory && !new.default.is_empty() {

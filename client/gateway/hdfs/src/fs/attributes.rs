@@ -1,6 +1,6 @@
 //! Owners, permissions, times, replication and extended attributes.
 
-use dfs_client::{Caller, ErrorKind, FileKind, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue};
+use dfs_client::{Attr, Caller, ErrorKind, FileKind, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue};
 
 use super::{Fs, leases};
 use crate::exception::{At, Class, Exception, Result};
@@ -11,30 +11,47 @@ const SET_GID: u16 = 0o2000;
 const RESERVED_XATTRS: &str = "trusted.dfs.";
 
 impl Fs {
-    async fn set(&self, caller: &Caller, path: &Path, set: SetAttr) -> Result<()> {
-        let inode = self.existing(caller, path).await?.inode;
-        Box::pin(self.dfs.setattr(caller, inode, set, None)).await.map(drop).at(path)
+    async fn set(&self, caller: &Caller, path: &Path, attr: &Attr, set: SetAttr) -> Result<()> {
+        Box::pin(self.dfs.setattr(caller, attr.inode, set, None)).await.map(drop).at(path)
+    }
+
+    /// The inode whose owner, mode or ACL the caller may change. Hadoop's recursive commands take a symlink for a file
+    /// with mode 777, so following it would open up a target that the link's creator chose.
+    pub(super) async fn owned(&self, caller: &Caller, path: &Path) -> Result<Attr> {
+        let attr = match path.inode() {
+            Some(_) => self.existing(caller, path).await?,
+            None => self.lookup_link(caller, path).await?.ok_or_else(|| Exception::not_found(path))?,
+        };
+        if attr.kind == FileKind::Symlink {
+            return Err(Class::AccessControl.with(format!("{path} is a symlink; name its target instead")));
+        }
+        // The leader checks this too, but by then an unknown name in the request has taken an ID.
+        if caller.uid != 0 && caller.uid != attr.uid {
+            return Err(Class::AccessControl.with(format!("{path}: only the owner or root may do this")));
+        }
+        Ok(attr)
     }
 
     /// A directory keeps its set-group-ID bit, which HDFS cannot express.
     pub async fn set_permission(&self, caller: &Caller, path: &Path, permission: u64) -> Result<()> {
-        let attr = self.existing(caller, path).await?;
+        let attr = self.owned(caller, path).await?;
         let kept = if attr.kind == FileKind::Directory { attr.mode & SET_GID } else { 0 };
         let set = SetAttr { mode: Some((permission & 0o1777) as u16 | kept), ..SetAttr::default() };
-        Box::pin(self.dfs.setattr(caller, attr.inode, set, None)).await.map(drop).at(path)
+        self.set(caller, path, &attr, set).await
     }
 
     /// An empty name changes nothing.
     pub async fn set_owner(&self, caller: &Caller, path: &Path, user: &str, group: &str) -> Result<()> {
+        let attr = self.owned(caller, path).await?;
         let uid = if user.is_empty() { None } else { Some(self.users.uid(user).await?) };
         let gid = if group.is_empty() { None } else { Some(self.users.gid(group).await?) };
-        self.set(caller, path, SetAttr { uid, gid, ..SetAttr::default() }).await
+        self.set(caller, path, &attr, SetAttr { uid, gid, ..SetAttr::default() }).await
     }
 
     /// A negative time changes nothing.
     pub async fn set_times(&self, caller: &Caller, path: &Path, mtime_ms: i64, atime_ms: i64) -> Result<()> {
-        self.set(caller, path, SetAttr { mtime: set_time(mtime_ms), atime: set_time(atime_ms), ..SetAttr::default() })
-            .await
+        let set = SetAttr { mtime: set_time(mtime_ms), atime: set_time(atime_ms), ..SetAttr::default() };
+        self.set(caller, path, &self.existing(caller, path).await?, set).await
     }
 
     /// Returns `false` unless the path is a file.

@@ -62,6 +62,10 @@ abstract class GatewayTest {
     return (DistributedFileSystem) FileSystem.newInstance(uri, Main.configuration(uri), user);
   }
 
+  java.nio.file.Path mounted(String name) {
+    return java.nio.file.Path.of(System.getenv("DFS_MOUNT") + dir, name);
+  }
+
   static void await(String what, Callable<Boolean> holds) throws Exception {
     Instant deadline = Instant.now().plusSeconds(60);
     while (!holds.call()) {

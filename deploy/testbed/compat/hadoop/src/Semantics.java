@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import java.lang.reflect.Method;
 import java.net.Socket;
 import java.net.URI;
+import java.nio.file.Files;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.List;
@@ -12,6 +13,7 @@ import java.util.zip.CRC32;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FSDataOutputStream;
 import org.apache.hadoop.fs.FileSystem;
+import org.apache.hadoop.fs.FsShell;
 import org.apache.hadoop.fs.Options.ChecksumOpt;
 import org.apache.hadoop.fs.Options.Rename;
 import org.apache.hadoop.fs.Path;
@@ -103,6 +105,8 @@ public final class Semantics extends GatewayTest {
       assertThat(admin.getFileStatus(file).getOwner()).isEqualTo("unknown-1");
       assertThat(read(client(second, "unknown-1"), file)).isEmpty();
       assertThatThrownBy(() -> read(client(first, "unknown-2"), file)).isInstanceOf(AccessControlException.class);
+      assertThatThrownBy(() -> client(first, "unknown-2").setOwner(file, "takes-no-id", null))
+          .isInstanceOf(AccessControlException.class);
       admin.setOwner(file, "unknown-2", "unknown-group");
       assertThat(read(client(first, "unknown-2"), file)).isEmpty();
       assertThat(client(first, "hdfs").getFileStatus(file).getGroup()).isEqualTo("unknown-group");
@@ -213,6 +217,19 @@ public final class Semantics extends GatewayTest {
       fs.setQuota(dir, HdfsConstants.QUOTA_RESET, HdfsConstants.QUOTA_RESET);
       assertThat(fs.getQuotaUsage(dir).getSpaceQuota()).isEqualTo(-1);
     }
+  }
+
+  @Test
+  void recursiveChangesOfAccessLeaveTheTargetOfASymlinkAlone() throws Exception {
+    Path tree = new Path(dir, "tree");
+    FileSystem.create(a, file, new FsPermission("600")).close();
+    a.create(new Path(tree, "plain")).close();
+    Files.createSymbolicLink(mounted("tree/link"), java.nio.file.Path.of("../file"));
+    for (String command : List.of("-chown -R daemon", "-chmod -R o-w", "-setfacl -R -m user:daemon:rwx")) {
+      assertThat(new FsShell(a.getConf()).run((command + " " + tree).split(" "))).as(command).isEqualTo(1);
+    }
+    assertThat(b.getFileStatus(file).getOwner() + " " + b.getFileStatus(file).getPermission()).isEqualTo("hdfs rw-------");
+    assertThat(b.getFileStatus(new Path(tree, "plain")).getOwner()).isEqualTo("daemon");
   }
 
   /** A gateway of the cluster that no other suite uses, for tests whose effects reach beyond their directory. */

@@ -139,10 +139,6 @@ public final class Snapshots extends GatewayTest {
     return Stream.of(found).map(status -> status.getFullPath() + " " + status.getSnapshotNumber()).toList();
   }
 
-  private java.nio.file.Path mounted(String name) {
-    return java.nio.file.Path.of(System.getenv("DFS_MOUNT") + dir, name);
-  }
-
   private static void assertRefused(Class<?> exception, ThrowingCallable... calls) {
     for (int at = 0; at < calls.length; at++) {
       assertThatThrownBy(calls[at], "call %d", at).isInstanceOf(exception);
