@@ -1,4 +1,4 @@
-//! Lets an HDFS gateway continue what another gateway began.
+//! What only the HDFS gateway needs, mostly to continue what another gateway began.
 
 use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::hadoop::CallAttempt;
@@ -33,4 +33,9 @@ pub async fn resume_call(dfs: &Dfs, call: CallAttempt) -> Result<Option<OpReply>
 /// is not the lease's epoch, and with `NotSupported` until the upgrade is finalized.
 pub async fn advance_lease(dfs: &Dfs, caller: &Caller, inode: InodeId, epoch: u64) -> Result<Leased> {
     dfs.leased(caller, Op::Lease { inode, change: LeaseChange::Advance { epoch } }).await
+}
+
+/// Fails as [`Dfs::remove_tree`] would if the caller may not remove an entry below `directory`. It changes nothing.
+pub async fn check_tree_removal(dfs: &Dfs, caller: &Caller, directory: InodeId) -> Result<()> {
+    dfs.visit_tree(caller, directory, u64::MAX, true).await.map(drop)
 }

@@ -152,7 +152,13 @@ impl Dfs {
         if may_return { Ok(()) } else { self.await_removal(caller, attr.inode).await }
     }
 
-    async fn visit_tree(&self, caller: &Caller, inode: InodeId, entries_max: u64, removal: bool) -> Result<Summary> {
+    pub(super) async fn visit_tree(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        entries_max: u64,
+        removal: bool,
+    ) -> Result<Summary> {
         let (mut summary, mut unvisited) = (Summary::default(), Vec::new());
         loop {
             let rest = unvisited.split_off(unvisited.len().saturating_sub(SUMMARY_DIRECTORIES_MAX));

@@ -86,6 +86,7 @@ impl Fs {
             return Ok(false);
         };
         self.require_removable(&attr, from).await?;
+        self.check_move_to_trash(caller, &attr, from, to).await?;
         if let (Some(parent), Some(name)) = (self.parent_of_uncached(caller, to), to.name()) {
             let attempt = self.dfs.rename(caller, from_parent, from_name, parent, name, RenameMode::NoReplace);
             let renamed = Box::pin(attempt).await;
@@ -123,6 +124,7 @@ impl Fs {
             return Err(Class::Io.with("cannot rename from or to the root"));
         };
         self.require_removable(&attr, from).await?;
+        self.check_move_to_trash(caller, &attr, from, to).await?;
         let to_parent = match self.parent_of_uncached(caller, to) {
             Some(parent) => parent,
             None => match self.find(caller, to).await? {

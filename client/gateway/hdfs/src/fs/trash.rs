@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use dfs_client::{Caller, FileKind, InodeId, Name, NamedEntry, RenameMode, Result};
+use dfs_client::internal::check_tree_removal;
+use dfs_client::{Attr, Caller, FileKind, InodeId, Name, NamedEntry, RenameMode, Result};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -13,7 +14,10 @@ use tracing::warn;
 
 use super::Fs;
 use super::own::{next_entries, unless_raced};
+use crate::exception::{self, At};
+use crate::path::Path;
 
+const DIRECTORY: &str = ".Trash";
 const PERIOD_MAX_S: i64 = 3600;
 
 /// The decisions of one pass over all users.
@@ -45,6 +49,22 @@ impl Pass {
 }
 
 impl Fs {
+    /// Root empties the trash, so a move into it needs the permissions of a deletion. The path decides, because the older
+    /// rename cannot mark such a move.
+    pub(super) async fn check_move_to_trash(
+        &self,
+        caller: &Caller,
+        moved: &Attr,
+        from: &Path,
+        to: &Path,
+    ) -> exception::Result<()> {
+        let is_in_trash = |path: &Path| path.names().iter().any(|name| name.as_bytes() == DIRECTORY.as_bytes());
+        if caller.uid != 0 && moved.kind == FileKind::Directory && is_in_trash(to) && !is_in_trash(from) {
+            unless_raced(Box::pin(check_tree_removal(&self.dfs, caller, moved.inode)).await).at(from)?;
+        }
+        Ok(())
+    }
+
     /// Runs until it is dropped, unless the trash is off.
     pub async fn keep_emptying_trash(&self) {
         if self.config.trash_minutes == 0 {
@@ -80,7 +100,7 @@ impl Fs {
     /// Acts as root, and therefore follows no symlink that the user could have made.
     async fn empty_trash(&self, home: InodeId) -> Result<()> {
         let (root, pass) = (Caller::ROOT, self.trash_pass());
-        let trash = self.dfs.lookup(&root, home, &Name::new(".Trash")?).await?.inode;
+        let trash = self.dfs.lookup(&root, home, &Name::new(DIRECTORY)?).await?.inode;
         let mut after = Some(Vec::new());
         while after.is_some() {
             for NamedEntry { name, .. } in next_entries(&self.dfs, trash, FileKind::Directory, &mut after).await? {

@@ -232,6 +232,21 @@ public final class Semantics extends GatewayTest {
     assertThat(b.getFileStatus(new Path(tree, "plain")).getOwner()).isEqualTo("daemon");
   }
 
+  @Test
+  void aMoveToTheTrashNeedsThePermissionsOfADeletion() throws Exception {
+    DistributedFileSystem user = client("B", "54321");
+    Path tree = new Path(dir, "tree");
+    Path trashed = new Path(dir, ".Trash/Current/tree");
+    a.setPermission(dir, new FsPermission("777"));
+    user.mkdirs(tree);
+    user.mkdirs(trashed.getParent());
+    a.mkdirs(new Path(tree, "protected/entry"));
+    assertThatThrownBy(() -> user.rename(tree, trashed, Rename.TO_TRASH)).isInstanceOf(AccessControlException.class);
+    assertThatThrownBy(() -> user.rename(tree, trashed)).isInstanceOf(AccessControlException.class);
+    a.setOwner(new Path(tree, "protected"), "54321", null);
+    assertThat(user.rename(tree, trashed)).isTrue();
+  }
+
   /** A gateway of the cluster that no other suite uses, for tests whose effects reach beyond their directory. */
   private static GatewayProcess small(String... flags) throws Exception {
     GatewayProcess gateway = new GatewayProcess(System.getenv("DFS_SMALL_CLUSTER"));
