@@ -137,7 +137,7 @@ pub mod internal {
     pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::file::content_tag;
     pub use crate::api::full_backup;
-    pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
+    pub use crate::api::hadoop::{HDFS_DIRECTORIES, advance_lease, check_tree_removal, resume_call};
     pub use crate::api::history::{declare_mount, mirror, rename_snapshot, subtree_trash};
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};

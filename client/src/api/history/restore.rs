@@ -19,6 +19,7 @@ use super::pairing::Side;
 use super::versions::names_of;
 use super::{shown, unless_missing};
 use crate::api::dfs::Dfs;
+use crate::api::hadoop::HDFS_DIRECTORIES;
 use crate::error::{Error, Result};
 
 /// The names of the snapshots that a restore takes begin with this.
@@ -141,6 +142,9 @@ impl Restore {
         let caller = dfs.scope().await?.users.map(caller).into_owned();
         let late = dfs.flush_for(&caller, current, source).await?;
         let mut sides = dfs.load_sides(&caller, current, source).await?;
+        if current.map(present) == Some(InodeId::ROOT) {
+            sides.iter_mut().for_each(leave_out_hdfs_state);
+        }
         dfs.match_by_name(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, &sides).await?;
         let restore = Restore { dfs: dfs.clone(), caller, place, sides, differences, backup: None, late };
@@ -186,4 +190,12 @@ impl Restore {
         }
         Ok(Restored { changes: self.differences.len() as u64, late: self.late, ..restorer.into_result() })
     }
+}
+
+/// Restoring that state would revive cancelled tokens, and free IDs that still own files in snapshots and in the trash.
+fn leave_out_hdfs_state(root: &mut Side) {
+    root.entries.retain(|path, _| {
+        let top = path.split(|byte| *byte == b'/').next();
+        !HDFS_DIRECTORIES.iter().any(|name| top == Some(name.as_bytes()))
+    });
 }

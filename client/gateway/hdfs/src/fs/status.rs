@@ -1,15 +1,13 @@
 //! File statuses, listings and totals.
 
+use dfs_client::internal::HDFS_DIRECTORIES;
 use dfs_client::proto::msg::history::listed_directory;
 use dfs_client::proto::trash;
 use dfs_client::{Attr, Caller, FileKind, InodeId, Summary, XattrKinds};
 
-use super::snapshots::allowed;
 use super::{Fs, Limits, READ};
-use crate::auth::delegation::records;
 use crate::exception::{At, Result};
 use crate::path::Path;
-use crate::users::registry;
 
 /// As in HDFS.
 pub(super) const PAGE_ENTRIES: u32 = 1000;
@@ -89,9 +87,7 @@ impl Fs {
                 after = entry.name.into();
                 let Ok(name) = str::from_utf8(&after) else { continue };
                 // So that `distcp /` and `rm -r '/*'` skip the trash and the gateways' own directories.
-                if dir.inode != InodeId::ROOT
-                    || ![trash::DIRECTORY, registry::DIRECTORY, records::DIRECTORY, allowed::INDEX].contains(&name)
-                {
+                if dir.inode != InodeId::ROOT || !(name == trash::DIRECTORY || HDFS_DIRECTORIES.contains(&name)) {
                     entries.push(self.describe(caller, entry.attr, name.to_owned()).await);
                 }
             }

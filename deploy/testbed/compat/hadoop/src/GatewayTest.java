@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import java.io.IOException;
 import java.net.URI;
 import java.time.Instant;
+import java.util.List;
 import java.util.concurrent.Callable;
 import org.apache.hadoop.conf.Configuration;
 import org.apache.hadoop.fs.FSDataInputStream;
@@ -62,8 +63,20 @@ abstract class GatewayTest {
     return (DistributedFileSystem) FileSystem.newInstance(uri, Main.configuration(uri), user);
   }
 
+  static DistributedFileSystem client(GatewayProcess gateway, String user) throws Exception {
+    URI uri = URI.create("hdfs://" + gateway.rpc());
+    return (DistributedFileSystem) FileSystem.newInstance(uri, Main.configuration(uri), user);
+  }
+
   java.nio.file.Path mounted(String name) {
     return java.nio.file.Path.of(System.getenv("DFS_MOUNT") + dir, name);
+  }
+
+  /** Runs a command of dfs, which must succeed. */
+  static void dfs(String clusterFile, String... arguments) throws Exception {
+    ProcessBuilder builder = new ProcessBuilder(System.getenv("DFS_PROGRAM"), "--cluster=" + clusterFile).inheritIO();
+    builder.command().addAll(List.of(arguments));
+    assertThat(builder.start().waitFor()).as("%s", builder.command()).isZero();
   }
 
   static void await(String what, Callable<Boolean> holds) throws Exception {

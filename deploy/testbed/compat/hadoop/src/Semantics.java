@@ -253,9 +253,4 @@ public final class Semantics extends GatewayTest {
     gateway.start(flags);
     return gateway;
   }
-
-  private static DistributedFileSystem client(GatewayProcess gateway, String user) throws Exception {
-    URI uri = URI.create("hdfs://" + gateway.rpc());
-    return (DistributedFileSystem) FileSystem.newInstance(uri, Main.configuration(uri), user);
-  }
 }

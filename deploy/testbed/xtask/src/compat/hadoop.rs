@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::Result;
+use dfs_cluster::fault::disk;
 use dfs_cluster::{Cluster, Layout};
 
 use super::bed::Bed;
@@ -33,6 +34,14 @@ pub fn gateways(bed: &Bed) -> Result<String> {
     let mut java = runner(bed, "")?;
     java.env("DFS_SMALL_CLUSTER", small.config()).arg("Gateways,Retries,Pipelines,Partitions,Semantics,Snapshots");
     counts(&bed.start_suite("hdfs-gateways", &mut java)?.finish()?)
+}
+
+pub fn outages(bed: &Bed) -> Result<String> {
+    let layout = Layout { namenodes: 1, datanodes: 3, extra: vec!["--fs=xfs:400M".to_owned()], ..Layout::default() };
+    let full = Cluster::up(&bed.program, &bed.dir.join("full"), layout)?;
+    let _ballast = [disk::fill(&full, "dn1")?, disk::fill(&full, "dn2")?];
+    let mut java = runner(bed, "")?;
+    counts(&bed.start_suite("hdfs-outages", java.env("DFS_FULL_CLUSTER", full.config()).arg("Outages"))?.finish()?)
 }
 
 /// A gateway keeps using a relay only if no other namenode tells it the leader's real address.
