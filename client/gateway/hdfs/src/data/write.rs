@@ -147,7 +147,7 @@ async fn open(fs: &Fs, request: &WriteBlock, claims: &Claims, scheme: Scheme) ->
         epoch = advance_lease(&fs.dfs, &caller, inode, epoch).await.map_err(lease_error)?.epoch;
         acknowledged = request.acknowledged;
     }
-    let file = fs.dfs.open_leased(&caller, inode, epoch).await.map_err(lease_error)?;
+    let file = fs.open_leased(&caller, inode, epoch).await?;
     let start = request.header.base.block.id;
     if start.saturating_add(acknowledged) > file.attr().size_bytes {
         return Err(Class::IllegalArgument.with("the write begins beyond the end of the file"));

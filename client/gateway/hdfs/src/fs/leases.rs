@@ -2,12 +2,14 @@
 
 use dfs_client::internal::{HadoopCall, advance_lease};
 use dfs_client::proto::limits::REPLICATION_MAX;
-use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Leased, NewFile};
+use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Leased, LeasedFile, NewFile, SetAttr};
 
 use super::namespace::no_parent;
 use super::{Found, Fs, Mode, WRITE, not_a_directory, was_refused};
 use crate::exception::{At, Class, Exception, Result};
 use crate::path::Path;
+
+const SET_ID_BITS: u16 = 0o6000;
 
 pub struct Creation {
     pub mode: Mode,
@@ -81,6 +83,17 @@ impl Fs {
         self.dfs.acquire_lease(writer.caller, inode, writer.holder).await.at(path)
     }
 
+    /// Clears the set-ID bits unless the writer is root. The client library commits as root, and leaves that to its caller.
+    pub async fn open_leased(&self, caller: &Caller, inode: InodeId, epoch: u64) -> Result<LeasedFile> {
+        let file = self.dfs.open_leased(caller, inode, epoch).await.map_err(lease_error)?;
+        let mode = file.attr().mode;
+        if caller.uid != 0 && mode & SET_ID_BITS != 0 {
+            let set = SetAttr { mode: Some(mode & !SET_ID_BITS), ..SetAttr::default() };
+            Box::pin(self.dfs.setattr(&Caller::ROOT, inode, set, None)).await.map_err(lease_error)?;
+        }
+        Ok(file)
+    }
+
     /// Unlike in HDFS, the file has its new length at once. `begun` is the file whose lease an earlier attempt took.
     pub async fn truncate(&self, writer: Writer<'_>, path: &Path, len: u64, begun: Option<InodeId>) -> Result<()> {
         let held = match begun {
@@ -116,7 +129,7 @@ impl Fs {
             return Err(Class::IllegalArgument.with(message));
         }
         if len < size {
-            let file = self.dfs.open_leased(caller, leased.attr.inode, leased.epoch).await.map_err(lease_error)?;
+            let file = self.open_leased(caller, leased.attr.inode, leased.epoch).await?;
             Box::pin(file.set_size(len)).await.map_err(lease_error)?;
         }
         Ok(())

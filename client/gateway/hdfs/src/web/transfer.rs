@@ -115,7 +115,7 @@ impl Call {
             }
         };
         let copying = async {
-            let file = fs.dfs.open_leased(writer.caller, inode, leased.epoch).await.map_err(lease_error)?;
+            let file = fs.open_leased(writer.caller, inode, leased.epoch).await?;
             let copied = copy(body, &file, leased.attr.size_bytes).await;
             copied.and(file.flush().await.map_err(lease_error))
         };

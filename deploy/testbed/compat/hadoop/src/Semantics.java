@@ -247,6 +247,22 @@ public final class Semantics extends GatewayTest {
     assertThat(user.rename(tree, trashed)).isTrue();
   }
 
+  @Test
+  void aUsersAppendOrTruncationClearsTheSetIdBits() throws Exception {
+    write(a, file, new byte[1]);
+    URI uri = Main.gateway("webhdfs", "A");
+    for (FileSystem fs : List.of(client("A", "daemon"), FileSystem.newInstance(uri, Main.configuration(uri), "daemon"))) {
+      Files.setAttribute(mounted("file"), "unix:mode", 06777);
+      try (FSDataOutputStream out = fs.append(file)) {
+        out.write(1);
+      }
+      assertThat(Files.getAttribute(mounted("file"), "unix:mode")).isEqualTo(0100777);
+      Files.setAttribute(mounted("file"), "unix:mode", 06777);
+      fs.truncate(file, 1);
+      assertThat(Files.getAttribute(mounted("file"), "unix:mode")).isEqualTo(0100777);
+    }
+  }
+
   /** A gateway of the cluster that no other suite uses, for tests whose effects reach beyond their directory. */
   private static GatewayProcess small(String... flags) throws Exception {
     GatewayProcess gateway = new GatewayProcess(System.getenv("DFS_SMALL_CLUSTER"));
