@@ -64,19 +64,21 @@ impl Fs {
 
     /// Follows symlinks, except in the last component. Costs at most one query if the path has none and enters no snapshot.
     async fn find(&self, caller: &Caller, path: &Path) -> Result<Found> {
-        let (mut start, mut depth) = (InodeId::ROOT, 0);
+        let (mut start, mut depth, mut ordinary) = (InodeId::ROOT, 0, None);
         loop {
-            let resolved = self.dfs.resolve_from(caller, start, &path.names()[depth..], None).await.at(path)?;
+            // Stops before each `.snapshot`, so that a real entry of that name cannot pose as a directory's snapshots.
+            let names = path.names();
+            let end = (depth..names.len()).find(|at| snapshots::is_listing(&names[*at]) && ordinary != Some(*at));
+            let part = &names[depth..end.unwrap_or(names.len())];
+            let resolved = self.dfs.resolve_from(caller, start, part, None).await.at(path)?;
             let attr = resolved.last().clone();
             depth += resolved.found();
-            if resolved.complete {
+            if resolved.complete && end.is_none() {
                 let parent = resolved.attrs.iter().rev().nth(1).map_or(start, |parent| parent.inode);
                 return Ok(Found::Exists { parent, attr });
             }
             match attr.kind {
-                FileKind::Directory
-                    if snapshots::is_listing(&path.names()[depth]) && self.is_snapshottable(&attr).await? =>
-                {
+                FileKind::Directory if end == Some(depth) && self.is_snapshottable(&attr).await? => {
                     match Box::pin(self.find_snapshot(caller, path, attr.inode, depth)).await? {
                         Found::Exists { attr, .. } if depth + 2 < path.names().len() => {
                             (start, depth) = (attr.inode, depth + 2)
@@ -84,6 +86,7 @@ impl Fs {
                         found => return Ok(found),
                     }
                 }
+                FileKind::Directory if end == Some(depth) => (start, ordinary) = (attr.inode, end),
                 FileKind::Directory => return Ok(Found::Missing { dir: attr, depth }),
                 FileKind::Symlink => match self.follow(caller, &path.prefix(depth)).await? {
                     Some(target) if target.kind == FileKind::Directory => start = target.inode,
@@ -97,7 +100,7 @@ impl Fs {
     /// The directory of the path's last name, if the cache has that directory but cannot tell whether the name exists.
     /// A new name is usually free, so the caller attempts its change instead of asking first.
     fn parent_of_uncached(&self, caller: &Caller, path: &Path) -> Option<InodeId> {
-        if self.dfs.resolve_cached(caller, path.names()).is_some() || snapshots::is_listing(path.name()?) {
+        if self.dfs.resolve_cached(caller, path.names()).is_some() || path.names().iter().any(snapshots::is_listing) {
             return None;
         }
         let above = self.dfs.resolve_cached(caller, path.names().split_last()?.1)?;

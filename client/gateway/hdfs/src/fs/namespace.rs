@@ -125,9 +125,13 @@ impl Fs {
         };
         self.require_removable(&attr, from).await?;
         self.check_move_to_trash(caller, &attr, from, to).await?;
-        let to_parent = match self.parent_of_uncached(caller, to) {
+        let may_replace_directory = overwrite && attr.kind == FileKind::Directory;
+        let to_parent = match self.parent_of_uncached(caller, to).filter(|_| !may_replace_directory) {
             Some(parent) => parent,
             None => match self.find(caller, to).await? {
+                Found::Exists { parent, attr: old } if may_replace_directory => {
+                    self.require_removable(&old, to).await.map(|()| parent)?
+                }
                 Found::Exists { parent, .. } => parent,
                 Found::Missing { dir, depth } => self.make_parents(caller, to, &dir, depth, None).await?,
                 Found::Blocked { depth } => return Err(not_a_directory(to, depth)),

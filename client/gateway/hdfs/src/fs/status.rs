@@ -5,6 +5,7 @@ use dfs_client::proto::msg::history::listed_directory;
 use dfs_client::proto::trash;
 use dfs_client::{Attr, Caller, FileKind, InodeId, Summary, XattrKinds};
 
+use super::snapshots::is_listing;
 use super::{Fs, Limits, READ};
 use crate::exception::{At, Result};
 use crate::path::Path;
@@ -84,8 +85,9 @@ impl Fs {
         loop {
             let page = self.dfs.list_by_name(caller, dir.inode, &after, &[], PAGE_ENTRIES, None).await.at(path)?;
             for entry in page.entries {
+                let is_hidden = is_listing(&entry.name) && self.is_snapshottable(&dir).await?;
                 after = entry.name.into();
-                let Ok(name) = str::from_utf8(&after) else { continue };
+                let (Ok(name), false) = (str::from_utf8(&after), is_hidden) else { continue };
                 // So that `distcp /` and `rm -r '/*'` skip the trash and the gateways' own directories.
                 if dir.inode != InodeId::ROOT || !(name == trash::DIRECTORY || HDFS_DIRECTORIES.contains(&name)) {
                     entries.push(self.describe(caller, entry.attr, name.to_owned()).await);

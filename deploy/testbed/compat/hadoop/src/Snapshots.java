@@ -127,6 +127,29 @@ public final class Snapshots extends GatewayTest {
     assertThat(lines(b.getSnapshotDiffReport(dir, "after", ""))).isEmpty();
   }
 
+  @Test
+  void aRealEntryCannotPoseAsASnapshot() throws Exception {
+    Path saved = new Path(dir, ".snapshot/s/file");
+    write(a, saved, "planted".getBytes());
+    write(a, file, "true".getBytes());
+    assertThat(new String(read(b, saved))).isEqualTo("planted");
+    a.allowSnapshot(dir);
+    a.createSnapshot(dir, "s");
+    assertThat(new String(read(b, saved))).isEqualTo("true");
+    assertThat(b.listStatus(dir)).hasSize(1);
+    assertThatThrownBy(() -> a.create(saved.suffix("2"))).hasMessageContaining("read-only");
+  }
+
+  @Test
+  void aRenameDoesNotReplaceADirectoryThatHasSnapshots() throws Exception {
+    a.allowSnapshot(dir);
+    a.createSnapshot(dir, "s");
+    Path other = dir.suffix("-other");
+    b.mkdirs(other);
+    assertThatThrownBy(() -> b.rename(other, dir, Rename.OVERWRITE)).hasMessageContaining("already has snapshots");
+    assertThat(names(b, dir)).containsExactly("s");
+  }
+
   static List<String> names(FileSystem fs, Path dir) throws IOException {
     return Stream.of(fs.listStatus(new Path(dir, ".snapshot"))).map(status -> status.getPath().getName()).toList();
   }
