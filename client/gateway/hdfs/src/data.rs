@@ -34,6 +34,8 @@ const TRANSFER_BLOCK: u8 = 86;
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Clients keep a connection for reuse for three seconds.
 const IDLE_DEADLINE: Duration = Duration::from_secs(30);
+/// How long an idle connection keeps its file open. A deleted file counts against its quota until then.
+const OPEN_FILE_TIME: Duration = Duration::from_millis(500);
 /// For a stream beyond the limit. Short reads free their places within this time.
 const ADMISSION_DEADLINE: Duration = Duration::from_secs(1);
 /// For all packets above the usual size that are being received.
@@ -108,6 +110,12 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Re
     let mut pending_handshake = shared.kerberos.as_ref();
     let mut connection = Connection { shared: shared.clone(), peer, reader, writer, open: None };
     loop {
+        if connection.open.is_some() {
+            match tokio::time::timeout(OPEN_FILE_TIME, connection.reader.fill_buf()).await {
+                Ok(filled) => filled.map(drop)?,
+                Err(_) => connection.open = None,
+            }
+        }
         let waited = stop.run_until_cancelled(within(IDLE_DEADLINE, connection.reader.fill_buf())).await;
         if waited.transpose()?.is_none_or(<[u8]>::is_empty) {
             return Ok(());

@@ -19,7 +19,7 @@ pub use attributes::{set_time, xattr_mode};
 pub use blocks::{Host, Span, write_hosts};
 pub use leases::{Creation, Writer, lease_error};
 pub use namespace::Mode;
-pub use quotas::{Limits, UNCHANGED};
+pub use quotas::{Limits, UNCHANGED, write_within_quota};
 pub use status::{Page, Status};
 
 use crate::config::Config;

@@ -21,7 +21,7 @@ use crate::auth::layer::{Reader, Writer};
 use crate::checksum::Scheme;
 use crate::config::Endpoint;
 use crate::exception::{Class, Exception};
-use crate::fs::{Fs, PIECE_BYTES, lease_error};
+use crate::fs::{Fs, PIECE_BYTES, lease_error, write_within_quota};
 use crate::messages::{Ack, BlockResponse, TransferBlock, WriteBlock};
 use crate::metrics::WRITTEN_BYTES;
 use crate::server::{REQUEST_DEADLINE, STREAM_DEADLINE, Shared, within};
@@ -202,7 +202,7 @@ async fn receive(
                 let data = if data.len() < lengths.rest() / 2 { data.to_vec().into() } else { data };
                 received += len;
                 WRITTEN_BYTES.increment(len);
-                store(shared, pin!(file.write(offset, data))).await.map(|()| true)
+                store(shared, pin!(write_within_quota(file, offset, data))).await.map(|()| true)
             }
         };
         let ends = packet.header.last || outcome.is_err();

@@ -1,12 +1,19 @@
 //! HDFS's quota calls, on the quotas of dfs. HDFS limits the bytes of all replicas and dfs those of one, so the gateway
 //! converts with the cluster's default replication.
 
+use std::time::Duration;
+
+use bytes::Bytes;
 use dfs_client::admin::{Governed, Quota};
-use dfs_client::{Caller, ErrorKind, FileKind, InodeId};
+use dfs_client::{Caller, ErrorKind, FileKind, InodeId, LeasedFile};
 
 use super::Fs;
 use crate::exception::{At, Class, Result};
 use crate::path::Path;
+
+/// Together three times as long as a gateway needs to close a file after its last read and to tell the leader.
+const RETRIES: u32 = 12;
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 const UNLIMITED: i64 = -1;
 /// In a request: the limit stays as it is.
@@ -39,6 +46,17 @@ impl Limits {
             bytes: limit(self.space_bytes, 0, quota.bytes, replication)?,
         })
     }
+}
+
+/// Waits briefly if a quota is full, because a file that was just overwritten or deleted counts while a gateway has it open.
+pub async fn write_within_quota(file: &LeasedFile, offset: u64, data: Bytes) -> dfs_client::Result<()> {
+    for _ in 0..RETRIES {
+        match file.write(offset, data.clone()).await {
+            Err(error) if error.kind == ErrorKind::QuotaExceeded => tokio::time::sleep(RETRY_PAUSE).await,
+            written => return written,
+        }
+    }
+    file.write(offset, data).await
 }
 
 impl Fs {

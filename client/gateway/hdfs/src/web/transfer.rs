@@ -19,7 +19,7 @@ use super::request::{DATA, missing};
 use super::{BINARY, empty, streamed};
 use crate::checksum::{self, Scheme, hex};
 use crate::exception::{At, Class, Exception, Result};
-use crate::fs::{Creation, PIECE_BYTES, Pieces, READ, WRITE, Writer, lease_error};
+use crate::fs::{Creation, PIECE_BYTES, Pieces, READ, WRITE, Writer, lease_error, write_within_quota};
 use crate::metrics::{READ_BYTES, WRITTEN_BYTES};
 use crate::server::STREAM_DEADLINE;
 
@@ -190,7 +190,7 @@ async fn copy(mut body: Incoming, file: &LeasedFile, mut offset: u64) -> Result<
 
 async fn write(file: &LeasedFile, offset: &mut u64, piece: Vec<u8>) -> Result<()> {
     let len = piece.len() as u64;
-    file.write(*offset, piece.into()).await.map_err(lease_error)?;
+    write_within_quota(file, *offset, piece.into()).await.map_err(lease_error)?;
     WRITTEN_BYTES.increment(len);
     *offset += len;
     Ok(())

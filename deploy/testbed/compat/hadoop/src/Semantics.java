@@ -210,7 +210,13 @@ public final class Semantics extends GatewayTest {
       for (QuotaUsage usage : List.of(fs.getQuotaUsage(dir), fs.getContentSummary(dir), http.getQuotaUsage(dir))) {
         assertThat(List.of(usage.getQuota(), usage.getSpaceQuota())).containsExactly(2L, 600_000L);
       }
+      // The client keeps the connection of a read, and the gateway must not keep the overwritten file with it.
+      write(fs, file, new byte[150_000]);
+      assertThat(read(fs, file)).hasSize(150_000);
+      fs.setQuota(dir, 9, HdfsConstants.QUOTA_DONT_SET);
+      write(fs, file, new byte[150_000]);
       FSDataOutputStream out = fs.create(file);
+      fs.setQuota(dir, 2, HdfsConstants.QUOTA_DONT_SET);
       assertRemote("DSQuotaExceededException", () -> { out.write(new byte[300_000]); out.close(); return null; });
       assertThat(fs.isFileClosed(file)).isTrue();
       assertThatThrownBy(() -> fs.mkdirs(new Path(dir, "third"))).isInstanceOf(NSQuotaExceededException.class);
