@@ -28,6 +28,9 @@ pub enum Class {
     NotDirectory,
     SpaceQuota,
     NameQuota,
+    /// The cluster is full. HDFS has no class for that.
+    NoSpace,
+    SafeMode,
     Unsupported,
     NoSuchMethod,
     NoSuchProtocol,
@@ -65,7 +68,8 @@ impl Class {
             Class::BadRpc => "org.apache.hadoop.ipc.RpcServerException",
             Class::EndOfFile => "java.io.EOFException",
             Class::Standby => "org.apache.hadoop.ipc.StandbyException",
-            Class::Io => "java.io.IOException",
+            Class::SafeMode => "org.apache.hadoop.hdfs.server.namenode.SafeModeException",
+            Class::Io | Class::NoSpace => "java.io.IOException",
         }
     }
 
@@ -107,6 +111,10 @@ impl From<Error> for Exception {
             ErrorKind::InvalidArgument | ErrorKind::TooBig | ErrorKind::FileTooLarge => Class::IllegalArgument,
             ErrorKind::NameTooLong => Class::InvalidPath,
             ErrorKind::WouldBlock => Class::AlreadyBeingCreated,
+            ErrorKind::NoSpace => Class::NoSpace,
+            // The cluster refuses this gateway's key, and may accept another's.
+            ErrorKind::Forbidden if error.message.contains("certificate") => Class::Standby,
+            ErrorKind::ReadOnly if error.message.contains("`dfs safe-mode`") => Class::SafeMode,
             ErrorKind::ReadOnly => Class::ReadOnlySnapshot,
             ErrorKind::QuotaExceeded if error.message.contains(FILE_QUOTA_EXCEEDED) => Class::NameQuota,
             ErrorKind::QuotaExceeded => Class::SpaceQuota,

@@ -31,7 +31,8 @@ pub fn record(name: &str, start: Instant, failure: Option<&Exception>) {
         let new = || &*Box::leak(Box::new(Operation::new(&OPERATIONS, name.to_owned().leak())));
         *BY_NAME.write().entry(name.to_owned()).or_insert_with(new)
     });
-    let failed = failure.is_some_and(|exception| matches!(exception.class, Class::Io | Class::Standby));
+    let failed =
+        failure.is_some_and(|exception| matches!(exception.class, Class::Io | Class::NoSpace | Class::Standby));
     operation.record(start.elapsed(), failed);
     if let Some(exception) = failure {
         tracing::debug!(op = name, class = ?exception.class, error = ?exception.message, "HDFS operation failed");

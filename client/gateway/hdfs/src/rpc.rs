@@ -51,7 +51,7 @@ const LINGER_DEADLINE: Duration = Duration::from_secs(1);
 pub struct State {
     budget: Arc<Semaphore>,
     retries: Retries,
-    pipelines: Pipelines,
+    pub pipelines: Pipelines,
 }
 
 impl Default for State {

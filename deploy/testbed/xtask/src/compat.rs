@@ -40,7 +40,7 @@ const SUITES: [(&str, Suite, &str); 25] = [
     ("hdfs-contract", hadoop::hdfs_contract, "276 passed, 3 skipped, 1 excluded"),
     ("webhdfs-contract", hadoop::webhdfs_contract, "186 passed, 3 skipped, 42 excluded"),
     ("hdfs-gateways", hadoop::gateways, "49 passed, 0 skipped, 0 excluded"),
-    ("hdfs-outages", hadoop::outages, "1 passed, 0 skipped, 0 excluded"),
+    ("hdfs-outages", hadoop::outages, "4 passed, 0 skipped, 0 excluded"),
     ("hdfs-shell", hadoop::shell, "94 passed, 0 skipped, 0 excluded"),
     ("hdfs-clients", clients::run, "18 passed, 0 skipped, 0 excluded"),
     ("kerberos", hadoop::kerberos, "27 passed, 0 skipped, 0 excluded"),

@@ -114,6 +114,9 @@ impl Connection {
         if let Err(Failure::Aborted(exception)) = &written {
             // An acknowledgement has no room for the cause.
             info!(inode = claims.inode, error = ?exception.message, "refused the data of an HDFS writer");
+            if exception.class == Class::NoSpace {
+                shared.rpc.pipelines.note_out_of_space(target.file.epoch());
+            }
         }
         if written?.0 == End::Stopping {
             if on_stop == OnStop::AnnounceRestart {

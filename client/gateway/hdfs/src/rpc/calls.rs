@@ -60,6 +60,7 @@ impl Call<'_> {
             "getContentSummary" => Box::pin(self.content_summary()),
             "getQuotaUsage" => Box::pin(self.quota_usage()),
             "getFsStats" => Box::pin(self.fs_stats()),
+            "setSafeMode" => Box::pin(self.safe_mode()),
             "checkAccess" => Box::pin(self.check_access()),
 
             "mkdirs" => Box::pin(self.mkdirs()),
@@ -154,8 +155,6 @@ impl Call<'_> {
                 let wanted = self.argument::<Number>()?.value <= 2;
                 wrapped(gateways.filter(|_| wanted).map(|gateway| convert::datanode(Host::new(gateway, ""))))
             }
-            "setSafeMode" if self.argument::<Number>()?.value == SAFE_MODE_GET => reply(Flag { value: false }),
-            "setSafeMode" => Err(Exception::unsupported("safe mode")),
             "getStoragePolicy" | "getStoragePolicies" => {
                 let storage_types = Number { value: convert::DISK.into() };
                 wrapped([m::StoragePolicy { id: HOT.0, name: HOT.1.to_owned(), storage_types }])
@@ -296,6 +295,13 @@ impl Call<'_> {
         let space = self.fs.dfs.statfs().await?;
         let (capacity, remaining) = (space.total_bytes, space.free_bytes);
         reply(m::FsStats { capacity, used: capacity.saturating_sub(remaining), remaining, ..m::FsStats::default() })
+    }
+
+    async fn safe_mode(&self) -> Reply {
+        if self.argument::<Number>()?.value != SAFE_MODE_GET {
+            return Err(Exception::unsupported("entering or leaving safe mode with this call; see `dfs safe-mode`"));
+        }
+        reply(Flag { value: self.fs.dfs.safe_mode().await?.is_some() })
     }
 
     async fn check_access(&self) -> Reply {

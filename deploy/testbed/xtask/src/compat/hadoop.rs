@@ -40,7 +40,8 @@ pub fn outages(bed: &Bed) -> Result<String> {
     let layout = Layout { namenodes: 1, datanodes: 3, extra: vec!["--fs=xfs:400M".to_owned()], ..Layout::default() };
     let full = Cluster::up(&bed.program, &bed.dir.join("full"), layout)?;
     let _ballast = [disk::fill(&full, "dn1")?, disk::fill(&full, "dn2")?];
-    let mut java = runner(bed, "")?;
+    let (small, mut java) = (small_cluster(bed, "restored")?, runner(bed, "")?);
+    java.env("DFS_SMALL_CLUSTER", small.config());
     counts(&bed.start_suite("hdfs-outages", java.env("DFS_FULL_CLUSTER", full.config()).arg("Outages"))?.finish()?)
 }
 

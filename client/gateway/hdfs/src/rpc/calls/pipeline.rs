@@ -26,6 +26,8 @@ const LOCATIONS_MAX: usize = 16;
 const FAILURES_MAX: usize = 256;
 /// More than the creations that can come between a file's own and its first `addBlock`.
 const FAN_OUT_FILES_MAX: usize = 1024;
+/// A client asks within milliseconds of its failure. One whose entry is gone only fails once more.
+const OUT_OF_SPACE_MAX: usize = 1024;
 
 #[derive(Default)]
 pub struct Pipelines {
@@ -34,9 +36,17 @@ pub struct Pipelines {
     is_recoverable: AtomicBool,
     /// Recent files whose writer may send its block to every location itself.
     fan_out: Mutex<VecDeque<InodeId>>,
+    /// The lease epochs of the recent streams that the data port ended because the cluster was full.
+    out_of_space: Mutex<VecDeque<u64>>,
 }
 
 impl Pipelines {
+    pub fn note_out_of_space(&self, epoch: u64) {
+        let mut epochs = self.out_of_space.lock();
+        epochs.push_front(epoch);
+        epochs.truncate(OUT_OF_SPACE_MAX);
+    }
+
     /// HBase's asynchronous log writes to all locations and fails if any does, so it gets only one. Its calls differ from
     /// those of Hadoop 3's stream only by lacking the unmasked permissions.
     pub fn note_created(&self, request: &m::Create, inode: InodeId) {
@@ -109,20 +119,25 @@ impl Call<'_> {
         self.writable(inode, epoch, Span { offset: block.id, len: block.len, hosts: Vec::new() }, 0).await
     }
 
-    /// Ends a recovery. An acknowledgement cannot carry the cause of a failure, so a writer learns of a full quota here.
+    /// Ends a recovery. An acknowledgement cannot carry the cause of a failure, so a writer learns here of a full quota
+    /// or cluster.
     pub(super) async fn update_pipeline(&self) -> Reply {
         let request: m::UpdatePipeline = self.argument()?;
         let (writer, inode) = (self.writer(&request.client), convert::inode_of(&request.block)?);
         let (_, epoch) = self.fs.held(writer, inode).await?;
         // A data port advances the lease only for a client that continues its block.
-        if epoch > request.new_block.generation
-            && let Some(left) = self.fs.quota_left_bytes(inode).await?.filter(|left| *left < u64::from(PACKET_BYTES))
-        {
-            // The client does not close the file after an exception from this call.
-            self.fs.complete(writer, inode).await?;
-            return Err(Class::SpaceQuota.with(format!("disk quota exceeded: {left} bytes are left")));
+        if epoch <= request.new_block.generation {
+            return empty();
         }
-        empty()
+        let is_full = self.shared.rpc.pipelines.out_of_space.lock().contains(&request.new_block.generation);
+        let cause = match self.fs.quota_left_bytes(inode).await?.filter(|left| *left < u64::from(PACKET_BYTES)) {
+            Some(left) => Class::SpaceQuota.with(format!("disk quota exceeded: {left} bytes are left")),
+            None if is_full => Class::NoSpace.with("the cluster is full; see `dfs status`"),
+            None => return empty(),
+        };
+        // The client does not close the file after an exception from this call.
+        self.fs.complete(writer, inode).await?;
+        Err(cause)
     }
 
     async fn writable(&self, inode: InodeId, epoch: u64, span: Span, first_alias: u64) -> Reply {
