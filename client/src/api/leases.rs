@@ -8,7 +8,9 @@ use tokio::sync::RwLockReadGuard;
 
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
+use crate::engine::write::file::Syncing;
 use crate::error::{Error, Result, unexpected_answer};
+use crate::inode::dirty::STREAM_MIN;
 use crate::inode::epochs::Epoch;
 use crate::mode::OpenMode;
 
@@ -170,6 +172,10 @@ impl LeasedFile {
     /// As [`File::flush`]: all earlier writes are durable and committed on return.
     pub async fn flush(&self) -> Result<()> {
         let _current = self.require_current().await?;
+        // A small write carries its request for a sync, which saves a round trip. A stream would sync too often that way.
+        let state = &self.file.handle.file;
+        let is_small = state.inner.lock().writes.bytes() < STREAM_MIN;
+        let _syncing = is_small.then(|| Syncing::start(state));
         self.file.flush().await
     }
 

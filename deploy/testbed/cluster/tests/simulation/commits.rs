@@ -1,6 +1,7 @@
 //! How many Raft commits everyday work needs. Virtual time does not pass while the host is busy, so no timer adds commits
 //! on a slow machine.
 
+pub mod leased;
 pub mod teams;
 
 use std::time::Duration;

@@ -70,6 +70,11 @@ fn changes_in_an_existing_directory_and_removing_a_tree_need_one_commit_per_fift
 }
 
 #[test]
+fn a_small_flush_under_a_lease_needs_two_round_trips_and_one_commit() {
+    in_virtual_time(commits::leased::of_small_flushes()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
 fn creates_in_a_directory_made_by_s3_need_one_commit_per_fifty_files() {
     in_virtual_time(commits::in_a_directory_made_by_s3()).unwrap_or_else(|error| panic!("{error:?}"));
 }
