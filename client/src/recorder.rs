@@ -15,6 +15,8 @@ pub enum Fact {
     WriteError(InodeId),
     /// Namespace changes are unsent.
     Names,
+    /// A change of this file or directory is unsent, or was lost and no sync of it has reported that.
+    Unsynced(InodeId),
     /// The mount has losses that no administrator has acknowledged.
     Losses {
         /// The ID under which the leader knows them.

@@ -461,8 +461,8 @@ impl Filesystem for Adapter {
 
     fn fsync(&self, request: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let handle = handle_in(fh);
-        let call = call!("fsync", request, ino);
-        self.start(call, |fs| async move { fs.fsync(handle).await }, empty(reply));
+        let (call, inode) = (call!("fsync", request, ino), self.inode(ino));
+        self.start(call, |fs| async move { fs.end_sync(inode, fs.fsync(handle).await) }, empty(reply));
     }
 
     fn release(
@@ -553,10 +553,12 @@ impl Filesystem for Adapter {
     }
 
     fn fsyncdir(&self, request: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        let call = call!("fsyncdir", request, ino);
+        let (call, inode) = (call!("fsyncdir", request, ino), self.inode(ino));
         // The kernel passes on no `syncfs`, and says nothing before it unmounts.
         let all = ino == INodeNo::ROOT;
-        let sync = move |fs: Arc<Fs>| async move { if all { fs.store_all().await } else { fs.sync_names().await } };
+        let sync = move |fs: Arc<Fs>| async move {
+            fs.end_sync(inode, if all { fs.store_all().await } else { fs.sync_names().await })
+        };
         self.start(call, sync, empty(reply));
     }
 

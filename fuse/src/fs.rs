@@ -99,6 +99,12 @@ impl Fs {
         dfs_client::internal::loss_summary(&self.dfs).unwrap_or_default()
     }
 
+    /// The result of a sync of `inode`. A lost change of that inode takes precedence.
+    pub fn end_sync(&self, inode: InodeId, synced: Result<(), errno::Errno>) -> Result<(), errno::Errno> {
+        dfs_client::internal::take_sync_error(&self.dfs, inode)?;
+        synced
+    }
+
     pub fn cache_status(&self) -> Vec<u8> {
         dfs_client::internal::disk_cache::Status::encoded(&self.dfs)
     }

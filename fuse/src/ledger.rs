@@ -141,6 +141,7 @@ impl Record {
                 [8 | flag(0, had_lock), handle.0, inode.0, errno.0 as u64]
             }
             Record::Lock(handle) => [9, handle.0, 0, 0],
+            Record::Client(Fact::Unsynced(inode)) => [10, inode.0, 0, 0],
         }
     }
 
@@ -160,6 +161,7 @@ impl Record {
             7 => Record::Directory(handle, inode),
             8 => Record::Broken(handle, Broken { inode, errno: Errno(third as i32), had_lock: flag(0) }),
             9 => Record::Lock(handle),
+            10 => Record::Client(Fact::Unsynced(InodeId(first))),
             _ => return None,
         })
     }
@@ -177,6 +179,7 @@ mod tests {
             Record::Client(Fact::Data(inode)),
             Record::Client(Fact::WriteError(inode)),
             Record::Client(Fact::Names),
+            Record::Client(Fact::Unsynced(inode)),
             Record::Client(Fact::Losses { mount: 5, lost: 7, acknowledged: 6 }),
             Record::File { handle, inode, mode: OpenMode::APPEND, user: (u32::MAX, 8) },
             Record::File { handle, inode, mode: OpenMode { no_atime: true, ..OpenMode::READ }, user: (0, 0) },

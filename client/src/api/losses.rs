@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dfs_proto::ErrorKind;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::write_behind::LostChanges;
+use dfs_proto::{ErrorKind, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::engine::loss::MountInfo;
@@ -21,6 +21,11 @@ pub fn serve_mount(dfs: &Dfs, info: MountInfo) {
 /// A sentence about the mount's losses that no administrator has acknowledged.
 pub fn loss_summary(dfs: &Dfs) -> Option<String> {
     dfs.client.loss_summary()
+}
+
+/// Fails once after a change of this file or directory was lost. A mount calls it at the end of each sync.
+pub fn take_sync_error(dfs: &Dfs, inode: InodeId) -> Result<()> {
+    dfs.client.take_sync_error(inode)
 }
 
 /// Moves whatever [`Dfs::shutdown`] could not store to the recovery folder.

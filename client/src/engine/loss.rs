@@ -8,7 +8,9 @@ mod folder;
 mod paths;
 mod replay;
 mod restart;
+mod sync_errors;
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -76,6 +78,8 @@ struct Tally {
     acknowledged: u64,
     /// The count in the last report to the leader, and its time.
     reported: Option<(u64, Instant)>,
+    /// What the next sync of each inode reports, until all losses are acknowledged.
+    sync_errors: HashMap<InodeId, (Error, Option<Recorded>)>,
 }
 
 /// The uncommitted data of a file, taken out of the write buffer.
@@ -157,6 +161,9 @@ impl Losses {
         let (mount, lost, acknowledged) = (tally.mount, tally.failures.count(), tally.acknowledged);
         let fact = Fact::Losses { mount, lost, acknowledged };
         tally.recorded = if lost > acknowledged { self.recorder.record(fact) } else { None };
+        if lost == acknowledged {
+            tally.sync_errors.clear();
+        }
     }
 
     /// Makes the file's descriptors fail after a crash, if it has any.
@@ -255,6 +262,7 @@ impl Client {
     fn step_lost(&self, unsent: &Unsent, cause: &Error) -> Option<Error> {
         let what = self.losses.describe(&unsent.step.op)?;
         let error = self.losses.record(&what, cause);
+        unsent.affected().for_each(|inode| self.losses.fail_next_sync_of(inode, &error));
         if let Some(mount) = self.losses.mount.get() {
             mount.folder.keep_change(what);
         }

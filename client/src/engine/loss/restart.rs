@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
+use dfs_proto::InodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::client::Client;
@@ -16,6 +17,8 @@ pub(crate) struct SavedLosses {
     failures: Failures,
     acknowledged: u64,
     folder: Option<(OsString, u64)>,
+    #[serde(default)]
+    sync_errors: Vec<(InodeId, Error)>,
 }
 
 impl Client {
@@ -27,16 +30,24 @@ impl Client {
             folder = mount.folder.save();
         }
         let tally = self.losses.tally.lock();
-        SavedLosses { mount: tally.mount, failures: tally.failures.clone(), acknowledged: tally.acknowledged, folder }
+        let sync_errors = tally.sync_errors.iter().map(|(inode, (error, _))| (*inode, error.clone())).collect();
+        SavedLosses {
+            mount: tally.mount,
+            failures: tally.failures.clone(),
+            acknowledged: tally.acknowledged,
+            folder,
+            sync_errors,
+        }
     }
 
     pub(crate) fn restore_losses(&self, saved: SavedLosses) {
-        let SavedLosses { mount, failures, acknowledged, folder } = saved;
+        let SavedLosses { mount, failures, acknowledged, folder, sync_errors } = saved;
         if let Some((mount, folder)) = self.losses.mount.get().zip(folder) {
             mount.folder.restore(folder);
         }
         self.losses
             .change_tally(|tally| (tally.mount, tally.failures, tally.acknowledged) = (mount, failures, acknowledged));
+        sync_errors.iter().for_each(|(inode, error)| self.losses.fail_next_sync_of(*inode, error));
     }
 
     /// Logs and counts what a crashed process had not stored, and makes the next sync fail.
@@ -47,16 +58,22 @@ impl Client {
                 Fact::Data(inode) => _ = changes.insert(format!("data written to {}", self.losses.path(inode))),
                 Fact::Names => _ = changes.insert("the most recent changes of names and attributes".to_owned()),
                 Fact::Losses { mount, lost, acknowledged } => earlier = earlier.max(Some((lost, acknowledged, mount))),
-                Fact::Session(_) | Fact::WriteError(_) => {}
+                Fact::Session(_) | Fact::WriteError(_) | Fact::Unsynced(_) => {}
             }
         }
         if let Some((lost, acknowledged, mount)) = earlier {
             let failures = Failures::repeated(cause.clone(), lost);
-            self.restore_losses(SavedLosses { mount, failures, acknowledged, folder: None });
+            self.restore_losses(SavedLosses { mount, failures, acknowledged, folder: None, sync_errors: Vec::new() });
             self.private.fail_next_sync(cause.clone());
         }
         for change in changes {
             self.private.fail_next_sync(self.losses.record(&change, cause));
+        }
+        for fact in facts {
+            // A file's handles may not report lost data: `close` returns before the kernel releases the handle.
+            if let Fact::Data(inode) | Fact::Unsynced(inode) = *fact {
+                self.losses.fail_next_sync_of(inode, cause);
+            }
         }
     }
 }

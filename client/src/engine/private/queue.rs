@@ -42,7 +42,29 @@ pub(crate) struct Unsent {
     pub source: Option<InodeId>,
     /// The inode that had the new name of a rename.
     pub target: Option<InodeId>,
-    _recorded: Option<Recorded>,
+    _recorded: Vec<Recorded>,
+}
+
+impl Unsent {
+    pub fn affected(&self) -> impl Iterator<Item = InodeId> {
+        affected(&self.step.op, self.source)
+    }
+}
+
+/// The inodes that a program may sync to make a step durable. `source` is as in `Unsent`.
+fn affected(op: &Op, source: Option<InodeId>) -> impl Iterator<Item = InodeId> + use<> {
+    let inodes = match *op {
+        Op::MakeMasked { parent, .. } | Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } => {
+            [Some(parent), None, None]
+        }
+        Op::Link { parent, inode, .. } => [Some(parent), Some(inode), None],
+        Op::Rename { from_parent, to_parent, .. } => [Some(from_parent), Some(to_parent), source],
+        Op::SetAttr { inode, .. } | Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } => {
+            [Some(inode), None, None]
+        }
+        _ => [None; 3],
+    };
+    inodes.into_iter().flatten()
 }
 
 #[derive(Default)]
@@ -65,6 +87,8 @@ pub(super) struct Queue {
     pub recorder: Recorder,
     /// `Fact::Names`, until the queue is empty.
     recorded: Option<Recorded>,
+    /// `Fact::Unsynced` for each inode that the steps affect, with the position of its last step.
+    unsynced: HashMap<InodeId, (u64, Option<Recorded>)>,
 }
 
 impl Queue {
@@ -117,17 +141,28 @@ impl Queue {
         self.last
     }
 
-    /// Records what the names of the last step led to before it.
+    /// Records what the names of the last step led to before it, and which inodes it affects.
     pub fn note_subjects(&mut self, subjects: [Option<InodeId>; 2]) {
         if subjects != [None; 2] {
             self.subjects.insert(self.last_step, subjects);
+        }
+        let Some(queued) = self.steps.back().filter(|_| self.recorded.is_some()) else { return };
+        for inode in affected(&queued.step.op, subjects[0]) {
+            let record = || (0, self.recorder.record(Fact::Unsynced(inode)));
+            self.unsynced.entry(inode).or_insert_with(record).0 = queued.position;
         }
     }
 
     pub fn unsent(&self) -> Vec<Unsent> {
         let unsent = |queued: &Queued| {
             let [source, target] = self.subjects.get(&queued.position).copied().unwrap_or_default();
-            Unsent { step: queued.step.clone(), source, target, _recorded: self.recorded.clone() }
+            let inodes = affected(&queued.step.op, source).filter_map(|inode| self.unsynced.get(&inode)?.1.clone());
+            Unsent {
+                step: queued.step.clone(),
+                source,
+                target,
+                _recorded: inodes.chain(self.recorded.clone()).collect(),
+            }
         };
         self.steps.iter().map(unsent).collect()
     }
@@ -224,6 +259,7 @@ impl Queue {
             self.steps.iter().map(|queued| queued.first).chain(self.closes.front().map(|close| close.position)).min();
         self.sent = oldest.map_or(self.last, |first| first - 1);
         self.subjects = self.subjects.split_off(&(self.sent + 1));
+        self.unsynced.retain(|_, (position, _)| *position > self.sent);
     }
 }
 

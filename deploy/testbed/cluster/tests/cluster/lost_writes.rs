@@ -129,12 +129,13 @@ fn a_paused_mount_stores_what_no_other_client_changed_and_reports_the_rest() {
     sync(&there.join("both")).unwrap();
     paused.undo().unwrap();
 
+    assert!(sync(&here.join("saved")).is_err(), "the first `fsync` of any file fails");
     let synced = [sync(&here), sync(&here), sync(&bed.mount()), sync(&bed.mount())].map(|synced| synced.is_ok());
     for directory in [&here, &there] {
         let read = ["saved", "new", "both"].map(|name| fs::read_to_string(directory.join(name)).ok());
         assert_eq!(read, ["saved", "new", "theirs"].map(|text| Some(text.to_owned())));
     }
-    assert_eq!(synced, [false, true, false, true], "`fsync` and a sync of the mount each fail once");
+    assert_eq!(synced, [false, true, false, true], "the changed directory and the mount each fail once");
 
     let log = cluster.log_since("m1", 0);
     let prefix = format!("kept the unsaved data of {} in ", here.join("both").display());

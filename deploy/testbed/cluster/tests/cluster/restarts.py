@@ -104,6 +104,17 @@ def losses():
     return os.getxattr(MOUNT, "system.dfs.losses")
 
 
+def clear_losses():
+    assert run(PROGRAM, "--cluster", CONFIG, "clients", "--clear-losses")[0] == 0
+
+
+def sync(path):
+    descriptor = os.open(path, os.O_RDONLY)
+    error = error_of(os.fsync, descriptor)
+    os.close(descriptor)
+    return error
+
+
 def blocked(call, descriptor, *arguments):
     """Starts a call, and returns the future of its error once the worker has read the request."""
     started = []
@@ -282,7 +293,7 @@ def crash_with_loss():
     code, said = run(PROGRAM, "umount", MOUNT)
     assert code == 1 and "has lost changes" in said, said
     assert supervisor.wait() == 1
-    assert run(PROGRAM, "--cluster", CONFIG, "clients", "--clear-losses")[0] == 0
+    clear_losses()
 
 
 def crash_without_resend():
@@ -315,6 +326,26 @@ def supervisor_stops_and_gives_up():
     kill_worker()
     assert error_of(os.listdir, HERE) in ("ECONNABORTED", "ENOTCONN")
     assert supervisor.wait() == 1
+
+
+def each_affected_inode_reports_a_loss():
+    for name in ("from", "to", "unrelated"):
+        (HERE / name).mkdir()
+        (HERE / name / "file").touch()
+    written = create(HERE / "written", b"synced")
+    assert sync(MOUNT) is None
+    with paused("[nd]n*"):
+        os.write(written, b" and lost")
+        (HERE / "from/file").rename(HERE / "to/moved")
+        kill_worker()
+    assert error_of(os.close, written) == "EIO"
+    assert [sync(HERE / name) for name in ("unrelated", "unrelated", "from", "from")] == ["EIO", None] * 2
+    hand_over()
+    kill_worker()
+    assert [sync(HERE / name) for name in ("unrelated", "from", "to", "to", "written", "written")] == ["EIO", None] * 3
+    # This also waits until the leader has the report.
+    assert sync(MOUNT) == "EIO"
+    clear_losses()
 
 
 CONFIG.write_text((CLUSTER / "cluster.toml").read_text())

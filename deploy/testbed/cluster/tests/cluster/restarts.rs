@@ -42,7 +42,16 @@ fn a_hand_over_keeps_files_and_locks_and_a_failed_one_changes_nothing() {
 fn a_killed_worker_is_replaced_and_its_losses_are_reported() {
     promised("the next `fsync` of any file or directory fails with `EIO`.");
     promised("Other calls in progress fail with `EIO`, and may have taken effect.");
-    run(1, &["crash_without_loss", "crash_with_loss", "supervisor_stops_and_gives_up", "crash_without_resend"]);
+    run(
+        1,
+        &[
+            "crash_without_loss",
+            "crash_with_loss",
+            "each_affected_inode_reports_a_loss",
+            "supervisor_stops_and_gives_up",
+            "crash_without_resend",
+        ],
+    );
 }
 
 #[test]
