@@ -111,6 +111,9 @@ pub(crate) struct Site {
     path: OsString,
     /// `major:minor`.
     pub device: String,
+    /// The ID in the mount table.
+    #[serde(default)]
+    id: u64,
     root: InodeId,
     users: Users,
 }
@@ -143,14 +146,14 @@ impl Mount {
         let path = point::claim(&options.mountpoint).await?;
         // The worker of a killed mount on this directory may have held its session's file until now.
         dfs.ready().await?;
-        let site = Site { path: path.clone().into(), device: String::new(), root, users: scope.users };
+        let site = Site { path: path.clone().into(), device: String::new(), id: 0, root, users: scope.users };
         let mut mount = Mount::at(site, dfs, &mut options, 0, ledger);
         let (fs, mountpoint, ended) = (mount.fs.clone(), path.clone(), mount.ended.clone());
         let connection = tokio::task::spawn_blocking(move || Connection::mount(fs, &mountpoint, &options, ended))
             .await
             .context("the mount task failed")?
             .with_context(|| format!("cannot mount on {}", path.display()))?;
-        mount.site.device = point::device(&path)?;
+        (mount.site.id, mount.site.device) = point::identify(&path)?;
         read_ahead(&mount.site.device);
         tracing::info!(mountpoint = %path.display(), device = mount.site.device, "mounted");
         Ok((mount, connection))
@@ -182,7 +185,8 @@ impl Mount {
     }
 
     pub async fn end(&self) -> anyhow::Result<()> {
-        point::release(self.site.path(), &self.site.device).await?;
+        let path = point::locate(self.site.id, &self.site.device);
+        point::release(path.as_deref().unwrap_or(self.site.path()), &self.site.device).await?;
         let _ = timeout(LINGER, self.ended.cancelled()).await;
         finish(self.dfs.clone(), &self.fs).await
     }

@@ -31,6 +31,13 @@ pub fn all() -> io::Result<Vec<Mounted>> {
     Ok(fs::read("/proc/self/mountinfo")?.split(|&byte| byte == b'\n').filter_map(parse).collect())
 }
 
+/// As [`all`], with the ID of each mount. A bind mount has its own.
+pub(crate) fn with_ids() -> io::Result<Vec<(u64, Mounted)>> {
+    let id = |line: &[u8]| str::from_utf8(line.split(|&byte| byte == b' ').next()?).ok()?.parse().ok();
+    let table = fs::read("/proc/self/mountinfo")?;
+    Ok(table.split(|&byte| byte == b'\n').filter_map(|line| id(line).zip(parse(line))).collect())
+}
+
 /// Later mounts hide earlier ones.
 fn topmost(mountinfo: &[u8], path: &Path) -> Option<Mounted> {
     mountinfo.split(|&byte| byte == b'\n').filter_map(parse).rfind(|mounted| mounted.mountpoint == path)

@@ -12,7 +12,7 @@ use rustix::mount::{UnmountFlags, unmount};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::mountinfo::{Mounted, mounted_at};
+use super::mountinfo::{Mounted, mounted_at, with_ids};
 
 /// The type that mounts of ours carry in the mount table.
 const FS_TYPE: &str = "fuse.dfs";
@@ -64,12 +64,19 @@ fn quoted(path: &Path) -> String {
     shlex::Quoter::new().allow_nul(true).quote(&path.to_string_lossy()).unwrap_or_default().into_owned()
 }
 
-/// `major:minor` of the file system that was just mounted on `path`.
-pub fn device(path: &Path) -> anyhow::Result<String> {
-    let mounted = mounted_at(path).context("cannot read the mount table")?;
-    let mounted =
+/// The mount ID and the `major:minor` of the file system that was just mounted on `path`.
+pub fn identify(path: &Path) -> anyhow::Result<(u64, String)> {
+    let all = with_ids().context("cannot read the mount table")?;
+    let mounted = all.into_iter().rfind(|(_, mounted)| mounted.mountpoint == path);
+    let (id, mounted) =
         mounted.with_context(|| format!("the mount on {} disappeared right after mounting", path.display()))?;
-    Ok(mounted.device)
+    Ok((id, mounted.device))
+}
+
+/// Where a mount is now. It may have been moved, or a directory above it renamed.
+pub fn locate(id: u64, device: &str) -> Option<PathBuf> {
+    let found = with_ids().ok()?.into_iter().find(|(other, mounted)| *other == id && mounted.device == device);
+    found.map(|(_, mounted)| mounted.mountpoint)
 }
 
 /// Unmounts `device` from `path` if it is still there. If programs use it, detaches it: they keep what they have open

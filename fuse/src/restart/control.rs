@@ -92,6 +92,7 @@ impl Listener {
         let link = Link(socket);
         let (Request::HandOver, attached) = timeout(BEGIN, link.receive()).await??.context("it is empty")?;
         let [program] = attached.take()?;
+        ensure!(!link.is_closed(), "the command has stopped waiting");
         Ok((link, program))
     }
 }

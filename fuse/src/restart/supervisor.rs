@@ -20,8 +20,9 @@ use super::messages::{Description, Order, Report, STEP};
 use super::status::Status;
 use crate::adapter::device::is_disconnected;
 
-/// The supervisor gives up when this many workers in a row have served for less than `STABLE`.
-const FAILURES_MAX: u32 = 5;
+/// The supervisor gives up when this many workers in a row have served for less than `STABLE`. The pauses add up
+/// to 11 s, which outlasts the replacement of a key, and keeps the waiting calls within their default deadline.
+const FAILURES_MAX: u32 = 12;
 const STABLE: Duration = Duration::from_secs(1);
 
 /// The pause before a restart, for each earlier failure in a row.
@@ -71,7 +72,7 @@ struct Supervisor {
 
 impl Supervisor {
     async fn run(mut self) -> anyhow::Result<u8> {
-        let mut is_stopping = false;
+        let (mut is_stopping, mut died_stopping) = (false, None);
         loop {
             tokio::select! {
                 biased;
@@ -83,10 +84,15 @@ impl Supervisor {
                     Some((report, attached)) => self.note(report, attached)?,
                     None => {
                         let status = self.worker.end().await;
-                        match self.final_code(status) {
-                            Some(code) => return Ok(code),
-                            None => self.restart(status).await?,
+                        if let Some(status) = died_stopping {
+                            bail!("the worker died while it was stopping ({status}); changes may be lost");
                         }
+                        if let Some(code) = self.final_code(status) {
+                            return Ok(code);
+                        }
+                        // A mount that is stopping gets one more worker, which reports the losses and unmounts.
+                        (is_stopping, died_stopping) = (false, self.stop.is_cancelled().then_some(status));
+                        self.restart(status).await?;
                     }
                 },
                 Some((caller, program)) = OptionFuture::from(self.listener.as_ref().map(Listener::next)) => {
@@ -128,7 +134,6 @@ impl Supervisor {
     }
 
     async fn restart(&mut self, status: ExitStatus) -> anyhow::Result<()> {
-        ensure!(!self.stop.is_cancelled(), "the worker died while it was stopping ({status}); changes may be lost");
         let (Some((mount, fuse)), Some((ledger, program))) = (&self.mounted, &self.ledger) else {
             bail!("the worker died before it had mounted ({status})");
         };

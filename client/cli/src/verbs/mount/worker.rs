@@ -12,7 +12,7 @@ use dfs_fuse::internal::Worker;
 
 use super::monitoring::Endpoints;
 use super::options::MountWishes;
-use super::{Args, mount_failed, session_folder};
+use super::{Args, absolute, mount_failed, session_folder};
 use crate::context::host_name;
 use crate::error::{Failure, Result};
 use crate::local::mounts;
@@ -40,7 +40,7 @@ pub async fn run(
         write_behind: wishes.write_behind(),
         atime: wishes.atime(),
         session_folder: session_folder(),
-        description: format!("mount {} on {}, process {}", args.dir.display(), host_name(), parent_id()),
+        description: format!("mount {} on {}, process {}", absolute(&args.dir)?.display(), host_name(), parent_id()),
         ..Options::default()
     };
     let mount_options = wishes.for_mount(&args.dir, cluster, &options);

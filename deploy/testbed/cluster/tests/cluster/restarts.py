@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -318,10 +319,16 @@ def crash_without_cluster():
 
 
 def supervisor_stops_and_gives_up():
+    control = f"/run/dfs/mount-0:{os.minor(MOUNT.stat().st_dev)}.sock"
     supervisor.send_signal(signal.SIGSTOP)
     wait_until(lambda: state(workers()[-1]) == "T")
+    # As a `dfs mount --hand-over` that is interrupted after it has sent its request.
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as command:
+        command.connect(control)
+        socket.send_fds(command, [b'"HandOver"'], [os.open(PROGRAM, os.O_PATH)])
     supervisor.send_signal(signal.SIGCONT)
-    assert os.listdir(HERE) == []
+    wait_until(lambda: "has stopped waiting" in LOG.read_text() or len(workers()) > 1)
+    assert os.listdir(HERE) == [] and len(workers()) == 1
     CONFIG.unlink()
     kill_worker()
     assert error_of(os.listdir, HERE) in ("ECONNABORTED", "ENOTCONN")
@@ -348,13 +355,47 @@ def each_affected_inode_reports_a_loss():
     clear_losses()
 
 
+def cluster_file_returns():
+    assert sync(MOUNT) is None
+    CONFIG.rename(CONFIG.with_suffix(".away"))
+    kill_worker()
+    wait_until(lambda: LOG.read_text().count("starting another one") > 5 or supervisor.poll())
+    CONFIG.with_suffix(".away").rename(CONFIG)
+    assert os.listdir(HERE) == []
+
+
+def crash_while_stopping():
+    file = create(HERE / "file", b"synced")
+    os.fsync(file)
+    with paused("dn*"):
+        os.write(file, b" and lost")
+        supervisor.terminate()
+        wait_until(lambda: "unmounting" in LOG.read_text())
+        kill_worker()
+    assert supervisor.wait() == 1 and str(MOUNT) not in Path("/proc/mounts").read_text()
+    assert "lost data written to" in LOG.read_text()
+    assert f"mount {MOUNT} on" in run(PROGRAM, "--cluster", CONFIG, "status", "--json")[1]
+    clear_losses()
+
+
+def parent_is_renamed():
+    old, new = MOUNT.with_suffix(".old"), MOUNT.with_suffix(".new")
+    (old / "mount").mkdir(parents=True)
+    mount = subprocess.Popen(["setpriv", "--pdeathsig=KILL", PROGRAM, "--cluster", CONFIG, "mount", "-f", old / "mount"])
+    wait_until((old / "mount" / CASE).exists)
+    old.rename(new)
+    mount.terminate()
+    assert mount.wait() == 0
+    assert run("umount", "-il", new / "mount")[0] != 0, "a dead mount was left"
+
+
 CONFIG.write_text((CLUSTER / "cluster.toml").read_text())
 options = {"files_survive": f"http={PORT}", "crash_without_cluster": "deadline=3s"}.get(CASE, "rw")
 if CASE == "crash_without_resend":
     os.environ["DFS_TEST_NO_RESEND"] = "1"
 with LOG.open("w") as output:
-    command = [PROGRAM, "--cluster", CONFIG, "--color=never", "mount", "-f", "-o", options, MOUNT]
-    supervisor = subprocess.Popen(["setpriv", "--pdeathsig=KILL", *command], stdout=output, stderr=output)
+    command = [PROGRAM, "--cluster", CONFIG, "--color=never", "mount", "-f", "-o", options, MOUNT.name]
+    supervisor = subprocess.Popen(["setpriv", "--pdeathsig=KILL", *command], cwd=MOUNT.parent, stdout=output, stderr=output)
 try:
     wait_until(workers)
     HERE.mkdir()

@@ -59,3 +59,8 @@ fn no_call_hangs_when_a_worker_is_replaced_during_an_outage() {
     promised("The old worker gives up after 8 seconds.");
     run(3, &["old_worker_cannot_store", "leader_dies", "crash_without_cluster"]);
 }
+
+#[test]
+fn a_supervisor_retries_before_it_gives_up_and_unmounts_a_renamed_directory() {
+    run(1, &["cluster_file_returns", "supervisor_stops_and_gives_up", "parent_is_renamed"]);
+}
