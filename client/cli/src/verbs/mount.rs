@@ -76,6 +76,8 @@ const START_MARGIN: Duration = Duration::from_secs(45);
 /// How long the command waits with `bg`: long enough for an election, so that a running cluster is mounted on return.
 const FOREGROUND_WAIT: Duration = Duration::from_secs(5);
 
+const ROOT_LOGS: &str = "/var/log";
+
 const POLL: Duration = Duration::from_millis(20);
 
 impl Args {
@@ -173,7 +175,7 @@ async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishe
                 let _ = child.kill();
                 let _ = child.wait();
             }
-            let _ = fs::remove_file(&log_path);
+            discard_log(&log_path);
             return Err(failure);
         }
         if wishes.background && started.elapsed() >= FOREGROUND_WAIT {
@@ -235,7 +237,7 @@ fn command_line(context: &Context, args: &Args, cluster: &Path, flag: &str, dir:
 fn make_log(dir: &Path) -> Result<(PathBuf, fs::File)> {
     if rustix::process::geteuid().is_root() {
         let name: Vec<_> = dir.iter().skip(1).map(|part| part.to_string_lossy()).collect();
-        let path = Path::new("/var/log").join(format!("dfs-mount-{}.log", name.join("-")));
+        let path = Path::new(ROOT_LOGS).join(format!("dfs-mount-{}.log", name.join("-")));
         // There may be none, or a mount of this folder in another namespace may be about to make one.
         let _ = fs::rename(&path, path.with_extension("log.1"));
         if let Ok(file) = fs::File::create_new(&path) {
@@ -250,6 +252,14 @@ fn make_log(dir: &Path) -> Result<(PathBuf, fs::File)> {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number = number.wrapping_add(1 << 22),
             Err(error) => return Err(Failure::local(&path, &error)),
         }
+    }
+}
+
+/// Removes the log of a mount that has failed to start. The previous log gets its name back, because its mount may still run.
+fn discard_log(path: &Path) {
+    let _ = fs::remove_file(path);
+    if path.starts_with(ROOT_LOGS) {
+        let _ = fs::rename(path.with_extension("log.1"), path);
     }
 }
 

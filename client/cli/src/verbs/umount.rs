@@ -1,7 +1,9 @@
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use rustix::io::Errno;
 use tokio::process::Command;
 
 use crate::context::Context;
@@ -10,6 +12,9 @@ use crate::local::mounts::{self, Unmount};
 
 /// How long a mount may take to store what is left: longer than its own deadline, unless that was made long.
 const STORE_WAIT: Duration = Duration::from_secs(60);
+
+/// How long `--lazy` and `--force` wait for the mount's losses. A running mount answers without the cluster.
+const PROBE_WAIT: Duration = Duration::from_secs(3);
 
 /// Flush pending writes to the cluster and unmount; fail if the mount has lost any
 #[derive(clap::Args, Debug)]
@@ -28,6 +33,9 @@ pub struct Args {
     /// Succeed if nothing is pending; `dfs umount` passes this to the process that flushes
     #[arg(long, hide = true, requires = "keep")]
     ignore_losses: bool,
+    /// Only print what the mount has lost; `dfs umount` passes this to the process that asks
+    #[arg(long, hide = true)]
+    probe: bool,
     /// Mount points
     #[arg(required = true)]
     dirs: Vec<PathBuf>,
@@ -36,12 +44,12 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     let mut tally = Tally::default();
     for dir in &args.dirs {
-        context.out.keep_going(&mut tally, unmount(dir, &args).await)?;
+        context.out.keep_going(&mut tally, unmount(context, dir, &args).await)?;
     }
     tally.end()
 }
 
-async fn unmount(dir: &Path, args: &Args) -> Result {
+async fn unmount(context: &Context, dir: &Path, args: &Args) -> Result {
     let path = mounts::resolve(dir)?;
     match mounts::mounted_at(&path)? {
         Some(kind) if kind == mounts::FUSE_TYPE => {}
@@ -49,6 +57,9 @@ async fn unmount(dir: &Path, args: &Args) -> Result {
             return Err(Failure::failed(format!("{} is not a dfs mount: its type is {kind}", path.display())));
         }
         None => return Err(Failure::failed(format!("nothing is mounted on {}", path.display()))),
+    }
+    if args.probe {
+        return loss_warning(&path).map_or(Ok(()), |warning| context.out.line(warning));
     }
     if args.keep {
         flush(&path)?;
@@ -61,19 +72,62 @@ async fn unmount(dir: &Path, args: &Args) -> Result {
         _ => Unmount::Idle,
     };
     if how != Unmount::Idle {
+        if let Some(warning) = probe(&path).await {
+            context.out.warning(warning);
+        }
         return mounts::unmount_top(&path, how);
     }
     store(&path).await?;
-    let losses = losses(&path);
+    let (losses, device) = (ask_for_losses(&path), mounts::dfs_mount_at(&path)?.device);
+    let before = instance(&device);
     mounts::unmount_top(&path, how)?;
-    losses.map_or(Ok(()), |losses| Err(lost(format!("{} is unmounted, but has lost changes", path.display()), losses)))
+    if losses == Err(Errno::NOTCONN) {
+        context.out.warning(dead(&path));
+    } else if before.is_some() && instance(&device) == before {
+        context.out.warning(format!(
+            "{} is unmounted, but its process keeps running for a bind mount or another mount namespace",
+            path.display()
+        ));
+    }
+    losses
+        .ok()
+        .flatten()
+        .map_or(Ok(()), |losses| Err(lost(format!("{} is unmounted, but has lost changes", path.display()), losses)))
+}
+
+/// Identifies a file system until its last mount in any namespace is gone. A new one can get the same device number.
+fn instance(device: &str) -> Option<u64> {
+    std::fs::metadata(format!("/sys/class/bdi/{device}")).ok().map(|entry| entry.ino())
 }
 
 /// What the mount says about its losses. `None` also if it is dead or too old to know.
 fn losses(path: &Path) -> Option<String> {
+    ask_for_losses(path).ok().flatten()
+}
+
+fn ask_for_losses(path: &Path) -> rustix::io::Result<Option<String>> {
     let mut value = [0; 8192];
-    let len = rustix::fs::getxattr(path, dfs_fuse::internal::LOSSES_ATTRIBUTE, &mut value[..]).ok()?;
-    (len > 0).then(|| String::from_utf8_lossy(&value[..len]).into_owned())
+    let len = rustix::fs::getxattr(path, dfs_fuse::internal::LOSSES_ATTRIBUTE, &mut value[..])?;
+    Ok((len > 0).then(|| String::from_utf8_lossy(&value[..len]).into_owned()))
+}
+
+fn loss_warning(path: &Path) -> Option<String> {
+    match ask_for_losses(path) {
+        Ok(losses) => losses.map(|losses| format!("{} has lost changes: {losses}", path.display())),
+        Err(error) => (error == Errno::NOTCONN).then(|| dead(path)),
+    }
+}
+
+fn dead(path: &Path) -> String {
+    format!("the mount process of {} had died; changes that were not synced may be lost", path.display())
+}
+
+/// Runs `loss_warning` in another process, for the same reason as `store`.
+async fn probe(path: &Path) -> Option<String> {
+    let mut command = Command::new("/proc/self/exe");
+    command.args(["umount", "--probe", "--"]).arg(path).stdin(Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(PROBE_WAIT, command.output()).await.ok()?.ok()?;
+    (!output.stdout.is_empty()).then(|| String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
 }
 
 fn lost(message: String, losses: String) -> Failure {

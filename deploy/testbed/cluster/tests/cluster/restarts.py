@@ -389,6 +389,41 @@ def parent_is_renamed():
     assert run("umount", "-il", new / "mount")[0] != 0, "a dead mount was left"
 
 
+def umount_warns():
+    def umount(*flags):
+        assert run("mount", "--bind", MOUNT, bind)[0] == 0
+        code, said = run(PROGRAM, "umount", *flags, bind)
+        assert code == 0, said
+        return said
+
+    bind = MOUNT.with_suffix(".bind")
+    bind.mkdir()
+    assert "keeps running" in umount() and umount("--lazy") == ""
+    file = create(HERE / "file", b"synced")
+    os.fsync(file)
+    with paused("dn*"):
+        os.write(file, b" and lost")
+        kill_worker()
+    assert error_of(os.close, file) == sync(MOUNT) == "EIO"
+    # On a busy machine, the command may not wait long enough for the answer.
+    wait_until(lambda: "has lost changes" in umount("--lazy"))
+    supervisor.kill()
+    wait_until(lambda: error_of(losses) == "ENOTCONN")
+    code, said = run(PROGRAM, "umount", MOUNT)
+    assert code == 0 and "had died" in said, said
+    clear_losses()
+
+
+def failed_mount_keeps_the_log():
+    point = MOUNT.with_suffix(".failed")
+    point.mkdir()
+    log = Path(f"/var/log/dfs-mount{str(point).replace('/', '-')}.log")
+    log.write_text("previous")
+    assert run(PROGRAM, "--cluster", CONFIG, "mount", "-o", "subdir=/missing", point)[0] != 0
+    assert log.read_text() == "previous"
+    log.unlink()
+
+
 CONFIG.write_text((CLUSTER / "cluster.toml").read_text())
 options = {"files_survive": f"http={PORT}", "crash_without_cluster": "deadline=3s"}.get(CASE, "rw")
 if CASE == "crash_without_resend":

@@ -64,3 +64,9 @@ fn no_call_hangs_when_a_worker_is_replaced_during_an_outage() {
 fn a_supervisor_retries_before_it_gives_up_and_unmounts_a_renamed_directory() {
     run(1, &["cluster_file_returns", "supervisor_stops_and_gives_up", "parent_is_renamed"]);
 }
+
+#[test]
+fn umount_warns_of_losses_and_of_a_process_that_has_died_or_keeps_running() {
+    promised("`--lazy` and `--force` only warn of losses");
+    run(1, &["umount_warns", "failed_mount_keeps_the_log"]);
+}
