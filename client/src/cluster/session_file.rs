@@ -23,7 +23,7 @@ pub(crate) struct SessionFiles {
     whose: String,
     own: Mutex<Option<SessionFile>>,
     pub recorder: Recorder,
-    recorded: Mutex<Option<Recorded>>,
+    last: Mutex<Option<(SessionId, Option<Recorded>)>>,
 }
 
 /// Locked by this process. The file goes with this.
@@ -40,7 +40,7 @@ impl SessionFiles {
             whose: format!("{}-{}-", me.cluster, me.id.0),
             own: Mutex::default(),
             recorder: Recorder::default(),
-            recorded: Mutex::default(),
+            last: Mutex::default(),
         }
     }
 
@@ -55,7 +55,12 @@ impl SessionFiles {
     }
 
     pub fn record(&self, session: SessionId) {
-        *self.recorded.lock() = self.recorder.record(Fact::Session(session));
+        *self.last.lock() = Some((session, self.recorder.record(Fact::Session(session))));
+    }
+
+    /// The newest session of this process, even if it has ended.
+    pub fn last(&self) -> Option<SessionId> {
+        self.last.lock().as_ref().map(|(session, _)| *session)
     }
 
     /// Also locks the file of a session that this process is about to adopt, if there is such a file.

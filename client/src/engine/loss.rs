@@ -340,7 +340,12 @@ impl Client {
         let reported = async {
             let deadline = Deadline::after(REPORT);
             let report = LossReport { mount, lost, acknowledged };
-            let request = MetaRequest::ReportLoss { session: self.session(deadline).await?.id(), report };
+            let session = match self.session(deadline).await {
+                // A revoked key opens no session, but may report for the one that the revocation ended.
+                Err(error) if error.kind == ErrorKind::Forbidden => self.session_files.last().ok_or(error)?,
+                session => session?.id(),
+            };
+            let request = MetaRequest::ReportLoss { session, report };
             match self.group.call(&request, REPORT, deadline).await? {
                 MetaReply::LossesAcknowledged(count) => Ok(count),
                 _ => Err(unexpected_answer("ReportLoss")),

@@ -2,16 +2,29 @@
 
 use std::collections::VecDeque;
 
-use dfs_proto::NodeId;
 use dfs_proto::msg::write_behind::{LOSS_REPORTS_MAX, LossReport, LostChanges};
+use dfs_proto::{NodeId, SessionId};
 use parking_lot::Mutex;
 
 /// One key cannot push the reports of all others out of the list.
 const REPORTS_PER_KEY_MAX: usize = LOSS_REPORTS_MAX / 4;
 
-/// Oldest first.
+/// Both lists have the oldest first.
 #[derive(Default)]
-pub struct Losses(Mutex<VecDeque<Entry>>);
+pub struct Losses {
+    entries: Mutex<VecDeque<Entry>>,
+    revoked: Mutex<VecDeque<Revoked>>,
+}
+
+/// A session that a revocation has ended. Its key may be stolen, so it can raise only one warning.
+struct Revoked {
+    key: NodeId,
+    session: SessionId,
+    description: String,
+    /// The mount of its first report.
+    mount: Option<u64>,
+    is_acknowledged: bool,
+}
 
 struct Entry {
     key: NodeId,
@@ -22,7 +35,7 @@ struct Entry {
 impl Losses {
     /// Returns how many of the mount's losses an administrator has acknowledged.
     pub fn report(&self, key: NodeId, description: String, report: LossReport) -> u64 {
-        let mut entries = self.0.lock();
+        let mut entries = self.entries.lock();
         if let Some(known) = entries.iter_mut().find(|entry| (entry.key, entry.report.mount) == (key, report.mount)) {
             known.report.lost = known.report.lost.max(report.lost);
             known.report.acknowledged = known.report.acknowledged.max(report.acknowledged);
@@ -39,10 +52,31 @@ impl Losses {
         acknowledged
     }
 
+    /// Lets a session report after its key is revoked.
+    pub fn note_revoked(&self, key: NodeId, session: SessionId, description: String) {
+        let mut revoked = self.revoked.lock();
+        if revoked.len() >= LOSS_REPORTS_MAX {
+            revoked.pop_front();
+        }
+        revoked.push_back(Revoked { key, session, description, mount: None, is_acknowledged: false });
+    }
+
+    /// As `report`. `None` unless a revocation has ended this session of the key.
+    pub fn report_revoked(&self, key: NodeId, session: SessionId, report: LossReport) -> Option<u64> {
+        let mut revoked = self.revoked.lock();
+        let known = revoked.iter_mut().find(|known| (known.key, known.session) == (key, session))?;
+        let mount = *known.mount.get_or_insert(report.mount);
+        let lost = if known.is_acknowledged { 0 } else { report.lost };
+        Some(self.report(key, known.description.clone(), LossReport { mount, lost, ..report }))
+    }
+
     /// Lists the losses that were not acknowledged before this call.
     pub fn list(&self, acknowledge: bool) -> Vec<LostChanges> {
+        if acknowledge {
+            self.revoked.lock().iter_mut().for_each(|known| known.is_acknowledged = known.mount.is_some());
+        }
         let mut listed = Vec::new();
-        for Entry { description, report, .. } in self.0.lock().iter_mut() {
+        for Entry { description, report, .. } in self.entries.lock().iter_mut() {
             if report.lost > report.acknowledged {
                 listed.push(LostChanges { description: description.clone(), count: report.lost - report.acknowledged });
             }
@@ -54,7 +88,8 @@ impl Losses {
     }
 
     pub fn clear(&self) {
-        self.0.lock().clear();
+        self.entries.lock().clear();
+        self.revoked.lock().clear();
     }
 }
 
@@ -71,6 +106,19 @@ mod tests {
         assert_eq!([counts(false), counts(true), counts(false)], [vec![2], vec![2], vec![]]);
         assert_eq!((report(2), counts(false)), (2, vec![]));
         assert_eq!((report(5), counts(false)), (2, vec![3]));
+    }
+
+    #[test]
+    fn a_revoked_session_raises_only_one_warning() {
+        let losses = Losses::default();
+        losses.note_revoked(NodeId(1), SessionId(5), "m".into());
+        let report = |key, session, mount, lost| {
+            losses.report_revoked(NodeId(key), SessionId(session), LossReport { mount, lost, acknowledged: 0 })
+        };
+        assert_eq!([report(2, 5, 7, 1), report(1, 6, 7, 1)], [None; 2]);
+        assert_eq!([report(1, 5, 7, 1), report(1, 5, 8, 2)], [Some(0); 2]);
+        assert_eq!(losses.list(true), [LostChanges { description: "m".into(), count: 2 }]);
+        assert_eq!((report(1, 5, 9, 3), losses.list(false)), (Some(2), vec![]));
     }
 
     #[test]

@@ -77,7 +77,14 @@ pub async fn loss_reported(
     session: SessionId,
     report: LossReport,
 ) -> Result<MetaReply, WireError> {
-    heard(namenode, holder, session).await?;
+    if let Err(error) = heard(namenode, holder, session).await {
+        return namenode
+            .term
+            .losses
+            .report_revoked(holder, session, report)
+            .map(MetaReply::LossesAcknowledged)
+            .ok_or(error);
+    }
     let description = namenode.read(|view| rows::session(view, session))?.map(|row| row.description);
     Ok(MetaReply::LossesAcknowledged(namenode.term.losses.report(holder, description.unwrap_or_default(), report)))
 }

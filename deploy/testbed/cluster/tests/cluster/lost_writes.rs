@@ -166,6 +166,8 @@ fn down_fails_if_a_mount_has_lost_changes() {
     fs::write(directory.join("pending"), "pending").unwrap();
     bed.cluster.run(["cluster", "revoke", "m1"]).unwrap();
     datanodes.into_iter().for_each(|fault| fault.undo().unwrap());
+    let is_reported = || Ok(bed.cluster.status()?["lost_changes"][0]["count"].as_u64() > Some(0));
+    poll_until(DEADLINE, "the status has the loss of the revoked mount", is_reported).unwrap();
 
     let down = bed.cluster.output(["down"]).unwrap();
     let said = String::from_utf8_lossy(&down.stderr);
