@@ -13,6 +13,9 @@ const READER_MODES: [i32; 2] = [2, 3];
 const OPTIONS: &str = "ro rw hard soft deadline dirsync sync async noatime relatime exec noexec nosuid nodev \
     root_squash all_squash anonuid anongid threads slow";
 
+/// Pods can share a mount that differs in these. They only tune it, always apply, or are checked for each pod.
+const MAY_DIFFER: [&str; 9] = ["ro", "rw", "deadline", "noatime", "relatime", "nosuid", "nodev", "threads", "slow"];
+
 #[derive(PartialEq, Eq, Debug)]
 pub struct Access {
     pub options: Vec<String>,
@@ -42,11 +45,20 @@ impl Access {
         let group = (!group.is_empty()).then(|| group.parse::<u32>()).transpose().map_err(invalid)?;
         Ok(Access { options, read_only, group })
     }
+
+    /// The options that decide about access and durability, which a shared mount must have too.
+    pub fn required_options(&self) -> String {
+        let options = self.options.iter().map(String::as_str);
+        options.filter(|option| !MAY_DIFFER.contains(&name_of(option))).collect::<Vec<_>>().join(",")
+    }
+}
+
+fn name_of(option: &str) -> &str {
+    option.split_once('=').map_or(option, |(name, _)| name)
 }
 
 fn allowed(option: &str) -> Result<String> {
-    let name = option.split_once('=').map_or(option, |(name, _)| name);
-    if OPTIONS.split(' ').any(|known| known == name) {
+    if OPTIONS.split(' ').any(|known| known == name_of(option)) {
         return Ok(option.to_owned());
     }
     let known = OPTIONS.replace(' ', ", ");

@@ -3,6 +3,7 @@
 mod commands;
 mod mounts;
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -82,9 +83,21 @@ impl Node {
     }
 
     async fn ensure_staged(&self, id: &VolumeId, staging: &Path, access: &Access) -> Result<Mounted> {
-        if let Some(mounted) = self.live_mount(id, staging).await? {
-            return Ok(mounted);
+        if !access.read_only && self.dfs.scope().await.map_err(of_cluster)?.read_only {
+            return Err(Status::permission_denied(
+                "this node's key is read-only; use `ReadOnlyMany` or the mount option `ro`",
+            ));
         }
+        let (record, required) = (self.state.options(staging), access.required_options());
+        if let Some(mounted) = self.live_mount(id, staging).await? {
+            return match fs::read_to_string(&record) {
+                Ok(present) if present != required => Err(Status::already_exists(format!(
+                    "the volume is mounted with the options {present:?}, not {required:?}; stop its pods on this node"
+                ))),
+                _ => Ok(mounted),
+            };
+        }
+        fs::write(&record, required).map_err(|error| Status::internal(format!("cannot write {record:?}: {error}")))?;
         let own = [
             format!("subdir={}", id.path()),
             format!("fsname={}{}", self.prefix, id.as_str()),
@@ -109,6 +122,8 @@ impl Node {
             unmounted.map_err(|error| Status::unavailable(format!("{error:#}")))?;
             tracing::info!(volume = id, "unstaged a volume");
         }
+        // A repeated call finds no file.
+        let _ = fs::remove_file(self.state.options(&staging));
         Ok(Empty {})
     }
 

@@ -44,6 +44,15 @@ impl StateDir {
     }
 
     pub fn temporary_bind(&self, target: &Path) -> PathBuf {
-        self.0.join("binds").join(blake3::hash(target.as_os_str().as_encoded_bytes()).to_string())
+        self.0.join("binds").join(hash(target))
     }
+
+    /// The file with the required options of the mount on `staging`. The mount table does not show most of them.
+    pub fn options(&self, staging: &Path) -> PathBuf {
+        self.0.join(format!("options-{}", hash(staging)))
+    }
+}
+
+fn hash(path: &Path) -> String {
+    blake3::hash(path.as_os_str().as_encoded_bytes()).to_string()
 }

@@ -1,7 +1,7 @@
 //! Volume IDs, and the directories that they stand for.
 
 use dfs_client::proto::limits::PATH_MAX;
-use dfs_client::{Attr, Caller, Dfs, FileKind, InodeId, Name};
+use dfs_client::{Attr, Caller, Dfs, FileKind, Name};
 use tonic::Status;
 
 use crate::status::{Result, missing, of_cluster};
@@ -86,7 +86,8 @@ fn is_dynamic(id: &str) -> bool {
 /// Follows no symlink, because a pod that can write to a parent could point one at any directory.
 pub async fn directory(dfs: &Dfs, path: &str) -> Result<Attr> {
     let names = path.split('/').filter(|part| !part.is_empty()).map(name).collect::<Result<Vec<_>>>()?;
-    let found = dfs.resolve_from(&Caller::ROOT, InodeId::ROOT, &names, None).await.map_err(of_cluster)?;
+    let root = dfs.root().await.map_err(of_cluster)?;
+    let found = dfs.resolve_from(&Caller::ROOT, root, &names, None).await.map_err(of_cluster)?;
     match (found.last().kind, found.complete) {
         (FileKind::Directory, true) => Ok(found.last().clone()),
         (FileKind::Directory, false) => Err(Status::not_found(format!("the cluster has no directory {path:?}"))),

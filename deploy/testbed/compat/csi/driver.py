@@ -22,8 +22,9 @@ def wait_until(condition):
 
 
 class Driver:
-    def __init__(self, directory):
+    def __init__(self, directory, mount_key=None):
         self.dir = directory
+        self.mount_key = mount_key
         # A node plugin hands over every mount of its name on this machine.
         self.name = f"test-{os.getpid()}.csi"
         self.processes = {}
@@ -56,6 +57,7 @@ class Driver:
             command += ["--endpoint", self.endpoint(part), "--driver-name", self.name]
         if part != "controller":
             command += ["--state-dir", self.dir / "state"]
+            command += ["--cluster", self.mount_key] if self.mount_key else []
         with open(self.dir / f"{part}.log", "w") as log:
             process = self.processes[part] = subprocess.Popen(command, stdout=log, stderr=log)
         wait_until(lambda: "listening" in self.log(part) or process.poll() is not None)

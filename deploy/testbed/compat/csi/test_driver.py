@@ -5,9 +5,10 @@ import json
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from calls import MANY_READERS, MIB, Volume, call, fails_with, refused
-from driver import dfs, wait_until
+from driver import Driver, dfs, wait_until
 from wire import decode
 
 
@@ -113,6 +114,33 @@ def test_a_pod_reaches_only_its_own_volume(driver):
     (pod / "inner").mkdir()
     with refused("FAILED_PRECONDITION", "replaced"):
         inner.publish()
+
+
+def test_a_pod_never_gets_a_mount_that_lacks_its_restrictions(driver):
+    def with_options(*options):
+        changed = Volume(driver, volume.id, options=options)
+        changed.staging = volume.staging
+        return changed
+
+    volume = Volume(driver).create().stage()
+    for request in (with_options("noexec").stage, with_options("root_squash").publish):
+        with refused("ALREADY_EXISTS", "options"):
+            request()
+    volume.release(with_options("threads=3").publish())
+    pod = with_options("root_squash").stage().publish()
+    (pod / "file").touch()
+    assert (pod / "file").stat().st_uid == 65534
+
+
+def test_a_node_with_a_restricted_key_mounts_what_the_key_allows(driver):
+    dfs("mkdir", "-p", "/csi-team/sets/first")
+    dfs("cluster", "key", "--read-only", "--subtree", "/csi-team", "csi-team")
+    (driver.dir / "k").mkdir()
+    with Driver(driver.dir / "k", Path(os.environ["DFS_CLUSTER"]).with_name("csi-team")) as restricted:
+        with refused("PERMISSION_DENIED", "read-only"):
+            Volume(restricted, "/sets").stage()
+        assert restricted.mounts() == []
+        assert os.listdir(Volume(restricted, "/sets", mode=MANY_READERS).stage().publish()) == ["first"]
 
 
 def test_the_error_of_a_mount_reaches_the_caller(driver):

@@ -62,6 +62,22 @@ async fn run(program: &Path, arguments: &[&str], dir: &Path) -> Result<()> {
     command.args(arguments).arg("--").arg(dir).stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(DEADLINE, command.output()).await.context("the mount is not responding")?;
     let output = output.with_context(|| format!("cannot run {}", program.display()))?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; "));
+    ensure!(output.status.success(), "{}", summary(&String::from_utf8_lossy(&output.stderr)));
     Ok(())
+}
+
+/// A command's error in one line. Its hint names flags that a user of Kubernetes cannot pass.
+fn summary(printed: &str) -> String {
+    let lines = printed.lines().take_while(|line| !line.starts_with("hint: "));
+    lines.map(|line| line.trim_start_matches("error: ").trim_start_matches("cause: ")).collect::<Vec<_>>().join(": ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_keeps_its_causes_and_drops_its_hint() {
+        assert_eq!(summary("error: cannot flush\ncause: timed out\nhint: use --lazy\n"), "cannot flush: timed out");
+    }
 }
