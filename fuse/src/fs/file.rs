@@ -199,6 +199,10 @@ impl Fs {
     /// A descriptor is closed: what was written through it must reach the cluster, or its caller learns why not.
     /// `closer` is the kernel's number of the process, as an owner of locks.
     pub async fn flush(&self, handle: HandleId, closer: u64) -> Result<(), Errno> {
+        if let Some(broken) = self.handles.broken(handle) {
+            // This reports the loss, so a program that opens the file again does not fail a second time.
+            let _ = dfs_client::internal::take_sync_error(&self.dfs, broken.inode);
+        }
         let open = self.handles.file(handle)?;
         let inode = open.file.inode();
         let kept = self.check_locks(handle, inode).await;

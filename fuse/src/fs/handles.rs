@@ -70,6 +70,13 @@ impl Handles {
         self.table.insert(id, (handle, self.ledger.as_ref().and_then(|ledger| ledger.add(record))));
     }
 
+    pub fn broken(&self, id: HandleId) -> Option<Broken> {
+        match self.table.get(&id).as_deref() {
+            Some((Handle::Broken(broken), _)) => Some(*broken),
+            _ => None,
+        }
+    }
+
     /// Fails with EBADF if there is no such handle or it is a directory's.
     pub fn file(&self, id: HandleId) -> Result<Arc<OpenFile>, Errno> {
         match self.table.get(&id).as_deref() {

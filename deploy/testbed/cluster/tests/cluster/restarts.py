@@ -339,17 +339,19 @@ def each_affected_inode_reports_a_loss():
     for name in ("from", "to", "unrelated"):
         (HERE / name).mkdir()
         (HERE / name / "file").touch()
-    written = create(HERE / "written", b"synced")
+    written, closed = create(HERE / "written", b"synced"), create(HERE / "closed", b"synced")
     assert sync(MOUNT) is None
     with paused("[nd]n*"):
         os.write(written, b" and lost")
+        os.write(closed, b" and lost")
         (HERE / "from/file").rename(HERE / "to/moved")
         kill_worker()
-    assert error_of(os.close, written) == "EIO"
+    assert error_of(os.close, closed) == "EIO"
     assert [sync(HERE / name) for name in ("unrelated", "unrelated", "from", "from")] == ["EIO", None] * 2
     hand_over()
     kill_worker()
     assert [sync(HERE / name) for name in ("unrelated", "from", "to", "to", "written", "written")] == ["EIO", None] * 3
+    assert sync(HERE / "closed") is None
     # This also waits until the leader has the report.
     assert sync(MOUNT) == "EIO"
     clear_losses()

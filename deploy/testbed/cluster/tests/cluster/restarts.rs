@@ -48,7 +48,7 @@ fn a_killed_worker_is_replaced_and_its_losses_are_reported() {
             "crash_without_loss",
             "crash_with_loss",
             "each_affected_inode_reports_a_loss",
-            "supervisor_stops_and_gives_up",
+            "crash_while_stopping",
             "crash_without_resend",
         ],
     );

@@ -109,10 +109,14 @@ pub(super) fn kill_worker(place: &Place) -> Result<()> {
     Ok(())
 }
 
-/// After a loss, the next sync fails once.
+/// After a loss, the next sync of the mount, and that of each affected file and directory, fails once.
 pub(super) fn clear_sync_error(place: &Place) -> Result<()> {
-    let top = File::open(&place.mounted.dir)?;
-    top.sync_all().or_else(|_| top.sync_all()).context("the second sync after a kill failed")
+    let entries = fs::read_dir(&place.dir)?.flatten().map(|entry| entry.path());
+    for path in [place.mounted.dir.clone(), place.dir.clone()].into_iter().chain(entries) {
+        let file = File::open(path)?;
+        file.sync_all().or_else(|_| file.sync_all()).context("the second sync after a kill failed")?;
+    }
+    Ok(())
 }
 
 /// Also waits until a worker serves.
