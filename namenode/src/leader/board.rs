@@ -118,6 +118,8 @@ struct Bad {
     epoch: Epoch,
     /// Nothing but that it has only so many bytes.
     short: Option<u32>,
+    /// Its datanode had a failed volume, so the replica may be intact on a disk that is only locked or unmounted.
+    may_return: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -204,7 +206,7 @@ impl Board {
     /// A datanode has reported damage. If the replica is a copy that waits for its commit, it will count as bad.
     pub fn damaged_before_commit(&self, chunk: ChunkId, node: NodeId, epoch: Epoch, short: Option<u32>) {
         if let Some(damage) = self.0.lock().committing.get_mut(&(node, chunk)) {
-            *damage = Some(Bad { epoch, short });
+            *damage = Some(Bad { epoch, short, may_return: false });
         }
     }
 
@@ -365,7 +367,17 @@ impl Board {
 
     /// A node's replica was found missing or damaged, or short: whole, but with only so many bytes.
     pub fn found_bad(&self, chunk: ChunkId, node: NodeId, epoch: Epoch, short: Option<u32>) {
-        self.0.lock().found_bad(chunk, node, Bad { epoch, short });
+        self.0.lock().found_bad(chunk, node, Bad { epoch, short, may_return: false });
+    }
+
+    /// As `found_bad`, for a report from a datanode that has a failed volume.
+    pub fn found_offline(&self, chunk: ChunkId, node: NodeId, epoch: Epoch) {
+        self.0.lock().found_bad(chunk, node, Bad { epoch, short: None, may_return: true });
+    }
+
+    /// Whether a bad replica may be intact on a volume that had failed.
+    pub fn may_return(&self, chunk: ChunkId, node: NodeId) -> bool {
+        self.0.lock().bad.get(&(chunk, node)).is_some_and(|bad| bad.may_return)
     }
 
     /// The chunk ends elsewhere from now on, and what was said of its replicas is said of something else.

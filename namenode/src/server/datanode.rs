@@ -112,9 +112,10 @@ async fn heartbeat_came(
     // Consecutive completed copies share log entries.
     let is_copy = |outcome: &Outcome| adoption::copy_of(outcome).is_some();
     let runs: Vec<_> = heartbeat.outcomes.chunk_by(|one, next| is_copy(one) && is_copy(next)).collect();
+    let has_failed_volume = heartbeat.volumes.iter().any(|volume| volume.failed.is_some());
     for run in runs {
         match run {
-            [outcome] if !is_copy(outcome) => outcome_came(namenode, node, outcome.clone()),
+            [outcome] if !is_copy(outcome) => outcome_came(namenode, node, outcome.clone(), has_failed_volume),
             copies => {
                 let copies = copies.iter().filter_map(adoption::copy_of).collect();
                 adoption::copies_came(namenode, node, copies, now + adoption::PATIENCE).await;
@@ -278,7 +279,7 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
 }
 
 /// Takes in how an order ended.
-fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome) {
+fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome, has_failed_volume: bool) {
     match outcome {
         // See `adoption`.
         Outcome::Copied { .. } => {}
@@ -307,7 +308,11 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome) {
                 if !namenode.term.board.is_bad(chunk, node) {
                     warn!(%chunk, %node, reason, "datanode reported a bad replica");
                 }
-                namenode.term.board.found_bad(chunk, node, epoch, None);
+                // A report can be older than the heartbeat that carries it, or be made while the volume is scanned.
+                match has_failed_volume || namenode.term.board.may_return(chunk, node) {
+                    true => namenode.term.board.found_offline(chunk, node, epoch),
+                    false => namenode.term.board.found_bad(chunk, node, epoch, None),
+                }
             }
         }
         Outcome::Short { chunk, epoch, len } => {

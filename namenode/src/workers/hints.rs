@@ -53,6 +53,10 @@ fn act(namenode: &Namenode, event: Event) {
                 namenode.term.orders.push(node, Order::Delete { chunk, epoch });
             }
         }
+        // The volume may be back. The datanode's reports then show whether to adopt or delete the replica.
+        Event::ReplicaDropped { chunk, node, .. } if namenode.term.board.may_return(chunk, node) => {
+            namenode.term.board.dropped(chunk, node);
+        }
         Event::ReplicaDropped { chunk, epoch, node } => {
             namenode.term.board.dropped(chunk, node);
             namenode.term.board.deletion_ordered(chunk, node, now);
