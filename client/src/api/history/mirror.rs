@@ -78,23 +78,29 @@ impl Mirror<'_> {
             Start::Fill => self.target.require_empty().await?,
             Start::Update => {}
             Start::Resume => changes = Box::pin(self.complete()).await?,
-            Start::RollBack(common) => {
-                self.target.return_to(common).await?;
-                if common.is_none() {
-                    return self.pass(Kind::Filling).await;
-                }
+            Start::RollBack(None) => {
+                // The target stays as it is if the source has no usable snapshot to fill it from.
+                let sent = self.prepare_source().await?;
+                self.target.return_to(None).await?;
+                return self.pass(Kind::Filling, sent).await;
             }
+            Start::RollBack(common) => self.target.return_to(common).await?,
         }
         let has_copy = self.target.records().await?.newest_copy().is_some();
-        Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }).await?)
+        let sent = self.prepare_source().await?;
+        Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }, sent).await?)
     }
 
-    async fn pass(&self, marker: Kind) -> Result<u64> {
+    async fn prepare_source(&self) -> Result<Pass> {
         let base = self.target.records().await?.newest_copy().map(|copy| copy.pass);
         self.source.prune(self.source.records().await?.abandoned(self.link(), base)).await?;
         let sent = self.snapshot_source().await?;
         self.require_free_names(&sent).await?;
-        self.target.take(marker, sent.pass, false).await?;
+        Ok(sent.pass)
+    }
+
+    async fn pass(&self, marker: Kind, sent: Pass) -> Result<u64> {
+        self.target.take(marker, sent, false).await?;
         Box::pin(self.complete()).await
     }
 

@@ -23,3 +23,9 @@ rm -r "$east/gone" "$east/large"
 dfs --cluster west mirror run --from east / /
 compare /
 dfs --cluster west getfattr -n trusted.dfs.secret / | grep west
+
+# A reset that cannot use its source leaves the target as it is.
+mkdir -p "$east/other/.trash"
+dfs --cluster west mirror run --from east / /
+refused "is reserved" dfs --cluster west mirror reset --from east /other /
+dfs --cluster west ls /other/.trash
