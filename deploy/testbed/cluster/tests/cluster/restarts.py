@@ -340,14 +340,17 @@ def each_affected_inode_reports_a_loss():
         (HERE / name).mkdir()
         (HERE / name / "file").touch()
     written, closed = create(HERE / "written", b"synced"), create(HERE / "closed", b"synced")
+    # A path through the root directory would need the leader.
+    directory = os.open(HERE, os.O_RDONLY)
     assert sync(MOUNT) is None
     with paused("[nd]n*"):
         os.write(written, b" and lost")
         os.write(closed, b" and lost")
-        (HERE / "from/file").rename(HERE / "to/moved")
+        os.rename("from/file", "to/moved", src_dir_fd=directory, dst_dir_fd=directory)
         kill_worker()
     assert error_of(os.close, closed) == "EIO"
     assert [sync(HERE / name) for name in ("unrelated", "unrelated", "from", "from")] == ["EIO", None] * 2
+    wait_until(lambda: len(workers()) == 2)
     hand_over()
     kill_worker()
     assert [sync(HERE / name) for name in ("unrelated", "from", "to", "to", "written", "written")] == ["EIO", None] * 3
