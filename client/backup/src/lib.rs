@@ -4,13 +4,14 @@
 //!
 //! * `config`, `format`, `crypto`: the settings, the stored formats and the encryption.
 //! * `store`, `repository`, `lock`: objects, their verification, and the exclusion of writers.
-//! * `create`, `prune`, `verify`, `restore`, `archive`: the commands.
+//! * `create`, `prune`, `verify`, `restore`, `archive`, `keys`: the commands.
 
 mod archive;
 mod config;
 mod create;
 mod crypto;
 mod format;
+mod keys;
 mod lock;
 mod prune;
 mod repository;
@@ -32,9 +33,10 @@ pub use config::{Config, Location};
 pub use create::Pinned;
 pub use crypto::Identity;
 pub use format::Manifest;
+pub use keys::{KEYS_BYTES_MAX, SavedKeys};
 pub use lock::Lock;
 pub use prune::Pruned;
-pub use repository::{KEYS_BYTES_MAX, Repository};
+pub use repository::Repository;
 pub use store::Throttle;
 pub use verify::Depth;
 
@@ -67,6 +69,13 @@ fn damaged(message: impl Into<String>) -> Error {
 
 fn failed(error: impl Display) -> Error {
     Error::new(ErrorKind::Internal, format!("{error:#}"))
+}
+
+/// Some errors of a node's store already end with their cause.
+fn node_failed(error: anyhow::Error) -> Error {
+    let mut layers: Vec<String> = error.chain().map(ToString::to_string).collect();
+    layers.dedup_by(|cause, outer| outer.ends_with(cause.as_str()));
+    failed(layers.join(": "))
 }
 
 /// `/tmp` is often in memory.

@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use bytes::Bytes;
 use dfs_client::{Error, ErrorKind, Result};
 use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
@@ -61,7 +62,11 @@ impl Repository {
             store.delete(&[heartbeat_of(&key), key]).await?;
         }
         let key = format!("{LOCKS}/{:016x}", rand::random::<u64>());
-        store.put(&key, serde_json::to_vec(&Holder::this_process()).map_err(failed)?.into()).await?;
+        match store.put(&key, serde_json::to_vec(&Holder::this_process()).map_err(failed)?.into()).await {
+            // An empty file fits on a full disk, where removing a backup is the way to free space.
+            Err(_) if store.is_folder() => store.put(&key, Bytes::new()).await?,
+            written => written?,
+        }
         let heartbeat = AbortOnDropHandle::new(tokio::spawn(beat(store.clone(), heartbeat_of(&key))));
         let lock = Lock { repository: self.clone(), key, heartbeat };
         let error = match store.list(LOCKS).await {

@@ -11,12 +11,9 @@ use tokio::runtime::Handle;
 
 use crate::config::{Config, Location};
 use crate::crypto::{Identity, Recipients};
-use crate::format::{self, BACKUPS, Entry, FORMAT, HEADER, Header, KEYS, Key, Manifest};
+use crate::format::{self, BACKUPS, Entry, FORMAT, HEADER, Header, Key, Manifest};
 use crate::store::{Store, Throttle};
-use crate::{blocking, damaged, failed, invalid};
-
-/// For the archive of the cluster's directory, which is one object.
-pub const KEYS_BYTES_MAX: u64 = 60 << 20;
+use crate::{blocking, damaged, failed, invalid, node_failed};
 
 #[derive(Clone)]
 pub struct Repository {
@@ -112,7 +109,7 @@ impl Repository {
         Ok(found.unwrap_or_default())
     }
 
-    async fn read_encrypted(&self, key: &str, identity: &Identity) -> Result<Bytes> {
+    pub(crate) async fn read_encrypted(&self, key: &str, identity: &Identity) -> Result<Bytes> {
         let (stored, identity) = (self.read(key).await?, identity.clone());
         blocking(move || identity.decrypt(&stored)).await
     }
@@ -172,23 +169,7 @@ impl Repository {
             .into_iter()
             .map(move |key| runtime.block_on(this.read_encrypted(&key, &identity)));
         let mut input = Joined { parts, current: Bytes::new(), error: None };
-        blocking(move || work(&mut input).map_err(|error| input.error.unwrap_or_else(|| failed(error)))).await
-    }
-
-    /// Stores an archive of the cluster's directory, and reads it back.
-    pub async fn save_keys(&self, cluster: ClusterId, archive: Bytes) -> Result<()> {
-        self.require_writable(cluster)?;
-        self.read(&self.write_encrypted(KEYS, &format::new_name(), vec![archive]).await?).await.map(drop)
-    }
-
-    pub async fn has_keys(&self) -> Result<bool> {
-        Ok(!self.named(KEYS).await?.is_empty())
-    }
-
-    /// The newest archive of the cluster's directory.
-    pub async fn load_keys(&self, identity: &Identity) -> Result<Bytes> {
-        let absent = || Error::new(ErrorKind::NotFound, "the repository has no copy of the cluster's keys");
-        self.read_encrypted(&self.named(KEYS).await?.pop().ok_or_else(absent)?.1, identity).await
+        blocking(move || work(&mut input).map_err(|error| input.error.unwrap_or_else(|| node_failed(error)))).await
     }
 }
 

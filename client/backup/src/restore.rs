@@ -15,7 +15,7 @@ use crate::crypto::Identity;
 use crate::format::{Entry, Manifest};
 use crate::repository::Repository;
 use crate::verify::Depth;
-use crate::{PARALLEL, Progress, blocking, failed, invalid, spawned};
+use crate::{PARALLEL, Progress, blocking, failed, invalid, node_failed, spawned};
 
 impl Manifest {
     fn homes(&self, without: &[NodeId]) -> Result<Homes> {
@@ -77,8 +77,9 @@ impl Repository {
             let bytes = own_entries(*group, index).await?.iter().map(|entry| u64::from(entry.piece.len)).sum();
             progress.total_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
-        let import =
-            Arc::new(Mutex::new(blocking(move || Import::open(&config, encryption, epoch).map_err(failed)).await?));
+        let import = Arc::new(Mutex::new(
+            blocking(move || Import::open(&config, encryption, epoch).map_err(node_failed)).await?,
+        ));
         for (group, index) in &manifest.indexes {
             self.import(&import, &own_entries(*group, index).await?, identity, progress).await?;
         }

@@ -76,6 +76,10 @@ impl Store {
         }
     }
 
+    pub fn is_folder(&self) -> bool {
+        self.folder.is_some()
+    }
+
     /// The object is durable when this returns.
     pub async fn put(&self, key: &str, bytes: Bytes) -> Result<()> {
         if bytes.len() as u64 > OBJECT_BYTES_MAX {

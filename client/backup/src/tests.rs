@@ -135,8 +135,10 @@ async fn a_process_that_lost_its_lock_neither_commits_nor_prunes() {
 async fn other_clusters_keys_and_formats_are_refused() {
     let (dir, lock) = locked().await;
     let repository = &lock.repository;
-    assert!(repository.save_keys(ClusterId([2; 16]), "keys".into()).await.unwrap_err().message.contains("belongs to"));
-    repository.save_keys(CLUSTER, "keys".into()).await.unwrap();
+    assert!(
+        repository.save_keys(ClusterId([2; 16]), None, "keys".into()).await.unwrap_err().message.contains("belongs to")
+    );
+    repository.save_keys(CLUSTER, None, "keys".into()).await.unwrap();
     let stranger = Identity::parse(&Identity::generate().0).unwrap();
     assert_eq!(repository.load_keys(&stranger).await.unwrap_err().kind, ErrorKind::AccessDenied);
     let other = Repository::open(&folder(&dir), None).await.unwrap();

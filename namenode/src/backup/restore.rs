@@ -122,7 +122,8 @@ fn require_current_roots(config: &Config, state: &StateStore) -> anyhow::Result<
     let (oldest, _) = generations(&Tls::load(&config.tls)?).roots;
     ensure!(
         state.read(dfs_meta::internal::rotation::roots)?.is_none_or(|row| row.span.0 <= oldest),
-        "{} has a certificate authority that was retired before the backup; use the current copy of the namenode's files",
+        "{} has a certificate authority that was retired before the backup; use the current copy of the namenode's files, \
+         or if that is lost, run `dfs cluster rotate-ca offline --accept-outage` on this copy of the cluster's directory",
         config.tls.ca.display()
     );
     Ok(())

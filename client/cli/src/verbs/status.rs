@@ -120,7 +120,7 @@ pub fn warn_of_ignored_replication(context: &Context, config: &ClusterConfig, st
 }
 
 /// Only the leader knows.
-async fn ask_safe_mode(dfs: &Dfs, status: &Status) -> Option<SafeMode> {
+pub async fn ask_safe_mode(dfs: &Dfs, status: &Status) -> Option<SafeMode> {
     if status.leader != Some(status.from) || status.cluster.is_none() {
         return None;
     }

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::units::{self, TypedDuration};
-use crate::verbs::status::{NodeNames, Settling, ask, left_to_do};
+use crate::verbs::status::{NodeNames, Settling, ask, ask_safe_mode, left_to_do};
 
 /// Wait until every chunk is fully replicated and all nodes are in sync
 #[derive(clap::Args, Debug)]
@@ -44,9 +44,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let left = match observe(&dfs, args.under_load).await {
             Ok(mut status) => {
                 let settled = settling.observe(&status, Instant::now());
-                let left = left_to_do(&status, &names, settled);
+                let mut left = left_to_do(&status, &names, settled);
                 status.datanodes.iter_mut().for_each(|node| node.digest_agrees = true);
                 only_reports = !args.under_load && left_to_do(&status, &names, settled).is_empty();
+                if !left.is_empty() && ask_safe_mode(&dfs, &status).await.is_some() {
+                    left.insert(0, "the end of safe mode (`dfs safe-mode leave`)".to_owned());
+                }
                 left
             }
             Err(failure) if failure.exit == Exit::Temporary => vec!["a namenode to respond".to_owned()],

@@ -93,7 +93,7 @@ enum Task {
     Extract {
         #[command(flatten)]
         repo: Repo,
-        /// Absolute path in the backup, which may lead into a snapshot or the trash
+        /// Absolute path in the backup, which may lead into a snapshot or the trash; DIR/. names the contents of DIR
         path: OsString,
         /// Local destination
         local: PathBuf,
@@ -220,6 +220,7 @@ async fn list(context: &Context, repository: &Repository) -> Result {
 async fn verify(context: &Context, repository: &Repository, name: Option<&str>, depth: &Depth) -> Result {
     let (manifest, counts) = (repository.manifest(name).await?, Progress::default());
     progress::show(context, &counts, repository.verify(&manifest, depth, &counts)).await?;
+    keys::check(context, repository, depth, None).await?;
     warn_of_gaps(context, &manifest);
     if context.out.json {
         return context.out.object(object(&manifest));

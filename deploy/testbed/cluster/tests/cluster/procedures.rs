@@ -60,6 +60,16 @@ fn a_full_backup_in_a_folder_restores_a_deleted_cluster() {
 }
 
 #[test]
+fn a_repository_reports_unusable_keys_and_frees_space_on_a_full_disk() {
+    run("backup_guards.sh");
+}
+
+#[test]
+fn recorded_full_backups_verify_and_yield_their_files() {
+    run("old_backups.sh");
+}
+
+#[test]
 fn a_full_backup_in_an_s3_server_restores_a_lost_site() {
     let prefix = Path::new(env!("CARGO_TARGET_TMPDIR")).join("seaweedfs");
     run_with("lose_site.sh", &[&dfs_cluster::conda::install(&prefix, &["seaweedfs=4.18"]).unwrap()]);

@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dfs_backup::{Lock, Progress};
+use dfs_backup::{Depth, Lock, Progress};
 use dfs_client::{Dfs, Options};
 use dfs_proto::ClusterId;
 use serde_json::json;
 
-use super::{Limit, Repo, progress};
+use super::{Limit, Repo, keys, progress};
 use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::units;
@@ -34,9 +34,6 @@ pub struct Args {
 pub async fn run(context: &Context, args: Args) -> Result {
     let (config, repository) = (context.config()?, args.repo.open(args.limit.bwlimit).await?);
     let dfs = Dfs::connect(&config, Options::default()).await?;
-    if !repository.has_keys().await? {
-        context.out.warning("a restore also needs the cluster's directory; store it with `dfs backup full save-keys`");
-    }
     let lock = repository.lock().await?;
     let done = back_up(context, &args, &lock, &dfs, config.cluster).await;
     if done.is_err() {
@@ -44,7 +41,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
         let _ = tokio::time::timeout(CLEANUP, lock.unpin(&dfs)).await;
     }
     let _ = tokio::time::timeout(CLEANUP, lock.release()).await;
-    done
+    done?;
+    keys::check(context, &repository, &Depth::Checksums, keys::oldest_authority(&config)).await
 }
 
 async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, cluster: ClusterId) -> Result {

@@ -6,13 +6,17 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::process::Stdio;
 
-use dfs_backup::{Identity, KEYS_BYTES_MAX, Repository};
+use dfs_backup::{Depth, Identity, KEYS_BYTES_MAX, Repository};
+use dfs_client::ClusterConfig;
+use dfs_rpc::Tls;
+use dfs_rpc::internal::rotation::generations;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
 use crate::context::{Context, load_config};
 use crate::error::{Failure, Result};
+use crate::operands::mounts;
 use crate::text::escape;
 use crate::units;
 
@@ -33,18 +37,50 @@ pub fn generate(context: &Context, path: &Path) -> Result {
 }
 
 pub async fn save(context: &Context, repository: &Repository, dir: &Path) -> Result {
-    let cluster = load_config(&dir.join("cluster.toml"))?.cluster;
+    let config = load_config(&dir.join("cluster.toml"))?;
     if !dir.join("pki").is_dir() {
         return Err(Failure::usage(format!("{} has no `pki`, so it is not the cluster's directory", dir.display())));
     }
-    let excluded = EXCLUDED.map(|pattern| format!("--exclude={pattern}"));
-    let mut arguments = vec!["--create", "--one-file-system", "--no-wildcards-match-slash"];
-    arguments.extend(excluded.iter().map(String::as_str).chain(["."]));
-    repository.save_keys(cluster, tar(dir, &arguments, &[]).await?.into()).await?;
-    if !dir.join("pki/ca.key").symlink_metadata().is_ok_and(|found| found.is_file()) {
+    // A link in place of the authority's key means that the operator keeps that key offline.
+    let has_ca_key = dir.join("pki/ca.key").symlink_metadata().is_ok_and(|found| found.is_file());
+    let mut omitted = mounts_in(dir).map_err(|error| Failure::local(dir, &error))?;
+    omitted.extend((!has_ca_key).then(|| "pki/ca.key".to_owned()));
+    let patterns = EXCLUDED.map(|pattern| format!("--exclude={pattern}"));
+    let names: Vec<_> = omitted.iter().map(|name| format!("--exclude=./{name}")).collect();
+    let mut arguments = vec!["--create", "--dereference", "--no-wildcards-match-slash"];
+    arguments.extend(patterns.iter().map(String::as_str).chain(["--no-wildcards"]));
+    arguments.extend(names.iter().map(String::as_str).chain(["."]));
+    repository.save_keys(config.cluster, oldest_authority(&config), tar(dir, &arguments, &[]).await?.into()).await?;
+    if !has_ca_key {
         context.out.warning("the directory lacks pki/ca.key; keep a copy of that key away from the cluster");
     }
     context.out.note(format!("stored {} in the repository", escape(&dir.to_string_lossy())));
+    Ok(())
+}
+
+/// The entries of a local directory that lead to a mounted cluster.
+fn mounts_in(dir: &Path) -> std::io::Result<Vec<String>> {
+    let is_mounted = |path: &Path| path.canonicalize().is_ok_and(|path| mounts::is_mounted(&path));
+    let mut entries = dir.read_dir()?.collect::<std::io::Result<Vec<_>>>()?;
+    entries.retain(|entry| is_mounted(&entry.path()) && !is_mounted(dir));
+    Ok(entries.iter().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect())
+}
+
+/// The generation of the oldest authority that a key trusts. An unusable certificate must not prevent a backup.
+pub fn oldest_authority(config: &ClusterConfig) -> Option<u32> {
+    Tls::load(&config.tls).ok().map(|tls| generations(&tls).roots.0)
+}
+
+/// Fails if the copy is damaged. Warns if it is missing, or trusts an older authority than `current`.
+pub async fn check(context: &Context, repository: &Repository, depth: &Depth, current: Option<u32>) -> Result {
+    let problem = match repository.verify_keys(depth).await?.map(|saved| saved.authority.zip(current)) {
+        None => "a restore also needs the cluster's directory",
+        Some(Some((saved, current))) if saved < current => {
+            "the saved keys trust a retired certificate authority, and a restore needs the cluster's current directory"
+        }
+        Some(_) => return Ok(()),
+    };
+    context.out.warning(format!("{problem}; store it with `dfs backup full save-keys`"));
     Ok(())
 }
 

@@ -75,6 +75,9 @@ for tree in team team/.snapshots/monday .snapshots/all/team; do
     full extract -i key "/$tree" "extracted-${tree//\//_}"
     same_tree "expected/${tree//\//_}" "extracted-${tree//\//_}"
 done
+rm extracted-team/docs/large
+full extract -i key /team/. extracted-team -n
+same_tree expected/team extracted-team
 dfs -q backup full keygen other-key
 refused 4 'not among' full extract -i other-key /team none
 dfs -q cluster new --dir foreign 127.0.0.9 >/dev/null
@@ -93,6 +96,7 @@ dfs -q up
 dfs safe-mode wait
 is_coded
 check_restored
+refused 5 'end of safe mode' dfs wait-healthy --timeout 1
 dfs safe-mode leave
 dfs wait-healthy
 dfs fsck

@@ -1,0 +1,58 @@
+//! The copies of the cluster's directory, without which no node can be restored.
+
+use bytes::Bytes;
+use dfs_client::{Error, ErrorKind, Result};
+use dfs_proto::ClusterId;
+
+use crate::crypto::Identity;
+use crate::format::{self, KEYS};
+use crate::repository::Repository;
+use crate::verify::Depth;
+
+/// For the archive of the cluster's directory, which is one object.
+pub const KEYS_BYTES_MAX: u64 = 60 << 20;
+
+pub struct SavedKeys {
+    /// The generation of the oldest certificate authority that the copy trusts, if it was recorded.
+    pub authority: Option<u32>,
+}
+
+impl Repository {
+    /// Stores an archive of the cluster's directory, and reads it back.
+    pub async fn save_keys(&self, cluster: ClusterId, authority: Option<u32>, archive: Bytes) -> Result<()> {
+        self.require_writable(cluster)?;
+        let stem = format::new_name() + &authority.map_or(String::new(), |generation| format!("_{generation}"));
+        self.read(&self.write_encrypted(KEYS, &stem, vec![archive]).await?).await.map(drop)
+    }
+
+    /// Checks the newest archive, if there is one.
+    pub async fn verify_keys(&self, depth: &Depth) -> Result<Option<SavedKeys>> {
+        let Some((stem, key)) = self.named(KEYS).await?.pop() else { return Ok(None) };
+        let checked = match depth {
+            Depth::Sizes => format::check_size(&key, self.store.list(KEYS).await?.get(&key).copied()).map(drop),
+            Depth::Checksums => self.read(&key).await.map(drop),
+            Depth::Contents(identity) => self.read_encrypted(&key, identity).await.map(drop),
+        };
+        checked.map_err(|error| explain(error, "store it again with `dfs backup full save-keys`"))?;
+        Ok(Some(SavedKeys { authority: stem.split_once('_').and_then(|(_, generation)| generation.parse().ok()) }))
+    }
+
+    /// The newest archive. An older one may trust a retired authority, so only the operator can choose it.
+    pub async fn load_keys(&self, identity: &Identity) -> Result<Bytes> {
+        let absent = || Error::new(ErrorKind::NotFound, "the repository has no copy of the cluster's keys");
+        let mut copies = self.named(KEYS).await?;
+        let (_, key) = copies.pop().ok_or_else(absent)?;
+        let hint = match copies.is_empty() {
+            true => "the repository has no other copy",
+            false => "to use the previous copy, move this object out of the repository",
+        };
+        self.read_encrypted(&key, identity).await.map_err(|error| explain(error, hint))
+    }
+}
+
+fn explain(error: Error, hint: &'static str) -> Error {
+    match error.kind {
+        ErrorKind::Corrupt => error.context("the copy of the cluster's directory is damaged").with_hint(hint),
+        _ => error,
+    }
+}
