@@ -386,7 +386,8 @@ def crash_while_stopping():
 def parent_is_renamed():
     old, new = MOUNT.with_suffix(".old"), MOUNT.with_suffix(".new")
     (old / "mount").mkdir(parents=True)
-    mount = subprocess.Popen(["setpriv", "--pdeathsig=KILL", PROGRAM, "--cluster", CONFIG, "mount", "-f", old / "mount"])
+    command = [PROGRAM, "--cluster", CONFIG, "mount", "-f", old / "mount"]
+    mount = subprocess.Popen(["setpriv", "--pdeathsig=KILL", *command])
     wait_until((old / "mount" / CASE).exists)
     old.rename(new)
     mount.terminate()
@@ -435,7 +436,8 @@ if CASE == "crash_without_resend":
     os.environ["DFS_TEST_NO_RESEND"] = "1"
 with LOG.open("w") as output:
     command = [PROGRAM, "--cluster", CONFIG, "--color=never", "mount", "-f", "-o", options, MOUNT.name]
-    supervisor = subprocess.Popen(["setpriv", "--pdeathsig=KILL", *command], cwd=MOUNT.parent, stdout=output, stderr=output)
+    command = ["setpriv", "--pdeathsig=KILL", *command]
+    supervisor = subprocess.Popen(command, cwd=MOUNT.parent, stdout=output, stderr=output)
 try:
     wait_until(workers)
     HERE.mkdir()

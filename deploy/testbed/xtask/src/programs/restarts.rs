@@ -113,8 +113,10 @@ pub(super) fn kill_worker(place: &Place) -> Result<()> {
 pub(super) fn clear_sync_error(place: &Place) -> Result<()> {
     let entries = fs::read_dir(&place.dir)?.flatten().map(|entry| entry.path());
     for path in [place.mounted.dir.clone(), place.dir.clone()].into_iter().chain(entries) {
-        let file = File::open(path)?;
-        file.sync_all().or_else(|_| file.sync_all()).context("the second sync after a kill failed")?;
+        let file = File::open(&path)?;
+        // If the kernel could not write back a mapping, it first reports its own error without asking the mount.
+        let attempts = if path.is_dir() { 2 } else { 3 };
+        ensure!((0..attempts).any(|_| file.sync_all().is_ok()), "syncs of {} keep failing", path.display());
     }
     Ok(())
 }
