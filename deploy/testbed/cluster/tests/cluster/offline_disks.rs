@@ -89,32 +89,3 @@ fn replicas_on_a_failed_volume_can_return_until_it_is_retired() {
     cluster.start("dn1").unwrap();
     wait_for_status(cluster, "HEALTH_OK");
 }
-
-#[test]
-fn a_replica_that_returns_after_another_counts_again_and_is_not_deleted() {
-    let dir = TempDir::new().unwrap();
-    let layout = Layout { namenodes: 1, datanodes: 2, replication: 2, ..Layout::default() };
-    let bed = Bed { cluster: Cluster::up(&program(), &dir.path().join("data"), layout).unwrap(), dir };
-    let (cluster, source) = (&bed.cluster, bed.dir.path().join("file"));
-    fs::write(&source, "content").unwrap();
-    cluster.run(["put", source.to_str().unwrap(), "/file"]).unwrap();
-    bed.expect_healthy();
-    for node in ["dn1", "dn2"] {
-        cluster.kill(node).unwrap();
-        unmount(cluster, node);
-    }
-    cluster.datanodes().iter().for_each(|node| cluster.start(node).unwrap());
-    wait_for_status(cluster, "2 missing replicas");
-
-    // The leader drops the replica of dn2, which can get an order only after its disk is back.
-    cluster.kill("dn2").unwrap();
-    cluster.datanodes().iter().for_each(|node| remount(cluster, node));
-    let log = cluster.dir().join("nn1.log");
-    poll_until(DEADLINE, "the replica is dropped", || Ok(fs::read_to_string(&log)?.contains("replica removed")))
-        .unwrap();
-    cluster.start("dn2").unwrap();
-    bed.expect_healthy();
-    assert_eq!(fs::read_dir(volume(cluster, "dn2").join("trash")).unwrap().count(), 0);
-    cluster.kill("dn1").unwrap();
-    assert_eq!(cluster.run(["cat", "/file"]).unwrap(), "content");
-}

@@ -65,6 +65,11 @@ fn a_repository_reports_unusable_keys_and_frees_space_on_a_full_disk() {
 }
 
 #[test]
+fn a_replica_that_returns_after_another_is_not_deleted() {
+    run("returning_volumes.sh");
+}
+
+#[test]
 fn recorded_full_backups_verify_and_yield_their_files() {
     run("old_backups.sh");
 }
