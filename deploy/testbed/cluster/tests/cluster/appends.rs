@@ -4,7 +4,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Instant;
 
 use dfs_cluster::fault::process;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -23,17 +22,17 @@ fn lines(writer: char, count: usize) -> String {
     (0..count).map(|number| line(writer, number)).collect()
 }
 
-/// Asserts that `work` makes at most one Raft commit per 50 of its calls, besides those of the write-back timer.
+/// Asserts that `work` makes at most one Raft commit per 50 of its calls.
 fn assert_few_commits(bed: &Bed, calls: usize, work: impl FnOnce()) {
     let log_index = || {
         let status = bed.cluster.status().unwrap();
         status["namenodes"].as_array().unwrap().iter().filter_map(|node| node["last_log_index"].as_u64()).max().unwrap()
     };
-    let (began, before) = (Instant::now(), log_index());
+    let before = log_index();
     work();
     let commits = log_index() - before;
     println!("{commits} commits for {calls} calls");
-    assert!(commits <= calls as u64 / 50 + began.elapsed().as_secs(), "{commits} commits for {calls} calls");
+    assert!(commits <= calls as u64 / 50, "{commits} commits for {calls} calls");
 }
 
 #[test]
