@@ -18,6 +18,7 @@ pub mod files;
 pub mod hash;
 pub mod log;
 pub mod log_writer;
+mod padding;
 pub mod reserve;
 pub mod state;
 pub mod tuning;

@@ -4,8 +4,10 @@
 
 use std::path::Path;
 
+use parking_lot::Mutex;
 use rocksdb::{DB, Direction, IteratorMode, ReadOptions, WriteBatch, WriteOptions};
 
+use super::padding::Padding;
 use super::{StoreError, db, options, wal};
 
 /// Entry keys: this byte, then the index, big-endian, so that keys sort as indexes do.
@@ -56,6 +58,8 @@ pub enum LogChange {
 
 pub struct LogDb {
     db: DB,
+    /// Locked during each write.
+    padding: Mutex<Padding>,
 }
 
 impl LogDb {
@@ -64,7 +68,8 @@ impl LogDb {
         wal::trim_torn_tail(path)?;
         let mut options = options();
         options.set_write_buffer_size(64 << 20);
-        Ok(LogDb { db: DB::open(&options, path).map_err(db("cannot open the Raft log"))? })
+        let db = DB::open(&options, path).map_err(db("cannot open the Raft log"))?;
+        Ok(LogDb { db, padding: Mutex::new(Padding::new(path)) })
     }
 
     /// Does the changes in their order, all or none of them. They are on the disk when this returns: `wal` relies
@@ -84,6 +89,8 @@ impl LogDb {
         }
         let mut write = WriteOptions::default();
         write.set_sync(true);
+        let mut padding = self.padding.lock();
+        padding.prepare(batch.size_in_bytes())?;
         self.db.write_opt(batch, &write).map_err(db("cannot write the Raft log"))
     }
 

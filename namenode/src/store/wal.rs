@@ -17,7 +17,7 @@ use tracing::warn;
 use super::{StoreError, io};
 
 const BLOCK: usize = 32 << 10;
-const HEADER: usize = 7;
+pub(super) const HEADER: usize = 7;
 /// Sequence number and count.
 const RECORD_HEADER: usize = 12;
 
@@ -40,8 +40,11 @@ pub fn trim_torn_tail(dir: &Path) -> Result<(), StoreError> {
         if whole < bytes.len() {
             let file = OpenOptions::new().write(true).open(&path).map_err(io(&path))?;
             file.set_len(whole as u64).and_then(|()| file.sync_all()).map_err(io(&path))?;
+        }
+        // Zeros at the end are padding.
+        if let Some(last) = bytes[whole..].iter().rposition(|byte| *byte != 0) {
             warn!(
-                file = %path.display(), bytes = bytes.len() - whole,
+                file = %path.display(), bytes = last + 1,
                 "removed a partially written record from the end of the write-ahead log"
             );
         }
@@ -52,7 +55,7 @@ pub fn trim_torn_tail(dir: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn newest_first(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
+pub(super) fn newest_first(dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     if !dir.try_exists().map_err(io(dir))? {
         return Ok(Vec::new());
     }

@@ -124,5 +124,7 @@ pub fn flip_somewhere(path: &Path, dice: &mut Dice) -> Result<u64> {
     let file = OpenOptions::new().read(true).write(true).open(path).with_context(|| path.display().to_string())?;
     let len = file.metadata()?.len();
     ensure!(len > 0, "{} is empty", path.display());
-    flip(&file, dice.between(0, len - 1), dice)
+    // Most of a short write-ahead log is padding.
+    let last = std::fs::read(path)?.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+    flip(&file, dice.between(0, last as u64), dice)
 }

@@ -2,7 +2,6 @@
 //! written are changed, so the node loses nothing that it acknowledged. The node must not be running.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -54,11 +53,30 @@ pub fn tear_log(cluster: &Cluster, node: &str, tail: LogTail, dice: &mut Dice) -
     ensure!(!cluster.is_running(node), "{node} is running");
     let dir = cluster.dir().join(node).join("data/log");
     let path = newest_wal(&dir).with_context(|| dir.display().to_string())?;
-    let appended = OpenOptions::new().append(true).open(&path).and_then(|mut file| {
-        file.write_all(&tail.bytes(dice))?;
+    let appended = OpenOptions::new().write(true).open(&path).and_then(|file| {
+        let end = end_of_records(&fs::read(&path)?) as u64;
+        // A record may or may not have padding after it.
+        if dice.between(0, 1) == 0 {
+            file.set_len(end)?;
+        }
+        file.write_all_at(&tail.bytes(dice), end)?;
         file.sync_all()
     });
     appended.with_context(|| path.display().to_string())
+}
+
+/// Where the zeros begin with which a namenode pads its WAL. No header of a fragment crosses a block.
+fn end_of_records(wal: &[u8]) -> usize {
+    const BLOCK: usize = 32 << 10;
+    const HEADER: usize = 7;
+    let mut end: usize = 0;
+    loop {
+        let at = if BLOCK - end % BLOCK < HEADER { end.next_multiple_of(BLOCK) } else { end };
+        match wal.get(at..at + HEADER) {
+            Some(header) if header[6] != 0 => end = at + HEADER + number(&header[4..6]) as usize,
+            _ => return end.min(wal.len()),
+        }
+    }
 }
 
 fn newest_wal(dir: &Path) -> Result<PathBuf> {
