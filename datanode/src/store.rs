@@ -18,6 +18,7 @@ mod encrypted;
 mod error;
 mod format;
 mod frame_cache;
+mod frame_search;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod index;

@@ -242,25 +242,10 @@ impl ChunkFile {
     }
 
     /// The number of the frame that holds byte `offset`, in a chunk of `frames` frames.
-    ///
-    /// Frames are mostly of one size, so the first guess is mostly right; otherwise a binary search
-    /// over the entries.
     pub fn find_frame(&self, offset: u32, frames: u32, len: u32) -> Result<u32, ReadFault> {
-        let (mut low, mut high) = (0, frames);
-        let mut guess = (u64::from(offset) * u64::from(frames)).checked_div(u64::from(len)).unwrap_or(0) as u32;
-        while low < high {
-            let at = guess.clamp(low, high - 1);
-            let entry = self.entry(at)?;
-            if offset < entry.offset {
-                high = at;
-            } else if offset >= entry.end() {
-                low = at + 1;
-            } else {
-                return Ok(at);
-            }
-            guess = low + (high - low) / 2;
-        }
-        Ok(low)
+        super::frame_search::find(offset, frames, len, |number| {
+            self.entry(number).map(|entry| entry.offset..entry.end())
+        })
     }
 
     /// Reads one entry. It must lie below the number of frames known to be there.
