@@ -53,10 +53,9 @@ impl Drop for Handle {
         if self.mode.write && is_short_of_quota(&self.file) {
             self.client.holding.hurry();
         }
-        let (client, file) = (self.client.clone(), self.file.clone());
         // Outside a runtime (at the end of the process) the session's end does what is left.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { client.last_closed(&file).await });
+        if tokio::runtime::Handle::try_current().is_ok() {
+            self.client.last_closed(&self.file);
         }
     }
 }
@@ -222,37 +221,45 @@ impl Client {
         }
     }
 
-    async fn last_closed(self: &Arc<Self>, file: &Arc<FileState>) {
-        let is_log = {
+    /// Starts a task only if something has to wait, because waking a thread costs more than the rest of a close.
+    fn last_closed(self: &Arc<Self>, file: &Arc<FileState>) {
+        let (is_log, is_nameless) = {
             let inner = file.inner.lock();
-            inner.delegation.has_appends() && !inner.nameless
+            (inner.delegation.has_appends(), inner.nameless)
         };
-        if is_log {
+        if is_log && !is_nameless {
             // It will probably be opened again. Timers commit its data, close its chunk and return its delegation.
             return;
         }
         self.end_journal_soon(file);
-        if file.inner.lock().nameless {
-            if self.private.holds(file.inode) {
-                // Decided here and now. Until then a caller that has just looked it up may open and read it.
-                self.release(file).await;
-                if self.files.is_open(file.inode) {
-                    // The caller was in time; the file goes when it is closed.
-                    file.inner.lock().nameless = true;
-                    return;
-                }
-            }
-            self.discard_removed(file);
-            file.stream.close().await;
-            self.release(file).await;
-            self.files.forget(file.inode);
-        } else {
-            file.inner.lock().writes.handle_stream_closed();
-            if !self.private.holds(file.inode) && !self.writes.created.has(file.inode) {
-                self.start_writeback(file);
-            }
-            file.stream.close_when_uploaded(file).await;
+        let (client, file) = (self.clone(), file.clone());
+        if is_nameless {
+            tokio::spawn(async move { client.close_nameless(&file).await });
+            return;
         }
+        file.inner.lock().writes.handle_stream_closed();
+        if !self.private.holds(file.inode) && !self.writes.created.has(file.inode) {
+            self.start_writeback(&file);
+        }
+        if file.stream.is_in_use(&file) {
+            tokio::spawn(async move { file.stream.close_when_uploaded(&file).await });
+        }
+    }
+
+    async fn close_nameless(self: &Arc<Self>, file: &Arc<FileState>) {
+        if self.private.holds(file.inode) {
+            // Decided here and now. Until then a caller that has just looked it up may open and read it.
+            self.release(file).await;
+            if self.files.is_open(file.inode) {
+                // The caller was in time; the file goes when it is closed.
+                file.inner.lock().nameless = true;
+                return;
+            }
+        }
+        self.discard_removed(file);
+        file.stream.close().await;
+        self.release(file).await;
+        self.files.forget(file.inode);
     }
 
     async fn release(self: &Arc<Self>, file: &FileState) {

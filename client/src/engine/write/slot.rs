@@ -39,6 +39,12 @@ impl Slot {
         }
     }
 
+    /// Whether the slot has a chunk, or an upload of the file may be about to give it one.
+    pub fn is_in_use(&self, file: &FileState) -> bool {
+        let inner = file.inner.lock();
+        inner.uploading || inner.writes.has_due() || !self.writer.try_lock().is_ok_and(|slot| slot.is_none())
+    }
+
     /// `close`, once the file has nothing more to upload.
     pub async fn close_when_uploaded(&self, file: &FileState) {
         loop {
