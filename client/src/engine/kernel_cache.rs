@@ -142,8 +142,11 @@ impl Lent {
     }
 
     /// These directories have become private. Names that the kernel cached before now move without the leader's
-    /// knowledge, so a recall must wait for them too.
+    /// knowledge, so a recall must wait for them too. Changes in them no longer invalidate the kernel's attributes.
     pub fn directories_delegated(&self, directories: &[InodeId]) {
+        for directory in directories {
+            self.attributes.lock().resting.remove(directory);
+        }
         let now = Moment::now();
         let walked = self.walked.lock().last();
         let last = walked.max(self.listed.lock().last());
@@ -442,6 +445,16 @@ mod tests {
         assert_eq!(lent.lend(InodeId(8), again, again + LONG, TTL), TTL);
         let later = again + PAUSE;
         assert_eq!(lent.lend(FILE, later, later + LONG, TTL), TTL);
+    }
+
+    #[tokio::test]
+    async fn a_delegation_ends_the_pause_after_an_invalidation() {
+        let (lent, now) = (lent(true).0, Moment::now());
+        lent.lend(DIR, now, now + LONG, LONG);
+        lent.take_back(&[DIR]).await;
+        assert_eq!(lent.lend(DIR, now, now + LONG, TTL), Duration::ZERO);
+        lent.directories_delegated(&[DIR]);
+        assert_eq!(lent.lend(DIR, now, now + LONG, TTL), TTL);
     }
 
     #[tokio::test]

@@ -133,10 +133,12 @@ pub fn created(
     move |result| match result {
         Ok((attr, opened)) => {
             let flags = open_flags(&opened);
+            // The kernel would ask for the attributes next. For an existing file, this reply could replace newer ones.
+            let attributes = if opened.is_new { fs.queried_attr_ttl(&attr) } else { TTL };
             let handle = handle_out(fs.admit(opened));
             fs.told_name(parent, &name, &attr);
             let attr = file_attr(&attr);
-            reply.created(&TTL, &attr, generation(&attr), handle, flags);
+            reply.created_with_ttls(&attributes, &TTL, &attr, generation(&attr), handle, flags);
         }
         Err(error) => reply.error(errno(error)),
     }

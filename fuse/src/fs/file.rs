@@ -59,6 +59,8 @@ pub struct Opened {
     pub keep_cache: bool,
     /// Reads and writes must not go through the kernel's cache.
     pub direct: bool,
+    /// This open has created the file.
+    pub is_new: bool,
 }
 
 /// Where the bytes of a write go.
@@ -107,7 +109,7 @@ impl Fs {
             // Found rather than made, and without a grant: open it as any other.
             None => self.dfs.open(&who.caller(), made.attr.inode, open_mode(flags)?).await?,
         };
-        let opened = self.finish_open(who, file, flags, !made.created).await?;
+        let opened = Opened { is_new: made.created, ..self.finish_open(who, file, flags, !made.created).await? };
         // A new file may have been given to its owner after it was opened.
         Ok((if made.created { made.attr } else { opened.file.file.attr() }, opened))
     }
@@ -145,7 +147,7 @@ impl Fs {
             foreign_changes: AtomicU64::new(u64::MAX),
             user,
         };
-        Opened { file, keep_cache, direct }
+        Opened { file, keep_cache, direct, is_new: false }
     }
 
     /// Gives an opened file its handle.
