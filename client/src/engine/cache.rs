@@ -135,7 +135,7 @@ impl Watch {
         work: impl FnOnce(Moment) -> T,
     ) -> Option<T> {
         let memory = self.memory.lock();
-        let leads_there = memory.name(parent, name, now).flatten().is_some_and(|attr| attr.inode == inode);
+        let leads_there = memory.target(parent, name, now) == Some(Some(inode));
         leads_there.then(|| work(memory.valid_until()))
     }
 
@@ -283,6 +283,15 @@ impl Client {
         {
             metrics::NAMES.count(true);
             return known.cloned().ok_or_else(|| Error::new(ErrorKind::NotFound, "no such file or directory"));
+        }
+        // Each batch invalidates the cached attributes of a delegated directory, but the local copy has them.
+        let target = self.watch.memory.lock().target(parent, name, Moment::now()).flatten();
+        if let Some(inode) = target.filter(|inode| self.options.remember && self.private.holds(*inode))
+            && let Some(Answer::Attr(attr)) = self.answer_privately(caller, &Query::GetAttr { inode }).await?
+            && attr.kind == FileKind::Directory
+        {
+            metrics::NAMES.count(true);
+            return Ok(attr);
         }
         metrics::NAMES.count(false);
         if !self.options.remember {

@@ -208,6 +208,11 @@ impl Memory {
 
     /// What the name leads to; `Some(None)` if it is known to lead nowhere.
     pub fn name(&self, parent: InodeId, name: &Name, now: Moment) -> Option<Option<&Attr>> {
+        self.target(parent, name, now)?.map_or(Some(None), |inode| self.attrs.get(&inode).map(Some))
+    }
+
+    /// As `name`, even if the inode's attributes are not cached. A change of the name invalidates its directory.
+    pub fn target(&self, parent: InodeId, name: &Name, now: Moment) -> Option<Option<InodeId>> {
         let known = match self.names.get(&parent).and_then(|names| names.get(name)) {
             None if self.whole.contains(&parent) => &None,
             known => known?,
@@ -216,9 +221,8 @@ impl Memory {
             _ if now >= self.valid_until => None,
             // Few changes are under way at a time, and mostly none.
             _ if !self.changing_names.is_empty() && self.is_changing(parent, name) => None,
-            None => Some(None),
             Some(inode) if self.changing.contains_key(inode) => None,
-            Some(inode) => self.attrs.get(inode).map(Some),
+            known => Some(*known),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Cached opens. The client keeps the reply to a read-only open, and opens the file again without the leader for as long
 //! as the metadata cache shows the same attributes. The leader counts these files as open, and asks the client to close
 //! them before it removes or delegates one. See `namenode/CONSISTENCY.md`, section 6.1.
+//!
+//! The client opens a delegated file by itself, and keeps the reply only for its grant and its extents.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -46,27 +48,41 @@ struct Cached {
     file: OpenedFile,
     caller: Caller,
     since: Moment,
+    /// The leader counts the file as open, and will invalidate it.
+    is_open: bool,
 }
 
 impl CachedOpens {
     pub fn holds(&self, inode: InodeId) -> bool {
+        self.0.lock().files.get(&inode).is_some_and(|cached| cached.is_open)
+    }
+
+    /// Whether a reply is cached, even if the leader does not count the file as open.
+    pub(super) fn has_reply(&self, inode: InodeId) -> bool {
         self.0.lock().files.contains_key(&inode)
     }
 
     pub fn inodes(&self) -> Vec<InodeId> {
-        self.0.lock().files.keys().copied().collect()
+        self.0.lock().files.iter().filter(|(_, cached)| cached.is_open).map(|(inode, _)| *inode).collect()
     }
 
-    pub(super) fn get(&self, inode: InodeId, caller: &Caller, session: SessionId, now: Moment) -> Option<OpenedFile> {
+    pub(super) fn get(
+        &self,
+        inode: InodeId,
+        caller: &Caller,
+        session: SessionId,
+        is_delegated: bool,
+    ) -> Option<OpenedFile> {
         let State { files, scan, .. } = &mut *self.0.lock();
-        let found = files.get(&inode).filter(|found| found.caller == *caller && found.file.grant.session == session)?;
-        scan.hit(now);
+        let found = files.get(&inode).filter(|found| found.is_open || is_delegated);
+        let found = found.filter(|found| found.caller == *caller && found.file.grant.session == session)?;
+        scan.hit(Moment::now());
         Some(found.file.clone())
     }
 }
 
 impl Client {
-    /// Keeps a file that the leader has opened for reading, if the leader will tell this client when it changes.
+    /// Keeps a file that the leader has opened for reading, if this client will know when it changes.
     pub(super) fn cache_open(&self, caller: &Caller, file: &OpenedFile) {
         let inode = file.attr.inode;
         // The removal of a snapshot invalidates none of its files.
@@ -80,9 +96,11 @@ impl Client {
             // They would replace newer locations at each open.
             self.learn_chunks(&front.extents, std::mem::take(&mut front.chunks));
         }
+        let is_delegated = self.private.holds(inode);
         let files = &mut self.cached_opens.0.lock().files;
-        if self.watch.has_attr(inode) && (files.len() < FILES_MAX || files.contains_key(&inode)) {
-            files.insert(inode, Cached { file, caller: caller.clone(), since: Moment::now() });
+        let is_open = !is_delegated && self.watch.has_attr(inode);
+        if (is_open || is_delegated) && (files.len() < FILES_MAX || files.contains_key(&inode)) {
+            files.insert(inode, Cached { file, caller: caller.clone(), since: Moment::now(), is_open });
         }
     }
 
@@ -90,7 +108,7 @@ impl Client {
     pub(crate) fn drop_opens(&self, inodes: &[InodeId]) -> bool {
         let mut dropped = self.ahead.remove(inodes);
         let mut state = self.cached_opens.0.lock();
-        dropped.extend(inodes.iter().filter(|inode| state.files.remove(inode).is_some()));
+        dropped.extend(inodes.iter().filter(|inode| state.files.remove(inode).is_some_and(|cached| cached.is_open)));
         drop(state);
         dropped.iter().for_each(|inode| self.holding.closed(*inode));
         !dropped.is_empty()
@@ -98,8 +116,11 @@ impl Client {
 
     /// Their grants or their extents have turned out to be outdated.
     pub(crate) fn drop_cached_opens(&self) {
-        self.cached_opens.0.lock().scan.restart();
-        self.drop_opens(&self.cached_opens.inodes());
+        let mut state = self.cached_opens.0.lock();
+        state.scan.restart();
+        let all: Vec<_> = state.files.keys().copied().collect();
+        drop(state);
+        self.drop_opens(&all);
     }
 
     /// The leader has invalidated these inodes. If it `is_waiting`, it is about to remove or delegate them.
@@ -136,7 +157,8 @@ impl Client {
     /// The leader has to open a file of this directory. If a program is reading many files, lists a page of the directory
     /// and returns true: other files are then worth opening with it.
     pub(super) async fn continue_scan(self: &Arc<Self>, caller: &Caller, directory: InodeId, inode: InodeId) -> bool {
-        if !self.options.remember || directory.snapshot().is_some() || self.private.holds(directory) {
+        // The client would have to send its queued changes of the directory first.
+        if !self.options.remember || directory.snapshot().is_some() || self.private.keeps(directory) {
             return false;
         }
         let page = {

@@ -264,7 +264,7 @@ impl Client {
         let now = Moment::now();
         let prefetched = self.ahead.get(inode, caller, session.id(), now);
         let OpenedFile { attr, grant, front } =
-            self.cached_opens.get(inode, caller, session.id(), now).or(prefetched)?;
+            self.cached_opens.get(inode, caller, session.id(), false).or(prefetched)?;
         if self.files.get(inode).is_some_and(|file| !file.inner.lock().writes.is_empty()) {
             return None;
         }
@@ -282,7 +282,10 @@ impl Client {
         caller: &Caller,
         session: SessionId,
     ) -> Option<Grant> {
-        let OpenedFile { grant, front, .. } = self.ahead.get(file.inode, caller, session, Moment::now())?;
+        let prefetched = self.ahead.get(file.inode, caller, session, Moment::now());
+        // The client knows the version of a delegated file, and `learn_front` ignores the extents of an older one.
+        let cached = self.private.holds(file.inode).then(|| self.cached_opens.get(file.inode, caller, session, true));
+        let OpenedFile { grant, front, .. } = prefetched.or(cached.flatten())?;
         file.inner.lock().prove(grant.clone());
         self.learn_front(file, front);
         self.open_more(caller, file.inode);
@@ -399,7 +402,9 @@ impl Client {
     }
 
     fn is_unused(&self, inode: InodeId) -> bool {
-        !self.holds(inode)
+        let is_cached = self.cached_opens.has_reply(inode) && self.private.holds(inode);
+        !is_cached
+            && !self.holds(inode)
             && !self.holding.is_opening(inode)
             && self.files.get(inode).is_none_or(|file| file.inner.lock().writes.is_empty())
     }

@@ -127,6 +127,16 @@ fn appends_in_a_delegated_directory_stay_atomic_during_an_outage() {
 }
 
 #[test]
+fn a_shuffled_pass_over_delegated_files_needs_few_requests_and_hides_no_change() {
+    in_virtual_time(reads::of_a_delegated_data_set()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
+fn the_name_of_a_delegated_directory_stays_cached_until_it_changes() {
+    in_virtual_time(reads::of_the_name_of_a_delegated_directory()).unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+#[test]
 fn shuffled_passes_need_few_requests_to_the_leader_and_a_warm_cache_no_datanode() {
     in_virtual_time(reads::of_a_data_set()).unwrap_or_else(|error| panic!("{error:?}"));
 }

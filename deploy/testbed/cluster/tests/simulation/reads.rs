@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use dfs_client::admin::Quota;
-use dfs_client::{Caller, Dfs, ErrorKind, InodeId, OpenMode, Options, XattrMode, XattrName, XattrValue};
+use dfs_client::{Caller, Dfs, ErrorKind, InodeId, OpenMode, Options, RenameMode, XattrMode, XattrName, XattrValue};
 use dfs_cluster::{Dice, acl};
 use tokio::time::sleep;
 
@@ -12,6 +12,9 @@ use crate::bed::Bed;
 use crate::commits::{TWO_MOUNTS, create, mkdir, name, read};
 
 const ROOT: Caller = Caller::ROOT;
+
+/// After this time, a client has stored its closed files, and has dropped their state if there are more than 1,024.
+const CLOSED_FILES_DROPPED: Duration = Duration::from_secs(6);
 
 pub async fn of_a_data_set() -> Result<()> {
     const FILES: usize = 1000;
@@ -56,6 +59,69 @@ pub async fn of_a_data_set() -> Result<()> {
     let needed = requests(&bed).await - before;
     ensure!(needed <= FILES / 20, "{needed} requests to remove {FILES} files");
     remounted.shutdown().await?;
+    bed.stop().await
+}
+
+/// The mount has created the files, and still holds their directory.
+pub async fn of_a_delegated_data_set() -> Result<()> {
+    const FILES: usize = 1100;
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (mount, other) = (&bed.clients[0].dfs, &bed.observer);
+    let dir = mkdir(mount, InodeId::ROOT, "own").await?;
+    let mut files: Vec<_> = (0..FILES).map(|number| number.to_string()).collect();
+    for text in &files {
+        create(mount, dir, text).await?;
+    }
+    Dice::new(1).shuffle(&mut files);
+    sleep(CLOSED_FILES_DROPPED).await;
+    let before = requests(&bed).await;
+    for text in &files {
+        ensure!(read(mount, dir, text).await? == *text, "{text} has other content");
+    }
+    let needed = requests(&bed).await - before;
+    ensure!(needed <= FILES / 20, "{needed} requests to the leader for {FILES} files");
+
+    // The second change recalls the directory.
+    for (changer, text) in [(mount, "1"), (other, "2")] {
+        changer.write_file(&ROOT, format!("/own/{text}"), "changed".into()).await?;
+        sleep(CLOSED_FILES_DROPPED).await;
+        ensure!(read(mount, dir, text).await? == "changed", "{text} has old content");
+    }
+    let (open, closed) =
+        (mount.open_file(&ROOT, "/own/3", OpenMode::READ).await?, other.resolve(&ROOT, "/own/4").await?);
+    for text in ["3", "4"] {
+        other.unlink(&ROOT, dir, &name(text)).await?;
+    }
+    sleep(Duration::from_secs(2)).await;
+    ensure!(other.getattr(&ROOT, open.inode()).await?.nlink == 0, "an open file has kept its name");
+    ensure!(other.getattr(&ROOT, closed.inode).await.is_err(), "a cached reply keeps a removed file");
+    drop(open);
+    bed.stop().await
+}
+
+/// The kernel looks the directory up before each create.
+pub async fn of_the_name_of_a_delegated_directory() -> Result<()> {
+    const FILES: usize = 100;
+    let bed = Bed::start(TWO_MOUNTS).await?;
+    let (mount, top) = (&bed.clients[0].dfs, InodeId::ROOT);
+    let dir = mkdir(mount, top, "old").await?;
+    let before = requests(&bed).await;
+    for number in 0..FILES {
+        mkdir(mount, dir, &number.to_string()).await?;
+        mount.sync_names().await?;
+        let found = mount.lookup(&ROOT, top, &name("old")).await?;
+        ensure!(found.nlink as usize == number + 3, "old attributes after {number} changes: {found:?}");
+    }
+    let needed = requests(&bed).await - before;
+    ensure!(needed <= FILES + FILES / 10, "{needed} requests to the leader for {FILES} synced changes");
+    for (changer, from, to) in [(mount, "old", "new"), (&bed.observer, "new", "old")] {
+        changer.rename(&ROOT, top, &name(from), top, &name(to), RenameMode::Replace).await?;
+        for number in 0..20 {
+            create(mount, dir, &format!("{to}{number}")).await?;
+        }
+        ensure!(mount.lookup(&ROOT, top, &name(from)).await.is_err(), "the mount still finds `{from}`");
+        ensure!(mount.lookup(&ROOT, top, &name(to)).await?.inode == dir, "`{to}` is another directory");
+    }
     bed.stop().await
 }
 
