@@ -3,13 +3,12 @@
 //! Nothing in this crate writes: it reads through a [`View`] and returns [`Change`]s. The store
 //! implements `View` over RocksDB, tests and simulations over a [`MemoryView`].
 
+mod key;
 mod overlay;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
-use smallvec::SmallVec;
-
+use key::Key;
 pub use overlay::{Mark, Overlay};
 
 /// A table of the state; the store keeps each as a column family of its own. What the rows of each
@@ -233,9 +232,6 @@ pub struct MemoryView {
     tables: [BTreeMap<Key, Vec<u8>>; Table::ALL.len()],
 }
 
-/// Short ones, as nearly all are, lie in the tree itself: a look-up compares dozens, and would wait for memory at each.
-type Key = SmallVec<[u8; 32]>;
-
 impl Default for MemoryView {
     fn default() -> MemoryView {
         MemoryView { tables: std::array::from_fn(|_| BTreeMap::new()) }
@@ -251,8 +247,8 @@ impl MemoryView {
     pub fn write(&mut self, changes: Vec<Change>) {
         for Change { table, key, value } in changes {
             match value {
-                Some(value) => self.tables[table as usize].insert(Key::from_slice(&key), value),
-                None => self.tables[table as usize].remove(&key[..]),
+                Some(value) => self.tables[table as usize].insert(Key::new(&key), value),
+                None => self.tables[table as usize].remove(&Key::new(&key)),
             };
         }
     }
@@ -273,15 +269,14 @@ impl MemoryView {
 
     fn range(&self, table: Table, start: &[u8], end: &[u8]) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> {
         // Of an empty range the tree would panic.
-        let range = (start < end).then_some((Bound::Included(start), Bound::Excluded(end)));
-        let rows = range.map(|range| self.tables[table as usize].range::<[u8], _>(range));
+        let rows = (start < end).then(|| self.tables[table as usize].range(Key::new(start)..Key::new(end)));
         rows.into_iter().flatten().map(|(key, value)| (key.as_slice(), value.as_slice()))
     }
 }
 
 impl View for MemoryView {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        Ok(self.tables[table as usize].get(key).cloned())
+        Ok(self.tables[table as usize].get(&Key::new(key)).cloned())
     }
 
     fn scan(

@@ -16,7 +16,7 @@ impl Row for SettingRow {
 
 impl SettingRow {
     pub fn key(setting: Setting) -> Key<SettingRow> {
-        Key::new(format!("setting/{}", setting.key()).into_bytes())
+        Key::new([b"setting/", setting.key().as_bytes()].concat())
     }
 }
 

@@ -1,16 +1,15 @@
 //! Changes laid over a view, so that a later command of a batch sees what an earlier one did.
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::collections::btree_map::{BTreeMap, Range};
 
-use super::{Change, Fault, Table, View};
+use super::{Change, Fault, Key, Table, View};
 
 /// A view with changes over it. Changes made after a [`Mark`] can be taken back, so that a command
 /// that is refused half way leaves nothing behind.
 pub struct Overlay<'v> {
     base: &'v dyn View,
-    /// One map per table, by `Table as usize`. `None` hides a row of `base`.
-    tables: Vec<BTreeMap<Vec<u8>, Option<Vec<u8>>>>,
+    /// The tables that were written. `None` hides a row of `base`.
+    tables: BTreeMap<Table, BTreeMap<Key, Option<Vec<u8>>>>,
     /// What each write since the last `forget_undo` replaced in `tables`.
     undo: Vec<Undo>,
 }
@@ -28,7 +27,7 @@ struct Undo {
 
 impl<'v> Overlay<'v> {
     pub fn new(base: &'v dyn View) -> Overlay<'v> {
-        Overlay { base, tables: vec![BTreeMap::new(); Table::ALL.len()], undo: Vec::new() }
+        Overlay { base, tables: BTreeMap::new(), undo: Vec::new() }
     }
 
     pub fn put(&mut self, table: Table, key: Vec<u8>, value: Vec<u8>) {
@@ -47,7 +46,7 @@ impl<'v> Overlay<'v> {
     pub fn roll_back(&mut self, mark: Mark) {
         while self.undo.len() > mark.0 {
             let Some(Undo { table, key, before }) = self.undo.pop() else { break };
-            let rows = &mut self.tables[table as usize];
+            let (rows, key) = (self.tables.entry(table).or_default(), Key::new(&key));
             match before {
                 Some(entry) => rows.insert(key, entry),
                 None => rows.remove(&key),
@@ -67,21 +66,26 @@ impl<'v> Overlay<'v> {
 
     /// The net result, one change per key, by table and key.
     pub fn into_changes(self) -> Vec<Change> {
-        let tables = Table::ALL.into_iter().zip(self.tables);
-        tables
-            .flat_map(|(table, rows)| rows.into_iter().map(move |(key, value)| Change { table, key, value }))
-            .collect()
+        let mut changes = Vec::with_capacity(self.tables.values().map(BTreeMap::len).sum());
+        for (table, rows) in self.tables {
+            changes.extend(rows.into_iter().map(|(key, value)| Change { table, key: key.as_slice().to_vec(), value }));
+        }
+        changes
+    }
+
+    fn range(&self, table: Table, start: &[u8], end: &[u8]) -> Range<'_, Key, Option<Vec<u8>>> {
+        self.tables.get(&table).map(|rows| rows.range(Key::new(start)..Key::new(end))).unwrap_or_default()
     }
 
     fn set(&mut self, table: Table, key: Vec<u8>, value: Option<Vec<u8>>) {
-        let before = self.tables[table as usize].insert(key.clone(), value);
+        let before = self.tables.entry(table).or_default().insert(Key::new(&key), value);
         self.undo.push(Undo { table, key, before });
     }
 }
 
 impl View for Overlay<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        match self.tables[table as usize].get(key) {
+        match self.tables.get(&table).and_then(|rows| rows.get(&Key::new(key))) {
             Some(entry) => Ok(entry.clone()),
             None => self.base.get(table, key),
         }
@@ -97,7 +101,7 @@ impl View for Overlay<'_> {
         if start >= end {
             return Ok(());
         }
-        let over = self.tables[table as usize].range::<[u8], _>(range(start, end));
+        let over = self.range(table, start, end);
         merge(over, |upper, key| upper < key, visit, |visit| self.base.scan(table, start, end, visit))
     }
 
@@ -111,19 +115,15 @@ impl View for Overlay<'_> {
         if start >= end {
             return Ok(());
         }
-        let over = self.tables[table as usize].range::<[u8], _>(range(start, end)).rev();
+        let over = self.range(table, start, end).rev();
         merge(over, |upper, key| upper > key, visit, |visit| self.base.scan_back(table, start, end, visit))
     }
-}
-
-fn range<'k>(start: &'k [u8], end: &'k [u8]) -> (Bound<&'k [u8]>, Bound<&'k [u8]>) {
-    (Bound::Included(start), Bound::Excluded(end))
 }
 
 /// Visits the rows of the base, which `scan` hands on, together with those laid over them. `precedes`
 /// is the order in which both come.
 fn merge<'r>(
-    over: impl Iterator<Item = (&'r Vec<u8>, &'r Option<Vec<u8>>)>,
+    over: impl Iterator<Item = (&'r Key, &'r Option<Vec<u8>>)>,
     precedes: impl Fn(&[u8], &[u8]) -> bool,
     visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     scan: impl FnOnce(&mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Fault>,
@@ -133,7 +133,7 @@ fn merge<'r>(
 
     scan(&mut |key, value| {
         while let Some((upper, entry)) = over.next_if(|(upper, _)| precedes(upper.as_slice(), key)) {
-            if entry.as_ref().is_some_and(|value| !visit(upper, value)) {
+            if entry.as_ref().is_some_and(|value| !visit(upper.as_slice(), value)) {
                 stopped = true;
                 return false;
             }
@@ -151,7 +151,7 @@ fn merge<'r>(
         if stopped {
             break;
         }
-        stopped = entry.as_ref().is_some_and(|value| !visit(key, value));
+        stopped = entry.as_ref().is_some_and(|value| !visit(key.as_slice(), value));
     }
     Ok(())
 }
