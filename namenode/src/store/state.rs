@@ -11,24 +11,24 @@ mod bulk;
 mod creation;
 mod feed;
 mod generations;
+mod latest;
 mod statistics;
 mod tables;
 
-use std::cell::RefCell;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dfs_meta::{Change, Fault, Table, View, rules};
+use dfs_meta::{Fault, Table, View, rules};
 use dfs_proto::codec::{self, CodecError};
 use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BoundColumnFamily, ColumnFamilyDescriptor, DBRecoveryMode, DBWithThreadMode, Direction, IteratorMode,
-    MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode, WriteBatch,
+    MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode,
 };
 
 use super::files::{Folder, clone_database, remove_dir, sync_dir, write_durably};
@@ -38,6 +38,7 @@ use super::{StoreError, db, io, options};
 use feed::Feed;
 pub use feed::Roster;
 use generations::{live_number, numbers, path_of, set_live, unused_number};
+pub use latest::Latest;
 
 /// Rows of `Table::Meta`, which is the store's own.
 const VERSION_KEY: &[u8] = b"version";
@@ -270,7 +271,7 @@ impl StateStore {
 
     /// The newest rows, for whoever writes: nobody else may do so meanwhile.
     pub fn latest(&self) -> Latest {
-        Latest { generation: self.current(), read: RefCell::new(std::array::from_fn(|_| Rows::new())) }
+        Latest::new(self.current())
     }
 
     /// Whether the newest rules are in force. It is true shortly before readers see their row.
@@ -366,122 +367,6 @@ fn fault(error: impl std::fmt::Display) -> Fault {
     Fault(error.to_string())
 }
 
-/// The rows as they are now. A group of commands reads few rows often, and whoever writes one needs what was there
-/// before: so each is looked up once.
-pub struct Latest {
-    generation: Arc<Generation>,
-    /// By `Table as usize`.
-    read: RefCell<[Rows; Table::ALL.len()]>,
-}
-
-/// By key; `None` where there is no row.
-type Rows = HashMap<Vec<u8>, Option<Vec<u8>>>;
-
-impl Latest {
-    /// Writes the changes and the mark in one batch, so that the rows never say anything else than what
-    /// the mark says has been applied. Not synced: after a crash the log is applied again from the mark.
-    ///
-    /// `check`: the log asks at this entry, and before these changes, for the hash of the state.
-    pub fn write(self, changes: &[Change], mark: &[u8], check: Option<u64>) -> Result<(), StoreError> {
-        let Latest { generation, read } = self;
-        let read = read.into_inner();
-        let mut batch = WriteBatch::default();
-        let meta = &generation.table(Table::Meta)?;
-        if !generation.is_finalized.load(Ordering::Acquire) {
-            match rules::set_by(changes) {
-                Some(rules::PREVIOUS) => batch.put_cf(meta, VERSION_KEY, PREVIOUS_STATE_VERSION.to_le_bytes()),
-                Some(rules) if rules > rules::PREVIOUS => {
-                    generation.finalize()?;
-                    batch.put_cf(meta, VERSION_KEY, STATE_VERSION.to_le_bytes());
-                }
-                _ => {}
-            }
-        }
-        let mut hashes = generation.hashes.lock().clone();
-        if let Some(index) = check {
-            hashes.checks.push((index, hashes.now));
-            let surplus = hashes.checks.len().saturating_sub(CHECKS_MAX);
-            hashes.checks.drain(..surplus);
-        }
-        let mut feed = generation.feed.changes.lock();
-        for change in changes {
-            if change.value.is_none() && generation.find(change.table).is_none() {
-                continue;
-            }
-            let table = &generation.table(change.table)?;
-            let (key, after) = (&change.key[..], change.value.as_deref());
-            let mut note = |before: Option<&[u8]>| {
-                hashes.now.change(change.table, key, before, after);
-                feed.iter_mut().for_each(|feed| feed.note(change.table, key, before));
-            };
-            match read[change.table as usize].get(key) {
-                Some(before) => note(before.as_deref()),
-                None => {
-                    let before =
-                        generation.db.get_pinned_cf(table, key).map_err(db("cannot read the metadata store"))?;
-                    note(before.as_deref());
-                }
-            }
-            match &change.value {
-                Some(value) => batch.put_cf(table, &change.key, value),
-                None => batch.delete_cf(table, &change.key),
-            }
-        }
-        batch.put_cf(meta, MARK_KEY, mark);
-        let encoded = |bytes: Result<Vec<u8>, CodecError>| bytes.map_err(|e| StoreError::Damaged(e.to_string()));
-        batch.put_cf(meta, HASH_KEY, encoded(codec::encode(&hashes.now))?);
-        if check.is_some() {
-            batch.put_cf(meta, CHECKS_KEY, encoded(codec::encode(&hashes.checks))?);
-        }
-        generation.db.write(batch).map_err(db("cannot write the metadata store"))?;
-        *generation.hashes.lock() = hashes;
-        feed.take_if(|feed| feed.is_full());
-        generation.feed.written(changes);
-        Ok(())
-    }
-}
-
-impl View for Latest {
-    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        if let Some(row) = self.read.borrow()[table as usize].get(key) {
-            return Ok(row.clone());
-        }
-        let Some(handle) = self.generation.find(table) else { return Ok(None) };
-        let row = self.generation.db.get_cf(&handle, key).map_err(fault)?;
-        self.read.borrow_mut()[table as usize].insert(key.to_vec(), row.clone());
-        Ok(row)
-    }
-
-    fn scan(
-        &self,
-        table: Table,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), Fault> {
-        if start >= end {
-            return Ok(());
-        }
-        let Some(table) = self.generation.find(table) else { return Ok(()) };
-        let mode = IteratorMode::From(start, Direction::Forward);
-        visit_rows(self.generation.db.iterator_cf_opt(&table, up_to(end), mode), visit)
-    }
-
-    fn scan_back(
-        &self,
-        table: Table,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), Fault> {
-        if start >= end {
-            return Ok(());
-        }
-        let Some(table) = self.generation.find(table) else { return Ok(()) };
-        visit_rows(self.generation.db.iterator_cf_opt(&table, between(start, end), IteratorMode::End), visit)
-    }
-}
-
 struct SnapshotView<'a> {
     generation: &'a Generation,
     snapshot: SnapshotWithThreadMode<'a, Db>,
@@ -549,6 +434,8 @@ fn visit_rows(rows: impl Iterator<Item = Row>, visit: &mut dyn FnMut(&[u8], &[u8
 
 #[cfg(test)]
 mod tests {
+    use dfs_meta::Change;
+
     use super::tables::DELETED_IN_THE_WAY;
     use super::*;
 
