@@ -20,8 +20,8 @@ const READS_BEFORE_CHECK: usize = 32;
 /// The check gives up after this many deleted rows.
 const SKIPPED_MAX: u64 = 64;
 
-/// The rows as they are now. A group of commands reads few rows often, and whoever writes one needs what was there
-/// before: so each is looked up once.
+/// The rows as they are now. A group of commands reads few rows often, and the write needs their old values, so
+/// each row is looked up once.
 pub struct Latest {
     generation: Arc<Generation>,
     /// By `Table as usize`.
