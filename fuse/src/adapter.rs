@@ -354,13 +354,15 @@ impl Filesystem for Adapter {
         offset: u64,
         size: u32,
         _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        // Only direct reads name a lock owner.
+        let cached_by = lock_owner.is_none().then(|| request.pid());
         let handle = handle_in(fh);
         let call = call!("read", request, ino, offset, size);
         let read = move |fs: Arc<Fs>| async move {
-            fs.read(handle, offset, size).await.inspect(|bytes| TRAFFIC.read.increment(bytes.len() as u64))
+            fs.read(handle, offset, size, cached_by).await.inspect(|bytes| TRAFFIC.read.increment(bytes.len() as u64))
         };
         self.start(call, read, data(reply));
     }
@@ -379,7 +381,8 @@ impl Filesystem for Adapter {
     ) {
         let (who, handle) = (self.requester(request), handle_in(fh));
         let size = data.len();
-        let place = match flags.0 & libc::O_APPEND != 0 && !write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) {
+        let place = match flags.0 & libc::O_APPEND != 0 {
+            _ if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) => Place::Mapped(offset),
             true => Place::End { seen: offset },
             false => Place::At(offset),
         };

@@ -19,6 +19,7 @@ pub mod locks;
 mod moves;
 mod names;
 mod open_inodes;
+mod page_cache;
 mod recovery;
 mod rights;
 mod sqlite;
@@ -26,7 +27,7 @@ mod squashed;
 mod targets;
 mod xattrs;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use admission::Admission;
@@ -38,6 +39,7 @@ use known::KnownInodes;
 use locks::Locks;
 use moves::Moves;
 use open_inodes::OpenInodes;
+use page_cache::DropPages;
 use targets::Targets;
 
 use crate::ledger::Ledger;
@@ -53,6 +55,7 @@ pub struct Fs {
     pub known: KnownInodes,
     handles: Handles,
     open_inodes: Arc<OpenInodes>,
+    drop_pages: OnceLock<DropPages>,
     locks: Locks,
     moves: Moves,
     targets: Targets,
@@ -83,6 +86,7 @@ impl Fs {
             known: KnownInodes::default(),
             handles,
             open_inodes,
+            drop_pages: OnceLock::new(),
             locks,
             moves: Moves::new(),
             targets,

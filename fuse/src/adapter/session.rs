@@ -103,9 +103,10 @@ impl Connection {
     pub fn serve(self) -> io::Result<()> {
         let Connection { session, fs, .. } = self;
         let notifier = session.notifier();
-        fs.set_drop_pages(Box::new(move |inode| {
+        fs.set_drop_pages(Arc::new(move |inode, range| {
+            let (offset, len) = range.map_or((0, 0), |range| (range.start as i64, (range.end - range.start) as i64));
             // The kernel answers ENOENT if it does not know the inode, which is as good.
-            if let Err(error) = notifier.inval_inode(convert::node(inode), 0, 0) {
+            if let Err(error) = notifier.inval_inode(convert::node(inode), offset, len) {
                 tracing::debug!(%inode, %error, "cannot invalidate the kernel's page cache");
             }
         }));

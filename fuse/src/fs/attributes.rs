@@ -8,6 +8,7 @@ use super::Fs;
 use super::caller::Requester;
 use super::errno::Errno;
 use super::handles::HandleId;
+use super::page_cache::Fills;
 use super::rights::{is_refusal, owner_of};
 
 const SET_USER_ID: u16 = 0o4000;
@@ -26,7 +27,11 @@ impl Fs {
         match self.dfs.getattr(&who.caller(), inode).await {
             // A program may still be in a removed directory, or have it open.
             Err(error) if error.kind == ErrorKind::Stale => self.known.removed_directory(inode).ok_or(Errno::STALE),
-            attr => Ok(attr?),
+            Err(error) => Err(error.into()),
+            Ok(attr) => {
+                self.await_append(&attr).await;
+                Ok(attr)
+            }
         }
     }
 
@@ -42,6 +47,7 @@ impl Fs {
         let file = handle.map(|handle| self.handles.file(handle)).transpose()?;
         if set.size_bytes.is_some() {
             self.open_inodes.changed(inode);
+            self.open_inodes.fills(inode, Fills::clear);
         }
         let by = file.as_deref().map(|file| file.client_file());
         let mut caller = who.caller();

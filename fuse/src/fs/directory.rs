@@ -185,6 +185,7 @@ impl Fs {
         };
         match fresh {
             Ok(attr) => {
+                self.await_append(&attr).await;
                 (listed.inode, listed.kind) = (attr.inode, attr.kind);
                 listed.attr = Some(attr);
                 Ok(Some(listed))

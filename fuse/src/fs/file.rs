@@ -40,6 +40,8 @@ pub struct OpenFile {
     open_inodes: Arc<OpenInodes>,
     /// How many changes by others the client had seen when the kernel's pages were dropped last.
     foreign_changes: AtomicU64,
+    /// The `Fills::mark` at the open.
+    first_fill: u64,
     /// The user and the group that opened it.
     user: (u32, u32),
 }
@@ -67,6 +69,8 @@ pub struct Opened {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Place {
     At(u64),
+    /// As `At`, for pages of a shared mapping that the kernel writes back.
+    Mapped(u64),
     /// O_APPEND: where the file ends for the cluster; the kernel has `seen` it end there, which may be old.
     End {
         seen: u64,
@@ -141,6 +145,7 @@ impl Fs {
         // The kernel writes where it believes the file to end, into its cache as well; the bytes may land elsewhere.
         let direct = file.mode().append;
         let file = OpenFile {
+            first_fill: self.open_inodes.fills(file.inode(), |fills| fills.mark()).unwrap_or(0),
             file,
             positioned: OnceCell::new(),
             open_inodes: self.open_inodes.clone(),
@@ -155,9 +160,13 @@ impl Fs {
         self.handles.insert(Handle::File(Arc::new(opened.file)))
     }
 
-    /// Up to `len` bytes; fewer only at the end of the file.
-    pub async fn read(&self, handle: HandleId, offset: u64, len: u32) -> Result<Bytes, Errno> {
+    /// Up to `len` bytes; fewer only at the end of the file. `cached_by` is the reading thread, unless the read bypasses
+    /// the page cache.
+    pub async fn read(&self, handle: HandleId, offset: u64, len: u32, cached_by: Option<u32>) -> Result<Bytes, Errno> {
         let open = self.handles.file(handle)?;
+        let range = offset..offset.saturating_add(len.into());
+        let _filling =
+            cached_by.map(|thread| self.open_inodes.fills(open.file.inode(), |fills| fills.begin(thread, range)));
         self.check_locks(handle, open.file.inode()).await?;
         // To the kernel's page cache a short answer is the end of the file, and what follows it in the page is zeros.
         // It asks for whole pages; anything else is a direct read, which may be given what there is.
@@ -184,13 +193,20 @@ impl Fs {
         let len = bytes.len() as u32;
         self.open_inodes.changed(open.file.inode());
         self.drop_privilege(who, &open.file.attr()).await?;
+        let (Place::At(offset) | Place::Mapped(offset) | Place::End { seen: offset }) = place;
+        let inode = open.file.inode();
+        let is_mapped = matches!(place, Place::Mapped(_));
+        let is_direct = open.file.mode().append && !is_mapped;
+        let appending = is_direct.then(|| self.open_inodes.fills(inode, |fills| fills.begin_append(offset)));
         match place {
-            Place::End { .. } if open.file.mode().append => open.file.append_buffered(bytes).await?,
-            // O_APPEND was set by `fcntl`: the kernel has the bytes in its pages, where it saw the end.
-            Place::At(offset) | Place::End { seen: offset } => {
-                open.positioned(&self.dfs).await?.write(offset, bytes).await?;
-            }
+            Place::End { .. } if is_direct => open.file.append_buffered(bytes).await?,
+            // If O_APPEND was set by `fcntl`, the kernel has the bytes in its pages, where it saw the end.
+            _ => open.positioned(&self.dfs).await?.write(offset, bytes).await?,
         }
+        if !is_mapped {
+            self.drop_overtaken(inode, who.thread, open.first_fill, offset..offset + u64::from(len)).await;
+        }
+        drop(appending);
         // Behind a write that goes through its cache the kernel asks for that itself.
         if synced && open.file.mode().append {
             open.sync().await?;

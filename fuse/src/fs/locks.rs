@@ -5,8 +5,8 @@
 //! that was never locked through this mount costs one look at a counter.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dfs_client::Chance;
@@ -50,9 +50,6 @@ impl LockRequest {
     }
 }
 
-/// Makes the kernel drop the pages it has of a file.
-pub type DropPages = Box<dyn Fn(InodeId) + Send + Sync>;
-
 pub struct Locks {
     /// By inode; an owner is noted before it asks for its first lock.
     owners: Mutex<HashMap<InodeId, HashMap<LockOwner, Owner>>>,
@@ -64,7 +61,6 @@ pub struct Locks {
     ending: Mutex<HashMap<InodeId, usize>>,
     ended: Notify,
     waiting: Semaphore,
-    drop_pages: OnceLock<Arc<DropPages>>,
     ledger: Option<Arc<Ledger>>,
 }
 
@@ -102,7 +98,6 @@ impl Locks {
             ending: Mutex::default(),
             ended: Notify::new(),
             waiting: Semaphore::new(WAITING_MAX),
-            drop_pages: OnceLock::new(),
             ledger,
         }
     }
@@ -208,12 +203,6 @@ impl Drop for Ending {
 }
 
 impl Fs {
-    /// Lets the kernel's pages be dropped from here; before that none are.
-    pub fn set_drop_pages(&self, drop_pages: DropPages) {
-        // Set once, when the session starts.
-        let _ = self.locks.drop_pages.set(Arc::new(drop_pages));
-    }
-
     /// What stands in the way of a lock. `fcntl` only: `flock` cannot ask. Locks of other mounts have no
     /// process here.
     pub async fn test_lock(&self, handle: HandleId, request: LockRequest) -> Result<Option<LockClaim>, Errno> {
@@ -354,15 +343,6 @@ impl Fs {
         }
         if open.saw_foreign_change() {
             self.drop_pages(inode).await;
-        }
-    }
-
-    pub(super) async fn drop_pages(&self, inode: InodeId) {
-        if let Some(drop_pages) = self.locks.drop_pages.get().cloned() {
-            // On a thread that nobody waits for: the kernel may have to finish requests of this mount first.
-            if let Err(error) = tokio::task::spawn_blocking(move || drop_pages(inode)).await {
-                tracing::warn!(%inode, %error, "cannot invalidate the kernel's page cache");
-            }
         }
     }
 

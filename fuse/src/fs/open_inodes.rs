@@ -5,6 +5,8 @@ use std::collections::HashMap;
 use dfs_proto::InodeId;
 use parking_lot::Mutex;
 
+use super::page_cache::Fills;
+
 /// Files without a handle whose version is remembered. Each entry is about 40 bytes; forgetting one costs
 /// one more read from the cluster.
 const CLOSED_MAX: usize = 65_536;
@@ -31,6 +33,8 @@ struct Pages {
     handles: usize,
     /// Those of the handles that may write.
     writers: usize,
+    /// `None` while the file has no handle.
+    fills: Option<Box<Fills>>,
 }
 
 impl OpenInodes {
@@ -48,6 +52,7 @@ impl OpenInodes {
             pages.dropping = (pages.handles == 0 || pages.dropping == Some(version)).then_some(version);
         }
         pages.handles += 1;
+        pages.fills.get_or_insert_default();
         pages.writers += usize::from(writes);
         keep
     }
@@ -58,6 +63,7 @@ impl OpenInodes {
         let Some(pages) = inodes.get_mut(&inode) else { return };
         pages.handles = pages.handles.saturating_sub(1);
         pages.writers = pages.writers.saturating_sub(usize::from(writes));
+        pages.fills.take_if(|_| pages.handles == 0);
         if let Some(version) = pages.dropping.take() {
             pages.version = Some(version);
         }
@@ -76,6 +82,11 @@ impl OpenInodes {
         if pages.handles == 0 {
             inodes.remove(&inode);
         }
+    }
+
+    /// `None` if the file is not open.
+    pub fn fills<T>(&self, inode: InodeId, visit: impl FnOnce(&mut Fills) -> T) -> Option<T> {
+        self.inodes.lock().get_mut(&inode)?.fills.as_deref_mut().map(visit)
     }
 
     /// Whether some handle may write the file.

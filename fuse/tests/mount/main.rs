@@ -12,6 +12,7 @@ mod limits;
 mod locks;
 mod model;
 mod names;
+mod page_cache;
 mod permissions;
 mod private;
 mod ranges;
