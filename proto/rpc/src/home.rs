@@ -10,6 +10,7 @@ use dfs_proto::{NodeId, PeerIdentity, Role};
 use serde::{Deserialize, Serialize};
 
 use crate::encryption::{self, NewKey};
+use crate::file_lock::FileLock;
 
 /// The version of `IDENTITY` in an encrypted directory, which programs without encryption refuse.
 const ENCRYPTED_VERSION: u32 = 2;
@@ -43,7 +44,7 @@ pub struct Home {
     dir: PathBuf,
     disk: u64,
     pub(crate) is_encrypted: bool,
-    _lock: File,
+    _lock: FileLock,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -132,8 +133,8 @@ impl Home {
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(io)?;
         // Whoever can open it can lock it, and would keep the node from starting.
         lock.set_permissions(Permissions::from_mode(0o600)).map_err(io)?;
-        match lock.try_lock() {
-            Ok(()) => Ok(Home { dir: dir.to_owned(), disk, is_encrypted, _lock: lock }),
+        match FileLock::try_new(lock) {
+            Ok(lock) => Ok(Home { dir: dir.to_owned(), disk, is_encrypted, _lock: lock }),
             Err(TryLockError::WouldBlock) => Err(HomeError::InUse(dir.to_owned())),
             Err(TryLockError::Error(source)) => Err(io(source)),
         }

@@ -6,6 +6,7 @@ use std::io::Write;
 use parking_lot::Mutex;
 
 pub use crate::address::is_numeric_host;
+pub use crate::file_lock::FileLock;
 
 /// Rotation of the certificate authority.
 pub mod rotation {

@@ -15,6 +15,7 @@ mod deprecated;
 mod encryption;
 mod endpoint;
 mod error;
+mod file_lock;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod home;

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dfs_proto::{NodeId, Role};
+use dfs_rpc::internal::FileLock;
 
 use crate::error::{Failure, Result};
 use crate::text;
@@ -188,13 +189,13 @@ impl Layout {
         Ok(())
     }
 
-    /// Lets one `up` or `down` work on the folder at a time; until the file is dropped.
-    pub fn lock_folder(&self) -> Result<fs::File> {
+    /// Lets one `up` or `down` work on the folder at a time; until the lock is dropped.
+    pub fn lock_folder(&self) -> Result<FileLock> {
         let path = self.lock();
         let file = fs::OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let file = file.map_err(|error| Failure::local(&path, &error))?;
-        match file.try_lock() {
-            Ok(()) => Ok(file),
+        match FileLock::try_new(file) {
+            Ok(lock) => Ok(lock),
             Err(fs::TryLockError::WouldBlock) => Err(Failure::temporary(format!(
                 "another dfs command is changing the cluster in {}",
                 self.dir.display()

@@ -105,7 +105,7 @@ struct Change {
     dfs: Dfs,
     group: GroupStatus,
     /// The folder of `dfs up`, locked, if the cluster file is its.
-    local: Option<(Layout, std::fs::File)>,
+    local: Option<(Layout, dfs_rpc::internal::FileLock)>,
 }
 
 impl Change {
