@@ -82,7 +82,7 @@ impl Applier<'_> {
             (None, Some(top)) if top.path.is_empty() => &top.path,
             _ => return Ok(()),
         };
-        self.content.mark_unfinished(present(self.base.attr(path).await?.inode)).await
+        self.content.mark_unfinished(present(self.base.attr(path).await?.inode)).await.map(drop)
     }
 
     /// The first names that a file loses move to the names that it gains.

@@ -20,6 +20,9 @@ use crate::mode::OpenMode;
 /// With root as the owner, this mode marks what the mirror is writing, and keeps other users out.
 const UNFINISHED: u16 = 0o1000;
 
+/// A write can have removed them, so the mirror does not give them back to a file that another client has written.
+const SET_ID_BITS: u16 = 0o6000;
+
 /// Where file data comes from.
 pub(super) enum Origin<'a> {
     /// A snapshot of the target.
@@ -77,10 +80,21 @@ impl Content<'_> {
         match is_rewritten(change) {
             false if is_untouched => Ok(false),
             true if is_unfinished(&current) => Ok(true),
-            true if is_untouched => self.mark_unfinished(current.inode).await.map(|()| true),
+            true if is_untouched => self.claim(&current).await.map(|()| true),
             true if has_data_of(&current, &change.entry().attr) => Ok(false),
             _ => Err(written_to("another client has changed this file")),
         }
+    }
+
+    /// Marks a file as unfinished, unless another client has written it since it had these attributes.
+    async fn claim(&self, checked: &Attr) -> Result<()> {
+        if self.mark_unfinished(checked.inode).await?.version == checked.version {
+            return Ok(());
+        }
+        // The next pass would overwrite an unfinished file.
+        let set = SetAttr { mode: Some(checked.mode & !SET_ID_BITS), uid: Some(checked.uid), ..SetAttr::default() };
+        self.target.setattr(&ROOT, checked.inode, set, None).await?;
+        Err(written_to("another client has changed this file"))
     }
 
     pub async fn end_update(&self, change: &Change, base: &Attr, is_pending: bool) -> Result<()> {
@@ -135,9 +149,9 @@ impl Content<'_> {
         Ok(is_equal.then_some(found))
     }
 
-    pub async fn mark_unfinished(&self, inode: InodeId) -> Result<()> {
+    pub async fn mark_unfinished(&self, inode: InodeId) -> Result<Attr> {
         let set = SetAttr { mode: Some(UNFINISHED), uid: Some(0), ..SetAttr::default() };
-        self.target.setattr(&ROOT, inode, set, None).await.map(drop)
+        self.target.setattr(&ROOT, inode, set, None).await
     }
 
     /// The fingerprints reveal an inexact result.

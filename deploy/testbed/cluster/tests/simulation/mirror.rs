@@ -32,12 +32,15 @@ fn a_pass_and_a_promotion_can_be_killed_at_every_step() {
 
 #[test]
 fn a_write_to_the_target_reaches_no_copy() {
-    crate::in_virtual_time(Box::pin(written_during_a_pass(29))).unwrap();
+    crate::in_virtual_time(Box::pin(written_during_a_pass(29, &["still", "a/file", "stray"]))).unwrap();
 }
 
 #[test]
 fn a_write_to_the_target_at_any_step_reaches_no_copy() {
-    crate::in_virtual_time(Box::pin(written_during_a_pass(1))).unwrap();
+    // The pass rewrites `a/file`, so every single step matters for that file.
+    for paths in [&["a/file"][..], &["still", "stray"]] {
+        crate::in_virtual_time(Box::pin(written_during_a_pass(1, paths))).unwrap();
+    }
 }
 
 #[test]
@@ -151,13 +154,13 @@ async fn killed_at_steps() -> Result<()> {
 }
 
 /// A write during a pass reaches no copy. Unless its file was unfinished, the mirror refuses and a reset saves it.
-async fn written_during_a_pass(stride: usize) -> Result<()> {
+async fn written_during_a_pass(stride: usize, paths: &[&str]) -> Result<()> {
     let beds = start().await?;
     let (pair, dfs) = (Pair { source: &beds[0], target: &beds[1], path: TREE }, &beds[1].observer);
     pair.source.observer.write_file(&ROOT, at("still"), "unchanged".into()).await?;
     change_everything(&pair.source.observer, 0).await?;
     pair.complete(RUN).await?;
-    for (polls, path) in (1..).step_by(stride).zip(["still", "a/file", "stray"].into_iter().cycle()) {
+    for (polls, path) in (1..).step_by(stride).zip(paths.iter().copied().cycle()) {
         change_everything(&pair.source.observer, polls).await?;
         let known = dfs.resolve(&ROOT, at(path)).await.ok();
         let mut running = Box::pin(pair.run(RUN));
