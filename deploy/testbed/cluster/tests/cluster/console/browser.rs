@@ -30,6 +30,8 @@ pub struct Browser {
     last_id: u64,
     /// The tab's session.
     session: Option<Value>,
+    /// Chromium has cancelled a request because a network interface of this machine appeared or disappeared.
+    needs_reload: bool,
     /// Errors and warnings in the browser's console, uncaught exceptions, and dialogs.
     pub errors: Vec<String>,
 }
@@ -48,7 +50,8 @@ impl Browser {
             let mut parsed = output.split(0).map_while(|message| serde_json::from_slice::<Value>(&message.ok()?).ok());
             parsed.try_for_each(|message| sender.send(message)).is_ok()
         });
-        let mut browser = Browser { child, messages, last_id: 0, session: None, errors: Vec::new() };
+        let mut browser =
+            Browser { child, messages, last_id: 0, session: None, needs_reload: false, errors: Vec::new() };
         let target = browser.call("Target.createTarget", json!({"url": "about:blank"}));
         let attached = browser.call("Target.attachToTarget", json!({"targetId": target["targetId"], "flatten": true}));
         browser.session = Some(attached["sessionId"].clone());
@@ -77,7 +80,9 @@ impl Browser {
                 "Runtime.exceptionThrown" | "Runtime.consoleAPICalled" | "Page.javascriptDialogOpening" => true,
                 _ => false,
             };
-            if is_error {
+            if message["params"]["entry"]["text"].as_str().is_some_and(|text| text.ends_with("ERR_NETWORK_CHANGED")) {
+                self.needs_reload = true;
+            } else if is_error {
                 self.errors.push(message["params"].to_string());
             }
         }
@@ -104,6 +109,9 @@ impl Browser {
             if Instant::now() > end {
                 let page = self.eval("document.body.innerText");
                 panic!("never true: {condition}\npage: {page}\nerrors: {:?}", self.errors);
+            }
+            if std::mem::take(&mut self.needs_reload) {
+                self.call("Page.reload", json!({}));
             }
             std::thread::sleep(Duration::from_millis(100));
         }
