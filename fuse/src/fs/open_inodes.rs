@@ -33,7 +33,7 @@ struct Pages {
     handles: usize,
     /// Those of the handles that may write.
     writers: usize,
-    /// `None` while the file has no handle.
+    /// `None` while the file has no writer.
     fills: Option<Box<Fills>>,
 }
 
@@ -52,7 +52,9 @@ impl OpenInodes {
             pages.dropping = (pages.handles == 0 || pages.dropping == Some(version)).then_some(version);
         }
         pages.handles += 1;
-        pages.fills.get_or_insert_default();
+        if writes {
+            pages.fills.get_or_insert_default();
+        }
         pages.writers += usize::from(writes);
         keep
     }
@@ -63,7 +65,7 @@ impl OpenInodes {
         let Some(pages) = inodes.get_mut(&inode) else { return };
         pages.handles = pages.handles.saturating_sub(1);
         pages.writers = pages.writers.saturating_sub(usize::from(writes));
-        pages.fills.take_if(|_| pages.handles == 0);
+        pages.fills.take_if(|_| pages.writers == 0);
         if let Some(version) = pages.dropping.take() {
             pages.version = Some(version);
         }
@@ -84,7 +86,7 @@ impl OpenInodes {
         }
     }
 
-    /// `None` if the file is not open.
+    /// `None` if the file is not open for writing.
     pub fn fills<T>(&self, inode: InodeId, visit: impl FnOnce(&mut Fills) -> T) -> Option<T> {
         self.inodes.lock().get_mut(&inode)?.fills.as_deref_mut().map(visit)
     }
