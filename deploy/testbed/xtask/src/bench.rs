@@ -11,6 +11,7 @@ mod hdfs;
 mod heal;
 mod leader;
 mod moosefs;
+mod paired;
 mod peers;
 mod python;
 mod rows;
@@ -33,7 +34,7 @@ use serde_json::json;
 use crate::prerequisites;
 use crate::run::program;
 use everyday::Mounts;
-use rows::{Part, Rows, Sizes, Unit, drop_caches, write_through};
+use rows::{Part, Rows, Sizes, Storing, Unit, drop_caches, write_through};
 
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -139,6 +140,7 @@ fn run_own(options: &OwnOptions) -> Result<()> {
         duration: Duration::from_secs(2),
         tree: None,
         database: None,
+        storing: Storing::Wait,
     };
     let measure = |dir: &Path| -> Result<Rows> {
         let (mut rows, mounts) = (Rows::default(), Mounts { a: dir.to_owned(), b: dir.to_owned() });

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::Write;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -46,10 +46,17 @@ impl Mounts {
 
     /// Stores what A has written, and empties the caches.
     pub fn settle(&self) -> Result<()> {
-        File::open(&self.a)?.sync_all()?;
+        sync_mount(&self.a)?;
         drop_caches();
         Ok(())
     }
+}
+
+/// Syncs the top directory of the mount that contains `dir`. A dfs mount then stores the data of all files.
+pub fn sync_mount(dir: &Path) -> Result<()> {
+    let device = fs::metadata(dir)?.dev();
+    let in_mount = dir.ancestors().take_while(|above| fs::metadata(above).is_ok_and(|above| above.dev() == device));
+    Ok(File::open(in_mount.last().unwrap_or(dir))?.sync_all()?)
 }
 
 pub fn visible(path: &Path) -> Result<()> {

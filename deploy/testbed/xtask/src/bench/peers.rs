@@ -12,9 +12,9 @@ use serde_json::json;
 use super::applications::Database;
 use super::everyday::Mounts;
 use super::moosefs::{MooseFs, Setup};
-use super::rows::{Part, Rows, Sizes, SourceTree, drop_caches};
+use super::rows::{Part, Rows, Sizes, SourceTree, Storing, drop_caches};
 use super::table::{self, Results};
-use super::{Place, seaweedfs};
+use super::{Place, paired, seaweedfs};
 use crate::demo::Input;
 use crate::prerequisites;
 
@@ -34,6 +34,9 @@ pub struct Options {
     /// Measure this baseline dfs binary in place of the -o dirsync mount, for a before/after comparison
     #[arg(long, value_name = "FILE", conflicts_with = "dirsync_once")]
     before: Option<PathBuf>,
+    /// Measure only dfs and the baseline, which both keep running and take turns at each part
+    #[arg(long, requires = "before", conflicts_with_all = ["skip", "weed", "synced"])]
+    paired: bool,
     /// The program of SeaweedFS [default: `weed` on PATH, if there is one]
     #[arg(long, value_name = "FILE")]
     weed: Option<PathBuf>,
@@ -46,6 +49,9 @@ pub struct Options {
     /// Number of small files; the existing directory gets half as many
     #[arg(long, default_value_t = 2000, value_parser = value_parser!(u64).range(8..))]
     files: u64,
+    /// Number of files in the source tree
+    #[arg(long, default_value_t = 2900, value_parser = value_parser!(u16).range(1..))]
+    tree_files: u16,
     /// Number of files in the flat directory
     #[arg(long, default_value_t = 300_000, value_parser = value_parser!(u64).range(10..))]
     flat_files: u64,
@@ -102,9 +108,6 @@ impl Side {
 /// Of an ordinary network.
 const MTU: u32 = 1500;
 
-/// Source files of the rows that copy, search and unpack.
-const SOURCE_FILES: usize = 2900;
-
 struct Comparison<'a> {
     options: &'a Options,
     dir: PathBuf,
@@ -113,37 +116,21 @@ struct Comparison<'a> {
 
 pub fn run(options: &Options) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "the comparison needs root: for network namespaces and cold caches");
+    let is_excluded = |part| options.paired && paired::EXCLUDED.contains(part);
+    ensure!(!options.only.iter().any(is_excluded), "--paired cannot measure the parts `teams` and `flat`");
     prerequisites::install()?;
     prerequisites::install_peers()?;
     let resolve = |path: &Option<PathBuf>| path.as_deref().map(|path| crate::run::program(Some(path))).transpose();
     let (before, weed) = (resolve(&options.before)?, resolve(&options.weed)?.or_else(seaweedfs::find));
-    if weed.is_none() && !options.skip.contains(&Side::Seaweedfs) {
+    if weed.is_none() && !options.paired && !options.skip.contains(&Side::Seaweedfs) {
         eprintln!("leaving out SeaweedFS: put `weed` on PATH, or name it with --weed");
     }
     let (program, dir) = options.place.take()?;
     let comparison = Comparison { options, sizes: sizes(options, &dir)?, dir };
-
-    let second = before.map_or((Side::Dirsync, program.clone()), |before| (Side::Before, before));
-    let mut sides = vec![(Side::Dfs, program), second, (Side::Moosefs, PathBuf::new())];
-    sides.extend(weed.map(|weed| (Side::Seaweedfs, weed)));
-    sides.push((Side::Disk, PathBuf::new()));
-    sides.retain(|(side, _)| !options.skip.contains(side));
-    let mut results = Results::new();
-    for round in 1..=options.rounds {
-        // Each side alone on the machine: an idle cluster beside it would cost it time.
-        for (side, program) in &sides {
-            if *side != Side::Dirsync || !options.dirsync_once || round == 1 {
-                eprintln!("round {round} of {}: {}", options.rounds, side.name());
-                results.entry(*side).or_default().push(comparison.start_and_measure(*side, program, round)?);
-            }
-        }
-        // No side always runs in the wake of the same other side.
-        sides.swap(0, 1);
-        // Now, and not at the end: a comparison takes long, and may be broken off.
-        if let Some(file) = &options.save {
-            save(file, options, &results)?;
-        }
-    }
+    let results = match before {
+        Some(before) if options.paired => comparison.paired(&program, &before)?,
+        _ => comparison.one_at_a_time(program, before, weed)?,
+    };
     print(options, &results);
     Ok(fs::remove_dir_all(&comparison.dir)?)
 }
@@ -157,7 +144,7 @@ impl Options {
 /// Also prepares the inputs that the selected workloads need, below `dir`.
 fn sizes(options: &Options, dir: &Path) -> Result<Sizes> {
     let tree = || {
-        let input = Input::collect(&dir.join("input"), SOURCE_FILES, 1)?;
+        let input = Input::collect(&dir.join("input"), options.tree_files.into(), 1)?;
         SourceTree::of(&input.tree_root, input.tree.files.len() as u64)
     };
     let database = || prerequisites::install_applications().and_then(|()| Database::create(&dir.join("database")));
@@ -168,13 +155,68 @@ fn sizes(options: &Options, dir: &Path) -> Result<Sizes> {
         duration: Duration::from_secs(options.seconds),
         tree: options.wants(Part::Trees).then(tree).transpose()?,
         database: options.wants(Part::Applications).then(database).transpose()?,
+        storing: if options.paired { Storing::SyncMount } else { Storing::Wait },
     })
 }
 
 impl Comparison<'_> {
+    fn one_at_a_time(&self, program: PathBuf, before: Option<PathBuf>, weed: Option<PathBuf>) -> Result<Results> {
+        let options = self.options;
+        let second = before.map_or((Side::Dirsync, program.clone()), |before| (Side::Before, before));
+        let mut sides = vec![(Side::Dfs, program), second, (Side::Moosefs, PathBuf::new())];
+        sides.extend(weed.map(|weed| (Side::Seaweedfs, weed)));
+        sides.push((Side::Disk, PathBuf::new()));
+        sides.retain(|(side, _)| !options.skip.contains(side));
+        let mut results = Results::new();
+        for round in 1..=options.rounds {
+            // Each side alone on the machine: an idle cluster beside it would cost it time.
+            for (side, program) in &sides {
+                if *side != Side::Dirsync || !options.dirsync_once || round == 1 {
+                    eprintln!("round {round} of {}: {}", options.rounds, side.name());
+                    results.entry(*side).or_default().push(self.start_and_measure(*side, program, round)?);
+                }
+            }
+            // No side always runs in the wake of the same other side.
+            sides.swap(0, 1);
+            // Now, and not at the end: a comparison takes long, and may be broken off.
+            if let Some(file) = &options.save {
+                save(file, options, &results)?;
+            }
+        }
+        Ok(results)
+    }
+
+    fn paired(&self, program: &Path, before: &Path) -> Result<Results> {
+        let (options, sides) = (self.options, [Side::Dfs, Side::Before]);
+        let start =
+            |side: Side, program| self.start_dfs(program, &self.dir.join(side.name()), &self.mounts(side), false);
+        let clusters = [start(Side::Dfs, program)?, start(Side::Before, before)?];
+        let mounts = sides.map(|side| self.mounts(side)).map(|[a, b]| Mounts { a, b });
+        let mut parts = Part::value_variants().to_vec();
+        parts.retain(|part| options.wants(*part) && !paired::EXCLUDED.contains(part));
+        let mut results = Results::new();
+        for round in 1..=options.rounds {
+            eprintln!("round {round} of {}", options.rounds);
+            for (side, rows) in sides.into_iter().zip(paired::round(round, &mounts, &parts, &self.sizes)?) {
+                results.entry(side).or_default().push(rows);
+            }
+            if let Some(file) = &options.save {
+                save(file, options, &results)?;
+            }
+        }
+        for cluster in clusters {
+            cluster.down()?;
+        }
+        Ok(results)
+    }
+
+    fn mounts(&self, side: Side) -> [PathBuf; 2] {
+        ["a", "b"].map(|mount| self.dir.join(format!("{}-{mount}", side.name())))
+    }
+
     fn start_and_measure(&self, side: Side, program: &Path, round: u64) -> Result<Rows> {
         let home = self.dir.join(format!("{}-{round}", side.name()));
-        let mounts = ["a", "b"].map(|mount| self.dir.join(format!("{}-{mount}", side.name())));
+        let mounts = self.mounts(side);
         let apart = (!self.options.local).then_some(self.options.mtu);
         drop_caches();
         let rows = match side {
@@ -245,8 +287,13 @@ fn print(options: &Options, results: &Results) {
         println!("MooseFS syncs each change of its master, and each chunk that it closes");
     }
     println!("median of {} rounds; MB/s in sequential rows, else operations a second", options.rounds);
-    println!("ratio: dfs over the other side; range: that ratio in the worst and best round");
-    print!("{}", table::render(results));
+    if options.paired {
+        println!("ratio: median of dfs over the baseline in each round; slower: rounds below 1");
+        print!("{}", paired::render(results));
+    } else {
+        println!("ratio: dfs over the other side; range: that ratio in the worst and best round");
+        print!("{}", table::render(results));
+    }
 }
 
 fn save(file: &Path, options: &Options, results: &Results) -> Result<()> {
@@ -256,7 +303,7 @@ fn save(file: &Path, options: &Options, results: &Results) -> Result<()> {
         .collect();
     let report = json!({
         "schema": 4, "machine": { "cores": cores() }, "remote": !options.local, "mtu": options.mtu,
-        "bulk_tcp": false, "moosefs_synced": options.synced, "rounds": rounds,
+        "bulk_tcp": false, "moosefs_synced": options.synced, "paired": options.paired, "rounds": rounds,
     });
     Ok(fs::write(file, serde_json::to_string_pretty(&report)? + "\n")?)
 }

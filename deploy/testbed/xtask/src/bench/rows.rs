@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::applications::Database;
-use super::everyday::Mounts;
+use super::everyday::{Mounts, sync_mount};
 
 /// One piece of a sequential transfer.
 const PIECE: usize = 1 << 20;
@@ -73,6 +73,26 @@ pub struct Sizes {
     pub tree: Option<SourceTree>,
     /// Without it the row of pgbench is left out.
     pub database: Option<Database>,
+    pub storing: Storing,
+}
+
+/// How a workload ensures that a mount has stored its buffered writes.
+#[derive(Clone, Copy, Debug)]
+pub enum Storing {
+    /// Works on any file system.
+    Wait,
+    /// Works only on dfs.
+    SyncMount,
+}
+
+impl Storing {
+    fn finish(self, dir: &Path) -> Result<()> {
+        match self {
+            Storing::Wait => std::thread::sleep(WRITTEN_BEHIND),
+            Storing::SyncMount => sync_mount(dir)?,
+        }
+        Ok(())
+    }
 }
 
 /// Source code on a local disk, in three shapes.
@@ -123,9 +143,9 @@ impl Rows {
         match part {
             Part::Large => self.large(&own()?, sizes.large_bytes),
             Part::Synced => self.synced(&own()?, sizes.duration),
-            Part::Small => self.small(&own()?, sizes.files),
-            Part::AtOnce => self.many_at_once(&own()?, sizes.files),
-            Part::Trees => sizes.tree.as_ref().map_or(Ok(()), |tree| self.trees(&own()?, tree)),
+            Part::Small => self.small(&own()?, sizes.files, sizes.storing),
+            Part::AtOnce => self.many_at_once(&own()?, sizes.files, sizes.storing),
+            Part::Trees => sizes.tree.as_ref().map_or(Ok(()), |tree| self.trees(&own()?, tree, sizes.storing)),
             Part::Existing => self.existing_directory(mounts, sizes.files / 2),
             Part::Dataset => self.dataset(mounts, sizes.files),
             Part::Append => self.appends(mounts, sizes.duration),
@@ -191,7 +211,7 @@ impl Rows {
         })
     }
 
-    fn small(&mut self, dir: &Path, count: u64) -> Result<()> {
+    fn small(&mut self, dir: &Path, count: u64, storing: Storing) -> Result<()> {
         let many = dir.join("many");
         fs::create_dir(&many)?;
         let piece = patterned(4096);
@@ -199,7 +219,7 @@ impl Rows {
         self.rate("create + write 4 KiB + close", count, Unit::PerSecond, || {
             (0..count).try_for_each(|n| Ok(fs::write(path(n), &piece)?))
         })?;
-        std::thread::sleep(WRITTEN_BEHIND);
+        storing.finish(dir)?;
         drop_caches();
         self.rate("stat, cold", count, Unit::PerSecond, || {
             (0..count).try_for_each(|n| Ok(fs::metadata(path(n)).map(|_| ())?))
@@ -227,7 +247,7 @@ impl Rows {
     }
 
     /// Each worker in a folder of its own.
-    fn many_at_once(&mut self, dir: &Path, count: u64) -> Result<()> {
+    fn many_at_once(&mut self, dir: &Path, count: u64, storing: Storing) -> Result<()> {
         let each = count / WORKERS;
         let total = each * WORKERS;
         let piece = patterned(4096);
@@ -239,7 +259,7 @@ impl Rows {
         self.rate("8 at once: create + write 4 KiB", total, Unit::PerSecond, || {
             all(&|path| Ok(fs::write(path, &piece)?))
         })?;
-        std::thread::sleep(WRITTEN_BEHIND);
+        storing.finish(dir)?;
         drop_caches();
         self.rate("8 at once: stat, cold", total, Unit::PerSecond, || all(&|path| Ok(fs::metadata(path).map(drop)?)))?;
         drop_caches();
@@ -256,7 +276,7 @@ impl Rows {
         self.rate("8 at once: rmdir", total, Unit::PerSecond, || all(&|path| Ok(fs::remove_dir(path)?)))
     }
 
-    fn trees(&mut self, dir: &Path, tree: &SourceTree) -> Result<()> {
+    fn trees(&mut self, dir: &Path, tree: &SourceTree, storing: Storing) -> Result<()> {
         let (copy, unpacked, clone) = (dir.join("copy"), dir.join("unpacked"), dir.join("clone"));
         let quiet = |command: &mut Command| {
             let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status()?;
@@ -267,7 +287,7 @@ impl Rows {
         self.rate("cp -r, files", tree.files, Unit::PerSecond, || {
             quiet(Command::new("cp").arg("-r").arg(&tree.folder).arg(&copy))
         })?;
-        std::thread::sleep(WRITTEN_BEHIND);
+        storing.finish(dir)?;
         drop_caches();
         self.rate("grep -r, cold, files", tree.files, Unit::PerSecond, || {
             quiet(Command::new("grep").args(["-r", "no such line anywhere"]).arg(&copy))
@@ -329,8 +349,16 @@ impl Rows {
 
     /// The lowest and the highest ratio that a row had between two sides in one and the same round.
     pub fn spread(ours: &[Rows], theirs: &[Rows], name: &str) -> Option<(f64, f64)> {
+        let ratios = Rows::ratios(ours, theirs, name);
+        Some((*ratios.first()?, *ratios.last()?))
+    }
+
+    /// The ratio of a row between two sides in each round, in ascending order.
+    pub fn ratios(ours: &[Rows], theirs: &[Rows], name: &str) -> Vec<f64> {
         let ratios = ours.iter().zip(theirs).filter_map(|(ours, theirs)| Some(ours.value(name)? / theirs.value(name)?));
-        ratios.map(|ratio| (ratio, ratio)).reduce(|(low, high), (ratio, _)| (low.min(ratio), high.max(ratio)))
+        let mut ratios: Vec<f64> = ratios.collect();
+        ratios.sort_by(f64::total_cmp);
+        ratios
     }
 }
 

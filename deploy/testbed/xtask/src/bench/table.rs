@@ -37,7 +37,7 @@ pub fn render(results: &Results) -> String {
     text
 }
 
-fn line(text: &mut String, [name, own, other, ratio, range, disk]: [&str; 6]) {
+pub fn line(text: &mut String, [name, own, other, ratio, range, disk]: [&str; 6]) {
     // Writing to a string cannot fail.
     let _ = writeln!(text, "{name:<31} {own:>8} {other:>9} {ratio:>6} {range:>11} {disk:>8}");
 }
