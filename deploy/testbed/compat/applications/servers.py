@@ -311,6 +311,11 @@ class RabbitMQ(Server):
 
     def create(self, client: Any) -> None:
         client.queue_declare("records", durable=True, arguments={"x-queue-type": "quorum"})
+        # RabbitMQ stores the name of a new queue on a timer, and cannot recover the queue without it.
+        (names,) = self.data.glob("*/quorum/*/names.dets")
+        wait_until("the queue's name is written", lambda: b"%2F_records" in names.read_bytes())
+        with names.open("rb") as file:
+            os.fsync(file.fileno())
 
     def put(self, client: Any, key: str, value: bytes) -> None:
         properties = pika.BasicProperties(message_id=key, delivery_mode=pika.DeliveryMode.Persistent)
