@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_cluster::worker_of;
 use rustix::process::{Signal, kill_process, test_kill_process};
 
+use super::run::Output;
 use super::{Check, Place};
 
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,11 +62,9 @@ fn under_kills(check: Check, place: &Place) -> Result<String> {
         let (result, count) = repeating(Duration::from_millis(every_ms), kill, || check(&round))?;
         kills += count;
         if let Err(error) = result {
-            let text = format!("{error:#}");
-            let says = |words: &[&str]| words.iter().any(|word| text.contains(word));
             // A program that misses a lost file fails in its own words.
-            let is_reported = says(&ERRORS) || losses(place)? != before;
-            if says(&VIOLATIONS) || !is_reported {
+            let is_reported = says(&error, &ERRORS) || losses(place)? != before;
+            if says(&error, &VIOLATIONS) || !is_reported {
                 return Err(error);
             }
             failures += 1;
@@ -73,6 +72,12 @@ fn under_kills(check: Check, place: &Place) -> Result<String> {
         clear_sync_error(place)?;
     }
     Ok(format!("{kills} kills, {failures} of {} runs got an error", KILL_EVERY_MS.len()))
+}
+
+/// Searches the whole output, because fio prints its errors before pages of statistics.
+fn says(error: &anyhow::Error, words: &[&str]) -> bool {
+    let text = format!("{error:#}\n{}", error.downcast_ref::<Output>().map_or("", |output| &output.0));
+    words.iter().any(|word| text.contains(word))
 }
 
 /// Runs `work`, and meanwhile `disturb` after each pause. Also returns how often it did.
@@ -127,4 +132,17 @@ fn losses(place: &Place) -> Result<Vec<u8>> {
     let len = rustix::fs::getxattr(&place.mounted.dir, "system.dfs.losses", &mut value[..])
         .context("read the mount's losses")?;
     Ok(value[..len].to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_violation_is_found_above_the_lines_that_the_error_shows() {
+        let output = Output(format!("verify failed\n{}", "statistics\n".repeat(100)));
+        let error = anyhow::anyhow!(output).context("fio ended").context("on the mount");
+        assert!(!format!("{error:#}").contains("verify failed"));
+        assert!(says(&error, &VIOLATIONS) && !says(&error, &ERRORS));
+    }
 }

@@ -1,12 +1,13 @@
 //! Running somebody else's program: with a deadline, and with what it said at hand when it fails.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// How often it is looked whether a program has ended.
@@ -17,6 +18,16 @@ const DEATH: Duration = Duration::from_secs(20);
 
 /// Lines of a program's output that are shown when it fails.
 const TAIL_LINES: usize = 40;
+
+/// All that a failed program printed. An error shows only the last lines.
+#[derive(Debug)]
+pub struct Output(pub String);
+
+impl fmt::Display for Output {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "\n{}", tail(&self.0))
+    }
+}
 
 /// A program that runs in a process group of its own, its output in a file.
 pub struct Running {
@@ -50,7 +61,7 @@ impl Running {
         let said = String::from_utf8_lossy(&fs::read(&self.log)?).into_owned();
         match ended {
             Some(status) if status.success() => Ok(said),
-            Some(status) => bail!("{} ended with {status}:\n{}", self.name, tail(&said)),
+            Some(status) => Err(anyhow!(Output(said)).context(format!("{} ended with {status}", self.name))),
             None => bail!("{} did not end in time:\n{}", self.name, tail(&said)),
         }
     }
