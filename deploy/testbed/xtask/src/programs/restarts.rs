@@ -29,7 +29,7 @@ const EXIT_WAIT: Duration = Duration::from_secs(30);
 const KILL_EVERY_MS: [u64; 3] = [1200, 2000, 3500];
 
 /// How the programs report a failed call, and how they report a hang or wrong data.
-const ERRORS: [&str; 5] = ["Input/output error", "Stale file handle", "SIGBUS", "signal=7", "signal 7"];
+const ERRORS: [&str; 6] = ["Input/output error", "value: EIO", "Stale file handle", "SIGBUS", "signal=7", "signal 7"];
 const VIOLATIONS: [&str; 6] =
     ["did not end in time", "cannot be killed", "miscompare", "Size error", "verify failed", "verify: bad"];
 
