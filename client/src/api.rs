@@ -1,5 +1,6 @@
 //! The public methods of `Dfs` and `File`. They check their arguments and call the engine.
 
+pub(crate) mod added;
 pub(crate) mod admin;
 mod backup;
 pub(crate) mod bulk;
@@ -29,5 +30,5 @@ pub mod rotation;
 pub(crate) mod stream;
 mod stripes;
 pub(crate) mod trees;
-mod upgrade;
+pub(crate) mod upgrade;
 pub mod urls;

@@ -133,6 +133,7 @@ pub mod history {
 pub mod internal {
     pub use dfs_meta::internal::AccessAcl;
 
+    pub use crate::api::added::ask_leader;
     pub use crate::api::disk_cache;
     pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::file::content_tag;
@@ -144,6 +145,7 @@ pub mod internal {
     pub use crate::api::publish::publish_over;
     pub use crate::api::restart;
     pub use crate::api::rotation;
+    pub use crate::api::upgrade::state_version;
     pub use crate::api::urls;
     pub use crate::cluster::hadoop::{HadoopCall, Sent};
     pub use crate::config::discovery;

@@ -1,6 +1,7 @@
 //! Heartbeats to every namenode, one task each, so that one that is dead delays none. Only the leader
 //! answers with orders, keys, and the shards it wants to hear about in full.
 
+mod forming;
 pub mod group;
 mod outcomes;
 mod skew;
@@ -71,6 +72,7 @@ struct Link {
     /// Whether the last heartbeat was answered.
     reached: bool,
     outage: Outage,
+    forming: forming::Check,
     clocks: Samples,
     activity: Reporter,
     classes: Announcer,
@@ -99,6 +101,7 @@ impl Link {
             configured,
             reached: false,
             outage: Outage::default(),
+            forming: forming::Check::default(),
             clocks,
             activity: Reporter::default(),
             classes: Announcer::default(),
@@ -217,6 +220,7 @@ impl Link {
     /// Sends one heartbeat; the answer, and the number of the last outcome that went along.
     async fn send(&mut self) -> Result<(Connection, HeartbeatReply, u64), RpcError> {
         let connection = self.node.pool.get(&self.target).await?;
+        let may_obey = self.forming.run(&self.node, &connection).await?;
         let (heartbeat, carried) = compose(&self.node, self.clocks.best());
         self.scanned = heartbeat.scanned;
         let sent = heartbeat.now;
@@ -224,7 +228,7 @@ impl Link {
         match call(&connection, &request, CALL_DEADLINE).await? {
             MetaReply::Node(NodeReply::Heartbeat(reply)) => {
                 self.clocks.add(sent, reply.received, reply.sent, clock::now());
-                Ok((connection, *reply, carried))
+                Ok((connection, HeartbeatReply { leading: reply.leading && may_obey, ..*reply }, carried))
             }
             other => Err(RpcError::Malformed(format!("unexpected reply to a heartbeat: {other:?}"))),
         }

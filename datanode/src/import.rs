@@ -38,6 +38,7 @@ impl Import {
             config.name
         );
         drop(sealed);
+        store.forget_forming().context("cannot remove the record of the earlier cluster")?;
         Ok(Import { current: None, store, epoch })
     }
 

@@ -17,6 +17,7 @@ mod copy;
 mod encrypted;
 mod error;
 mod format;
+mod forming;
 mod frame_cache;
 mod frame_search;
 #[cfg(any(test, fuzzing))]
@@ -93,6 +94,8 @@ pub struct Store {
     gates: Vec<Mutex<()>>,
     register: Mutex<Register>,
     labels: RwLock<Labels>,
+    /// Of the cluster that the volumes were last checked against.
+    forming: Mutex<Option<dfs_proto::internal::Forming>>,
     rotation: Mutex<Rotation>,
     scanned: AtomicBool,
     /// Replicas found damaged since the start.
@@ -164,6 +167,7 @@ impl Store {
             gates: (0..GATES).map(|_| Mutex::default()).collect(),
             register: Mutex::new(register),
             labels: RwLock::new(Labels::load(&config.data_dir)?),
+            forming: Mutex::default(),
             rotation: Mutex::default(),
             scanned: AtomicBool::new(false),
             damaged: AtomicU64::new(0),

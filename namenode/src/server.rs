@@ -1,6 +1,7 @@
 //! The meta plane: requests of clients, administrators and datanodes.
 
 pub mod activity;
+mod added;
 pub mod admin;
 mod adoption;
 mod audit;
@@ -11,6 +12,7 @@ pub(crate) mod datanode;
 mod delegations;
 mod diagnose;
 mod duties;
+mod forming;
 pub mod group;
 mod history;
 pub mod keys;
@@ -33,6 +35,7 @@ use std::time::Duration;
 
 use dfs_meta::internal::Effects;
 use dfs_meta::rows;
+use dfs_proto::internal::{Added, AnyRequest, Extended, Qualified, Qualifier};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::console::ConsoleRequest;
@@ -45,6 +48,7 @@ use dfs_proto::msg::upgrade::UpgradeRequest;
 use dfs_proto::{ErrorKind, PeerIdentity, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
+use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::{Instrument, Span, debug, debug_span, info_span};
@@ -71,7 +75,7 @@ impl Server {
         Server { namenode, background }
     }
 
-    async fn receive(&self, recv: &mut RecvStream) -> Result<(MetaRequest, Option<TraceId>), WireError> {
+    async fn receive(&self, recv: &mut RecvStream) -> Result<(AnyRequest, Option<TraceId>), WireError> {
         tokio::time::timeout(REQUEST_DEADLINE, recv.recv_request())
             .await
             .map_err(|_| WireError::new(ErrorKind::Timeout, "timed out receiving the request"))?
@@ -83,6 +87,7 @@ impl Server {
         connection: &Connection,
         send: &mut SendStream,
         request: MetaRequest,
+        qualifier: Option<Qualifier>,
         id: Option<TraceId>,
     ) -> Result<MetaReply, WireError> {
         let span = span_of(&request, id);
@@ -91,6 +96,12 @@ impl Server {
         let mut audited = audit::Pending::of(&self.namenode, &request);
         let reply = async {
             self.admit(connection, &request)?;
+            if let Some(qualifier) = &qualifier {
+                if !matches!(request, MetaRequest::Mutate { .. } | MetaRequest::WatchedMutate { .. }) {
+                    return Err(WireError::new(ErrorKind::Malformed, "only a mutation can have a qualifier"));
+                }
+                upgrade::require_known(&self.namenode, qualifier)?;
+            }
             audited.prepare(&self.namenode).await?;
             let deadline = match request {
                 // These have a deadline for each step instead: see `scans`.
@@ -103,7 +114,7 @@ impl Server {
                 MetaRequest::Admin(AdminRequest::Diagnose(_)) => DIAGNOSE_DEADLINE,
                 _ => ANSWER_DEADLINE,
             };
-            tokio::time::timeout(deadline, self.dispatch(connection, send, request))
+            tokio::time::timeout(deadline, self.dispatch(connection, send, request, qualifier))
                 .await
                 .unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request timed out")))
         }
@@ -128,43 +139,18 @@ impl Server {
 
     /// Whether this kind of peer may ask for that at all.
     fn check_peer(&self, peer: PeerIdentity, request: &MetaRequest) -> Result<(), WireError> {
-        if peer.cluster != self.namenode.cluster {
-            return Err(WireError::new(ErrorKind::Forbidden, "the certificate belongs to another cluster"));
-        }
-        if permitted(peer.role, request) {
-            self.check_key(peer, request)?;
-            return match is_restricted(peer.id) {
-                true => keys::check_restricted(&self.namenode, peer.id, request),
-                false => Ok(()),
-            };
-        }
-        let (kind, session, inode) = about(request);
-        tracing::info!(
-            target: "audit", peer = %peer, kind, session, inode,
-            "request refused: the certificate's role does not allow it"
-        );
-        let role = peer.role.as_str();
-        Err(WireError::new(ErrorKind::Forbidden, format!("a {role} certificate does not allow this request")))
-    }
-
-    /// Refuses a certificate that was revoked. Its sessions have been ended, so only what needs none is looked at: the others
-    /// are the many.
-    fn check_key(&self, peer: PeerIdentity, request: &MetaRequest) -> Result<(), WireError> {
-        let needs_none = matches!(
+        let needs_session = !matches!(
             request,
             MetaRequest::OpenSession { .. }
                 | MetaRequest::ReportBad { .. }
                 | MetaRequest::LocateStripe { .. }
                 | MetaRequest::Admin(_)
         );
-        let is_user = matches!(peer.role, Role::Client | Role::Admin);
-        if needs_none && is_user && self.namenode.read(rows::revoked)?.binary_search(&peer.id).is_ok() {
-            return Err(WireError::new(ErrorKind::Forbidden, "this client certificate was revoked"));
+        check_certificate(&self.namenode, peer, permitted(peer.role, request), needs_session, || about(request))?;
+        match is_restricted(peer.id) {
+            true => keys::check_restricted(&self.namenode, peer.id, request),
+            false => Ok(()),
         }
-        if !is_user && self.namenode.is_revoked_node(peer.id) {
-            return Err(WireError::new(ErrorKind::Forbidden, "this node's certificate was revoked"));
-        }
-        Ok(())
     }
 
     /// Questions are answered here. All else is in a box: otherwise the largest of these futures would be copied several
@@ -174,6 +160,7 @@ impl Server {
         connection: &Connection,
         send: &mut SendStream,
         request: MetaRequest,
+        qualifier: Option<Qualifier>,
     ) -> Result<MetaReply, WireError> {
         let (namenode, peer) = (&self.namenode, connection.peer());
         match request {
@@ -183,7 +170,7 @@ impl Server {
             MetaRequest::WatchedQuery { session, caller, query, life } => {
                 client::watched_query(namenode, peer.id, session, caller, query, life).await
             }
-            other => Box::pin(self.carry_out(connection, send, other)).await,
+            other => Box::pin(self.carry_out(connection, send, other, qualifier)).await,
         }
     }
 
@@ -192,6 +179,7 @@ impl Server {
         connection: &Connection,
         send: &mut SendStream,
         request: MetaRequest,
+        qualifier: Option<Qualifier>,
     ) -> Result<MetaReply, WireError> {
         let (namenode, peer) = (&self.namenode, connection.peer());
         match request {
@@ -209,12 +197,13 @@ impl Server {
             }
             MetaRequest::Mutate { id, acked_below, caller, op } => {
                 let from = connection.peer_ip();
-                let mutation = Mutation { id, acked_below, caller, op, life: None, from, origin: Origin::Session };
+                let mutation =
+                    Mutation { id, acked_below, caller, op, life: None, from, origin: Origin::Session(qualifier) };
                 client::mutate(namenode, peer.id, mutation).await
             }
             MetaRequest::WatchedMutate { id, acked_below, caller, op, life } => {
                 let from = connection.peer_ip();
-                let (life, origin) = (Some(life), Origin::Session);
+                let (life, origin) = (Some(life), Origin::Session(qualifier));
                 client::mutate(namenode, peer.id, Mutation { id, acked_below, caller, op, life, from, origin }).await
             }
             MetaRequest::HadoopMutate { id, acked_below, caller, op, life, call } => {
@@ -269,28 +258,73 @@ impl Handler for Server {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
         let reply = match self.receive(&mut recv).await {
-            Ok((request @ MetaRequest::Watch { session }, id)) => match self.admit(connection, &request) {
-                Ok(()) => {
-                    let span = span_of(&request, id);
-                    let watch = client::watch(&self.namenode, peer.id, session, send, recv);
-                    return Box::pin(watch.instrument(span)).await;
+            Ok((Extended::Released(request @ MetaRequest::Watch { session }), id)) => {
+                match self.admit(connection, &request) {
+                    Ok(()) => {
+                        let span = span_of(&request, id);
+                        let watch = client::watch(&self.namenode, peer.id, session, send, recv);
+                        return Box::pin(watch.instrument(span)).await;
+                    }
+                    Err(error) => Err(error),
                 }
-                Err(error) => Err(error),
-            },
-            Ok((request, id)) => self.answer(connection, &mut send, request, id).await,
+            }
+            Ok((Extended::Released(request), id)) => self.answer(connection, &mut send, request, None, id).await,
+            Ok((Extended::Added(Added::Qualified(qualified)), id)) => {
+                let Qualified { qualifier, request } = *qualified;
+                Box::pin(self.answer(connection, &mut send, request, Some(qualifier), id)).await
+            }
+            Ok((Extended::Added(Added::Request(request)), id)) => {
+                let reply = Box::pin(added::serve(&self.namenode, connection, request, id)).await;
+                return Box::pin(send_reply(peer, send, reply)).await;
+            }
             Err(error) => Err(error),
         };
-        let reply = send.check(&reply).and(reply);
-        if let Err(error) = &reply {
-            debug!(peer = %peer.id, kind = ?error.kind, %error, "request refused");
-        }
-        // A peer that has gone meanwhile asks again, elsewhere or here.
-        match tokio::time::timeout(SEND_DEADLINE, send.send(&reply)).await {
-            Ok(Ok(())) => send.finish(),
-            Ok(Err(_)) => {}
-            Err(_) => send.reset(),
-        }
+        send_reply(peer, send, reply).await;
     }
+}
+
+async fn send_reply(peer: PeerIdentity, mut send: SendStream, reply: Result<impl Serialize, WireError>) {
+    let reply = send.check(&reply).and(reply);
+    if let Err(error) = &reply {
+        debug!(peer = %peer.id, kind = ?error.kind, %error, "request refused");
+    }
+    // A peer that has gone meanwhile asks again, elsewhere or here.
+    match tokio::time::timeout(SEND_DEADLINE, send.send(&reply)).await {
+        Ok(Ok(())) => send.finish(),
+        Ok(Err(_)) => {}
+        Err(_) => send.reset(),
+    }
+}
+
+/// Refuses a certificate of another cluster, one whose role does not permit the request, and a revoked one. The sessions
+/// of a revoked key have ended, so a request that needs a session is spared that check.
+fn check_certificate(
+    namenode: &Namenode,
+    peer: PeerIdentity,
+    is_permitted: bool,
+    needs_session: bool,
+    about: impl FnOnce() -> (&'static str, Option<u64>, Option<u64>),
+) -> Result<(), WireError> {
+    if peer.cluster != namenode.cluster {
+        return Err(WireError::new(ErrorKind::Forbidden, "the certificate belongs to another cluster"));
+    }
+    if !is_permitted {
+        let (kind, session, inode) = about();
+        tracing::info!(
+            target: "audit", peer = %peer, kind, session, inode,
+            "request refused: the certificate's role does not allow it"
+        );
+        let role = peer.role.as_str();
+        return Err(WireError::new(ErrorKind::Forbidden, format!("a {role} certificate does not allow this request")));
+    }
+    let is_user = matches!(peer.role, Role::Client | Role::Admin);
+    if !needs_session && is_user && namenode.read(rows::revoked)?.binary_search(&peer.id).is_ok() {
+        return Err(WireError::new(ErrorKind::Forbidden, "this client certificate was revoked"));
+    }
+    if !is_user && namenode.is_revoked_node(peer.id) {
+        return Err(WireError::new(ErrorKind::Forbidden, "this node's certificate was revoked"));
+    }
+    Ok(())
 }
 
 /// Which roles may send which requests.

@@ -11,11 +11,14 @@ pub mod codec;
 pub mod content_hash;
 pub mod erasure;
 pub mod error;
+mod extended;
 pub mod frame_slice;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod identity;
 pub mod ids;
+#[doc(hidden)]
+pub mod internal;
 pub mod limits;
 pub mod msg;
 pub mod name;

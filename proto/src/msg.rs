@@ -1,8 +1,9 @@
 //! The messages, by who speaks to whom. `proto/PROTOCOL.md` tells their order and their meaning.
 //!
-//! Every message is an enum whose variants are only ever added at the end.
+//! Every message is an enum. The public ones are released and stay as they are; new messages go into `added`.
 
 pub mod activity;
+pub(crate) mod added;
 pub mod admin;
 pub mod backup;
 pub mod console;

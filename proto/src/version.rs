@@ -25,10 +25,11 @@ pub const PROGRAM: &str = env!("CARGO_PKG_VERSION");
 /// 16: rules 4. Rows of 15 are rows of 16.
 /// 17: rules 5. Rows of 16 are rows of 17.
 /// 18: rules 6. Rows of 17 are rows of 18.
-pub const STATE_VERSION: u32 = 18;
+/// 19: rules 7. Rows of 18 are rows of 19.
+pub const STATE_VERSION: u32 = 19;
 
 /// The state version of the previous release. A state and its backups keep it until the upgrade is finalized.
-pub const PREVIOUS_STATE_VERSION: u32 = 17;
+pub const PREVIOUS_STATE_VERSION: u32 = 18;
 
 /// Version of a chunk file, in its header; drawn in `datanode/FORMAT.md`.
 ///

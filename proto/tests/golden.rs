@@ -16,7 +16,7 @@ use std::sync::LazyLock;
 use dfs_proto::msg::{admin, backup, console, data, diagnose, gateway, group, history, keys, meta, node, upgrade};
 use dfs_proto::release::{self, PREVIOUS_ENUMS};
 use dfs_proto::{
-    Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, codec,
+    Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, codec, internal,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -96,6 +96,7 @@ fn samples() -> Samples {
     add!(add_enum: meta::MetaRequest, meta::MetaReply, meta::Op, meta::OpReply, meta::Query, meta::Answer);
     add!(add_enum: meta::NewNode, meta::RenameMode, meta::LockSpace, meta::LockMode);
     add!(add_enum: gateway::Condition, gateway::LeaseChange);
+    add!(add_enum: internal::AddedRequest, internal::AddedReply);
     add!(add_struct: meta::Revocation, meta::RevocationDone);
     add!(add_enum: node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
     add!(add_enum: admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);
@@ -193,11 +194,13 @@ fn the_table_of_the_previous_release_matches_the_messages() {
         assert!(is_foreign(name) || release::previous_variants(name).is_some(), "{name} is not in PREVIOUS_ENUMS");
     }
     // These belong to the namenode's crates.
-    let elsewhere =
-        ["BackupCommand", "Body", "ClassCommand", "DomainCommand", "Next", "RaftReply", "RaftRequest", "StripeCommand"];
-    for (name, variants, last) in PREVIOUS_ENUMS.iter().filter(|(name, ..)| !elsewhere.contains(name)) {
+    let is_elsewhere =
+        |name: &str| name.ends_with("Command") || ["Body", "Next", "RaftReply", "RaftRequest"].contains(&name);
+    for (name, variants, last) in PREVIOUS_ENUMS.iter().filter(|(name, ..)| !is_elsewhere(name)) {
         let tag = |sample: &Sample| u32::from_le_bytes(*sample.bytes.first_chunk().unwrap());
-        assert_eq!(tag(&samples.by_name[&format!("{name}::{last}")]), variants - 1, "{name}::{last} has moved");
+        if *variants > 0 {
+            assert_eq!(tag(&samples.by_name[&format!("{name}::{last}")]), variants - 1, "{name}::{last} has moved");
+        }
         let prefix = format!("{name}::");
         let sampled =
             |(full, _): &(&String, &Sample)| samples.sampled_enums.contains(name) && full.starts_with(&prefix);

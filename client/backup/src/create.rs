@@ -37,9 +37,6 @@ impl Lock {
     /// Fixes the moment of a backup, and stores its metadata. The caller must call [`Lock::unpin`] after any outcome.
     pub async fn begin(&self, dfs: &Dfs, cluster: ClusterId) -> Result<Pinned> {
         self.repository.require_writable(cluster)?;
-        if !dfs.upgrade_status().await?.is_some_and(|status| status.finalized) {
-            return Err(needs_upgrade());
-        }
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -72,7 +69,8 @@ impl Lock {
     }
 
     async fn store_metadata(&self, dfs: &Dfs, begun: BackupManifest) -> Result<Pinned> {
-        let (name, mut export) = (&begun.name, Export::new(&begun).map_err(failed)?);
+        let version = dfs_client::internal::state_version(dfs).await?;
+        let (name, mut export) = (&begun.name, Export::of_version(&begun, version).map_err(failed)?);
         let (mut metadata, mut chunks) =
             (Vec::new(), tempfile::tempfile_in(temporary_dir()).map_err(temporary_failed)?);
         let store = async |number: usize, part: Vec<u8>| {

@@ -7,6 +7,7 @@ use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::upgrade::{Process, ProcessKind, UpgradeRequest, UpgradeStatus};
 use dfs_proto::release::Release;
+use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use dfs_rpc::RpcError;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -17,7 +18,7 @@ use crate::error::{Error, Result, unexpected_answer};
 /// A namenode asks the other namenodes before it answers.
 const STATUS: Duration = Duration::from_secs(3);
 
-/// Each namenode creates the new tables.
+/// The leader asks the other namenodes first.
 const FINALIZE: Duration = Duration::from_secs(30);
 
 impl Dfs {
@@ -73,4 +74,13 @@ impl Dfs {
         }
         self.admin(AdminRequest::Upgrade(UpgradeRequest::Finalize), FINALIZE).await.map(|_| ())
     }
+}
+
+/// The version of the cluster's rows, for the header of a backup that has begun.
+///
+/// # Errors
+/// Those of [`Dfs::upgrade_status`].
+pub async fn state_version(dfs: &Dfs) -> Result<u32> {
+    let is_finalized = dfs.upgrade_status().await?.is_some_and(|status| status.finalized);
+    Ok(if is_finalized { STATE_VERSION } else { PREVIOUS_STATE_VERSION })
 }

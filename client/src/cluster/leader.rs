@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dfs_proto::internal::Call;
 use dfs_proto::limits::NAMENODES_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::backup::BackupRequest;
@@ -151,8 +152,8 @@ impl Members {
 }
 
 /// A call that was served.
-pub(crate) struct Answered {
-    pub reply: MetaReply,
+pub(crate) struct Answered<A = MetaReply> {
+    pub reply: A,
     /// An earlier attempt went out whose fate is not known.
     pub repeated: bool,
 }
@@ -246,39 +247,39 @@ impl Group {
     }
 
     /// Asks the leader, whoever it is, until the deadline. `attempt` bounds each try.
-    pub async fn call(
+    pub async fn call<C: Call>(
         &self,
-        request: &MetaRequest,
+        request: &C,
         attempt: Duration,
         deadline: Deadline,
-    ) -> Result<MetaReply, CallError> {
+    ) -> Result<C::Reply, CallError> {
         Ok(Box::pin(self.call_noting(request, attempt, deadline)).await?.reply)
     }
 
     /// As `call`, and says whether the request may have been carried out by an earlier attempt. Its future is large,
     /// and better in a box: otherwise it is a part of every operation that may come to ask, of those too that are
     /// answered here. What it seldom needs is in boxes of its own, as it is copied for each request.
-    pub fn call_noting<'a>(
+    pub fn call_noting<'a, C: Call>(
         &'a self,
-        request: &'a MetaRequest,
+        request: &'a C,
         attempt: Duration,
         deadline: Deadline,
-    ) -> Boxed<'a, Result<Answered, CallError>> {
+    ) -> Boxed<'a, Result<Answered<C::Reply>, CallError>> {
         Box::pin(async move {
             let mut route = Route::new(self.len(), *self.leader.borrow());
             let mut unknown = false;
             // The leader fails a scan that makes no progress, and the connection ends if the leader dies. So the
             // deadline limits only the search for a leader that runs the scan.
             let is_scan = matches!(
-                request,
-                MetaRequest::Admin(
+                request.released(),
+                Some(MetaRequest::Admin(
                     AdminRequest::Fsck { .. }
                         | AdminRequest::ChangeDuty { .. }
                         | AdminRequest::Backup(BackupRequest::List)
                         | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
-                )
+                ))
             );
-            let is_long = is_scan || matches!(request, MetaRequest::Admin(AdminRequest::Diagnose(_)));
+            let is_long = is_scan || matches!(request.released(), Some(MetaRequest::Admin(AdminRequest::Diagnose(_))));
             loop {
                 let at = route.at();
                 let scanning = is_long.then(|| self.at(at).scans.clone());
@@ -339,17 +340,17 @@ impl Group {
 
     /// Returns when somebody other than the namenode at `at`, which is being asked, serves the request or
     /// is known to lead. Waits for ever if that does not happen: the attempt has its own deadline.
-    async fn look_round(&self, at: usize, request: &MetaRequest, deadline: Deadline) -> Found {
+    async fn look_round<C: Call>(&self, at: usize, request: &C, deadline: Deadline) -> Found<C::Reply> {
         tokio::select! {
             found = self.ask_others(at, request, deadline) => found,
             leader = self.other_leader(at) => Found::Leader(leader),
         }
     }
 
-    async fn ask_others(&self, at: usize, request: &MetaRequest, deadline: Deadline) -> Found {
+    async fn ask_others<C: Call>(&self, at: usize, request: &C, deadline: Deadline) -> Found<C::Reply> {
         // Who waits for a lock hears nothing for a while, and that is no sign of anything.
-        let awaited = match request {
-            MetaRequest::AwaitLock { wait_ms, .. } => Duration::from_millis(*wait_ms),
+        let awaited = match request.released() {
+            Some(MetaRequest::AwaitLock { wait_ms, .. }) => Duration::from_millis(*wait_ms),
             _ => Duration::ZERO,
         };
         let (dialled, mut address_checked) = (self.at(at).target(), false);
@@ -420,7 +421,7 @@ impl Group {
     }
 
     /// Asks one namenode once, leader or not.
-    pub async fn ask(&self, index: usize, request: &MetaRequest, within: Duration) -> Result<MetaReply, RpcError> {
+    pub async fn ask<C: Call>(&self, index: usize, request: &C, within: Duration) -> Result<C::Reply, RpcError> {
         let answer = self.attempt(index, request, within).await;
         match &answer {
             Err(RpcError::Timeout(_) | RpcError::Unreachable { .. } | RpcError::Closed(_)) => self.silent(index),
@@ -436,16 +437,16 @@ impl Group {
         Ok(connection.unwrap_or(Err(RpcError::Timeout(within.as_millis())))?.release())
     }
 
-    pub(super) fn attempt<'a>(
+    pub(super) fn attempt<'a, C: Call>(
         &'a self,
         index: usize,
-        request: &'a MetaRequest,
+        request: &'a C,
         within: Duration,
-    ) -> Boxed<'a, Result<MetaReply, RpcError>> {
+    ) -> Boxed<'a, Result<C::Reply, RpcError>> {
         Box::pin(async move {
             tokio::time::timeout(within, async {
                 let connection = self.connect(index).await?;
-                dfs_rpc::ask(&connection, request).await
+                dfs_rpc::ask(&connection, &request.framed()).await
             })
             .await
             .unwrap_or(Err(RpcError::Timeout(within.as_millis())))
@@ -486,10 +487,9 @@ impl Group {
 }
 
 /// How an attempt ended.
-#[expect(clippy::large_enum_variant, reason = "lives for a moment; a box would cost each request an allocation")]
-enum Found {
+enum Found<A> {
     /// This namenode answered, or did not in time.
-    Answer(usize, Result<MetaReply, RpcError>),
+    Answer(usize, Result<A, RpcError>),
     /// This one leads, rather than the one that was asked.
     Leader(usize),
     /// The one that was asked leads, at another address.

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dfs_proto::internal::{Qualified, Qualifier};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
 use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
@@ -145,11 +146,21 @@ impl Client {
 
     /// A change of the namespace, done exactly once. If the session has expired before anything was sent
     /// out it is done in a new one.
-    pub fn mutate<'a>(self: &'a Arc<Self>, caller: &'a Caller, mut op: Op) -> Boxed<'a, Result<OpReply>> {
+    pub fn mutate<'a>(self: &'a Arc<Self>, caller: &'a Caller, op: Op) -> Boxed<'a, Result<OpReply>> {
+        self.mutate_qualified(caller, op, None)
+    }
+
+    /// As `mutate`. The leader decides an operation that has a qualifier, also in a delegated directory.
+    pub fn mutate_qualified<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        mut op: Op,
+        qualifier: Option<Qualifier>,
+    ) -> Boxed<'a, Result<OpReply>> {
         Box::pin(async move {
             self.commit_closed_before(&op).await;
             self.commit_created_before(&op).await;
-            let mut asking = match self.change_privately(caller, &mut op).await? {
+            let mut asking = match self.change_privately(caller, &mut op, qualifier.is_some()).await? {
                 Change::Done(reply) => return Ok(reply),
                 Change::Ask(asking) => asking,
             };
@@ -158,7 +169,7 @@ impl Client {
                 let session = self.session(deadline).await?;
                 let asked = Moment::now();
                 asking.is_in_doubt = true;
-                let outcome = self.mutate_in(&session, caller, op.clone(), deadline).await;
+                let outcome = self.send_mutation(&session, caller, op.clone(), qualifier.as_ref(), deadline).await;
                 asking.is_in_doubt = outcome.as_ref().is_err_and(|failed| failed.unknown);
                 match outcome {
                     Err(failed) if failed.error.kind == ErrorKind::SessionExpired && !failed.unknown => {
@@ -180,11 +191,22 @@ impl Client {
     }
 
     /// One mutation of this very session, retried under its request number until the deadline.
-    pub async fn mutate_in(
+    pub fn mutate_in(
         &self,
         session: &Arc<Session>,
         caller: &Caller,
         op: Op,
+        deadline: Deadline,
+    ) -> impl Future<Output = std::result::Result<OpReply, CallError>> + Send {
+        self.send_mutation(session, caller, op, None, deadline)
+    }
+
+    async fn send_mutation(
+        &self,
+        session: &Arc<Session>,
+        caller: &Caller,
+        op: Op,
+        qualifier: Option<&Qualifier>,
         deadline: Deadline,
     ) -> std::result::Result<OpReply, CallError> {
         // Until its end, whatever that is.
@@ -199,7 +221,7 @@ impl Client {
             None => MetaRequest::Mutate { id, acked_below, caller, op },
         };
         changing.in_doubt = Some(id);
-        let answered = self.ask_for_change(hadoop::mark(request), &ticket, deadline).await;
+        let answered = self.ask_for_change(hadoop::mark(request), qualifier, &ticket, deadline).await;
         changing.in_doubt = answered.as_ref().is_err_and(|failed| failed.unknown).then_some(id);
         let answered = answered.inspect_err(|failed| {
             if failed.unknown {
@@ -240,13 +262,20 @@ impl Client {
     async fn ask_for_change(
         &self,
         mut request: MetaRequest,
+        qualifier: Option<&Qualifier>,
         ticket: &Ticket,
         deadline: Deadline,
     ) -> std::result::Result<Answered, CallError> {
         let mut unknown_since = None;
         loop {
             let within = deadline.cap(ACKNOWLEDGE);
-            let failed = match Box::pin(self.group.call_noting(&request, ATTEMPT, Deadline::after(within))).await {
+            let qualified = qualifier
+                .map(|qualifier| Box::new(Qualified { qualifier: qualifier.clone(), request: request.clone() }));
+            let call = match qualified.as_deref() {
+                Some(qualified) => self.group.call_noting(qualified, ATTEMPT, Deadline::after(within)),
+                None => self.group.call_noting(&request, ATTEMPT, Deadline::after(within)),
+            };
+            let failed = match call.await {
                 Ok(answered) => {
                     return Ok(Answered { repeated: answered.repeated || unknown_since.is_some(), ..answered });
                 }

@@ -330,7 +330,12 @@ impl Opens for Files {
 
 impl Client {
     /// Carries out a change if all that it touches is private, or waits until the namenode knows enough to do it.
-    pub fn change_privately<'a>(self: &'a Arc<Self>, caller: &'a Caller, op: &'a mut Op) -> Boxed<'a, Result<Change>> {
+    pub fn change_privately<'a>(
+        self: &'a Arc<Self>,
+        caller: &'a Caller,
+        op: &'a mut Op,
+        needs_leader: bool,
+    ) -> Boxed<'a, Result<Change>> {
         Box::pin(async move {
             let mut deadline = self.deadline();
             self.require_lease(deadline).await?;
@@ -339,10 +344,11 @@ impl Client {
                 if self.need(op).is_some() {
                     Box::pin(self.acquire_for(op, deadline)).await?;
                 }
-                let admission = match self.is_governed() {
+                let mut admission = match self.is_governed() {
                     true => Box::pin(self.admit_change(op)).await?,
                     false => Admission::default(),
                 };
+                admission.needs_leader |= needs_leader;
                 let progress = self.private.progress.notified();
                 tokio::pin!(progress);
                 // From here on nothing is missed.

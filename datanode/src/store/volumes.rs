@@ -121,6 +121,7 @@ impl Store {
         if let Err(error) = volume.check() {
             return Err(VolumeError::Open(error.to_string()));
         }
+        self.join_volume(&volume).map_err(|error| VolumeError::Open(error.to_string()))?;
         register.change(dir, |known| known.added = true)?;
         if let Some(old) = &old {
             old.retire();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use dfs_proto::internal::{Added, AddedReply, AddedRequest, AnyRequest, Extended, Forming};
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, Manage, ManageReply, ReadReply, append_item};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
@@ -474,8 +475,16 @@ impl Handler for Silent {
 impl Handler for Namenode {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
-        // Anything else is refused, as by a namenode that does not know it.
-        let Ok(MetaRequest::Node(request)) = recv.recv::<MetaRequest>().await else { return send.reset() };
+        let request = match recv.recv::<AnyRequest>().await {
+            Ok(Extended::Released(MetaRequest::Node(request))) => request,
+            Ok(Extended::Added(Added::Request(AddedRequest::Forming))) => {
+                let forming = Forming { at: Timestamp::default(), is_upgraded: true, is_finalized: true };
+                let _ = send.send(&Ok::<_, WireError>(AddedReply::Forming(forming))).await;
+                return send.finish();
+            }
+            // Anything else is refused, as by a namenode that does not know it.
+            _ => return send.reset(),
+        };
         let reply = match request {
             NodeRequest::Heartbeat(heartbeat) => NodeReply::Heartbeat(Box::new(self.heartbeat(peer.id.0, *heartbeat))),
             NodeRequest::ShardReport { shard, replicas, .. } => {

@@ -4,12 +4,14 @@ pub use crate::inspect::query::domains::with_paths;
 pub use crate::inspect::query::fullest::fullest_quotas;
 pub use crate::inspect::query::keys::walk;
 pub use crate::inspect::query::{needs_grace, reserved_by};
+pub use crate::machine::added::AddedCommand;
 pub use crate::machine::effects::Effects;
 pub use crate::machine::hadoop::for_hadoop;
 pub use crate::machine::scope::departed::departed_delegations;
 pub use crate::machine::scope::screen::is_secret_xattr;
 pub use crate::machine::scope::screen::{require_unreserved, screen};
 pub use crate::state::acl::access::AccessAcl;
+pub use crate::state::rows::forming::forming;
 pub use crate::state::rows::grown;
 
 /// Full backups: their chunks, their runs and their restore.

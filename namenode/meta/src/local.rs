@@ -300,7 +300,7 @@ impl LocalTree {
         };
         let mut tx = Tx::open(&self.view)?;
         tx.totals.next_inode = InodeId(self.numbers.front().map_or(0, |range| range.start));
-        let client = Client { session: self.session, caller, now, knowledge: None, chosen: None };
+        let client = Client { session: self.session, caller, now, knowledge: None, chosen: None, qualifier: None };
         let reply = match tx.attempt(|tx| perform(tx, &client, op, &[]))? {
             Ok(reply) => reply,
             Err(error) => return Ok(Err(error)),

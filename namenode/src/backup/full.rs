@@ -28,7 +28,13 @@ pub struct Export {
 impl Export {
     /// The cluster's upgrade must be finalized.
     pub fn new(manifest: &BackupManifest) -> anyhow::Result<Export> {
-        let writer = Writer::new(Vec::new(), manifest, STATE_VERSION)?;
+        Export::of_version(manifest, STATE_VERSION)
+    }
+
+    /// `state_version` is that of the cluster's rows.
+    #[doc(hidden)]
+    pub fn of_version(manifest: &BackupManifest, state_version: u32) -> anyhow::Result<Export> {
+        let writer = Writer::new(Vec::new(), manifest, state_version)?;
         Ok(Export { writer, census: Census::default(), hash: StateHash::default(), expected_hash: manifest.state_hash })
     }
 

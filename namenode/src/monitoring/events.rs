@@ -52,6 +52,14 @@ pub fn operation_of(request: &MetaRequest) -> Option<&'static Operation> {
     })
 }
 
+pub fn operation_of_added(role: dfs_proto::Role, has_session: bool) -> &'static Operation {
+    match (role, has_session) {
+        (dfs_proto::Role::Datanode, _) => op!("datanode_report"),
+        (_, true) => op!("session"),
+        (_, false) => op!("admin"),
+    }
+}
+
 fn of_query(query: &Query) -> &'static Operation {
     match query {
         Query::Lookup { .. } | Query::Resolve { .. } => op!("lookup"),

@@ -241,8 +241,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         let few = batches().map(|batch| batch.len()).sum::<usize>() <= HERE_BYTES_MAX
             && batches().map(|batch| batch.count()).sum::<usize>() <= HERE_COMMANDS_MAX;
-        // Finalizing creates tables, which syncs the disk.
-        if few && self.0.state.is_finalized() && self.0.state.takes_writes() {
+        if few && self.0.state.takes_writes() {
             return self.0.apply(entries).map_err(|error| self.failed(format!("{WHAT}: {error}")));
         }
         self.on_disk(WHAT, move |inner| inner.apply(entries)).await

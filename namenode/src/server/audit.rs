@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dfs_meta::audit::{self, Act, Action};
 use dfs_meta::scope;
+use dfs_proto::internal::AddedRequest;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
@@ -93,6 +94,12 @@ impl Pending {
         pending
     }
 
+    /// `logged` is the request, if the log records it also when it succeeds.
+    pub fn of_added(kind: &'static str, session: Option<SessionId>, logged: Option<&AddedRequest>) -> Pending {
+        let detail = logged.map(|request| shortened(&format!("{request:?}")));
+        Pending { kind, session, inode: None, uid: None, acts: Vec::new(), name: None, names: Vec::new(), detail }
+    }
+
     /// Finds the paths before the request changes them. The leader's cache usually has them.
     pub async fn prepare(&mut self, namenode: &Arc<Namenode>) -> Result<(), WireError> {
         let Some(term) = namenode.reign.term().filter(|_| !self.acts.is_empty()) else { return Ok(()) };
@@ -138,6 +145,10 @@ impl Pending {
             }
             Ok(_) => None,
         };
+        self.record_outcome(namenode, connection, error);
+    }
+
+    pub fn record_outcome(self, namenode: &Namenode, connection: &Connection, error: Option<&WireError>) {
         let (key, changes) = (connection.peer().id, !self.acts.is_empty() || self.detail.is_some());
         let outcome = match error.map(|error| error.kind) {
             None if changes => Outcome::Done,
@@ -154,6 +165,7 @@ impl Pending {
             error: error.map(|error| shortened(&error.message)),
             ..Record::new(connection, self.kind)
         };
+        let term = namenode.reign.term().unwrap_or(0);
         self.push(namenode, term, base, scope.map_or(Users::Any, |scope| scope.users));
     }
 

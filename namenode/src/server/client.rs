@@ -3,12 +3,13 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use dfs_meta::internal::{Effects, for_hadoop};
+use dfs_meta::internal::{AddedCommand, Effects, for_hadoop};
 use dfs_meta::locks::Holder;
 use dfs_meta::private::{self, Touched};
 use dfs_meta::query::{self, Asker};
 use dfs_meta::rows;
 use dfs_meta::{Body, Reply, scope};
+use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::{GROUPS_MAX, LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;
@@ -99,9 +100,9 @@ pub struct Mutation {
 }
 
 /// Where a mutation comes from.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub enum Origin {
-    Session,
+    Session(Option<Qualifier>),
     /// The session is a gateway's, and acts for a Hadoop client.
     Hadoop(Option<CallAttempt>),
 }
@@ -252,7 +253,8 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         }
     };
     let command = match origin {
-        Origin::Session => command,
+        Origin::Session(None) => command,
+        Origin::Session(Some(qualifier)) => AddedCommand::Qualified { qualifier, body: Box::new(command) }.into(),
         Origin::Hadoop(call) => for_hadoop(command, call),
     };
     let proposed = namenode.propose_keeping(command, kept).await;

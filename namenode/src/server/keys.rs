@@ -120,8 +120,12 @@ pub fn check_restricted(namenode: &Namenode, key: NodeId, request: &MetaRequest)
             namenode.leading()?;
             namenode.read(|view| scope::check_inode(view, key, inode))?
         }
-        Rule::Refused => Err(WireError::new(ErrorKind::Forbidden, "a restricted key does not allow this request")),
+        Rule::Refused => Err(refusal()),
     }
+}
+
+pub fn refusal() -> WireError {
+    WireError::new(ErrorKind::Forbidden, "a restricted key does not allow this request")
 }
 
 /// Which roles may send a request about keys.

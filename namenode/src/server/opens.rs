@@ -50,7 +50,7 @@ pub async fn closed(
 
 /// Frees the quota of closed files that have grown in the trash. Returns whether there were any.
 async fn uncharge(namenode: &Namenode) -> Result<bool, WireError> {
-    if !namenode.opens.is_complete() || !namenode.is_finalized() {
+    if !namenode.opens.is_complete() {
         return Ok(false);
     }
     let inodes = namenode.read(|view| grown(view, CHANGES_MAX, &|inode| !namenode.opens.is_open_anywhere(inode)))?;

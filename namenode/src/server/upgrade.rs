@@ -15,6 +15,7 @@ use dfs_proto::{ErrorKind, NodeId, WireError, version};
 use dfs_rpc::Connection;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use serde::Serialize;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -42,14 +43,17 @@ pub fn admit(namenode: &Namenode, connection: &Connection, request: &MetaRequest
             let text = format!("only dfs {} can finalize the upgrade to that version", version::PROGRAM);
             Err(WireError::new(ErrorKind::NotSupported, text))
         }
-        (Release::Current, false) => {
-            let Some(variant) = release::new_variant(request) else { return Ok(()) };
-            // A follower may not have applied the entry that finalized the upgrade.
-            namenode.leading()?;
-            Err(variant.refusal())
-        }
+        (Release::Current, false) => require_known(namenode, request),
         _ => Ok(()),
     }
+}
+
+/// Refuses a message that the previous release does not have, until the upgrade is finalized.
+pub fn require_known(namenode: &Namenode, message: &impl Serialize) -> Result<(), WireError> {
+    let Some(variant) = release::new_variant(message).filter(|_| !namenode.is_finalized()) else { return Ok(()) };
+    // A follower may not have applied the entry that finalized the upgrade.
+    namenode.leading()?;
+    Err(variant.refusal())
 }
 
 fn too_old() -> WireError {

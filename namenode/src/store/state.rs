@@ -21,14 +21,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dfs_meta::{Fault, Table, View, rules};
+use dfs_meta::{Fault, Table, View};
 use dfs_proto::codec::{self, CodecError};
 use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use parking_lot::{Mutex, RwLock};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BoundColumnFamily, ColumnFamilyDescriptor, DBRecoveryMode, DBWithThreadMode, Direction, IteratorMode,
-    MultiThreaded, Options, ReadOptions, SnapshotWithThreadMode,
+    MultiThreaded, ReadOptions, SnapshotWithThreadMode,
 };
 
 use super::files::{Folder, clone_database, remove_dir, sync_dir, write_durably};
@@ -70,9 +70,7 @@ type Db = DBWithThreadMode<MultiThreaded>;
 /// One generation: an open database.
 struct Generation {
     db: Db,
-    /// For the column families that are created later.
-    table_options: Options,
-    /// The newest rules are in force, and all tables exist.
+    /// The newest rules are in force.
     is_finalized: AtomicBool,
     /// Of all rows, and at the last entries where the log asked for it.
     hashes: Mutex<Hashes>,
@@ -98,7 +96,7 @@ impl Generation {
         options.set_max_total_wal_size(WAL_BYTES_MAX);
         let (table_options, replica_lists) = (tables::options(resources)?, tables::replica_lists(resources)?);
         let options_of = |name: &str| if name == Table::NodeChunks.name() { &replica_lists } else { &table_options };
-        let required = || rules::tables(rules::PREVIOUS).iter().map(|table| table.name());
+        let required = || Table::ALL.into_iter().map(Table::name);
         let open = |path: &Path| {
             // A new database has no list. If the list is unreadable, opening fails and reports why.
             let names = Db::list_cf(&options, path).unwrap_or_else(|_| required().map(str::to_owned).collect());
@@ -110,7 +108,7 @@ impl Generation {
         if !path.try_exists().map_err(io(path))? {
             creation::create_database(path, open)?;
         }
-        let generation = Generation::new(open(path)?, table_options.clone(), path);
+        let generation = Generation::new(open(path)?, path);
         creation::create_tables(&generation, required().map(|name| (name, options_of(name))))?;
         generation.check_version()?;
         let hashes = generation.read_hashes()?;
@@ -125,28 +123,21 @@ impl Generation {
         let meta = names.map(|name| ColumnFamilyDescriptor::new(name, options()));
         let db_handle = Db::open_cf_descriptors_read_only(&options(), path, meta, false)
             .map_err(db("cannot open the Raft snapshot"))?;
-        Ok(Generation::new(db_handle, options(), path))
+        Ok(Generation::new(db_handle, path))
     }
 
-    fn new(db: Db, table_options: Options, path: &Path) -> Generation {
+    fn new(db: Db, path: &Path) -> Generation {
         let (hashes, folder) = (Mutex::default(), Folder::new(path.to_owned()));
-        Generation { db, table_options, is_finalized: AtomicBool::new(false), hashes, feed: Feed::default(), folder }
+        Generation { db, is_finalized: AtomicBool::new(false), hashes, feed: Feed::default(), folder }
     }
 
-    /// `None` for a table that the rules in force do not have yet. Such a table is empty.
+    /// `None` for a table that a read-only checkpoint has not opened.
     fn find(&self, table: Table) -> Option<Arc<BoundColumnFamily<'_>>> {
         self.db.cf_handle(table.name())
     }
 
     fn table(&self, table: Table) -> Result<Arc<BoundColumnFamily<'_>>, StoreError> {
         self.find(table).ok_or_else(|| StoreError::Damaged(format!("the metadata store has no table {}", table.name())))
-    }
-
-    /// Creates the tables of the newest rules. The previous release cannot open the database afterwards.
-    fn finalize(&self) -> Result<(), StoreError> {
-        creation::create_tables(self, Table::ALL.map(|table| (table.name(), &self.table_options)))?;
-        self.is_finalized.store(true, Ordering::Release);
-        Ok(())
     }
 
     fn version(&self) -> Result<Option<u32>, StoreError> {
@@ -166,7 +157,10 @@ impl Generation {
     fn check_version(&self) -> Result<(), StoreError> {
         match self.version()? {
             Some(found) if found > STATE_VERSION => Err(StoreError::Newer { found, known: STATE_VERSION }),
-            Some(STATE_VERSION) => self.finalize(),
+            Some(STATE_VERSION) => {
+                self.is_finalized.store(true, Ordering::Release);
+                Ok(())
+            }
             Some(LOWEST_VERSION..) => Ok(()),
             // Older rows are read as they are: see `STATE_VERSION`.
             _ => self
@@ -434,7 +428,7 @@ fn visit_rows(rows: impl Iterator<Item = Row>, visit: &mut dyn FnMut(&[u8], &[u8
 
 #[cfg(test)]
 mod tests {
-    use dfs_meta::Change;
+    use dfs_meta::{Change, rules};
 
     use super::tables::DELETED_IN_THE_WAY;
     use super::*;
@@ -614,17 +608,10 @@ mod tests {
         store.latest().write(&[rules::change_to(rules::PREVIOUS - 1)], b"mark", None).unwrap();
         assert_eq!(format(&store, "older").1, LOWEST_VERSION);
         store.latest().write(&[rules::change_to(rules::PREVIOUS)], b"mark", None).unwrap();
-        let previous = rules::tables(rules::PREVIOUS).len();
-        let rows: Vec<_> = Table::ALL[previous..].iter().map(|&table| Change { table, ..put(b"a", b"1") }).collect();
-        for row in &rows {
-            assert_eq!(store.latest().get(row.table, b"a"), Ok(None));
-            store.latest().write(&[Change { value: None, ..row.clone() }], b"mark", None).unwrap();
-            assert!(store.latest().write(std::slice::from_ref(row), b"mark", None).is_err());
-        }
         assert_eq!(store.read(recount_hash), Ok(None));
-        assert_eq!(format(&store, "before"), (false, PREVIOUS_STATE_VERSION, previous));
+        assert_eq!(format(&store, "before"), (false, PREVIOUS_STATE_VERSION, Table::ALL.len()));
 
-        store.latest().write(&[rows, vec![rules::change_to(rules::NEWEST)]].concat(), b"mark", None).unwrap();
+        store.latest().write(&[rules::change_to(rules::NEWEST)], b"mark", None).unwrap();
         assert_eq!(format(&store, "after"), (true, STATE_VERSION, Table::ALL.len()));
         drop(store);
         let store = StateStore::open(&state).unwrap();

@@ -27,7 +27,7 @@ impl Worker for Upkeep {
     const FAILURE: &'static str = "cannot build the link index or trim the change feed";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        if namenode.is_finalized() && namenode.read(history::complete_from)?.is_none() {
+        if namenode.read(history::complete_from)?.is_none() {
             namenode.process.reserve.admit_growth()?;
             namenode.propose(Body::History(HistoryCommand::IndexLinks)).await?;
             if namenode.read(history::complete_from)?.is_some() {

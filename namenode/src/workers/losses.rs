@@ -30,9 +30,7 @@ impl Worker for LostChunks {
     const FAILURE: &'static str = "cannot delete lost parity chunks";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        if namenode.is_finalized() {
-            step(namenode).await?;
-        }
+        step(namenode).await?;
         Ok(Step::Idle)
     }
 }

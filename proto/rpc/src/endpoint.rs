@@ -240,6 +240,12 @@ impl Connection {
         Connection { line, peer, plane, release, near: Arc::default(), handshake }
     }
 
+    /// Whether both are clones of one connection, and so lead to the same process.
+    #[doc(hidden)]
+    pub fn is_same(&self, other: &Connection) -> bool {
+        Arc::ptr_eq(&self.handshake, &other.handshake)
+    }
+
     pub(crate) fn has_expired(&self) -> bool {
         certificate::has_passed(self.handshake.peer.expires)
     }

@@ -82,12 +82,6 @@ impl Store {
 
     /// Makes all gateways read the bucket's setting for each request. Returns the time from which files are not `null`.
     async fn prepare_versioning(&self, place: &Place) -> Result<Timestamp> {
-        if !self.dfs.upgrade_status().await?.is_some_and(|status| status.finalized) {
-            return Err(refuse!(
-                InvalidBucketState,
-                "Versioning needs `dfs upgrade finalize`, because gateways of the previous release keep no versions."
-            ));
-        }
         // A copy of a versioned bucket has the files of its history without their entries, and they would occupy names.
         if !self.is_empty(&ROOT, self.ensure_history(place.bucket()).await?).await? {
             return Err(refuse!(

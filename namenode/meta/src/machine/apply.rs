@@ -1,5 +1,6 @@
 //! Dispatches commands. What each does is in its own file under `ops`.
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
 
@@ -15,8 +16,8 @@ use crate::machine::ops::{
 };
 use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
-use crate::machine::tx::{Failure, Tx};
-use crate::machine::{backup, chunk_keys, feed, hadoop, history, parents, removal, rules};
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::machine::{added, backup, chunk_keys, feed, hadoop, history, parents, removal, rules};
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
 
@@ -28,6 +29,7 @@ pub(crate) struct Client<'a> {
     pub knowledge: Option<Knowledge<'a>>,
     /// The number that the session has chosen for what this makes, out of those it has reserved.
     pub chosen: Option<InodeId>,
+    pub qualifier: Option<&'a Qualifier>,
 }
 
 /// What the leader knew of who has a file open whose name is to be removed.
@@ -61,17 +63,18 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
 fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     let now = command.now;
     tx.now = now;
-    tx.for_hadoop = matches!(command.body, Body::Hadoop { .. });
-    match &command.body {
+    let (body, qualifier) = added::unqualified(&command.body);
+    tx.for_hadoop = matches!(body, Body::Hadoop { .. });
+    match body {
         Body::Client { id, acked_below, caller, op, placement } => {
-            let client = Client { session: id.session, caller, now, knowledge: None, chosen: None };
+            let client = Client { session: id.session, caller, now, knowledge: None, chosen: None, qualifier };
             let commits = matches!(op, Op::Commit { .. } | Op::CommitHashed { .. } | Op::MakeDelegated { .. });
             let outcome = once(tx, *id, *acked_below, commits, |tx| operate(tx, &client, op, placement))?;
             Ok(outcome.map(Reply::Op))
         }
         Body::Removal { id, acked_below, caller, op, expected, holders, undecided } => {
             let knowledge = Some(Knowledge { expected: *expected, holders, undecided: *undecided });
-            let client = Client { session: id.session, caller, now, knowledge, chosen: None };
+            let client = Client { session: id.session, caller, now, knowledge, chosen: None, qualifier };
             let outcome = once(tx, *id, *acked_below, false, |tx| operate(tx, &client, op, &[]))?;
             Ok(outcome.map(Reply::Op))
         }
@@ -81,7 +84,7 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
                 holders,
                 undecided: *undecided,
             });
-            let client = Client { session: id.session, caller, now, knowledge, chosen: None };
+            let client = Client { session: id.session, caller, now, knowledge, chosen: None, qualifier };
             let outcome = once(tx, *id, *acked_below, false, |tx| {
                 hadoop::mutate(tx, op, *call, |tx| operate(tx, &client, op, &[]))
             })?;
@@ -119,6 +122,12 @@ fn once<'v>(
 
 /// `perform`, unless the key forbids it or another session has one of the directories that it touches for itself.
 fn operate(tx: &mut Tx<'_>, client: &Client<'_>, op: &Op, placement: &[Vec<NodeId>]) -> Result<OpReply, Failure> {
+    if let Some(qualifier) = client.qualifier {
+        added::require_rules(tx)?;
+        if !qualifier.applies_to(op) {
+            return Err(refuse(ErrorKind::Malformed, "the qualifier does not apply to this operation"));
+        }
+    }
     let touched = Touched::by_op(op);
     snapshot::require_present(tx, op, &touched)?;
     let parents = touched.names.iter().map(|(parent, _)| parent);

@@ -16,6 +16,7 @@ use dfs_proto::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::machine::added;
 use crate::machine::backup::BackupCommand;
 use crate::machine::classes::ClassCommand;
 use crate::machine::domain::DomainCommand;
@@ -208,7 +209,7 @@ pub struct HolderChange {
 impl Body {
     /// The client's request that this carries out.
     pub fn request(&self) -> Option<RequestId> {
-        match self {
+        match added::unqualified(self).0 {
             Body::Client { id, .. } | Body::Removal { id, .. } | Body::Hadoop { id, .. } => Some(*id),
             Body::Genesis { .. }
             | Body::OpenSession { .. }

@@ -14,6 +14,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
 use self::places::Viewer;
+use crate::machine::added::{self, AddedCommand};
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{feed, hadoop, links, permission, rules, scope, tree};
@@ -44,6 +45,8 @@ pub enum HistoryCommand {
     },
     /// Records that a session belongs to a mount.
     DeclareMount { session: SessionId, is_writable: bool },
+    /// Any command that is newer than version 0.3.0, whatever its subject.
+    Added(AddedCommand),
 }
 
 /// How the flush before a snapshot ended. The fields are those of `Body::TakeSnapshot`.
@@ -58,6 +61,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &HistoryCommand) -> Result<Reply, 
         return Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized"));
     }
     match command {
+        HistoryCommand::Added(command) => return added::apply(tx, command),
         HistoryCommand::IndexLinks => links::build(tx)?,
         HistoryCommand::TakeScheduled { name, flush } => schedules::take_due(tx, name, *flush)?,
         HistoryCommand::Expire { directory } => schedules::expire(tx, *directory)?,

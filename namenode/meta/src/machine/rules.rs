@@ -9,7 +9,8 @@ use dfs_proto::codec;
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::{dedup, links};
-use crate::state::rows::{self, Row, RulesRow};
+use crate::state::rows::forming::FormedRow;
+use crate::state::rows::{self, Row, RulesRow, Totals};
 use crate::state::view::{Change, Fault, Table, View};
 
 /// The newest rules that this program knows. `dfs upgrade finalize` puts them in force. `STATE_VERSION`
@@ -24,18 +25,18 @@ use crate::state::view::{Change, Fault, Table, View};
 /// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
 ///
 /// 4 and later: see CONSISTENCY.md, section 11.4.
-pub const NEWEST: u32 = 6;
+pub const NEWEST: u32 = 7;
 
 /// The rules of the previous release. While they are in force, that release can run beside this one.
-pub const PREVIOUS: u32 = 5;
+pub const PREVIOUS: u32 = 6;
 
-/// The previous release has so many of `Table::ALL`.
-const PREVIOUS_TABLES: usize = 43;
+/// Rules 5 have so many of `Table::ALL`. Rules 6 have all, and later rules add none, because `Table` is a released enum.
+const TABLES_OF_RULES_5: usize = 43;
 
 /// The tables that exist under these rules. The others have no rows.
 pub fn tables(rules: u32) -> &'static [Table] {
     const ALL: &[Table] = &Table::ALL;
-    if rules > PREVIOUS { ALL } else { &ALL[..PREVIOUS_TABLES] }
+    if rules >= 6 { ALL } else { &ALL[..TABLES_OF_RULES_5] }
 }
 
 /// The rules that these changes put in force, if any.
@@ -75,8 +76,12 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
         dedup::remove_texts(tx)?;
     }
     if !hold(tx.view(), rules)? {
+        let has_links = hold(tx.view(), 6)?;
+        if rules >= 7 && tx.totals.next_chunk == Totals::default().next_chunk {
+            tx.put(FormedRow::key(), &FormedRow)?;
+        }
         tx.put(RulesRow::key(), &RulesRow(rules))?;
-        if rules >= 6 {
+        if rules >= 6 && !has_links {
             links::build(tx)?;
         }
     }
@@ -85,20 +90,21 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use dfs_proto::SessionId;
+
     use super::*;
     use crate::machine::apply;
     use crate::machine::command::{Body, Command};
+    use crate::machine::history::HistoryCommand;
     use crate::testing::Rig;
 
     #[test]
-    fn tables_and_commands_of_the_previous_release_keep_their_positions() {
-        assert_eq!(tables(PREVIOUS).last(), Some(&Table::Classes));
-        assert_eq!(tables(NEWEST), Table::ALL);
-        let settle =
-            crate::machine::classes::ClassCommand::Settle { class: "ssd".parse().unwrap(), chunks: Vec::new() };
-        let last = codec::encode(&Body::Classes(settle)).unwrap();
-        let tag = |name| (dfs_proto::release::previous_variants(name).unwrap() - 1).to_le_bytes();
-        assert_eq!(last[..8], [tag("Body"), tag("ClassCommand")].concat());
+    fn commands_of_the_previous_release_keep_their_positions() {
+        let declare = HistoryCommand::DeclareMount { session: SessionId(1), is_writable: true };
+        let encoded = codec::encode(&Body::History(declare)).unwrap();
+        let variants = |name| dfs_proto::release::previous_variants(name).unwrap();
+        let tags = [variants("Body") - 2, variants("HistoryCommand") - 1];
+        assert_eq!(encoded[..8], tags.map(u32::to_le_bytes).concat());
     }
 
     #[test]

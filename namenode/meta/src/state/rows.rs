@@ -23,6 +23,7 @@
 //! | `Counters` | `config`, `keys`, `totals` | [`Config`], [`CapabilityKeys`], [`Totals`] |
 //! | `Counters` | `namenodes`, `balance`, `trash`, `snapshots` | [`NamenodeIds`], [`BalanceRow`], [`TrashRow`], [`SnapshotsRow`] |
 //! | `Counters` | `fencing` | [`FencingRow`] |
+//! | `Counters` | `formed` | [`forming::FormedRow`] |
 //! | `Counters` | `setting/KEY` | [`SettingRow`]: a cluster setting |
 //! | `Counters` | `backups`, `safe_mode` | [`BackupsRow`], [`SafeModeRow`] |
 //! | `Xattrs` | inode, name bytes | [`XattrRow`]: an extended attribute |
@@ -75,6 +76,7 @@ mod domains;
 mod duties;
 pub mod feed;
 mod files;
+pub mod forming;
 mod hashes;
 pub mod history;
 mod journals;

@@ -74,7 +74,7 @@ impl Latest {
             match rules::set_by(changes) {
                 Some(rules::PREVIOUS) => batch.put_cf(meta, VERSION_KEY, PREVIOUS_STATE_VERSION.to_le_bytes()),
                 Some(rules) if rules > rules::PREVIOUS => {
-                    generation.finalize()?;
+                    generation.is_finalized.store(true, Ordering::Release);
                     batch.put_cf(meta, VERSION_KEY, STATE_VERSION.to_le_bytes());
                 }
                 _ => {}
@@ -89,9 +89,6 @@ impl Latest {
         let mut feed = generation.feed.changes.lock();
         for changes in changes.chunk_by(|first, second| first.table == second.table) {
             let table = changes[0].table;
-            if generation.find(table).is_none() && changes.iter().all(|change| change.value.is_none()) {
-                continue;
-            }
             let (handle, known) = (&generation.table(table)?, &read[table as usize]);
             for Change { key, value, .. } in changes {
                 let mut note = |before: Option<&[u8]>| {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use dfs_client::{Dfs, Options};
 use dfs_namenode::backup::Writer;
 use dfs_proto::msg::backup::{BackupCursor, BackupManifest};
-use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use dfs_proto::{ClusterId, ErrorKind};
 
 use super::files::{self, COMPLETE, PARTIAL};
@@ -80,8 +79,7 @@ async fn attempt(context: &Context, dfs: &Dfs, dir: &Path, location: &str, name:
     let file = File::options().write(true).create_new(true).mode(0o600).open(&partial).map_err(failed)?;
     let write = async {
         let manifest = dfs.begin_backup(name, location).await?;
-        let finalized = dfs.upgrade_status().await?.is_some_and(|status| status.finalized);
-        let version = if finalized { STATE_VERSION } else { PREVIOUS_STATE_VERSION };
+        let version = dfs_client::internal::state_version(dfs).await?;
         let mut writer = Writer::new(io::BufWriter::new(&file), &manifest, version).map_err(failed)?;
         let mut next = Some(BackupCursor::default());
         while let Some(from) = next {

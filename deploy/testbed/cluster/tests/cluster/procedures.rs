@@ -75,6 +75,16 @@ fn recorded_full_backups_verify_and_yield_their_files() {
 }
 
 #[test]
+fn recorded_snapshots_versions_and_mirrors_keep_working() {
+    run("old_sites.sh");
+}
+
+#[test]
+fn a_datanode_keeps_its_chunks_from_a_cluster_that_was_formed_again() {
+    run("formed_again.sh");
+}
+
+#[test]
 fn a_full_backup_in_an_s3_server_restores_a_lost_site() {
     let prefix = Path::new(env!("CARGO_TARGET_TMPDIR")).join("seaweedfs");
     run_with("lose_site.sh", &[&dfs_cluster::conda::install(&prefix, &["seaweedfs=4.18"]).unwrap()]);

@@ -73,22 +73,21 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert!(cluster.run(["status"]).unwrap().contains("not finalized"));
     assert_eq!(backup_version(), PREVIOUS_STATE_VERSION);
 
-    let new_feature = || cluster.run(["fsck", "--accept-loss"]);
-    expect_error(new_feature(), "`dfs upgrade finalize`");
-    expect_error(enable_versioning(&cluster), "`dfs upgrade finalize`");
     // The features of the previous release stay on.
+    cluster.run(["fsck", "--accept-loss"]).unwrap();
+    enable_versioning(&cluster).unwrap();
     cluster.run(["config", "set", "repair-copies", "3"]).unwrap();
     cluster.run(["quota", "set", "/folder", "--bytes", "1G"]).unwrap();
     cluster.run(["mkdir", "-p", "/folder/nested/empty"]).unwrap();
-    expect_error(cluster.run(["snapshot", "create", "early", "--dir", "/folder"]), "`dfs upgrade finalize`");
+    cluster.run(["snapshot", "create", "early", "--dir", "/folder"]).unwrap();
     cluster.run(["snapshot", "create", "old"]).unwrap();
     cluster.run(["mv", "/folder/nested", "/folder/moved"]).unwrap();
     cluster.run(["snapshot", "create", "moved"]).unwrap();
     cluster.run(["mv", "/folder/moved", "/folder/nested"]).unwrap();
     let old_diff = || cluster.run(["snapshot", "diff", "old", "moved"]).unwrap();
     assert_eq!(old_diff().trim(), "renamed  /folder/nested/ -> /folder/moved/");
-    let listed_by_the_client = keys(&cluster);
-    assert!(listed_by_the_client.contains(&"nested/empty/".to_owned()), "{listed_by_the_client:?}");
+    let listed_before = keys(&cluster);
+    assert!(listed_before.contains(&"nested/empty/".to_owned()), "{listed_before:?}");
     let finalize = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Finalize));
     let refusal = ask_as_previous(&cluster, &finalize).unwrap_err();
     assert_eq!(refusal.kind(), ErrorKind::NotSupported);
@@ -107,10 +106,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     }
     assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], true);
     assert_eq!(backup_version(), STATE_VERSION);
-    new_feature().unwrap();
-    enable_versioning(&cluster).unwrap();
-    assert_eq!(keys(&cluster), listed_by_the_client);
-    assert_eq!(cluster.run(["config", "get", "s3-private-buckets"]).unwrap().trim(), "off");
+    assert_eq!(keys(&cluster), listed_before);
     let refusal = ask_as_previous(&cluster, &open).unwrap_err();
     assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
     assert_eq!(old_diff().trim(), "renamed  /folder/nested/ -> /folder/moved/");

@@ -221,7 +221,7 @@ fn the_copy_enforces_and_inherits_the_acls_of_a_delegated_directory() {
 
 #[test]
 fn a_directory_is_not_delegated_with_large_extended_attributes_or_with_any_during_an_upgrade() {
-    for (in_force, bytes) in [(rules::NEWEST, 4096), (rules::PREVIOUS, 1)] {
+    for (in_force, bytes) in [(rules::NEWEST, 4096), (5, 1)] {
         let mut pair = existing_in(Rig::under_rules(in_force));
         pair.rig.set_xattr(pair.top, "user.x", &vec![1; bytes]).unwrap();
         assert_eq!(kind_of(pair.acquire(request(pair.top, "a"))), Some(ErrorKind::NotPermitted));
@@ -316,7 +316,7 @@ fn an_allowance_ends_at_a_directory_that_has_a_quota_or_is_not_in_the_copy() {
 
 #[test]
 fn the_root_a_domain_and_a_file_with_two_names_are_not_delegated_during_an_upgrade() {
-    let mut pair = existing_in(Rig::under_rules(rules::PREVIOUS));
+    let mut pair = existing_in(Rig::under_rules(5));
     let (inode, domain) = (pair.rig.create(pair.top, "a").inode, pair.rig.mkdir(pair.top, "domain").inode);
     pair.rig.op(Op::Link { inode, parent: pair.top, name: name("b") }).unwrap();
     pair.rig.apply(set_quota(domain)).unwrap();

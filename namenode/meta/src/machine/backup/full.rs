@@ -153,6 +153,8 @@ impl Stage {
             }
             Stage::Metadata => {
                 restore::change(tx, wanted)?;
+                // The restore gives the volumes chunks before they have recorded the forming.
+                tx.delete(rows::forming::FormedRow::key());
                 let backups = rows::backups(tx.view())?;
                 tx.put(BackupsRow::key(), &BackupsRow { pins: Vec::new(), ..backups })?;
                 Some(Stage::Datanodes)

@@ -146,11 +146,11 @@ fn a_repeated_hadoop_snapshot_writes_no_row_and_a_retry_fences_it() {
 
 #[test]
 fn older_names_are_indexed_while_they_change() {
-    let mut rig = Rig::under_rules(rules::PREVIOUS);
+    let mut rig = Rig::under_rules(5);
     let directory = rig.mkdir(ROOT, "d").inode;
     let files: Vec<_> = (0..12).map(|number| rig.create(directory, &number.to_string()).inode).collect();
     let old = rig.snapshot_root("old");
-    assert!(rig.state.rows().all(|(table, ..)| rules::tables(rules::PREVIOUS).contains(&table)));
+    assert!(rig.state.rows().all(|(table, ..)| rules::tables(5).contains(&table)));
     rig.apply(Body::SetRules(rules::NEWEST)).unwrap();
     assert_eq!(kind_of(take(&mut rig, HOLDER, directory, "early")), Some(ErrorKind::NotSupported));
     assert_eq!(rename(&mut rig, (directory, "11"), (ROOT, "moved")), None);

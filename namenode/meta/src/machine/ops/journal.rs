@@ -85,7 +85,8 @@ impl RollForward<'_> {
             if !extents.is_empty() {
                 row.len = extents.iter().map(Extent::chunk_end).fold(row.len, u32::max);
                 tx.put(ChunkRow::key(chunk), &row)?;
-                let client = Client { session, caller: &Caller::ROOT, now, knowledge: None, chosen: None };
+                let client =
+                    Client { session, caller: &Caller::ROOT, now, knowledge: None, chosen: None, qualifier: None };
                 let change = FileChange { inode, extents, mtime, append: false, hashes: None };
                 commit::change_files(tx, &client, &[change])?;
                 row = commit::open_chunk(tx, session, chunk)?;

@@ -115,7 +115,8 @@ fn remove(tx: &mut Tx<'_>, now: Timestamp, removal: &RemovalRow, pruned: &Pruned
     }
     if entry.kind != FileKind::Directory {
         let knowledge = pruned.open.then_some(Knowledge::UNDECIDED);
-        let client = Client { session: RECLAIM_QUEUE, caller: &removal.caller, now, knowledge, chosen: None };
+        let client =
+            Client { session: RECLAIM_QUEUE, caller: &removal.caller, now, knowledge, chosen: None, qualifier: None };
         let keeping = keeping(removal.skip_trash);
         return unlink::remove(tx, &client, (parent, name), None, Condition::Any, keeping).map(|_| true);
     }

@@ -39,7 +39,14 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
             }
         }
         let caller = Guard::caller(guard, &step.caller);
-        let by = Client { session: client.session, caller: &caller, now: step.at, knowledge: None, chosen: step.inode };
+        let by = Client {
+            session: client.session,
+            caller: &caller,
+            now: step.at,
+            knowledge: None,
+            chosen: step.inode,
+            qualifier: None,
+        };
         let admitted = guard.map_or(Ok(()), |guard| guard.admit_step(tx, &step.op, &grants));
         let check = match guard.is_some() && admitted.is_ok() && domain::admit_move(tx, &step.op)? {
             true => Check::Overdraft(client.session),

@@ -70,7 +70,8 @@ pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]
     let Some(trash) = directory(tx) else { return Ok(Reply::Done) };
     // Who has any of it open the leader says a moment later.
     let knowledge = Some(Knowledge::UNDECIDED);
-    let client = Client { session: RECLAIM_QUEUE, caller: &Caller::ROOT, now, knowledge, chosen: None };
+    let client =
+        Client { session: RECLAIM_QUEUE, caller: &Caller::ROOT, now, knowledge, chosen: None, qualifier: None };
     for (parent, name) in entries.iter().take(TRASH_EMPTIED_MAX) {
         let Some(entry) = rows::dentry(tx.view(), *parent, name)? else { continue };
         let is_off = tx.trash.is_some_and(|row| row.wanted.keep_s == 0);

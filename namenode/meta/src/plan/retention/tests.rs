@@ -183,7 +183,7 @@ fn a_backup_without_data_in_a_stripe_does_not_retain_it() {
 
 #[test]
 fn finalizing_protects_the_backups_whose_stripes_the_previous_release_dissolved() {
-    let (mut world, second) = World::converted_after_two_backups(rules::PREVIOUS);
+    let (mut world, second) = World::converted_after_two_backups(5);
     world.rig.apply(Body::SetRules(rules::NEWEST)).unwrap();
     world.back_up("third");
     world.remove_backup("first");
@@ -194,7 +194,7 @@ fn finalizing_protects_the_backups_whose_stripes_the_previous_release_dissolved(
 
 #[test]
 fn a_restore_that_lacks_only_deleted_members_is_degraded_and_not_corrupt() {
-    let (mut world, second) = World::converted_after_two_backups(rules::PREVIOUS);
+    let (mut world, second) = World::converted_after_two_backups(5);
     world.remove_backup("first");
     assert_eq!((world.row(1), world.row(2)), (None, None), "the previous rules delete them");
     let report = world.restore(&second, "second", None);
@@ -468,7 +468,7 @@ fn a_damaged_chunk_is_written_off_only_after_its_files_are_deleted() {
 
 #[test]
 fn a_write_off_is_refused_if_the_chunk_has_got_a_replica_and_before_finalizing() {
-    for (rules, refusal) in [(rules::NEWEST, ErrorKind::Stale), (rules::PREVIOUS, ErrorKind::NotSupported)] {
+    for (rules, refusal) in [(rules::NEWEST, ErrorKind::Stale), (5, ErrorKind::NotSupported)] {
         let mut world = World::coded(rules);
         let (chunk, ChunkRow { epoch, len, replicas, .. }) = (world.members[0], world.row(0).unwrap());
         world.rig.apply(Body::AddReplica { chunk, epoch, len, node: NODES[1] }).unwrap();

@@ -57,7 +57,7 @@ fn the_key_of_a_user_gets_only_what_that_user_owns_and_can_see() {
 
 #[test]
 fn a_restricted_key_gets_nothing_during_an_upgrade_or_if_it_is_read_only() {
-    let mut t = Tenants::in_rig(Rig::under_rules(rules::PREVIOUS), subtree);
+    let mut t = Tenants::in_rig(Rig::under_rules(5), subtree);
     assert_eq!(kind_of(t.delegate(t.ours)), Some(ErrorKind::NotSupported));
     let mut t = Tenants::new(|_| Scope { read_only: true, ..Scope::default() });
     assert_eq!(kind_of(t.delegate(t.ours)), Some(ErrorKind::ReadOnly));

@@ -1,0 +1,60 @@
+//! Keeps the datanode out of a cluster that was formed after it got its chunks. `namenode/CONSISTENCY.md`, section 11.7.
+
+use std::time::Duration;
+
+use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::release::Release;
+use dfs_proto::{ErrorKind, WireError};
+use dfs_rpc::{Connection, RpcError, call};
+use tokio::time::Instant;
+use tracing::error;
+
+use super::CALL_DEADLINE;
+use crate::node::Node;
+
+/// A record can be missing because its disk was full or came later, or be older than the end of an upgrade.
+const RENEW_EVERY: Duration = Duration::from_secs(30);
+
+const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
+
+/// What is known of the cluster of one namenode.
+#[derive(Default)]
+pub struct Check {
+    /// The connection on which the check has passed, and when it is due again. A namenode's process serves one forming.
+    passed: Option<(Connection, Instant)>,
+    complained: Option<Instant>,
+}
+
+impl Check {
+    /// Returns whether the datanode may obey this namenode. One without a cluster gets heartbeats all the same, so that it
+    /// refuses to form one over the chunks.
+    pub async fn run(&mut self, node: &Node, connection: &Connection) -> Result<bool, RpcError> {
+        let now = Instant::now();
+        if self.passed.as_ref().is_some_and(|(checked, due)| checked.is_same(connection) && now < *due) {
+            return Ok(true);
+        }
+        let cluster = match connection.release() {
+            Release::Previous => None,
+            Release::Current => match call(connection, &AddedRequest::Forming.framed(), CALL_DEADLINE).await {
+                Ok(AddedReply::Forming(forming)) => Some(forming),
+                Ok(other) => return Err(RpcError::Malformed(format!("unexpected reply about the cluster: {other:?}"))),
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+                Err(error) => return Err(error),
+            },
+        };
+        let refusal = match node.store.blocking(move |store| store.join(cluster)).await {
+            Ok(Ok(is_recorded)) => {
+                let due = now + if is_recorded { RENEW_EVERY } else { RENEW_EVERY / 10 };
+                self.passed = Some((connection.clone(), due));
+                return Ok(true);
+            }
+            Ok(Err(foreign)) => foreign.to_string(),
+            Err(error) => error.to_string(),
+        };
+        if self.complained.is_none_or(|at| now >= at + COMPLAIN_EVERY) {
+            self.complained = Some(now);
+            error!(reason = refusal, "this datanode refuses to join the cluster");
+        }
+        Err(RpcError::Refused(WireError::new(ErrorKind::Forbidden, refusal)))
+    }
+}

@@ -1,0 +1,46 @@
+//! The commands that are newer than version 0.3.0. Append variants here: `Body` is released, and cannot grow. In the log
+//! they are the last variant of `HistoryCommand`, which is a payload of `Body` that callers cannot name.
+
+use dfs_proto::ErrorKind;
+use dfs_proto::internal::Qualifier;
+use serde::{Deserialize, Serialize};
+
+use crate::machine::command::{Body, Reply};
+use crate::machine::history::HistoryCommand;
+use crate::machine::rules;
+use crate::machine::tx::{Failure, Tx, refuse};
+use crate::state::view::Fault;
+
+#[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
+pub enum AddedCommand {
+    /// A client's mutation, whose operation has a qualifier.
+    Qualified { qualifier: Qualifier, body: Box<Body> },
+}
+
+impl From<AddedCommand> for Body {
+    fn from(command: AddedCommand) -> Body {
+        Body::History(HistoryCommand::Added(command))
+    }
+}
+
+/// Separates a command from its qualifier.
+pub(crate) fn unqualified(body: &Body) -> (&Body, Option<&Qualifier>) {
+    match body {
+        Body::History(HistoryCommand::Added(AddedCommand::Qualified { qualifier, body })) => (body, Some(qualifier)),
+        other => (other, None),
+    }
+}
+
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Failure> {
+    require_rules(tx)?;
+    match command {
+        AddedCommand::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
+    }
+}
+
+pub(crate) fn require_rules(tx: &Tx<'_>) -> Result<(), Failure> {
+    match rules::hold(tx.view(), 7)? {
+        true => Ok(()),
+        false => Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized")),
+    }
+}

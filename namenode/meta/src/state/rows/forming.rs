@@ -1,0 +1,30 @@
+//! Which forming of the cluster the rows belong to. `CONSISTENCY.md`, section 11.7.
+
+use dfs_proto::InodeId;
+use dfs_proto::internal::Forming;
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row, get, inode, rules};
+use crate::state::view::{Fault, Table, View};
+
+/// Exists if rules 7 were in force before the first chunk was allocated. Every volume has then recorded the forming
+/// before it got a chunk.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct FormedRow;
+
+impl Row for FormedRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl FormedRow {
+    pub fn key() -> Key<FormedRow> {
+        Key::new(b"formed".to_vec())
+    }
+}
+
+/// `None` until the first leader after genesis has set the rules, which decides whether there is a [`FormedRow`].
+pub fn forming(view: &dyn View) -> Result<Option<Forming>, Fault> {
+    let (is_upgraded, rules) = (get(view, &FormedRow::key())?.is_none(), rules(view)?);
+    let root = inode(view, InodeId::ROOT)?.filter(|_| rules > 0);
+    Ok(root.map(|root| Forming { at: root.crtime, is_upgraded, is_finalized: rules >= 7 }))
+}

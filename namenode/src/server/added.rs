@@ -1,0 +1,102 @@
+//! Admits and dispatches the requests that are newer than version 0.3.0.
+
+use std::sync::Arc;
+
+use dfs_meta::query;
+use dfs_proto::internal::{AddedReply, AddedRequest};
+use dfs_proto::msg::keys::is_restricted;
+use dfs_proto::{ErrorKind, Role, SessionId, WireError};
+use dfs_rpc::Connection;
+use dfs_rpc::trace::{self, TraceId};
+use tokio::time::Instant;
+use tracing::{Instrument, info_span};
+
+use super::{audit, check_certificate, client, forming, keys, upgrade};
+use crate::leader::ANSWER_DEADLINE;
+use crate::monitoring::events;
+use crate::namenode::Namenode;
+
+/// All that admission, the audit log and the metrics need to know of a request.
+struct Description {
+    name: &'static str,
+    roles: &'static [Role],
+    /// Only the leader serves such a request, and only for the key that holds the session.
+    session: Option<SessionId>,
+    /// The handler must then keep to the key's scope.
+    allows_restricted_keys: bool,
+    /// The audit log records it also when it succeeds.
+    is_audited: bool,
+    /// It changes nothing that the previous release would misread, so it need not wait for `dfs upgrade finalize`.
+    is_ungated: bool,
+}
+
+impl Description {
+    /// The defaults are the strictest.
+    const fn of(name: &'static str, roles: &'static [Role]) -> Description {
+        Description { name, roles, session: None, allows_restricted_keys: false, is_audited: true, is_ungated: false }
+    }
+}
+
+/// No wildcard arm: a new request must be described.
+fn describe(request: &AddedRequest) -> Description {
+    match request {
+        AddedRequest::Forming => {
+            Description { is_audited: false, is_ungated: true, ..Description::of("forming", &[Role::Datanode]) }
+        }
+    }
+}
+
+async fn answer(
+    namenode: &Arc<Namenode>,
+    _connection: &Connection,
+    request: AddedRequest,
+) -> Result<AddedReply, WireError> {
+    match request {
+        AddedRequest::Forming => forming::answer(namenode),
+    }
+}
+
+pub async fn serve(
+    namenode: &Arc<Namenode>,
+    connection: &Connection,
+    request: AddedRequest,
+    id: Option<TraceId>,
+) -> Result<AddedReply, WireError> {
+    let (about, began) = (describe(&request), Instant::now());
+    let session = about.session.map(|session| session.0);
+    let audited = audit::Pending::of_added(about.name, about.session, about.is_audited.then_some(&request));
+    let served = async {
+        admit(namenode, connection, &request, &about).await?;
+        answer(namenode, connection, request).await
+    };
+    let span = info_span!("request", kind = about.name, session, request_id = trace::field(id));
+    let reply = tokio::time::timeout(ANSWER_DEADLINE, served.instrument(span)).await;
+    let reply = reply.unwrap_or_else(|_| Err(WireError::new(ErrorKind::Timeout, "the request timed out")));
+    audited.record_outcome(namenode, connection, reply.as_ref().err());
+    let operation = events::operation_of_added(connection.peer().role, session.is_some());
+    let failed = reply.as_ref().is_err_and(events::is_failure);
+    dfs_metrics::finish!(operation, began.elapsed(), failed, request_id = trace::field(id), session);
+    reply
+}
+
+async fn admit(
+    namenode: &Namenode,
+    connection: &Connection,
+    request: &AddedRequest,
+    about: &Description,
+) -> Result<(), WireError> {
+    let peer = connection.peer();
+    let logged = || (about.name, about.session.map(|session| session.0), None);
+    check_certificate(namenode, peer, about.roles.contains(&peer.role), about.session.is_some(), logged)?;
+    if is_restricted(peer.id) && !about.allows_restricted_keys {
+        return Err(keys::refusal());
+    }
+    if !about.is_ungated {
+        upgrade::require_known(namenode, request)?;
+    }
+    if let Some(session) = about.session {
+        client::heard(namenode, peer.id, session).await?;
+        namenode.read(|view| query::check_session(view, session, peer.id))??;
+    }
+    Ok(())
+}

@@ -1,0 +1,4 @@
+//! Items for the other crates of dfs. They are outside the compatibility promise, and can change in any release.
+
+pub use crate::extended::Extended;
+pub use crate::msg::added::*;

@@ -1,0 +1,102 @@
+//! The messages of the meta plane that are newer than version 0.3.0. Append variants here: the enums of the other
+//! modules are released, and cannot grow. `PROTOCOL.md`, section 1.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::attr::Timestamp;
+use crate::extended::Extended;
+use crate::msg::meta::{MetaReply, MetaRequest, Op};
+
+/// What a namenode receives.
+pub type AnyRequest = Extended<MetaRequest, Added>;
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum Added {
+    /// Reply: an [`AddedReply`].
+    Request(AddedRequest),
+    /// Reply: that of the mutation.
+    Qualified(Box<Qualified>),
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum AddedRequest {
+    /// Asks any namenode of a formed cluster. Reply: `Forming`.
+    Forming,
+}
+
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub enum AddedReply {
+    Done,
+    Forming(Forming),
+}
+
+/// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Forming {
+    /// The creation time of the root directory. Only equality matters.
+    pub at: Timestamp,
+    /// Datanodes of an earlier release may have stored chunks without recording `at`.
+    pub is_upgraded: bool,
+    /// The previous release cannot run the cluster any more.
+    pub is_finalized: bool,
+}
+
+/// A `Mutate` or a `WatchedMutate`, with a qualifier for its operation.
+#[derive(Clone, Serialize, Deserialize, Debug)]
+pub struct Qualified {
+    pub qualifier: Qualifier,
+    pub request: MetaRequest,
+}
+
+/// Turns a released operation into a new one, by a condition or an option. The `Op` still says which names and inodes the
+/// operation touches, which a key must be allowed, and what the audit log records.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub enum Qualifier {}
+
+impl Qualifier {
+    /// The state machine refuses a qualifier on any other operation.
+    pub fn applies_to(&self, _op: &Op) -> bool {
+        match *self {}
+    }
+}
+
+/// A request to a namenode, and the type of its reply.
+pub trait Call: Sync {
+    type Reply: DeserializeOwned + Send + Sync;
+
+    /// The value to send.
+    fn framed(&self) -> impl Serialize + Send + Sync;
+
+    fn released(&self) -> Option<&MetaRequest> {
+        None
+    }
+}
+
+impl Call for MetaRequest {
+    type Reply = MetaReply;
+
+    fn framed(&self) -> impl Serialize + Send + Sync {
+        self
+    }
+
+    fn released(&self) -> Option<&MetaRequest> {
+        Some(self)
+    }
+}
+
+impl Call for AddedRequest {
+    type Reply = AddedReply;
+
+    fn framed(&self) -> impl Serialize + Send + Sync {
+        AnyRequest::Added(Added::Request(self.clone()))
+    }
+}
+
+impl Call for Qualified {
+    type Reply = MetaReply;
+
+    fn framed(&self) -> impl Serialize + Send + Sync {
+        AnyRequest::Added(Added::Qualified(Box::new(self.clone())))
+    }
+}
