@@ -13,6 +13,7 @@ mod loopback;
 mod manual;
 mod package;
 mod programs;
+mod released;
 mod systemd;
 mod test;
 mod tools;
@@ -46,6 +47,8 @@ enum Task {
     Upgrade(upgrade::Options),
     /// Save a data directory in the current format, as a fixture that later versions must be able to open
     Fixture(fixture::Options),
+    /// List the public Rust items of a release, which later versions must keep
+    ReleasedItems(released::Options),
     /// Apply clippy's suggested fixes and format the code
     Fix,
     /// Benchmark the mount and the command line against the local disk
@@ -73,6 +76,7 @@ fn main() -> ExitCode {
         Task::Torture(options) => torture::run(&options),
         Task::Upgrade(options) => upgrade::run(&options),
         Task::Fixture(options) => fixture::run(&options),
+        Task::ReleasedItems(options) => released::run(&options),
         Task::Fix => test::fix(),
         Task::Bench(options) => bench::run(&options),
         Task::Package(options) => package::run(&options),
