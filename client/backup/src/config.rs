@@ -14,7 +14,8 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub struct Config {
     pub location: Location,
-    /// The public keys that can decrypt the backups. Only commands that write need them.
+    /// The public keys that can decrypt the backups. Commands that write need them, and the others check
+    /// signatures with them.
     pub recipients: Vec<String>,
 }
 

@@ -164,9 +164,8 @@ impl Run {
                 members.push(next?);
             }
             let dir = format::group_dir(group);
-            let entries = self
-                .store_group(&members, reusable(self.repository.store.list(&dir).await?, &ancestors), progress)
-                .await?;
+            let entries =
+                self.store_group(&members, reusable(self.repository.list(&dir).await?, &ancestors), progress).await?;
             manifest.runs.extend(entries.iter().filter_map(|entry| Some(Piece::parse(&entry.key)?.1.to_owned())));
             manifest
                 .indexes

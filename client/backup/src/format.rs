@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::damaged;
 
-pub const FORMAT: u32 = 1;
+/// 2: signed keys, and a fingerprint in place of the recipients.
+pub const FORMAT: u32 = 2;
 pub const PIECE_BYTES: u32 = 8 << 20;
 pub const OBJECT_BYTES_MAX: u64 = 64 << 20;
 const GROUP_CHUNKS: u64 = 4096;
@@ -26,7 +27,12 @@ pub struct Header {
     pub format: u32,
     pub id: String,
     pub cluster: String,
+    /// Only in format 1.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
+    /// From format 2 on.
+    #[serde(default)]
+    pub fingerprint: String,
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -79,6 +85,7 @@ impl<'a> Key<'a> {
 
     pub fn parse(key: &'a str) -> Option<Key<'a>> {
         let (rest, hash) = key.rsplit_once('/')?.1.rsplit_once('_')?;
+        let hash = hash.split_once('.').map_or(hash, |(hash, _signature)| hash);
         let (stem, size) = rest.rsplit_once('_')?;
         let is_plain = key.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/_.-".contains(&byte));
         is_plain.then_some(Key { stem, size: size.parse().ok()?, hash: hash.parse().ok()? })

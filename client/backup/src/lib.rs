@@ -2,7 +2,7 @@
 //!
 //! This crate serves the command line and the tests. It is not a stable interface.
 //!
-//! * `config`, `format`, `crypto`: the settings, the stored formats and the encryption.
+//! * `config`, `format`, `crypto`, `signature`: the settings, the stored formats, the encryption and the signatures.
 //! * `store`, `repository`, `lock`: objects, their verification, and the exclusion of writers.
 //! * `create`, `prune`, `verify`, `restore`, `archive`, `keys`: the commands.
 
@@ -16,6 +16,7 @@ mod lock;
 mod prune;
 mod repository;
 mod restore;
+mod signature;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,8 @@ use tokio::runtime::Handle;
 use crate::config::{Config, Location};
 use crate::crypto::{Identity, Recipients};
 use crate::format::{self, BACKUPS, Entry, FORMAT, HEADER, Header, Key, Manifest};
-use crate::store::{Store, Throttle};
+use crate::signature::Signer;
+use crate::store::{Listing, Store, Throttle};
 use crate::{blocking, damaged, failed, invalid, node_failed};
 
 #[derive(Clone)]
@@ -21,6 +22,8 @@ pub struct Repository {
     pub(crate) header: Arc<Header>,
     /// From the local file. Those in the header are only compared, because the store's operator can change them.
     recipients: Arc<Recipients>,
+    /// `None` in format 1, and if the local file has no recipients.
+    signer: Option<Signer>,
 }
 
 impl Repository {
@@ -44,12 +47,14 @@ impl Repository {
         if store.children("").await?.iter().any(|name| name != "lost+found") {
             return Err(Error::new(ErrorKind::NotEmpty, format!("{location} is not empty")));
         }
-        let header = Header {
+        let mut header = Header {
             format: FORMAT,
             id: format!("{:016x}", rand::random::<u64>()),
             cluster: cluster.to_string(),
-            recipients,
+            recipients: Vec::new(),
+            fingerprint: String::new(),
         };
+        header.fingerprint = Signer::new(&header, &recipients).fingerprint();
         store.put(HEADER, serde_json::to_vec_pretty(&header).map_err(failed)?.into()).await
     }
 
@@ -73,7 +78,18 @@ impl Repository {
                 format!("a newer version of dfs wrote the repository (format {format})"),
             ));
         }
-        Ok(Repository { store, header: Arc::new(serde_json::from_value(header).map_err(unreadable)?), recipients })
+        let header: Header = serde_json::from_value(header).map_err(unreadable)?;
+        let signer = signer_of(&header, &recipients.names())?;
+        Ok(Repository { store, header: Arc::new(header), recipients, signer })
+    }
+
+    /// Why the store could have forged what this repository returns, if it could.
+    pub fn unverified(&self) -> Option<&'static str> {
+        match (self.signer, self.header.format) {
+            (Some(_), _) => None,
+            (None, 1) => Some("the repository is older than dfs 0.4.0 and has no signatures; a new one has them"),
+            (None, _) => Some("the repository's file has no `recipients`, so the signatures are not checked"),
+        }
     }
 
     pub(crate) fn require_cluster(&self, cluster: &str) -> Result<()> {
@@ -83,11 +99,9 @@ impl Repository {
         }
     }
 
-    /// With other recipients, no identity could read both the new and the reused pieces of a backup.
     pub(crate) fn require_writable(&self, cluster: ClusterId) -> Result<()> {
-        if self.recipients.names() != self.header.recipients {
-            return Err(invalid("`recipients` differs from the keys with which the repository was created")
-                .with_hint("other keys need a new repository"));
+        if self.recipients.names().is_empty() {
+            return Err(other_recipients());
         }
         self.require_cluster(&cluster.to_string())
     }
@@ -95,6 +109,7 @@ impl Repository {
     /// Returns the object's key.
     pub(crate) async fn write(&self, dir: &str, stem: &str, bytes: Bytes) -> Result<String> {
         let key = Key::of(dir, stem, &bytes);
+        let key = self.signer.map(|signer| signer.sign(&key)).unwrap_or(key);
         self.store.put(&key, bytes).await.map(|()| key)
     }
 
@@ -104,6 +119,9 @@ impl Repository {
     }
 
     pub(crate) async fn read(&self, key: &str) -> Result<Bytes> {
+        if !self.is_genuine(key) {
+            return Err(damaged(format!("an object has no valid signature: {key}")));
+        }
         let found = self.store.get(key).await?;
         format::check_content(key, found.as_deref())?;
         Ok(found.unwrap_or_default())
@@ -126,10 +144,21 @@ impl Repository {
             .ok_or_else(|| damaged(format!("an index is invalid: {key}")))
     }
 
+    fn is_genuine(&self, key: &str) -> bool {
+        self.signer.is_none_or(|signer| signer.has_signed(key))
+    }
+
+    /// A directory's objects, without forged ones.
+    pub(crate) async fn list(&self, dir: &str) -> Result<Listing> {
+        let mut listing = self.store.list(dir).await?;
+        listing.retain(|key, _| self.is_genuine(key));
+        Ok(listing)
+    }
+
     /// The stems and the keys of a directory's objects, oldest first.
     pub(crate) async fn named(&self, dir: &str) -> Result<Vec<(String, String)>> {
         let named = |key: String| Some((Key::parse(&key)?.stem.to_owned(), key));
-        Ok(self.store.list(dir).await?.into_keys().filter_map(named).collect())
+        Ok(self.list(dir).await?.into_keys().filter_map(named).collect())
     }
 
     /// The names of the backups with the keys of their manifests, oldest first.
@@ -171,6 +200,24 @@ impl Repository {
         let mut input = Joined { parts, current: Bytes::new(), error: None };
         blocking(move || work(&mut input).map_err(|error| input.error.unwrap_or_else(|| node_failed(error)))).await
     }
+}
+
+/// Refuses other recipients than those of the repository. A writer's backups would mix pieces that no one identity can
+/// read, and a reader may have been given a forged repository.
+fn signer_of(header: &Header, recipients: &[String]) -> Result<Option<Signer>> {
+    let signer = Signer::new(header, recipients);
+    match header.format {
+        _ if recipients.is_empty() => Ok(None),
+        1 if header.recipients == recipients => Ok(None),
+        2 if header.fingerprint == signer.fingerprint() => Ok(Some(signer)),
+        _ => Err(other_recipients()),
+    }
+}
+
+fn other_recipients() -> Error {
+    invalid("`recipients` differs from the keys with which the repository was created").with_hint(
+        "other keys need a new repository; to read this one without checking its origin, remove `recipients`",
+    )
 }
 
 pub fn no_backup(name: Option<&str>) -> Error {

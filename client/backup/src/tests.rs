@@ -84,6 +84,42 @@ async fn every_changed_truncated_or_missing_object_is_found() {
 }
 
 #[tokio::test]
+async fn the_store_can_forge_neither_a_backup_nor_a_piece_nor_the_header() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = folder(&dir);
+    Repository::init(&config, CLUSTER).await.unwrap();
+    let lock = Repository::open(&config, None).await.unwrap().lock().await.unwrap();
+    let (repository, header) = (&lock.repository, dir.path().join(format::HEADER));
+    let genuine = back_up(&lock, "a", &[1]).await.unwrap();
+    assert!(!fs::read_to_string(&header).unwrap().contains(&config.recipients[0]));
+
+    // A newer backup and a piece, without a signature and with that of another object.
+    let manifest = serde_json::to_vec(&Manifest { name: "z".into(), ..genuine.clone() }).unwrap();
+    let piece = Piece { chunk: ChunkId(4097), offset: 0, len: 4 };
+    let signature = format!(".{}", genuine.metadata[0].rsplit_once('.').unwrap().1);
+    for suffix in ["", &signature] {
+        for (key, bytes) in [
+            (Key::of(format::BACKUPS, "z", &manifest), &manifest[..]),
+            (Key::of("data/1", &piece.stem("run"), b"fake"), b"fake"),
+        ] {
+            fs::write(dir.path().join(key.clone() + suffix), bytes).unwrap();
+            assert!(repository.read(&(key + suffix)).await.unwrap_err().message.contains("no valid signature"));
+        }
+    }
+    assert_eq!(repository.manifest(None).await.unwrap().name, "a");
+    assert!(!reusable(repository.list("data/1").await.unwrap(), &["run".into()].into()).contains_key(&piece));
+    assert!(lock.rotate("a", 1).await.unwrap().backups.is_empty());
+    verify(&lock, "a").await.unwrap();
+
+    // Format 1 has no signatures, but names the recipients, which the store does not know.
+    let older = serde_json::json!({"format": 1, "id": "1", "cluster": CLUSTER.to_string(), "recipients": []});
+    fs::write(&header, older.to_string()).unwrap();
+    assert!(Repository::open(&config, None).await.err().unwrap().message.contains("`recipients` differs"));
+    let unchecked = Repository::open(&Config { recipients: Vec::new(), ..config }, None).await.unwrap();
+    assert!(unchecked.unverified().is_some() && unchecked.require_writable(CLUSTER).is_err());
+}
+
+#[tokio::test]
 async fn pruning_leaves_exactly_the_kept_backups_and_foreign_files() {
     let (dir, lock) = locked().await;
     back_up(&lock, "d", &[1, 2]).await.unwrap();

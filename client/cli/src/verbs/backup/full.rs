@@ -144,10 +144,14 @@ impl Repo {
             .map_err(|error| Failure::usage(error.message).hint("`dfs backup full --help` shows the file's format"))
     }
 
-    async fn open(&self, bytes_per_s: Option<u64>) -> Result<Repository> {
+    async fn open(&self, context: &Context, bytes_per_s: Option<u64>) -> Result<Repository> {
         let pace = bytes_per_s.filter(|rate| *rate > 0).map(|rate| Pace::new(rate, Instant::now()));
         let throttle = pace.map(|pace| Arc::new(move |bytes| pace.reserve(bytes, Instant::now())) as Throttle);
-        Ok(Repository::open(&self.config()?, throttle).await?)
+        let repository = Repository::open(&self.config()?, throttle).await?;
+        if let Some(reason) = repository.unverified() {
+            context.out.warning(reason);
+        }
+        Ok(repository)
     }
 }
 
@@ -159,21 +163,21 @@ pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
         Task::Keygen { file } => keys::generate(context, &file),
         Task::Init(repo) => init(context, &repo.config()?).await,
-        Task::SaveKeys { repo, dir } => keys::save(context, &repo.open(None).await?, &dir).await,
+        Task::SaveKeys { repo, dir } => keys::save(context, &repo.open(context, None).await?, &dir).await,
         Task::Create(args) => create::run(context, args).await,
-        Task::List(repo) => list(context, &repo.open(None).await?).await,
+        Task::List(repo) => list(context, &repo.open(context, None).await?).await,
         Task::Verify { repo, name, quick, identity, limit } => {
             let depth = match identity {
                 Some(path) => Depth::Contents(load_identity(&path)?),
                 None if quick => Depth::Sizes,
                 None => Depth::Checksums,
             };
-            verify(context, &repo.open(limit.bwlimit).await?, name.as_deref(), &depth).await
+            verify(context, &repo.open(context, limit.bwlimit).await?, name.as_deref(), &depth).await
         }
-        Task::Remove { repo, names } => remove(context, &repo.open(None).await?, names).await,
+        Task::Remove { repo, names } => remove(context, &repo.open(context, None).await?, names).await,
         Task::Extract { repo, path, local, from, secret, flags } => {
             let (path, identity) = (DfsPath::from_bytes(path.as_bytes())?, load_identity(&secret.identity)?);
-            let repository = repo.open(flags.options().bytes_per_s).await?;
+            let repository = repo.open(context, flags.options().bytes_per_s).await?;
             let manifest = repository.manifest(from.as_deref()).await?;
             warn_of_gaps(context, &manifest);
             let options = Options { keep: Keep::Everything, bytes_per_s: None, ..flags.options() };
@@ -181,7 +185,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 .await
         }
         Task::RestoreKeys { repo, dir, secret } => {
-            keys::restore(context, &repo.open(None).await?, &load_identity(&secret.identity)?, &dir).await
+            keys::restore(context, &repo.open(context, None).await?, &load_identity(&secret.identity)?, &dir).await
         }
         Task::Restore(args) => restore::run(context, args).await,
     }

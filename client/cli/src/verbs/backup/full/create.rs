@@ -32,7 +32,7 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
-    let (config, repository) = (context.config()?, args.repo.open(args.limit.bwlimit).await?);
+    let (config, repository) = (context.config()?, args.repo.open(context, args.limit.bwlimit).await?);
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let lock = repository.lock().await?;
     let done = back_up(context, &args, &lock, &dfs, config.cluster).await;

@@ -53,7 +53,7 @@ struct Restore {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let (identity, repository) =
-        (super::load_identity(&args.secret.identity)?, args.repo.open(args.limit.bwlimit).await?);
+        (super::load_identity(&args.secret.identity)?, args.repo.open(context, args.limit.bwlimit).await?);
     let manifest = repository.manifest(Some(&args.name)).await?;
     let restore = Restore { repository, manifest, identity, without: args.without.into_iter().map(NodeId).collect() };
     match args.namenode {
