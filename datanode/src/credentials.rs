@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dfs_proto::internal::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use dfs_rpc::internal::rotation::{apply, check_in};
-use dfs_rpc::{Connection, call};
+use dfs_rpc::{Connection, RpcError, call};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -60,12 +62,22 @@ impl Revocations {
         let temporary = self.path.with_extension("new");
         let saved = async {
             tokio::fs::write(&temporary, text).await?;
+            tokio::fs::File::open(&temporary).await?.sync_all().await?;
             tokio::fs::rename(&temporary, &self.path).await
         };
         if let Err(error) = saved.await {
             warn!(%error, "cannot save the revocation list; it is fetched again after a restart");
         }
     }
+}
+
+/// Sends the list to a new leader, whose rows may come from a backup that is older than some revocations.
+pub async fn report_revocations(node: &Node, leader: &Connection) -> Result<(), RpcError> {
+    let ids = Vec::from_iter(node.revocations.ids.read().iter().copied());
+    if ids.is_empty() || leader.release() == Release::Previous {
+        return Ok(());
+    }
+    call::<_, AddedReply>(leader, &AddedRequest::KnownRevocations(ids).framed(), CALL_DEADLINE).await.map(drop)
 }
 
 /// Asks the leader for news, unless the node has done so a moment ago.

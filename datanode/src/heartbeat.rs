@@ -73,6 +73,8 @@ struct Link {
     reached: bool,
     outage: Outage,
     forming: forming::Check,
+    /// The term in which this namenode, as the leader, got the list of revoked certificates.
+    told_revocations: Option<u64>,
     clocks: Samples,
     activity: Reporter,
     classes: Announcer,
@@ -102,6 +104,7 @@ impl Link {
             reached: false,
             outage: Outage::default(),
             forming: forming::Check::default(),
+            told_revocations: None,
             clocks,
             activity: Reporter::default(),
             classes: Announcer::default(),
@@ -228,7 +231,13 @@ impl Link {
         match call(&connection, &request, CALL_DEADLINE).await? {
             MetaReply::Node(NodeReply::Heartbeat(reply)) => {
                 self.clocks.add(sent, reply.received, reply.sent, clock::now());
-                Ok((connection, HeartbeatReply { leading: reply.leading && may_obey, ..*reply }, carried))
+                let leading = reply.leading && may_obey;
+                // Before the replica reports, for which `dfs safe-mode wait` waits.
+                if leading && self.told_revocations != Some(reply.term) {
+                    crate::credentials::report_revocations(&self.node, &connection).await?;
+                    self.told_revocations = Some(reply.term);
+                }
+                Ok((connection, HeartbeatReply { leading, ..*reply }, carried))
             }
             other => Err(RpcError::Malformed(format!("unexpected reply to a heartbeat: {other:?}"))),
         }

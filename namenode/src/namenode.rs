@@ -133,15 +133,15 @@ impl Namenode {
         self.reign.require(self.process.config.node, self.consensus.leader())
     }
 
-    /// Whether the cluster was restored from a backup and has not left safe mode. Only a leader may ask.
+    /// Whether the cluster was restored or recovered, and has not left safe mode. Only a leader may ask.
     pub fn in_safe_mode(&self) -> bool {
         if self.safe_mode_is_off.load(Ordering::Relaxed) {
             return false;
         }
-        // An empty namenode can still receive a restored state as a Raft snapshot.
-        let has_state = matches!(self.read(rows::config), Ok(Some(_)));
+        // Until a namenode leads, it can still receive a restored state, or have the entry of a recovery to apply.
+        let is_current = self.reign.term().is_some();
         let is_off = matches!(self.read(rows::safe_mode), Ok(None));
-        self.safe_mode_is_off.fetch_or(is_off && has_state, Ordering::Relaxed);
+        self.safe_mode_is_off.fetch_or(is_off && is_current, Ordering::Relaxed);
         !is_off
     }
 

@@ -43,6 +43,9 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::Forming => {
             Description { is_audited: false, is_ungated: true, ..Description::of("forming", &[Role::Datanode]) }
         }
+        AddedRequest::KnownRevocations(_) => {
+            Description { is_audited: false, is_ungated: true, ..Description::of("revocations", &[Role::Datanode]) }
+        }
     }
 }
 
@@ -53,6 +56,7 @@ async fn answer(
 ) -> Result<AddedReply, WireError> {
     match request {
         AddedRequest::Forming => forming::answer(namenode),
+        AddedRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await.map(|()| AddedReply::Done),
     }
 }
 

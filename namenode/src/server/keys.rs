@@ -3,7 +3,7 @@
 
 use dfs_meta::chunk_keys::ChunkKeys;
 use dfs_meta::{Body, rows, scope};
-use dfs_proto::limits::CLIENTS_MAX;
+use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::GroupRequest;
@@ -232,6 +232,22 @@ pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {
         Ok(rows::datanode(view, id)?.is_some() || rows::namenode_ids(view)?.0.iter().any(|row| row.node == id))
     })?;
     if knew_secret { rotate(namenode).await } else { Ok(()) }
+}
+
+/// Repeats the revocations that a restore or a recovery has undone. Outside safe mode nothing can have been undone, and a
+/// datanode must not be able to lock the administrators out.
+pub async fn revoke_again(namenode: &Namenode, mut ids: Vec<NodeId>) -> Result<(), WireError> {
+    namenode.leading()?;
+    if !namenode.in_safe_mode() {
+        return Ok(());
+    }
+    let (revoked, members) = (namenode.read(rows::revoked)?, namenode.consensus.standing().members);
+    // The restored group can have a member that the lost cluster had replaced.
+    ids.retain(|id| revoked.binary_search(id).is_err() && !members.contains_key(&id.0));
+    for id in ids.into_iter().take(REVOKED_KEYS_MAX.saturating_sub(revoked.len())) {
+        revoke(namenode, id).await?;
+    }
+    Ok(())
 }
 
 /// Replaces the secret that signs chunk capabilities.

@@ -27,7 +27,8 @@ pub fn status(namenode: &Namenode) -> Result<Option<SafeMode>, WireError> {
 
 pub fn require_off(namenode: &Namenode) -> Result<(), WireError> {
     if namenode.in_safe_mode() {
-        let text = "the cluster is read-only, because it is in safe mode after a restore; see `dfs safe-mode`";
+        let text =
+            "the cluster is read-only, because it is in safe mode after a restore or recovery; see `dfs safe-mode`";
         return Err(WireError::new(ErrorKind::ReadOnly, text));
     }
     Ok(())

@@ -3,7 +3,10 @@
 use std::fs;
 use std::io::Write;
 
+use dfs_proto::msg::admin::AdminRequest;
+use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{ErrorKind, Role};
 
 use crate::request;
@@ -35,7 +38,9 @@ fn the_last_of_three_goes_on_with_everything_and_gets_new_company() {
     assert_eq!(kind(client.mutate(request(before.session, 99), mkdir("x"))), Some(ErrorKind::SessionExpired));
     let session = client.open_session();
     assert_eq!(client.names(session), names);
-    client.mutate(request(session.session, 1), mkdir("new")).unwrap();
+    assert_eq!(kind(client.mutate(request(session.session, 1), mkdir("new"))), Some(ErrorKind::ReadOnly));
+    group.admin().ask_leader(&MetaRequest::Admin(AdminRequest::Backup(BackupRequest::LeaveSafeMode))).unwrap();
+    client.mutate(request(session.session, 2), mkdir("new")).unwrap();
 
     // One that was given up too early hears that it is none any more.
     group.restart(2);

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attr::Timestamp;
 use crate::extended::Extended;
+use crate::ids::NodeId;
 use crate::msg::meta::{MetaReply, MetaRequest, Op};
 
 /// What a namenode receives.
@@ -23,6 +24,8 @@ pub enum Added {
 pub enum AddedRequest {
     /// Asks any namenode of a formed cluster. Reply: `Forming`.
     Forming,
+    /// A datanode's list of revoked certificates, which a leader in safe mode adds to its own. Reply: `Done`.
+    KnownRevocations(Vec<NodeId>),
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

@@ -1,4 +1,4 @@
-//! `dfs safe-mode`: the read-only state that follows `dfs backup restore`.
+//! `dfs safe-mode`: the read-only state that follows `dfs backup restore` and `dfs namenode recover`.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use crate::node_names::NodeNames;
 use crate::units::{self, TypedDuration};
 use crate::verbs::status;
 
-/// Show or leave the safe mode in which a restored cluster starts
+/// Show or leave the safe mode in which a restored or recovered cluster starts
 #[derive(clap::Args, Debug)]
 #[command(
     before_help = "\
@@ -39,7 +39,7 @@ enum Task {
         #[arg(long, value_name = "TIME", default_value = "10m", value_parser = units::parse_seconds)]
         timeout: TypedDuration,
     },
-    /// Allow writes again; the datanodes then permanently delete all data written after the backup
+    /// Allow writes again; the datanodes then permanently delete all data that the metadata lacks
     Leave {
         /// Leave even if datanodes have not reported or data is missing
         #[arg(long)]
@@ -71,9 +71,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     check_complete(&dfs, &current, &names).await?;
                 }
                 dfs.leave_safe_mode().await?;
-                context
-                    .out
-                    .note("all other metadata backups are now invalid; create a new one with `dfs backup create`");
+                context.out.note(match current.backup.is_empty() {
+                    true => "metadata backups that `dfs backup list` does not show are now invalid",
+                    false => "all other metadata backups are now invalid; create a new one with `dfs backup create`",
+                });
             }
         }
     }
@@ -81,7 +82,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         return context.out.object(json!({"safe_mode": object(state.as_ref())}));
     }
     let Some(state) = state else { return context.out.line("safe mode is off") };
-    context.out.say(format!("safe mode is on: restored from the backup of {}", units::local_time(state.taken)))?;
+    context.out.say(format!("safe mode is on: {}", origin(&state)))?;
     match waiting_for(&state, &names) {
         Some(waiting) => context.out.say(waiting),
         None => context.out.say("all datanodes have reported; check the files, then run `dfs safe-mode leave`"),
@@ -99,13 +100,19 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
     }
     let report = dfs.fsck(InodeId::ROOT).await?;
     if report.chunks.missing > 0 || report.problems.iter().any(|problem| problem.kind == ProblemKind::Inconsistent) {
-        return Err(Failure::failed("some data of the backup is missing or inconsistent")
+        return Err(Failure::failed("some data that the metadata names is missing or inconsistent")
             .cause("`dfs fsck` names the affected files")
             .hint(
                 "restore a newer backup, restore a full backup into every datanode, or accept the loss with --force",
             ));
     }
     Ok(())
+}
+
+/// Why the cluster is in safe mode.
+pub fn origin(state: &SafeMode) -> String {
+    let source = if state.backup.is_empty() { "recovered from one namenode at" } else { "restored from the backup of" };
+    format!("{source} {}", units::local_time(state.taken))
 }
 
 /// Names the datanodes that have not reported, if there are any.

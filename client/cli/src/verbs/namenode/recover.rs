@@ -41,7 +41,7 @@ pub fn run(context: &Context, path: &Path, others_are_lost: bool) -> Result {
     }
     context.out.say(format!("{} is now the only namenode; never start {others} again", config.name))?;
     context.out.say(format!(
-        "Next: start {}, run `dfs fsck`, then add two namenodes with `dfs cluster add --namenode MACHINE`",
+        "Next: start {}, run `dfs fsck` and `dfs safe-mode leave`, then add two namenodes with `dfs cluster add --namenode MACHINE`",
         config.name
     ))
 }

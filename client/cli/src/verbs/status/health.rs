@@ -140,8 +140,7 @@ impl Health {
     /// Adds the safe mode that follows a restore.
     pub fn with_safe_mode(mut self, safe_mode: Option<&SafeMode>, names: &NodeNames) -> Health {
         let Some(state) = safe_mode else { return self };
-        let taken = units::local_time(state.taken);
-        let text = format!("safe mode: the cluster was restored from the backup of {taken} and is read-only");
+        let text = format!("safe mode: the cluster was {} and is read-only", safe_mode::origin(state));
         let (text, command) = match safe_mode::waiting_for(state, names) {
             Some(waiting) => (format!("{text}; {waiting}"), "dfs safe-mode wait"),
             None => (text, "dfs safe-mode leave"),

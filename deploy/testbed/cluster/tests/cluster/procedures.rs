@@ -85,6 +85,11 @@ fn a_datanode_keeps_its_chunks_from_a_cluster_that_was_formed_again() {
 }
 
 #[test]
+fn a_stale_survivor_deletes_no_chunk_and_a_restore_revives_no_key() {
+    run("stale_survivor.sh");
+}
+
+#[test]
 fn a_full_backup_in_an_s3_server_restores_a_lost_site() {
     let prefix = Path::new(env!("CARGO_TARGET_TMPDIR")).join("seaweedfs");
     run_with("lose_site.sh", &[&dfs_cluster::conda::install(&prefix, &["seaweedfs=4.18"]).unwrap()]);

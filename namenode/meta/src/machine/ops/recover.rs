@@ -8,7 +8,7 @@ use crate::machine::command::Reply;
 use crate::machine::ops::{lock, namenode, session};
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::{feed, rules};
-use crate::state::rows::{self, ChunkRow, NamenodeIds};
+use crate::state::rows::{self, ChunkRow, NamenodeIds, SafeModeRow};
 
 /// Numbers of chunks, sessions and fencing tokens that are passed over: many more than a group gives out while one of it is behind, however
 /// long.
@@ -29,6 +29,10 @@ pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Res
         namenode::retire(tx, node)?;
     }
     end_sessions_and_skip_ids(tx, Epoch(0))?;
+    // The survivor may lack chunks that the datanodes have, and would have them deleted.
+    if rules::hold(tx.view(), 7)? && rows::safe_mode(tx.view())?.is_none() {
+        tx.put(SafeModeRow::key(), &SafeModeRow { backup: String::new(), taken: tx.now })?;
+    }
     Ok(Reply::Done)
 }
 

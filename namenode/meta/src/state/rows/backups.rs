@@ -76,7 +76,8 @@ impl RetainedRow {
     }
 }
 
-/// Exists from a restore until an administrator leaves safe mode.
+/// Exists from a restore until an administrator leaves safe mode. After the recovery of a quorum, `backup` is empty and
+/// `taken` is the time of the recovery.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SafeModeRow {
     pub backup: String,
