@@ -142,6 +142,7 @@ pub mod internal {
     pub use crate::api::history::{declare_mount, mirror, rename_snapshot, subtree_trash};
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount, take_sync_error};
+    pub use crate::api::policy::snapshot_bytes;
     pub use crate::api::publish::publish_over;
     pub use crate::api::restart;
     pub use crate::api::rotation;

@@ -16,6 +16,7 @@ mod knock;
 mod lifecycle;
 mod losses;
 mod peer_space;
+mod quotas;
 mod reclaim;
 mod reign;
 mod removal;
@@ -75,6 +76,7 @@ pub fn start(
     workers.spawn(driver::run::<reclaim::Reclaim>(namenode.clone(), shutdown.clone()));
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));
     workers.spawn_on(driver::run::<lifecycle::Lifecycle>(namenode.clone(), shutdown.clone()), background);
+    workers.spawn(driver::run::<quotas::Retained>(namenode.clone(), shutdown.clone()));
     workers.spawn(trash::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<snapshots::Sweeper>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<history::Upkeep>(namenode.clone(), shutdown.clone()));

@@ -2,3 +2,4 @@
 
 pub use crate::extended::Extended;
 pub use crate::msg::added::*;
+pub use crate::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};

@@ -24,6 +24,7 @@ pub mod node;
 pub mod pages;
 pub mod placement;
 pub mod policy;
+pub(crate) mod quotas;
 #[doc(hidden)]
 pub mod rotation;
 pub mod stripes;

@@ -29,6 +29,21 @@ pub enum Setting {
     UserSnapshots,
     /// For how long the change feed keeps its records. 0 turns it off.
     ChangeFeedHours,
+    /// Whether users' snapshots count against quotas, and the trash keeps no more of a tree than its quota.
+    QuotaHistory,
+    /// Whether a new subtree key is kept from the snapshots, trash and changes from before its creation.
+    PrivateHistory,
+}
+
+/// The pattern for the settings that are on in a new cluster and off in an upgraded one.
+macro_rules! switch {
+    () => {
+        Setting::DirectoryDelegations
+            | Setting::S3PrivateBuckets
+            | Setting::UserSnapshots
+            | Setting::QuotaHistory
+            | Setting::PrivateHistory
+    };
 }
 
 impl Setting {
@@ -45,6 +60,8 @@ impl Setting {
         Setting::S3PrivateBuckets,
         Setting::UserSnapshots,
         Setting::ChangeFeedHours,
+        Setting::QuotaHistory,
+        Setting::PrivateHistory,
     ];
 
     /// The key on the command line and in the state. It never changes.
@@ -58,13 +75,15 @@ impl Setting {
             Setting::S3PrivateBuckets => "s3-private-buckets",
             Setting::UserSnapshots => "user-snapshots",
             Setting::ChangeFeedHours => "change-feed-hours",
+            Setting::QuotaHistory => "quota-history",
+            Setting::PrivateHistory => "private-history",
         }
     }
 
     /// The value until one is stored. It preserves the behaviour of releases without the setting.
     pub fn unset_value(self) -> u64 {
         match self {
-            Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots => 0,
+            switch!() => 0,
             Setting::Repair(_) => 0,
             Setting::Replication => 3,
             Setting::MinCopies => 2,
@@ -75,7 +94,7 @@ impl Setting {
     /// The value that a new cluster stores.
     pub fn initial_value(self) -> u64 {
         match self {
-            Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots => 1,
+            switch!() => 1,
             Setting::Repair(_) => 0,
             Setting::Replication | Setting::MinCopies => self.unset_value(),
             Setting::Placement | Setting::ChangeFeedHours => 0,
@@ -90,7 +109,7 @@ impl Setting {
     /// Whether the setting can have this value.
     pub fn allows(self, value: u64) -> bool {
         match self {
-            Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots => value <= 1,
+            switch!() => value <= 1,
             Setting::Repair(limit) => value <= limit.max(),
             Setting::Replication | Setting::MinCopies => (1..=u64::from(REPLICATION_MAX)).contains(&value),
             Setting::Placement => Rule::from_value(value).is_some(),
@@ -101,15 +120,9 @@ impl Setting {
     /// Parses a value as an administrator types it. The error names the valid values.
     pub fn parse(self, text: &str) -> Result<u64, String> {
         match (self, text.to_ascii_lowercase().as_str()) {
-            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots, "on" | "true") => {
-                Ok(1)
-            }
-            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots, "off" | "false") => {
-                Ok(0)
-            }
-            (Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots, _) => {
-                Err(format!("{} must be `on` or `off`", self.key()))
-            }
+            (switch!(), "on" | "true") => Ok(1),
+            (switch!(), "off" | "false") => Ok(0),
+            (switch!(), _) => Err(format!("{} must be `on` or `off`", self.key())),
             (Setting::Repair(limit), text) => limit.parse(text),
             (Setting::Replication | Setting::MinCopies, text) => {
                 let value = text.parse().ok().filter(|value| self.allows(*value));
@@ -127,9 +140,7 @@ impl Setting {
     /// Formats a value so that `parse` accepts it.
     pub fn format(self, value: u64) -> String {
         match self {
-            Setting::DirectoryDelegations | Setting::S3PrivateBuckets | Setting::UserSnapshots => {
-                if value == 0 { "off" } else { "on" }.to_owned()
-            }
+            switch!() => if value == 0 { "off" } else { "on" }.to_owned(),
             Setting::Repair(_) => RepairLimit::format(value),
             Setting::ChangeFeedHours if value == 0 => "off".to_owned(),
             Setting::ChangeFeedHours | Setting::Replication | Setting::MinCopies => value.to_string(),

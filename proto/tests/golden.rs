@@ -96,6 +96,7 @@ fn samples() -> Samples {
     add!(add_enum: meta::MetaRequest, meta::MetaReply, meta::Op, meta::OpReply, meta::Query, meta::Answer);
     add!(add_enum: meta::NewNode, meta::RenameMode, meta::LockSpace, meta::LockMode);
     add!(add_enum: gateway::Condition, gateway::LeaseChange);
+    add!(add_enum: internal::QuotaRequest, internal::QuotaReply);
     add!(add_enum: internal::AddedRequest, internal::AddedReply);
     add!(add_struct: meta::Revocation, meta::RevocationDone);
     add!(add_enum: node::NodeRequest, node::NodeReply, node::Order, node::Outcome);

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use dfs_proto::internal::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{Answer, Query, StatFs};
 use dfs_proto::msg::policy::{Governance, Governed, Policy, PolicyRequest, Quota};
-use dfs_proto::{ErrorKind, InodeId};
+use dfs_proto::{Caller, ErrorKind, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
@@ -115,6 +116,25 @@ impl Dfs {
             Err(_) => Ok(Space::within(cluster, &[])),
         }
     }
+}
+
+/// How much of the usage of each of these directories with a quota their users' snapshots hold.
+///
+/// # Errors
+/// Those of any request to the leader.
+pub async fn snapshot_bytes(dfs: &Dfs, directories: &[InodeId]) -> Result<Vec<u64>> {
+    let mut all = Vec::new();
+    for page in directories.chunks(QUOTA_DIRECTORIES_MAX) {
+        let request = QuotaRequest::SnapshotBytes { directories: page.to_vec() };
+        match dfs.client.ask_about_quotas(&Caller::ROOT, request).await {
+            Ok(QuotaReply::SnapshotBytes(bytes)) if bytes.len() == page.len() => all.extend(bytes),
+            Ok(_) => return Err(unexpected_answer("SnapshotBytes")),
+            // Snapshots do not count until the upgrade is finalized.
+            Err(error) if error.kind == ErrorKind::NotSupported => return Ok(vec![0; directories.len()]),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(all)
 }
 
 #[cfg(test)]

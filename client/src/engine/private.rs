@@ -435,7 +435,7 @@ impl Client {
                 // It was told that the directory is empty, which it soon is not.
                 self.watch.forget(attr.inode);
             }
-            (Op::Rename { from_parent, to_parent, .. }, _) if from_parent != to_parent => self.quotas.moved(),
+            (Op::Rename { from_parent, to_parent, .. }, _) if from_parent != to_parent => self.quotas.outdate(),
             (_, OpReply::Attr(attr) | OpReply::Ranged { attr, .. }) => self.private.observe(attr.clone(), drop),
             _ => {}
         }

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::internal::{AddedReply, AddedRequest, QuotaReply, QuotaRequest};
 use dfs_proto::msg::meta::{Answer, Op, Query};
-use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, ALLOWANCE_MS, Allowance};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, ALLOWANCE_MS, Allowance, Governed};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId};
 use futures::stream::{self, StreamExt};
 use parking_lot::Mutex;
@@ -17,10 +18,11 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::boxed::Boxed;
+use crate::cluster::leader::ATTEMPT;
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
 use crate::error::{Error, Result, unexpected_answer};
-use crate::inode::allowance::{Account, Admitted, ByteAllowance, growth};
+use crate::inode::allowance::{Account, Admitted, ByteAllowance};
 use crate::inode::state::FileState;
 
 /// Expired entries are dropped when a table has this many.
@@ -39,7 +41,7 @@ pub(crate) struct Quotas {
     trees: Mutex<HashMap<InodeId, Terms>>,
     /// The inodes that this client has tried to create.
     created: AtomicU64,
-    /// Allowances that expire up to this time are from before a move, which may have changed their quota.
+    /// Allowances that expire up to this time are from before a move or a snapshot, which may have changed their terms.
     outdated: Mutex<Option<Instant>>,
 }
 
@@ -96,8 +98,8 @@ impl Quotas {
         self.created.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The leader has moved an entry to another directory for this client.
-    pub fn moved(&self) {
+    /// The leader has moved an entry to another directory for this client, or is about to take a snapshot.
+    pub fn outdate(&self) {
         *self.outdated.lock() = Some(Instant::now() + Duration::from_millis(ALLOWANCE_MS));
     }
 
@@ -116,6 +118,11 @@ impl Quotas {
     fn of_tree(&self, top: InodeId) -> Option<Terms> {
         self.trees.lock().get(&top).filter(|terms| self.is_current(&terms.bytes)).cloned()
     }
+}
+
+fn exceeded(needed: u64, free: u64) -> Error {
+    let message = format!("disk quota exceeded: the write needs {needed} bytes, and {free} are left");
+    Error::new(ErrorKind::QuotaExceeded, message)
 }
 
 impl Client {
@@ -151,7 +158,7 @@ impl Client {
         let admitted = {
             let inner = file.inner.lock();
             let allowance = inner.allowance.as_ref().filter(|allowance| self.quotas.is_current(allowance));
-            allowance.and_then(|allowance| allowance.admit(growth(&inner.attr, offset, len as u64)))
+            allowance.and_then(|allowance| allowance.admit(allowance.needed(&inner.attr, offset, len as u64)?))
         };
         match admitted {
             Some(admitted) => Ok(admitted),
@@ -164,13 +171,22 @@ impl Client {
         if !self.session(deadline).await?.is_governed() {
             return Ok(Admitted::default());
         }
-        let (mut stored, mut has_waited) = (None, false);
+        if len > ALLOWANCE_BYTES_MAX {
+            self.require_free_bytes(file.inode, len).await?;
+        }
+        let (mut stored, mut has_waited, mut counts_overwrites) = (None, false, None);
         loop {
-            let Terms { allowance, bytes, .. } = self.ask_terms(file.inode, stored.as_ref()).await?;
+            let Terms { allowance, mut bytes, .. } = self.ask_terms(file.inode, stored.as_ref()).await?;
+            bytes.counts_overwrites = bytes.counts_overwrites.or(counts_overwrites);
+            let is_known = bytes.needed(&file.inner.lock().attr, offset, len).is_some();
+            if !is_known {
+                counts_overwrites = Some(self.retains_overwrites(file.inode).await?);
+                bytes.counts_overwrites = counts_overwrites;
+            }
             let needed = {
                 let mut inner = file.inner.lock();
                 inner.allowance = Some(bytes.clone());
-                growth(&inner.attr, offset, len).min(ALLOWANCE_BYTES_MAX)
+                bytes.needed(&inner.attr, offset, len).unwrap_or(len).min(ALLOWANCE_BYTES_MAX)
             };
             if let Some(admitted) = bytes.admit(needed) {
                 return Ok(admitted);
@@ -182,8 +198,7 @@ impl Client {
                 if !std::mem::replace(&mut has_waited, true) && self.await_replaced().await? {
                     continue;
                 }
-                let message = format!("disk quota exceeded: the write needs {needed} bytes, and {free} are left");
-                return Err(Error::new(ErrorKind::QuotaExceeded, message));
+                return Err(exceeded(needed, free));
             }
             if deadline.passed() {
                 return Err(timed_out("checking the quota"));
@@ -201,6 +216,41 @@ impl Client {
             // A removed file counts until the leader knows that it is closed.
             self.tell_closed_now().await;
             stored = Some((account, counts.admitted - counts.in_flight));
+        }
+    }
+
+    /// Checks an append that is larger than any allowance. Unlike a write, it cannot be done in parts.
+    async fn require_free_bytes(self: &Arc<Self>, file: InodeId, needed: u64) -> Result<()> {
+        let Answer::Governance(governance) = self.query_when_sent(Query::Governance { inode: file }).await? else {
+            return Err(unexpected_answer("Governance"));
+        };
+        match governance.directories.iter().filter_map(Governed::free_bytes).min() {
+            Some(free) if free < needed => Err(exceeded(needed, free)),
+            _ => Ok(()),
+        }
+    }
+
+    async fn retains_overwrites(self: &Arc<Self>, file: InodeId) -> Result<bool> {
+        match Box::pin(self.ask_about_quotas(&Caller::ROOT, QuotaRequest::RetainsOverwrites { file })).await {
+            Ok(QuotaReply::RetainsOverwrites(retains)) => Ok(retains),
+            Ok(_) => Err(unexpected_answer("RetainsOverwrites")),
+            Err(error) if error.kind == ErrorKind::NotSupported => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Fails with `NotSupported` until the upgrade is finalized.
+    pub async fn ask_about_quotas(self: &Arc<Self>, caller: &Caller, request: QuotaRequest) -> Result<QuotaReply> {
+        let deadline = self.deadline();
+        loop {
+            let session = self.session(deadline).await?.id();
+            let request = AddedRequest::Quota { session, caller: caller.clone(), request: request.clone() };
+            match self.group.call(&request, ATTEMPT, deadline).await {
+                Ok(AddedReply::Quota(reply)) => return Ok(reply),
+                Ok(_) => return Err(unexpected_answer("Quota")),
+                Err(failed) if failed.error.kind == ErrorKind::SessionExpired => self.session_expired(session),
+                Err(failed) => return Err(failed.error),
+            }
         }
     }
 
@@ -252,7 +302,14 @@ impl Client {
                     limit = Some((account, u64::try_from(committed + i128::from(free)).unwrap_or(0)));
                 }
                 let created_max = allowance.files.map_or(u64::MAX, |free| sent + free);
-                return Ok(Terms { allowance, bytes: ByteAllowance { expires, limit }, created_max });
+                // While a whole allowance is left, overwrites are not worth a request.
+                let counts_overwrites =
+                    allowance.bytes.is_none_or(|(_, free)| free >= ALLOWANCE_BYTES_MAX).then_some(false);
+                return Ok(Terms {
+                    allowance,
+                    bytes: ByteAllowance { expires, limit, counts_overwrites },
+                    created_max,
+                });
             }
         })
     }
@@ -358,7 +415,7 @@ impl Client {
         if self.is_governed()
             && let Some(terms) = self.private.top_of(parent).and_then(|top| self.quotas.of_tree(top))
         {
-            file.inner.lock().allowance = Some(terms.bytes);
+            file.inner.lock().allowance = Some(ByteAllowance { counts_overwrites: Some(false), ..terms.bytes });
         }
     }
 }

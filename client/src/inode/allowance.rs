@@ -44,9 +44,17 @@ pub(crate) struct ByteAllowance {
     pub expires: Instant,
     /// The account, and the value up to which its `admitted` may rise. `None` if no quota limits the bytes.
     pub limit: Option<(Arc<Account>, u64)>,
+    /// Whether overwrites need quota, because a snapshot retains the old data. `None` if the client has to ask.
+    pub counts_overwrites: Option<bool>,
 }
 
 impl ByteAllowance {
+    /// The quota that a write needs. `None` for an overwrite whose cost is unknown.
+    pub fn needed(&self, attr: &Attr, offset: Option<u64>, len: u64) -> Option<u64> {
+        let growth = growth(attr, offset, len);
+        if growth == len { Some(len) } else { self.counts_overwrites.map(|counts| if counts { len } else { growth }) }
+    }
+
     /// Takes bytes from the allowance, if it has enough left.
     pub fn admit(&self, bytes: u64) -> Option<Admitted> {
         let Some((account, limit)) = &self.limit else { return Some(Admitted::default()) };
@@ -73,7 +81,7 @@ impl ByteAllowance {
 
 /// The most that a write can add to a file with these committed attributes. `offset` is `None` for an append. The client
 /// does not know where a sparse file's holes are, so every write to such a file counts in full.
-pub(crate) fn growth(attr: &Attr, offset: Option<u64>, len: u64) -> u64 {
+fn growth(attr: &Attr, offset: Option<u64>, len: u64) -> u64 {
     match offset {
         Some(offset) if attr.mapped_bytes >= attr.size_bytes => {
             len.min(offset.saturating_add(len).saturating_sub(attr.size_bytes))
@@ -100,7 +108,8 @@ mod tests {
     #[test]
     fn allowances_of_one_account_cannot_spend_the_same_bytes_twice() {
         let account = Arc::new(Account::default());
-        let first = ByteAllowance { expires: Instant::now(), limit: Some((account.clone(), 10)) };
+        let first =
+            ByteAllowance { expires: Instant::now(), limit: Some((account.clone(), 10)), counts_overwrites: None };
         let second = first.clone();
         let admitted = first.admit(7).unwrap();
         assert!(second.admit(4).is_none());

@@ -20,6 +20,16 @@ pub mod full_backup {
     pub use crate::machine::backup::full::{Census, Homes, Stage, Stored, runs};
 }
 
+/// What snapshots, the trash and moves add to quotas.
+pub mod quotas {
+    pub use crate::inspect::moves::MoveCount;
+    pub use crate::machine::domain::retained::snapshot_bytes;
+    pub use crate::machine::domain::settings::{RestoreSettings, SettingsPlan};
+    pub use crate::machine::domain::snapshots::retains_overwrites;
+    pub use crate::plan::trash::quotas::{BeyondQuota, beyond_quota};
+    pub use crate::state::rows::retained::next_recount;
+}
+
 /// Rotation of the certificate authority.
 pub mod rotation {
     pub use crate::machine::ops::rotation::RotationCommand;

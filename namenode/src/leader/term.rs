@@ -1,6 +1,7 @@
 //! The soft state that is valid for one term only.
 
 use super::{Board, CheckIns, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space};
+use crate::server::moves::Moves;
 
 #[derive(Default)]
 pub struct TermState {
@@ -8,6 +9,7 @@ pub struct TermState {
     pub reports: Reports,
     pub placer: Placer,
     pub space: Space,
+    pub moves: Moves,
     pub losses: Losses,
     pub board: Board,
     pub gatherings: Gatherings,
@@ -25,6 +27,7 @@ impl TermState {
             reports,
             placer,
             space,
+            moves,
             losses,
             board,
             gatherings,
@@ -37,6 +40,7 @@ impl TermState {
         reports.clear();
         placer.clear();
         space.clear();
+        moves.clear();
         losses.clear();
         board.clear();
         gatherings.clear();

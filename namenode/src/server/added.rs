@@ -46,17 +46,26 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::KnownRevocations(_) => {
             Description { is_audited: false, is_ungated: true, ..Description::of("revocations", &[Role::Datanode]) }
         }
+        AddedRequest::Quota { session, request, .. } => Description {
+            session: Some(*session),
+            allows_restricted_keys: true,
+            is_audited: matches!(request, dfs_proto::internal::QuotaRequest::RestoreSettings { .. }),
+            ..Description::of("quota", &[Role::Client, Role::Admin])
+        },
     }
 }
 
 async fn answer(
     namenode: &Arc<Namenode>,
-    _connection: &Connection,
+    connection: &Connection,
     request: AddedRequest,
 ) -> Result<AddedReply, WireError> {
     match request {
         AddedRequest::Forming => forming::answer(namenode),
         AddedRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await.map(|()| AddedReply::Done),
+        AddedRequest::Quota { caller, request, .. } => {
+            Box::pin(super::quotas::answer(namenode, connection.peer(), caller, request)).await
+        }
     }
 }
 

@@ -27,7 +27,7 @@ use crate::leader::{self, Knowledge, Recall};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
 use crate::server::placement::{allocation_turn, place};
-use crate::server::{opens, write_behind};
+use crate::server::{moves, opens, write_behind};
 
 /// A session's description, for people.
 const DESCRIPTION_MAX: usize = 255;
@@ -222,6 +222,10 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         })?
         .inspect_err(refused)?;
     super::safe_mode::check(namenode, &op).inspect_err(refused)?;
+    let large_move = match op {
+        Op::Rename { .. } => Box::pin(moves::admit(namenode, id, &caller, &op)).await.inspect_err(refused)?,
+        _ => None,
+    };
     let turn = allocation_turn(namenode, &op).await;
     let placed = require_room(namenode, grows).and_then(|()| place(namenode, &op, from));
     let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));
@@ -263,6 +267,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Reply::Op(reply) => reply,
         _ => return Err(odd_reply()),
     };
+    if let Some(admitted) = large_move {
+        Box::pin(admitted.await_walk(namenode)).await;
+    }
     if let OpReply::Chunks(chunks) = &reply {
         for chunk in chunks {
             let nodes = chunk.replicas.iter().map(|replica| replica.node).collect();

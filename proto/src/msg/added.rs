@@ -8,6 +8,7 @@ use crate::attr::Timestamp;
 use crate::extended::Extended;
 use crate::ids::NodeId;
 use crate::msg::meta::{MetaReply, MetaRequest, Op};
+use crate::msg::quotas::{QuotaReply, QuotaRequest};
 
 /// What a namenode receives.
 pub type AnyRequest = Extended<MetaRequest, Added>;
@@ -26,12 +27,15 @@ pub enum AddedRequest {
     Forming,
     /// A datanode's list of revoked certificates, which a leader in safe mode adds to its own. Reply: `Done`.
     KnownRevocations(Vec<NodeId>),
+    /// Reply: `Quota`.
+    Quota { session: crate::SessionId, caller: crate::Caller, request: QuotaRequest },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub enum AddedReply {
     Done,
     Forming(Forming),
+    Quota(QuotaReply),
 }
 
 /// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.

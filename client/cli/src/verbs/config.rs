@@ -40,6 +40,12 @@ Settings:
   user-snapshots          on or off. A directory's owner can take and schedule
                           its snapshots without an administrator's key. On for
                           new clusters, off for upgraded ones.
+  quota-history           on or off. Users' snapshots count against quotas, and
+                          the trash keeps no more of a tree than its quota. On
+                          for new clusters, off for upgraded ones.
+  private-history         on or off. A new subtree key cannot read earlier
+                          snapshots and trash. On for new clusters, off for
+                          upgraded ones.
   change-feed-hours       off or 1 to 720. How long `dfs changes` can resume."
 )]
 pub struct Args {

@@ -22,8 +22,9 @@ Examples:
   dfs quota clear /teams/vision",
     after_help = "\
 Bytes are counted before replication and without holes. Files include
-directories and symlinks. The trash and snapshots do not count. Quotas can be
-nested, and a write must fit in all of them."
+directories and symlinks. Quotas can be nested, and a write must fit in all of
+them. While the setting `quota-history` is on, the data in users' snapshots
+counts too, and the trash keeps no more of a tree than its quota."
 )]
 pub struct Args {
     #[command(subcommand)]
@@ -102,9 +103,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Task::Get { path } => {
                 let governance = remote.dfs.governance(remote.stat(path).await?.inode).await?;
                 let paths = governed::paths(remote, path, &governance).await?;
-                print(context, paths.into_iter().zip(governance.directories).collect(), &format!("{path} has no quota"))
+                let quotas = paths.into_iter().zip(governance.directories).collect();
+                print(context, remote, quotas, &format!("{path} has no quota")).await
             }
-            Task::List => print(context, remote.dfs.governed_directories().await?, "no directory has a quota"),
+            Task::List => {
+                print(context, remote, remote.dfs.governed_directories().await?, "no directory has a quota").await
+            }
         })
         .await
 }
@@ -133,15 +137,20 @@ async fn set(
     }
     print(
         context,
+        remote,
         own.map(|own| (path.to_bytes(), own.clone())).into_iter().collect(),
         &format!("{path} has no quota of its own"),
     )
+    .await
 }
 
-fn print(context: &Context, mut quotas: Vec<(Vec<u8>, Governed)>, if_none: &str) -> Result {
+async fn print(context: &Context, remote: &Remote, mut quotas: Vec<(Vec<u8>, Governed)>, if_none: &str) -> Result {
     quotas.retain(|(_, governed)| governed.quota.is_set());
+    let directories: Vec<_> = quotas.iter().map(|(_, governed)| governed.directory).collect();
+    let quotas: Vec<_> =
+        quotas.into_iter().zip(dfs_client::internal::snapshot_bytes(&remote.dfs, &directories).await?).collect();
     if context.out.json {
-        let quotas: Vec<Value> = quotas.iter().map(|(path, governed)| object(path, governed)).collect();
+        let quotas: Vec<Value> = quotas.iter().map(|((path, governed), held)| object(path, governed, *held)).collect();
         return context.out.object(json!({"quotas": quotas}));
     }
     if quotas.is_empty() {
@@ -149,22 +158,24 @@ fn print(context: &Context, mut quotas: Vec<(Vec<u8>, Governed)>, if_none: &str)
     }
     let mut table = Table::new(["USED", "LIMIT", "FILES", "LIMIT", "DIRECTORY"]).right(0..4);
     let limit = |limit: Option<u64>, format: fn(u64) -> String| limit.map_or("none".to_owned(), format);
-    for (path, Governed { quota, usage, counting, .. }) in &quotas {
+    for ((path, Governed { quota, usage, counting, .. }), held) in &quotas {
+        let held = if *held > 0 { format!(" ({} in snapshots)", units::human(*held)) } else { String::new() };
         table.row([
             units::human(usage.bytes),
             limit(quota.bytes, units::human),
             units::count(usage.files),
             limit(quota.files, units::count),
-            governed::cell(context, path) + if *counting { " (still counting)" } else { "" },
+            governed::cell(context, path) + &held + if *counting { " (still counting)" } else { "" },
         ]);
     }
     context.out.table(&table)
 }
 
-fn object(path: &[u8], governed: &Governed) -> Value {
+fn object(path: &[u8], governed: &Governed, snapshot_bytes: u64) -> Value {
     let mut object = json!({
         "inode": governed.directory.0,
         "used_bytes": governed.usage.bytes,
+        "snapshot_bytes": snapshot_bytes,
         "limit_bytes": governed.quota.bytes,
         "used_files": governed.usage.files,
         "limit_files": governed.quota.files,

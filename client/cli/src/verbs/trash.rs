@@ -237,6 +237,10 @@ async fn empty(context: &Context, remote: &Remote) -> Result {
         }
         return tally.end();
     }
+    // In the order of their removal, because an entry is the caller's only while its former directory exists.
+    for (bin, entry) in contents::restricted_entries(remote).await? {
+        context.out.keep_going(&mut tally, remote.remove(bin, &entry.name, entry.kind).await)?;
+    }
     for (uid, bin) in contents::bins(remote).await? {
         let path = DfsPath::root().join(&contents::name(trash::DIRECTORY)?).join(&uid);
         let mut listing = remote.list(bin, false);

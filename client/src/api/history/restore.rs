@@ -5,6 +5,7 @@
 pub(super) mod attributes;
 mod plan;
 pub(crate) mod risks;
+mod settings;
 mod steps;
 
 use std::collections::HashMap;
@@ -12,6 +13,7 @@ use std::collections::HashMap;
 use dfs_proto::msg::history::{Snapshot, present};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 
+use self::settings::Settings;
 use self::steps::Restorer;
 pub(super) use self::steps::fill;
 use super::diff::{Aspects, Comparison, Difference};
@@ -35,6 +37,8 @@ pub struct Restore {
     differences: Vec<Difference>,
     backup: Option<Snapshot>,
     late: u32,
+    /// False for a clone, which gets the replication and the settings of its new place.
+    keeps_settings: bool,
 }
 
 /// The result of a restore or a clone.
@@ -47,6 +51,8 @@ pub struct Restored {
     pub inexact: Vec<Vec<u8>>,
     /// The relative paths of hard links that became separate files, because they are under different quotas now.
     pub separated: Vec<Vec<u8>>,
+    /// The relative paths of restored directories whose quota or policy the caller may not restore in full.
+    pub settings_incomplete: Vec<Vec<u8>>,
     /// The number of clients and files that did not flush in time. A clone may lack their latest changes, and a restore
     /// may not undo them.
     pub late: u32,
@@ -76,7 +82,7 @@ impl Dfs {
         }
         let place = self.target_place(caller, path).await?;
         let Some(current) = self.find_in(caller, None, path).await? else {
-            return Restore::plan(self, caller, place, None, source).await;
+            return Ok(Restore { keeps_settings: true, ..Restore::plan(self, caller, place, None, source).await? });
         };
         let directory = match (&place, current.kind, self.getattr(caller, source).await?.kind) {
             (_, FileKind::Directory, FileKind::Directory) => current.inode,
@@ -87,7 +93,7 @@ impl Dfs {
         let backup = self.snapshot_directory(caller, directory, &name).await;
         let backup = backup.map_err(|error| error.context("cannot take a snapshot before the restore"))?;
         let planned = Restore::plan(self, caller, place, Some(current.inode.in_snapshot(backup.id)), source).await;
-        match planned.map(|restore| Restore { late: backup.late, ..restore }) {
+        match planned.map(|restore| Restore { late: backup.late, keeps_settings: true, ..restore }) {
             Ok(restore) if !restore.differences.is_empty() => Ok(Restore { backup: Some(backup), ..restore }),
             unused => {
                 let deleted = self.delete_snapshot(caller, &backup).await;
@@ -147,7 +153,8 @@ impl Restore {
         }
         dfs.match_by_name(&caller, &mut sides).await?;
         let differences = dfs.differences(&caller, &sides).await?;
-        let restore = Restore { dfs: dfs.clone(), caller, place, sides, differences, backup: None, late };
+        let restore =
+            Restore { dfs: dfs.clone(), caller, place, sides, differences, backup: None, late, keeps_settings: false };
         for difference in &restore.differences {
             restore.check(difference).await.map_err(|error| error.context(shown(&difference.entry().path)))?;
         }
@@ -184,11 +191,20 @@ impl Restore {
     /// # Errors
     /// `Exists` or `NotEmpty` if it would overwrite or remove what another client has changed since [`Restore::backup`].
     pub async fn run(self) -> Result<Restored> {
-        let restorer = Restorer::new(&self.dfs, &self.caller, self.place.as_ref());
+        let mut restorer = Restorer::new(&self.dfs, &self.caller, self.place.as_ref());
+        restorer.keeps_replication = self.keeps_settings;
+        let mut settings = Settings::new(&self.dfs, &self.caller, self.keeps_settings.then_some(&self.sides[1]));
         for wave in plan::waves(&self.sides, &self.differences, rand::random()) {
+            settings.restore_policies(|identity| restorer.inode(identity)).await?;
             restorer.run_all(wave).await?;
         }
-        Ok(Restored { changes: self.differences.len() as u64, late: self.late, ..restorer.into_result() })
+        let settings_incomplete = settings.finish(|identity| restorer.inode(identity)).await?;
+        Ok(Restored {
+            changes: self.differences.len() as u64,
+            late: self.late,
+            settings_incomplete,
+            ..restorer.into_result()
+        })
     }
 }
 

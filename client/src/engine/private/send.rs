@@ -198,6 +198,7 @@ impl Client {
     /// Stores and syncs, in the background, everything that was done so far, and tells the leader, who has asked for it under this
     /// number.
     pub(crate) fn store_all_soon(self: &Arc<Self>, session: SessionId, number: u64) {
+        self.quotas.outdate();
         let (client, stopped) = (self.clone(), self.stopped.clone());
         let store = async move {
             let deadline = Deadline::after(client.options.op_deadline);

@@ -16,6 +16,7 @@ mod locks;
 mod nodes;
 mod parents;
 mod past_index;
+mod retained;
 mod sessions;
 mod storage;
 mod stripes;
@@ -117,6 +118,7 @@ fn check_rows(view: &dyn View, known: Known<'_>, found: &mut Findings) -> Result
         past_index::check(view, found)?;
         history::check(view, found)?;
         leases::check(view, found)?;
+        retained::check(view, found)?;
     }
     Ok(())
 }

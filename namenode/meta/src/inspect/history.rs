@@ -13,6 +13,7 @@ use crate::machine::history::places::Viewer;
 use crate::machine::links;
 use crate::machine::scope::{self, Guard};
 use crate::machine::tx::{Failure, settle};
+use crate::state::rows::KeyStartRow;
 use crate::state::view::{Fault, View};
 
 /// Rows that one request examines.
@@ -34,6 +35,7 @@ pub fn answer(
 fn dispatch(view: &dyn View, key: NodeId, caller: &Caller, request: &HistoryRequest) -> Result<HistoryReply, Failure> {
     let guard = Guard::of_key(view, key, SessionId(0))?;
     let viewer = Viewer { root: Guard::root(guard), caller: &Guard::caller(guard, caller) };
+    let start = KeyStartRow::of(view, key)?;
     match request {
         HistoryRequest::Change { directory, change: SnapshotChange::Take { name, .. } }
         | HistoryRequest::HadoopChange { directory, change: SnapshotChange::Take { name, .. }, .. } => {
@@ -46,10 +48,11 @@ fn dispatch(view: &dyn View, key: NodeId, caller: &Caller, request: &HistoryRequ
         | HistoryRequest::Unreadable { .. } => Ok(HistoryReply::Done),
         HistoryRequest::Listing { directory } => {
             scope::check_inode(view, key, *directory)??;
-            listing::look_up(view, viewer.caller, *directory).map(HistoryReply::Listing)
+            listing::look_up(view, viewer.caller, *directory, start.first_snapshot).map(HistoryReply::Listing)
         }
         HistoryRequest::Snapshots { from, last } => {
-            Ok(lists::snapshots(view, viewer, scope::of_key(view, key)??.is_confined(), *from, *last)?)
+            let is_confined = scope::of_key(view, key)??.is_confined();
+            Ok(lists::snapshots(view, viewer, (is_confined, start.first_snapshot), *from, *last)?)
         }
         HistoryRequest::Schedules { from } => Ok(lists::schedules(view, viewer, *from)?),
         HistoryRequest::Differing { sides, from } => {
@@ -58,7 +61,7 @@ fn dispatch(view: &dyn View, key: NodeId, caller: &Caller, request: &HistoryRequ
             }
             diff::page(view, viewer.caller, *sides, from.clone())
         }
-        HistoryRequest::Changes { directory, cursor } => feed::page(view, viewer, *directory, *cursor),
+        HistoryRequest::Changes { directory, cursor } => feed::page(view, viewer, *directory, *cursor, start.at),
         HistoryRequest::Trash { after } => {
             links::require_complete(view)?;
             Ok(lists::trash(view, viewer, guard, *after)?)

@@ -6,6 +6,8 @@ use dfs_proto::internal::Qualifier;
 use serde::{Deserialize, Serialize};
 
 use crate::machine::command::{Body, Reply};
+use crate::machine::domain::settings::RestoreSettings;
+use crate::machine::domain::snapshots;
 use crate::machine::history::HistoryCommand;
 use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -14,7 +16,13 @@ use crate::state::view::Fault;
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub enum AddedCommand {
     /// A client's mutation, whose operation has a qualifier.
-    Qualified { qualifier: Qualifier, body: Box<Body> },
+    Qualified {
+        qualifier: Qualifier,
+        body: Box<Body>,
+    },
+    /// Frees the next counted extents of removed snapshots, or passes them to older ones.
+    RecountSnapshots,
+    RestoreSettings(RestoreSettings),
 }
 
 impl From<AddedCommand> for Body {
@@ -35,6 +43,8 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
     require_rules(tx)?;
     match command {
         AddedCommand::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
+        AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
+        AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
     }
 }
 

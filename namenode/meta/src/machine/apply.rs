@@ -62,7 +62,7 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
 
 fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     let now = command.now;
-    tx.now = now;
+    (tx.now, tx.uid) = (now, 0);
     let (body, qualifier) = added::unqualified(&command.body);
     tx.for_hadoop = matches!(body, Body::Hadoop { .. });
     match body {
@@ -158,6 +158,7 @@ pub(crate) fn perform(
     op: &Op,
     placement: &[Vec<NodeId>],
 ) -> Result<OpReply, Failure> {
+    tx.uid = client.caller.uid;
     match op {
         Op::Make { parent, name, node, mode, exclusive, open, replication } => Make {
             parent: *parent,

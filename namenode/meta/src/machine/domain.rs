@@ -8,19 +8,23 @@ mod allowance;
 mod limits;
 mod members;
 mod restricted;
+pub mod retained;
+pub mod settings;
+pub mod snapshots;
 #[cfg(test)]
 mod tests;
+pub mod trashed;
 
 use dfs_proto::msg::policy::{GOVERNED_MAX, Policy, Quota};
 use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, Name};
 use serde::{Deserialize, Serialize};
 
 pub use self::allowance::policy_of;
-pub(crate) use self::allowance::{allowance, describe, existing_member};
-pub(crate) use self::limits::{Check, require_one_quota};
+pub(crate) use self::allowance::{allowance, describe, describe_chain, existing_member};
+pub(crate) use self::limits::{Check, refusal, require_one_quota};
 use self::members::Update;
-pub(crate) use self::members::{charge_of, inherited};
-pub(crate) use self::restricted::{admit_journal, admit_move};
+pub(crate) use self::members::{charge_of, inherited, trash_entry};
+pub(crate) use self::restricted::{Move, admit_journal, admit_move};
 use crate::machine::command::Reply;
 use crate::machine::lifecycle::{self, Reviewed};
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -89,7 +93,7 @@ pub(crate) fn settle(tx: &mut Tx<'_>, check: Check) -> Result<(), Failure> {
     }
     let mut update = Update::default();
     update.handle_pending(tx)?;
-    if check == Check::Strict {
+    if matches!(check, Check::Strict | Check::Restoring) {
         // A small directory that is moved is counted before the quota is checked.
         update.walk(tx, &[])?;
     }
@@ -133,7 +137,7 @@ fn enable(tx: &mut Tx<'_>) -> Result<GovernedRow, Fault> {
 fn change(tx: &mut Tx<'_>, directory: InodeId, edit: impl FnOnce(&mut DomainRow)) -> Result<(), Failure> {
     require_governable(tx.view(), directory)?;
     let mut row = rows::domain(tx.view(), directory)?.unwrap_or_default();
-    let was_active = row.is_active();
+    let (was_active, old_quota) = (row.is_active(), row.quota);
     edit(&mut row);
     if !was_active && !row.is_active() {
         return Ok(());
@@ -147,6 +151,8 @@ fn change(tx: &mut Tx<'_>, directory: InodeId, edit: impl FnOnce(&mut DomainRow)
         return Err(refuse(ErrorKind::TooBig, message));
     }
     tx.put(GovernedRow::key(), &governed)?;
+    settings::save(tx, directory)?;
+    trashed::allow_for_limit(tx, directory, &row, old_quota)?;
     tx.put(DomainRow::key(directory), &DomainRow { overdraft: None, ..row })?;
     let mut update = Update::default();
     update.place_directory(tx, directory)?;

@@ -17,9 +17,9 @@ use self::places::Viewer;
 use crate::machine::added::{self, AddedCommand};
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{feed, hadoop, links, permission, rules, scope, tree};
-use crate::state::rows;
+use crate::machine::{domain, feed, hadoop, links, permission, rules, scope, tree};
 use crate::state::rows::history::{Creator, RootRow};
+use crate::state::rows::{self, KeyStartRow};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub enum HistoryCommand {
@@ -102,6 +102,11 @@ fn apply_change(
     change: &SnapshotChange,
     flush: Flush,
 ) -> Result<(), Failure> {
+    if let SnapshotChange::Remove { snapshot } | SnapshotChange::Rename { snapshot, .. } = change
+        && *snapshot < KeyStartRow::of(tx.view(), creator.key)?.first_snapshot
+    {
+        return Err(refuse(ErrorKind::AccessDenied, "the snapshot is older than this key"));
+    }
     match change {
         SnapshotChange::Take { name, mark } => {
             require_owner(tx, viewer, creator, directory)?;
@@ -116,7 +121,8 @@ fn apply_change(
             let Some(root) = tx.get(&RootRow::key(directory, *snapshot))? else { return Ok(()) };
             viewer.path_of_root(tx.view(), directory, *snapshot)?.ok_or_else(|| places::denied(directory))?;
             require_may_remove(creator, root.creator, "snapshot")?;
-            roots::remove(tx, directory, *snapshot, &root.name)
+            roots::remove(tx, directory, *snapshot, &root.name)?;
+            Ok(domain::snapshots::recount(tx)?)
         }
         SnapshotChange::Rename { snapshot, name } => {
             viewer.path(tx.view(), directory)?.ok_or_else(|| places::denied(directory))?;

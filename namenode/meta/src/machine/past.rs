@@ -27,6 +27,8 @@ pub(crate) struct Past<'v> {
     last: SnapshotId,
     /// So many more rows may be looked at in scans.
     left: Cell<usize>,
+    /// The rows in the first page of a scan. Each further page is longer, up to `PAGE`.
+    first_page: usize,
 }
 
 /// Some rows in order, and from which key on the next ones are; `None` at the end.
@@ -47,7 +49,7 @@ impl<'v> Past<'v> {
     /// The snapshot must exist.
     pub fn at(view: &'v dyn View, snapshot: SnapshotId) -> Result<Past<'v>, Fault> {
         let last = rows::snapshots_row(view)?.map_or(snapshot, |row| row.last);
-        Ok(Past { view, snapshot, last, left: Cell::new(usize::MAX) })
+        Ok(Past { view, snapshot, last, left: Cell::new(usize::MAX), first_page: PAGE })
     }
 
     pub fn snapshot(&self) -> SnapshotId {
@@ -60,6 +62,25 @@ impl<'v> Past<'v> {
         self
     }
 
+    /// For scans that usually end after a few rows.
+    pub fn with_short_pages(self) -> Past<'v> {
+        Past { first_page: PAGE.min(4), ..self }
+    }
+
+    /// Whether the inode was created after the snapshot.
+    pub fn predates(&self, inode: InodeId) -> Result<bool, Fault> {
+        let key = InodeRow::key(inode);
+        Ok(match noted(self.view, Table::Inodes, key.bytes(), (self.snapshot, self.last))? {
+            Some(PastRow(row)) => row.is_none(),
+            None => self.view.get(Table::Inodes, key.bytes())?.is_none(),
+        })
+    }
+
+    /// The quota and policy that a directory had, if they have changed since.
+    pub fn saved_settings(&self, directory: InodeId) -> Result<Option<PastRow>, Fault> {
+        first_saved(self.view, |snapshot| PastRow::settings_key(directory, snapshot), (self.snapshot, self.last))
+    }
+
     pub fn is_cut(&self) -> bool {
         self.left.get() == 0
     }
@@ -69,10 +90,10 @@ impl<'v> Past<'v> {
         !self.is_cut()
     }
 
-    fn page(&self, table: Table, start: &[u8], end: &[u8]) -> Result<Page, Fault> {
+    fn page(&self, table: Table, start: &[u8], end: &[u8], len: usize) -> Result<Page, Fault> {
         let (mut found, mut next) = (BTreeMap::new(), None);
         self.view.scan(table, start, end, &mut |key, row| {
-            if found.len() == PAGE {
+            if found.len() == len {
                 next = Some(key.to_vec());
                 return false;
             }
@@ -99,7 +120,7 @@ impl<'v> Past<'v> {
             if snapshot < self.snapshot || known.as_deref() == Some(key) {
                 return true;
             }
-            if added == PAGE {
+            if added == len {
                 next = Some(key.to_vec());
                 return false;
             }
@@ -147,8 +168,10 @@ impl View for Past<'_> {
             return self.view.scan(table, start, end, visit);
         }
         let mut from = Some(start.to_vec()).filter(|_| start < end);
+        let mut len = self.first_page;
         while let Some(start) = from {
-            let (found, next) = self.page(table, &start, end)?;
+            let (found, next) = self.page(table, &start, end, len)?;
+            len = PAGE.min(4 * len);
             if self.is_cut() {
                 return Ok(());
             }
@@ -212,14 +235,22 @@ pub(crate) fn noted(
     view: &dyn View,
     table: Table,
     key: &[u8],
+    snapshots: (SnapshotId, SnapshotId),
+) -> Result<Option<PastRow>, Fault> {
+    first_saved(view, |snapshot| PastRow::key(table, key, snapshot), snapshots)
+}
+
+fn first_saved(
+    view: &dyn View,
+    key_for: impl Fn(SnapshotId) -> rows::Key<PastRow>,
     (since, last): (SnapshotId, SnapshotId),
 ) -> Result<Option<PastRow>, Fault> {
-    let from = PastRow::key(table, key, since);
+    let from = key_for(since);
     if since == last {
         // Mostly so, and quicker.
         return rows::get(view, &from);
     }
-    let to = PastRow::key(table, key, SnapshotId(last.0 + 1));
+    let to = key_for(SnapshotId(last.0 + 1));
     let mut found = None;
     view.scan(Table::Past, from.bytes(), to.bytes(), &mut |key, row| {
         found = Some(rows::decode::<PastRow>(key, row));

@@ -25,6 +25,7 @@ use crate::state::view::{Fault, View};
 /// The restrictions that apply to one session.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Guard {
+    key: NodeId,
     scope: Scope,
     session: SessionId,
 }
@@ -95,7 +96,7 @@ impl Guard {
     /// `None` for an unrestricted key.
     pub fn of_key(view: &dyn View, key: NodeId, session: SessionId) -> Result<Option<Guard>, Failure> {
         match is_restricted(key) {
-            true => Ok(Some(Guard { scope: of_key(view, key)??, session })),
+            true => Ok(Some(Guard { key, scope: of_key(view, key)??, session })),
             false => Ok(None),
         }
     }
@@ -110,6 +111,10 @@ impl Guard {
 
     pub fn is_confined(&self) -> bool {
         self.scope.is_confined()
+    }
+
+    pub fn has_subtree(&self) -> bool {
+        self.scope.subtree.is_some()
     }
 
     /// The top of the tree that the key can use.

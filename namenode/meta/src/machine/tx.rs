@@ -60,6 +60,8 @@ pub(crate) struct Tx<'v> {
     pub now: Timestamp,
     /// The current command is a Hadoop client's, and gets the ownership rules of HDFS.
     pub for_hadoop: bool,
+    /// The user whose operation or step is being performed. It is 0 during any other command.
+    pub uid: u32,
     /// These two as the rows have them.
     stored: (Totals, Option<SnapshotsRow>),
     /// Whether snapshots may lead to this inode, which was asked last by the same command.
@@ -100,6 +102,7 @@ impl<'v> Tx<'v> {
             notes: Vec::new(),
             now: Timestamp::default(),
             for_hadoop: false,
+            uid: 0,
             stored: (totals, snapshots),
             was_named: None,
             events: Vec::new(),

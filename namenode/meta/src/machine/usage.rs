@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use dfs_proto::limits::RANGE_EXTENTS_MAX;
 use dfs_proto::{ChunkId, Extent, InodeId};
 
+use crate::machine::domain::snapshots::{self, Loss};
 use crate::machine::tx::Tx;
 use crate::machine::{backup, chunks, stripes};
 use crate::state::extents;
@@ -23,6 +24,8 @@ const LOOKED_UP_AT_ONCE: usize = 4;
 #[derive(Default)]
 pub(crate) struct Usage {
     users: BTreeMap<(ChunkId, User), Delta>,
+    /// Empty unless there are snapshots.
+    losses: BTreeMap<InodeId, Loss>,
 }
 
 /// Who has bytes of a chunk.
@@ -149,6 +152,11 @@ impl Usage {
         Ok(())
     }
 
+    /// The command has only moved bytes to other chunks, so the files have lost nothing.
+    pub fn ignore_losses(&mut self) {
+        self.losses.clear();
+    }
+
     /// Snapshots no longer need what an extent was.
     pub fn forget(&mut self, past: &ExtentRow) {
         self.users.entry((past.chunk, User::Snapshots)).or_default().bytes -= i64::from(past.len);
@@ -156,6 +164,7 @@ impl Usage {
 
     /// Brings the chunks' rows up to date. A sealed chunk without any use is deleted, unless a backup may name it.
     pub fn settle(self, tx: &mut Tx<'_>) -> Result<(), Fault> {
+        snapshots::lost(tx, self.losses)?;
         let mut deltas = self.users.into_iter().peekable();
         while let Some((chunk, _)) = deltas.peek().map(|(key, _)| *key) {
             let mut row = tx
@@ -198,6 +207,11 @@ impl Usage {
         before: &[Extent],
         after: &[Extent],
     ) -> Result<i64, Fault> {
+        if tx.snapshots.is_some_and(|row| row.count > 0) {
+            let loss = self.losses.entry(inode).or_default();
+            loss.extents.extend(before.iter().flat_map(|extent| extents::without(extent, after)));
+            loss.has_gained |= extents::mapped_bytes(after) > 0;
+        }
         // Rows that are the same before and after are left alone; both lists are in order.
         for extent in before.iter().filter(|extent| !after.contains(extent)) {
             let key = ExtentRow::key(inode, extent);

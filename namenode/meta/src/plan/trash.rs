@@ -1,5 +1,7 @@
 //! What is due to leave the trash for good.
 
+pub mod quotas;
+
 use dfs_proto::limits::TRASH_EMPTIED_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::trash::Removed;

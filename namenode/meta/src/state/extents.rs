@@ -80,6 +80,25 @@ pub(crate) fn replace(touching: &[Extent], new: &Extent) -> Vec<Extent> {
     coalesce(before.chain([*new]).chain(behind))
 }
 
+/// Whether two extents map the offsets that they have in common to the same bytes.
+pub(crate) fn are_aligned(a: &Extent, b: &Extent) -> bool {
+    let origin = |extent: &Extent| (extent.chunk, extent.file_offset.wrapping_sub(extent.chunk_offset.into()));
+    origin(a) == origin(b)
+}
+
+/// The parts of `extent` that no extent of `others`, which are in order, maps to the same bytes.
+pub(crate) fn without(extent: &Extent, others: &[Extent]) -> Vec<Extent> {
+    let (mut left, mut at) = (Vec::new(), extent.file_offset);
+    let behind = &others[others.partition_point(|other| other.file_end() <= at)..];
+    let overlapping = behind.iter().take_while(|other| other.file_offset < extent.file_end());
+    for same in overlapping.filter(|other| are_aligned(other, extent)) {
+        left.extend(extent.clip(at, same.file_offset));
+        at = at.max(same.file_end());
+    }
+    left.extend(extent.clip(at, u64::MAX));
+    left
+}
+
 /// What is left of `extents` outside of `[start, end)`.
 pub(crate) fn punch(extents: &[Extent], start: u64, end: u64) -> Vec<Extent> {
     extents.iter().flat_map(|extent| [extent.clip(0, start), extent.clip(end, u64::MAX)]).flatten().collect()

@@ -50,6 +50,7 @@
 //! | `Counters` | `scoped`, `chunk keys` | [`ScopedRow`], [`ChunkKeysRow`] |
 //! | `Counters` | `governed`, `defaults` | [`GovernedRow`], [`DefaultsRow`] |
 //! | `Domains` | kind (u8), inode | [`DomainRow`]: a directory's quota, policy and usage; [`WalkRow`] |
+//! | `Domains` | kind (u8), then numbers | The rows of [`retained`]: what snapshots and the trash retain under a quota |
 //! | `Members` | inode | [`MemberRow`]: its domain and policy |
 //! | `Lifecycle` | kind (u8), for a review its time, chunk | [`LifecycleRow`], [`DueRow`] |
 //! | `Classes` | kind (u8), then a chunk, class or node | [`ClassRow`], [`PendingRow`], [`ClassCountRow`], [`LabelsRow`], [`ReviewRow`], [`RuleHistoryRow`] |
@@ -87,6 +88,7 @@ mod locks;
 mod parents;
 mod past_index;
 mod removals;
+pub mod retained;
 pub(crate) mod rotation;
 mod sessions;
 mod settings;
@@ -137,7 +139,7 @@ pub use files::{
 };
 pub use hashes::HashesRow;
 pub use journals::{JournalRow, journal, journals};
-pub use keys::{ChunkKeysRow, KeyRow, RenewalRow, ScopedRow, key_info, key_infos, renewal};
+pub use keys::{ChunkKeysRow, KeyRow, KeyStartRow, RenewalRow, ScopedRow, key_info, key_infos, renewal};
 pub use leases::{HeldLease, LeaseHolderRow, LeaseRow};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};
 pub use parents::{IndexedRow, LastPlaceRow, ParentRow, parents};

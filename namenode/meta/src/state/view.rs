@@ -129,6 +129,7 @@ impl Table {
             Table::Xattrs => Some(5),
             Table::Hashes => Some(6),
             Table::Links => Some(7),
+            // `PastRow::settings_key` uses 8.
             _ => None,
         }
     }

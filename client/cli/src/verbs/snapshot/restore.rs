@@ -40,6 +40,7 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     let mut object =
         json!({"changes": changes, "inexact": restored.inexact.len(), "late": restored.late, "undo_snapshot": backup});
     object["separated"] = json!(restored.separated.len());
+    object["settings_incomplete"] = json!(restored.settings_incomplete.len());
     for (field, count) in risks {
         object[field] = json!(count);
     }
@@ -58,7 +59,7 @@ async fn warn_of_risks(
     let found = remote.dfs.restore_risks(&remote.caller, differences).await?;
     let kinds = [
         (RestoreRisk::Damaged, "damaged", "the cluster cannot read all of the snapshot's data of"),
-        (RestoreRisk::LosesSettings, "settings_lost", "undoing this will not return the quota, policy or schedule of"),
+        (RestoreRisk::LosesSettings, "settings_lost", "undoing this may not return the quota, policy or schedule of"),
         (RestoreRisk::Irreversible, "irreversible", "only root can undo this, because you cannot read"),
     ];
     Ok(kinds.map(|(kind, field, text)| {
@@ -88,4 +89,10 @@ pub fn warn_of_inexact(context: &Context, top: &DfsPath, restored: &Restored) {
     warn_of_late(context, restored.late);
     warn_of_paths(context, top, "only root can set the original owner or attributes of", &restored.inexact);
     warn_of_paths(context, top, "a hard link cannot cross a quota, so a separate file replaces", &restored.separated);
+    warn_of_paths(
+        context,
+        top,
+        "only an administrator can restore the whole quota and policy of",
+        &restored.settings_incomplete,
+    );
 }

@@ -58,7 +58,7 @@ pub async fn entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
     if remote.dfs.scope().await?.subtree.is_some() {
         return Ok(dfs_client::internal::subtree_trash(&remote.dfs, &remote.caller).await?);
     }
-    let mut all = Vec::new();
+    let mut all = restricted_entries(remote).await?;
     for (_, bin) in bins(remote).await? {
         let mut listing = remote.list(bin, true);
         while let Some(page) = listing.next().await? {
@@ -66,6 +66,18 @@ pub async fn entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
         }
     }
     Ok(all)
+}
+
+/// The caller's entries in `/.trash/restricted`, which only root can list.
+pub async fn restricted_entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
+    if remote.caller.uid == 0 {
+        return Ok(Vec::new());
+    }
+    match dfs_client::internal::subtree_trash(&remote.dfs, &remote.caller).await {
+        // The leader is still indexing names after an upgrade.
+        Err(error) if error.kind == ErrorKind::NotSupported => Ok(Vec::new()),
+        entries => Ok(entries?),
+    }
 }
 
 /// The directories of the trash into which the caller may look: root into all, and others into their own.

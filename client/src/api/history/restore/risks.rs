@@ -18,7 +18,8 @@ use crate::error::{Result, unexpected_answer};
 pub enum RestoreRisk {
     /// No datanode can serve a part of the file's data in the snapshot.
     Damaged,
-    /// The restore removes a directory with a quota, a policy or a schedule. Snapshots do not have those.
+    /// The restore removes a directory with a quota, a policy or a schedule. Undoing it returns no schedule, and
+    /// only an administrator's key can return every policy.
     LosesSettings,
     /// The restore removes or overwrites a file that the caller cannot read, so the caller cannot undo it.
     Irreversible,

@@ -30,6 +30,7 @@ pub(super) struct Restorer<'a> {
     created: Mutex<HashMap<InodeId, InodeId>>,
     moved_by_copy: Mutex<HashSet<InodeId>>,
     result: Mutex<Restored>,
+    pub keeps_replication: bool,
 }
 
 impl<'a> Restorer<'a> {
@@ -41,6 +42,7 @@ impl<'a> Restorer<'a> {
             created: Mutex::default(),
             moved_by_copy: Mutex::default(),
             result: Mutex::default(),
+            keeps_replication: false,
         }
     }
 
@@ -129,7 +131,9 @@ impl<'a> Restorer<'a> {
         let (dfs, caller, mode) = (self.dfs, self.caller, private_mode(&want.attr));
         let node = match want.attr.kind {
             FileKind::File => {
-                let file = dfs.create_nameless(caller, parent, NewFile { mode, ..NewFile::default() }).await?;
+                let replication = self.keeps_replication.then_some(want.attr.replication);
+                let file =
+                    dfs.create_nameless(caller, parent, NewFile { mode, replication, ..NewFile::default() }).await?;
                 fill(dfs, caller, &file, &want.attr).await?;
                 self.set_attributes(&file.attr(), want).await?;
                 return Ok(dfs.publish(caller, &file, parent, &name, Condition::Absent, Vec::new()).await?.inode);
@@ -158,7 +162,7 @@ impl<'a> Restorer<'a> {
         is_moved && self.dfs.getattr(self.caller, inode).await.is_err_and(|error| error.kind == ErrorKind::Stale)
     }
 
-    fn inode(&self, identity: InodeId) -> InodeId {
+    pub fn inode(&self, identity: InodeId) -> InodeId {
         self.created.lock().get(&identity).copied().unwrap_or(identity)
     }
 

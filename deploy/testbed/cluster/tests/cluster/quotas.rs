@@ -1,6 +1,7 @@
 //! Quotas, policies and the cluster's defaults, through mounts with write-behind, the library and the command line.
 
 mod freeing;
+mod retained;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
@@ -22,6 +23,7 @@ fn quotas_and_policies_hold_under_write_behind() {
     one_mount_fills_a_quota_exactly(&bed);
     creations_stop_at_the_limit(&bed);
     tokio::runtime::Runtime::new().unwrap().block_on(two_clients_overshoot_by_at_most_the_quota(&bed));
+    tokio::runtime::Runtime::new().unwrap().block_on(an_append_beyond_one_allowance_is_checked_in_full(&bed));
     replication_is_inherited(&bed);
     a_quota_applies_at_once_to_an_open_file_that_its_writer_moves_in(&bed);
     bed.cluster.run(["fsck"]).unwrap();
@@ -130,6 +132,19 @@ async fn two_clients_overshoot_by_at_most_the_quota(bed: &Bed) {
     }
     assert_eq!(used(bed, "/shared").0, acknowledged);
     assert!((LIMIT..=2 * LIMIT).contains(&acknowledged), "{acknowledged}");
+}
+
+async fn an_append_beyond_one_allowance_is_checked_in_full(bed: &Bed) {
+    bed.cluster.run(["mkdir", "/appended"]).unwrap();
+    bed.cluster.run(["touch", "/appended/log"]).unwrap();
+    bed.cluster.run(["quota", "set", "/appended", "--bytes", "330M"]).unwrap();
+    let dfs = Dfs::connect(&ClusterConfig::load(&bed.cluster.config()).unwrap(), Options::default()).await.unwrap();
+    let inode = dfs.resolve(&Caller::ROOT, "/appended/log").await.unwrap().inode;
+    let file = dfs.open(&Caller::ROOT, inode, OpenMode::WRITE).await.unwrap();
+    let refusal = file.append(Bytes::from(vec![0; 331 << 20])).await.unwrap_err();
+    assert_eq!(refusal.kind, dfs_client::ErrorKind::QuotaExceeded);
+    drop(file);
+    dfs.shutdown().await.unwrap();
 }
 
 fn replication_is_inherited(bed: &Bed) {

@@ -29,7 +29,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
             let text = format!("directory {directory} has the usage {:?}, but a recount gives {counted:?}", row.total);
             found.broken_inode(*directory, text);
         }
-        if counted.members == 0 {
+        if counted.members == 0 && rows::retained::total(view, *directory)?.roots == 0 {
             found.broken_inode(*directory, format!("the domain of directory {directory} has no members"));
         }
     }

@@ -1,7 +1,7 @@
 //! Shows the records of the change feed to the reader of one directory.
 
 use dfs_proto::msg::history::{Change, ChangeAction, Cursor, HistoryReply};
-use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
+use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Timestamp};
 
 use super::{PAGE, PAGE_BYTES};
 use crate::machine::history::places::{self, Viewer};
@@ -22,6 +22,7 @@ pub(super) fn page(
     viewer: Viewer<'_>,
     directory: InodeId,
     cursor: Option<Cursor>,
+    since: Timestamp,
 ) -> Result<HistoryReply, Failure> {
     viewer.path(view, directory)?.ok_or_else(|| places::denied(directory))?;
     permission::require(view, directory, &tree::directory(view, directory)?, viewer.caller, READ)?;
@@ -41,7 +42,7 @@ pub(super) fn page(
     while next.next < end && bytes <= PAGE_BYTES {
         let record = feed::record(view, next.next)?;
         next.next += 1;
-        if let Some(change) = reader.change(record, next) {
+        if let Some(change) = reader.change(record, next).filter(|change| change.time >= since) {
             bytes += change.path.len() + change.from.as_ref().map_or(0, Vec::len);
             list.push(change);
         }

@@ -9,6 +9,7 @@ use crate::machine::history::places::{Viewer, joined};
 use crate::machine::history::schedules::SCHEDULED_MARK;
 use crate::machine::links;
 use crate::machine::ops::snapshot::of_whole_tree;
+use crate::machine::ops::trash::restricted;
 use crate::machine::permission::{EXECUTE, READ};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, refuse};
@@ -28,7 +29,7 @@ pub(super) fn named(view: &dyn View, viewer: Viewer<'_>, directory: InodeId, nam
 pub(super) fn snapshots(
     view: &dyn View,
     viewer: Viewer<'_>,
-    is_confined: bool,
+    (is_confined, first): (bool, SnapshotId),
     from: (InodeId, SnapshotId),
     last: InodeId,
 ) -> Result<HistoryReply, Fault> {
@@ -44,7 +45,9 @@ pub(super) fn snapshots(
         if position == PAGE || bytes > PAGE_BYTES {
             return Ok(HistoryReply::Snapshots { list, next: Some((directory, id)) });
         }
-        list.extend(describe(view, viewer, directory, id)?.inspect(|found| bytes += found.path.len()));
+        if id >= first {
+            list.extend(describe(view, viewer, directory, id)?.inspect(|found| bytes += found.path.len()));
+        }
     }
     Ok(HistoryReply::Snapshots { list, next: None })
 }
@@ -106,7 +109,7 @@ fn absolute(names: &[Name]) -> Vec<u8> {
     [b'/'].into_iter().chain(joined(names)).take(PAGE_BYTES).collect()
 }
 
-/// A page ends with its bin.
+/// The entries that the caller can take out of the trash without listing their bin. A page ends with its bin.
 pub(super) fn trash(
     view: &dyn View,
     viewer: Viewer<'_>,
@@ -114,18 +117,39 @@ pub(super) fn trash(
     (after_bin, after): (u64, u64),
 ) -> Result<HistoryReply, Fault> {
     let (mut list, mut next) = (Vec::new(), None);
-    if let Some((guard, trash)) = guard.zip(rows::trash(view)?.and_then(|row| row.directory))
-        && let Some((bin_cookie, bin)) = rows::list_dir(view, trash, after_bin, 1)?.pop()
+    let has_subtree = guard.is_some_and(|guard| guard.has_subtree());
+    let restricted_bin = restricted::bin(view)?;
+    let is_wanted = |bin: InodeId| has_subtree || Some(bin) == restricted_bin;
+    if let Some(trash) = rows::trash(view)?.and_then(|row| row.directory)
+        && let Some((bin_cookie, bin)) = next_bin(view, trash, after_bin, &is_wanted)?
     {
-        let limit = if viewer.may(view, bin.inode, READ | EXECUTE)? { PAGE } else { 0 };
+        let may_list = viewer.may(view, bin.inode, READ | EXECUTE)?;
+        let limit = if may_list || Some(bin.inode) == restricted_bin { PAGE } else { 0 };
         let page = rows::list_dir(view, bin.inode, after, limit)?;
         next = Some(page.get(PAGE - 1).map_or((bin_cookie, 0), |(cookie, _)| (after_bin, *cookie)));
         for (cookie, DirIndexRow { name, inode, kind }) in page {
-            if guard.owns_trashed(view, bin.inode, &name)? {
+            if (may_list || restricted::is_open_to(view, viewer, bin.inode, &name)?)
+                && guard.map_or(Ok(true), |guard| guard.owns_trashed(view, bin.inode, &name))?
+            {
                 let attr = rows::inode(view, inode)?.map(|row| row.attr(inode));
                 list.push((bin.inode, DirEntry { name, inode, kind, cookie, attr }));
             }
         }
     }
     Ok(HistoryReply::Trash { list, next })
+}
+
+fn next_bin(
+    view: &dyn View,
+    trash: InodeId,
+    mut after: u64,
+    is_wanted: &dyn Fn(InodeId) -> bool,
+) -> Result<Option<(u64, DirIndexRow)>, Fault> {
+    while let Some((cookie, bin)) = rows::list_dir(view, trash, after, 1)?.pop() {
+        if is_wanted(bin.inode) {
+            return Ok(Some((cookie, bin)));
+        }
+        after = cookie;
+    }
+    Ok(None)
 }

@@ -7,26 +7,21 @@ use dfs_proto::msg::policy::{GOVERNED_PAGE_MAX, Governance, Governed, GovernedPa
 use dfs_proto::{InodeId, Name};
 
 use crate::inspect::audit;
-use crate::machine::domain::{chain, describe, existing_member};
+use crate::machine::domain::{describe, describe_chain, existing_member};
 use crate::machine::tx::Failure;
 use crate::state::rows::{self, MemberRow};
 use crate::state::view::{Fault, View};
 
 pub(crate) fn governance(view: &dyn View, inode: InodeId) -> Result<Governance, Failure> {
     let MemberRow { domain, policy, .. } = existing_member(view, inode)?;
-    let mut directories = Vec::new();
-    chain(view, domain, &mut |directory, row| {
-        directories.extend(row.is_active().then(|| describe(directory, row)));
-        directories.len() < GOVERNED_PAGE_MAX
-    })?;
-    Ok(Governance { directories, policy })
+    Ok(Governance { directories: describe_chain(view, domain, GOVERNED_PAGE_MAX)?, policy })
 }
 
 /// One page of the directories that have a quota or a policy, by inode number.
 pub fn list(view: &dyn View, from: InodeId) -> Result<GovernedPage, Fault> {
     let mut found = Vec::new();
     rows::domains_from(view, from, &mut |directory, row| {
-        found.extend(row.is_active().then(|| describe(directory, row)));
+        found.extend(row.is_active().then(|| describe(view, directory, row)).transpose()?);
         Ok(found.len() <= GOVERNED_PAGE_MAX)
     })?;
     let next = found.get(GOVERNED_PAGE_MAX).map(|governed| governed.directory);

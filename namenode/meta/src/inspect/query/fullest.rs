@@ -22,7 +22,7 @@ pub fn fullest_quotas(view: &dyn View, limit: usize) -> Result<(u64, Vec<Governe
     rows::domains_from(view, InodeId(0), &mut |directory, row| {
         if row.quota.is_set() {
             total += 1;
-            let one = describe(directory, row);
+            let one = describe(view, directory, row)?;
             let place = found.partition_point(|other| fullness(other) >= fullness(&one));
             found.insert(place, one);
             found.truncate(limit);

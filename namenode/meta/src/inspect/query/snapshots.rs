@@ -39,7 +39,7 @@ pub(super) fn answer(
         return Err(Fault("a query outside any snapshot was handled as a snapshot query".into()).into());
     };
     if let Some(directory) = listed_directory(inode) {
-        return listing::answer(view, asker.caller, directory, query);
+        return listing::answer(view, asker, directory, query);
     }
     let past = Past::open(view, snapshot)?;
     past.require_covered(own)?;

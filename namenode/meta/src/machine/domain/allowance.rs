@@ -1,9 +1,10 @@
 //! The policy of an inode, and how much its quotas still allow.
 
 use dfs_proto::InodeId;
-use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Allowance, Governed, Policy};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Allowance, Governed, Policy, Usage};
 
 use super::chain;
+use super::retained::snapshot_bytes;
 use crate::machine::tree;
 use crate::machine::tx::Failure;
 use crate::state::rows::{self, DomainRow, MemberRow};
@@ -14,8 +15,21 @@ pub fn policy_of(view: &dyn View, inode: InodeId) -> Result<Policy, Fault> {
     Ok(rows::member(view, inode)?.policy)
 }
 
-pub(crate) fn describe(directory: InodeId, row: DomainRow) -> Governed {
-    Governed { directory, quota: row.quota, policy: row.policy, usage: row.total.usage, counting: row.total.walks > 0 }
+/// The bytes of the usage include those of counted snapshots.
+pub(crate) fn describe(view: &dyn View, directory: InodeId, row: DomainRow) -> Result<Governed, Fault> {
+    let bytes = row.total.usage.bytes.saturating_add(snapshot_bytes(view, directory)?);
+    let usage = Usage { bytes, ..row.total.usage };
+    Ok(Governed { directory, quota: row.quota, policy: row.policy, usage, counting: row.total.walks > 0 })
+}
+
+/// Describes at most `limit` active domains, from `nearest` upwards.
+pub(crate) fn describe_chain(view: &dyn View, nearest: Option<InodeId>, limit: usize) -> Result<Vec<Governed>, Fault> {
+    let mut found = Vec::new();
+    chain(view, nearest, &mut |directory, row| {
+        found.extend(row.is_active().then(|| describe(view, directory, row)));
+        found.len() < limit
+    })?;
+    found.into_iter().collect()
 }
 
 /// Refuses an inode that does not exist, which tells a client to send its queued changes first.
@@ -29,16 +43,14 @@ pub(crate) fn existing_member(view: &dyn View, inode: InodeId) -> Result<MemberR
 pub(crate) fn allowance(view: &dyn View, inode: InodeId) -> Result<Allowance, Failure> {
     let MemberRow { domain, policy, .. } = existing_member(view, inode)?;
     let mut allowance = Allowance { directory: domain, replication: policy.replication, ..Allowance::default() };
-    chain(view, domain, &mut |directory, row| {
-        let governed = describe(directory, row);
+    for governed in describe_chain(view, domain, usize::MAX)? {
         if let Some(free) = governed.free_bytes() {
             let inner = allowance.bytes.map_or(ALLOWANCE_BYTES_MAX, |(_, bytes)| bytes);
-            allowance.bytes = Some((directory, free.min(inner)));
+            allowance.bytes = Some((governed.directory, free.min(inner)));
         }
         if let Some(free) = governed.free_files() {
             allowance.files = Some(free.min(allowance.files.unwrap_or(ALLOWANCE_FILES_MAX)));
         }
-        true
-    })?;
+    }
     Ok(allowance)
 }

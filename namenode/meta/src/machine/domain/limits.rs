@@ -1,10 +1,11 @@
 //! Decides which operations a quota refuses.
 
 use dfs_proto::msg::meta::{Op, RenameMode};
-use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, FILE_QUOTA_EXCEEDED, Usage};
-use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, FILE_QUOTA_EXCEEDED, Quota, Usage};
+use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 
 use super::chain;
+use super::retained::snapshot_bytes;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, DomainRow, Overdraft};
 use crate::state::view::{Fault, View};
@@ -18,6 +19,8 @@ pub(crate) enum Check {
     Never,
     /// The application is waiting for the result.
     Strict,
+    /// As `Strict`, without what snapshots retain. Otherwise the snapshot that has a removed file could prevent its restore.
+    Restoring,
     /// The client may have acknowledged the change, but its key is restricted, so the leader does not trust it.
     Overdraft(SessionId),
 }
@@ -30,33 +33,53 @@ impl Check {
             Op::Commit { .. } | Op::CommitHashed { .. } => buffered,
             Op::MakeMasked { .. } if is_step => buffered,
             _ if is_step => Check::Never,
+            Op::CloneRange { source, .. } if source.snapshot().is_some() => Check::Restoring,
             _ => Check::Strict,
         }
     }
 }
 
-/// Checks a domain whose usage was `before` when the operation began.
+/// The state of a domain when an operation began.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Before {
+    /// Without snapshots.
+    pub usage: Usage,
+    /// The bytes of snapshots that the operation has moved into the domain. It wraps for those moved out.
+    pub moved_bytes: u64,
+}
+
+/// The error for a change that exceeds the limit on bytes, or else that on files.
+pub(crate) fn refusal(quota: Quota, lacks_bytes: bool, snapshot_bytes: u64) -> WireError {
+    let (bytes, files) = (quota.bytes.unwrap_or(0), quota.files.unwrap_or(0));
+    let message = match (lacks_bytes, snapshot_bytes) {
+        (true, 0) => format!("disk quota exceeded: the limit is {bytes} bytes"),
+        (true, held) => format!("disk quota exceeded: the limit is {bytes} bytes, and snapshots hold {held}"),
+        (false, _) => format!("{FILE_QUOTA_EXCEEDED}: the limit is {files} files and directories"),
+    };
+    WireError::new(ErrorKind::QuotaExceeded, message)
+}
+
+/// Checks a domain whose usage has changed.
 pub(super) fn enforce(
     tx: &mut Tx<'_>,
     check: Check,
     domain: InodeId,
     mut row: DomainRow,
-    before: Usage,
+    Before { usage: mut before, moved_bytes }: Before,
 ) -> Result<(), Failure> {
-    let (quota, after) = (row.quota, row.total.usage);
+    let (quota, mut after) = (row.quota, row.total.usage);
+    let held = if quota.bytes.is_some() && check != Check::Restoring { snapshot_bytes(tx.view(), domain)? } else { 0 };
+    if held > 0 {
+        before.bytes = before.bytes.saturating_add(held.wrapping_sub(moved_bytes));
+        after.bytes = after.bytes.saturating_add(held);
+    }
     let excess =
         |limit: Option<u64>, before: u64, after: u64| limit.map_or(0, |limit| after.saturating_sub(before.max(limit)));
     let (bytes, files) =
         (excess(quota.bytes, before.bytes, after.bytes), excess(quota.files, before.files, after.files));
-    let exceeded = || {
-        let message = match bytes > 0 {
-            true => format!("disk quota exceeded: the limit is {} bytes", quota.bytes.unwrap_or(0)),
-            false => format!("{FILE_QUOTA_EXCEEDED}: the limit is {} files and directories", quota.files.unwrap_or(0)),
-        };
-        refuse(ErrorKind::QuotaExceeded, message)
-    };
+    let exceeded = || Failure::from(refusal(quota, bytes > 0, held));
     match check {
-        Check::Strict if bytes > 0 || files > 0 => return Err(exceeded()),
+        Check::Strict | Check::Restoring if bytes > 0 || files > 0 => return Err(exceeded()),
         Check::Overdraft(session) if bytes > 0 || files > 0 => {
             let new = Overdraft { first_late: tx.totals.next_session, sessions: Vec::new() };
             let overdraft = row.overdraft.get_or_insert(new);

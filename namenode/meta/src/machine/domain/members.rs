@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use dfs_proto::msg::policy::{Policy, Usage};
 use dfs_proto::{FileKind, InodeId};
 
-use super::{Check, Pending, WALK_MAX, chain, limits};
+use super::limits::Before;
+use super::{Check, Pending, WALK_MAX, chain, limits, retained, settings, trashed};
 use crate::machine::ops::{set_attr, trash};
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::{lifecycle, parents, rules, stripes};
+use crate::state::rows::retained::{CountedRootRow, TotalRow};
 use crate::state::rows::{
-    self, Charge, Content, DomainRow, GovernedRow, GrownRow, InodeRow, MemberRow, RECLAIM_QUEUE, WalkRow,
+    self, Charge, Content, DomainRow, GovernedRow, GrownRow, InodeRow, MemberRow, RECLAIM_QUEUE, UNDECIDED, WalkRow,
 };
 use crate::state::view::{Fault, View};
 
@@ -59,11 +61,19 @@ fn has_grown(member: &MemberRow) -> bool {
     member.trashed_bytes.is_some() && member.charge.usage.files > 0
 }
 
+/// The domain and the bytes of an inode that has a name in the trash, and is free of charge there.
+pub(crate) fn trash_entry(member: &MemberRow, row: Option<&InodeRow>) -> Option<(InodeId, u64)> {
+    let row = row.filter(|row| row.nlink > 0 && member.trashed_bytes.is_some() && !has_grown(member))?;
+    Some((member.domain?, mapped_bytes(row)))
+}
+
 /// The changes of domains in one operation.
 #[derive(Default)]
 pub(super) struct Update {
     /// The earlier usage of each domain whose total has changed.
-    before: BTreeMap<InodeId, Usage>,
+    before: BTreeMap<InodeId, Before>,
+    /// The trash has got an entry.
+    has_trashed: bool,
     /// Walks that have been started and can be continued.
     started: Vec<InodeId>,
     /// Entries and extents.
@@ -96,10 +106,13 @@ impl Update {
         self.handle_pending(tx)?;
         for (domain, before) in self.before {
             let Some(row) = rows::domain(tx.view(), domain)? else { continue };
-            match row.total.members == 0 && !row.is_active() {
-                true => tx.delete(DomainRow::key(domain)),
-                false => limits::enforce(tx, check, domain, row, before)?,
+            if retained::delete_if_unused(tx, domain, &row)? {
+                continue;
             }
+            if self.has_trashed {
+                trashed::allow_for_excess(tx, domain, row.quota, before.usage)?;
+            }
+            limits::enforce(tx, check, domain, row, before)?;
         }
         Ok(())
     }
@@ -125,7 +138,11 @@ impl Update {
         };
         // A file that grows in the trash counts again, or its writer would escape the quota. Before rules 6 that was final.
         let is_final = old.trashed_bytes.is_some_and(|bytes| mapped_bytes(&row) > bytes) && !rules::hold(tx.view(), 6)?;
-        let trashed_bytes = old.trashed_bytes.filter(|_| !is_final);
+        // A file that has left the trash counts like any other removed file that is still open.
+        let is_held = old.trashed_bytes.is_some()
+            && row.orphan.is_some_and(|holder| ![RECLAIM_QUEUE, UNDECIDED].contains(&holder))
+            && retained::is_limited(tx.view())?;
+        let trashed_bytes = old.trashed_bytes.filter(|_| !is_final && !is_held);
         self.store(tx, inode, &old, MemberRow { trashed_bytes, ..old.clone() }, Some(&row))
     }
 
@@ -189,6 +206,8 @@ impl Update {
         let parent = parent.filter(|_| is_possible);
         self.add(tx, row.parent, Charge::default().minus(row.total))?;
         self.add(tx, parent, row.total)?;
+        let total = rows::retained::total(tx.view(), domain)?;
+        self.move_retained(tx, (row.parent, parent), total)?;
         tx.put(DomainRow::key(domain), &DomainRow { parent, ..row })?;
         Ok(is_possible)
     }
@@ -203,8 +222,20 @@ impl Update {
         row: Option<&InodeRow>,
     ) -> Result<(), Fault> {
         new.charge = row.map_or_else(Charge::default, |row| charge_of(&new, row));
+        if old.trashed_bytes.is_some() || new.trashed_bytes.is_some() {
+            self.has_trashed |= trashed::track(tx, inode, trash_entry(&new, row))?;
+        }
         if new == *old {
             return Ok(());
+        }
+        // Snapshots move with their directory, and stay in its last domain after its deletion.
+        if new.domain != old.domain
+            && tx.snapshots.is_some()
+            && row.is_some_and(InodeRow::is_directory)
+            && let Some(root) = tx.get(&CountedRootRow::key(inode))?
+        {
+            tx.put(CountedRootRow::key(inode), &CountedRootRow { domain: new.domain, ..root })?;
+            self.move_retained(tx, (root.domain, new.domain), root.total())?;
         }
         if new.domain == old.domain {
             self.add(tx, new.domain, new.charge.minus(old.charge))?;
@@ -235,10 +266,29 @@ impl Update {
             true
         })?;
         for (domain, row) in domains {
-            self.before.entry(domain).or_insert(row.total.usage);
+            self.touch(domain, &row);
             tx.put(DomainRow::key(domain), &DomainRow { total: row.total.plus(charge), ..row })?;
         }
         Ok(())
+    }
+
+    fn move_retained(
+        &mut self,
+        tx: &mut Tx<'_>,
+        (from, to): (Option<InodeId>, Option<InodeId>),
+        total: TotalRow,
+    ) -> Result<(), Fault> {
+        for (nearest, change) in [(from, total.negated()), (to, total)] {
+            for domain in retained::add(tx, nearest, change)? {
+                let before = self.touch(domain, &rows::domain(tx.view(), domain)?.unwrap_or_default());
+                before.moved_bytes = before.moved_bytes.wrapping_add(change.snapshot_bytes);
+            }
+        }
+        Ok(())
+    }
+
+    fn touch(&mut self, domain: InodeId, row: &DomainRow) -> &mut Before {
+        self.before.entry(domain).or_insert(Before { usage: row.total.usage, moved_bytes: 0 })
     }
 
     /// Continues the walks that this update has started, and then those of `queued`, until `WALK_MAX` is reached.
@@ -322,6 +372,7 @@ fn queue_walk(tx: &mut Tx<'_>, inode: InodeId, is_pending: bool) -> Result<(), F
 /// A domain's directory has been deleted. The row stays while removed files are its members.
 fn deactivate(tx: &mut Tx<'_>, domain: InodeId) -> Result<(), Fault> {
     let Some(row) = rows::domain(tx.view(), domain)?.filter(DomainRow::is_active) else { return Ok(()) };
+    settings::save(tx, domain)?;
     if let Some(governed) = rows::governed(tx.view())? {
         tx.put(GovernedRow::key(), &GovernedRow { domains: governed.domains.saturating_sub(1), ..governed })?;
     }

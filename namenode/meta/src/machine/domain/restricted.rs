@@ -47,7 +47,7 @@ pub(crate) fn admit_move(tx: &Tx<'_>, op: &Op) -> Result<bool, Failure> {
     let mut enters = false;
     for moved in Move::all_of(view, op)? {
         let quotas = moved.entered(view)?;
-        if quotas.iter().any(is_beyond_margin) && moved.has_unknown_size(view)? {
+        if quotas.iter().any(|(_, row)| is_beyond_margin(row)) && moved.has_unknown_size(view)? {
             return Err(refuse(ErrorKind::QuotaExceeded, "disk quota exceeded: the destination is over its limit"));
         }
         enters |= !quotas.is_empty();
@@ -55,15 +55,15 @@ pub(crate) fn admit_move(tx: &Tx<'_>, op: &Op) -> Result<bool, Failure> {
     Ok(enters)
 }
 
-struct Move {
-    inode: InodeId,
+pub(crate) struct Move {
+    pub inode: InodeId,
     /// `None` for a link.
     from: Option<InodeId>,
     to: InodeId,
 }
 
 impl Move {
-    fn all_of(view: &dyn View, op: &Op) -> Result<Vec<Move>, Fault> {
+    pub fn all_of(view: &dyn View, op: &Op) -> Result<Vec<Move>, Fault> {
         let named = |from, name, to| -> Result<Option<Move>, Fault> {
             Ok(rows::dentry(view, from, name)?.map(|entry| Move { inode: entry.inode, from: Some(from), to }))
         };
@@ -82,7 +82,7 @@ impl Move {
     }
 
     /// The domains with a quota in which the inode will count and does not yet.
-    fn entered(&self, view: &dyn View) -> Result<Vec<DomainRow>, Fault> {
+    pub fn entered(&self, view: &dyn View) -> Result<Vec<(InodeId, DomainRow)>, Fault> {
         let member = rows::member(view, self.inode)?;
         let counted = quotas_from(view, member.domain.filter(|_| member.trashed_bytes.is_none()))?;
         let mut entered = Vec::new();
@@ -94,7 +94,7 @@ impl Move {
             let is_inside = |directory| removal::lies_in(view, directory, &[domain]);
             match self.from.filter(|_| !member.ambiguous) {
                 Some(from) if is_inside(from)? || !is_inside(self.to)? => {}
-                _ => entered.push(row),
+                _ => entered.push((domain, row)),
             }
         }
         Ok(entered)

@@ -1,6 +1,9 @@
 //! `Rig` recounts every domain with `fsck` after each command.
 
+mod moves;
 mod restricted;
+mod retained;
+mod settings;
 
 use dfs_proto::msg::admin::{ProblemKind, Trash};
 use dfs_proto::msg::meta::{NewNode, Op, OpReply, RenameMode, Step};

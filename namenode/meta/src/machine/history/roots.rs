@@ -9,7 +9,7 @@ use super::{Flush, require_below_limit, tombstones};
 use crate::machine::ops::snapshot;
 use crate::machine::past::Past;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{feed, tree};
+use crate::machine::{domain, feed, tree};
 use crate::state::rows::history::{Creator, PartialRow, RootNameRow, RootRow};
 use crate::state::rows::{self, SnapshotRow};
 use crate::state::view::Fault;
@@ -56,6 +56,7 @@ pub(super) fn take_partial(
     for (directory, creator) in roots {
         tx.put(RootRow::key(*directory, snapshot), &RootRow { name: row.name.clone(), creator: *creator })?;
         tx.put(RootNameRow::key(*directory, &row.name), &RootNameRow(snapshot))?;
+        domain::snapshots::taken(tx, (*directory, snapshot), *creator)?;
         feed::snapshot_taken(tx, *directory, &row.name)?;
     }
     Ok(())
@@ -65,6 +66,7 @@ pub(super) fn remove(tx: &mut Tx<'_>, directory: InodeId, snapshot: SnapshotId, 
     tx.delete(RootRow::key(directory, snapshot));
     tx.delete(RootNameRow::key(directory, name));
     tombstones::release(tx, directory)?;
+    domain::snapshots::removed(tx, (directory, snapshot))?;
     let partial = tx.get(&PartialRow::key(snapshot))?;
     let partial = partial.ok_or_else(|| Fault(format!("snapshot {snapshot} has a root but is not partial")))?;
     if partial.roots > 1 {

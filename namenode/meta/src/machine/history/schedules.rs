@@ -6,6 +6,7 @@ use dfs_proto::msg::history::Retention;
 use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, Timestamp};
 
 use super::{Flush, may_remove, require_below_limit, require_may_remove, roots};
+use crate::machine::domain::snapshots::exhausted_limit;
 use crate::machine::links;
 use crate::machine::ops::snapshot;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -57,11 +58,14 @@ fn kept(retention: Retention, taken: &[Timestamp]) -> BTreeSet<usize> {
     periods(retention).into_iter().flat_map(of_period).collect()
 }
 
-/// The schedules that must take a snapshot. One whose directory is in the trash waits.
+/// The schedules that must take a snapshot. One waits while its directory is in the trash, or its snapshots exceed a quota.
 pub fn due(view: &dyn View, now: Timestamp) -> Result<Vec<(InodeId, ScheduleRow)>, Fault> {
     let mut found = Vec::new();
     for (directory, row) in rows::history::schedules(view)? {
-        if is_due(&row, now) && links::path(view, directory)?.is_some() {
+        if is_due(&row, now)
+            && links::path(view, directory)?.is_some()
+            && exhausted_limit(view, directory, row.creator)?.is_none()
+        {
             found.push((directory, row));
         }
     }

@@ -1,3 +1,5 @@
+mod new_keys;
+
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::history::{ChangeAction, Cursor, HistoryReply, HistoryRequest, Retention, Snapshot, listing_of};
 use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};

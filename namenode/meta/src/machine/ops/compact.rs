@@ -122,6 +122,7 @@ pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64
     if relocated == 0 {
         return Err(refuse(ErrorKind::Stale, "none of the extents refers to the compacted data"));
     }
+    usage.ignore_losses();
     usage.settle(tx)?;
     Ok(Reply::Done)
 }

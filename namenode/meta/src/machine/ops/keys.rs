@@ -2,12 +2,13 @@
 
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::msg::keys::{CERTIFICATE_MAX, KEY_NAME_MAX, KeyInfo, Renewal, Scope, is_restricted};
-use dfs_proto::{ErrorKind, NodeId, Role, Timestamp};
+use dfs_proto::settings::Setting;
+use dfs_proto::{ErrorKind, NodeId, Role, SnapshotId, Timestamp};
 
 use crate::machine::command::Reply;
 use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::state::rows::{self, KeyRow, RenewalRow, ScopedRow};
+use crate::state::rows::{self, KeyRow, KeyStartRow, RenewalRow, ScopedRow};
 
 pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure> {
     tx.config()?;
@@ -32,6 +33,11 @@ pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure>
             return invalid("a key cannot be limited to a directory of snapshots");
         }
         tree::directory(tx.view(), subtree)?;
+        // The setting cannot be stored before rules 7.
+        if rows::setting(tx.view(), Setting::PrivateHistory)? != 0 {
+            let first_snapshot = SnapshotId(tx.snapshots.map_or(0, |row| row.last.0) + 1);
+            tx.put(KeyStartRow::key(key.id), &KeyStartRow { first_snapshot, at: tx.now })?;
+        }
     }
     tx.put(KeyRow::key(key.id), &KeyRow(key.clone()))?;
     if is_restricted(key.id) {

@@ -65,6 +65,7 @@ pub(crate) fn prune(
     last: bool,
 ) -> Result<Reply, Failure> {
     let Some(mut removal) = tx.get(&RemovalRow::key(top))? else { return Ok(Reply::Done) };
+    tx.uid = removal.caller.uid;
     let mut checked = None;
     for entry in entries.iter().take(STEP_MAX) {
         if checked != Some(entry.parent) {

@@ -23,7 +23,7 @@ pub(crate) struct Rename<'a> {
 
 impl Rename<'_> {
     pub fn apply(self, tx: &mut Tx<'_>, client: &Client<'_>) -> Result<OpReply, Failure> {
-        let from_directory = tree::directory(tx.view(), self.from_parent)?;
+        let from_directory = trash::restricted::source_directory(tx, client, self.from_parent, self.from_name)?;
         let to_directory = tree::directory(tx.view(), self.to_parent)?;
         permission::require(tx.view(), self.from_parent, &from_directory, client.caller, EXECUTE)?;
         permission::require(tx.view(), self.to_parent, &to_directory, client.caller, EXECUTE)?;

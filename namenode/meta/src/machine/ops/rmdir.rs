@@ -14,7 +14,7 @@ use crate::state::rows::{self, Content, FIRST_COOKIE, InodeRow};
 use crate::state::view::Fault;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, parent: InodeId, name: &Name) -> Result<OpReply, Failure> {
-    let directory = tree::directory(tx.view(), parent)?;
+    let directory = trash::restricted::source_directory(tx, client, parent, name)?;
     permission::require(tx.view(), parent, &directory, client.caller, EXECUTE)?;
     let entry = tree::entry(tx.view(), parent, name)?;
     let mut victim = tree::named_inode(tx.view(), &entry)?;

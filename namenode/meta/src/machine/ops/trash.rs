@@ -2,6 +2,7 @@
 //! an administrator wants.
 
 mod keep;
+pub(crate) mod restricted;
 
 use dfs_proto::limits::{TRASH_EMPTIED_MAX, TRASH_KEEP_MAX_S};
 use dfs_proto::msg::admin::Trash;
@@ -119,10 +120,13 @@ fn is_bin(tx: &Tx<'_>, inode: InodeId, trash: InodeId) -> Result<bool, Fault> {
     Ok(row.is_some_and(|row| matches!(row.content, Content::Directory { parent, .. } if parent == trash)))
 }
 
-/// Where removed things of this owner are: nobody else but root can look into it.
-fn bin(tx: &mut Tx<'_>, trash: InodeId, uid: u32, now: Timestamp) -> Result<InodeId, Fault> {
-    let name =
-        Name::new(uid.to_string()).map_err(|error| Fault(format!("invalid name for a trash directory: {error}")))?;
+/// The directory for an entry of this owner that is removed from `parent`. Only its own owner and root can enter it.
+fn bin(tx: &mut Tx<'_>, trash: InodeId, (parent, owner): (InodeId, u32), now: Timestamp) -> Result<InodeId, Fault> {
+    let invalid = |error| Fault(format!("invalid name for a trash directory: {error}"));
+    let (name, uid) = match restricted::is_needed(tx, parent, owner)? {
+        true => (restricted::bin_name()?, 0),
+        false => (Name::new(owner.to_string()).map_err(invalid)?, owner),
+    };
     match rows::dentry(tx.view(), trash, &name)? {
         Some(entry) => Ok(entry.inode),
         None => make_directory(tx, trash, &name, 0o700, uid, now),

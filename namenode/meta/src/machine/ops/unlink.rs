@@ -42,7 +42,7 @@ pub(super) fn remove(
     condition: Condition,
     keeping: Keeping,
 ) -> Result<OpReply, Failure> {
-    let directory = tree::directory(tx.view(), parent)?;
+    let directory = trash::restricted::source_directory(tx, client, parent, name)?;
     permission::require(tx.view(), parent, &directory, client.caller, EXECUTE)?;
     let entry = tree::entry(tx.view(), parent, name)?;
     let mut victim = tree::named_inode(tx.view(), &entry)?;

@@ -58,10 +58,19 @@ impl Past<'_> {
         if !is_partial(self.view, self.snapshot)? || self.is_root(inode)? {
             return Ok(true);
         }
+        self.lies_below(inode, &|directory| self.is_root(directory))
+    }
+
+    /// Whether the inode had a name at any depth in a directory, other than the root, for which `is_wanted` holds.
+    pub fn lies_below(
+        &self,
+        inode: InodeId,
+        is_wanted: &dyn Fn(InodeId) -> Result<bool, Fault>,
+    ) -> Result<bool, Fault> {
         let mut seen = BTreeSet::from([InodeId::ROOT]);
         for mut directory in links::parents(self, inode, usize::MAX)? {
             while seen.insert(directory) {
-                if self.is_root(directory)? {
+                if is_wanted(directory)? {
                     return Ok(true);
                 }
                 if let Some(Content::Directory { parent, .. }) = rows::inode(self, directory)?.map(|row| row.content) {

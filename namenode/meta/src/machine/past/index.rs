@@ -67,6 +67,14 @@ pub(crate) fn add(
     tx.put_unnoted(PastIndexRow::key(group, PastRow::key(table, key, newest).bytes()), &PastIndexRow)
 }
 
+/// As [`add`], for a row of an inode that has a name in the snapshot.
+pub(crate) fn insert(tx: &mut Tx<'_>, snapshot: SnapshotId, past_key: &[u8]) -> Result<(), Fault> {
+    match covers(tx.view(), snapshot)? {
+        true => tx.put_unnoted(PastIndexRow::key(snapshot, past_key), &PastIndexRow),
+        false => Ok(()),
+    }
+}
+
 /// The past row with this key is deleted.
 pub(crate) fn remove(tx: &mut Tx<'_>, past_key: &[u8]) -> Result<(), Fault> {
     let (_, snapshot) = PastRow::parts(past_key)?;

@@ -9,11 +9,12 @@ use super::Guard;
 use super::reach::{NAMES_MAX, any_user_may, may_act_as, no_snapshots, reaches_entries};
 use crate::machine::history::tombstones;
 use crate::machine::links::{self, is_bin};
+use crate::machine::ops::trash::restricted;
 use crate::machine::parents::DEPTH_MAX;
 use crate::machine::past::{Past, coverage};
 use crate::machine::permission::EXECUTE;
 use crate::machine::tx::{Failure, refuse};
-use crate::state::rows;
+use crate::state::rows::{self, InodeRow, KeyStartRow};
 use crate::state::view::{Fault, View};
 
 impl Guard {
@@ -31,6 +32,9 @@ impl Guard {
     fn reaches_past(&self, view: &dyn View, past: &Past<'_>, inode: InodeId) -> Result<bool, Failure> {
         if !coverage::is_partial(view, past.snapshot())? {
             return Err(no_snapshots());
+        }
+        if past.snapshot() < KeyStartRow::of(view, self.key)?.first_snapshot {
+            return Ok(false);
         }
         for parent in links::parents(past, inode, NAMES_MAX)? {
             let above = links::path(past, parent)?.unwrap_or_default();
@@ -57,10 +61,15 @@ impl Guard {
         Ok((last.removed.is_empty() || self.may_own(&last.view, root)?) && reaches_entries(view, self, last.anchor)?)
     }
 
-    /// Whether this is an entry of the trash that was removed from the key's subtree.
+    /// Whether this is an entry of the trash that was removed from the key's subtree, or that a user of the key can
+    /// take out of the restricted bin.
     pub fn owns_trashed(&self, view: &dyn View, bin: InodeId, name: &Name) -> Result<bool, Fault> {
-        let Some(mut removed) = Removed::parse(name).filter(|_| self.scope.subtree.is_some()) else { return Ok(false) };
-        if links::complete_from(view)?.is_none() || !is_bin(view, bin)? || !self.may_search(view, bin)? {
+        let Some(mut removed) = Removed::parse(name) else { return Ok(false) };
+        let is_open = match restricted::owner(view, bin, name)? {
+            Some(owner) => may_act_as(self.scope.users, owner),
+            None => self.scope.subtree.is_some() && is_bin(view, bin)? && self.may_search(view, bin)?,
+        };
+        if !is_open || links::complete_from(view)?.is_none() || self.was_trashed_earlier(view, bin, name)? {
             return Ok(false);
         }
         for _ in 0..DEPTH_MAX {
@@ -73,6 +82,29 @@ impl Guard {
             }
         }
         Ok(false)
+    }
+
+    /// Whether an entry of the trash is older than the key's history. Its name has only the second of its removal, which
+    /// also set its ctime.
+    fn was_trashed_earlier(&self, view: &dyn View, bin: InodeId, name: &Name) -> Result<bool, Fault> {
+        let start = KeyStartRow::of(view, self.key)?.at;
+        match Removed::parse(name).map(|removed| removed.at_s) {
+            Some(at_s) if at_s == start.secs => {
+                let row = rows::dentry(view, bin, name)?.map(|entry| rows::inode(view, entry.inode)).transpose()?;
+                Ok(row.flatten().is_none_or(|row| row.ctime < start || row.ctime.secs != at_s))
+            }
+            at_s => Ok(at_s.is_some_and(|at_s| at_s < start.secs)),
+        }
+    }
+
+    /// Whether a file that is in the trash, or has no name, was removed before the key's history begins.
+    pub(super) fn was_removed_earlier(&self, view: &dyn View, inode: InodeId, row: &InodeRow) -> Result<bool, Fault> {
+        for (parent, name) in links::names(view, inode, NAMES_MAX)? {
+            if is_bin(view, parent)? {
+                return self.was_trashed_earlier(view, parent, &name);
+            }
+        }
+        Ok(row.nlink == 0 && row.ctime < KeyStartRow::of(view, self.key)?.at)
     }
 
     /// The bin, if the operation takes one of the key's own entries out of the trash.

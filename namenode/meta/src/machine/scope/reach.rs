@@ -85,6 +85,9 @@ fn file(view: &dyn View, guard: &Guard, inode: InodeId, row: &InodeRow) -> Resul
         }
     }
     let last = rows::get(view, &LastPlaceRow::key(inode))?.filter(|last| last.in_trash || row.nlink == 0);
+    if last.is_some() && guard.was_removed_earlier(view, inode, row)? {
+        return Ok(Found::Outside);
+    }
     for directory in last.into_iter().flat_map(|last| last.directories) {
         let directory_row = rows::inode(view, directory)?;
         // A directory that is gone may have kept the key's users out.

@@ -1,7 +1,7 @@
 //! The records of keys, their renewed certificates, and the secrets that sign chunk capabilities.
 
 use dfs_proto::msg::keys::{KeyInfo, Renewal};
-use dfs_proto::{CapabilityKey, NodeId, Timestamp};
+use dfs_proto::{CapabilityKey, NodeId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{Key, Row, get, scan};
@@ -13,6 +13,7 @@ const RENEWAL: u8 = 1;
 pub(super) const CERTIFICATE: u8 = 2;
 pub(super) const REPORT: u8 = 3;
 pub(super) const ROOTS: u8 = 4;
+const START: u8 = 16;
 
 pub(super) fn key_of(kind: u8, id: NodeId) -> Vec<u8> {
     [&[kind][..], &id.0.to_be_bytes()].concat()
@@ -28,6 +29,27 @@ impl Row for KeyRow {
 impl KeyRow {
     pub fn key(id: NodeId) -> Key<KeyRow> {
         Key::new(key_of(RECORD, id))
+    }
+}
+
+/// Where the history of a subtree key begins. A key without this row has the default, and so all history.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct KeyStartRow {
+    pub first_snapshot: SnapshotId,
+    pub at: Timestamp,
+}
+
+impl Row for KeyStartRow {
+    const TABLE: Table = Table::Keys;
+}
+
+impl KeyStartRow {
+    pub fn key(id: NodeId) -> Key<KeyStartRow> {
+        Key::new(key_of(START, id))
+    }
+
+    pub fn of(view: &dyn View, id: NodeId) -> Result<KeyStartRow, Fault> {
+        Ok(get(view, &KeyStartRow::key(id))?.unwrap_or_default())
     }
 }
 

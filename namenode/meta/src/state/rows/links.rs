@@ -1,9 +1,11 @@
 //! The link index, which leads from an inode to its names. `crate::machine::links` maintains it.
 
+use std::collections::BTreeSet;
+
 use dfs_proto::{InodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::{DirIndexRow, Key, Row, number_at, pair, prefix_end, scan, scan_prefix};
+use super::{DirIndexRow, Key, PastRow, Row, number_at, pair, prefix_end, scan, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// A directory and the cookie of one of its entries.
@@ -50,6 +52,18 @@ pub fn of(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<Position>
         found.len() < limit
     })?;
     found.into_iter().collect()
+}
+
+/// The directories in which an inode has a name now, or for which a past row records one.
+pub fn parents_ever(view: &dyn View, inode: InodeId) -> Result<BTreeSet<InodeId>, Fault> {
+    let mut found: BTreeSet<_> = of(view, inode, usize::MAX)?.into_iter().map(|(parent, _)| parent).collect();
+    let prefix = [Table::Links.past_code().as_slice(), &inode.0.to_be_bytes()].concat();
+    super::try_scan_prefix::<PastRow>(view, &prefix, &mut |key, PastRow(row)| {
+        let parent = InodeId(number_at(Table::Past, key, prefix.len())?);
+        found.extend(row.map(|_| parent));
+        Ok(())
+    })?;
+    Ok(found)
 }
 
 /// At most `limit` entries of all directories, from a position on.

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::{Key, Row, get, number_at, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
+/// Follows the values of `Table::past_code`.
+const SETTINGS_CODE: u8 = 8;
+
 /// About all snapshots. There is one from the first snapshot on.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SnapshotsRow {
@@ -67,6 +70,11 @@ impl PastRow {
     /// which there is no zero, and no snapshot's number begins with anything else: so the order is that of the rows.
     pub fn key(table: Table, key: &[u8], snapshot: SnapshotId) -> Key<PastRow> {
         Key::new([&[table.past_code().unwrap_or(0)], key, &snapshot.0.to_be_bytes()[..]].concat())
+    }
+
+    /// The key under which a directory's quota and policy are saved. They have no table with past rows of its own.
+    pub(crate) fn settings_key(directory: InodeId, snapshot: SnapshotId) -> Key<PastRow> {
+        Key::new([&[SETTINGS_CODE][..], &super::pair(directory.0, snapshot.0)].concat())
     }
 
     pub(crate) fn key_of(bytes: Vec<u8>) -> Key<PastRow> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::{Coding, Policy, Quota, Storage, Trash};
-use dfs_client::{ErrorKind, InodeId, RemoveOptions};
+use dfs_client::{Caller, ErrorKind, InodeId, RemoveOptions, SetAttr};
 use dfs_cluster::Dice;
 use dfs_proto::erasure::Scheme;
 use tokio::time::sleep;
@@ -86,8 +86,37 @@ impl User {
         self.create(directory, len).await?;
         self.probe_bucket_quota(directory, len + 1).await?;
         limit(1 << 30).await?;
+        Box::pin(self.probe_retained(directory, len)).await?;
         self.exercised.push(Feature::Quotas);
         Ok(())
+    }
+
+    /// Checks that an owner's snapshot keeps a removed file charged, and that its restore returns a quota.
+    async fn probe_retained(&self, directory: usize, len: u64) -> Result<()> {
+        let (admin, owner) = (&self.admin, Caller { uid: 1000, ..ROOT });
+        let (path, options) = (format!("{}/retained", top(directory)), RemoveOptions { skip_trash: true, wait: true });
+        let before = eventually(async || self.check_usage(directory).await).await?.context("the quota is missing")?;
+        let (parent, own) = admin.parent_and_name(&ROOT, &path).await?;
+        let expect_bytes = async |bytes: u64| {
+            let found = admin.governance(parent).await?.own(parent).map(|own| own.usage.bytes);
+            ensure!(found == Some(before.bytes + bytes), "check `quota`: {found:?} bytes after {before:?} and {bytes}");
+            Ok(())
+        };
+        let inode = admin.mkdir_all(&ROOT, &path, 0o755).await?.inode;
+        admin.setattr(&ROOT, inode, SetAttr { uid: Some(owner.uid), ..SetAttr::default() }, None).await?;
+        let quota = Quota { bytes: Some(len), files: None };
+        admin.set_quota(inode, quota).await?;
+        admin.write_file(&ROOT, format!("{path}/file"), content(0, len as usize)).await?;
+        let snapshot = admin.snapshot_directory(&owner, inode, &name("counted")).await?;
+        admin.remove_tree_with(&ROOT, parent, &own, options).await?;
+        eventually(async || expect_bytes(len).await).await?;
+        admin.prepare_restore(&ROOT, snapshot.root(), path.as_bytes()).await?.run().await?;
+        let restored = admin.resolve(&ROOT, &path).await?.inode;
+        let found = admin.governance(restored).await?.own(restored).map(|own| own.quota);
+        ensure!(found == Some(quota), "check `quota`: a restored directory has {found:?}");
+        admin.remove_tree_with(&ROOT, parent, &own, options).await?;
+        admin.delete_snapshot(&ROOT, &snapshot).await?;
+        eventually(async || expect_bytes(0).await).await
     }
 
     pub async fn take_snapshot(&mut self) -> Result<()> {

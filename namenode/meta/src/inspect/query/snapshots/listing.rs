@@ -6,24 +6,31 @@ use dfs_proto::msg::meta::{Answer, DirEntry, DirPage, Query};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SnapshotId, XattrKinds};
 
 use super::unchanging;
+use crate::inspect::query::Asker;
 use crate::machine::past::Past;
 use crate::machine::permission::{self, EXECUTE, WRITE};
 use crate::machine::tree;
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::history::RootNameRow;
-use crate::state::rows::{self, FIRST_COOKIE};
+use crate::state::rows::{self, FIRST_COOKIE, KeyStartRow};
 use crate::state::view::View;
 
-/// The attributes of the listing, which exists while the directory has a snapshot.
-pub(crate) fn look_up(view: &dyn View, caller: &Caller, directory: InodeId) -> Result<Attr, Failure> {
-    if rows::history::roots(view, (directory, SnapshotId(0)), directory, 1)?.is_empty() {
+/// The attributes of the listing, which exists while the directory has a snapshot from `first` on.
+pub(crate) fn look_up(
+    view: &dyn View,
+    caller: &Caller,
+    directory: InodeId,
+    first: SnapshotId,
+) -> Result<Attr, Failure> {
+    if rows::history::roots(view, (directory, first), directory, 1)?.is_empty() {
         return Err(missing());
     }
     permission::require(view, directory, &tree::directory(view, directory)?, caller, EXECUTE)?;
     attr(view, directory)
 }
 
-pub(super) fn answer(view: &dyn View, caller: &Caller, directory: InodeId, query: &Query) -> Result<Answer, Failure> {
+pub(super) fn answer(view: &dyn View, asker: &Asker<'_>, directory: InodeId, query: &Query) -> Result<Answer, Failure> {
+    let (caller, first) = (asker.caller, KeyStartRow::of(view, asker.holder)?.first_snapshot);
     if !matches!(query, Query::GetAttr { .. }) {
         permission::require(view, directory, &tree::directory(view, directory)?, caller, EXECUTE)?;
     }
@@ -31,12 +38,13 @@ pub(super) fn answer(view: &dyn View, caller: &Caller, directory: InodeId, query
         Query::Access { mask, .. } if mask & WRITE != 0 => Err(unchanging()),
         Query::GetAttr { .. } | Query::Access { .. } => attr(view, directory).map(Answer::Attr),
         Query::Lookup { name, .. } => {
-            let RootNameRow(snapshot) = rows::get(view, &RootNameRow::key(directory, name))?.ok_or_else(missing)?;
+            let found = rows::get(view, &RootNameRow::key(directory, name))?;
+            let RootNameRow(snapshot) = found.filter(|found| found.0 >= first).ok_or_else(missing)?;
             root(view, directory, snapshot).map(Answer::Attr)
         }
         Query::ReadDir { after, limit, attrs, .. } => {
             let limit = (*limit).clamp(1, READDIR_PAGE_MAX) as usize;
-            let from = SnapshotId(after.saturating_sub(FIRST_COOKIE) + 1);
+            let from = SnapshotId(after.saturating_sub(FIRST_COOKIE) + 1).max(first);
             let roots = rows::history::roots(view, (directory, from), directory, limit + 1)?;
             let mut page = DirPage { parent: directory, entries: Vec::new(), end: roots.len() <= limit };
             for (_, snapshot, row) in roots.into_iter().take(limit) {

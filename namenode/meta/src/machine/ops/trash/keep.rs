@@ -62,7 +62,7 @@ pub(crate) fn keep(
     if !is_last_name && !is_exact {
         return Ok(false);
     }
-    let bin = bin(tx, trash, row.uid, now)?;
+    let bin = bin(tx, trash, (parent, row.uid), now)?;
     let removed = Removed { at_s: now.secs, parent, inode, name: name.clone() };
     let owner = row.uid;
     note(tx, parent, |history| history.note_kept(owner, now.secs))?;

@@ -1,0 +1,128 @@
+//! Counts a directory before it moves into a quota. `apply` can count only a small one within the rename.
+
+use std::collections::BTreeSet;
+
+use dfs_proto::msg::meta::{Op, RenameMode};
+use dfs_proto::msg::policy::Usage;
+use dfs_proto::{FileKind, InodeId, WireError};
+
+use crate::machine::domain::retained::{is_limited, snapshot_bytes};
+use crate::machine::domain::{Move, WALK_MAX, describe, refusal};
+use crate::state::rows::retained::CountedRootRow;
+use crate::state::rows::{self, Content};
+use crate::state::view::{Fault, View};
+
+/// Entries that one step visits.
+const STEP: usize = 8 * WALK_MAX;
+
+/// The count of what one rename moves: one tree, or two for an exchange.
+pub struct MoveCount {
+    trees: Vec<Tree>,
+    /// The rename replaces an empty directory.
+    replaces: bool,
+}
+
+struct Tree {
+    /// The domains with a quota that it enters.
+    quotas: Vec<InodeId>,
+    /// The directories that remain to be listed, each with the cookie reached.
+    open: Vec<(InodeId, u64)>,
+    /// The files with several names that have been counted.
+    linked: BTreeSet<InodeId>,
+    usage: Usage,
+}
+
+impl MoveCount {
+    /// `None` unless the operation takes a directory into a quota.
+    pub fn begin(view: &dyn View, op: &Op) -> Result<Option<MoveCount>, Fault> {
+        let Op::Rename { from_parent, to_parent, to_name, mode, .. } = op else { return Ok(None) };
+        if from_parent == to_parent || rows::governed(view)?.is_none() {
+            return Ok(None);
+        }
+        let (mut trees, mut is_needed) = (Vec::new(), false);
+        for moved in Move::all_of(view, op)? {
+            let quotas = moved.entered(view)?.into_iter().map(|(domain, _)| domain).collect();
+            let mut tree = Tree { quotas, open: Vec::new(), linked: BTreeSet::new(), usage: Usage::default() };
+            is_needed |= tree.add(view, moved.inode)? == Some(FileKind::Directory) && !tree.quotas.is_empty();
+            trees.push(tree);
+        }
+        let replaces = *mode == RenameMode::Replace && rows::dentry(view, *to_parent, to_name)?.is_some();
+        Ok(is_needed.then_some(MoveCount { trees, replaces }))
+    }
+
+    /// Counts more entries. Returns whether the count suffices for [`MoveCount::check`].
+    pub fn step(&mut self, view: &dyn View) -> Result<bool, Fault> {
+        let mut left = STEP;
+        for tree in &mut self.trees {
+            while left > 0
+                && let Some((directory, after)) = tree.open.pop()
+            {
+                let page = rows::list_dir(view, directory, after, left)?;
+                tree.open.extend(page.get(left - 1).map(|(cookie, _)| (directory, *cookie)));
+                page.iter().try_for_each(|(_, entry)| tree.add(view, entry.inode).map(drop))?;
+                left -= page.len().max(1);
+            }
+        }
+        Ok(self.trees.iter().all(|tree| tree.open.is_empty()) || self.trees.len() == 1 && self.check(view)?.is_err())
+    }
+
+    /// Refuses the rename if what has been counted exceeds a quota.
+    pub fn check(&self, view: &dyn View) -> Result<Result<(), WireError>, Fault> {
+        let freed = Usage { files: self.replaces.into(), ..Usage::default() };
+        for (position, tree) in self.trees.iter().enumerate() {
+            let leaving = self.trees.get(1 - position).map_or(freed, |other| other.usage);
+            for domain in &tree.quotas {
+                let Some(row) = rows::domain(view, *domain)? else { continue };
+                let governed = describe(view, *domain, row)?;
+                let bytes = tree.usage.bytes.saturating_sub(leaving.bytes);
+                let files = tree.usage.files.saturating_sub(leaving.files);
+                let lacks_bytes = governed.free_bytes().is_some_and(|free| bytes > free);
+                if lacks_bytes || governed.free_files().is_some_and(|free| files > free) {
+                    return Ok(Err(refusal(governed.quota, lacks_bytes, snapshot_bytes(view, *domain)?)));
+                }
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    /// Whether `apply` will leave a part of the trees to a walk.
+    pub fn is_large(&self) -> bool {
+        self.trees.iter().any(|tree| !tree.open.is_empty() || tree.usage.files > WALK_MAX as u64 / 2)
+    }
+
+    /// Whether the usage of the quotas that the trees enter is complete.
+    pub fn are_quotas_counted(&self, view: &dyn View) -> Result<bool, Fault> {
+        for domain in self.trees.iter().flat_map(|tree| &tree.quotas) {
+            if rows::domain(view, *domain)?.is_some_and(|row| row.total.walks > 0) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Tree {
+    fn add(&mut self, view: &dyn View, inode: InodeId) -> Result<Option<FileKind>, Fault> {
+        let Some(row) = rows::inode(view, inode)? else { return Ok(None) };
+        let (bytes, files) = match row.content {
+            Content::Directory { .. } => self.add_directory(view, inode)?,
+            _ if row.nlink > 1 && !self.linked.insert(inode) => (0, 0),
+            Content::File { mapped_bytes, .. } => (mapped_bytes, 1),
+            _ => (0, 1),
+        };
+        self.usage.bytes = self.usage.bytes.saturating_add(bytes);
+        self.usage.files += files;
+        Ok(Some(row.kind()))
+    }
+
+    /// Returns the bytes and files that are known without a listing. A counted domain needs none.
+    fn add_directory(&mut self, view: &dyn View, directory: InodeId) -> Result<(u64, u64), Fault> {
+        if let Some(row) = rows::domain(view, directory)?.filter(|row| row.is_active() && row.total.walks == 0) {
+            let usage = describe(view, directory, row)?.usage;
+            return Ok((usage.bytes, usage.files));
+        }
+        self.open.push((directory, 0));
+        let retained = rows::get(view, &CountedRootRow::key(directory))?.map_or(0, |row| row.bytes);
+        Ok((if retained > 0 && is_limited(view)? { retained } else { 0 }, 1))
+    }
+}

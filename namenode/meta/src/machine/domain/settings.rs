@@ -1,0 +1,141 @@
+//! Saves the quotas and policies of directories for snapshots, and gives them to restored directories. See CONSISTENCY.md,
+//! section 14.2.
+
+use dfs_proto::msg::policy::{Coding, GOVERNED_MAX, Policy, Quota};
+use dfs_proto::{Caller, InodeId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::change;
+use crate::machine::past::{self, Past};
+use crate::machine::scope::{self, Guard};
+use crate::machine::tx::{Failure, Tx, settle};
+use crate::machine::{permission, rules, tree};
+use crate::state::rows::{self, DomainRow, PastRow};
+use crate::state::view::{Fault, Table, View};
+
+/// The settings of a directory's own. A past row holds them, in this encoding.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub(crate) struct Settings {
+    pub quota: Quota,
+    pub policy: Policy,
+}
+
+impl rows::Row for Settings {
+    const TABLE: Table = Table::Past;
+}
+
+impl Settings {
+    fn of(row: Option<DomainRow>) -> Settings {
+        row.map(|row| Settings { quota: row.quota, policy: row.policy }).unwrap_or_default()
+    }
+}
+
+/// Must precede each change of a directory's settings, and the directory's deletion.
+pub(super) fn save(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
+    let Some(snapshots) = tx.snapshots.filter(|row| row.count > 0) else { return Ok(()) };
+    if !rules::hold(tx.view(), 7)? {
+        return Ok(());
+    }
+    let newest = Past::at(tx.view(), snapshots.newest)?;
+    if newest.predates(directory)? || newest.saved_settings(directory)?.is_some() {
+        return Ok(());
+    }
+    let settings = rows::encode(&Settings::of(rows::domain(tx.view(), directory)?))?;
+    let key = PastRow::settings_key(directory, snapshots.newest);
+    past::index::insert(tx, snapshots.newest, key.bytes())?;
+    tx.put_unnoted(key, &PastRow(Some(settings)))
+}
+
+/// The settings that a directory has in a snapshot.
+pub(crate) fn in_snapshot(view: &dyn View, source: InodeId) -> Result<Settings, Failure> {
+    let Some((past, directory)) = past::seen(view, source)? else { return Ok(Settings::default()) };
+    Ok(match past.saved_settings(directory)? {
+        Some(PastRow(Some(saved))) => rows::decode(&directory.0.to_be_bytes(), &saved)?,
+        _ => Settings::of(rows::domain(view, directory)?),
+    })
+}
+
+/// Gives `target` the settings of `source`, a directory in a snapshot for which it stands.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct RestoreSettings {
+    pub key: NodeId,
+    pub is_admin: bool,
+    pub caller: Caller,
+    pub source: InodeId,
+    pub target: InodeId,
+    pub with_quota: bool,
+}
+
+/// What a [`RestoreSettings`] would do.
+#[derive(Default)]
+pub struct SettingsPlan {
+    /// `None` if the target stays as it is.
+    new: Option<Settings>,
+    /// The source has a quota that the target lacks.
+    pub lacks_quota: bool,
+    /// The caller may not restore all of the settings.
+    pub is_incomplete: bool,
+}
+
+impl SettingsPlan {
+    pub fn changes_target(&self) -> bool {
+        self.new.is_some()
+    }
+}
+
+impl RestoreSettings {
+    pub fn plan(&self, view: &dyn View) -> Result<Result<SettingsPlan, dfs_proto::WireError>, Fault> {
+        settle(self.decide(view))
+    }
+
+    fn decide(&self, view: &dyn View) -> Result<SettingsPlan, Failure> {
+        for inode in [self.source, self.target] {
+            scope::check_inode(view, self.key, inode)??;
+        }
+        let (saved, present) = (in_snapshot(view, self.source)?, Settings::of(rows::domain(view, self.target)?));
+        // A directory that is older than the snapshot keeps what an administrator has set or cleared since.
+        let is_new = past::seen(view, self.source)?.map_or(Ok(false), |(past, _)| past.predates(self.target))?;
+        let lacks_quota = saved.quota.is_set() && !present.quota.is_set();
+        let lacks_policy = saved.policy.is_set() && !present.policy.is_set();
+        if !is_new || !lacks_quota && !lacks_policy {
+            return Ok(SettingsPlan::default());
+        }
+        if !self.is_admin && !self.may_restore(view)? {
+            return Ok(SettingsPlan { is_incomplete: true, ..SettingsPlan::default() });
+        }
+        let (mut new, mut is_incomplete) = (present.clone(), false);
+        if lacks_quota && self.with_quota {
+            new.quota = saved.quota;
+        }
+        if lacks_policy {
+            let inherited = rows::member(view, self.target)?.policy;
+            new.policy = if self.is_admin { saved.policy.clone() } else { for_owner(&saved.policy, &inherited) };
+            is_incomplete = new.policy != saved.policy;
+        }
+        Ok(SettingsPlan { new: (new != present).then_some(new), lacks_quota, is_incomplete })
+    }
+
+    /// Owners cannot use up the directories that an administrator may give a quota.
+    fn may_restore(&self, view: &dyn View) -> Result<bool, Failure> {
+        let caller = Guard::caller(Guard::of_key(view, self.key, rows::RECLAIM_QUEUE)?, &self.caller);
+        Ok(!scope::of_key(view, self.key)??.read_only
+            && permission::owns(&tree::directory(view, self.target)?, &caller)
+            && rows::governed(view)?.is_none_or(|row| row.domains < GOVERNED_MAX / 2))
+    }
+
+    pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Result<(), Failure> {
+        let Some(Settings { quota, policy }) = self.decide(tx.view())?.new else { return Ok(()) };
+        change(tx, self.target, |row| (row.quota, row.policy) = (quota, policy))
+    }
+}
+
+/// The parts of a policy that an owner may restore. One directory can be restored many times, so these exclude another
+/// storage class, and replicas in place of erasure coding.
+fn for_owner(saved: &Policy, inherited: &Policy) -> Policy {
+    let is_coded = |coding: Option<Coding>| matches!(coding, Some(Coding::Erasure { .. }));
+    Policy {
+        replication: saved.replication,
+        coding: saved.coding.filter(|_| is_coded(saved.coding) || !is_coded(inherited.coding)),
+        storage: saved.storage.clone().filter(|_| saved.storage == inherited.storage),
+    }
+}

@@ -1,0 +1,281 @@
+//! What snapshots and the trash retain under a quota. `crate::machine::domain::{snapshots, trashed}` explain these rows.
+
+use dfs_proto::{Extent, InodeId, SnapshotId};
+use serde::{Deserialize, Serialize};
+
+use super::{ExtentRow, Key, Row, get, number_at, scan_prefix};
+use crate::state::view::{Fault, Table, View};
+
+/// The first byte of a key in `Table::Domains`, after those of `super::domains`. Numbers follow it.
+const TOTAL: u8 = 2;
+const ROOT: u8 = 3;
+const SNAPSHOT: u8 = 4;
+const EXTENT: u8 = 5;
+const RECOUNT: u8 = 6;
+const TRASHED: u8 = 7;
+const ORDER: u8 = 8;
+const NEXT: u8 = 9;
+const MARGIN: u8 = 10;
+
+fn bytes_of(kind: u8, numbers: &[u64]) -> Vec<u8> {
+    [kind].into_iter().chain(numbers.iter().flat_map(|number| number.to_be_bytes())).collect()
+}
+
+/// At most `limit` rows whose keys begin with `kind` and `prefix`, each with the `N` numbers of its key.
+fn list<const N: usize, R: Row>(
+    view: &dyn View,
+    (kind, prefix): (u8, &[u64]),
+    limit: usize,
+) -> Result<Vec<([u64; N], R)>, Fault> {
+    let mut found = Vec::new();
+    scan_prefix::<R>(view, &bytes_of(kind, prefix), &mut |key, row| {
+        found.push(numbers_of(key).map(|numbers| (numbers, row)));
+        found.len() < limit
+    })?;
+    found.into_iter().collect()
+}
+
+fn numbers_of<const N: usize>(key: &[u8]) -> Result<[u64; N], Fault> {
+    let mut numbers = [0; N];
+    for (position, number) in numbers.iter_mut().enumerate() {
+        *number = number_at(Table::Domains, key, 1 + 8 * position)?;
+    }
+    Ok(numbers)
+}
+
+/// The sums over a domain and the domains below it. A domain without this row has zeros.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct TotalRow {
+    /// The number of [`CountedRootRow`]s, and their bytes.
+    pub roots: u64,
+    pub snapshot_bytes: u64,
+    /// The number of [`TrashedRow`]s, and their bytes.
+    pub trash_files: u64,
+    pub trash_bytes: u64,
+}
+
+impl Row for TotalRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl TotalRow {
+    pub fn key(domain: InodeId) -> Key<TotalRow> {
+        Key::new(bytes_of(TOTAL, &[domain.0]))
+    }
+
+    /// The sums wrap, so that a value can stand for a decrease.
+    pub fn plus(self, other: TotalRow) -> TotalRow {
+        TotalRow {
+            roots: self.roots.wrapping_add(other.roots),
+            snapshot_bytes: self.snapshot_bytes.wrapping_add(other.snapshot_bytes),
+            trash_files: self.trash_files.wrapping_add(other.trash_files),
+            trash_bytes: self.trash_bytes.wrapping_add(other.trash_bytes),
+        }
+    }
+
+    pub fn negated(self) -> TotalRow {
+        TotalRow {
+            roots: self.roots.wrapping_neg(),
+            snapshot_bytes: self.snapshot_bytes.wrapping_neg(),
+            trash_files: self.trash_files.wrapping_neg(),
+            trash_bytes: self.trash_bytes.wrapping_neg(),
+        }
+    }
+}
+
+pub fn total(view: &dyn View, domain: InodeId) -> Result<TotalRow, Fault> {
+    Ok(get(view, &TotalRow::key(domain))?.unwrap_or_default())
+}
+
+pub fn totals(view: &dyn View) -> Result<Vec<(InodeId, TotalRow)>, Fault> {
+    Ok(list(view, (TOTAL, &[]), usize::MAX)?.into_iter().map(|([domain], row)| (InodeId(domain), row)).collect())
+}
+
+/// A directory that has counted snapshots, or had one whose extents await their recount. The row outlasts the directory.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct CountedRootRow {
+    /// The directory's domain, or its last one.
+    pub domain: Option<InodeId>,
+    /// The sum over its [`CountedExtentRow`]s.
+    pub bytes: u64,
+}
+
+impl Row for CountedRootRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl CountedRootRow {
+    pub fn key(directory: InodeId) -> Key<CountedRootRow> {
+        Key::new(bytes_of(ROOT, &[directory.0]))
+    }
+
+    pub fn total(self) -> TotalRow {
+        TotalRow { roots: 1, snapshot_bytes: self.bytes, ..TotalRow::default() }
+    }
+}
+
+pub fn counted_roots(view: &dyn View, limit: usize) -> Result<Vec<(InodeId, CountedRootRow)>, Fault> {
+    Ok(list(view, (ROOT, &[]), limit)?.into_iter().map(|([directory], row)| (InodeId(directory), row)).collect())
+}
+
+/// A snapshot of a directory.
+pub type Root = (InodeId, SnapshotId);
+
+/// What this snapshot retains counts against quotas.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct CountedSnapshotRow;
+
+impl Row for CountedSnapshotRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl CountedSnapshotRow {
+    pub fn key((directory, snapshot): Root) -> Key<CountedSnapshotRow> {
+        Key::new(bytes_of(SNAPSHOT, &[directory.0, snapshot.0]))
+    }
+}
+
+/// The directory's newest counted snapshot with a number below `end`.
+pub fn counted_before(view: &dyn View, directory: InodeId, end: SnapshotId) -> Result<Option<SnapshotId>, Fault> {
+    let (start, end, mut found) = (bytes_of(SNAPSHOT, &[directory.0]), CountedSnapshotRow::key((directory, end)), None);
+    view.scan_back(Table::Domains, &start, end.bytes(), &mut |key, _| {
+        found = Some(numbers_of(key).map(|[_, snapshot]| SnapshotId(snapshot)));
+        false
+    })?;
+    found.transpose()
+}
+
+/// A range that a file has lost and a counted snapshot retains.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct CountedExtentRow(pub ExtentRow);
+
+impl Row for CountedExtentRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl CountedExtentRow {
+    pub fn key((directory, snapshot): Root, file: InodeId, extent: &Extent) -> Key<CountedExtentRow> {
+        Key::new(bytes_of(EXTENT, &[directory.0, snapshot.0, file.0, extent.file_end()]))
+    }
+}
+
+/// At most `limit` extents of a snapshot, by file and offset.
+pub fn counted_extents(view: &dyn View, root: Root, limit: usize) -> Result<Vec<(InodeId, Extent)>, Fault> {
+    let rows = list(view, (EXTENT, &[root.0.0, root.1.0]), limit)?.into_iter();
+    rows.map(|([_, _, file, end], CountedExtentRow(row))| Ok((InodeId(file), row.extent(end)?))).collect()
+}
+
+/// Visits the length of every counted extent, for `fsck`.
+pub(crate) fn all_counted_extents(
+    view: &dyn View,
+    visit: &mut dyn FnMut(Root, u32) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    super::try_scan_prefix::<CountedExtentRow>(view, &[EXTENT], &mut |key, CountedExtentRow(row)| {
+        let [directory, snapshot] = numbers_of(key)?;
+        visit((InodeId(directory), SnapshotId(snapshot)), row.len)
+    })
+}
+
+/// A counted snapshot has been removed, and still has extents.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct RecountRow;
+
+impl Row for RecountRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl RecountRow {
+    pub fn key((directory, snapshot): Root) -> Key<RecountRow> {
+        Key::new(bytes_of(RECOUNT, &[directory.0, snapshot.0]))
+    }
+}
+
+pub fn next_recount(view: &dyn View) -> Result<Option<Root>, Fault> {
+    let first = list(view, (RECOUNT, &[]), 1)?.pop();
+    Ok(first.map(|([directory, snapshot], RecountRow)| (InodeId(directory), SnapshotId(snapshot))))
+}
+
+/// An entry of the trash that was removed from a domain.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TrashedRow {
+    pub domain: InodeId,
+    /// Later entries have higher numbers.
+    pub number: u64,
+    pub bytes: u64,
+}
+
+impl Row for TrashedRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl TrashedRow {
+    pub fn key(inode: InodeId) -> Key<TrashedRow> {
+        Key::new(bytes_of(TRASHED, &[inode.0]))
+    }
+
+    pub fn total(self) -> TotalRow {
+        TotalRow { trash_files: 1, trash_bytes: self.bytes, ..TotalRow::default() }
+    }
+}
+
+/// Visits every [`TrashedRow`], for `fsck`.
+pub(crate) fn all_trashed(
+    view: &dyn View,
+    visit: &mut dyn FnMut(InodeId, TrashedRow) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    super::try_scan_prefix::<TrashedRow>(view, &[TRASHED], &mut |key, row| {
+        visit(InodeId(number_at(Table::Domains, key, 1)?), row)
+    })
+}
+
+/// Finds a [`TrashedRow`] by its domain and its number.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TrashOrderRow(pub InodeId);
+
+impl Row for TrashOrderRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl TrashOrderRow {
+    pub fn key(row: &TrashedRow) -> Key<TrashOrderRow> {
+        Key::new(bytes_of(ORDER, &[row.domain.0, row.number]))
+    }
+}
+
+/// The `limit` oldest entries of one domain, each after its number.
+pub fn oldest_trashed(view: &dyn View, domain: InodeId, limit: usize) -> Result<Vec<(u64, InodeId)>, Fault> {
+    let rows = list(view, (ORDER, &[domain.0]), limit)?.into_iter();
+    Ok(rows.map(|([_, number], TrashOrderRow(inode))| (number, inode)).collect())
+}
+
+/// The number of the next [`TrashedRow`].
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct NextTrashedRow(pub u64);
+
+impl Row for NextTrashedRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl NextTrashedRow {
+    pub fn key() -> Key<NextTrashedRow> {
+        Key::new(vec![NEXT])
+    }
+}
+
+/// What the trash may keep of a domain beyond its quota, for one retention time from `since_s`.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
+pub struct TrashMarginRow {
+    pub bytes: u64,
+    pub files: u64,
+    pub since_s: i64,
+}
+
+impl Row for TrashMarginRow {
+    const TABLE: Table = Table::Domains;
+}
+
+impl TrashMarginRow {
+    pub fn key(domain: InodeId) -> Key<TrashMarginRow> {
+        Key::new(bytes_of(MARGIN, &[domain.0]))
+    }
+}

@@ -1,0 +1,73 @@
+//! Answers `QuotaRequest`.
+
+use std::sync::Arc;
+
+use dfs_meta::internal::AddedCommand;
+use dfs_meta::internal::quotas::{RestoreSettings, retains_overwrites, snapshot_bytes};
+use dfs_meta::{View, scope};
+use dfs_proto::internal::{AddedReply, QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
+use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, WireError};
+
+use super::{client, delegations, safe_mode};
+use crate::namenode::Namenode;
+
+pub async fn answer(
+    namenode: &Arc<Namenode>,
+    peer: PeerIdentity,
+    caller: Caller,
+    request: QuotaRequest,
+) -> Result<AddedReply, WireError> {
+    client::check_caller(&caller)?;
+    namenode.read_barrier().await?;
+    let reply = match request {
+        QuotaRequest::SnapshotBytes { directories } => {
+            require_few(directories.len())?;
+            let of = move |view: &dyn View, directory| match scope::check_inode(view, peer.id, directory)? {
+                Ok(()) => snapshot_bytes(view, directory),
+                Err(_) => Ok(0),
+            };
+            let all =
+                namenode.read_long(move |view| directories.iter().map(|directory| of(view, *directory)).collect());
+            QuotaReply::SnapshotBytes(all.await?)
+        }
+        // A grant lets a key write to a file that has left its scope, so this needs no check.
+        QuotaRequest::RetainsOverwrites { file } => {
+            QuotaReply::RetainsOverwrites(namenode.read_long(move |view| retains_overwrites(view, file)).await?)
+        }
+        QuotaRequest::RestoreSettings { pairs, with_quota } => {
+            require_few(pairs.len())?;
+            let (key, is_admin) = (peer.id, peer.role == Role::Admin);
+            let command = |(source, target): (InodeId, InodeId)| RestoreSettings {
+                key,
+                is_admin,
+                caller: caller.clone(),
+                source,
+                target,
+                with_quota,
+            };
+            restore_settings(namenode, pairs.into_iter().map(command).collect()).await?
+        }
+    };
+    Ok(AddedReply::Quota(reply))
+}
+
+async fn restore_settings(namenode: &Arc<Namenode>, commands: Vec<RestoreSettings>) -> Result<QuotaReply, WireError> {
+    let plan = move |view: &dyn View| commands.into_iter().map(|command| Ok((command.plan(view)?, command))).collect();
+    let plans: Vec<_> = namenode.read_long(plan).await?;
+    let (mut lack_quota, mut incomplete) = (Vec::new(), Vec::new());
+    for (plan, command) in plans {
+        let (plan, target) = (plan?, command.target);
+        lack_quota.extend((plan.lacks_quota && !command.with_quota).then_some(target));
+        incomplete.extend(plan.is_incomplete.then_some(target));
+        if plan.changes_target() {
+            safe_mode::require_off(namenode)?;
+            delegations::propose_recalling(namenode, target, AddedCommand::RestoreSettings(command).into()).await?;
+        }
+    }
+    Ok(QuotaReply::Restored { lack_quota, incomplete })
+}
+
+fn require_few(directories: usize) -> Result<(), WireError> {
+    let text = || format!("more than {QUOTA_DIRECTORIES_MAX} directories in one request");
+    if directories <= QUOTA_DIRECTORIES_MAX { Ok(()) } else { Err(WireError::new(ErrorKind::Malformed, text())) }
+}
