@@ -59,6 +59,7 @@ mod config;
 mod deadline;
 mod engine;
 mod error;
+mod files;
 mod heat;
 mod inode;
 mod metrics;
@@ -120,12 +121,12 @@ pub mod history {
     #[doc(inline)]
     pub use dfs_proto::msg::history::{Change, ChangeAction, Cursor, Retention, Schedule, Snapshot, TreeEntry};
 
-    pub use crate::api::history::clone::CLONE_IN_PROGRESS;
     pub use crate::api::history::diff::{Comparison, DiffKind, Difference};
     pub use crate::api::history::feed::Changes;
     pub use crate::api::history::restore::risks::RestoreRisk;
     pub use crate::api::history::restore::{BEFORE_RESTORE, Restore, Restored};
     pub use crate::api::history::versions::Version;
+    pub use crate::files::reserved::CLONE_IN_PROGRESS;
 }
 
 /// For the other crates of dfs. Not a stable interface.
@@ -138,7 +139,7 @@ pub mod internal {
     pub use crate::api::fencing::mutate_in_session;
     pub use crate::api::file::content_tag;
     pub use crate::api::full_backup;
-    pub use crate::api::hadoop::{HDFS_DIRECTORIES, advance_lease, check_tree_removal, resume_call};
+    pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
     pub use crate::api::history::{declare_mount, mirror, rename_snapshot, subtree_trash};
     pub use crate::api::listing::list_keys;
     pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount, take_sync_error};
@@ -152,4 +153,9 @@ pub mod internal {
     pub use crate::config::discovery;
     pub use crate::engine::loss::MountInfo;
     pub use dfs_meta::internal::is_secret_xattr;
+
+    /// The rules that all front ends follow when they copy and replace files.
+    pub mod files {
+        pub use crate::files::{entries, reserved};
+    }
 }

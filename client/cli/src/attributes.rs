@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::error::{Result, Tally};
 use crate::operands;
 use crate::path::DfsPath;
-use crate::remote::Remote;
+use crate::remote::{Purpose, Remote};
 
 /// Which inodes a command visits for each operand.
 #[derive(Clone, Copy)]
@@ -18,6 +18,8 @@ pub struct Scope {
     pub recursive: bool,
     /// The target of an operand that is a symlink, instead of the symlink.
     pub follow: bool,
+    /// Decides which reserved entries a recursive command leaves out.
+    pub purpose: Purpose,
 }
 
 /// Calls `visit` for every inode in scope. A failure is reported, and the others are still visited.
@@ -30,7 +32,7 @@ pub async fn for_each(
 ) -> Result {
     let mut tally = Tally::default();
     for path in operands::expand_all(context, remote, paths, &mut tally).await? {
-        let mut walk = match remote.walk(&path, scope.follow).await {
+        let mut walk = match remote.walk(&path, scope.follow, scope.purpose).await {
             Ok(walk) => walk,
             Err(failure) => {
                 context.out.keep_going(&mut tally, Err(failure))?;

@@ -1,8 +1,10 @@
 //! The cluster by paths, on behalf of one caller: what the file verbs share.
 
 use dfs_client::Dfs;
+use dfs_client::internal::files::entries::Entries;
+pub use dfs_client::internal::files::reserved::Purpose;
 use dfs_proto::msg::meta::DirEntry;
-use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, limits};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use crate::error::{Failure, Result};
 use crate::path::DfsPath;
@@ -124,16 +126,25 @@ impl Remote {
         }
     }
 
-    /// The entries of a directory, page by page.
-    pub fn list(&self, directory: InodeId, attrs: bool) -> Listing<'_> {
-        Listing { remote: self, directory, attrs, after: 0, end: false }
+    /// All entries of a directory, page by page.
+    pub fn list(&self, directory: InodeId, attrs: bool) -> Entries {
+        self.list_for(Purpose::All, directory, attrs)
+    }
+
+    pub fn list_for(&self, purpose: Purpose, directory: InodeId, attrs: bool) -> Entries {
+        Entries::read(&self.dfs, &self.caller, directory, purpose, attrs)
+    }
+
+    /// The purpose of a walk that counts or checks stored data. Only root can enter a bucket's history.
+    pub async fn counting(&self) -> Result<Purpose> {
+        Ok(if self.dfs.scope().await?.users.map(&self.caller).uid == 0 { Purpose::All } else { Purpose::Show })
     }
 
     /// Everything at and below `path`, a directory before what is in it. Symlinks are not followed,
     /// except `path` itself where `follow`.
-    pub async fn walk(&self, path: &DfsPath, follow: bool) -> Result<Walk<'_>> {
+    pub async fn walk(&self, path: &DfsPath, follow: bool, purpose: Purpose) -> Result<Walk<'_>> {
         let attr = if follow { self.stat(path).await? } else { self.lstat(path).await? };
-        Ok(Walk { remote: self, start: Some((path.clone(), attr)), stack: Vec::new() })
+        Ok(Walk { remote: self, purpose, start: Some((path.clone(), attr)), stack: Vec::new() })
     }
 
     /// The path in the cluster that `path` leads to. It differs if symbolic links are followed as a mount shows them.
@@ -157,41 +168,17 @@ impl Remote {
     }
 }
 
-/// Where a listing stands. Entries may come and go meanwhile; those that stay are seen once.
-pub struct Listing<'a> {
-    remote: &'a Remote,
-    directory: InodeId,
-    attrs: bool,
-    after: u64,
-    end: bool,
-}
-
-impl Listing<'_> {
-    /// The next entries, or `None` behind the last.
-    pub async fn next(&mut self) -> Result<Option<Vec<DirEntry>>> {
-        if self.end {
-            return Ok(None);
-        }
-        let limit = limits::READDIR_PAGE_MAX;
-        let page = self.remote.dfs.read_dir(&self.remote.caller, self.directory, self.after, limit, self.attrs).await?;
-        self.end = page.end || page.entries.is_empty();
-        if let Some(last) = page.entries.last() {
-            self.after = last.cookie;
-        }
-        Ok(Some(page.entries))
-    }
-}
-
 /// A walk over a tree, in no more memory than one page for each level.
 pub struct Walk<'a> {
     remote: &'a Remote,
+    purpose: Purpose,
     start: Option<(DfsPath, Attr)>,
-    stack: Vec<Level<'a>>,
+    stack: Vec<Level>,
 }
 
-struct Level<'a> {
+struct Level {
     path: DfsPath,
-    listing: Listing<'a>,
+    listing: Entries,
     page: std::vec::IntoIter<DirEntry>,
 }
 
@@ -218,10 +205,10 @@ impl Walk<'_> {
                     Ok(None) => {
                         self.stack.pop();
                     }
-                    Err(failure) => {
+                    Err(error) => {
                         let path = level.path.clone();
                         self.stack.pop();
-                        return Err(failure.at(path));
+                        return Err(Failure::from(error).at(path));
                     }
                 }
                 continue;
@@ -250,7 +237,7 @@ impl Walk<'_> {
 
     fn enter(&mut self, path: &DfsPath, attr: &Attr) {
         if attr.kind == FileKind::Directory {
-            let listing = self.remote.list(attr.inode, true);
+            let listing = self.remote.list_for(self.purpose, attr.inode, true);
             self.stack.push(Level { path: path.clone(), listing, page: Vec::new().into_iter() });
         }
     }

@@ -18,8 +18,6 @@ Info = dict[str, Any]
 Paths = StrPath | Iterable[StrPath]
 
 _MISSING = (FileNotFoundError, NotADirectoryError)
-# The directory in which the S3 gateway keeps a bucket's old versions. Libraries must not take them for data.
-_S3_HISTORY = b".s3-versions\xff"
 
 
 class Namespace(AbstractFileSystem):
@@ -77,7 +75,7 @@ class Namespace(AbstractFileSystem):
         """Sorted paths, or their attributes. A symbolic link has the type `file` if it leads to one, or else `link`."""
         path = normalize(path)
         try:
-            entries = [entry for entry in self._client().entries(encode(path)) if entry[0] != _S3_HISTORY]
+            entries = self._client().entries(encode(path))
         except NotADirectoryError:
             infos = [self.info(path)]
         else:

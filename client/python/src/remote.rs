@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use dfs_client::internal::files::entries::Entries;
+use dfs_client::internal::files::reserved::Purpose;
 use dfs_client::internal::{discovery, urls};
-use dfs_client::proto::limits::{PATH_MAX, READDIR_PAGE_MAX};
+use dfs_client::proto::limits::PATH_MAX;
 use dfs_client::{Attr, Caller, ClusterConfig, Dfs, Error, ErrorKind, File, FileKind, InodeId, Name, OpenMode, Result};
 use parking_lot::Mutex;
 
@@ -93,25 +95,21 @@ impl Remote {
         }
     }
 
+    /// Leaves out the trash and the gateways' directories, because libraries read, copy and remove what they list.
     pub async fn list(&self, path: &[u8]) -> Result<Vec<(Name, Attr)>> {
         let directory = self.stat(path, true).await?.inode;
-        let (mut entries, mut after) = (Vec::new(), 0);
-        loop {
-            // Unlike `scan_dir`, this makes the trash keep new files that are listed and then removed.
-            let page = self.dfs.read_dir(&self.caller, directory, after, READDIR_PAGE_MAX, true).await?;
-            let is_last = page.end || page.entries.is_empty();
-            for entry in page.entries {
-                after = entry.cookie;
+        let (mut entries, mut listing) =
+            (Vec::new(), Entries::read(&self.dfs, &self.caller, directory, Purpose::Change, true));
+        while let Some(page) = listing.next().await? {
+            for entry in page {
                 let attr = match entry.attr {
                     None => self.lookup(directory, &entry.name).await?,
                     attr => attr,
                 };
                 entries.extend(attr.map(|attr| (entry.name, attr)));
             }
-            if is_last {
-                return Ok(entries);
-            }
         }
+        Ok(entries)
     }
 
     pub async fn find_file(&self, path: &[u8]) -> Result<InodeId> {

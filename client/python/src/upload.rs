@@ -16,7 +16,7 @@ const SYMLINKS_MAX: usize = 40;
 const WRITE_PERMISSION: u8 = 2;
 
 /// The S3 gateway describes the content in this attribute.
-const S3_RECORD: &[u8] = b"user.dfs.s3";
+const S3_RECORD: &[u8] = dfs_client::internal::files::reserved::S3_RECORD.as_bytes();
 
 #[derive(Clone)]
 pub struct Upload {

@@ -10,9 +10,6 @@ use crate::api::leases::Leased;
 use crate::cluster::leader::ATTEMPT;
 use crate::error::{Result, unexpected_answer};
 
-/// The directories in `/` with the gateways' own state: the IDs of names, delegation tokens and snapshottable directories.
-pub const HDFS_DIRECTORIES: [&str; 3] = [".hdfs-names", ".hdfs-tokens", ".hdfs-snapshottable"];
-
 /// Fences the earlier attempts at a call, and returns the reply to their last recorded change. There is none until the
 /// upgrade is finalized.
 pub async fn resume_call(dfs: &Dfs, call: CallAttempt) -> Result<Option<OpReply>> {

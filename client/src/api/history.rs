@@ -1,7 +1,9 @@
 //! Snapshots of directories and their schedules. The submodules compare, restore, clone and mirror trees, and read the feed.
 
-pub(crate) mod clone;
+mod buckets;
+mod clone;
 pub(crate) mod diff;
+mod exclusion;
 pub(crate) mod feed;
 pub mod mirror;
 mod pairing;
@@ -10,12 +12,13 @@ mod ranges;
 pub(crate) mod restore;
 pub(crate) mod versions;
 
-use dfs_proto::msg::history::{HistoryReply, HistoryRequest, Retention, Schedule, Snapshot, SnapshotChange};
+use dfs_proto::msg::history::{HistoryReply, HistoryRequest, Retention, Schedule, Snapshot, SnapshotChange, TreeEntry};
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
+use crate::files::reserved::{Purpose, Reserved};
 
 impl Dfs {
     /// Takes a snapshot of a directory, after all mounts have flushed. It keeps only that tree's data, and appears as
@@ -132,6 +135,38 @@ pub async fn subtree_trash(dfs: &Dfs, caller: &Caller) -> Result<Vec<(InodeId, D
         position = next;
     }
     Ok(all)
+}
+
+/// Whether a walk from `top` would leave out this entry or a directory above it. The leader reports such entries too.
+/// Returns the reason, and whether it is the entry itself.
+async fn left_out(
+    (dfs, caller): (&Dfs, &Caller),
+    purpose: Purpose,
+    top: InodeId,
+    entry: &TreeEntry,
+) -> Result<Option<(Reserved, bool)>> {
+    let names = || entry.path.split(|byte| *byte == b'/');
+    for (depth, name) in names().enumerate() {
+        // Only the top can be the root directory.
+        let parent = if depth == 0 { top } else { pairing::OUTSIDE };
+        if purpose.suspects(parent, name).is_none() {
+            continue;
+        }
+        if depth + 1 == names().count() {
+            return Ok(purpose.classify(parent, name, &entry.attr).map(|reserved| (reserved, true)));
+        }
+        let above = names().take(depth + 1).map(Name::new).collect::<std::result::Result<Vec<_>, _>>()?;
+        let found = Box::pin(dfs.resolve_from(caller, top, &above, None)).await?;
+        if let Some(reserved) = found.target().and_then(|attr| purpose.classify(parent, name, attr)) {
+            return Ok(Some((reserved, false)));
+        }
+    }
+    Ok(None)
+}
+
+/// The path of an entry of the directory at `above`, both relative to the top of a tree.
+fn path_below(above: &[u8], name: &Name) -> Vec<u8> {
+    if above.is_empty() { name.as_bytes().to_vec() } else { [above, b"/", name.as_bytes()].concat() }
 }
 
 fn unless_missing<T>(result: Result<T>) -> Result<Option<T>> {

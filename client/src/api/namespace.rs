@@ -142,7 +142,7 @@ impl Dfs {
     ///
     /// # Errors
     /// `Exists` or `NoAttribute` if `mode` requires the attribute to be absent or present, and `NotPermitted` if a
-    /// restricted key sets a name that begins with `trusted.dfs.`.
+    /// restricted key sets one of the gateways' secrets, whose names begin with `trusted.dfs.`.
     pub async fn set_xattr(
         &self,
         caller: &Caller,

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use dfs_proto::limits::{PATH_MAX, READDIR_PAGE_MAX};
+use dfs_proto::limits::PATH_MAX;
 use dfs_proto::msg::meta::{DirEntry, NewNode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
@@ -11,6 +11,8 @@ use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
+use crate::files::entries::Entries;
+use crate::files::reserved::Purpose;
 use crate::mode::OpenMode;
 
 /// Symlinks followed in one path, as Linux has it.
@@ -252,10 +254,8 @@ pub struct Walk {
 
 struct Level {
     path: Vec<u8>,
-    inode: InodeId,
+    entries: Entries,
     page: VecDeque<DirEntry>,
-    after: u64,
-    end: bool,
 }
 
 impl Walk {
@@ -265,12 +265,12 @@ impl Walk {
     /// `AccessDenied` for a directory that the caller may not list.
     pub async fn next(&mut self) -> Result<Option<WalkEntry>> {
         if let Some(start) = self.start.take() {
-            self.into = Level::of(&start);
+            self.into = self.level(&start);
             return Ok(Some(start));
         }
         self.open.extend(self.into.take());
         while let Some(level) = self.open.last_mut() {
-            let Some(entry) = level.next(&self.dfs, &self.caller).await? else {
+            let Some(entry) = level.next().await? else {
                 self.open.pop();
                 continue;
             };
@@ -288,7 +288,7 @@ impl Walk {
                 },
             };
             let entry = WalkEntry { path, attr };
-            self.into = Level::of(&entry);
+            self.into = self.level(&entry);
             return Ok(Some(entry));
         }
         Ok(None)
@@ -298,29 +298,25 @@ impl Walk {
     pub fn skip(&mut self) {
         self.into = None;
     }
+
+    fn level(&self, entry: &WalkEntry) -> Option<Level> {
+        (entry.attr.kind == FileKind::Directory).then(|| Level {
+            path: entry.path.clone(),
+            entries: Entries::read(&self.dfs, &self.caller, entry.attr.inode, Purpose::All, true),
+            page: VecDeque::new(),
+        })
+    }
 }
 
 impl Level {
-    fn of(entry: &WalkEntry) -> Option<Level> {
-        (entry.attr.kind == FileKind::Directory).then(|| Level {
-            path: entry.path.clone(),
-            inode: entry.attr.inode,
-            page: VecDeque::new(),
-            after: 0,
-            end: false,
-        })
-    }
-
-    async fn next(&mut self, dfs: &Dfs, caller: &Caller) -> Result<Option<DirEntry>> {
-        while self.page.is_empty() && !self.end {
-            let page = match dfs.read_dir(caller, self.inode, self.after, READDIR_PAGE_MAX, true).await {
-                Ok(page) => page,
-                Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => return Ok(None),
+    async fn next(&mut self) -> Result<Option<DirEntry>> {
+        while self.page.is_empty() {
+            match self.entries.next().await {
+                Ok(Some(page)) => self.page = page.into(),
+                Ok(None) => break,
+                Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => break,
                 Err(error) => return Err(error.context(shown(&self.path))),
-            };
-            self.end = page.end || page.entries.is_empty();
-            self.after = page.entries.last().map_or(self.after, |entry| entry.cookie);
-            self.page = page.entries.into();
+            }
         }
         Ok(self.page.pop_front())
     }

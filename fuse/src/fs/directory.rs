@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use dfs_client::internal::files::entries::classify;
+use dfs_client::internal::files::reserved::Purpose;
 use dfs_client::{Dfs, Error, Mark};
 use dfs_proto::msg::meta::{DirEntry, DirPage};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId};
@@ -164,6 +166,10 @@ impl Fs {
         entry: &DirEntry,
         asked: Option<Mark>,
     ) -> Result<Option<Listed>, Errno> {
+        // Root's `rsync --delete` or `chmod -R` must not find a bucket's history.
+        if classify(&self.dfs, caller, Purpose::Show, directory, entry).await?.is_some() {
+            return Ok(None);
+        }
         let mut listed = Listed {
             name: entry.name.as_bytes().to_vec(),
             inode: entry.inode,

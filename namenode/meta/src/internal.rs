@@ -30,6 +30,12 @@ pub mod quotas {
     pub use crate::state::rows::retained::next_recount;
 }
 
+/// The reserved names that the leader protects.
+pub mod reserved {
+    pub use crate::machine::reserved::{MIRROR_PREFIX, S3_HISTORY};
+    pub use crate::machine::scope::screen::{is_bucket_xattr, is_secret_xattr};
+}
+
 /// Rotation of the certificate authority.
 pub mod rotation {
     pub use crate::machine::ops::rotation::RotationCommand;

@@ -26,6 +26,7 @@ pub mod past;
 pub mod permission;
 pub mod private;
 pub mod removal;
+pub mod reserved;
 pub mod rules;
 pub mod scope;
 pub mod stripes;

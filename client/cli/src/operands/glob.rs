@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, trash};
+use dfs_client::internal::files::reserved::Reserved;
+use dfs_proto::{Attr, ErrorKind, FileKind, Name};
 
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result, Tally};
 use crate::path::{DfsPath, parse_name};
 use crate::pattern::{Pattern, Syntax, Wildcards, split_alternatives, wildcards};
-use crate::remote::Remote;
+use crate::remote::{Purpose, Remote};
 use crate::text::{plural, quote};
 
 /// Paths that one pattern may match, at any of its levels.
@@ -204,12 +205,12 @@ async fn children(
     if remote.lookup(attr.inode, name).await?.is_some() {
         found.push(parent.join(name));
     } else if let Some(pattern) = pattern {
-        // Otherwise `dfs rm -r '/*'` would also destroy the means to undo it.
-        let spares_trash = attr.inode == InodeId::ROOT && !name.as_bytes().starts_with(b".");
-        let is_match = |name: &[u8]| pattern.matches(name) && !(spares_trash && name == trash::DIRECTORY.as_bytes());
-        let mut listing = remote.list(attr.inode, false);
+        // Otherwise `dfs rm -r 'DIR/*'` would also destroy the means to undo it.
+        let mut listing = remote.list_for(Purpose::Change, attr.inode, false);
+        let is_meant = |reserved: Reserved| reserved == Reserved::Trash && name.as_bytes().starts_with(b".");
         while let Some(page) = listing.next().await? {
-            let matching = page.iter().filter(|entry| is_match(entry.name.as_bytes()));
+            let trash = listing.left_out().iter().filter(|(reserved, _)| is_meant(*reserved)).map(|(_, entry)| entry);
+            let matching = page.iter().chain(trash).filter(|entry| pattern.matches(entry.name.as_bytes()));
             found.extend(matching.map(|entry| parent.join(&entry.name)));
             check_limit(found.len())?;
         }

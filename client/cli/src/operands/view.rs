@@ -95,7 +95,7 @@ pub fn outside(resolved: &Path) -> Failure {
 }
 
 /// The path of a directory, found by listing the directories above it.
-async fn path_of(remote: &Remote, mut inode: InodeId) -> Result<DfsPath> {
+pub async fn path_of(remote: &Remote, mut inode: InodeId) -> Result<DfsPath> {
     let (root, mut names) = (remote.dfs.root().await?, Vec::new());
     while inode != root {
         let parent = remote.dfs.read_dir(&remote.caller, inode, 0, 1, false).await?.parent;

@@ -16,8 +16,8 @@ use super::dir::DEPTH_MAX;
 use super::engine::{Engine, WALKERS};
 use super::plan::Source;
 use super::queue::Stack;
-use super::temporary;
 use super::tree::{Meta, Node, Tree, timestamp};
+use super::{reserved, temporary};
 use crate::error::{Failure, Result};
 
 /// About 140 MiB. Of further directories, only their parents' checksums and the names to delete are checked.
@@ -113,7 +113,8 @@ impl Recount<'_> {
             }
             let Some((name, meta)) = engine.ok(listed) else { return };
             let is_unfinished = !meta.is_dir() && temporary::parse(&name).is_some();
-            if is_unfinished || engine.options.filter.excludes_in(relative, &name, meta.is_dir()) {
+            let is_reserved = reserved::in_source(engine, &dir.meta, &name, &meta).is_some();
+            if is_unfinished || is_reserved || engine.options.filter.excludes_in(relative, &name, meta.is_dir()) {
                 continue;
             }
             if (self.is_pending)(&dir.path, &name) {

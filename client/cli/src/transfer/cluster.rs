@@ -11,6 +11,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::sync::Arc;
 
+use dfs_client::internal::files::entries;
 use dfs_client::{File, MakeOptions, OpenMode};
 use dfs_proto::msg::meta::{DirEntry, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode};
 use dfs_proto::{
@@ -27,7 +28,7 @@ use super::tree::{Access, Change, Entries, FileId, Meta, NewFile, Node, Reader, 
 use crate::error::{Failure, Result};
 use crate::operands::View;
 use crate::path::{DfsPath, parse_name};
-use crate::remote::Remote;
+use crate::remote::{Purpose, Remote};
 use crate::users;
 
 /// Attempts to find a token that no running copy has.
@@ -174,7 +175,9 @@ impl Tree for ClusterTree {
 
     fn list<'a>(&'a self, dir: &Node, wanted: &'a dyn Fn(&OsStr) -> bool) -> Entries<'a> {
         let dir = dir.clone();
-        let (mut page, mut after) = (Vec::<DirEntry>::new().into_iter(), Some(0));
+        // The engine applies the table of reserved names, because a local tree can be a mount.
+        let listing = entries::Entries::scan(&self.remote.dfs, &self.remote.caller, inode(&dir), Purpose::All);
+        let (mut page, mut listing) = (Vec::<DirEntry>::new().into_iter(), Some(listing));
         Box::new(std::iter::from_fn(move || {
             loop {
                 if let Some(entry) = page.find(|entry| wanted(OsStr::from_bytes(entry.name.as_bytes()))) {
@@ -183,13 +186,9 @@ impl Tree for ClusterTree {
                         found => return found,
                     }
                 }
-                let listed = self.remote.dfs.scan_dir(&self.remote.caller, inode(&dir), after.take()?, true);
-                match self.ask(&dir.path, listed) {
-                    Ok(next) => {
-                        after = next.entries.last().filter(|_| !next.end).map(|last| last.cookie);
-                        page = next.entries.into_iter();
-                    }
-                    Err(failure) => return Some(Err(failure)),
+                match self.ask(&dir.path, listing.as_mut()?.next()) {
+                    Ok(next) => page = next?.into_iter(),
+                    Err(failure) => return listing.take().map(|_| Err(failure)),
                 }
             }
         }))

@@ -32,8 +32,6 @@ pub enum Keep {
 pub struct Delete {
     /// Before copying instead of afterwards.
     pub before: bool,
-    /// Nothing is removed if there are more entries than this.
-    pub max: Option<u64>,
     /// Also from a root directory.
     pub in_root: bool,
 }
@@ -46,6 +44,8 @@ pub struct Options {
     pub sync: bool,
     pub checksum: bool,
     pub delete: Option<Delete>,
+    /// Nothing is removed, or replaced by another type, if there are more such entries than this.
+    pub max_delete: Option<u64>,
     pub dry_run: bool,
     pub recursive: bool,
     pub filter: Filter,
@@ -98,6 +98,14 @@ pub fn step(options: &Options, source: &Meta, target: Option<&Meta>) -> Step {
     if differs { Step::Update } else { Step::Unchanged }
 }
 
+/// Whether the copy of `source` would remove `target` instead of overwriting it. `named` says that the user typed its name.
+pub fn displaces(options: &Options, source: &Meta, target: &Meta, named: bool) -> bool {
+    let is_copied = options.existing != Existing::Skip && (options.keep == Keep::Everything || !source.is_special());
+    // A file goes through a symbolic link, or into a device, that the user has named.
+    let goes_through = named && source.kind == FileKind::File;
+    is_copied && source.kind != target.kind && if target.is_dir() { options.delete.is_some() } else { !goes_through }
+}
+
 pub fn looks_same(source: &Meta, target: &Meta) -> bool {
     (source.kind, source.size_bytes, source.mtime) == (target.kind, target.size_bytes, target.mtime)
 }
@@ -126,6 +134,7 @@ mod tests {
             sync,
             checksum,
             delete: None,
+            max_delete: None,
             dry_run: false,
             recursive: true,
             filter: Filter::default(),

@@ -8,8 +8,8 @@ use dfs_proto::{ErrorKind, FileKind};
 use super::dir::{self, DEPTH_MAX, Dir};
 use super::engine::Engine;
 use super::progress::Action;
-use super::temporary;
 use super::tree::{Meta, Node};
+use super::{reserved, temporary};
 use crate::error::{Failure, Result};
 
 /// Files that are removed at once.
@@ -76,9 +76,18 @@ impl<'a> Sweep<'a> {
             dir::open_up(engine, dir);
         }
         // A directory of the user's may be unreadable until it is opened up, which matters only to an exact count.
-        let reports = self.removes || engine.options.delete.is_some_and(|delete| delete.max.is_some());
-        let entries = engine.target.list(dir, &|_| true).filter(|entry| reports || entry.is_ok());
+        let reports = self.removes || engine.options.max_delete.is_some();
+        // A bucket's history goes only with the whole bucket.
+        let mut last = Vec::new();
+        let entries = engine.target.list(dir, &|_| true).filter(|entry| match entry {
+            Ok((name, meta)) if reserved::in_target(engine, &dir.meta, name, meta).is_some() => {
+                last.push((name.clone(), meta.clone()));
+                false
+            }
+            entry => reports || entry.is_ok(),
+        });
         self.entries(dir, relative, entries, depth + 1)
+            && self.entries(dir, relative, last.into_iter().map(Ok), depth + 1)
     }
 
     /// Returns whether all the entries are gone.

@@ -8,8 +8,8 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use dfs_proto::ErrorKind;
 use dfs_proto::msg::meta::NewNode;
-use dfs_proto::{ErrorKind, trash};
 
 use super::attrs::{self, Age};
 use super::decide::Keep;
@@ -34,8 +34,6 @@ pub struct Dir<'a> {
     /// The path that patterns are matched against.
     pub relative: PathBuf,
     pub depth: usize,
-    /// The target is in a cluster's trash, from which `--delete` removes nothing.
-    pub in_trash: bool,
     /// The target, if it existed before.
     pub existing: Option<Node>,
     /// Set once the target is about to change. `None` if it could not be created.
@@ -45,7 +43,7 @@ pub struct Dir<'a> {
 impl<'a> Dir<'a> {
     pub fn top(engine: &'a Engine, source: Option<Node>, path: PathBuf, existing: Option<Node>) -> Arc<Dir<'a>> {
         let (relative, target) = Default::default();
-        Arc::new(Dir { engine, parent: None, source, path, relative, depth: 0, in_trash: false, existing, target })
+        Arc::new(Dir { engine, parent: None, source, path, relative, depth: 0, existing, target })
     }
 
     pub fn child(self: &Arc<Self>, source: Node, name: &OsStr, existing: Option<Meta>) -> Arc<Dir<'a>> {
@@ -58,15 +56,8 @@ impl<'a> Dir<'a> {
             path,
             relative: self.relative.join(name),
             depth: self.depth + 1,
-            in_trash: self.is_trash(name),
             target: OnceLock::new(),
         })
-    }
-
-    /// Whether this entry of the target is a cluster's trash or lies in it.
-    pub fn is_trash(&self, name: &OsStr) -> bool {
-        let is_root = |existing: &Node| self.engine.overlap.is_root(self.engine, &existing.meta);
-        self.in_trash || name == trash::DIRECTORY && self.existing.as_ref().is_some_and(is_root)
     }
 
     pub fn source_path(&self, name: &OsStr) -> PathBuf {

@@ -129,24 +129,27 @@ impl Engine {
         self.has_failed.store(sources.len() < operands, Ordering::Relaxed);
         let plan = plan::plan(self, sources, operands, destination)?;
         self.preferred_token.get_or_init(|| plan.token());
-        let links = Links::new();
+        let (links, mut allowance) = (Links::new(), self.options.max_delete);
         for (number, round) in plan.rounds.iter().enumerate() {
             let (is_first, is_last) = (number == 0, number + 1 == plan.rounds.len());
             let copy = Pass { links: &links, pending: None, copies: true, is_first, is_last };
-            let Some(delete) = self.options.delete else {
+            if self.options.delete.is_none() && allowance.is_none() {
                 self.pass(round, copy, |walk| walk.start(&plan, round))?;
                 continue;
-            };
+            }
             // A dry run would find the entries again that it has reported as deleted.
-            let copies = !delete.before || self.options.dry_run;
+            let copies = !self.options.delete.is_some_and(|delete| delete.before) || self.options.dry_run;
             let pending = Pending::new(self);
             let first = Pass { pending: Some(&pending), copies, is_last: copies, ..copy };
             self.pass(round, first, |walk| walk.start(&plan, round))?;
-            let unblocked = pending.settle(&plan, round)?;
+            let unblocked = pending.settle(&plan, round, &mut allowance)?;
             if !copies {
+                let is_refused = unblocked.is_none();
                 drop(unblocked);
-                self.pass(round, copy, |walk| walk.start(&plan, round))?;
-            } else if !unblocked.is_empty() {
+                // After a refusal, the files that another type would replace wait for a deletion that never comes.
+                let refused = is_refused.then(|| Pending::new(self));
+                self.pass(round, Pass { pending: refused.as_ref(), ..copy }, |walk| walk.start(&plan, round))?;
+            } else if let Some(unblocked) = unblocked.filter(|unblocked| !unblocked.is_empty()) {
                 self.pass(round, copy, |walk| walk.resume(unblocked))?;
             }
         }

@@ -48,6 +48,7 @@ impl CommonFlags {
             sync: false,
             checksum: false,
             delete: None,
+            max_delete: None,
             dry_run: false,
             recursive: true,
             filter: Filter::default(),

@@ -60,9 +60,18 @@ impl Overlap {
         (tree.is_cluster() || self.devices.is_own_cluster(meta.id.0)).then_some(InodeId(meta.id.1))
     }
 
+    /// Whether a file of this side lies in this or another cluster.
+    pub fn is_dfs(&self, tree: &dyn Tree, meta: &Meta) -> bool {
+        tree.is_cluster() || self.devices.is_dfs(meta.id.0)
+    }
+
+    pub fn is_backup(&self) -> bool {
+        self.remote.is_none()
+    }
+
     /// Whether a directory of the target is the root of this or another cluster.
-    pub fn is_root(&self, engine: &Engine, meta: &Meta) -> bool {
-        (engine.target.is_cluster() || self.devices.is_dfs(meta.id.0)) && meta.id.1 == InodeId::ROOT.0
+    fn is_root(&self, engine: &Engine, meta: &Meta) -> bool {
+        self.is_dfs(&*engine.target, meta) && meta.id.1 == InodeId::ROOT.0
     }
 
     /// A directory and those above it, as far as the command's key can see.

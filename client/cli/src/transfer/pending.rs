@@ -1,5 +1,6 @@
 //! What `--delete` is going to remove, and the decision to remove either all of it or nothing.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use super::delete::{Sweep, not_empty};
 use super::dir::Dir;
 use super::engine::Engine;
 use super::plan::{Plan, Source};
+use super::reserved;
 use super::tree::{FileId, Meta, Node};
 use super::work::Entry;
 use crate::error::{Failure, Result};
@@ -48,7 +50,7 @@ struct Extraneous<'a> {
     names: HashMap<OsString, FileId>,
 }
 
-/// An entry of the source whose name a directory of the target has.
+/// An entry of the source whose name the target uses for another type.
 pub struct Blocked<'a> {
     pub dir: Arc<Dir<'a>>,
     pub entry: Entry,
@@ -68,10 +70,14 @@ impl<'a> Pending<'a> {
         Pending { engine, census: Census::new(), state: Mutex::default() }
     }
 
-    /// Takes the entries of a target directory that the source does not have. Excluded entries stay.
+    /// Takes the entries of a target directory that the source does not have. Excluded and reserved entries stay.
     pub fn add(&self, dir: &Arc<Dir<'a>>, mut entries: HashMap<OsString, Meta>) {
-        let filter = &self.engine.options.filter;
-        entries.retain(|name, meta| !dir.is_trash(name) && !filter.excludes_in(&dir.relative, name, meta.is_dir()));
+        let (engine, options) = (self.engine, &self.engine.options);
+        let Some(existing) = dir.existing.as_ref().filter(|_| options.delete.is_some()) else { return };
+        entries.retain(|name, meta| {
+            reserved::in_target(engine, &existing.meta, name, meta).is_none()
+                && !options.filter.excludes_in(&dir.relative, name, meta.is_dir())
+        });
         let Some(source) = dir.source.as_ref().filter(|_| !entries.is_empty()) else { return };
         let mut state = self.state.lock();
         if state.admit(DIRECTORY_COST + entries.len()) {
@@ -82,31 +88,35 @@ impl<'a> Pending<'a> {
     }
 
     pub fn block(&self, blocked: Blocked<'a>) {
-        if blocked.dir.is_trash(blocked.entry.name()) {
-            return self.engine.fail(not_empty(&blocked.target().path));
-        }
         let mut state = self.state.lock();
         if state.admit(DIRECTORY_COST) {
             state.blocked.push(blocked);
         }
     }
 
-    /// Deletes the entries, unless there is any doubt. Returns the blocked entries whose directories are empty now.
-    pub fn settle(self, plan: &Plan, sources: &[Source]) -> Result<Vec<Blocked<'a>>> {
+    /// Deletes the entries and returns the blocked ones that can be copied now, or `None` if there is any doubt.
+    /// `allowance` is what is left of `--max-delete`.
+    pub fn settle(
+        self,
+        plan: &Plan,
+        sources: &[Source],
+        allowance: &mut Option<u64>,
+    ) -> Result<Option<Vec<Blocked<'a>>>> {
         let Pending { engine, census, state } = self;
         let State { extraneous, mut blocked, is_full, .. } = state.into_inner();
         engine.bridge.check()?;
         if extraneous.is_empty() && blocked.is_empty() {
             census::confirm_operands(engine, sources);
-            return Ok(Vec::new());
+            return Ok(Some(Vec::new()));
         }
         let mut in_order: Vec<_> = extraneous.values().collect();
         in_order.sort_unstable_by(|a, b| a.dir.path.cmp(&b.dir.path));
         let is_pending = |dir: &Path, name: &OsStr| extraneous.get(dir).is_some_and(|it| it.names.contains_key(name));
+        let left = Cell::new(*allowance);
         // The source is confirmed last, so that little time passes between that and the first deletion.
         let checks: [&dyn Fn() -> Result; 4] = [
             &|| engine.store(plan),
-            &|| survey(engine, &in_order, &blocked),
+            &|| survey(engine, &in_order, &blocked, &left),
             &|| plan.dir.iter().try_for_each(|dir| census::require_in_place(&*engine.target, dir)),
             &|| census.confirm(engine, sources, &is_pending),
         ];
@@ -116,39 +126,48 @@ impl<'a> Pending<'a> {
             }
         }
         if engine.has_failed() || engine.bridge.check().is_err() {
-            engine.warn("--delete removed nothing, because of the errors above".into());
-            return Ok(Vec::new());
+            let flag = if engine.options.delete.is_some() { "--delete" } else { "sync" };
+            engine.warn(format!("{flag} removed nothing, because of the errors above"));
+            return Ok(None);
         }
+        *allowance = left.get();
         let mut sweep = Sweep::removing(engine);
         for one in in_order {
             one.dir.target();
             one.sweep(engine, &mut sweep);
         }
-        blocked.retain(|one| engine.ok(one.empty(engine, &mut sweep)).is_some());
+        blocked.retain(|one| !one.there.is_dir() || engine.ok(one.empty(engine, &mut sweep)).is_some());
         if is_full {
             let message = format!("--delete handles at most {} names in one run", units::count(NAMES_MAX as u64));
             engine.fail(Failure::failed(message).hint("run the command again for the rest"));
         }
-        Ok(blocked)
+        Ok(Some(blocked))
     }
 }
 
 /// Goes through everything that would be deleted, to count it and to find what must stay.
-fn survey(engine: &Engine, extraneous: &[&Extraneous<'_>], blocked: &[Blocked<'_>]) -> Result {
+fn survey(
+    engine: &Engine,
+    extraneous: &[&Extraneous<'_>],
+    blocked: &[Blocked<'_>],
+    allowance: &Cell<Option<u64>>,
+) -> Result {
     let mut sweep = Sweep::counting(engine);
     extraneous.iter().for_each(|one| one.sweep(engine, &mut sweep));
-    for one in blocked {
+    let (directories, files): (Vec<_>, Vec<_>) = blocked.iter().partition(|one| one.there.is_dir());
+    for one in directories {
         let Some(parent) = &one.dir.existing else { continue };
         sweep.empty(parent, &one.target(), &one.dir.relative.join(one.entry.name()), one.dir.depth);
     }
-    match engine.options.delete.and_then(|delete| delete.max) {
-        Some(max) if sweep.count() > max => {
-            let message =
-                format!("--delete would remove {}, but --max-delete is {max}", plural(sweep.count(), "entry"));
-            Err(Failure::failed(message).hint("--dry-run without --max-delete lists them"))
-        }
-        _ => Ok(()),
+    let (Some(max), Some(left)) = (engine.options.max_delete, allowance.get()) else { return Ok(()) };
+    let count = sweep.count() + files.len() as u64;
+    if count > left {
+        let flag = if engine.options.delete.is_some() { "--delete" } else { "sync" };
+        let message = format!("{flag} would remove {}, but --max-delete is {max}", plural(max - left + count, "entry"));
+        return Err(Failure::failed(message).hint("--dry-run without --max-delete lists them"));
     }
+    allowance.set(Some(left - count));
+    Ok(())
 }
 
 impl Extraneous<'_> {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use dfs_client::internal::files::reserved::Reserved;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::{ErrorKind, FileKind};
 
@@ -19,7 +20,7 @@ use super::progress::{Action, add};
 use super::queue::{Queue, Stack};
 use super::tree::{Access, Meta, Node};
 use super::work::{Entry, Item, Job, exists};
-use super::{attrs, census, delete, temporary};
+use super::{attrs, census, delete, reserved, temporary};
 use crate::error::{Failure, Result};
 
 /// With more operands than this, listing the destination is cheaper than one lookup for each.
@@ -140,6 +141,12 @@ impl<'a> Walk<'a, '_> {
             if engine.options.filter.excludes_in(&dir.relative, &name, meta.is_dir()) {
                 continue;
             }
+            if let Some(reserved) = reserved::in_source(engine, &source.meta, &name, &meta) {
+                // As for an excluded entry, the target keeps what it has under this name.
+                index.entries.remove(&name);
+                self.skip(&source.path.join(name), reserved);
+                continue;
+            }
             if let Some(pending) = self.pass.pending {
                 sum = sum.wrapping_add(pending.census.weight(&name, &meta));
             }
@@ -154,6 +161,12 @@ impl<'a> Walk<'a, '_> {
         if let Some(pending) = self.pass.pending {
             pending.census.add(&source.path, sum);
             pending.add(dir, index.entries);
+        }
+    }
+
+    fn skip(&self, path: &Path, reserved: Reserved) {
+        if self.pass.copies {
+            self.engine.warn(format!("{}: skipped {}", path.display(), reserved.description()));
         }
     }
 
@@ -174,18 +187,23 @@ impl<'a> Walk<'a, '_> {
             self.clean(dir, &leftovers);
             return Ok(());
         }
-        if entry.meta.is_dir() {
-            self.clean(dir, &leftovers);
-            return self.directory(dir, &entry, there);
+        if let Some((existing, there)) = dir.existing.as_ref().zip(there.as_ref()).filter(|_| !entry.named)
+            && let Some(reserved) = reserved::in_target(self.engine, &existing.meta, entry.name(), there)
+        {
+            self.skip(&dir.path.join(entry.name()), reserved);
+            return Ok(());
         }
-        let replaces =
-            options.existing != Existing::Skip && (options.keep == Keep::Everything || !entry.meta.is_special());
-        if let Some(pending) = self.pass.pending.filter(|_| replaces)
-            && let Some(there) = there.clone().filter(Meta::is_dir)
+        if let Some(pending) = self.pass.pending
+            && let Some(there) =
+                there.clone().filter(|there| decide::displaces(options, &entry.meta, there, entry.named))
         {
             self.clean(dir, &leftovers);
             pending.block(Blocked { dir: Arc::clone(dir), entry, there });
             return Ok(());
+        }
+        if entry.meta.is_dir() {
+            self.clean(dir, &leftovers);
+            return self.directory(dir, &entry, there);
         }
         if !self.pass.copies {
             return Ok(());

@@ -1,7 +1,7 @@
 use std::time::{Duration, Instant};
 
-use dfs_client::history::{Change, ChangeAction, Cursor};
-use dfs_proto::ErrorKind;
+use dfs_client::history::{Change, ChangeAction, Changes, Cursor};
+use dfs_proto::{ErrorKind, InodeId};
 use serde_json::json;
 
 use super::ls::kind_name;
@@ -17,6 +17,9 @@ const POLL: Duration = Duration::from_millis(200);
 
 /// While only other directories change, the command prints its cursor this often, so that a stored one does not expire.
 const CHECKPOINT: Duration = Duration::from_secs(10);
+
+/// The events for which the command checks the directory's path once.
+const BATCH: usize = 1024;
 
 /// Print the changes below a directory, in order
 #[derive(clap::Args, Debug)]
@@ -53,18 +56,26 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 async fn read(context: &Context, remote: &Remote, args: &Args) -> Result {
     let directory = remote.stat(&args.directory).await?.inode;
     let mut changes = remote.dfs.changes(&remote.caller, directory, args.cursor).await?;
-    let mut printed: Option<(Cursor, Instant)> = None;
+    let (mut top, mut printed) = (args.directory.clone(), None::<(Cursor, Instant)>);
     loop {
-        match changes.try_next().await {
-            Ok(Some(change)) => {
-                print(context, &args.directory, &change)?;
-                printed = Some((change.cursor, Instant::now()));
-                continue;
+        let (batch, is_end) = next_batch(&mut changes).await;
+        if let Some(last) = batch.last() {
+            while let Err(failure) = follow_move(remote, directory, &mut top).await {
+                if !(args.follow && failure.wire_kind().is_some_and(ErrorKind::retryable)) {
+                    return Err(failure.at(&top));
+                }
+                context.out.warning(format!("{failure}; retrying"));
+                tokio::time::sleep(POLL).await;
             }
-            Ok(None) if !args.follow => return checkpoint(context, changes.cursor()),
-            Ok(None) => {}
+            batch.iter().try_for_each(|change| print(context, &top, change))?;
+            printed = Some((last.cursor, Instant::now()));
+        }
+        match is_end {
+            Ok(false) => continue,
+            Ok(true) if !args.follow => return checkpoint(context, changes.cursor()),
+            Ok(true) => {}
             Err(error) if args.follow && error.kind.retryable() => context.out.warning(format!("{error}; retrying")),
-            Err(error) => return Err(Failure::from(error).at(&args.directory)),
+            Err(error) => return Err(Failure::from(error).at(&top)),
         }
         if printed.is_none_or(|(cursor, at)| cursor != changes.cursor() && at.elapsed() >= CHECKPOINT) {
             checkpoint(context, changes.cursor())?;
@@ -72,6 +83,35 @@ async fn read(context: &Context, remote: &Remote, args: &Args) -> Result {
         }
         tokio::time::sleep(POLL).await;
     }
+}
+
+/// Returns the next events, and whether the feed ends after them.
+async fn next_batch(changes: &mut Changes) -> (Vec<Change>, dfs_client::Result<bool>) {
+    let mut batch = Vec::new();
+    while batch.len() < BATCH {
+        match changes.try_next().await {
+            Ok(Some(change)) => batch.push(change),
+            ended => return (batch, ended.map(|_| true)),
+        }
+    }
+    (batch, Ok(false))
+}
+
+/// Updates `top` if the directory, or one above it, has been renamed. A removed directory keeps its last path.
+async fn follow_move(remote: &Remote, directory: InodeId, top: &mut DfsPath) -> Result {
+    match remote.stat(top).await {
+        Ok(attr) if attr.inode == directory => return Ok(()),
+        Err(failure) if failure.wire_kind().is_some_and(ErrorKind::retryable) => return Err(failure),
+        _ => {}
+    }
+    let moved = operands::path_of(remote, directory).await;
+    match remote.dfs.changes(&remote.caller, directory, None).await {
+        Ok(_) => *top = moved.map_err(|failure| failure.at("cannot find the directory's new path"))?,
+        Err(error) if error.kind.retryable() => return Err(error.into()),
+        // The feed ends with the same error.
+        Err(_) => {}
+    }
+    Ok(())
 }
 
 fn checkpoint(context: &Context, cursor: Cursor) -> Result {

@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::operands;
 use crate::path::DfsPath;
-use crate::remote::Remote;
+use crate::remote::{Purpose, Remote};
 use crate::users;
 
 /// Change permissions
@@ -55,7 +55,7 @@ pub async fn set_attrs(
             context.out.keep_going(&mut tally, done)?;
             continue;
         }
-        let mut walk = match remote.walk(path, true).await {
+        let mut walk = match remote.walk(path, true, Purpose::Change).await {
             Ok(walk) => walk,
             Err(failure) => {
                 context.out.keep_going(&mut tally, Err(failure))?;

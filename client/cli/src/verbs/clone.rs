@@ -39,10 +39,12 @@ async fn clone(context: &Context, remote: &Remote, Args { source, destination, s
     let (parent, name) = remote.place(destination).await?;
     let cloned = remote.dfs.clone_tree(&remote.caller, source.inode, parent, &name).await?;
     restore::warn_of_inexact(context, destination, &cloned);
+    restore::warn_of_paths(context, destination, "dfs reserves some names, so the clone lacks", &cloned.left_out);
     if !context.out.json {
         return context.out.say(format!("{destination}: cloned {}", plural(cloned.changes, "entry")));
     }
     let mut object = json!({"entries": cloned.changes, "late": cloned.late, "inexact": cloned.inexact.len()});
+    object["left_out"] = json!(cloned.left_out.len());
     put_bytes(&mut object, "path", &destination.to_bytes());
     context.out.object(object)
 }

@@ -60,7 +60,7 @@ async fn sum_operand(context: &Context, args: &Args, remote: &Remote, path: &Dfs
     let mut part: Option<(DfsPath, Sum)> = None;
     let mut seen = HashSet::new();
     let mut coded = Coded::new(remote).await;
-    let mut walk = remote.walk(path, false).await?;
+    let mut walk = remote.walk(path, false, remote.counting().await?).await?;
     loop {
         let visit = match walk.next().await {
             Ok(Some(visit)) => visit,

@@ -11,7 +11,7 @@ use crate::error::{Failure, Result, Tally};
 use crate::operands;
 use crate::path::DfsPath;
 use crate::pattern::{Pattern, Syntax};
-use crate::remote::{Remote, Visit};
+use crate::remote::{Purpose, Remote, Visit};
 
 /// Find files by name, type, size and age
 #[derive(clap::Args, Debug)]
@@ -78,7 +78,7 @@ async fn search(
     tally: &mut Tally,
 ) -> Result {
     let now_s = jiff::Timestamp::now().as_second();
-    let mut walk = remote.walk(path, false).await?;
+    let mut walk = remote.walk(path, false, Purpose::Show).await?;
     loop {
         let visit = match walk.next().await {
             Ok(Some(visit)) => visit,

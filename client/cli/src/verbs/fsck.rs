@@ -90,7 +90,7 @@ fn name_operand(report: &mut FsckReport, inode: InodeId, path: &DfsPath) {
 async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &NodeNames) -> Result {
     let mut tally = Tally::default();
     let status = super::status::ask(&remote.dfs).await?;
-    let mut walk = remote.walk(&args.path, true).await?;
+    let mut walk = remote.walk(&args.path, true, remote.counting().await?).await?;
     while let Some(visit) = walk.next().await? {
         if visit.attr.kind != FileKind::File {
             continue;

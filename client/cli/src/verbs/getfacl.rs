@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
+use crate::remote::Purpose;
 use crate::{operands, users};
 
 /// Print access control lists, as getfacl does
@@ -46,7 +47,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
-    let scope = Scope { recursive: args.recursive, follow: true };
+    let scope = Scope { recursive: args.recursive, follow: true, purpose: Purpose::Show };
     context
         .with_remote(async |remote| {
             let show =

@@ -11,7 +11,7 @@ use crate::operands;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::pattern::{Pattern, Syntax};
-use crate::remote::Remote;
+use crate::remote::{Purpose, Remote};
 
 /// Print extended attributes, as getfattr does
 #[derive(clap::Args, Debug)]
@@ -48,7 +48,7 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     let name = args.name.as_deref().map(super::setfattr::parse_name).transpose()?;
     operands::locate(context, &mut args.paths).await?;
-    let scope = Scope { recursive: args.recursive, follow: !args.no_dereference };
+    let scope = Scope { recursive: args.recursive, follow: !args.no_dereference, purpose: Purpose::Show };
     context
         .with_remote(async |remote| {
             let show = async |path: &DfsPath, attr: &Attr| {

@@ -8,7 +8,7 @@ use crate::error::{Failure, Result, Tally};
 use crate::operands;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
-use crate::remote::Remote;
+use crate::remote::{Purpose, Remote};
 use crate::units;
 use crate::users;
 
@@ -134,7 +134,7 @@ async fn list_directory(
     // at aligned columns, they are printed as they arrive: a directory may have millions.
     let streams = !context.out.stdout_is_terminal && !args.by_time && !args.by_size && !args.reverse;
     let mut gathered = Vec::new();
-    let mut listing = remote.list(directory.inode, true);
+    let mut listing = remote.list_for(Purpose::Show, directory.inode, true);
     while let Some(page) = listing.next().await? {
         for entry in page {
             if !args.all && entry.name.as_bytes().starts_with(b".") {

@@ -145,8 +145,8 @@ impl Removal {
                 let page = match listing.next().await {
                     Ok(Some(page)) => page,
                     Ok(None) => break,
-                    Err(failure) => {
-                        all_gone = self.report(Err(failure.at(&path))).await;
+                    Err(error) => {
+                        all_gone = self.report(Err(Failure::from(error).at(&path))).await;
                         break;
                     }
                 };

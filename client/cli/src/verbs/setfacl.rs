@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::operands;
 use crate::path::DfsPath;
+use crate::remote::Purpose;
 
 /// Change access control lists, as setfacl does
 #[derive(clap::Args, Debug)]
@@ -78,7 +79,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     };
     let sets_default = change.set.iter().chain(&change.edits).any(|entry| entry.default);
     operands::locate(context, &mut args.paths).await?;
-    let scope = Scope { recursive: args.recursive, follow: true };
+    let scope = Scope { recursive: args.recursive, follow: true, purpose: Purpose::Change };
     context
         .with_remote(async |remote| {
             let apply = async |_: &DfsPath, attr: &Attr| {

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::error::{Failure, Result};
 use crate::operands;
 use crate::path::DfsPath;
+use crate::remote::Purpose;
 
 /// Set or remove an extended attribute, as setfattr does
 #[derive(clap::Args, Debug)]
@@ -47,7 +48,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     })?;
     let value = XattrValue::new(value).map_err(|error| Failure::usage(error.to_string()))?;
     operands::locate(context, &mut args.paths).await?;
-    let scope = Scope { recursive: false, follow: !args.no_dereference };
+    let scope = Scope { recursive: false, follow: !args.no_dereference, purpose: Purpose::Change };
     context
         .with_remote(async |remote| {
             let apply = async |_: &DfsPath, attr: &Attr| {

@@ -69,7 +69,7 @@ async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
     let mut tally = Tally::default();
     let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
     for path in &paths {
-        let mut walk = remote.walk(path, true).await?;
+        let mut walk = remote.walk(path, true, remote.counting().await?).await?;
         while let Some(visit) = walk.next().await? {
             if visit.attr.kind != FileKind::File {
                 continue;

@@ -32,7 +32,7 @@ pub struct Args {
     /// Like --delete, but remove before copying, to free space
     #[arg(long)]
     delete_before: bool,
-    /// Remove nothing, and fail, if more than N entries would be removed
+    /// Remove nothing, and fail, if more than N entries would be removed or replaced by another type
     #[arg(long, value_name = "N")]
     max_delete: Option<u64>,
     /// Let --delete remove entries of the cluster's or this machine's root directory
@@ -67,14 +67,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
         (false, true) => Existing::ReplaceOlder,
         (false, false) => Existing::Replace,
     });
-    let Args { checksum, dry_run, filter, .. } = args;
-    let delete = (args.delete || args.delete_before).then_some(Delete {
-        before: args.delete_before,
-        max: args.max_delete,
-        in_root: args.no_preserve_root,
-    });
+    let Args { checksum, max_delete, dry_run, filter, .. } = args;
+    let delete = (args.delete || args.delete_before)
+        .then_some(Delete { before: args.delete_before, in_root: args.no_preserve_root });
     let keep = common.keep.max(Keep::FileTimes);
-    let options = Options { keep, sync: true, checksum, delete, dry_run, filter, ..common };
+    let options = Options { keep, sync: true, checksum, delete, max_delete, dry_run, filter, ..common };
 
     let mut paths = sources.iter().filter_map(|source| cluster_path(source).transpose()).collect::<Result<Vec<_>>>()?;
     if !paths.is_empty() && paths.len() < sources.len() {

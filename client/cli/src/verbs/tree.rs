@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::operands;
 use crate::path::DfsPath;
-use crate::remote::Remote;
+use crate::remote::{Purpose, Remote};
 use crate::text::plural;
 
 /// List directories as a tree, sorted by name
@@ -66,7 +66,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 /// The entries of a directory, last name first.
 async fn children(args: &Args, remote: &Remote, parent: &Node) -> Result<Vec<Node>> {
     let mut entries: Vec<(DfsPath, Attr)> = Vec::new();
-    let mut listing = remote.list(parent.attr.inode, true);
+    let mut listing = remote.list_for(Purpose::Show, parent.attr.inode, true);
     while let Some(page) = listing.next().await? {
         for entry in page {
             let is_hidden = !args.all && entry.name.as_bytes().starts_with(b".");

@@ -86,6 +86,11 @@ async fn sweep(store: &Store) -> Result {
 pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) -> Result {
     let lifecycle = store.lifecycle(attr).await?;
     let Some((caller, configuration)) = &lifecycle else { return Ok(()) };
+    // The source applies the rules, and its mirror would refuse a target that the gateway has changed.
+    let names = [store.root.to_vec(), vec![crate::store::bucket_name(bucket)?]].concat();
+    if dfs_client::internal::mirror::is_in_target(&store.dfs, &names).await? {
+        return Ok(());
+    }
     let rules = &rules::parse(&configuration.rules)?;
     let is_abandoned = |entry: &NamedEntry| {
         Description::read(entry).is_some_and(|upload| {

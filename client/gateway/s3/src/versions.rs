@@ -11,10 +11,12 @@ mod names;
 pub mod removal;
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use dfs_client::{Caller, ErrorKind, InodeId, SetAttr, SetTime, Timestamp, XattrKinds, XattrMode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use self::id::VersionId;
 use crate::error::Result;
@@ -27,6 +29,9 @@ static ROOT: Caller = Caller::ROOT;
 /// Users choose how many buckets there are. The cache starts again at this size.
 const UNVERSIONED_MAX: usize = 65_536;
 
+/// A restore or a mirror turns versioning on without touching the bucket's parent, which its key may not reach.
+const UNVERSIONED_FOR: Duration = Duration::from_secs(1);
+
 /// The setting of a bucket whose versioning is enabled or suspended.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Versioning {
@@ -34,9 +39,10 @@ pub struct Versioning {
     since: Timestamp,
 }
 
-/// The buckets that had no such setting, each with the change time that their parent had before the gateway asked.
+/// The buckets that had no such setting, each with the change time that their parent had before the gateway asked, and
+/// with the end of that answer's validity.
 #[derive(Default)]
-pub struct Unversioned(Mutex<HashMap<InodeId, Timestamp>>);
+pub struct Unversioned(Mutex<HashMap<InodeId, (Timestamp, Instant)>>);
 
 impl Versioning {
     /// The ID of the version that is a key's file.
@@ -51,9 +57,10 @@ impl Versioning {
 impl Store {
     /// The setting of the place's bucket. It is never older than the place.
     pub async fn versioning(&self, place: &Place) -> Result<Option<Versioning>> {
-        let bucket = &place.attrs[0];
+        let (bucket, now) = (&place.attrs[0], Instant::now());
+        let is_valid = |(ctime, end): &(Timestamp, Instant)| *ctime == place.root.ctime && now < *end;
         if !bucket.xattrs.contains(XattrKinds::OTHER)
-            || self.unversioned.0.lock().get(&bucket.inode) == Some(&place.root.ctime)
+            || self.unversioned.0.lock().get(&bucket.inode).is_some_and(is_valid)
         {
             return Ok(None);
         }
@@ -65,7 +72,7 @@ impl Store {
         if unversioned.len() >= UNVERSIONED_MAX {
             unversioned.clear();
         }
-        unversioned.insert(bucket.inode, place.root.ctime);
+        unversioned.insert(bucket.inode, (place.root.ctime, now + UNVERSIONED_FOR));
         Ok(None)
     }
 

@@ -3,38 +3,73 @@
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 
+use super::exclusion::Exclusion;
 use super::restore::{Restore, Restored};
 use super::unless_missing;
 use crate::api::dfs::Dfs;
 use crate::api::trees::RemoveOptions;
 use crate::error::{Error, Result};
+use crate::files::reserved::{CLONE_IN_PROGRESS, Purpose};
 
-/// The temporary directory and the temporary snapshot of a clone have a name that begins with this.
-pub const CLONE_IN_PROGRESS: &str = ".dfs-clone-";
+/// A clone locks a byte of the destination's directory from here on. That is beyond what `fcntl` can name, and beyond the
+/// tokens of the command line's copies.
+const FIRST_LOCKED_BYTE: u64 = 3 << 62;
+
+/// Releases the lock of a clone that is cancelled, because the client's session can last.
+struct Cancellation(Option<Exclusion>);
+
+impl Drop for Cancellation {
+    fn drop(&mut self) {
+        if let (Some(lock), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+            runtime.spawn(async move { lock.release().await.is_ok() });
+        }
+    }
+}
 
 impl Dfs {
     /// Copies a file or a tree as it is at one moment, with its attributes and hard links, and without copying data. The
     /// copy gets its name when it is complete. For a directory that is not in a snapshot, this takes a temporary one.
     ///
-    /// A call removes what an interrupted call for the same destination has left, so two must not run at once.
+    /// Calls for the same destination take turns, and each removes what an interrupted one has left. The copy lacks the
+    /// trash, the gateways' state and the old versions of S3 buckets; see [`Restored::left_out`].
     ///
     /// # Errors
-    /// `Exists` if the name is taken, `NotSupported` with [`Options::write_behind`](crate::Options::write_behind), and
+    /// `Exists` if the name is taken, `WouldBlock` if another call for it runs for 30 s more,
+    /// `NotSupported` with [`Options::write_behind`](crate::Options::write_behind), and
     /// the errors of [`Dfs::snapshot_directory`].
     pub async fn clone_tree(&self, caller: &Caller, source: InodeId, parent: InodeId, name: &Name) -> Result<Restored> {
-        if unless_missing(self.lookup(caller, parent, name).await)?.is_some() {
-            return Err(Error::new(ErrorKind::Exists, format!("`{name}` already exists")));
-        }
+        self.require_free(caller, parent, name).await?;
         let attr = self.getattr(caller, source).await?;
         if attr.kind != FileKind::Directory {
-            return Restore::plan(self, caller, Some((parent, name.clone())), None, source).await?.run().await;
+            return Restore::plan(self, caller, Purpose::Copy, Some((parent, name.clone())), None, source)
+                .await?
+                .run()
+                .await;
         }
         let digest = blake3::Hasher::new().update(&parent.0.to_be_bytes()).update(name.as_bytes()).finalize();
         let temporary = &Name::new(format!("{CLONE_IN_PROGRESS}{}", &digest.to_hex()[..16]))?;
-        self.remove_leftovers(caller, attr.inode, parent, temporary).await?;
-        let cloned = self.build_clone(caller, attr.inode, parent, temporary, name).await;
-        let removed = self.remove_leftovers(caller, attr.inode, parent, temporary).await;
-        cloned.and_then(|cloned| removed.map(|()| cloned))
+        let byte = FIRST_LOCKED_BYTE | u64::from_be_bytes(std::array::from_fn(|at| digest.as_bytes()[at]));
+        let lock = Exclusion::take(self, parent, byte).await?.ok_or_else(|| {
+            Error::new(ErrorKind::WouldBlock, format!("another command is making a clone named `{name}`"))
+        })?;
+        let mut cancellation = Cancellation(Some(lock.clone()));
+        let work = async {
+            self.require_free(caller, parent, name).await?;
+            self.remove_leftovers(caller, attr.inode, parent, temporary).await?;
+            let cloned = self.build_clone(caller, attr.inode, parent, temporary, name).await;
+            let removed = self.remove_leftovers(caller, attr.inode, parent, temporary).await;
+            cloned.and_then(|cloned| removed.map(|()| cloned))
+        };
+        let cloned = lock.run(Box::pin(work)).await;
+        cancellation.0 = None;
+        cloned
+    }
+
+    async fn require_free(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
+        match unless_missing(self.lookup(caller, parent, name).await)? {
+            Some(_) => Err(Error::new(ErrorKind::Exists, format!("`{name}` already exists"))),
+            None => Ok(()),
+        }
     }
 
     async fn build_clone(
@@ -51,7 +86,8 @@ impl Dfs {
             let taken = taken.map_err(|error| error.context("cannot take a snapshot of the source"))?;
             (source, late) = (taken.root(), taken.late);
         }
-        let restore = Restore::plan(self, caller, Some((parent, temporary.clone())), None, source).await?;
+        let restore =
+            Restore::plan(self, caller, Purpose::Copy, Some((parent, temporary.clone())), None, source).await?;
         let cloned = restore.run().await?;
         self.rename(caller, parent, temporary, parent, name, RenameMode::NoReplace).await?;
         Ok(Restored { late, ..cloned })

@@ -1,15 +1,15 @@
 //! Compares two states of a tree. See CONSISTENCY.md, section 15.3.
 
-use std::collections::BTreeMap;
-
-use dfs_meta::internal::is_secret_xattr;
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, TreeEntry, listing_of, present};
-use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, XattrKinds, XattrName, XattrValue, trash};
+use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, XattrName};
 
+use super::buckets::{Xattrs, grants_access, is_record};
 use super::pairing::{OUTSIDE, Side, pairs};
-use super::shown;
+use super::{left_out, path_below, shown};
 use crate::api::dfs::Dfs;
 use crate::error::{Error, Result, unexpected_answer};
+use crate::files::entries::Entries;
+use crate::files::reserved::{Purpose, is_secret_xattr};
 
 /// What happened to a name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -66,7 +66,8 @@ impl Dfs {
     /// Compares two files or trees, each in a snapshot or in the present, and returns the differences by path.
     ///
     /// Every name below a created or removed directory has its own difference. A file that another one has replaced is
-    /// removed and created. All renames take effect at once, so they can form cycles. `/.trash` is left out.
+    /// removed and created. All renames take effect at once, so they can form cycles. `/.trash` is left out, and so are
+    /// the old versions of S3 buckets unless the caller is root.
     ///
     /// For two states of one directory, the time depends on the number of changes in the cluster and not on the size of
     /// the tree. A comparison with a present tree that is changing is not atomic.
@@ -80,8 +81,10 @@ impl Dfs {
     /// Like [`Dfs::diff`], and also reports the clients that did not flush.
     pub async fn compare(&self, caller: &Caller, before: InodeId, after: InodeId) -> Result<Comparison> {
         let late = self.flush_for(caller, Some(before), after).await?;
-        let sides = self.load_sides(caller, Some(before), after).await?;
-        Ok(Comparison { differences: self.differences(caller, &sides).await?, late })
+        let is_root = self.scope().await?.users.map(caller).uid == 0;
+        let purpose = if is_root { Purpose::CompareAsRoot } else { Purpose::Compare };
+        let sides = self.load_sides(caller, purpose, Some(before), after).await?;
+        Ok(Comparison { differences: self.differences(caller, purpose, &sides).await?, late })
     }
 
     /// Makes all mounts flush if a side is in the present tree. Returns the number of those that did not.
@@ -100,6 +103,7 @@ impl Dfs {
     pub(super) async fn load_sides(
         &self,
         caller: &Caller,
+        purpose: Purpose,
         before: Option<InodeId>,
         after: InodeId,
     ) -> Result<[Side; 2]> {
@@ -114,20 +118,26 @@ impl Dfs {
             if present(old) != present(new) {
                 // The tops count as one directory. The first may also occur inside the second tree, as another one.
                 sides[1].aliases.extend([(present(new), present(old)), (present(old), listing_of(present(old)))]);
-            } else if self.load_changed(caller, [old, new], &mut sides).await? {
+            } else if self.load_changed(caller, purpose, [old, new], &mut sides).await? {
                 return Ok(sides);
             }
         }
         for side in &mut sides {
             let top = side.entries.first_key_value().map(|(_, top)| top.clone());
             side.entries = top.iter().map(|top| (Vec::new(), top.clone())).collect();
-            self.load_below(caller, side, Vec::from_iter(top)).await?;
+            self.load_below(caller, purpose, side, Vec::from_iter(top)).await?;
         }
         Ok(sides)
     }
 
     /// Returns false if both trees must be listed in full.
-    async fn load_changed(&self, caller: &Caller, tops: [InodeId; 2], sides: &mut [Side; 2]) -> Result<bool> {
+    async fn load_changed(
+        &self,
+        caller: &Caller,
+        purpose: Purpose,
+        tops: [InodeId; 2],
+        sides: &mut [Side; 2],
+    ) -> Result<bool> {
         let mut position = Some(None);
         while let Some(from) = position {
             let reply = match self.client.history(caller, HistoryRequest::Differing { sides: tops, from }).await {
@@ -137,8 +147,14 @@ impl Dfs {
             let HistoryReply::Differing { sides: found, next } = reply else {
                 return Err(unexpected_answer("Differing"));
             };
-            for (side, entries) in sides.iter_mut().zip(found) {
-                entries.into_iter().for_each(|entry| side.add(entry));
+            for ((side, top), entries) in sides.iter_mut().zip(tops).zip(found) {
+                for entry in entries {
+                    match left_out((self, caller), purpose, top, &entry).await? {
+                        None => side.add(entry),
+                        Some((reserved, true)) => _ = side.left_out.insert(entry.path.clone(), (reserved, entry)),
+                        Some((_, false)) => {}
+                    }
+                }
             }
             position = next.map(Some);
         }
@@ -147,7 +163,7 @@ impl Dfs {
             let one_sided =
                 side.entries.values().filter(|entry| !other.contains(&side.identity(entry))).cloned().collect();
             // An unchanged file that crossed the boundary with its directory may have other names in the tree.
-            if self.load_below(caller, side, one_sided).await? {
+            if self.load_below(caller, purpose, side, one_sided).await? {
                 return Ok(false);
             }
         }
@@ -155,21 +171,27 @@ impl Dfs {
     }
 
     /// Adds the entries that the side lacks, with their trees. Returns whether one is a file with several names.
-    async fn load_below(&self, caller: &Caller, side: &mut Side, mut open: Vec<TreeEntry>) -> Result<bool> {
+    pub(super) async fn load_below(
+        &self,
+        caller: &Caller,
+        purpose: Purpose,
+        side: &mut Side,
+        mut open: Vec<TreeEntry>,
+    ) -> Result<bool> {
         let mut has_links = false;
+        open.retain(|entry| entry.attr.kind == FileKind::Directory);
         while let Some(TreeEntry { path: above, attr: directory, .. }) = open.pop() {
-            let (parent, mut position) =
-                (present(directory.inode), (directory.kind == FileKind::Directory).then_some(0));
+            let (parent, mut entries) =
+                (present(directory.inode), Entries::scan(self, caller, directory.inode, purpose));
             let failed = |error: Error| error.context(shown(&above));
-            while let Some(after) = position {
-                let page = self.scan_dir(caller, directory.inode, after, true).await.map_err(failed)?;
-                position = page.entries.last().filter(|_| !page.end).map(|entry| entry.cookie);
-                for entry in page.entries {
-                    let name = entry.name.as_bytes();
-                    let path = if above.is_empty() { name.to_vec() } else { [&above[..], b"/", name].concat() };
-                    if side.entries.contains_key(&path)
-                        || (parent == InodeId::ROOT && name == trash::DIRECTORY.as_bytes())
-                    {
+            while let Some(page) = entries.next().await.map_err(failed)? {
+                for (reserved, entry) in entries.left_out() {
+                    let (path, Some(attr)) = (path_below(&above, &entry.name), entry.attr.clone()) else { continue };
+                    side.left_out.insert(path.clone(), (*reserved, TreeEntry { path, parent, attr }));
+                }
+                for entry in page {
+                    let path = path_below(&above, &entry.name);
+                    if side.entries.contains_key(&path) {
                         continue;
                     }
                     let attr =
@@ -186,7 +208,12 @@ impl Dfs {
         Ok(has_links)
     }
 
-    pub(super) async fn differences(&self, caller: &Caller, sides: &[Side; 2]) -> Result<Vec<Difference>> {
+    pub(super) async fn differences(
+        &self,
+        caller: &Caller,
+        purpose: Purpose,
+        sides: &[Side; 2],
+    ) -> Result<Vec<Difference>> {
         let mut found = Vec::new();
         for [before, after] in pairs(sides) {
             let kind = match (before, after) {
@@ -196,9 +223,10 @@ impl Dfs {
                 (None, _) => DiffKind::Created,
             };
             let aspects = match before.zip(after) {
-                Some((old, new)) => {
-                    self.aspects(caller, &old.attr, &new.attr).await.map_err(|error| error.context(shown(&new.path)))?
-                }
+                Some((old, new)) => self
+                    .aspects(caller, purpose, &old.attr, &new.attr)
+                    .await
+                    .map_err(|error| error.context(shown(&new.path)))?,
                 None => Aspects::default(),
             };
             if kind != DiffKind::Changed || aspects != Aspects::default() {
@@ -218,7 +246,7 @@ impl Dfs {
         Ok(found)
     }
 
-    pub(super) async fn aspects(&self, caller: &Caller, old: &Attr, new: &Attr) -> Result<Aspects> {
+    pub(super) async fn aspects(&self, caller: &Caller, purpose: Purpose, old: &Attr, new: &Attr) -> Result<Aspects> {
         let mut aspects = Aspects {
             data: old.kind != FileKind::Directory && !self.is_same_content(caller, old, new).await?,
             permissions: (old.uid, old.gid, old.mode) != (new.uid, new.gid, new.mode),
@@ -226,24 +254,32 @@ impl Dfs {
             mtime: old.mtime != new.mtime,
         };
         if (present(old.inode), old.ctime) != (present(new.inode), new.ctime) {
-            let (old, new) = (self.readable_xattrs(caller, old).await?, self.readable_xattrs(caller, new).await?);
+            aspects.xattrs = purpose == Purpose::RestoreAsRoot && self.lacks_versioning(caller, old, new).await?;
+            let old = self.comparable_xattrs(caller, old, purpose).await?;
+            let new = self.comparable_xattrs(caller, new, purpose).await?;
             for name in old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name)) {
-                aspects.permissions |= name.kind() == XattrKinds::ACCESS_ACL;
-                aspects.xattrs |= name.kind() != XattrKinds::ACCESS_ACL;
+                aspects.permissions |= grants_access(name);
+                aspects.xattrs |= !grants_access(name);
             }
         }
         Ok(aspects)
     }
 
-    /// Leaves out the gateways' secrets, which must be neither copied nor rolled back.
-    pub(super) async fn readable_xattrs(
+    /// The attributes that a copy gets as they are. The gateways' secrets are not among them, and `buckets` carries the rest.
+    pub(super) async fn readable_xattrs(&self, caller: &Caller, attr: &Attr) -> Result<Xattrs> {
+        self.xattrs_where(caller, attr, |name| !is_secret_xattr(name.as_bytes()) && !is_record(attr, name)).await
+    }
+
+    /// Leaves out those that the caller may not read.
+    pub(super) async fn xattrs_where(
         &self,
         caller: &Caller,
         attr: &Attr,
-    ) -> Result<BTreeMap<XattrName, XattrValue>> {
+        is_wanted: impl Fn(&XattrName) -> bool,
+    ) -> Result<Xattrs> {
         let mut names = if attr.xattrs.is_empty() { Vec::new() } else { self.list_xattrs(caller, attr.inode).await? };
-        names.retain(|name| !is_secret_xattr(name.as_bytes()));
-        let mut all = BTreeMap::new();
+        names.retain(is_wanted);
+        let mut all = Xattrs::new();
         for name in names {
             match self.get_xattr(caller, attr.inode, &name).await {
                 Err(error) if matches!(error.kind, ErrorKind::AccessDenied | ErrorKind::NoAttribute) => {}

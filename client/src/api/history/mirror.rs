@@ -4,9 +4,11 @@
 //! * `site`: one of the two directories, with its snapshots and its lock.
 //! * `delta`, `fingerprint`: what differs between two snapshots.
 //! * `apply`, `content`, `transfer`: the changes to the target's names, inodes and data.
+//! * `chains`: the directories that are targets of other mirrors.
 //! * `rollback`: promotion, and the return to a common snapshot.
 
 mod apply;
+mod chains;
 mod content;
 mod delta;
 mod fingerprint;
@@ -18,17 +20,21 @@ mod transfer;
 
 use std::sync::atomic::AtomicU64;
 
-use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId, trash};
+use dfs_proto::{Caller, ErrorKind, InodeId, SnapshotId, XattrMode, XattrName, XattrValue};
 
+pub use self::chains::is_in_target;
 use self::content::Origin;
 use self::delta::Delta;
-use self::paths::{Paths, entry};
+use self::paths::Paths;
 pub use self::records::{Kind, Pass, Record, Records, Role};
 use self::records::{RESET_HINT, Start, written_to};
 pub use self::site::Site;
 use self::transfer::Transfer;
+use super::buckets::Carrier;
 use super::shown;
 use crate::error::{Error, Result};
+use crate::files::entries::Entries;
+use crate::files::reserved::{Purpose, S3_MIRRORED};
 
 /// Only root can read every file and set every owner.
 static ROOT: Caller = Caller::ROOT;
@@ -81,22 +87,26 @@ impl Mirror<'_> {
             Start::RollBack(None) => {
                 // The target stays as it is if the source has no usable snapshot to fill it from.
                 let sent = self.prepare_source().await?;
-                self.target.return_to(None).await?;
-                return self.pass(Kind::Filling, sent).await;
+                self.target.return_to(None, Some(&Paths::new(&self.source.dfs, sent.root()))).await?;
+                return self.pass(Kind::Filling, sent.pass).await;
             }
-            Start::RollBack(common) => self.target.return_to(common).await?,
+            Start::RollBack(common) => self.target.return_to(common, None).await?,
         }
         let has_copy = self.target.records().await?.newest_copy().is_some();
         let sent = self.prepare_source().await?;
-        Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }, sent).await?)
+        Ok(changes + self.pass(if has_copy { Kind::Updating } else { Kind::Filling }, sent.pass).await?)
     }
 
-    async fn prepare_source(&self) -> Result<Pass> {
+    async fn prepare_source(&self) -> Result<Record> {
         let base = self.target.records().await?.newest_copy().map(|copy| copy.pass);
         self.source.prune(self.source.records().await?.abandoned(self.link(), base)).await?;
         let sent = self.snapshot_source().await?;
-        self.require_free_names(&sent).await?;
-        Ok(sent.pass)
+        let usable = chains::require_apart(&self.source.dfs, &sent.snapshot).await;
+        if let Err(error) = usable.and(self.require_free_names(&sent).await) {
+            self.source.remove([&sent]).await?;
+            return Err(error);
+        }
+        Ok(sent)
     }
 
     async fn pass(&self, marker: Kind, sent: Pass) -> Result<u64> {
@@ -120,8 +130,12 @@ impl Mirror<'_> {
         if self.target.directory != InodeId::ROOT || self.source.directory == InodeId::ROOT {
             return Ok(());
         }
-        for name in [trash::DIRECTORY, SnapshotId::DIRECTORY] {
-            if entry(&self.source.dfs, sent.root(), &Name::new(name)?).await?.is_some() {
+        let mut entries = Entries::scan(&self.source.dfs, &ROOT, sent.root(), Purpose::Mirror);
+        while let Some(page) = entries.next().await? {
+            let is_reserved = |name: &[u8]| {
+                name == SnapshotId::DIRECTORY.as_bytes() || Purpose::Mirror.suspects(InodeId::ROOT, name).is_some()
+            };
+            if let Some(name) = page.iter().map(|entry| &entry.name).find(|name| is_reserved(name.as_bytes())) {
                 let text = format!("the source has an entry `{name}`, and that name is reserved in the target's root");
                 return Err(Error::new(ErrorKind::InvalidArgument, text));
             }
@@ -136,7 +150,7 @@ impl Mirror<'_> {
         let (sent, copy) =
             (source.require(marker.pass)?, target.newest_copy().filter(|_| marker.kind == Kind::Updating));
         let base = copy.map(|copy| source.require(copy.pass)).transpose()?.map(Record::root);
-        let copy = copy.map(Record::root);
+        let (newest, copy) = (copy, copy.map(Record::root));
         self.target.remove(target.uncommitted()).await?;
         if copy.is_some()
             && let Some(path) = Delta::load(dfs, copy, Some(marker.root())).await?.fingerprint().await?.example
@@ -150,9 +164,15 @@ impl Mirror<'_> {
         let seed = target.of_kind(Kind::Saved).last().filter(|_| copy.is_none());
         let seed = seed.map(|saved| Paths::new(dfs, saved.root()));
         let origin = Origin::Remote(Transfer::new(&self.source.dfs, dfs, self.sent_bytes), seed);
-        apply::apply(&delta, self.target, copy, origin).await.map_err(explain)?;
+        let has_buckets = self.source.dfs.is_finalized().await? && dfs.is_finalized().await?;
+        let purpose = if has_buckets { Purpose::Mirror } else { Purpose::Change };
+        let carrier = Carrier::new(&self.source.dfs, dfs, &ROOT, sent.root(), purpose);
+        apply::apply(&delta, (self.target, copy), origin, &carrier, None).await.map_err(explain)?;
         let wanted = delta.fingerprint().await?;
         drop(delta);
+        if carrier.carries_settings() {
+            Box::pin(self.complete_buckets(&carrier, newest, sent)).await.map_err(explain)?;
+        }
         // After a restore of the source, the snapshot's number can belong to another snapshot.
         self.source.records().await?.require(sent.pass)?;
         self.target.commit(sent.pass, false, copy, &wanted).await?;
@@ -160,6 +180,27 @@ impl Mirror<'_> {
         self.source.prune(source.obsolete_at_source(sent.pass)).await?;
         self.target.prune(self.target.records().await?.obsolete_at_target(sent.pass.link, self.keep)).await?;
         Ok(wanted.changes)
+    }
+
+    /// Walks the whole tree once if the pass that made `base` did not carry the attributes of buckets.
+    async fn complete_buckets(&self, carrier: &Carrier<'_>, base: Option<&Record>, sent: &Record) -> Result<()> {
+        let (dfs, name) = (&self.target.dfs, XattrName::new(S3_MIRRORED)?);
+        let value = |record: &Record| XattrValue::new(record.pass.name(Kind::Sent));
+        if let Some(base) = base {
+            let stored = match dfs.get_xattr(&ROOT, self.target.directory, &name).await {
+                Err(error) if error.kind == ErrorKind::NoAttribute => None,
+                stored => Some(stored?),
+            };
+            if ![Some(value(base)?), Some(value(sent)?)].contains(&stored) {
+                let whole = Delta::load(&self.source.dfs, None, Some(sent.root())).await?;
+                apply::carry_all(&whole, self.target, carrier).await?;
+            }
+        }
+        match dfs.set_xattr(&ROOT, self.target.directory, &name, value(sent)?, XattrMode::Set).await {
+            // The directory's own attributes leave no space, so the next pass walks the tree again.
+            Err(error) if matches!(error.kind, ErrorKind::TooBig | ErrorKind::NoSpace) => Ok(()),
+            set => set.map(drop),
+        }
     }
 
     fn link(&self) -> u32 {

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use dfs_proto::InodeId;
 use dfs_proto::msg::history::{TreeEntry, present};
 
+use crate::files::reserved::Reserved;
+
 /// The parent of a tree's top.
 pub(super) const OUTSIDE: InodeId = InodeId(0);
 
@@ -18,6 +20,8 @@ pub(super) struct Side {
     pub entries: BTreeMap<Vec<u8>, TreeEntry>,
     /// The identities that are not the inode's own number.
     pub aliases: HashMap<InodeId, InodeId>,
+    /// The reserved entries that may differ too, by path. What they contain is unknown.
+    pub left_out: BTreeMap<Vec<u8>, (Reserved, TreeEntry)>,
 }
 
 impl Side {

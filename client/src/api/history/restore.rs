@@ -8,7 +8,7 @@ pub(crate) mod risks;
 mod settings;
 mod steps;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use dfs_proto::msg::history::{Snapshot, present};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
@@ -16,13 +16,14 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 use self::settings::Settings;
 use self::steps::Restorer;
 pub(super) use self::steps::fill;
+use super::buckets::Carrier;
 use super::diff::{Aspects, Comparison, Difference};
 use super::pairing::Side;
 use super::versions::names_of;
 use super::{shown, unless_missing};
 use crate::api::dfs::Dfs;
-use crate::api::hadoop::HDFS_DIRECTORIES;
 use crate::error::{Error, Result};
+use crate::files::reserved::{Purpose, Reserved};
 
 /// The names of the snapshots that a restore takes begin with this.
 pub const BEFORE_RESTORE: &str = "before-restore-";
@@ -33,12 +34,12 @@ pub struct Restore {
     caller: Caller,
     /// The directory and the name of the target. `None` for the key's root.
     place: Option<(InodeId, Name)>,
+    source: InodeId,
+    purpose: Purpose,
     sides: [Side; 2],
     differences: Vec<Difference>,
     backup: Option<Snapshot>,
     late: u32,
-    /// False for a clone, which gets the replication and the settings of its new place.
-    keeps_settings: bool,
 }
 
 /// The result of a restore or a clone.
@@ -56,6 +57,9 @@ pub struct Restored {
     /// The number of clients and files that did not flush in time. A clone may lack their latest changes, and a restore
     /// may not undo them.
     pub late: u32,
+    /// The relative paths of the reserved entries that a clone lacks. For a restore, those of the buckets' old versions that
+    /// may differ and that the caller cannot restore.
+    pub left_out: Vec<Vec<u8>>,
 }
 
 impl Dfs {
@@ -66,12 +70,15 @@ impl Dfs {
     pub async fn preview_restore(&self, caller: &Caller, source: InodeId, path: &[u8]) -> Result<Comparison> {
         let place = self.target_place(caller, path).await?;
         let current = self.find_in(caller, None, path).await?.map(|attr| attr.inode);
-        let Restore { differences, late, .. } = Restore::plan(self, caller, place, current, source).await?;
+        let purpose = self.restore_purpose(caller).await?;
+        let Restore { differences, late, .. } = Restore::plan(self, caller, purpose, place, current, source).await?;
         Ok(Comparison { differences, late })
     }
 
     /// Prepares to make `path` equal to `source`, a file or directory in a snapshot. If the path exists, this takes a
     /// snapshot of it, or of its directory if it is or becomes a file. The path must not pass a symlink.
+    ///
+    /// For root, the restore includes the old versions of the S3 buckets in the tree.
     ///
     /// # Errors
     /// Those of [`Dfs::snapshot_directory`] and [`Dfs::diff`]. `NotFound` if the path's directory is missing, and
@@ -80,9 +87,9 @@ impl Dfs {
         if source.snapshot().is_none() {
             return Err(Error::new(ErrorKind::InvalidArgument, "the source of a restore must be in a snapshot"));
         }
-        let place = self.target_place(caller, path).await?;
+        let (place, purpose) = (self.target_place(caller, path).await?, self.restore_purpose(caller).await?);
         let Some(current) = self.find_in(caller, None, path).await? else {
-            return Ok(Restore { keeps_settings: true, ..Restore::plan(self, caller, place, None, source).await? });
+            return Restore::plan(self, caller, purpose, place, None, source).await;
         };
         let directory = match (&place, current.kind, self.getattr(caller, source).await?.kind) {
             (_, FileKind::Directory, FileKind::Directory) => current.inode,
@@ -92,14 +99,35 @@ impl Dfs {
         let name = Name::new(format!("{BEFORE_RESTORE}{:08x}", rand::random::<u32>()))?;
         let backup = self.snapshot_directory(caller, directory, &name).await;
         let backup = backup.map_err(|error| error.context("cannot take a snapshot before the restore"))?;
-        let planned = Restore::plan(self, caller, place, Some(current.inode.in_snapshot(backup.id)), source).await;
-        match planned.map(|restore| Restore { late: backup.late, keeps_settings: true, ..restore }) {
+        let planned =
+            Restore::plan(self, caller, purpose, place, Some(current.inode.in_snapshot(backup.id)), source).await;
+        match planned.map(|restore| Restore { late: backup.late, ..restore }) {
             Ok(restore) if !restore.differences.is_empty() => Ok(Restore { backup: Some(backup), ..restore }),
             unused => {
                 let deleted = self.delete_snapshot(caller, &backup).await;
                 unused.and_then(|restore| deleted.map(|()| restore))
             }
         }
+    }
+
+    /// Only root can restore old versions, and with a restricted key only after the upgrade is finalized.
+    async fn restore_purpose(&self, caller: &Caller) -> Result<Purpose> {
+        let is_root = self.scope().await?.users.map(caller).uid == 0;
+        let reaches_versions = is_root && (!self.client.key.is_restricted() || self.is_finalized().await?);
+        Ok(if reaches_versions { Purpose::RestoreAsRoot } else { Purpose::Change })
+    }
+
+    /// A directory that the restore removes takes its reserved entries along.
+    async fn load_removed(&self, caller: &Caller, [have, want]: &mut [Side; 2]) -> Result<()> {
+        let (existing, wanted) = (have.identities(), want.identities());
+        let is_removed = |parent: &InodeId| existing.contains(parent) && !wanted.contains(parent);
+        let removed: Vec<_> =
+            have.left_out.values().map(|(_, it)| it).filter(|it| is_removed(&it.parent)).cloned().collect();
+        for entry in &removed {
+            have.left_out.remove(&entry.path);
+            have.add(entry.clone());
+        }
+        self.load_below(caller, Purpose::All, have, removed).await.map(drop)
     }
 
     async fn target_place(&self, caller: &Caller, path: &[u8]) -> Result<Option<(InodeId, Name)>> {
@@ -113,7 +141,7 @@ impl Dfs {
     }
 
     /// Lets a new inode stand for the lost one of the same name: any directory, and a file that is equal in every way.
-    async fn match_by_name(&self, caller: &Caller, [have, want]: &mut [Side; 2]) -> Result<()> {
+    async fn match_by_name(&self, caller: &Caller, purpose: Purpose, [have, want]: &mut [Side; 2]) -> Result<()> {
         let (existing, mut wanted) = (have.identities(), want.identities());
         let by_place: HashMap<_, _> = have.entries.values().map(|entry| (have.place(entry), entry)).collect();
         for lost in want.entries.values() {
@@ -124,7 +152,7 @@ impl Dfs {
                 continue;
             }
             if lost.attr.kind == FileKind::Directory
-                || self.aspects(caller, &new.attr, &lost.attr).await? == Aspects::default()
+                || self.aspects(caller, purpose, &new.attr, &lost.attr).await? == Aspects::default()
             {
                 want.aliases.insert(present(lost.attr.inode), identity);
                 wanted.insert(identity);
@@ -138,6 +166,7 @@ impl Restore {
     pub(super) async fn plan(
         dfs: &Dfs,
         caller: &Caller,
+        purpose: Purpose,
         place: Option<(InodeId, Name)>,
         current: Option<InodeId>,
         source: InodeId,
@@ -147,14 +176,12 @@ impl Restore {
         }
         let caller = dfs.scope().await?.users.map(caller).into_owned();
         let late = dfs.flush_for(&caller, current, source).await?;
-        let mut sides = dfs.load_sides(&caller, current, source).await?;
-        if current.map(present) == Some(InodeId::ROOT) {
-            sides.iter_mut().for_each(leave_out_hdfs_state);
-        }
-        dfs.match_by_name(&caller, &mut sides).await?;
-        let differences = dfs.differences(&caller, &sides).await?;
+        let mut sides = dfs.load_sides(&caller, purpose, current, source).await?;
+        dfs.match_by_name(&caller, purpose, &mut sides).await?;
+        dfs.load_removed(&caller, &mut sides).await?;
+        let differences = dfs.differences(&caller, purpose, &sides).await?;
         let restore =
-            Restore { dfs: dfs.clone(), caller, place, sides, differences, backup: None, late, keeps_settings: false };
+            Restore { dfs: dfs.clone(), caller, place, source, purpose, sides, differences, backup: None, late };
         for difference in &restore.differences {
             restore.check(difference).await.map_err(|error| error.context(shown(&difference.entry().path)))?;
         }
@@ -191,27 +218,27 @@ impl Restore {
     /// # Errors
     /// `Exists` or `NotEmpty` if it would overwrite or remove what another client has changed since [`Restore::backup`].
     pub async fn run(self) -> Result<Restored> {
-        let mut restorer = Restorer::new(&self.dfs, &self.caller, self.place.as_ref());
-        restorer.keeps_replication = self.keeps_settings;
-        let mut settings = Settings::new(&self.dfs, &self.caller, self.keeps_settings.then_some(&self.sides[1]));
+        let carrier = Carrier::new(&self.dfs, &self.dfs, &self.caller, self.source, self.purpose);
+        let mut restorer = Restorer::new(&self.dfs, &self.caller, self.place.as_ref(), &carrier);
+        // A clone gets the replication and the settings of its new place.
+        let keeps_settings = self.purpose != Purpose::Copy;
+        restorer.keeps_replication = keeps_settings;
+        let mut settings = Settings::new(&self.dfs, &self.caller, keeps_settings.then_some(&self.sides[1]));
         for wave in plan::waves(&self.sides, &self.differences, rand::random()) {
             settings.restore_policies(|identity| restorer.inode(identity)).await?;
             restorer.run_all(wave).await?;
         }
+        if let Some(top) = self.sides[1].entries.values().next() {
+            Box::pin(carrier.finish(restorer.inode(self.sides[1].identity(top)))).await?;
+        }
         let settings_incomplete = settings.finish(|identity| restorer.inode(identity)).await?;
-        Ok(Restored {
-            changes: self.differences.len() as u64,
-            late: self.late,
-            settings_incomplete,
-            ..restorer.into_result()
-        })
+        let (changes, left_out) = (self.differences.len() as u64, self.left_out());
+        Ok(Restored { changes, late: self.late, left_out, settings_incomplete, ..restorer.into_result() })
     }
-}
 
-/// Restoring that state would revive cancelled tokens, and free IDs that still own files in snapshots and in the trash.
-fn leave_out_hdfs_state(root: &mut Side) {
-    root.entries.retain(|path, _| {
-        let top = path.split(|byte| *byte == b'/').next();
-        !HDFS_DIRECTORIES.iter().any(|name| top == Some(name.as_bytes()))
-    });
+    fn left_out(&self) -> Vec<Vec<u8>> {
+        let all = self.sides.iter().flat_map(|side| &side.left_out);
+        let reported = all.filter(|(_, (kind, _))| self.purpose == Purpose::Copy || *kind == Reserved::S3History);
+        reported.map(|(path, _)| path.clone()).collect::<BTreeSet<_>>().into_iter().collect()
+    }
 }

@@ -159,8 +159,11 @@ def test_a_mount_changes_only_the_current_version(cluster, alice, own, top):
     assert written != lost
     assert [read(alice, own, "k", VersionId=version) for version in (written, first)] == [b"mount", b"first"]
     cluster.dfs("cp", "-a", f"/buckets/{own}", f"/buckets/{own}-copy")
+    set_versioning(alice, f"{own}-copy")
+    cluster.dfs("cp", "-a", f"/buckets/{own}", f"/buckets/{own}-named")
+    cluster.dfs("cp", "-a", f"/buckets/{own}/{HISTORY}", f"/buckets/{own}-named")
     with refused("InvalidBucketState"):
-        set_versioning(alice, f"{own}-copy")
+        set_versioning(alice, f"{own}-named")
     (top / HISTORY).chmod(0o755)
     with refused("InvalidBucketState"):
         put(alice, own, "k")

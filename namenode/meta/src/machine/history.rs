@@ -17,7 +17,7 @@ use self::places::Viewer;
 use crate::machine::added::{self, AddedCommand};
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{domain, feed, hadoop, links, permission, rules, scope, tree};
+use crate::machine::{domain, feed, hadoop, links, permission, reserved, rules, scope, tree};
 use crate::state::rows::history::{Creator, RootRow};
 use crate::state::rows::{self, KeyStartRow};
 
@@ -110,6 +110,7 @@ fn apply_change(
     match change {
         SnapshotChange::Take { name, mark } => {
             require_owner(tx, viewer, creator, directory)?;
+            reserved::require_may_name_snapshot(tx.view(), viewer.caller, directory, name)?;
             roots::take(tx, creator, directory, (name, *mark), flush)
         }
         SnapshotChange::Schedule(retention) => {
@@ -129,6 +130,7 @@ fn apply_change(
             let root = tx.get(&RootRow::key(directory, *snapshot))?;
             let root = root.ok_or_else(|| refuse(ErrorKind::NotFound, "the directory has no such snapshot"))?;
             require_may_remove(creator, root.creator, "snapshot")?;
+            reserved::require_may_name_snapshot(tx.view(), viewer.caller, directory, name)?;
             roots::rename(tx, directory, *snapshot, root, name)
         }
     }

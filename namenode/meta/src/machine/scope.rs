@@ -53,8 +53,8 @@ pub fn require_supported(op: &Op) -> Result<(), WireError> {
 }
 
 /// Whether an extended attribute does not exist for this key, whichever user it acts as.
-pub(crate) fn hides(key: NodeId, name: &XattrName) -> bool {
-    is_restricted(key) && screen::is_secret_xattr(name.as_bytes())
+pub(crate) fn hides(view: &dyn View, key: NodeId, name: &XattrName) -> Result<bool, Fault> {
+    Ok(is_restricted(key) && screen::is_out_of_reach(view, name)?)
 }
 
 /// Whether a key may name this inode in a request that is neither an operation nor a query.

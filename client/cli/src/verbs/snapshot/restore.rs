@@ -33,12 +33,14 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
         Failure::from(error).at(path).hint(format!("the restore is incomplete; {} continues it", command(snapshot)))
     })?;
     warn_of_inexact(context, path, &restored);
+    warn_of_paths(context, path, "only root can restore the old versions in", &restored.left_out);
     if !context.out.json {
         return context.out.say(format!("{path}: restored with {}", plural(changes, "change")));
     }
     let backup = backup.map(|backup| backup.name.to_string());
     let mut object =
         json!({"changes": changes, "inexact": restored.inexact.len(), "late": restored.late, "undo_snapshot": backup});
+    object["left_out"] = json!(restored.left_out.len());
     object["separated"] = json!(restored.separated.len());
     object["settings_incomplete"] = json!(restored.settings_incomplete.len());
     for (field, count) in risks {
@@ -69,7 +71,7 @@ async fn warn_of_risks(
     }))
 }
 
-fn warn_of_paths(context: &Context, top: &DfsPath, text: &str, paths: &[Vec<u8>]) {
+pub fn warn_of_paths(context: &Context, top: &DfsPath, text: &str, paths: &[Vec<u8>]) {
     let Some(first) = paths.first().map(|path| quote(find::below(top, path))) else { return };
     match paths.len() {
         1 => context.out.warning(format!("{text} {first}")),

@@ -1,5 +1,6 @@
 //! Owners, permissions, times, replication and extended attributes.
 
+use dfs_client::internal::is_secret_xattr;
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue};
 
 use super::{Fs, leases};
@@ -7,8 +8,6 @@ use crate::exception::{At, Class, Exception, Result};
 use crate::path::Path;
 
 const SET_GID: u16 = 0o2000;
-/// The gateways keep their secrets under these names, which not even the superuser may read.
-const RESERVED_XATTRS: &str = "trusted.dfs.";
 
 impl Fs {
     async fn set(&self, caller: &Caller, path: &Path, attr: &Attr, set: SetAttr) -> Result<()> {
@@ -123,7 +122,8 @@ pub fn set_time(ms: i64) -> Option<SetTime> {
 
 /// As in HDFS, clients reach only two namespaces.
 fn xattr_name(name: &str) -> Result<XattrName> {
-    if name.starts_with(RESERVED_XATTRS) || !(name.starts_with("user.") || name.starts_with("trusted.")) {
+    // Not even the superuser may read the gateways' secrets.
+    if is_secret_xattr(name.as_bytes()) || !(name.starts_with("user.") || name.starts_with("trusted.")) {
         return Err(Class::AccessControl.with("only user. and trusted. attributes are available, except trusted.dfs."));
     }
     XattrName::new(name).map_err(|bad| Exception::from(dfs_client::Error::from(bad)))

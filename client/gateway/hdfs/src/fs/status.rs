@@ -1,9 +1,8 @@
 //! File statuses, listings and totals.
 
-use dfs_client::internal::HDFS_DIRECTORIES;
+use dfs_client::internal::files::reserved::Purpose;
 use dfs_client::proto::msg::history::listed_directory;
-use dfs_client::proto::trash;
-use dfs_client::{Attr, Caller, FileKind, InodeId, Summary, XattrKinds};
+use dfs_client::{Attr, Caller, FileKind, Summary, XattrKinds};
 
 use super::snapshots::is_listing;
 use super::{Fs, Limits, READ};
@@ -89,7 +88,7 @@ impl Fs {
                 after = entry.name.into();
                 let (Ok(name), false) = (str::from_utf8(&after), is_hidden) else { continue };
                 // So that `distcp /` and `rm -r '/*'` skip the trash and the gateways' own directories.
-                if dir.inode != InodeId::ROOT || !(name == trash::DIRECTORY || HDFS_DIRECTORIES.contains(&name)) {
+                if Purpose::Change.classify(dir.inode, name.as_bytes(), &entry.attr).is_none() {
                     entries.push(self.describe(caller, entry.attr, name.to_owned()).await);
                 }
             }

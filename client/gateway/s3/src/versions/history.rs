@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::LazyLock;
 
+use dfs_client::internal::files::reserved::S3_HISTORY;
 use dfs_client::{Attr, Caller, Dfs, ErrorKind, FileKind, InodeId, Name, NamedEntry};
 
 use super::entry::{Entry, Filter, READ};
@@ -15,7 +16,7 @@ use crate::store::Store;
 use crate::store::permissions::is_private_to_root;
 
 /// Not UTF-8, so no key reaches it and listings skip it.
-pub static DIRECTORY: LazyLock<Name> = LazyLock::new(|| Name::new(*b".s3-versions\xff").expect("the name is valid"));
+pub static DIRECTORY: LazyLock<Name> = LazyLock::new(|| Name::new(S3_HISTORY).expect("the name is valid"));
 
 /// Most scans need only the newest entries of one key. Each further request asks for this many times more.
 const FIRST_BATCH: u32 = 6;

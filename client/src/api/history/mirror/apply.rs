@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::{Op, RenameMode};
-use dfs_proto::{Attr, ErrorKind, InodeId, Name, XattrKinds};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, XattrKinds};
 
 use super::content::{Content, Origin};
 use super::delta::{Change, Delta, NEW, OLD};
@@ -13,14 +13,23 @@ use super::paths::{Paths, entry};
 use super::site::Site;
 use super::{ROOT, STEPS};
 use crate::api::dfs::Dfs;
+use crate::api::history::buckets::Carrier;
 use crate::api::history::parallel::for_each;
 use crate::api::history::shown;
 use crate::error::Result;
+use crate::files::reserved::MIRROR_IN_PROGRESS;
 
 type Place = (InodeId, Name);
 
-/// `base` is the target's snapshot that equals the old side of the delta.
-pub(super) async fn apply(delta: &Delta<'_>, target: &Site, base: Option<InodeId>, origin: Origin<'_>) -> Result<()> {
+/// `base` is the target's snapshot that equals the old side of the delta. A directory that the delta removes stays, empty
+/// and unfinished, if the tree `spared` has one at its path.
+pub(super) async fn apply(
+    delta: &Delta<'_>,
+    (target, base): (&Site, Option<InodeId>),
+    origin: Origin<'_>,
+    carrier: &Carrier<'_>,
+    spared: Option<&Paths<'_>>,
+) -> Result<()> {
     let dfs = &target.dfs;
     let it = Applier {
         delta,
@@ -30,14 +39,39 @@ pub(super) async fn apply(delta: &Delta<'_>, target: &Site, base: Option<InodeId
         content: Content { source: delta.dfs, target: dfs, origin },
     };
     let all = [Vec::from_iter(delta.directories())];
-    in_waves(&all, async |change| it.close_directory(change).await).await?;
+    in_waves(&all, async |change| it.close_directory(change, carrier).await).await?;
     Box::pin(delta.for_each_file(&[OLD], async |change| it.vacate_file(change).await)).await?;
     let departing = Vec::from_iter(by_depth(delta, OLD).rev());
-    in_waves(&departing, async |change| it.vacate_directory(change).await).await?;
+    in_waves(&departing, async |change| it.vacate_directory(change, spared).await).await?;
     in_waves(&Vec::from_iter(by_depth(delta, NEW)), async |change| it.place_directory(change).await).await?;
-    Box::pin(delta.for_each_file(&[NEW], async |change| it.place_file(change).await)).await?;
+    let place = async |change: &Change| {
+        it.place_file(change).await?;
+        carry(carrier, &it.live, change).await
+    };
+    Box::pin(delta.for_each_file(&[NEW], place)).await?;
     in_waves(&departing, async |change| it.remove_directory(change).await).await?;
+    carrier.finish(target.directory).await?;
+    in_waves(&all, async |change| carry(carrier, &it.live, change).await).await?;
     in_waves(&all, async |change| it.finish_directory(change).await).await
+}
+
+/// Carries the S3 gateway's attributes of a whole tree, which the target has in all other respects.
+pub(super) async fn carry_all(whole: &Delta<'_>, target: &Site, carrier: &Carrier<'_>) -> Result<()> {
+    let live = Paths::new(&target.dfs, target.directory);
+    Box::pin(whole.for_each_file(&[NEW], async |change| carry(carrier, &live, change).await)).await?;
+    carrier.finish(target.directory).await?;
+    in_waves(&[Vec::from_iter(whole.directories())], async |change| carry(carrier, &live, change).await).await
+}
+
+async fn carry(carrier: &Carrier<'_>, live: &Paths<'_>, change: &Change) -> Result<()> {
+    // The target may have had a directory before, with settings of its own.
+    let is_filled = |new: &TreeEntry| new.attr.kind == FileKind::Directory && change.first(OLD).is_none();
+    let has_any =
+        [OLD, NEW].iter().filter_map(|side| change.first(*side)).any(|it| it.attr.xattrs.contains(XattrKinds::OTHER));
+    match change.first(NEW).filter(|new| has_any || is_filled(new)) {
+        Some(new) => Box::pin(carrier.carry(new, &live.attr(&new.path).await?, false)).await,
+        None => Ok(()),
+    }
 }
 
 /// The directories below the top that have their name only on this side, parents first.
@@ -70,12 +104,12 @@ struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Keeps new entries from appearing under the old permissions.
-    async fn close_directory(&self, change: &Change) -> Result<()> {
+    /// Keeps new entries from appearing under the old permissions, or under a bucket's old policy.
+    async fn close_directory(&self, change: &Change, carrier: &Carrier<'_>) -> Result<()> {
         let permissions = async |attr: &Attr| {
             let xattrs = self.delta.dfs.readable_xattrs(&ROOT, attr).await?;
             let acl = xattrs.into_iter().find(|(name, _)| name.kind() == XattrKinds::ACCESS_ACL);
-            Result::Ok((attr.uid, attr.gid, attr.mode, acl))
+            Result::Ok((attr.uid, attr.gid, attr.mode, acl, carrier.settings(attr).await?))
         };
         let path = match (change.first(OLD), change.first(NEW)) {
             (Some(old), Some(new)) if permissions(&old.attr).await? != permissions(&new.attr).await? => &old.path,
@@ -105,8 +139,13 @@ impl Applier<'_> {
         if change.first(NEW).is_some() && !grows(change) { self.content.update(change, &base).await } else { Ok(()) }
     }
 
-    async fn vacate_directory(&self, change: &Change) -> Result<()> {
+    async fn vacate_directory(&self, change: &Change, spared: Option<&Paths<'_>>) -> Result<()> {
         let base = self.counterpart(change).await?;
+        if let Some(spared) = spared
+            && spared.is_directory(&change.entry().path).await?
+        {
+            return self.content.mark_unfinished(present(base.inode)).await.map(drop);
+        }
         let Some((parent, name)) = self.find(&change.0[OLD][0], &base, None).await? else { return Ok(()) };
         if change.first(NEW).is_none() {
             match self.dfs.rmdir(&ROOT, parent, &name).await {
@@ -201,5 +240,5 @@ fn grows(change: &Change) -> bool {
 
 /// The inode number includes the snapshot's, so a rollback does not meet the names of the pass that it undoes.
 fn aside(base: &Attr, number: usize) -> Result<Name> {
-    Ok(Name::new(format!(".dfs-mirror-{:x}-{number}", base.inode.0))?)
+    Ok(Name::new(format!("{MIRROR_IN_PROGRESS}{:x}-{number}", base.inode.0))?)
 }

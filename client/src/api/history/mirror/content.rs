@@ -20,6 +20,9 @@ use crate::mode::OpenMode;
 /// With root as the owner, this mode marks what the mirror is writing, and keeps other users out.
 const UNFINISHED: u16 = 0o1000;
 
+/// The mode of a file that the mirror has closed to other users, until it has seen that none of them wrote to it before.
+const CLAIMED: u16 = 0o3000;
+
 /// A write can have removed them, so the mirror does not give them back to a file that another client has written.
 const SET_ID_BITS: u16 = 0o6000;
 
@@ -88,10 +91,12 @@ impl Content<'_> {
 
     /// Marks a file as unfinished, unless another client has written it since it had these attributes.
     async fn claim(&self, checked: &Attr) -> Result<()> {
-        if self.mark_unfinished(checked.inode).await?.version == checked.version {
+        let (inode, version) = (checked.inode, checked.version);
+        // A pass that follows a kill overwrites an unfinished file, but checks a claimed one again.
+        if self.mark(inode, CLAIMED).await?.version == version && self.mark_unfinished(inode).await?.version == version
+        {
             return Ok(());
         }
-        // The next pass would overwrite an unfinished file.
         let set = SetAttr { mode: Some(checked.mode & !SET_ID_BITS), uid: Some(checked.uid), ..SetAttr::default() };
         self.target.setattr(&ROOT, checked.inode, set, None).await?;
         Err(written_to("another client has changed this file"))
@@ -150,7 +155,11 @@ impl Content<'_> {
     }
 
     pub async fn mark_unfinished(&self, inode: InodeId) -> Result<Attr> {
-        let set = SetAttr { mode: Some(UNFINISHED), uid: Some(0), ..SetAttr::default() };
+        self.mark(inode, UNFINISHED).await
+    }
+
+    async fn mark(&self, inode: InodeId, mode: u16) -> Result<Attr> {
+        let set = SetAttr { mode: Some(mode), uid: Some(0), ..SetAttr::default() };
         self.target.setattr(&ROOT, inode, set, None).await
     }
 

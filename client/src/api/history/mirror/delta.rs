@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, TreeEntry, present};
-use dfs_proto::{ErrorKind, FileKind, InodeId, Name, trash};
+use dfs_proto::{ErrorKind, FileKind, InodeId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -12,8 +12,10 @@ use super::{ROOT, STEPS};
 use crate::api::dfs::Dfs;
 use crate::api::history::pairing::OUTSIDE;
 use crate::api::history::parallel::for_each;
-use crate::api::history::shown;
+use crate::api::history::{left_out, path_below, shown};
 use crate::error::{Result, unexpected_answer};
+use crate::files::entries::Entries;
+use crate::files::reserved::Purpose;
 
 pub(super) const OLD: usize = 0;
 pub(super) const NEW: usize = 1;
@@ -192,8 +194,12 @@ impl<'a> Delta<'a> {
                 return Err(unexpected_answer("Differing"));
             };
             let mut page = Changes::new();
-            for (side, entries) in sides.into_iter().enumerate() {
-                entries.into_iter().for_each(|entry| add(&mut page, side, entry));
+            for ((side, top), entries) in [(OLD, old), (NEW, new)].into_iter().zip(sides) {
+                for entry in entries {
+                    if left_out((self.dfs, &ROOT), Purpose::Mirror, top.attr.inode, &entry).await?.is_none() {
+                        add(&mut page, side, entry);
+                    }
+                }
             }
             visit(page).await?;
             position = next.map(Some);
@@ -227,12 +233,11 @@ impl<'a> Delta<'a> {
     }
 
     async fn list(&self, directory: &TreeEntry, visit: &impl AsyncFn(Vec<TreeEntry>) -> Result<()>) -> Result<()> {
-        let (above, parent, mut position) = (&directory.path[..], present(directory.attr.inode), Some(0));
-        while let Some(after) = position {
-            let page = self.dfs.scan_dir(&ROOT, directory.attr.inode, after, true).await?;
-            position = page.entries.last().filter(|_| !page.end).map(|entry| entry.cookie);
-            let entries = page.entries.into_iter().filter(|entry| !is_trash(parent, &entry.name)).map(|entry| {
-                let path = [above, if above.is_empty() { b"" } else { b"/" }, entry.name.as_bytes()].concat();
+        let parent = present(directory.attr.inode);
+        let mut listing = Entries::scan(self.dfs, &ROOT, directory.attr.inode, Purpose::Mirror);
+        while let Some(page) = listing.next().await? {
+            let entries = page.into_iter().map(|entry| {
+                let path = path_below(&directory.path, &entry.name);
                 Ok(TreeEntry { path, parent, attr: entry.attr.ok_or_else(|| unexpected_answer("ReadDir"))? })
             });
             visit(entries.collect::<Result<_>>()?).await?;
@@ -243,8 +248,4 @@ impl<'a> Delta<'a> {
 
 fn one_sided(changes: &Changes, side: usize) -> impl Iterator<Item = &TreeEntry> {
     changes.values().filter_map(move |change| change.first(side).filter(|_| change.0[1 - side].is_empty()))
-}
-
-pub(super) fn is_trash(parent: InodeId, name: &Name) -> bool {
-    parent == InodeId::ROOT && name.as_bytes() == trash::DIRECTORY.as_bytes()
 }

@@ -8,8 +8,10 @@ use parking_lot::Mutex;
 
 use super::delta::{Change, Delta, NEW, OLD};
 use super::{ROOT, STEPS};
+use crate::api::history::buckets::Xattrs;
 use crate::api::history::parallel::for_each;
 use crate::error::Result;
+use crate::files::reserved::Purpose;
 
 /// It is compared only within one process.
 #[derive(PartialEq, Default, Debug)]
@@ -44,7 +46,11 @@ impl Delta<'_> {
         Ok(is_rewritten(change)
             || attributes(old) != attributes(new)
             || [OLD, NEW].iter().any(|side| !change.only(*side).is_empty())
-            || self.dfs.readable_xattrs(&ROOT, &old.attr).await? != self.dfs.readable_xattrs(&ROOT, &new.attr).await?)
+            || self.xattrs(old).await? != self.xattrs(new).await?)
+    }
+
+    async fn xattrs(&self, entry: &TreeEntry) -> Result<Xattrs> {
+        self.dfs.comparable_xattrs(&ROOT, &entry.attr, Purpose::Mirror).await
     }
 
     async fn hash(&self, change: &Change) -> Result<u64> {
@@ -52,7 +58,7 @@ impl Delta<'_> {
         change.0.each_ref().map(|names| Vec::from_iter(names.iter().map(|name| &name.path))).hash(&mut hasher);
         if let Some(new) = change.first(NEW) {
             (attributes(new), is_rewritten(change)).hash(&mut hasher);
-            for (name, value) in self.dfs.readable_xattrs(&ROOT, &new.attr).await? {
+            for (name, value) in self.xattrs(new).await? {
                 (name.as_bytes(), value.as_bytes()).hash(&mut hasher);
             }
             if new.attr.kind == FileKind::Symlink {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use dfs_proto::{Attr, InodeId, Name};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name};
 use parking_lot::Mutex;
 
 use super::ROOT;
@@ -31,6 +31,13 @@ impl<'a> Paths<'a> {
         }
         let (parent, name) = self.place(path).await?;
         self.dfs.client.lookup(&ROOT, parent, &name).await
+    }
+
+    pub async fn is_directory(&self, path: &[u8]) -> Result<bool> {
+        match self.attr(path).await {
+            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
+            found => Ok(found?.kind == FileKind::Directory),
+        }
     }
 
     /// The directory and the last name of a path.

@@ -5,6 +5,7 @@ use dfs_proto::{ErrorKind, InodeId};
 
 use super::Mode;
 use crate::error::{Error, Result};
+use crate::files::reserved::MIRROR_PREFIX;
 
 pub(super) const RESET_HINT: &str =
     "`dfs mirror reset` saves the target in a snapshot and makes it a copy of the source";
@@ -55,7 +56,7 @@ impl Pass {
 
     pub(super) fn name(self, kind: Kind) -> String {
         let (_, word) = KINDS.iter().find(|(known, _)| *known == kind).expect("every kind has a word");
-        format!("mirror-{word}-{}-{:08x}-{:08x}", self.time_s, self.link, self.random)
+        format!("{MIRROR_PREFIX}{word}-{}-{:08x}-{:08x}", self.time_s, self.link, self.random)
     }
 }
 
@@ -73,7 +74,8 @@ pub struct Record {
 impl Record {
     fn parse(snapshot: Snapshot) -> Option<Record> {
         let name = std::str::from_utf8(snapshot.name.as_bytes()).ok()?;
-        let ["mirror", word, time, link, random, ..] = name.split('-').collect::<Vec<_>>()[..] else { return None };
+        let fields: Vec<_> = name.strip_prefix(MIRROR_PREFIX)?.split('-').collect();
+        let [word, time, link, random, ..] = fields[..] else { return None };
         let (kind, _) = *KINDS.iter().find(|(_, known)| *known == word)?;
         let hex = |text| u32::from_str_radix(text, 16).ok();
         let pass = Pass { time_s: time.parse().ok()?, link: hex(link)?, random: hex(random)? };

@@ -1,11 +1,15 @@
 //! Returns a directory to one of its own snapshots, and promotes it. See MIRROR.md, section 4.
 
+use super::ROOT;
 use super::apply::apply;
 use super::content::Origin;
 use super::delta::Delta;
+use super::paths::Paths;
 use super::records::{Kind, Pass, Record, Role, refusal};
 use super::site::Site;
+use crate::api::history::buckets::Carrier;
 use crate::error::Result;
+use crate::files::reserved::Purpose;
 
 impl Site {
     /// Makes a target equal to its newest copy, and makes mirrors refuse it. It does not change a promoted directory.
@@ -20,36 +24,39 @@ impl Site {
                 }
                 _ => return Err(refusal("the directory is not the target of a mirror")),
             };
-            Box::pin(self.roll_back(Some(copy))).await?;
+            Box::pin(self.roll_back(Some(copy), None)).await?;
             self.take(Kind::Promoted, copy.pass, true).await.map(drop)
         };
         self.locked(Box::pin(work)).await
     }
 
-    /// Without a common snapshot, the directory becomes empty and keeps its marker.
-    pub(super) async fn return_to(&self, common: Option<&Record>) -> Result<()> {
+    /// Without a common snapshot, the directory keeps its marker, and only the subdirectories that `spared` has too. Those
+    /// keep their quotas, policies, schedules and keys.
+    pub(super) async fn return_to(&self, common: Option<&Record>, spared: Option<&Paths<'_>>) -> Result<()> {
         let records = self.records().await?;
         // The newest copy has data that the source may have lost. It will be pruned, so a saved snapshot must have it.
         if let Some(newest) = records.newest_copy().filter(|newest| Some(*newest) != common)
             && records.role() == Role::Target
         {
-            Box::pin(self.roll_back(Some(newest))).await?;
+            Box::pin(self.roll_back(Some(newest), None)).await?;
         }
-        Box::pin(self.roll_back(common)).await
+        Box::pin(self.roll_back(common, spared)).await
     }
 
-    async fn roll_back(&self, to: Option<&Record>) -> Result<()> {
+    async fn roll_back(&self, to: Option<&Record>, spared: Option<&Paths<'_>>) -> Result<()> {
         self.remove(self.records().await?.uncommitted()).await?;
         let own = Pass::new(to.map_or(0, |to| to.pass.link));
         let saved = self.take(Kind::Saved, own, false).await?;
         self.take(Kind::Resetting, own, false).await?;
         let delta = Delta::load(&self.dfs, Some(saved.root()), to.map(Record::root)).await?;
-        apply(&delta, self, Some(saved.root()), Origin::Local).await?;
+        let purpose = if self.dfs.is_finalized().await? { Purpose::Mirror } else { Purpose::Change };
+        let carrier = Carrier::new(&self.dfs, &self.dfs, &ROOT, to.unwrap_or(&saved).root(), purpose);
+        apply(&delta, (self, Some(saved.root())), Origin::Local, &carrier, spared).await?;
         let wanted = delta.fingerprint().await?;
         drop(delta);
         if let Some(to) = to {
             self.commit(to.pass, true, Some(saved.root()), &wanted).await?;
         }
-        self.remove((wanted.changes == 0).then_some(&saved)).await
+        self.remove((wanted.changes == 0 && !carrier.has_changed_settings()).then_some(&saved)).await
     }
 }

@@ -1,22 +1,17 @@
 //! One of a mirror's directories, with its snapshots and its lock.
 
-use std::time::Duration;
-
 use dfs_proto::msg::keys::Users;
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, limits};
-use tokio::time::{Instant, sleep};
 
 use super::ROOT;
-use super::delta::{Delta, is_trash};
+use super::delta::Delta;
 use super::fingerprint::Fingerprint;
 use super::records::{Kind, Pass, RESET_HINT, Record, Records, refusal, written_to};
 use crate::api::dfs::Dfs;
+use crate::api::history::exclusion::Exclusion;
 use crate::error::{Error, Result};
-
-/// Longer than the default lease, with which the lock of a killed command ends.
-const LOCK_WAIT: Duration = Duration::from_secs(30);
-const LOCK_POLL: Duration = Duration::from_millis(500);
+use crate::files::entries::Entries;
+use crate::files::reserved::Purpose;
 
 /// A directory in a cluster.
 pub struct Site {
@@ -104,8 +99,8 @@ impl Site {
     }
 
     pub(super) async fn require_empty(&self) -> Result<()> {
-        let page = self.dfs.scan_dir(&ROOT, self.directory, 0, false).await?;
-        match page.entries.iter().all(|entry| is_trash(self.directory, &entry.name)) {
+        let page = Entries::scan(&self.dfs, &ROOT, self.directory, Purpose::Mirror).next().await?;
+        match page.unwrap_or_default().is_empty() {
             true => Ok(()),
             false => Err(refusal("the target is not empty").with_hint(RESET_HINT)),
         }
@@ -113,33 +108,10 @@ impl Site {
 
     /// Runs `work` while no other mirror command changes the directory.
     pub(super) async fn locked<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let (session, end) = (self.dfs.lock_session().await?, Instant::now() + LOCK_WAIT);
-        let owner = LockOwner { space: LockSpace::Range, number: rand::random() };
-        let range = LockRange { first: limits::FILE_MAX, last: limits::FILE_MAX };
-        let claim = LockClaim { owner, range, mode: LockMode::Exclusive, process: std::process::id() };
-        while let Err(error) = self.dfs.lock_fenced(session, self.directory, claim).await {
-            match error.kind {
-                ErrorKind::WouldBlock if Instant::now() < end => sleep(LOCK_POLL).await,
-                ErrorKind::WouldBlock => {
-                    return Err(error
-                        .context("another mirror command is changing the target")
-                        .with_hint("stop it or wait for it; `dfs clients` shows its machine"));
-                }
-                _ => return Err(error),
-            }
-        }
-        let outcome = tokio::select! {
-            biased;
-            _ = self.dfs.lock_at_risk(session) => {
-                return Err(Error::new(ErrorKind::Unavailable, "the mirror could not renew its lock on the target"));
-            }
-            outcome = work => outcome,
-        };
-        // Writes of a failed pass must not arrive after the lock has ended. If they are stuck, it ends with the session.
-        let unlocked = match self.dfs.store_all().await {
-            Err(error) if error.kind.retryable() => Err(error),
-            stored => stored.and(self.dfs.unlock(session, self.directory, owner, range).await),
-        };
-        outcome.and_then(|done| unlocked.map(|()| done))
+        let lock = Exclusion::take(&self.dfs, self.directory, limits::FILE_MAX).await?.ok_or_else(|| {
+            Error::new(ErrorKind::WouldBlock, "another mirror command is changing the target")
+                .with_hint("stop it or wait for it; `dfs clients` shows its machine")
+        })?;
+        lock.run(work).await
     }
 }

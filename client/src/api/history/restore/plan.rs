@@ -8,6 +8,7 @@ use dfs_proto::{Attr, FileKind, InodeId};
 
 use crate::api::history::diff::{DiffKind, Difference};
 use crate::api::history::pairing::Side;
+use crate::files::reserved::RESTORE_IN_PROGRESS;
 
 /// A directory, by its identity, and a name.
 pub(super) type Slot = (InodeId, Vec<u8>);
@@ -73,7 +74,7 @@ impl<'a> Planner<'a> {
             if let Some(old) = &difference.before {
                 let at = from.insert(slot(have, old));
                 if wanted.contains(at) && (is_directory || difference.after.is_some()) {
-                    let aside = (at.0, format!(".dfs-restore-{salt:08x}-{number}").into_bytes());
+                    let aside = (at.0, format!("{RESTORE_IN_PROGRESS}{salt:08x}-{number}").into_bytes());
                     self.add(Phase::Vacate, have, old, Action::Move(std::mem::replace(at, aside.clone()), aside));
                 }
             }

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use dfs_proto::msg::gateway::{Condition, NewFile};
 use dfs_proto::msg::history::TreeEntry;
-use dfs_proto::msg::meta::{NewNode, RenameMode};
+use dfs_proto::msg::meta::{NewNode, Op, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SetAttr};
 use parking_lot::Mutex;
 
@@ -12,11 +12,13 @@ use super::plan::{Action, Slot, Step};
 use super::{Restored, attributes};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
+use crate::api::history::buckets::Carrier;
 use crate::api::history::pairing::OUTSIDE;
 use crate::api::history::parallel::for_each;
 use crate::api::history::shown;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
+use crate::files::reserved::S3_HISTORY;
 use crate::mode::OpenMode;
 
 /// Steps in flight, which share the leader's log entries.
@@ -26,6 +28,7 @@ pub(super) struct Restorer<'a> {
     dfs: &'a Dfs,
     caller: &'a Caller,
     top: Option<&'a (InodeId, Name)>,
+    carrier: &'a Carrier<'a>,
     /// The new inodes by their identities.
     created: Mutex<HashMap<InodeId, InodeId>>,
     moved_by_copy: Mutex<HashSet<InodeId>>,
@@ -34,11 +37,17 @@ pub(super) struct Restorer<'a> {
 }
 
 impl<'a> Restorer<'a> {
-    pub fn new(dfs: &'a Dfs, caller: &'a Caller, top: Option<&'a (InodeId, Name)>) -> Restorer<'a> {
+    pub fn new(
+        dfs: &'a Dfs,
+        caller: &'a Caller,
+        top: Option<&'a (InodeId, Name)>,
+        carrier: &'a Carrier<'a>,
+    ) -> Restorer<'a> {
         Restorer {
             dfs,
             caller,
             top,
+            carrier,
             created: Mutex::default(),
             moved_by_copy: Mutex::default(),
             result: Mutex::default(),
@@ -77,6 +86,11 @@ impl<'a> Restorer<'a> {
             }
             Action::Remove(slot) => match (self.place(slot)?, attr.kind) {
                 ((parent, name), FileKind::Directory) => dfs.rmdir(caller, parent, &name).await?,
+                // In the trash, its owner could read an old version whatever the permissions of its key.
+                ((parent, name), _) if entry.path.split(|byte| *byte == b'/').any(|above| above == S3_HISTORY) => {
+                    let condition = Condition::Is { inode, version: attr.version };
+                    dfs.mutate_at_leader(caller, Op::UnlinkIf { parent, name, condition, skip_trash: true }).await?;
+                }
                 ((parent, name), _) => dfs.unlink_if(caller, parent, &name, inode, attr.version).await?,
             },
             Action::Move(from, to) => {
@@ -144,14 +158,20 @@ impl<'a> Restorer<'a> {
         };
         let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
         let made = dfs.make(caller, parent, &name, node, mode, options).await?.attr;
-        if made.kind != FileKind::Directory {
-            self.set_attributes(&made, want).await?;
+        match made.kind {
+            FileKind::Directory => Box::pin(self.carrier.carry(want, &made, true)).await?,
+            _ => self.set_attributes(&made, want).await?,
         }
         Ok(made.inode)
     }
 
     async fn set_attributes(&self, current: &Attr, want: &TreeEntry) -> Result<()> {
-        if !Box::pin(attributes::copy(self.dfs, self.dfs, self.caller, &want.attr, current)).await? {
+        // The final mode can take away the write permission that an object's record needs.
+        let is_carried = match Box::pin(self.carrier.carry(want, current, false)).await {
+            Err(error) if error.kind == ErrorKind::AccessDenied => false,
+            carried => carried.map(|()| true)?,
+        };
+        if !(Box::pin(attributes::copy(self.dfs, self.dfs, self.caller, &want.attr, current)).await? && is_carried) {
             self.result.lock().inexact.push(want.path.clone());
         }
         Ok(())

@@ -151,6 +151,26 @@ dfs mkdir /team/own
 fails "another directory" dfs changes /team/own --cursor "$cursor"
 dfs changes /team/former --cursor "$cursor"
 
+echo "== A follower prints the new path of a renamed directory"
+mkdir -p "$mnt/followed/inner" && sync "$mnt"
+timeout 60 dfs changes /followed/inner --follow > followed &
+printed() { timeout 30 bash -c 'until grep -q -- "$0" followed; do sleep 0.1; done' "$1"; }
+printed .
+dfs mv /followed /renamed
+dfs mkdir /renamed/inner/new
+printed "created  /renamed/inner/new/"
+kill $!
+
+echo "== Of several clones to one name, one succeeds"
+mkdir "$mnt/many" && touch "$mnt"/many/{1..100} && sync "$mnt"
+for number in 1 2 3; do dfs clone /many /contended > clone-$number 2>&1 & done
+wait
+equal "$(cat clone-? | grep -c 'cloned 101 entries') $(cat clone-? | grep -c 'already exists')" "1 2"
+equal "$(ls "$mnt/contended" | wc -l) $(dfs snapshot list /many | grep -c dfs-clone)" "100 0"
+
+echo "== A user cannot name a snapshot as a mirror does"
+fails "reserved for mirrors" user snapshot create mirror-promoted-1-00000007-0000abcd
+
 echo "== A restore follows no symbolic link, and brings back a removed directory"
 rm -r "$mnt/team/sub"
 ln -s ../other "$mnt/team/sub"

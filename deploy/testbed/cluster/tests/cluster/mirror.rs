@@ -32,6 +32,11 @@ fn a_mirror_follows_the_manual_equals_its_source_and_sends_only_changes() {
 }
 
 #[test]
+fn a_mirror_reads_no_target_and_a_reset_keeps_subdirectories() {
+    with_sites(|bed, variables| run_script(bed, variables, "overlap"));
+}
+
+#[test]
 fn postgresql_recovers_with_consistent_balances_on_a_promoted_mirror() {
     if !std::path::Path::new("/usr/bin/pgbench").exists() {
         return dfs_rpc::internal::skip_test("it needs Debian's package `postgresql`");

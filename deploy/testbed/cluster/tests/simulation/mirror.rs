@@ -9,6 +9,8 @@ use dfs_client::admin::Trash;
 use dfs_client::internal::mirror::{Kind, Mode};
 use dfs_client::{Caller, Dfs, Name, OpenMode, RenameMode, SetAttr, SetTime};
 use dfs_cluster::Dice;
+use dfs_proto::msg::listing::KeyRange;
+use dfs_s3::internal::Bucket;
 use tokio::time::sleep;
 
 use self::pair::{Command, Pair, poll_at_most, small_cluster};
@@ -41,6 +43,16 @@ fn a_write_to_the_target_at_any_step_reaches_no_copy() {
     for paths in [&["a/file"][..], &["still", "stray"]] {
         crate::in_virtual_time(Box::pin(written_during_a_pass(1, paths))).unwrap();
     }
+}
+
+#[test]
+fn a_killed_pass_loses_no_write_from_before_it_closed_the_file() {
+    crate::in_virtual_time(Box::pin(written_before_a_kill())).unwrap();
+}
+
+#[test]
+fn an_unfinished_s3_request_stays_unfinished_at_the_target() {
+    crate::in_virtual_time(Box::pin(unfinished_requests())).unwrap();
 }
 
 #[test]
@@ -189,6 +201,59 @@ async fn written_during_a_pass(stride: usize, paths: &[&str]) -> Result<()> {
         ensure!(pair.has_in_a_snapshot(&written).await?, "the reset has lost `{path}`");
         pair.remove_saved().await?;
     }
+    stop(beds).await
+}
+
+/// Another client writes after each step in turn, and the pass is killed one step later.
+async fn written_before_a_kill() -> Result<()> {
+    let beds = start().await?;
+    let (pair, dfs) = (Pair { source: &beds[0], target: &beds[1], path: TREE }, &beds[1].observer);
+    pair.source.observer.write_file(&ROOT, at("file"), "initial".into()).await?;
+    pair.complete(RUN).await?;
+    for polls in 1.. {
+        pair.source.observer.write_file(&ROOT, at("file"), format!("{polls:07}").into()).await?;
+        let mut was_open = false;
+        let write = async {
+            sleep(Duration::from_millis(100)).await;
+            let file = dfs.open_file(&ROOT, at("file"), OpenMode::WRITE).await?;
+            was_open = file.attr().mode == 0o644;
+            file.write(0, "foreign".into()).await.and(file.close().await)?;
+            Ok(1)
+        };
+        // The pass can notice the write before the kill.
+        let _ = pair.run_in_two(RUN, polls, write).await;
+        if !was_open {
+            ensure!(polls > 10, "the pass closed the file after {polls} steps");
+            break;
+        }
+        let is_refused = pair.run(RUN).await.is_err();
+        ensure!(is_refused && dfs.read_file(&ROOT, at("file")).await? == "foreign", "lost after {polls} steps");
+        pair.complete(RESET).await?;
+        pair.remove_saved().await?;
+    }
+    stop(beds).await
+}
+
+/// Each key's delete stops after another number of steps, so some have prepared entries that must not count.
+async fn unfinished_requests() -> Result<()> {
+    let beds = start().await?;
+    let pair = Pair { source: &beds[0], target: &beds[1], path: TREE };
+    let all = Name::new("all")?;
+    let [source, target] =
+        beds.each_ref().map(|bed| Bucket::new(bed.observer.clone(), vec![all.clone()], "tree", ROOT));
+    source.set_versioning(true).await?;
+    for polls in 1.. {
+        let key = format!("key-{polls}");
+        source.put(&key, "content".into()).await?;
+        if poll_at_most(&mut Box::pin(source.delete(&key, None)), polls).await.is_some() {
+            break;
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    pair.complete(RUN).await?;
+    let (found, expected) =
+        (target.versions(KeyRange::default(), 1000).await?, source.versions(KeyRange::default(), 1000).await?);
+    ensure!(expected.len() > 10 && found == expected, "the target has {found:?} instead of {expected:?}");
     stop(beds).await
 }
 

@@ -7,10 +7,10 @@ use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 
 use super::{PAGE, PAGE_BYTES};
 use crate::machine::history::places::{self, Viewer};
-use crate::machine::links;
 use crate::machine::past::{self, Past, index};
 use crate::machine::permission::{EXECUTE, READ};
 use crate::machine::tx::{Failure, refuse};
+use crate::machine::{links, reserved};
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Table, View};
 
@@ -102,15 +102,23 @@ impl<'a> Side<'a> {
         if self.paths.contains_key(&directory) {
             return Ok(self.paths[&directory].as_deref());
         }
-        let links = places::below(self.view, self.viewer.root, directory)?;
-        links.as_ref().map_or(Ok(()), |links| self.require_listable(links, directory))?;
-        let names = links.map(|links| links.into_iter().map(|(_, name)| name).collect());
+        let names = match places::below(self.view, self.viewer.root, directory)? {
+            Some(links) if self.is_listed(&links, directory)? => {
+                Some(links.into_iter().map(|(_, name)| name).collect())
+            }
+            _ => None,
+        };
         Ok(self.paths.entry(directory).or_insert(names).as_deref())
     }
 
-    fn require_listable(&self, links: &[links::Link], directory: InodeId) -> Result<(), Failure> {
+    /// Fails below a directory that the caller may not list, unless that is a bucket's history, which users do not see.
+    fn is_listed(&self, links: &[links::Link], directory: InodeId) -> Result<bool, Failure> {
         for (depth, passed) in links.iter().map(|(parent, _)| *parent).chain([directory]).enumerate() {
             if !self.viewer.may(self.view, passed, READ | EXECUTE)? {
+                let own = links[..depth].last().zip(rows::inode(self.view, passed)?);
+                if own.is_some_and(|((_, name), row)| reserved::is_history(name, &row)) {
+                    return Ok(false);
+                }
                 let path: Vec<_> = links[..depth].iter().map(|(_, name)| name.to_string()).collect();
                 return Err(refuse(
                     ErrorKind::AccessDenied,
@@ -118,6 +126,6 @@ impl<'a> Side<'a> {
                 ));
             }
         }
-        Ok(())
+        Ok(true)
     }
 }

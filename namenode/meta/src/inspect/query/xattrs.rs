@@ -22,7 +22,7 @@ pub(super) fn get(view: &dyn View, asker: &Asker<'_>, inode: InodeId, name: &Xat
         return Err(refuse(ErrorKind::NotSupported, "symlinks do not support ACLs"));
     }
     permission::require_xattr(view, inode, &row, asker.caller, space, READ)?;
-    let found = match row.xattrs.contains(name.kind()) && !scope::hides(asker.holder, name) {
+    let found = match row.xattrs.contains(name.kind()) && !scope::hides(view, asker.holder, name)? {
         true => rows::xattr(view, inode, name)?,
         false => None,
     };
@@ -40,8 +40,12 @@ fn trash_report(view: &dyn View, inode: InodeId) -> Result<Answer, Failure> {
 
 pub(super) fn list(view: &dyn View, asker: &Asker<'_>, inode: InodeId) -> Result<Answer, Failure> {
     let row = tree::live_inode(view, inode)?;
-    let mut names = xattrs::first_names(view, inode, &row, usize::MAX)?;
-    names.retain(|name| !scope::hides(asker.holder, name));
+    let mut names = Vec::new();
+    for name in xattrs::first_names(view, inode, &row, usize::MAX)? {
+        if !scope::hides(view, asker.holder, &name)? {
+            names.push(name);
+        }
+    }
     if asker.caller.uid != 0 {
         names.retain(|name| !matches!(Namespace::of(name), Ok(Namespace::Trusted)));
     }

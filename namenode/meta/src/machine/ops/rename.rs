@@ -8,7 +8,7 @@ use crate::machine::history::tombstones;
 use crate::machine::ops::{rmdir, trash};
 use crate::machine::permission::{self, EXECUTE, WRITE};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{rules, tree};
+use crate::machine::{reserved, rules, tree};
 use crate::state::rows::{self, Content, DentryRow, InodeRow};
 use crate::state::view::Fault;
 
@@ -35,6 +35,7 @@ impl Rename<'_> {
 
         let moved = tree::named_inode(tx.view(), &from)?;
         self.require_may_leave(tx, client, &from_directory, from.inode, &moved)?;
+        reserved::require_may_rename(tx.view(), client.caller, [self.from_name, self.to_name], &moved)?;
         let Some(to) = to else {
             if self.mode == RenameMode::Exchange {
                 return Err(refuse(
@@ -48,6 +49,7 @@ impl Rename<'_> {
         };
 
         let other = tree::named_inode(tx.view(), &to)?;
+        reserved::require_may_rename(tx.view(), client.caller, [self.from_name, self.to_name], &other)?;
         match self.mode {
             RenameMode::NoReplace => Err(refuse(ErrorKind::Exists, format!("`{}` already exists", self.to_name))),
             // Two names of one file: nothing to do, says POSIX, and both names stay.

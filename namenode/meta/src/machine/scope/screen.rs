@@ -17,17 +17,36 @@ use crate::state::view::{Fault, View};
 /// the tree by root may have these attributes too.
 const SECRET_PREFIX: &[u8] = b"trusted.dfs.";
 
-/// Whether an extended attribute of this name holds a secret of the gateways.
+/// The settings of buckets and the entries of their histories. Only the name of an access key begins with `s3-`.
+const BUCKET_PREFIX: &[u8] = b"trusted.dfs.s3.";
+
+/// Whether an extended attribute of this name belongs to the gateways, and may hold a secret.
 pub fn is_secret_xattr(name: &[u8]) -> bool {
     name.starts_with(SECRET_PREFIX)
 }
 
-/// Refuses a restricted key's change of an attribute that is reserved for secrets.
+/// Whether it is one of the gateways' attributes that describe a bucket, and hold no secret.
+pub fn is_bucket_xattr(name: &[u8]) -> bool {
+    name.starts_with(BUCKET_PREFIX)
+}
+
+/// Whether an attribute is out of a restricted key's reach. A mirror with a subtree key needs those of buckets. A leader
+/// of version 0.3.0 hides them, so all leaders do until the upgrade is finalized.
+pub(super) fn is_out_of_reach(view: &dyn View, name: &XattrName) -> Result<bool, Fault> {
+    Ok(is_secret_xattr(name.as_bytes()) && !(is_bucket_xattr(name.as_bytes()) && rules::hold(view, 7)?))
+}
+
+/// Refuses a restricted key's change of an attribute that is reserved for secrets under all rules.
 pub fn require_unreserved(name: &XattrName) -> Result<(), WireError> {
-    match is_secret_xattr(name.as_bytes()) {
-        true => Err(WireError::new(ErrorKind::NotPermitted, "a restricted key cannot change `trusted.dfs` attributes")),
-        false => Ok(()),
-    }
+    if is_secret_xattr(name.as_bytes()) && !is_bucket_xattr(name.as_bytes()) { Err(reserved()) } else { Ok(()) }
+}
+
+fn require_in_reach(view: &dyn View, name: &XattrName) -> Result<(), Failure> {
+    if is_out_of_reach(view, name)? { Err(reserved().into()) } else { Ok(()) }
+}
+
+fn reserved() -> WireError {
+    WireError::new(ErrorKind::NotPermitted, "a restricted key cannot change `trusted.dfs` attributes")
 }
 
 /// Whether the leader may propose this operation of the restricted key.
@@ -40,9 +59,9 @@ fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
         Op::Delegate(_) if !rules::hold(view, 6)? => Ok(require_supported(op)?),
         // The leader prepares the request before `apply` checks it.
         Op::Delegate(request) => Ok(check_inode(view, key, request.directory)??),
-        Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => Ok(require_unreserved(name)?),
+        Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => require_in_reach(view, name),
         Op::Publish { xattrs, .. } | Op::PublishOver { xattrs, .. } => {
-            Ok(xattrs.iter().try_for_each(|(name, _)| require_unreserved(name))?)
+            xattrs.iter().try_for_each(|(name, _)| require_in_reach(view, name))
         }
         // A client of version 0.2 may have acknowledged such a step in a delegated directory, and a refusal would lose
         // its whole batch. Gateways read only the attributes of `/`, which is never delegated to a restricted key.

@@ -495,6 +495,11 @@ fn secrets_are_out_of_reach_before_and_after_an_upgrade_is_finalized() {
         assert_eq!(screened(&remove(ROOT)), Some(ErrorKind::NotPermitted));
         assert_eq!(screened(&batch(remove(ROOT))), Some(ErrorKind::NotPermitted));
         assert_eq!(screened(&batch(remove(t.ours))), None, "a client of version 0.2 may have acknowledged it");
+
+        let (name, is_finalized) = (xattr_name("trusted.dfs.s3.policy"), rules == crate::machine::rules::NEWEST);
+        assert_eq!(screened(&Op::RemoveXattr { inode: t.ours, name: name.clone() }).is_none(), is_finalized);
+        t.rig.set_xattr(t.ours, "trusted.dfs.s3.policy", b"{}").unwrap();
+        assert_eq!(t.query(Query::GetXattr { inode: t.ours, name }).is_ok(), is_finalized);
     }
 }
 

@@ -17,7 +17,7 @@ use crate::fs::own::{ensure, ensure_private, next_entries, private, unless_raced
 use crate::fs::{Fs, Status};
 use crate::path::Path;
 
-pub const INDEX: &str = ".hdfs-snapshottable";
+pub const INDEX: &str = dfs_client::internal::files::reserved::HDFS_SNAPSHOTTABLE;
 /// The cluster's limit of manual snapshots, which listings give as each directory's quota.
 pub const SNAPSHOT_QUOTA: u32 = 4096;
 

@@ -36,6 +36,29 @@ dfs sync --delete --max-delete 4 src/ dfs:/limit
 is 'a was_dir' names $M/limit
 "#;
 
+const OTHER_TYPE: &str = r#"
+files src/directory/a $M/types/{link,directory}; ln -s nowhere src/link; sync $M
+for flags in --delete --delete-before --verbose; do
+  says 1 'would remove 2 entries' dfs sync $flags --max-delete 1 src/ dfs:/types
+  is $'link\ndirectory' cat $M/types/{link,directory}
+done
+says 3 'removed nothing' dfs sync --delete src/ missing/ dfs:/types
+dfs sync --delete --max-delete 2 src/ dfs:/types
+is $'nowhere\ndirectory directory/a link' eval 'readlink $M/types/link; names $M/types'
+"#;
+
+const RESERVED: &str = r#"
+files $M/.hdfs-{names,tokens}/entry $M/kept/{.uploads/part,.dfs-clone-0123456789abcdef/half,own/.uploads/file} src/a
+chmod 700 $M/kept/.uploads $M/kept/own/.uploads; chown 1000 $M/kept/own/.uploads; sync $M
+says 0 'skipped unfinished S3 uploads' dfs get /kept copy
+is 'own own/.uploads own/.uploads/file' names copy
+dfs get /kept/.uploads named; is part names named
+dfs sync --delete src/ dfs:/kept
+is '.uploads .uploads/part a' names $M/kept
+says 3 '' dfs chmod -R 777 /kept '/.hdfs-*'
+is $'700\n755' stat -c %a $M/kept/.uploads $M/.hdfs-tokens
+"#;
+
 const FULL_DESTINATION: &str = r#"
 mkdir src $M/full; head -c 700K /dev/urandom >src/old
 dfs quota set /full --bytes 1M
@@ -131,6 +154,7 @@ dfs quota clear /full
 dfs trash keep 1h --min-age 0s; dfs rm /precious
 dfs sync --delete --no-preserve-root src/ dfs:/
 is a ls $M
+test -e $M/.hdfs-names/entry -a -e $M/.hdfs-tokens/entry
 dfs trash restore /precious
 "#;
 
@@ -140,6 +164,8 @@ fn nothing_is_deleted_on_doubt() {
         ("missing_source", MISSING_SOURCE),
         ("unreadable_source", UNREADABLE_SOURCE),
         ("limit", LIMIT),
+        ("other_type", OTHER_TYPE),
+        ("reserved", RESERVED),
         ("full_destination", FULL_DESTINATION),
         ("overlap", OVERLAP),
         ("mount_inside", MOUNT_INSIDE),

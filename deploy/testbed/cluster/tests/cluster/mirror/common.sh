@@ -13,10 +13,10 @@ eventually() {
 metric() { { curl -s --noproxy '*' "http://$1/metrics" || true; } | awk -v name="$2" '$1 == name {sum += $2} END {printf "%d\n", sum}'; }
 reaches() { (($(metric "127.0.0.1:$port" "$1") >= $2)); }
 
-# compare DIRECTORY requires that the newest copy equals its snapshot at the source.
+# compare DIRECTORY [TARGET] requires that the newest copy equals its snapshot at the source.
 compare() {
     local copy
-    copy=$(status "$1" copy)
-    rsync -naHAXci --delete --modify-window=-1 --exclude=/.trash "$east$1/.snapshots/${copy/copy/sent}/" "$west$1/.snapshots/$copy/" > differences
+    copy=$(status "${2:-$1}" copy)
+    rsync -naHAXci --delete --modify-window=-1 --exclude=/.{trash,hdfs-tokens} "$east$1/.snapshots/${copy/copy/sent}/" "$west${2:-$1}/.snapshots/$copy/" > differences
     diff /dev/null differences >&2
 }

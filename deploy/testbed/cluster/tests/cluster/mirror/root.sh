@@ -2,6 +2,8 @@
 
 for site in east west; do dfs --cluster $site trash keep 1d --min-age 0; done
 mkdir -p "$east/gone/below"
+for site in east west; do mkdir "${!site}/.hdfs-tokens"; done
+touch "$east/.hdfs-tokens/east" "$west/.hdfs-tokens/west"
 echo trashed > "$east/trashed"
 dfs --cluster east rm /trashed
 dfs --cluster east setfattr -n trusted.dfs.secret -v east /
@@ -23,6 +25,7 @@ rm -r "$east/gone" "$east/large"
 dfs --cluster west mirror run --from east / /
 compare /
 dfs --cluster west getfattr -n trusted.dfs.secret / | grep west
+test "$(ls "$west/.hdfs-tokens")" = west
 
 # A reset that cannot use its source leaves the target as it is.
 mkdir -p "$east/other/.trash"

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::history::{Change, ChangeAction, Cursor, DiffKind, TreeEntry};
+use dfs_client::internal::files::reserved::{S3_RECORD, is_secret_xattr};
 use dfs_client::{Attr, Dfs, FileKind, InodeId, OpenMode, Timestamp, XattrName, XattrValue};
 
 use super::ROOT;
@@ -42,7 +43,7 @@ pub async fn list(dfs: &Dfs, top: InodeId) -> Result<BTreeMap<String, Attr>> {
     Ok(all)
 }
 
-/// Leaves out the gateways' own attributes, as diffs and mirrors do.
+/// Leaves out the gateways' own attributes, some of which name inodes. The model compares them through a gateway.
 pub async fn read(dfs: &Dfs, top: InodeId) -> Result<Image> {
     let mut image = Image::new();
     for (path, attr) in list(dfs, top).await? {
@@ -55,7 +56,8 @@ pub async fn read(dfs: &Dfs, top: InodeId) -> Result<Image> {
         for name in if attr.xattrs.is_empty() { Vec::new() } else { dfs.list_xattrs(&ROOT, attr.inode).await? } {
             xattrs.push((name.clone(), dfs.get_xattr(&ROOT, attr.inode, &name).await?));
         }
-        xattrs.retain(|(name, _)| !dfs_client::internal::is_secret_xattr(name.as_bytes()));
+        let is_record = |name: &XattrName| attr.kind == FileKind::File && name.as_bytes() == S3_RECORD.as_bytes();
+        xattrs.retain(|(name, _)| !is_secret_xattr(name.as_bytes()) && !is_record(name));
         image.insert(
             path,
             Node { kind: attr.kind, permissions: (attr.uid, attr.gid, attr.mode), mtime: attr.mtime, xattrs, data },

@@ -69,6 +69,16 @@ impl<'a> Pair<'a> {
     }
 
     async fn run_for(&self, command: Command, polls: u64) -> Result<Option<u64>> {
+        self.run_in_two(command, polls, async { Ok(0) }).await
+    }
+
+    /// After `polls`, the command waits for `pause`, which returns the further polls until the kill.
+    pub async fn run_in_two(
+        &self,
+        command: Command,
+        polls: u64,
+        pause: impl Future<Output = Result<u64>>,
+    ) -> Result<Option<u64>> {
         let (from, to) = (self.source.client(50, false, false).await?, self.target.client(50, false, false).await?);
         let (source, target, sent_bytes) = (&self.site(&from).await?, &self.site(&to).await?, AtomicU64::new(0));
         let mirror = Mirror { source, target, keep: 2, allow_late: false, sent_bytes: &sent_bytes };
@@ -78,7 +88,14 @@ impl<'a> Pair<'a> {
                 Command::Promote => target.promote().await,
             }
         });
-        let outcome = poll_at_most(&mut work, polls).await;
+        let mut outcome = poll_at_most(&mut work, polls).await;
+        if outcome.is_none()
+            && let further @ 1.. = pause.await?
+        {
+            outcome = poll_at_most(&mut work, further).await;
+            // The last request arrives.
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
         if outcome.is_none() {
             // The buffered writes and the lock end with the session.
             let heir = self.target.client_with(51, 250, Default::default()).await?;

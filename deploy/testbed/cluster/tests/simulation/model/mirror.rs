@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use dfs_client::internal::mirror::{Kind, Mode};
 use dfs_cluster::Dice;
 
+use super::checks::objects::{gateway, list};
 use super::plan::Feature;
 use super::state::{DIRECTORIES, top};
 use super::{ROOT, World};
@@ -26,7 +27,7 @@ impl SecondSite {
 }
 
 impl World {
-    /// A killed and repeated pass gives an equal tree. If a restore or an administrator has removed the source's snapshot,
+    /// A killed and repeated pass gives an equal tree, with the same versions in its bucket. If a restore or an administrator has removed the source's snapshot,
     /// the mirror refuses until it is reset.
     pub async fn check_mirror(&mut self) -> Result<()> {
         let Some(SecondSite { bed, path, dice }) = &mut self.second_site else { return Ok(()) };
@@ -39,6 +40,10 @@ impl World {
             let refusal = format!("{:?}", pair.run(run).await);
             ensure!(refusal.contains("lacks the snapshot"), "a pass without its base gave {refusal}");
             pair.complete(Command::Mirror(Mode::Reset)).await?;
+        }
+        for (directory, bucket) in self.user.state.tree.buckets.iter().filter(|(it, _)| top(**it) == *path) {
+            let found = list(&gateway(&pair.target.observer, "", *directory), "").await?;
+            ensure!(found.iter().eq(bucket.versions()), "the target has {found:?} instead of {:?}", bucket.keys);
         }
         self.user.state.mirrored = pair.records(pair.source).await?.of_kind(Kind::Sent).next().map(|sent| sent.pass);
         self.user.exercised.push(Feature::Mirrors);

@@ -1,0 +1,224 @@
+//! Carries the S3 gateway's attributes to the inodes that a restore, a clone or a mirror writes: the records of objects,
+//! the entries of old versions, and the settings of buckets. Some of them name inodes, so `binding` rewrites them.
+
+mod binding;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use dfs_proto::msg::history::{TreeEntry, present};
+use dfs_proto::{
+    Attr, Caller, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrKinds, XattrMode, XattrName, XattrValue,
+};
+use parking_lot::Mutex;
+
+use crate::api::dfs::Dfs;
+use crate::error::Result;
+use crate::files::reserved::{
+    Purpose, S3_ACL, S3_LIFECYCLE, S3_MIRRORED, S3_RECORD, S3_VERSION, S3_VERSIONING, is_bucket_xattr, is_secret_xattr,
+};
+
+/// The cache of directories starts again at this size.
+const CACHED_MAX: usize = 32_768;
+
+pub(super) type Xattrs = BTreeMap<XattrName, XattrValue>;
+
+fn is(name: &XattrName, text: &str) -> bool {
+    name.as_bytes() == text.as_bytes()
+}
+
+/// On a directory, the same attribute names no inode, and is copied like any other.
+pub(super) fn is_record(attr: &Attr, name: &XattrName) -> bool {
+    attr.kind == FileKind::File && is(name, S3_RECORD)
+}
+
+fn is_setting(name: &XattrName) -> bool {
+    is_bucket_xattr(name.as_bytes()) && !is(name, S3_MIRRORED)
+}
+
+/// Whether a difference in this attribute changes who can read the inode.
+pub(super) fn grants_access(name: &XattrName) -> bool {
+    name.kind() == XattrKinds::ACCESS_ACL || is(name, S3_ACL)
+}
+
+impl Dfs {
+    /// Whether the cluster applies this release's rules, under which a key that can act as root reaches the attributes of
+    /// buckets, and gateways expire nothing in a mirror's target.
+    pub(super) async fn is_finalized(&self) -> Result<bool> {
+        Ok(self.upgrade_status().await?.is_some_and(|status| status.finalized))
+    }
+
+    /// The attributes that an inode has in common with an exact copy that was made for this purpose.
+    pub(super) async fn comparable_xattrs(&self, caller: &Caller, attr: &Attr, purpose: Purpose) -> Result<Xattrs> {
+        let is_restored = |name: &XattrName| purpose == Purpose::RestoreAsRoot && is_rolled_back(attr, name);
+        let mut all =
+            self.xattrs_where(caller, attr, |name| !is_secret_xattr(name.as_bytes()) || is_restored(name)).await?;
+        let restores = matches!(purpose, Purpose::Change | Purpose::RestoreAsRoot);
+        for (name, value) in &mut all {
+            if is_record(attr, name) {
+                *value = binding::unbound_record(value, restores.then_some(attr));
+            } else if is(name, S3_VERSION) {
+                *value = binding::unbound_entry(value);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Whether a restore must turn versioning on, without which S3 would not show the history.
+    pub(super) async fn lacks_versioning(&self, caller: &Caller, have: &Attr, want: &Attr) -> Result<bool> {
+        Ok(self.versioned_since(caller, want).await?.is_some() && self.versioned_since(caller, have).await?.is_none())
+    }
+
+    async fn versioned_since(&self, caller: &Caller, attr: &Attr) -> Result<Option<Timestamp>> {
+        if attr.kind != FileKind::Directory || !attr.xattrs.contains(XattrKinds::OTHER) {
+            return Ok(None);
+        }
+        match self.get_xattr(caller, attr.inode, &XattrName::new(S3_VERSIONING)?).await {
+            Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
+            value => Ok(binding::since(&value?)),
+        }
+    }
+}
+
+/// A restore leaves the settings of an existing bucket, so that a policy which was deleted stays deleted.
+fn is_rolled_back(attr: &Attr, name: &XattrName) -> bool {
+    attr.kind == FileKind::File && is_setting(name)
+}
+
+/// A versioned bucket within the tree that is copied.
+#[derive(Clone)]
+struct Bucket {
+    /// From the top of the tree.
+    names: Vec<Name>,
+    since: Timestamp,
+}
+
+pub(super) struct Carrier<'a> {
+    source: &'a Dfs,
+    target: &'a Dfs,
+    caller: &'a Caller,
+    /// The top of the source's tree.
+    top: InodeId,
+    /// `RestoreAsRoot` and `Mirror` carry all attributes. The others carry only records, without their version IDs.
+    purpose: Purpose,
+    /// By the directories in them.
+    buckets: Mutex<HashMap<InodeId, Option<Bucket>>>,
+    /// The copied entries of changes that were unfinished in the snapshot, each with the path of its key.
+    pending: Mutex<Vec<(InodeId, XattrValue, Vec<Name>)>>,
+    has_changed_settings: AtomicBool,
+}
+
+impl<'a> Carrier<'a> {
+    pub fn new(source: &'a Dfs, target: &'a Dfs, caller: &'a Caller, top: InodeId, purpose: Purpose) -> Carrier<'a> {
+        let (buckets, pending, has_changed_settings) = Default::default();
+        Carrier { source, target, caller, top, purpose, buckets, pending, has_changed_settings }
+    }
+
+    pub fn carries_settings(&self) -> bool {
+        matches!(self.purpose, Purpose::RestoreAsRoot | Purpose::Mirror)
+    }
+
+    pub fn has_changed_settings(&self) -> bool {
+        self.has_changed_settings.load(Ordering::Relaxed)
+    }
+
+    /// The settings of an inode of the source, if they are carried.
+    pub async fn settings(&self, attr: &Attr) -> Result<Xattrs> {
+        self.source.xattrs_where(self.caller, attr, |name| self.carries_settings() && is_setting(name)).await
+    }
+
+    /// Gives `current`, which has the data of `want`, its attributes. `is_new` says that the caller has just created it.
+    pub async fn carry(&self, want: &TreeEntry, current: &Attr, is_new: bool) -> Result<()> {
+        let (caller, attr) = (self.caller, &want.attr);
+        if [attr, current].iter().all(|it| !it.xattrs.contains(XattrKinds::OTHER)) {
+            return Ok(());
+        }
+        let takes_all = is_new || self.purpose == Purpose::Mirror;
+        let needs_versioning = self.purpose == Purpose::RestoreAsRoot
+            && self.source.versioned_since(caller, attr).await?.is_some()
+            && self.target.versioned_since(caller, current).await?.is_none();
+        let is_carried = |name: &XattrName| {
+            let is_wanted = takes_all || is_rolled_back(attr, name) || (needs_versioning && is(name, S3_VERSIONING));
+            is_record(attr, name) || (self.carries_settings() && is_setting(name) && is_wanted)
+        };
+        let mut old = self.target.xattrs_where(caller, current, is_carried).await?;
+        for (name, value) in self.source.xattrs_where(caller, attr, is_carried).await? {
+            let value = self.bind(&name, value, want, current).await?;
+            if old.remove(&name).as_ref() != Some(&value) {
+                self.has_changed_settings.fetch_or(is_setting(&name), Ordering::Relaxed);
+                self.target.set_xattr(caller, current.inode, &name, value, XattrMode::Set).await?;
+            }
+        }
+        for name in old.into_keys() {
+            self.has_changed_settings.fetch_or(is_setting(&name), Ordering::Relaxed);
+            self.target.remove_xattr(caller, current.inode, &name).await?;
+        }
+        Ok(())
+    }
+
+    /// Ties the entries of unfinished changes to their keys' files, once the tree at `top` has all its files.
+    pub async fn finish(&self, top: InodeId) -> Result<()> {
+        let pending = std::mem::take(&mut *self.pending.lock());
+        for (inode, entry, key) in pending {
+            if let Some(file) = self.target.resolve_from(self.caller, top, &key, None).await?.target() {
+                let (name, value) = (XattrName::new(S3_VERSION)?, binding::pending_on(&entry, file));
+                self.target.set_xattr(self.caller, inode, &name, value, XattrMode::Set).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn bind(&self, name: &XattrName, value: XattrValue, want: &TreeEntry, current: &Attr) -> Result<XattrValue> {
+        let is_local = std::ptr::eq(self.source, self.target);
+        if is_record(&want.attr, name) {
+            if is_local && (present(want.attr.inode), want.attr.version) == (current.inode, current.version) {
+                return Ok(value);
+            }
+            let since = self.bucket_of(want).await?.map(|bucket| bucket.since);
+            return Ok(binding::record(&value, &want.attr, current, since));
+        }
+        if is(name, S3_LIFECYCLE) {
+            return Ok(binding::lifecycle(&value, &want.attr, current.inode));
+        }
+        if !is(name, S3_VERSION) {
+            return Ok(value);
+        }
+        let value = if is_local { value } else { binding::remote_entry(&value) };
+        if let Some(key) = binding::pending_key(&value)
+            && let Ok(key) = key.split('/').map(Name::new).collect::<std::result::Result<Vec<_>, _>>()
+            && let Some(bucket) = self.bucket_of(want).await?
+        {
+            let key = [bucket.names, key].concat();
+            let found = self.source.resolve_from(self.caller, self.top, &key, None).await?;
+            if found.target().is_some_and(|file| binding::is_pending_on(&value, file)) {
+                self.pending.lock().push((current.inode, value.clone(), key));
+            }
+        }
+        Ok(value)
+    }
+
+    async fn bucket_of(&self, entry: &TreeEntry) -> Result<Option<Bucket>> {
+        if !self.carries_settings() || entry.path.is_empty() {
+            return Ok(None);
+        }
+        let known = self.buckets.lock().get(&entry.parent).cloned();
+        if let Some(known) = known {
+            return Ok(known);
+        }
+        let (mut at, mut names, mut found) = (self.source.getattr(self.caller, self.top).await?, Vec::new(), None);
+        for name in entry.path.split(|byte| *byte == b'/') {
+            if let Some(since) = self.source.versioned_since(self.caller, &at).await? {
+                found = Some(Bucket { names: names.clone(), since });
+            }
+            let name = Name::new(name)?;
+            at = self.source.lookup(self.caller, at.inode, &name).await?;
+            names.push(name);
+        }
+        let mut buckets = self.buckets.lock();
+        if buckets.len() >= CACHED_MAX {
+            buckets.clear();
+        }
+        buckets.insert(entry.parent, found.clone());
+        Ok(found)
+    }
+}

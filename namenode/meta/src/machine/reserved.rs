@@ -1,0 +1,110 @@
+//! The reserved names that the leader protects: a bucket's history, and the snapshots of mirrors. The client's table of
+//! all reserved names takes them from here.
+
+use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
+
+use crate::machine::ops::snapshot;
+use crate::machine::tx::{Failure, refuse};
+use crate::machine::{links, rules};
+use crate::state::rows::{self, InodeRow};
+use crate::state::view::{Fault, View};
+
+/// The directory of root in which the S3 gateway keeps a bucket's old versions. It is not UTF-8, so no key reaches it.
+pub const S3_HISTORY: &[u8] = b".s3-versions\xff";
+
+/// The names of a mirror's snapshots begin with this. `client/MIRROR.md`, section 2, specifies the rest.
+pub const MIRROR_PREFIX: &str = "mirror-";
+
+pub(crate) fn is_history(name: &Name, row: &InodeRow) -> bool {
+    name.as_bytes() == S3_HISTORY && row.is_directory() && row.uid == 0
+}
+
+/// Refuses a user's rename between these names if it would make the inode a history, or stop it from being one.
+pub(crate) fn require_may_rename(
+    view: &dyn View,
+    caller: &Caller,
+    names: [&Name; 2],
+    row: &InodeRow,
+) -> Result<(), Failure> {
+    if caller.uid != 0 && names.iter().any(|name| is_history(name, row)) && rules::hold(view, 7)? {
+        return Err(refuse(ErrorKind::NotPermitted, "only root may rename the history of a bucket"));
+    }
+    Ok(())
+}
+
+/// Keeps users from forging a mirror's state, and a mirror from reading a part of another mirror's target. A mirror with a
+/// subtree key cannot see the snapshots above its source.
+pub(crate) fn require_may_name_snapshot(
+    view: &dyn View,
+    caller: &Caller,
+    directory: InodeId,
+    name: &Name,
+) -> Result<(), Failure> {
+    if !name.as_bytes().starts_with(MIRROR_PREFIX.as_bytes()) || !rules::hold(view, 7)? {
+        return Ok(());
+    }
+    if caller.uid != 0 {
+        let text = format!("names that begin with `{MIRROR_PREFIX}` are reserved for mirrors");
+        return Err(refuse(ErrorKind::InvalidArgument, text));
+    }
+    if mirror_kind(name) == Some("sent") {
+        for (above, _) in links::path(view, directory)?.unwrap_or_default() {
+            if is_mirror_target(view, above)? {
+                return Err(refuse(ErrorKind::InvalidArgument, "the directory lies inside the target of a mirror"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn mirror_kind(name: &Name) -> Option<&str> {
+    let rest = str::from_utf8(name.as_bytes()).ok()?.strip_prefix(MIRROR_PREFIX)?;
+    match rest.split('-').collect::<Vec<_>>()[..] {
+        [kind, _time, link, random, ..] if link.len() == 8 && random.len() == 8 => Some(kind),
+        _ => None,
+    }
+}
+
+fn is_mirror_target(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
+    let names: Vec<Name> = if directory == InodeId::ROOT {
+        snapshot::of_whole_tree(view)?.into_iter().map(|(_, row)| row.name).collect()
+    } else {
+        let roots = rows::history::roots(view, (directory, SnapshotId(0)), directory, usize::MAX)?;
+        roots.into_iter().map(|(_, _, row)| row.name).collect()
+    };
+    let newest = names.iter().rev().filter_map(mirror_kind).find(|kind| !["sent", "saved"].contains(kind));
+    Ok(newest.is_some_and(|kind| kind != "promoted"))
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::msg::meta::{Op, RenameMode};
+
+    use super::*;
+    use crate::testing::{Rig, kind_of, name};
+
+    #[test]
+    fn a_user_renames_no_history_once_the_upgrade_is_finalized() {
+        let (root, history) = (InodeId::ROOT, Name::new(S3_HISTORY).unwrap());
+        let rename = |from_name: &Name, to_name: &Name, mode| {
+            let (from_name, to_name) = (from_name.clone(), to_name.clone());
+            Op::Rename { from_parent: root, from_name, to_parent: root, to_name, mode, hold: None }
+        };
+        let requests = [
+            rename(&history, &name("free"), RenameMode::NoReplace),
+            rename(&name("own"), &history, RenameMode::Exchange),
+            rename(&name("own"), &history, RenameMode::Replace),
+        ];
+        for (rules, refusal) in [(6, None), (7, Some(ErrorKind::NotPermitted))] {
+            for request in &requests {
+                let mut rig = Rig::under_rules(rules);
+                rig.chmod(root, 0o777).unwrap();
+                rig.mkdir(root, "of-root");
+                rig.op(rename(&name("of-root"), &history, RenameMode::NoReplace)).unwrap();
+                rig.become_user(5, 5);
+                rig.mkdir(root, "own");
+                assert_eq!(kind_of(rig.op(request.clone())), refusal, "{request:?}");
+            }
+        }
+    }
+}
