@@ -271,7 +271,8 @@ impl Store {
     pub fn retire_volume(&self, number: usize) -> Result<bool, VolumeError> {
         let mut register = self.register.lock();
         let Some(volume) = self.volumes.read().get(number).cloned() else { return Ok(false) };
-        if !volume.is_draining() || !self.chunks.on_volume(number).is_empty() {
+        // A volume that is still being scanned only looks empty.
+        if !volume.is_draining() || !volume.is_scanned() || !self.chunks.on_volume(number).is_empty() {
             return Ok(false);
         }
         self.retire(&mut register, &volume).map(|()| true)

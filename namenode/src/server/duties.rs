@@ -1,5 +1,6 @@
 //! What administrators ask of datanodes: another duty, a scrub now, to be about equally full.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dfs_meta::{Body, View, duty, rows};
@@ -48,7 +49,12 @@ async fn set(
 ) -> Result<DutyPlan, WireError> {
     let plan = scans::run(namenode, caller, scans::slot(&namenode.process.scanning), move |me, view| {
         let nodes = me.nodes.for_repair(&me.datanodes(view)?, &rows::duties(view)?, Instant::now());
-        duty::plan(view, node, change, &nodes, &|chunk, node| me.term.board.is_bad(chunk, node), me.consensus.now())
+        let journals: BTreeSet<_> = rows::journals(view)?.into_iter().map(|(_, journal)| journal.chunk).collect();
+        let failed = me.nodes.with_failed_volume();
+        // A datanode does not report the open replicas of a failed volume.
+        let bad =
+            |chunk, node| me.term.board.is_bad(chunk, node) || (journals.contains(&chunk) && failed.contains(&node));
+        duty::plan(view, node, change, &nodes, &bad, me.consensus.now())
     })
     .await??;
     let DutyPlan { before, after, lost, .. } = plan;

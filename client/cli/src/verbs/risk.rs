@@ -7,7 +7,7 @@ use dfs_client::{Dfs, Options};
 use dfs_proto::ChunkId;
 use dfs_proto::limits::PATH_MAX;
 use dfs_proto::msg::admin::{DatanodeStatus, Status};
-use dfs_proto::msg::data::{Manage, ManageReply};
+use dfs_proto::msg::data::{Manage, ManageReply, ReplicaStatus};
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::meta::ReplicaAt;
 use serde_json::json;
@@ -121,22 +121,28 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if args.check && is_at_risk { Err(Failure::silent(Exit::Failed)) } else { Ok(()) }
 }
 
-/// Only a datanode knows which of its volumes has a replica.
-async fn by_disk(dfs: &Dfs, node: &DatanodeStatus, chunks: &[(ChunkId, u64)]) -> Result<BTreeMap<Domain, Loss>> {
-    let mut disks: BTreeMap<Domain, Loss> = BTreeMap::new();
+/// Those of the chunks that the datanode has. Only a datanode knows which of its volumes has a replica.
+pub async fn replicas_on(dfs: &Dfs, node: &DatanodeStatus, chunks: &[ChunkId]) -> Result<Vec<ReplicaStatus>> {
+    let mut found = Vec::new();
     let longest = node.volumes.iter().map(|volume| volume.path.len()).max().unwrap_or(PATH_MAX);
     for page in chunks.chunks((REPLY_BYTES / (longest + 64)).max(1)) {
-        let bytes: BTreeMap<ChunkId, u64> = page.iter().copied().collect();
-        let request = Manage::Replicas { chunks: bytes.keys().copied().collect() };
+        let request = Manage::Replicas { chunks: page.to_vec() };
         let ManageReply::Replicas(replicas) =
             dfs.manage(ReplicaAt { node: node.node, addr: node.addr }, request).await?
         else {
             return Err(Failure::failed("the datanode sent an unexpected reply"));
         };
-        for replica in replicas {
-            let bytes = bytes.get(&replica.chunk).copied().unwrap_or(0);
-            disks.entry(Domain::Disk(node.node, replica.volume)).or_default().add(replica.chunk, bytes);
-        }
+        found.extend(replicas);
+    }
+    Ok(found)
+}
+
+async fn by_disk(dfs: &Dfs, node: &DatanodeStatus, chunks: &[(ChunkId, u64)]) -> Result<BTreeMap<Domain, Loss>> {
+    let mut disks: BTreeMap<Domain, Loss> = BTreeMap::new();
+    let bytes: BTreeMap<ChunkId, u64> = chunks.iter().copied().collect();
+    for replica in replicas_on(dfs, node, &bytes.keys().copied().collect::<Vec<_>>()).await? {
+        let bytes = bytes.get(&replica.chunk).copied().unwrap_or(0);
+        disks.entry(Domain::Disk(node.node, replica.volume)).or_default().add(replica.chunk, bytes);
     }
     Ok(disks)
 }

@@ -1,3 +1,5 @@
+mod guard;
+
 use std::path::{Path, PathBuf};
 
 use dfs_client::{Dfs, Options};
@@ -57,7 +59,13 @@ enum Task {
         accept_loss: bool,
     },
     /// Replace a failed volume with a new, empty disk mounted at the same path
-    Replace(Where),
+    Replace {
+        #[command(flatten)]
+        place: Where,
+        /// Replace it even if some data exists only on the failed volume, and give that data up
+        #[arg(long)]
+        accept_loss: bool,
+    },
 }
 
 #[derive(clap::Args, Debug)]
@@ -87,14 +95,25 @@ pub async fn run(context: &Context, args: Args) -> Result {
             may_lose = accept_loss;
             (place, |path| Manage::DrainVolume { path })
         }
-        Task::Replace(place) => (place, |path| Manage::ReplaceVolume { path }),
+        Task::Replace { place, accept_loss } => {
+            may_lose = accept_loss;
+            (place, |path| Manage::ReplaceVolume { path })
+        }
     };
     let node = find(&status, &place.node, &names)?;
     let name = names.of(node.node);
     let path = path_of(&place)?;
     let request = make(path.clone());
-    let has_failed =
-        node.volumes.iter().any(|volume| volume.failed.is_some() && Path::new(&volume.path) == Path::new(&path));
+    let has_failed = !matches!(request, Manage::AddVolume { .. }) && guard::has_failed(&dfs, node, &path).await?;
+    if matches!(request, Manage::ReplaceVolume { .. }) && !may_lose {
+        if has_failed {
+            guard::require_no_loss(&dfs, &status, node, &path, &names).await?;
+        } else if node.volumes.iter().any(|volume| Path::new(&volume.path) == Path::new(&path)) {
+            // The request is not sent, because the volume could fail before the datanode receives it.
+            let text = format!("{} has not failed and still holds valid replicas", escape(&path));
+            return Err(refused(Failure::of(ErrorKind::NotEmpty, text), &request, &names.argument(node.node)));
+        }
+    }
     let mut said = match &request {
         Manage::DrainVolume { .. } if has_failed && !may_lose => {
             let failure = Failure::failed(format!("{} has failed, so its chunks cannot be moved", escape(&path)));

@@ -1,6 +1,6 @@
 //! What a change of a datanode's admin state would mean, and whether it may be made. `CONSISTENCY.md`, section 9.1.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::msg::admin::{Duty, DutyChange, DutyPlan, Liveness};
 use dfs_proto::{ChunkId, ErrorKind, NodeId, Timestamp, WireError};
@@ -121,6 +121,8 @@ fn weigh(
     let receivers: BTreeSet<NodeId> = receivers(node, nodes).map(|view| view.node).collect();
     let mut weighed = Weighed::default();
     let mut lost = Vec::new();
+    let journals = rows::journals(view)?.into_iter();
+    let journals: BTreeMap<_, _> = journals.map(|(inode, journal)| (journal.chunk, (inode, journal.session))).collect();
     each_replica(view, node, &mut |chunk, row| {
         weighed.chunks += 1;
         weighed.bytes += u64::from(row.len);
@@ -132,6 +134,14 @@ fn weigh(
         let stripe = Siblings::load(view, chunk, known, &|_| Vec::new())?;
         let has_machine = stripe.as_ref().is_none_or(|stripe| stripe.leaves_machine(node, nodes));
         weighed.stuck += u64::from(possible < usize::from(row.target) || !has_machine);
+        // A journal's records lie beyond its committed length, and only the replicas that a write needs must have them.
+        if let Some((inode, session)) = journals.get(&chunk).filter(|_| !row.is_sealed())
+            && row.replicas.len() - others >= usize::from(rows::min_copies_of(view, *session)?).min(row.replicas.len())
+        {
+            weighed.lost += 1;
+            weighed.lost_in.extend((weighed.lost_in.len() < FILES_MAX).then_some(*inode));
+            return Ok(());
+        }
         let margin = stripe.as_ref().and_then(|stripe| stripe.margin);
         match others {
             0 if margin.is_some() => weighed.one_copy += u64::from(margin == Some(0)),

@@ -1,9 +1,10 @@
 //! `dfs datanode empty-trash`.
 
 use std::io::{self, IsTerminal};
+use std::time::{Duration, Instant};
 
 use dfs_client::{Dfs, Options};
-use dfs_proto::msg::admin::{DatanodeStatus, Liveness};
+use dfs_proto::msg::admin::{ChunkHealth, DatanodeStatus, Liveness};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ErrorKind, NodeId};
@@ -23,6 +24,12 @@ const GIVEN_UP: &str = "A datanode keeps deleted replicas so that an administrat
 /// Datanodes that are asked at the same time.
 const PARALLEL: usize = 32;
 
+/// The age of the health counts before a new leader has any.
+const NEVER_COUNTED: u64 = u64::MAX;
+/// A new leader has its counts within seconds, unless it has just started in a large cluster.
+const COUNT_DEADLINE: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(200);
+
 #[derive(clap::Args, Debug)]
 #[command(after_help = GIVEN_UP)]
 pub struct Args {
@@ -35,6 +42,9 @@ pub struct Args {
     /// Do not ask for confirmation on a terminal
     #[arg(short, long)]
     yes: bool,
+    /// Purge even in safe mode or while chunks are missing, when the trash may have the only copy of some data
+    #[arg(long, conflicts_with = "dry_run")]
+    accept_loss: bool,
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -56,6 +66,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
         context.out.note(GIVEN_UP);
         return Ok(());
     }
+    if !args.accept_loss {
+        require_no_loss(&dfs, status.chunks).await?;
+    }
     context.out.note(GIVEN_UP);
     if !args.yes && !context.out.json && io::stdin().is_terminal() && context.out.stderr_is_terminal {
         let bytes = units::human(nodes.iter().filter_map(|node| held(node)).sum());
@@ -71,6 +84,30 @@ pub async fn run(context: &Context, args: Args) -> Result {
         context.out.keep_going(&mut tally, result.map(drop).map_err(|failure| failure.at(names.of(node.node))))?;
     }
     tally.end()
+}
+
+/// Fails while the cluster lacks data that an administrator might recover from the trash.
+async fn require_no_loss(dfs: &Dfs, mut chunks: ChunkHealth) -> Result {
+    let hint = "--accept-loss purges the trash anyway";
+    if dfs.safe_mode().await?.is_some() {
+        let text = "the cluster is in safe mode, and the trash may have chunks that the restored metadata needs";
+        return Err(Failure::of(ErrorKind::NotEmpty, text).hint(format!("first leave safe mode; {hint}")));
+    }
+    let start = Instant::now();
+    while chunks.age_ms == NEVER_COUNTED {
+        if start.elapsed() >= COUNT_DEADLINE {
+            let text = "the leader is still counting the chunks, so it does not know whether any are missing";
+            return Err(Failure::temporary(text).hint(format!("run the command again later; {hint}")));
+        }
+        tokio::time::sleep(POLL).await;
+        chunks = cluster_status::ask_leader(dfs).await?.chunks;
+    }
+    if chunks.missing > 0 {
+        let missing = text::plural(chunks.missing, "chunk");
+        let text = format!("the trash may have the only copy of {missing} without a good replica");
+        return Err(Failure::of(ErrorKind::NotEmpty, text).hint(format!("`dfs fsck` names the files; {hint}")));
+    }
+    Ok(())
 }
 
 async fn confirm(question: &str) -> Result {

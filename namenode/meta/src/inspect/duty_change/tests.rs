@@ -167,3 +167,14 @@ fn the_search_for_the_paths_of_lost_files_is_bounded() {
     assert_eq!(plan.unwrap().unwrap().lost_files, [format!("inode {file}")]);
     assert!(view.rows.get() <= NAMES_MAX + 17, "{} rows", view.rows.get());
 }
+
+#[test]
+fn a_journal_counts_as_lost_if_the_remaining_replicas_may_lack_its_records() {
+    let mut rig = Rig::new();
+    let inode = rig.write_new(InodeId::ROOT, "log", 100);
+    let (chunk, grant) = (rig.allocate(1)[0], rig.grant(inode));
+    rig.op(dfs_proto::msg::meta::Op::BeginJournal { inode, grant, chunk }).unwrap();
+    assert_eq!(asked(&rig, DutyChange::Remove, &NODES[..1]).unwrap().lost, 0);
+    let plan = asked(&rig, DutyChange::Remove, &NODES[..2]).unwrap();
+    assert_eq!((plan.lost, plan.lost_files), (1, vec!["/log".to_owned()]));
+}
