@@ -262,7 +262,11 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
 
 /// A seal that succeeds shows in the digests; one that cannot succeed is a bad replica.
 async fn seal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Option<Outcome> {
-    match node.store.blocking(move |store| store.seal(chunk, epoch, len)).await.and_then(|sealed| sealed) {
+    let sealed = node.store.blocking(move |store| {
+        store.find_put_back(chunk, epoch, len);
+        store.seal(chunk, epoch, len)
+    });
+    match sealed.await.and_then(|sealed| sealed) {
         Ok(sealed) => {
             debug!(?sealed, %epoch, len, "seal command");
             None
@@ -314,6 +318,8 @@ async fn end_journal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, version: u6
 
 async fn verify(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Option<Outcome> {
     let asked = epoch != ANY_EPOCH;
+    // If the disk thread fails, so does the verification.
+    let _ = node.store.blocking(move |store| store.find_put_back(chunk, epoch, len)).await;
     // Bad is said of the epoch that the leader counts: this replica is no good one of that.
     let bad = |here: Epoch, reason: String| Some(Outcome::Bad { chunk, epoch: here.max(epoch), reason });
     let verdict = match scrub::verify(node, chunk, VERIFY_BYTES_PER_S).await {

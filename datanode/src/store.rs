@@ -28,6 +28,7 @@ mod labels;
 mod late;
 mod local;
 mod pace;
+mod put_back;
 mod read;
 mod recover;
 mod register;
@@ -63,6 +64,7 @@ use copy::Copying;
 use frame_cache::FrameCache;
 use labels::Labels;
 use pace::PaceMeter;
+use put_back::Rejected;
 use register::{Found, Known, Register};
 use volume::{Volume, sync_dir};
 
@@ -100,6 +102,7 @@ pub struct Store {
     scanned: AtomicBool,
     /// Replicas found damaged since the start.
     damaged: AtomicU64,
+    rejected: Rejected,
     pace: PaceMeter,
     encryption: Encryption,
     _home: Home,
@@ -171,6 +174,7 @@ impl Store {
             rotation: Mutex::default(),
             scanned: AtomicBool::new(false),
             damaged: AtomicU64::new(0),
+            rejected: Rejected::default(),
             pace: PaceMeter::default(),
             encryption,
             _home: home,

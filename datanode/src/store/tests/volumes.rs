@@ -222,3 +222,46 @@ fn a_disk_that_neither_works_nor_fails_is_found() {
     assert!(found.to_string().contains("has not responded"), "{found}");
     drop(hanging);
 }
+
+#[test]
+fn a_draining_volume_is_not_retired_before_it_has_been_scanned() {
+    let rig = Rig::with_volumes(2);
+    let store = rig.open();
+    sealed(&store, &frames(CHUNK, &[1000]));
+    let dir = rig.config.volumes[replica_of(&store, CHUNK).volume].clone();
+    fs::rename(&dir, dir.with_extension("away")).unwrap();
+    store.maintain(0);
+    fs::rename(dir.with_extension("away"), &dir).unwrap();
+    let number = store.add_volume(&rig.config, &dir).unwrap().unwrap();
+    store.drain_volume(&dir).unwrap();
+    assert!(!store.retire_volume(number).unwrap());
+    store.scan_added(number);
+    assert_eq!(store.move_replica(CHUNK).unwrap(), Moved::Yes);
+    assert!(store.retire_volume(number).unwrap());
+}
+
+#[test]
+fn a_file_that_is_put_back_counts_only_when_it_is_complete_and_intact() {
+    let (rig, frames) = (Rig::with_volumes(1), frames(CHUNK, &[1000, 1000]));
+    let store = rig.open();
+    sealed(&store, &frames);
+    let (path, digests) = (rig.file(CHUNK), store.digests());
+    let copy = fs::read(&path).unwrap();
+    rig.flip(CHUNK, data_offset(1500));
+    let flipped = fs::read(&path).unwrap();
+    assert!(matches!(verify(&store, CHUNK).unwrap(), Verdict::Damaged { .. }));
+    let put_back = |bytes: &[u8]| {
+        // The new file gets another inode, because the change time may be too coarse to tell the files apart.
+        fs::hard_link(&path, tempfile::Builder::new().tempdir_in(&rig.config.data_dir).unwrap().keep().join("old"))
+            .unwrap();
+        fs::remove_file(&path).unwrap();
+        fs::write(&path, bytes).unwrap();
+        store.find_put_back(CHUNK, SECOND, 2000);
+        assert!(fs::read(&path).unwrap() == bytes, "the file was changed");
+        replica_of(&store, CHUNK).state
+    };
+    assert_eq!(put_back(&flipped), State::Damaged);
+    assert_eq!(put_back(&copy[..copy.len() - 1]), State::Damaged);
+    assert_eq!(put_back(&copy), State::Sealed);
+    assert_eq!((read_all(&store, CHUNK).unwrap(), store.digests()), (frames, digests));
+}
