@@ -72,6 +72,10 @@ async fn begin(namenode: &Arc<Namenode>, name: String, location: String) -> Resu
     let another = || WireError::new(ErrorKind::Unavailable, "a snapshot or another backup is being taken");
     // No journal begins until this is dropped.
     let taking = namenode.snapshots.begin().ok_or_else(another)?;
+    // A client that repeats its request sends the same location.
+    if namenode.read(rows::backups)?.pin(&name).is_some_and(|pin| pin.location != location) {
+        return Err(WireError::new(ErrorKind::Exists, format!("backup `{name}` already exists")));
+    }
     let late = snapshots::flush(namenode, &taking).await?;
     let mut recall = Recall::new(namenode);
     loop {

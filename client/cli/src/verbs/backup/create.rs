@@ -1,7 +1,7 @@
 //! `dfs backup create`: writes a backup, verifies it, and only then removes older ones.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
@@ -20,6 +20,9 @@ use crate::text::escape;
 
 /// A change of leader ends an attempt.
 const ATTEMPTS: usize = 3;
+
+/// A run that finds its name in use takes that of a later millisecond. This is far more than can run at a time.
+const NAMES_TAKEN_MAX: usize = 64;
 
 /// For removing the pin of a failed attempt. Otherwise the leader removes it later.
 const UNPIN_DEADLINE: Duration = Duration::from_secs(2);
@@ -43,12 +46,16 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
     let location = format!("{}:{}", host_name(), dir.display());
     // Listed before the new backup begins, so that concurrent runs cannot remove each other's backups.
     let earlier = if keep.is_some() { complete(&dfs, config.cluster, dir, &location).await? } else { BTreeSet::new() };
-    let mut attempts = 0;
+    let (mut attempts, mut names_taken, mut began) = (1, 0, jiff::Timestamp::MIN);
     let manifest = loop {
-        attempts += 1;
-        match attempt(context, &dfs, dir, &location, &files::new_name(config.cluster, jiff::Timestamp::now())).await {
+        began = jiff::Timestamp::now().max(began + Duration::from_millis(1));
+        match attempt(context, &dfs, dir, &location, &files::new_name(config.cluster, began)).await {
             Err(failure) if failure.wire_kind() == Some(ErrorKind::Stale) && attempts < ATTEMPTS => {
+                attempts += 1;
                 context.out.note("the leader changed; starting again");
+            }
+            Err(failure) if failure.wire_kind() == Some(ErrorKind::Exists) && names_taken < NAMES_TAKEN_MAX => {
+                names_taken += 1;
             }
             written => break written?,
         }
@@ -71,14 +78,25 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
     rotate(context, &dfs, config.cluster, dir, &manifest.name, surplus).await
 }
 
-/// Leaves either a verified file with a complete pin, or neither.
+/// Leaves either a verified file with a complete pin, or neither. Fails with `Exists` if another backup has the name.
 async fn attempt(context: &Context, dfs: &Dfs, dir: &Path, location: &str, name: &str) -> Result<BackupManifest> {
     let partial = files::path(dir, name, PARTIAL);
     let failed = |error: io::Error| Failure::local(&partial, &error);
+    let taken = || Failure::of(ErrorKind::Exists, format!("backup `{name}` already exists"));
     // The rows contain the capability secret and every file name.
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&partial).map_err(failed)?;
+    let file = match File::options().write(true).create_new(true).mode(0o600).open(&partial) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(taken()),
+        opened => opened.map_err(failed)?,
+    };
+    // Keeps other runs from removing the file before it has a pin. Not every file system has locks.
+    let _ = file.try_lock();
+    let mut has_begun = false;
     let write = async {
+        if files::path(dir, name, COMPLETE).exists() {
+            return Err(taken());
+        }
         let manifest = dfs.begin_backup(name, location).await?;
+        has_begun = true;
         let version = dfs_client::internal::state_version(dfs).await?;
         let mut writer = Writer::new(io::BufWriter::new(&file), &manifest, version).map_err(failed)?;
         let mut next = Some(BackupCursor::default());
@@ -97,14 +115,24 @@ async fn attempt(context: &Context, dfs: &Dfs, dir: &Path, location: &str, name:
     };
     let written: Result<_> =
         context.interrupt.run_until_cancelled(write).await.unwrap_or_else(|| Err(Failure::interrupted()));
-    if written.is_err() {
+    if let Err(failure) = &written {
         // The first failure is the one to report.
         let _ = fs::remove_file(&partial);
-        let _ = tokio::time::timeout(UNPIN_DEADLINE, dfs.remove_backup(name)).await;
+        if failure.wire_kind() != Some(ErrorKind::Exists) {
+            let _ = tokio::time::timeout(UNPIN_DEADLINE, unpin(dfs, name, location, has_begun)).await;
+        }
         return written;
     }
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| Failure::local(dir, &error))?;
     written
+}
+
+/// Removes the pin of a failed attempt. Unless the attempt `has_begun`, the name may be that of another run.
+async fn unpin(dfs: &Dfs, name: &str, location: &str, has_begun: bool) -> Result {
+    if has_begun || dfs.backups().await?.list.iter().any(|pin| pin.name == name && pin.location == location) {
+        dfs.remove_backup(name).await?;
+    }
+    Ok(())
 }
 
 /// The cluster's complete backups of this directory. One whose file was moved to other storage still counts.
@@ -135,7 +163,9 @@ async fn rotate(
     let partial = files::names(dir, PARTIAL)?;
     let pinned = if partial.is_empty() { Vec::new() } else { dfs.backups().await?.list };
     for name in partial.iter().filter(|name| files::belongs_to(name, cluster) && name.as_str() < new) {
-        if pinned.iter().all(|backup| backup.name != *name) {
+        let file = File::open(files::path(dir, name, PARTIAL));
+        let is_in_use = file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)));
+        if !is_in_use && pinned.iter().all(|backup| backup.name != *name) {
             delete(name, PARTIAL)?;
         }
     }
