@@ -6,8 +6,7 @@
 //! by then. And two candidates that met in one term, one with the longer log and one with the higher
 //! id, refuse each other. When leaders are lost one after the other, that adds up to many seconds. So
 //! each node also counts by itself how long it has heard from no leader, with a new draw each time, and
-//! stands when it should; unless it knows that its log is the shorter one, because then it would only
-//! be in the way. It asks the other voters first: see `prevote`.
+//! starts an election when a majority of the voters agrees: see `prevote`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -54,15 +53,13 @@ struct Heard {
     stand_at: Instant,
     /// A leader that was heard counts on this node until then.
     promised_until: Instant,
-    /// Somebody has a longer log than this node, which cannot win.
-    behind: bool,
     /// When an append was last accepted.
     appended: Option<Instant>,
 }
 
 impl Ear {
     pub fn new(timeouts: Timeouts, now: Instant) -> Ear {
-        let heard = Heard { timeouts, stand_at: now, promised_until: now, behind: false, appended: None };
+        let heard = Heard { timeouts, stand_at: now, promised_until: now, appended: None };
         let ear =
             Ear { heard: Arc::new(Mutex::new(heard)), any: Arc::new(watch::channel(false).0), turn: Arc::default() };
         ear.put_off(now);
@@ -100,7 +97,7 @@ impl Ear {
         heard.appended.is_some_and(|appended| now < appended + heard.timeouts.max)
     }
 
-    /// A voter has objected to an election: this node asks again soon.
+    /// No majority has agreed to an election: this node asks again soon.
     fn objection(&self, now: Instant) {
         let mut heard = self.heard.lock();
         if now >= heard.promised_until {
@@ -127,7 +124,6 @@ impl Ear {
 
     fn put_off(&self, now: Instant) {
         let mut heard = self.heard.lock();
-        heard.behind = false;
         heard.promised_until = now + heard.timeouts.max;
         // Another one may have heard it up to a heartbeat later, and gives no vote before its own promise is over. The
         // range is many times what a vote takes, so two seldom stand at once. openraft by itself would wait from `min`
@@ -158,9 +154,7 @@ impl Ear {
     /// What a voter answered to this node as the candidate `vote` with the log up to `last`.
     pub fn answer(&self, vote: &Vote, last: Option<LogId>, response: &VoteResponse, now: Instant) {
         let mut heard = self.heard.lock();
-        if response.last_log_id > last {
-            heard.behind = true;
-        } else if response.vote > *vote {
+        if response.last_log_id <= last && response.vote > *vote {
             // The answer may be old, and a leader may have been heard since.
             heard.stand_at = heard.stand_at.min(heard.promised_until.max(now + draw(AGAIN)));
         }
@@ -168,10 +162,7 @@ impl Ear {
 
     /// Whether it is time to stand; then the next time is set.
     fn is_due(&self, now: Instant) -> bool {
-        let due = {
-            let heard = self.heard.lock();
-            !heard.behind && now >= heard.stand_at
-        };
+        let due = now >= self.heard.lock().stand_at;
         if due {
             self.election(now);
         }
@@ -199,8 +190,7 @@ pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut standing: w
         };
         ear.disk_was_busy(disk.busy(), Instant::now());
         // openraft's own timer has no pre-vote, so it runs only where this one does not.
-        let behind = ear.heard.lock().behind;
-        raft.runtime_config().elect(alone || (behind && !ear.is_promised(Instant::now())));
+        raft.runtime_config().elect(alone);
         if leads || alone {
             ear.put_off(Instant::now());
         } else if ear.is_due(Instant::now()) {
@@ -288,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_a_shorter_log_stands_back_and_one_that_lost_to_a_shorter_log_does_not() {
+    fn only_a_node_that_lost_to_a_shorter_log_tries_again_early() {
         let start = Instant::now();
         let (mine, theirs) = (Vote::new(8, 1), Vote::new(8, 3));
         let ear = Ear::new(TIMEOUTS, start);
@@ -296,10 +286,10 @@ mod tests {
         ear.answer(&mine, log_id(7, 9), &VoteResponse::new(theirs, log_id(6, 9), false), start + 3 * MAX);
         assert!(ear.is_due(start + 3 * MAX + AGAIN.end));
 
-        ear.answer(&mine, log_id(6, 9), &VoteResponse::new(theirs, log_id(7, 9), false), start + 4 * MAX);
-        assert!(!ear.is_due(start + 100 * MAX));
-        ear.leader(start + 100 * MAX);
-        assert!(ear.is_due(start + 103 * MAX));
+        ear.election(start + 5 * MAX);
+        ear.answer(&mine, log_id(6, 9), &VoteResponse::new(theirs, log_id(7, 9), false), start + 5 * MAX);
+        assert!(!ear.is_due(start + 5 * MAX + AGAIN.end));
+        assert!(ear.is_due(start + 6 * MAX));
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! Pre-vote, which openraft 0.9 lacks: a namenode asks the other voters before it starts an election.
 //!
 //! A candidate raises its term, which deposes a working leader even if the candidate cannot win. That would happen
-//! whenever a follower returns from a restart or a pause before the leader has reached it. The answers bind no voter
+//! whenever a follower returns from a restart, a pause or a partition before the leader has reached it. The answers bind no voter
 //! and safety does not depend on them. Source: Ongaro, "Consensus: Bridging Theory and Practice", section 9.6.
 
 use std::collections::BTreeSet;
@@ -19,8 +19,8 @@ use super::types::LogId;
 /// How long the remaining voters may take to outvote an objection.
 const AFTER_OBJECTION: Duration = Duration::from_millis(50);
 
-/// Whether this node, whose log ends at `last`, should start an election: a majority agrees, or no voter objects.
-/// Silence is no objection, because an older program does not know the request.
+/// Whether this node, whose log ends at `last`, should start an election: a majority agrees. A node that is cut off
+/// therefore keeps its term.
 pub async fn allows_election(links: &Links, standing: &Standing, last: Option<LogId>, within: Duration) -> bool {
     let request = &RaftRequest::PreVote { last };
     let others: BTreeSet<u64> = standing.voters.iter().flatten().copied().filter(|id| *id != standing.node).collect();
@@ -28,17 +28,16 @@ pub async fn allows_election(links: &Links, standing: &Standing, last: Option<Lo
     for id in others {
         answers.push(async move { (id, network::call(links, id, request, within).await) });
     }
-    let (mut agreed, mut objected) = (BTreeSet::from([standing.node]), false);
+    let mut agreed = BTreeSet::from([standing.node]);
     let mut deadline = Instant::now() + within;
     while !standing.voters.iter().all(|set| set.intersection(&agreed).count() * 2 > set.len()) {
         match tokio::time::timeout_at(deadline, answers.next()).await {
             Ok(Some((id, Ok(RaftReply::PreVote { agreed: true })))) => _ = agreed.insert(id),
             Ok(Some((_, Ok(RaftReply::PreVote { agreed: false })))) => {
-                objected = true;
                 deadline = deadline.min(Instant::now() + AFTER_OBJECTION);
             }
             Ok(Some(_)) => {}
-            Ok(None) | Err(_) => return !objected,
+            Ok(None) | Err(_) => return false,
         }
     }
     true
