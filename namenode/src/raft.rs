@@ -27,6 +27,7 @@ mod restored;
 mod retention;
 mod snapshot;
 mod snapshot_transfer;
+mod space;
 mod state_machine;
 mod types;
 

@@ -123,7 +123,10 @@ impl Consensus {
             let error = WireError::new(ErrorKind::NotLeader, "this namenode is not the leader");
             return Err(WireError { leader: standing.leader, ..error });
         }
-        let to = successor(&standing, to, |id| self.reachable(id))?;
+        if let Some(to) = to.filter(|to| self.presences.is_paused(*to)) {
+            return Err(WireError::new(ErrorKind::NoSpace, format!("the disk of namenode {to} is nearly full")));
+        }
+        let to = successor(&standing, to, |id| self.reachable(id) && !self.presences.is_paused(id))?;
         if to == standing.node {
             return Ok(to);
         }

@@ -85,6 +85,9 @@ impl Consensus {
             if matched > 0 && lacks <= LAG_MAX {
                 return Ok(());
             }
+            if self.presences.is_paused(node) {
+                return Err(WireError::new(ErrorKind::NoSpace, format!("the disk of namenode {node} is nearly full")));
+            }
             if matched > best.0 {
                 best = (matched, Instant::now());
             } else if best.1.elapsed() >= STALL && !self.reachable(node) {
@@ -142,23 +145,6 @@ impl Consensus {
             },
             release => Program { release, version: None },
         }
-    }
-
-    /// Sets this namenode's answer to `RaftRequest::Space`.
-    pub fn set_short_of_space(&self, is_short: bool) {
-        self.presences.set_short_of_space(is_short);
-    }
-
-    /// The name of another member that reports a nearly full disk. A member that does not answer is ignored.
-    pub async fn peer_short_of_space(&self) -> Option<String> {
-        let mut peers = self.standing().members;
-        peers.remove(&self.presences.own().node);
-        peers.retain(|node, _| self.reachable(*node) && self.release_of(*node) == Some(Release::Current));
-        let asked = peers.into_iter().map(|(node, member)| async move {
-            let reply = self.call(node, &RaftRequest::Space, CALL).await;
-            matches!(reply, Ok(RaftReply::Space { is_short: true })).then_some(member.name)
-        });
-        futures::future::join_all(asked).await.into_iter().flatten().next()
     }
 
     async fn change(&self, changes: ChangeMembers<u64, Member>) -> Result<(), WireError> {

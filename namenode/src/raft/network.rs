@@ -42,6 +42,8 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a peer may take to take its answer.
 const SEND_DEADLINE: Duration = Duration::from_secs(5);
 
+const PAUSED: &str = "replication is paused, because the follower's disk is nearly full";
+
 /// What may arrive on the Raft plane, one to a stream.
 #[derive(Serialize, Deserialize)]
 pub enum RaftRequest {
@@ -213,27 +215,7 @@ impl Peer {
         }
     }
 
-    /// Sends heartbeats until it is dropped. openraft sends none to a follower while a snapshot is in flight.
-    async fn keep_alive(&mut self, vote: Vote) -> Infallible {
-        loop {
-            let empty = AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-            // The transfer itself finds out if the follower is gone or has a higher vote.
-            let _ = self.append_entries(empty, RPCOption::new(REQUEST_DEADLINE)).await;
-            tokio::time::sleep(self.network.heartbeat).await;
-        }
-    }
-
-    fn odd_reply(&self) -> NetworkError {
-        NetworkError::from(AnyError::error(format!("namenode {} sent an unexpected reply", self.target)))
-    }
-}
-
-fn unreachable(error: impl ToString) -> Unreachable {
-    Unreachable::from(AnyError::error(error))
-}
-
-impl RaftNetwork<TypeConfig> for Peer {
-    async fn append_entries(&mut self, mut rpc: AppendRequest, option: RPCOption) -> Result<AppendResponse, CallError> {
+    async fn append(&mut self, mut rpc: AppendRequest, option: RPCOption) -> Result<AppendResponse, CallError> {
         let Some(_passage) = self.network.gate.enter() else {
             return Err(unreachable("a leadership transfer is in progress").into());
         };
@@ -266,6 +248,44 @@ impl RaftNetwork<TypeConfig> for Peer {
         }
     }
 
+    /// Sends an append that makes no claim about the log.
+    async fn heartbeat(&mut self, vote: Vote, option: RPCOption) -> Result<AppendResponse, CallError> {
+        self.append(AppendRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None }, option).await
+    }
+
+    fn is_paused(&self) -> bool {
+        self.network.presences.get().is_some_and(|presences| presences.is_paused(self.target))
+    }
+
+    /// Sends heartbeats until it is dropped. openraft sends none to a follower while a snapshot is in flight.
+    async fn keep_alive(&mut self, vote: Vote) -> Infallible {
+        loop {
+            // The transfer itself finds out if the follower is gone or has a higher vote.
+            let _ = self.heartbeat(vote, RPCOption::new(REQUEST_DEADLINE)).await;
+            tokio::time::sleep(self.network.heartbeat).await;
+        }
+    }
+
+    fn odd_reply(&self) -> NetworkError {
+        NetworkError::from(AnyError::error(format!("namenode {} sent an unexpected reply", self.target)))
+    }
+}
+
+fn unreachable(error: impl ToString) -> Unreachable {
+    Unreachable::from(AnyError::error(error))
+}
+
+impl RaftNetwork<TypeConfig> for Peer {
+    async fn append_entries(&mut self, rpc: AppendRequest, option: RPCOption) -> Result<AppendResponse, CallError> {
+        if rpc.entries.is_empty() || !self.is_paused() {
+            return self.append(rpc, option).await;
+        }
+        match self.heartbeat(rpc.vote, option).await? {
+            higher @ AppendResponse::HigherVote(_) => Ok(higher),
+            _ => Err(unreachable(PAUSED).into()),
+        }
+    }
+
     async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> Result<VoteResponse, CallError> {
         let (candidate, last) = (rpc.vote, rpc.last_log_id);
         self.network.ear.election(Instant::now());
@@ -285,6 +305,10 @@ impl RaftNetwork<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<TypeConfig, openraft::error::Fatal<u64>>> {
+        if self.is_paused() {
+            let _ = self.heartbeat(vote, RPCOption::new(self.network.heartbeat)).await;
+            return Err(unreachable(PAUSED).into());
+        }
         // No deadline over the whole: a large snapshot takes what it takes. `send` gives up when the
         // transfer stands still.
         let Some(connection) = self.link.as_ref().and_then(|link| link.connection()) else {

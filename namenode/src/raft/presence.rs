@@ -202,6 +202,8 @@ struct Known {
     floor: Option<LogId>,
     /// This namenode's disk is nearly full.
     is_short_of_space: bool,
+    /// The members that get no log entries, because their disks are nearly full.
+    paused: BTreeSet<u64>,
 }
 
 impl Presences {
@@ -244,6 +246,15 @@ impl Presences {
 
     pub fn set_short_of_space(&self, is_short: bool) {
         self.0.known.lock().is_short_of_space = is_short;
+    }
+
+    pub fn is_paused(&self, node: u64) -> bool {
+        self.0.known.lock().paused.contains(&node)
+    }
+
+    /// Returns the previous set.
+    pub fn set_paused(&self, members: BTreeSet<u64>) -> BTreeSet<u64> {
+        std::mem::replace(&mut self.0.known.lock().paused, members)
     }
 
     pub fn own(&self) -> &Own {

@@ -30,7 +30,7 @@ const HEADROOM_PART_OF_DISK: u64 = 5;
 pub struct Reserve {
     dir: PathBuf,
     short: AtomicBool,
-    /// The name of another namenode whose disk is nearly full.
+    /// The name of another namenode whose disk is nearly full, and without which no majority has space.
     short_peer: Mutex<Option<String>>,
 }
 
@@ -67,7 +67,7 @@ impl Reserve {
         *self.short_peer.lock() = name;
     }
 
-    /// Refuses to add metadata while the disk of any namenode is nearly full.
+    /// Refuses to add metadata while the disk of a namenode that must store it is nearly full.
     pub fn admit_growth(&self) -> Result<(), WireError> {
         let message = match &*self.short_peer.lock() {
             _ if self.is_short() => "the leader namenode's disk is nearly full".to_owned(),
@@ -107,7 +107,7 @@ impl Reserve {
             (false, true) => {
                 error!(
                     free_bytes = free,
-                    "this namenode's disk is nearly full; requests that add metadata are refused until space is freed"
+                    "this namenode's disk is nearly full; it stores no additional metadata until space is freed"
                 )
             }
             (true, false) => info!(free_bytes = free, "this namenode's disk has enough free space again"),

@@ -106,11 +106,12 @@ fn a_namenode_whose_disk_is_full_says_so_and_makes_nothing_new_until_it_has_room
 }
 
 #[test]
-fn the_metadata_does_not_grow_while_a_running_follower_has_a_full_disk() {
-    let bed = Bed::start(3, 1, &["--fs", "xfs:400M"]);
+fn the_metadata_grows_while_a_majority_of_the_namenodes_has_space() {
+    let bed = Bed::start(3, 3, &["--fs", "xfs:400M"]);
     bed.cluster.run(["mkdir", "/old"]).unwrap();
     let leader = bed.cluster.leader(DEADLINE).unwrap();
-    let follower = bed.cluster.namenodes().into_iter().find(|name| *name != leader).unwrap();
+    let followers: Vec<String> = bed.cluster.namenodes().into_iter().filter(|name| *name != leader).collect();
+    let [follower, other] = [&followers[0], &followers[1]];
     let mut paths = (0..).map(|number| format!("/new{number}"));
     let mut wait_until_refused = |wanted: bool| {
         let is_as_wanted = || match bed.cluster.run(["mkdir", &paths.next().unwrap()]) {
@@ -119,18 +120,36 @@ fn the_metadata_does_not_grow_while_a_running_follower_has_a_full_disk() {
         };
         poll_until(DEADLINE, &format!("mkdir is refused: {wanted}"), is_as_wanted).unwrap();
     };
-    let full = disk::fill(&bed.cluster, &follower).unwrap();
+    let full = disk::fill(&bed.cluster, follower).unwrap();
+    let falls_behind = || {
+        bed.cluster.run(["touch", "/old"])?;
+        let status = bed.cluster.status()?;
+        let matched = |name: &str| {
+            let node = status["namenodes"].as_array().unwrap().iter().find(|node| node["name"] == name);
+            node.and_then(|node| node["matched_index"].as_u64())
+        };
+        Ok(matched(follower).zip(matched(other)).is_some_and(|(paused, other)| paused + 10 < other))
+    };
+    poll_until(DEADLINE, "the full follower gets no entries", falls_behind).unwrap();
+    wait_for_health(&bed, "HEALTH_WARN");
+    bed.cluster.run(["mkdir", "/while-full"]).unwrap();
+
+    // Now every commit needs the full follower.
+    bed.cluster.kill(other).unwrap();
     wait_until_refused(true);
     wait_for_health(&bed, "HEALTH_ERR");
     bed.cluster.run(["rm", "-r", "/old"]).unwrap();
+    bed.cluster.start(other).unwrap();
+    wait_until_refused(false);
     full.undo().unwrap();
-    wait_until_refused(false);
-    assert!(bed.cluster.is_running(&follower));
+    bed.cluster.wait_caught_up(DEADLINE).unwrap();
+    wait_for_health(&bed, "HEALTH_OK");
 
-    let _full = disk::fill(&bed.cluster, &follower).unwrap();
-    wait_until_refused(true);
-    bed.cluster.kill(&follower).unwrap();
+    let leader = bed.cluster.leader(DEADLINE).unwrap();
+    let _full = disk::fill(&bed.cluster, &leader).unwrap();
+    poll_until(DEADLINE, "another namenode leads", || Ok(bed.cluster.leader(DEADLINE)? != leader)).unwrap();
     wait_until_refused(false);
+    assert!(bed.cluster.namenodes().iter().all(|name| bed.cluster.is_running(name)));
 }
 
 fn wait_for_health(bed: &Bed, wanted: &str) {

@@ -1,0 +1,73 @@
+//! Members whose disks are nearly full. `CONSISTENCY.md`, section 1.1.
+//!
+//! The leader pauses replication to such members while the others form a majority. The leader decides this, because only
+//! it knows which members it reaches: a follower that paused itself could stall the group in a partial partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::network::{RaftReply, RaftRequest};
+use super::node::Consensus;
+
+/// A member that takes longer counts as absent.
+const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
+
+/// The members that have answered, including this namenode, and whether each is short of space.
+pub struct Space(BTreeMap<u64, bool>);
+
+impl Space {
+    /// The members that are short of space.
+    pub fn short(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().filter(|(_, is_short)| **is_short).map(|(node, _)| *node)
+    }
+
+    pub fn has_space(&self, node: u64) -> bool {
+        self.0.get(&node) == Some(&false)
+    }
+
+    /// Whether the members with free space can commit on their own.
+    pub fn has_majority(&self, voters: &[BTreeSet<u64>]) -> bool {
+        voters.iter().all(|set| set.iter().filter(|node| self.has_space(**node)).count() * 2 > set.len())
+    }
+}
+
+impl Consensus {
+    /// Sets this namenode's answer to `RaftRequest::Space`.
+    pub fn set_short_of_space(&self, is_short: bool) {
+        self.presences.set_short_of_space(is_short);
+    }
+
+    /// Asks every member about its disk.
+    pub async fn space(&self) -> Space {
+        let me = self.presences.own().node;
+        let peers = self.standing().members.into_keys().filter(|node| *node != me && self.reachable(*node));
+        let asked = peers.map(|node| async move {
+            match self.call(node, &RaftRequest::Space, ANSWER_DEADLINE).await {
+                Ok(RaftReply::Space { is_short }) => Some((node, is_short)),
+                _ => None,
+            }
+        });
+        let answers = futures::future::join_all(asked).await.into_iter().flatten();
+        Space(answers.chain([(me, self.presences.is_short_of_space())]).collect())
+    }
+
+    /// While this namenode leads, it sends these members only heartbeats. Returns the previous set.
+    pub fn pause_replication(&self, members: BTreeSet<u64>) -> BTreeSet<u64> {
+        self.presences.set_paused(members)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_voters_that_answer_and_have_space_form_the_majority() {
+        let three = [BTreeSet::from([1, 2, 3])];
+        let one_is_full = Space([(1, false), (2, false), (3, true)].into());
+        assert!(one_is_full.has_majority(&three) && one_is_full.short().eq([3]));
+        assert!(!Space([(1, false), (2, true), (3, true)].into()).has_majority(&three));
+        assert!(!Space([(1, false), (3, true), (4, false)].into()).has_majority(&three), "4 is a learner");
+        assert!(!one_is_full.has_majority(&[BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 3])]));
+    }
+}
