@@ -7,7 +7,6 @@ use std::fs;
 use std::path::Path;
 
 use rocksdb::Options;
-use tracing::warn;
 
 use super::{Db, Generation, live_number, path_of, set_live, unused_number};
 use crate::store::files::{remove_dir, sync_dir};
@@ -41,8 +40,8 @@ fn with_fallback(generation: &Generation, change: impl FnOnce() -> Result<(), St
     let dir = path.parent().unwrap_or(path);
     let Some(live) = live_number(dir)?.filter(|live| path_of(dir, *live) == path) else { return change() };
     if !generation.has_room_for_checkpoint()? {
-        warn!("creating metadata tables without a checkpoint, because the disk has too little free space");
-        return change();
+        let text = "too little free space for the checkpoint that protects the creation of metadata tables";
+        return Err(io(dir)(std::io::Error::new(std::io::ErrorKind::StorageFull, text)));
     }
     let fallback = unused_number(dir)?;
     generation.checkpoint(&path_of(dir, fallback))?;
@@ -94,6 +93,20 @@ mod tests {
             };
             assert_eq!(mark_after_tearing(interrupted).unwrap().unwrap(), b"mark");
         }
+    }
+
+    #[test]
+    fn no_table_is_created_without_space_for_the_checkpoint() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = StateStore::open(dir.path()).unwrap();
+        let create = || create_tables(&store.current(), [("new", &options())]);
+        // A checkpoint would have to copy this sparse file, which is larger than the disk.
+        let (large, disk) = (dir.path().join("1/MANIFEST-large"), rustix::fs::statvfs(dir.path()).unwrap());
+        fs::File::create(&large).unwrap().set_len(disk.f_blocks * disk.f_frsize).unwrap();
+        assert!(create().unwrap_err().is_no_space());
+        assert!(store.current().db.cf_handle("new").is_none());
+        fs::remove_file(large).unwrap();
+        create().unwrap();
     }
 
     #[test]
