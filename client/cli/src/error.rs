@@ -308,7 +308,9 @@ fn hint_for(kind: ErrorKind, message: &str) -> Option<String> {
         ErrorKind::Forbidden if message.contains("revoked") => {
             "ask an administrator for a new key: `dfs cluster key NAME`"
         }
-        ErrorKind::Forbidden if message.contains("expired at") => "ask an administrator to run `dfs cluster renew`",
+        ErrorKind::Forbidden if message.contains("expired at") => {
+            "ask an administrator to run `dfs cluster renew`, with the key's name if it was created with --expires"
+        }
         ErrorKind::Forbidden => "this needs an administrator's key: pass its cluster file with `--cluster FILE`",
         ErrorKind::NoSpace => "`dfs status` shows which disks are full, and `dfs df -h` the free space",
         ErrorKind::QuotaExceeded => "`dfs quota get DIR` shows the limits and the usage",

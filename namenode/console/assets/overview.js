@@ -52,9 +52,9 @@ function capacity({ capacity }) {
     h("div", { class: "capacity", "aria-hidden": "true" }, part("used", used), part("reclaimable", reclaimable)),
     h("dl", { class: "stats wide" },
       stat(key("used", "Used"), bytes(used), `${percent(used, total)}, including other data on these disks`),
-      stat(key("reclaimable", "Reclaimable"), bytes(reclaimable),
-        `${bytes(capacity.trash_bytes)} of datanode trash, ${bytes(capacity.dead_bytes)} of dead data`),
-      stat(key("free", "Free"), bytes(free), `about ${bytes(free / (capacity.replication || 1))} of files at ${plural(capacity.replication, "replica")}`)));
+      stat(key("reclaimable", "Reclaimable"), bytes(reclaimable), "dead data in chunks"),
+      stat(key("free", "Free"), bytes(free),
+        `including ${bytes(capacity.trash_bytes)} of datanode trash; about ${bytes(free / (capacity.replication || 1))} of files at ${plural(capacity.replication, "replica")}`)));
 }
 
 export const overview = {

@@ -4,12 +4,12 @@
 //! chunks that it has not reached count as under-replicated, and each completed copy repairs its share of them. Only a
 //! count ever shows that nothing is left.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::ChunkHealth;
 
-use crate::source::{Datanode, Observation, Tally};
+use crate::source::{Count, Datanode, Observation, Tally};
 
 #[derive(Debug)]
 pub struct Estimate {
@@ -25,22 +25,43 @@ fn share(value: u64, part: u64, whole: u64) -> u64 {
     (u128::from(value) * u128::from(part.min(whole))).div_ceil(u128::from(whole.max(1))) as u64
 }
 
+/// The replicas of chunks that count as healthy, on datanodes that have gone down since the count.
+fn lost_replicas(count: &Count, is_live: &dyn Fn(NodeId) -> bool) -> u64 {
+    let gone = count.by_node.iter().filter(|(node, _)| !count.down.contains(node) && !is_live(**node));
+    gone.map(|(_, tally)| tally.healthy).sum()
+}
+
+/// The part of `chunks` that the copies since the count have not repaired, if `lost` more copies are needed.
+fn unrepaired(count: &Count, lost: u64, chunks: u64) -> u64 {
+    let needed = count.needed.0 + lost;
+    share(chunks, needed.saturating_sub(count.copied_since.0).max(1), needed)
+}
+
+/// The health of all chunks now, as `dfs status` and the console show it.
+pub fn estimate_health(count: &Count, is_live: &dyn Fn(NodeId) -> bool) -> ChunkHealth {
+    let (lost, counted) = (lost_replicas(count, is_live), count.health);
+    let sealed = counted.healthy + counted.under_replicated;
+    let under_replicated = unrepaired(count, lost, (counted.under_replicated + lost).min(sealed));
+    let one_copy = unrepaired(count, lost, counted.one_copy);
+    ChunkHealth { healthy: sealed - under_replicated, under_replicated, one_copy, ..counted }
+}
+
 /// `None` unless the namenode leads and has counted.
 pub fn estimate(seen: &Observation) -> Option<Estimate> {
     let count = seen.lead.as_ref()?.count.as_ref()?;
     let healthy_on = |node| count.by_node.get(&node).map_or(0, |tally| tally.healthy);
-    let (mut lost, mut lost_bytes, mut surviving) = (0, 0, 0);
+    let (mut lost_bytes, mut surviving) = (0, 0);
     for node in seen.datanodes.iter().filter(|node| !count.down.contains(&node.node)) {
         if node.is_live() {
             surviving += healthy_on(node.node);
         } else {
-            lost += healthy_on(node.node);
             lost_bytes += node.held.map_or(0, |held| held.bytes);
         }
     }
-    let needed = count.needed.0 + lost;
-    let left = needed.saturating_sub(count.copied_since.0).max(1);
-    let remaining = |chunks| share(chunks, left, needed);
+    let down: BTreeSet<NodeId> = seen.datanodes.iter().filter(|node| !node.is_live()).map(|node| node.node).collect();
+    let is_live = |node: NodeId| !down.contains(&node);
+    let (lost, health) = (lost_replicas(count, &is_live), estimate_health(count, &is_live));
+    let remaining = |chunks| unrepaired(count, lost, chunks);
 
     // The loss of a stripe's member affects no replica elsewhere, so only the share of replicated chunks counts.
     let replicas: u64 = seen.datanodes.iter().map(Datanode::replicas).sum();
@@ -60,19 +81,12 @@ pub fn estimate(seen: &Observation) -> Option<Estimate> {
         tally.one_copy = remaining(tally.one_copy);
         tally.healthy = sealed - tally.under_replicated - tally.one_copy;
     }
-    let sealed = count.health.healthy + count.health.under_replicated;
-    let under_replicated = remaining((count.health.under_replicated + lost).min(sealed));
     let bytes = (count.needed.1 + lost_bytes).saturating_sub(count.copied_since.1);
     Some(Estimate {
-        health: ChunkHealth {
-            healthy: sealed - under_replicated,
-            under_replicated,
-            one_copy: remaining(count.health.one_copy),
-            ..count.health
-        },
+        health,
         by_node,
-        bytes_to_copy: if under_replicated > 0 { bytes.max(1) } else { 0 },
-        adjusted: under_replicated != count.health.under_replicated,
+        bytes_to_copy: if health.under_replicated > 0 { bytes.max(1) } else { 0 },
+        adjusted: health.under_replicated != count.health.under_replicated,
     })
 }
 

@@ -30,5 +30,6 @@ pub use source::{
 /// For the other crates of dfs. These items may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::estimate::estimate_health;
     pub use crate::inventory::{Certificate, Quotas};
 }

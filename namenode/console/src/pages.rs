@@ -44,7 +44,8 @@ pub fn overview(seen: &Observation, input: &HealthInput, reasons: &[Reason]) -> 
     })
 }
 
-/// Splits the working disks of the live datanodes into three parts. A datanode reports its trash as free space.
+/// Splits the working disks of the live datanodes into three parts. As in `dfs status`, the free space includes
+/// the datanodes' trash.
 fn capacity(seen: &Observation, dead_bytes: u64) -> Value {
     let live = || seen.datanodes.iter().filter(|node| node.is_live());
     let sum = |bytes: fn(&VolumeStatus) -> u64| {
@@ -59,8 +60,8 @@ fn capacity(seen: &Observation, dead_bytes: u64) -> Value {
     let dead = (dead_bytes - coded).saturating_mul(seen.replication.into()).saturating_add(coded);
     let (trash, dead) = (trash.min(free), dead.min(total - free));
     json!({
-        "total_bytes": total, "used_bytes": total - free - dead, "reclaimable_bytes": trash + dead,
-        "free_bytes": free - trash, "trash_bytes": trash, "dead_bytes": dead, "replication": seen.replication,
+        "total_bytes": total, "used_bytes": total - free - dead, "reclaimable_bytes": dead,
+        "free_bytes": free, "trash_bytes": trash, "dead_bytes": dead, "replication": seen.replication,
     })
 }
 
@@ -176,7 +177,7 @@ mod tests {
         seen.datanodes.iter_mut().flat_map(|node| &mut node.report).for_each(|report| report.trash_bytes = 50);
         let capacity = capacity(&seen, 10);
         let parts = ["total_bytes", "used_bytes", "reclaimable_bytes", "free_bytes"].map(|key| capacity[key].as_u64());
-        assert_eq!(parts, [2000, 770, 130, 1100].map(Some));
+        assert_eq!(parts, [2000, 770, 30, 1200].map(Some));
     }
 
     #[test]

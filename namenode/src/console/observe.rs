@@ -82,7 +82,7 @@ fn datanodes(namenode: &Namenode, view: &dyn View, leads: bool) -> Result<Vec<Da
             boot: seen.as_ref().map(|seen| seen.boot),
             skew_ms: seen.as_ref().map_or(0, |seen| seen.skew_ms),
             pace: seen.as_ref().map(|seen| seen.pace).unwrap_or_default(),
-            slow: !nodes.slow(&[node], now).is_empty(),
+            slow: nodes.stays_slow(node, now),
             scrub: seen.as_ref().map(|seen| seen.scrub).unwrap_or_default(),
             volumes: seen.map_or_else(Vec::new, |seen| seen.volumes),
             labels: labels.remove(&node).unwrap_or_default(),

@@ -130,6 +130,8 @@ pub struct CopyInFlight {
     pub since: Instant,
     /// Nobody needs it: it is to take the place of a replica on a fuller node.
     pub moves: bool,
+    /// It is decoded from several members of its stripe, so its duration says little about the copy rate.
+    pub rebuilds: bool,
 }
 
 impl Inner {
@@ -255,7 +257,9 @@ impl Board {
     pub fn copied(&self, chunk: ChunkId, target: NodeId, len: u32) {
         let mut inner = self.0.lock();
         let flight = inner.flights.get(&(chunk, target)).copied();
-        if let Some(flight) = flight.filter(|flight| flight.source.is_some() && len >= TIMED_COPY_MIN) {
+        if let Some(flight) =
+            flight.filter(|flight| flight.source.is_some() && !flight.rebuilds && len >= TIMED_COPY_MIN)
+        {
             let (bytes, took) = inner.timed_copies;
             let older = if bytes > TIMED_BYTES_MAX { 2 } else { 1 };
             inner.timed_copies = (bytes / u64::from(older) + u64::from(len), took / older + flight.since.elapsed());
@@ -342,7 +346,13 @@ impl Board {
             !is_lost
         });
         for chunk in chunks {
-            flights.entry((*chunk, target)).or_insert(CopyInFlight { source: None, len: 0, since: now, moves: false });
+            flights.entry((*chunk, target)).or_insert(CopyInFlight {
+                source: None,
+                len: 0,
+                since: now,
+                moves: false,
+                rebuilds: false,
+            });
             arriving.insert(*chunk);
         }
     }
@@ -544,8 +554,12 @@ impl Board {
         self.0.lock().stuck.insert(job, reasons.into_iter().filter(|(_, chunks)| *chunks > 0).collect());
     }
 
-    pub fn health(&self, now: Instant) -> ChunkHealth {
-        self.0.lock().health(now)
+    /// The last counts, adjusted for the datanodes that have gone down and the copies that were completed since.
+    pub fn health(&self, is_live: &dyn Fn(NodeId) -> bool, now: Instant) -> ChunkHealth {
+        match self.last_count(now) {
+            Some(count) => dfs_console::internal::estimate_health(&count, is_live),
+            None => self.0.lock().health(now),
+        }
     }
 
     /// What a node has according to the last counts; `None` before the first ones.

@@ -12,9 +12,9 @@ use dfs_proto::msg::node::{Heartbeat, Pace, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, NodeId, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tracing::warn;
+use tracing::{info, warn};
 
-use super::pace::Laggards;
+use super::pace::{Finding, Laggards};
 use super::space::NodeSpace;
 
 /// What the last heartbeat of a datanode said.
@@ -150,12 +150,15 @@ impl Nodes {
         let Table { seen, laggards, .. } = &mut *table;
         let fresh = |other: &&Seen| now.saturating_duration_since(other.heard) < self.patience.suspect;
         let others = seen.iter().filter(|(id, _)| **id != node).map(|(_, other)| other).filter(fresh);
-        if laggards.take_in(node, heartbeat.pace, others.map(|other| other.pace), now) {
-            let Pace { syncs, sync_ms } = heartbeat.pace;
-            warn!(
-                %node, syncs, sync_ms,
-                "datanode syncs much more slowly than the others; temporarily placing no new chunks on it"
-            );
+        let Pace { syncs, sync_ms } = heartbeat.pace;
+        match laggards.take_in(node, heartbeat.pace, others.map(|other| other.pace), now) {
+            Some(Finding::Avoided) => {
+                info!(%node, syncs, sync_ms, "datanode has had slow syncs; temporarily placing no new chunks on it");
+            }
+            Some(Finding::StaysSlow) => {
+                warn!(%node, syncs, sync_ms, "datanode syncs much more slowly than the others, and has not recovered");
+            }
+            None => {}
         }
         restarted
     }
@@ -211,7 +214,12 @@ impl Nodes {
     /// Of `nodes`, those that are slow beside the others.
     pub fn slow(&self, nodes: &[NodeId], now: Instant) -> Vec<NodeId> {
         let table = self.table.lock();
-        nodes.iter().copied().filter(|node| table.laggards.is_slow(*node, now)).collect()
+        nodes.iter().copied().filter(|node| table.laggards.is_avoided(*node, now)).collect()
+    }
+
+    /// Whether a datanode has been slow for so long that an operator should look at it.
+    pub fn stays_slow(&self, node: NodeId, now: Instant) -> bool {
+        self.table.lock().laggards.stays_slow(node, now)
     }
 
     /// How long nothing was heard from a node.

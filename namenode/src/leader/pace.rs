@@ -23,24 +23,60 @@ const QUICK_MS: u32 = 100;
 const FACTOR: u32 = 8;
 /// A slow node gets nothing to sync, and so cannot show that it has recovered: it is tried again after this.
 const PROBATION: Duration = Duration::from_secs(60);
+/// Slow syncs this long ago say nothing about the present ones.
+const FORGOTTEN: Duration = Duration::from_secs(600);
 
-/// The nodes found slow, and until when they count as such.
+/// What the leader has just concluded about a datanode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Finding {
+    /// Placement avoids it from now on. The cause may be one burst of slow syncs.
+    Avoided,
+    /// Its syncs were slow at every measurement for `PROBATION` or longer, so an operator should know.
+    StaysSlow,
+}
+
+#[derive(Clone, Copy)]
+struct Laggard {
+    /// The last slow measurement.
+    last: Instant,
+    /// The first of the slow measurements since the last normal one.
+    since: Option<Instant>,
+}
+
+/// The datanodes whose syncs have been slow.
 #[derive(Default)]
-pub struct Laggards(HashMap<NodeId, Instant>);
+pub struct Laggards(HashMap<NodeId, Laggard>);
 
 impl Laggards {
-    /// Takes in the pace of one node. `others` are those of the other nodes that were heard lately. Returns whether the
-    /// node was found slow just now.
-    pub fn take_in(&mut self, node: NodeId, pace: Pace, others: impl Iterator<Item = Pace>, now: Instant) -> bool {
-        if !lags(pace, others) {
-            return false;
+    /// Takes in the sync latency of one datanode. `others` are those of the other datanodes with a recent heartbeat.
+    pub fn take_in(
+        &mut self,
+        node: NodeId,
+        pace: Pace,
+        others: impl Iterator<Item = Pace>,
+        now: Instant,
+    ) -> Option<Finding> {
+        if !lags(pace, others)? {
+            self.0.entry(node).and_modify(|laggard| laggard.since = None);
+            return None;
         }
-        let before = self.0.insert(node, now + PROBATION);
-        before.is_none_or(|until| until <= now)
+        let (was_avoided, stayed_slow) = (self.is_avoided(node, now), self.stays_slow(node, now));
+        let recent = self.0.get(&node).filter(|laggard| now < laggard.last + FORGOTTEN);
+        let since = recent.and_then(|laggard| laggard.since).unwrap_or(now);
+        self.0.insert(node, Laggard { last: now, since: Some(since) });
+        match self.stays_slow(node, now) {
+            true => (!stayed_slow).then_some(Finding::StaysSlow),
+            false => (!was_avoided).then_some(Finding::Avoided),
+        }
     }
 
-    pub fn is_slow(&self, node: NodeId, now: Instant) -> bool {
-        self.0.get(&node).is_some_and(|until| now < *until)
+    pub fn is_avoided(&self, node: NodeId, now: Instant) -> bool {
+        self.0.get(&node).is_some_and(|laggard| now < laggard.last + PROBATION)
+    }
+
+    pub fn stays_slow(&self, node: NodeId, now: Instant) -> bool {
+        let has_lasted = |laggard: &Laggard| laggard.since.is_some_and(|since| laggard.last >= since + PROBATION);
+        self.is_avoided(node, now) && self.0.get(&node).is_some_and(has_lasted)
     }
 
     pub fn forget(&mut self, node: NodeId) {
@@ -48,18 +84,22 @@ impl Laggards {
     }
 }
 
-fn lags(pace: Pace, others: impl Iterator<Item = Pace>) -> bool {
+/// `None` if the datanode or the others have synced too rarely to tell.
+fn lags(pace: Pace, others: impl Iterator<Item = Pace>) -> Option<bool> {
     let enough = |pace: &Pace| pace.syncs >= SYNCS_MIN;
-    if !enough(&pace) || pace.sync_ms < QUICK_MS {
-        return false;
+    if !enough(&pace) {
+        return None;
+    }
+    if pace.sync_ms < QUICK_MS {
+        return Some(false);
     }
     let mut others: Vec<u32> = others.filter(enough).map(|pace| pace.sync_ms).take(OTHERS_MAX).collect();
     if others.len() < OTHERS_MIN {
-        return false;
+        return None;
     }
     others.sort_unstable();
     let median = others[others.len() / 2];
-    pace.sync_ms >= median.saturating_mul(FACTOR)
+    Some(pace.sync_ms >= median.saturating_mul(FACTOR))
 }
 
 #[cfg(test)]
@@ -68,6 +108,10 @@ mod tests {
 
     fn pace(sync_ms: u32) -> Pace {
         Pace { syncs: 20, sync_ms }
+    }
+
+    fn lags(pace: Pace, others: impl Iterator<Item = Pace>) -> bool {
+        super::lags(pace, others) == Some(true)
     }
 
     #[test]
@@ -91,17 +135,39 @@ mod tests {
         }
     }
 
+    const NODE: NodeId = NodeId(7);
+
+    /// What the leader concludes from measurements, each given with its second. Also whether the datanode stays slow.
+    fn findings(measured: impl IntoIterator<Item = (u64, Pace)>) -> (Vec<Finding>, bool) {
+        let (mut laggards, start) = (Laggards::default(), Instant::now());
+        let (mut found, mut now) = (Vec::new(), start);
+        for (second, own) in measured {
+            now = start + Duration::from_secs(second);
+            found.extend(laggards.take_in(NODE, own, [pace(1), pace(2)].into_iter(), now));
+        }
+        (found, laggards.stays_slow(NODE, now))
+    }
+
     #[test]
-    fn a_slow_node_gets_another_chance() {
-        let mut laggards = Laggards::default();
-        let (node, start) = (NodeId(7), Instant::now());
-        let others = || [pace(1), pace(2)].into_iter();
-        assert!(laggards.take_in(node, pace(300), others(), start));
-        assert!(!laggards.take_in(node, pace(300), others(), start), "told once");
-        // Without work it shows nothing, and that is no recovery yet.
-        assert!(!laggards.take_in(node, Pace::default(), others(), start));
-        assert!(laggards.is_slow(node, start + PROBATION / 2));
-        assert!(!laggards.is_slow(node, start + PROBATION));
-        assert!(laggards.take_in(node, pace(300), others(), start + PROBATION));
+    fn a_slow_datanode_is_avoided_for_a_while() {
+        let (mut laggards, start) = (Laggards::default(), Instant::now());
+        laggards.take_in(NODE, pace(300), [pace(1), pace(2)].into_iter(), start);
+        assert!(laggards.is_avoided(NODE, start + PROBATION / 2));
+        assert!(!laggards.is_avoided(NODE, start + PROBATION));
+    }
+
+    #[test]
+    fn bursts_of_slow_syncs_are_not_reported() {
+        assert_eq!(findings((0..30).map(|second| (second, pace(300)))), (vec![Finding::Avoided], false));
+        let twice = (vec![Finding::Avoided; 2], false);
+        assert_eq!(findings([(0, pace(300)), (65, pace(5)), (70, pace(300))]), twice, "it recovered in between");
+        assert_eq!(findings([(0, pace(300)), (3600, pace(300))]), twice);
+    }
+
+    #[test]
+    fn a_datanode_that_is_still_slow_when_it_is_tried_again_is_reported_until_it_recovers() {
+        let again = [(0, pace(300)), (30, Pace::default()), (65, pace(300)), (66, pace(300))];
+        assert_eq!(findings(again), (vec![Finding::Avoided, Finding::StaysSlow], true));
+        assert!(!findings(again.into_iter().chain([(80, pace(5))])).1);
     }
 }

@@ -1,5 +1,6 @@
 //! Answers `dfs risk`, `dfs what-if` and `dfs doctor`. The work runs on blocking threads, two requests at a time.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -128,11 +129,17 @@ fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> 
     let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
     let policy = survey::policy(namenode, view)?;
     let troubled = namenode.term.board.troubles().iter().map(Trouble::chunk).collect();
+    let fault = Cell::new(None);
     let annotate = |chunk: &mut ChunkView| {
         namenode.term.board.annotate(chunk);
         chunk.mark_leaving(&duties, &|node| live.contains(&node));
+        // This adds the storage class. The list of datanodes matters only for chunks that need no repair.
+        if let Err(error) = namenode.term.placer.annotate(view, &[], [chunk]) {
+            fault.set(Some(error));
+        }
     };
     let (forecast, passes) = repair::forecast(view, nodes, &policy, &troubled, &annotate)?;
+    fault.take().map_or(Ok(()), Err)?;
     let timers = &namenode.process.config.timers;
     Ok(Forecast {
         planning_ms: passes * REPAIR_PASS_EVERY.as_millis() as u64,

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use dfs_meta::{Fault, View, duty, rows};
 use dfs_proto::limits::STATUS_PAGE_DATANODES;
-use dfs_proto::msg::admin::{Counts, DatanodeStatus, Duty, NamenodeStatus, RepairStatus, Status};
+use dfs_proto::msg::admin::{Counts, DatanodeStatus, Duty, Liveness, NamenodeStatus, RepairStatus, Status};
 use dfs_proto::msg::node::Pace;
 use dfs_proto::msg::pages::StatusCursor;
 use dfs_proto::{NodeId, SessionId, WireError};
@@ -46,7 +46,8 @@ async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> 
     let (chunks, repair, balance) = match leading {
         true => {
             let repair = RepairStatus { unattended, ..namenode.term.board.status(now) };
-            (namenode.term.board.health(now), repair, namenode.term.board.balance_status(now))
+            let is_live = |node| namenode.nodes.liveness(node, now) == Liveness::Live;
+            (namenode.term.board.health(&is_live, now), repair, namenode.term.board.balance_status(now))
         }
         false => Default::default(),
     };
@@ -132,7 +133,7 @@ fn datanodes(
             scrub: seen.as_ref().map(|seen| seen.scrub),
             pace: seen.as_ref().map_or_else(Pace::default, |seen| seen.pace),
             rack: seen.as_ref().map_or_else(String::new, |seen| seen.place.rack.to_string()),
-            slow: !namenode.nodes.slow(&[node], now).is_empty(),
+            slow: namenode.nodes.stays_slow(node, now),
             volumes: seen.map_or_else(Vec::new, |seen| seen.volumes),
         });
     }

@@ -216,7 +216,8 @@ fn order_copy(
     if namenode.term.orders.push(target, Placer::with_class(order, class)) {
         info!(%chunk, node = %target, reason = %copy.why, "replica copy scheduled");
         let moves = copy.why.moves();
-        let flight = CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves };
+        let flight =
+            CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves, rebuilds: false };
         namenode.term.board.copy_ordered(chunk, target, flight);
     }
 }

@@ -246,7 +246,8 @@ impl Pass<'_> {
         let capability = Capability::sign(&self.key, chunk, Access::Read, target, expires);
         if orders.push(target, Order::Copy { chunk, epoch: row.epoch, len: row.len, sources, capability }) {
             info!(%chunk, node = %target, reason = "keeping a stripe apart", "replica copy scheduled");
-            let flight = CopyInFlight { source: Some(source), len: row.len, since: self.now, moves: true };
+            let flight =
+                CopyInFlight { source: Some(source), len: row.len, since: self.now, moves: true, rebuilds: false };
             board.copy_ordered(chunk, target, flight);
         }
         Ok(())
@@ -289,7 +290,13 @@ pub fn order_rebuild(namenode: &Namenode, view: &dyn View, copy: &CopyPlan) -> R
     let Some((stripe, hash)) = ticket(namenode, view, chunk, false)? else { return Ok(()) };
     if namenode.term.orders.push(target, Order::Rebuild { chunk, epoch, stripe, hash }) {
         info!(%chunk, node = %target, "rebuild from the stripe scheduled");
-        let flight = CopyInFlight { source: copy.sources.first().copied(), len, since: Instant::now(), moves: false };
+        let flight = CopyInFlight {
+            source: copy.sources.first().copied(),
+            len,
+            since: Instant::now(),
+            moves: false,
+            rebuilds: true,
+        };
         namenode.term.board.copy_ordered(chunk, target, flight);
     }
     Ok(())

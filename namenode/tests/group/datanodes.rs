@@ -575,7 +575,7 @@ fn writers_leave_a_slow_datanode_and_new_chunks_go_elsewhere() {
     assert!(datanodes[1..].iter().all(|node| ended(node).is_empty()));
     let slow: Vec<_> =
         client.status(0).unwrap().datanodes.iter().filter(|node| node.slow).map(|node| node.node).collect();
-    assert_eq!(slow, [NodeId(11)]);
+    assert!(slow.is_empty(), "one burst of slow syncs causes a warning: {slow:?}");
     let elsewhere = allocate(4).unwrap();
     assert!(elsewhere.iter().all(|chunk| chunk.replicas.len() == 3 && !on(chunk, 11)), "{elsewhere:?}");
 

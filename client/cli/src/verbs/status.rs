@@ -105,7 +105,7 @@ fn unreachable(config: &ClusterConfig, failure: Failure) -> Failure {
 
 /// The health that both `dfs status` and the web console show.
 pub fn judge(status: &Status, group: Option<&GroupStatus>, disks: &[NamenodeDisk], names: &NodeNames) -> Health {
-    Health::of(status, names).with_group(group, names).with_disks(disks, status.leader, names)
+    Health::of(status, names).with_group(group, names).with_disks(disks, status, names)
 }
 
 /// Warns if the cluster file names a default replication that is not the cluster's.
@@ -147,7 +147,7 @@ fn print(context: &Context, args: &Args, names: &NodeNames, status: &Status, det
     let now_s = dfs_rpc::since_1970().as_secs() as i64;
     let mut health = judge(status, group, disks, names)
         .with_stripes(stripes.as_ref())
-        .with_expiring(&certificates.expiring, now_s, names)
+        .with_expiring(&certificates.expiring, &certificates.command, now_s, names)
         .with_losses(losses)
         .with_safe_mode(safe_mode, names);
     health.reasons.extend(certificates.unsaved_warning());

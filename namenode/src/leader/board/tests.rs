@@ -28,7 +28,7 @@ fn balance_is_stuck_when_nothing_can_be_moved_for_a_while() {
 fn a_copy_order_that_got_lost_is_given_up_and_one_under_way_is_not() {
     let (board, start) = (Board::default(), Instant::now());
     for chunk in [1, 2] {
-        let copy = CopyInFlight { source: Some(NodeId(5)), len: 10, since: start, moves: false };
+        let copy = CopyInFlight { source: Some(NodeId(5)), len: 10, since: start, moves: false, rebuilds: false };
         board.copy_ordered(ChunkId(chunk), NodeId(9), copy);
     }
     board.copying(NodeId(9), &[ChunkId(2)], start + Duration::from_secs(1));
@@ -42,7 +42,11 @@ fn a_copy_order_that_got_lost_is_given_up_and_one_under_way_is_not() {
 #[test]
 fn a_completed_copy_stays_in_flight_until_its_commit_ends() {
     let (board, start, (chunk, target)) = (Board::default(), Instant::now(), (ChunkId(1), NodeId(9)));
-    board.copy_ordered(chunk, target, CopyInFlight { source: Some(NodeId(5)), len: 10, since: start, moves: false });
+    board.copy_ordered(
+        chunk,
+        target,
+        CopyInFlight { source: Some(NodeId(5)), len: 10, since: start, moves: false, rebuilds: false },
+    );
     assert!(board.commit_begins(chunk, target));
     assert!(!board.commit_begins(chunk, target), "a repeated report was proposed again");
     board.copying(target, &[], start + COPY_UNCONFIRMED);

@@ -1,7 +1,8 @@
 //! The warning for keys that were renewed, but whose holders could not save the new certificate.
 
 use dfs_client::Dfs;
-use dfs_proto::msg::keys::Expiring;
+use dfs_proto::Role;
+use dfs_proto::msg::keys::{Expiring, KeyInfo};
 
 use super::health::{Reason, Word};
 use crate::cluster_status::DEADLINE;
@@ -11,6 +12,8 @@ use crate::{text, units};
 pub struct Certificates {
     /// Those for which `dfs cluster renew` is the remedy, earliest first.
     pub expiring: Vec<Expiring>,
+    /// The command that renews the first of them.
+    pub command: String,
     /// The others, with the names of their keys.
     unsaved: Vec<(Expiring, String)>,
 }
@@ -22,13 +25,14 @@ impl Certificates {
             return found;
         }
         // A restricted key may not list keys, and there may be no leader.
-        let keys = tokio::time::timeout(DEADLINE, dfs.keys()).await.ok().and_then(Result::ok).unwrap_or_default();
+        let keys = tokio::time::timeout(DEADLINE, dfs.keys()).await.ok().and_then(Result::ok);
         for report in reported {
-            match keys.iter().find(|key| key.id == report.id && key.expires > Some(report.expires)) {
+            match keys.iter().flatten().find(|key| key.id == report.id && key.expires > Some(report.expires)) {
                 Some(key) => found.unsaved.push((report, key.name.clone())),
                 None => found.expiring.push(report),
             }
         }
+        found.command = found.expiring.first().map(|first| renewal(first, keys.as_deref())).unwrap_or_default();
         found
     }
 
@@ -48,4 +52,17 @@ impl Certificates {
             if_lost: None,
         })
     }
+}
+
+/// Without a name, `dfs cluster renew` skips the keys that were created with `--expires`. Any key may be one of them if the
+/// caller cannot list the `keys`.
+fn renewal(certificate: &Expiring, keys: Option<&[KeyInfo]>) -> String {
+    let name = match keys {
+        _ if matches!(certificate.role, Role::Namenode | Role::Datanode) => None,
+        Some(keys) => keys.iter().find(|key| key.id == certificate.id && key.temporary).map(|key| key.name.clone()),
+        None => Some(certificate.id.to_string()),
+    };
+    name.map_or("dfs cluster renew".to_owned(), |name| {
+        format!("dfs cluster renew {} --expires 90d", text::quote(&name))
+    })
 }

@@ -101,14 +101,19 @@ impl Health {
     }
 
     /// Adds what is to be said about the disks of the namenodes.
-    pub fn with_disks(mut self, disks: &[NamenodeDisk], leader: Option<NodeId>, names: &NodeNames) -> Health {
+    pub fn with_disks(mut self, disks: &[NamenodeDisk], status: &Status, names: &NodeNames) -> Health {
+        let is_full = |node: NodeId| disks.iter().any(|disk| disk.node == node && disk.full);
+        let with_space = status.namenodes.iter().filter(|node| node.reachable && !is_full(node.node)).count();
         for disk in disks {
             let (name, command) = (names.of(disk.node), format!("df -h {}", text::quote(&disk.path)));
             let percent = disk.free_bytes / (disk.total_bytes / 100).max(1);
-            if disk.full && leader == Some(disk.node) {
+            if disk.full && status.leader == Some(disk.node) {
                 self.err(format!("disk of {name}, the leader, is full: nothing can be created"), command);
+            } else if disk.full && with_space * 2 > status.namenodes.len() {
+                self.warn(format!("disk of {name} is full: it receives no changes until it has free space"), command);
             } else if disk.full {
-                self.err(format!("disk of {name} is full: nothing can be created while {name} runs"), command);
+                let text = format!("disk of {name} is full, and no majority has free space: nothing can be created");
+                self.err(text, command);
             } else if percent < FREE_PERCENT_MIN && disk.free_bytes < NAMENODE_FREE_MIN {
                 let left = units::human(disk.free_bytes);
                 self.warn(format!("disk of {name} is nearly full: {left} left"), command);
@@ -119,7 +124,7 @@ impl Health {
     }
 
     /// Adds one warning for the certificates that expire soon, which are given earliest first.
-    pub fn with_expiring(mut self, expiring: &[Expiring], now_s: i64, names: &NodeNames) -> Health {
+    pub fn with_expiring(mut self, expiring: &[Expiring], command: &str, now_s: i64, names: &NodeNames) -> Health {
         let Some(first) = expiring.first() else { return self };
         let holder = match first.role {
             Role::Namenode | Role::Datanode => names.of(first.id),
@@ -133,7 +138,7 @@ impl Health {
             0 => String::new(),
             more => format!(", and {more} more within 30 days"),
         };
-        self.warn(format!("the certificate of {holder} {end}{others}"), "dfs cluster renew");
+        self.warn(format!("the certificate of {holder} {end}{others}"), command);
         self
     }
 

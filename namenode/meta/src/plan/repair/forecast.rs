@@ -7,7 +7,7 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::diagnose::Forecast;
 use dfs_proto::{ChunkId, NodeId};
 
-use super::{ChunkView, Known, NodeView, Policy, Reason, plan};
+use super::{ChunkView, CopyPlan, Known, NodeView, Policy, Reason, plan};
 use crate::plan::erasure::Siblings;
 use crate::state::rows::{self, ChunkRow, ChunkState};
 use crate::state::view::{Fault, View};
@@ -27,8 +27,7 @@ pub fn forecast(
     troubled: &BTreeSet<ChunkId>,
     annotate: &dyn Fn(&mut ChunkView),
 ) -> Result<(Forecast, u64), Fault> {
-    // The other rules score every datanode for each copy, which is too slow for all chunks of a rack.
-    let policy = Policy { uneven_above: None, rule: Default::default(), ..*policy };
+    let policy = Policy { uneven_above: None, ..*policy };
     let live: BTreeSet<NodeId> =
         nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
     let unwell = nodes.iter().filter(|node| node.liveness != Liveness::Live || !node.writable);
@@ -108,6 +107,14 @@ fn settled(mut chunk: ChunkView) -> ChunkView {
     ChunkView { unproven: Vec::new(), in_flight: Vec::new(), busy: Vec::new(), ..chunk }
 }
 
+/// The datanodes that each send the chunk's length. A rebuild reads as many members as the stripe has data chunks.
+fn sources_read<'a>(chunk: &'a ChunkView, copy: &'a CopyPlan) -> &'a [NodeId] {
+    match chunk.to_rebuild() {
+        Some((stripe, margin)) => &stripe.sources[..stripe.sources.len().saturating_sub(margin.into())],
+        None => &copy.sources[..1],
+    }
+}
+
 #[derive(Default)]
 struct Traffic {
     sent: u64,
@@ -132,14 +139,15 @@ impl Run {
         for copy in &plan.copies {
             let len = u64::from(copy.len);
             self.result.copies.add_chunk(len);
-            self.traffic.entry(copy.sources[0]).or_default().sent += len;
-            self.traffic.entry(copy.target).or_default().received += len;
+            let Ok(at) = self.window.binary_search_by_key(&copy.chunk, |chunk| chunk.chunk) else { continue };
+            for source in sources_read(&self.window[at], copy) {
+                self.traffic.entry(*source).or_default().sent += len;
+                self.traffic.entry(copy.target).or_default().received += len;
+            }
             if let Some(node) = self.nodes.iter_mut().find(|node| node.node == copy.target) {
                 node.free_bytes = node.free_bytes.saturating_sub(len);
             }
-            if let Ok(at) = self.window.binary_search_by_key(&copy.chunk, |chunk| chunk.chunk) {
-                self.window[at].replicas.push(copy.target);
-            }
+            self.window[at].replicas.push(copy.target);
         }
         let waits: BTreeMap<ChunkId, Reason> = plan.waits.iter().map(|wait| (wait.chunk, wait.reason)).collect();
         let result = &mut self.result;
@@ -161,17 +169,27 @@ impl Run {
 mod tests {
     use dfs_proto::InodeId;
     use dfs_proto::msg::diagnose::Amount;
+    use dfs_proto::placement::Rule;
 
     use super::*;
+    use crate::plan::repair::rebuild::tests as stripe;
     use crate::state::spread::Place;
     use crate::testing::{NODES, Rig};
 
     /// 50 chunks of 1000 bytes on the first three of four nodes; the last node has `free_bytes`.
     fn after(dead: &[usize], free_bytes: u64) -> (Forecast, u64) {
+        under(Policy::default(), nodes(dead, free_bytes))
+    }
+
+    fn under(policy: Policy, nodes: Vec<NodeView>) -> (Forecast, u64) {
         let mut rig = Rig::new();
         for number in 0..50 {
             rig.write_new(InodeId::ROOT, &number.to_string(), 1000);
         }
+        forecast(&rig.state, nodes, &policy, &BTreeSet::new(), &|_| {}).unwrap()
+    }
+
+    fn nodes(dead: &[usize], free_bytes: u64) -> Vec<NodeView> {
         let node = |(index, node)| NodeView {
             node,
             liveness: if dead.contains(&index) { Liveness::Dead } else { Liveness::Live },
@@ -184,8 +202,7 @@ mod tests {
             scanned: true,
             place: Place::default(),
         };
-        let nodes = NODES.into_iter().enumerate().map(node).collect();
-        forecast(&rig.state, nodes, &Policy::default(), &BTreeSet::new(), &|_| {}).unwrap()
+        NODES.into_iter().enumerate().map(node).collect()
     }
 
     fn amount(chunks: u64) -> Amount {
@@ -208,5 +225,25 @@ mod tests {
         assert_eq!([two_dead.one_replica, two_dead.copies, two_dead.lacking_nodes], [amount(50); 3]);
         let (full, _) = after(&[0], 20_500);
         assert_eq!((full.copies, full.lacking_space), (amount(20), amount(30)));
+    }
+
+    #[test]
+    fn the_placement_rule_chooses_the_targets() {
+        let mut nodes = nodes(&[0], 1 << 20);
+        nodes.push(NodeView { node: NodeId(99), total_bytes: 1 << 60, ..nodes[3].clone() });
+        let busiest = |rule| under(Policy { rule, ..Policy::default() }, nodes.clone()).0.busiest_bytes;
+        assert!(busiest(Rule::Weighted) < 30_000);
+        assert_eq!(busiest(Rule::Rendezvous), 50_000, "the hash selects the far larger datanode");
+    }
+
+    #[test]
+    fn a_rebuild_reads_as_many_chunks_as_its_stripe_has_data_chunks() {
+        let (nodes, window) = (stripe::nodes(&[1, 2, 3, 4, 5], &[1]), vec![stripe::member(1, &[1])]);
+        let (policy, traffic, result) = Default::default();
+        let mut run = Run { nodes, policy, window, traffic, passes: 0, result };
+        run.pass();
+        let traffic: Vec<_> = run.traffic.iter().map(|(node, bytes)| (node.0, bytes.sent, bytes.received)).collect();
+        assert_eq!(traffic, [(2, 100, 0), (3, 100, 0), (5, 0, 200)]);
+        assert_eq!(run.result.copies, Amount { chunks: 1, bytes: 100 });
     }
 }

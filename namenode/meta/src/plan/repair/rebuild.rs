@@ -81,7 +81,7 @@ impl Planner<'_> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use dfs_proto::{ChunkId, Epoch};
 
     use super::*;
@@ -91,7 +91,7 @@ mod tests {
     use crate::state::spread::tests::place;
 
     /// Datanodes 1, 2, ... on these machines of one rack.
-    fn nodes(machines: &[u8], dead: &[u64]) -> Vec<NodeView> {
+    pub fn nodes(machines: &[u8], dead: &[u64]) -> Vec<NodeView> {
         let node = |(id, machine): (u64, &u8)| NodeView {
             node: NodeId(id),
             liveness: if dead.contains(&id) { Liveness::Dead } else { Liveness::Live },
@@ -114,7 +114,7 @@ mod tests {
     }
 
     /// Member `id` of a 2+2 stripe whose chunks 1 to 4 are on the datanodes 1 to 4.
-    fn member(id: u64, lost: &[u64]) -> ChunkView {
+    pub fn member(id: u64, lost: &[u64]) -> ChunkView {
         let others = || (1..=4).filter(|other| *other != id);
         let holders = |id: u64| {
             let (home, all) = (NodeId(id), vec![NodeId(id)]);

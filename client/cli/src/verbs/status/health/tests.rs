@@ -89,7 +89,7 @@ fn a_cluster_where_all_is_well_is_ok_and_has_nothing_left_to_do() {
 fn a_namenode_s_disk_warns_before_it_is_full_and_is_an_error_where_it_stops_all() {
     let judged = |node: u64, total_bytes: u64, free_bytes: u64, full: bool| {
         let disk = NamenodeDisk { node: NodeId(node), path: "/meta".into(), total_bytes, free_bytes, full };
-        let health = Health::of(&healthy(), &names()).with_disks(&[disk], Some(NodeId(1)), &names());
+        let health = Health::of(&healthy(), &names()).with_disks(&[disk], &healthy(), &names());
         let said = health.reasons.first().map(|reason| format!("{} -> {}", reason.text, reason.command));
         (health.word(), said.unwrap_or_default())
     };
@@ -97,7 +97,12 @@ fn a_namenode_s_disk_warns_before_it_is_full_and_is_an_error_where_it_stops_all(
     assert_eq!(judged(2, 8 << 40, 5 << 30, false).0, Word::Ok, "a small part of a large disk");
     let nearly = "disk of nn2 is nearly full: 1.0 GiB left -> df -h /meta";
     assert_eq!(judged(2, 100 << 30, 1 << 30, false), (Word::Warn, nearly.to_owned()));
-    assert_eq!(judged(2, 100 << 30, 0, true).0, Word::Err, "a follower");
+    assert_eq!(judged(2, 100 << 30, 0, true).0, Word::Warn, "one follower");
+    let full = |id| NamenodeDisk { node: NodeId(id), path: "/meta".into(), total_bytes: 9, free_bytes: 0, full: true };
+    assert_eq!(
+        Health::of(&healthy(), &names()).with_disks(&[full(2), full(3)], &healthy(), &names()).word(),
+        Word::Err
+    );
     let (word, said) = judged(1, 100 << 30, 0, true);
     assert_eq!(word, Word::Err);
     assert!(said.contains("nn1, the leader, is full"), "{said}");
