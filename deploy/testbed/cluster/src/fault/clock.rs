@@ -58,6 +58,15 @@ fn build_shim(dir: &Path) -> Result<PathBuf> {
     Ok(library)
 }
 
+/// The value of `LD_PRELOAD` for a process with a false clock.
+pub fn preload(dir: &Path) -> Result<String> {
+    let library = LIBRARIES
+        .into_iter()
+        .find(|path| Path::new(path).exists())
+        .context("libfaketime is missing: apt-get install faketime")?;
+    Ok(format!("{}:{library}", build_shim(dir)?.display()))
+}
+
 /// Nodes and mounts whose wall clocks can be set.
 pub struct Clocks {
     /// The value of `LD_PRELOAD`.
@@ -70,12 +79,8 @@ impl Clocks {
     /// Starts these processes anew, each with a clock that can be set and still tells the true time. The files are kept
     /// in `dir`.
     pub fn install(cluster: &Cluster, names: &[String], dir: &Path) -> Result<Clocks> {
-        let library = LIBRARIES
-            .into_iter()
-            .find(|path| Path::new(path).exists())
-            .context("libfaketime is missing: apt-get install faketime")?;
         let offsets = names.iter().map(|name| (name.clone(), dir.join(format!("{name}.clock")))).collect();
-        let clocks = Clocks { preload: format!("{}:{library}", build_shim(dir)?.display()), offsets };
+        let clocks = Clocks { preload: preload(dir)?, offsets };
         names.iter().try_for_each(|name| cluster.kill(name))?;
         for name in names {
             clocks.set(name, 0)?;

@@ -42,6 +42,7 @@ mod procedures;
 mod quotas;
 mod racks;
 mod restarts;
+mod safeguards;
 mod samples;
 mod snapshots;
 mod stripes;
