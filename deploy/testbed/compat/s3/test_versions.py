@@ -6,6 +6,7 @@ import signal
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from xml.etree import ElementTree
 
 import pytest
 
@@ -34,6 +35,19 @@ def top(cluster, alice, own):
     """Enables versioning in alice's bucket, and returns its directory."""
     set_versioning(alice, own)
     return cluster.mount / "buckets" / own
+
+
+def test_a_page_has_versions_and_markers_in_one_sequence(gateway, alice, own, top):
+    expected = []
+    for key in "c", "b\r<", "a":
+        for _ in range(2):
+            expected.insert(0, ("Version", key, put(alice, own, key)))
+            expected.insert(0, ("DeleteMarker", key, alice.delete_object(Bucket=own, Key=key)["VersionId"]))
+    # boto3 would sort the entries into two lists.
+    page = ElementTree.fromstring(gateway.signed("GET", f"/{own}?versions=")[1])
+    entries = [entry for entry in page if entry.find("{*}VersionId") is not None]
+    listed = [(entry.tag.split("}")[1], entry.findtext("{*}Key"), entry.findtext("{*}VersionId")) for entry in entries]
+    assert listed == expected
 
 
 def test_every_gateway_follows_the_status_at_once(s3, tls, bob, bucket):

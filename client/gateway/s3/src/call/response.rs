@@ -1,9 +1,14 @@
 //! Corrections to the responses of s3s.
 
+use bytes::Bytes;
 use http::{Method, Response, StatusCode};
 use s3s::Body;
 
 use crate::error::Error;
+
+/// An extension of a response: the XML that takes the place of the one that s3s has written.
+#[derive(Clone)]
+pub struct Document(pub Bytes);
 
 pub fn of_error(error: Error) -> Response<Body> {
     error.0.to_http_response().unwrap_or_else(|_| with_status(StatusCode::INTERNAL_SERVER_ERROR))
@@ -19,6 +24,9 @@ pub fn correct(response: &mut Response<Body>, method: &Method, region: &str) {
     if method == Method::HEAD && response.status() == StatusCode::OK && response.headers().contains_key("content-range")
     {
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+    }
+    if let Some(Document(xml)) = response.extensions_mut().remove() {
+        *response.body_mut() = xml.into();
     }
     let id = rand::random::<u64>();
     response.headers_mut().insert("x-amz-request-id", id.into());

@@ -8,16 +8,19 @@ use s3s::dto::{
     self, CommonPrefix, DeleteMarkerEntry, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput,
     ListObjectsInput, ListObjectsOutput, ListObjectsV2Input, ListObjectsV2Output, ObjectVersion,
 };
+use s3s::xml::{SerResult, Serialize, SerializeContent, Serializer};
 use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use crate::access::policy::Action;
+use crate::call::response::Document;
 use crate::checksum::checksum_type;
 use crate::error::Result;
 use crate::query::encode;
 use crate::record::{Object, owner};
 use crate::store::Store;
 use crate::versions::id::VersionId;
+use crate::xml;
 
 /// S3's limit for one page of keys, uploads or parts.
 const PAGE_MAX: i32 = 1000;
@@ -153,6 +156,32 @@ pub async fn list_objects_v2(
     }))
 }
 
+/// S3 sends versions and delete markers as one sequence, by key and newest first, and clients such as `mc` rely on that.
+/// s3s would send two lists.
+struct VersionListing {
+    /// Without versions and delete markers.
+    rest: ListObjectVersionsOutput,
+    entries: Vec<VersionEntry>,
+}
+
+enum VersionEntry {
+    Marker(Box<DeleteMarkerEntry>),
+    Version(Box<ObjectVersion>),
+}
+
+impl Serialize for VersionListing {
+    fn serialize<W: std::io::Write>(&self, out: &mut Serializer<W>) -> SerResult {
+        out.decl()?;
+        out.element_with_ns("ListVersionsResult", "http://s3.amazonaws.com/doc/2006-03-01/", |out| {
+            self.rest.serialize_content(out)?;
+            self.entries.iter().try_for_each(|entry| match entry {
+                VersionEntry::Marker(marker) => out.content("DeleteMarker", &**marker),
+                VersionEntry::Version(version) => out.content("Version", &**version),
+            })
+        })
+    }
+}
+
 pub async fn list_object_versions(
     store: &Store,
     caller: &Caller,
@@ -167,7 +196,7 @@ pub async fn list_object_versions(
     }
     let list = |user| store.list_versions(user, &input.bucket, (&range, after), max);
     let page = store.as_reader(caller, &input.bucket, Action::ListVersions(&range.prefix), list).await?;
-    let (mut versions, mut markers, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut entries, mut prefixes) = (Vec::new(), Vec::new());
     for (key, version) in page.items {
         let key = encoding.apply(Some(&key));
         let Some(version) = version else {
@@ -177,9 +206,11 @@ pub async fn list_object_versions(
         let (is_latest, version_id) = (Some(version.is_latest), Some(version.object.version_id().into()));
         let dto::Object { checksum_algorithm, checksum_type, e_tag, key, last_modified, owner, size, .. } =
             describe(key, &version.object);
-        match version.is_marker {
-            true => markers.push(DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id }),
-            false => versions.push(ObjectVersion {
+        entries.push(match version.is_marker {
+            true => {
+                VersionEntry::Marker(Box::new(DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id }))
+            }
+            false => VersionEntry::Version(Box::new(ObjectVersion {
                 checksum_algorithm,
                 checksum_type,
                 e_tag,
@@ -191,11 +222,11 @@ pub async fn list_object_versions(
                 size,
                 storage_class: Some("STANDARD".to_owned().into()),
                 version_id,
-            }),
-        }
+            })),
+        });
     }
     let (next_key, next_id) = page.next.unzip();
-    Ok(S3Response::new(ListObjectVersionsOutput {
+    let rest = ListObjectVersionsOutput {
         name: Some(input.bucket),
         prefix: encoding.apply(Some(range.prefix.as_str())),
         key_marker: encoding.apply(Some(range.marker.as_str())),
@@ -204,11 +235,12 @@ pub async fn list_object_versions(
         is_truncated: Some(next_key.is_some()),
         next_key_marker: encoding.apply(next_key.as_deref()),
         next_version_id_marker: next_id.flatten().map(String::from),
-        versions: Some(versions),
-        delete_markers: Some(markers),
         common_prefixes: Some(prefixes),
         delimiter: encoding.apply(Some(range.delimiter.as_str()).filter(|text| !text.is_empty())),
         encoding_type: input.encoding_type,
         ..ListObjectVersionsOutput::default()
-    }))
+    };
+    let mut response = S3Response::new(ListObjectVersionsOutput::default());
+    response.extensions.insert(Document(xml::encode(&VersionListing { rest, entries })?.into()));
+    Ok(response)
 }
