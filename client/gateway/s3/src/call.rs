@@ -105,7 +105,8 @@ impl Gateway {
         response::correct(&mut response, &method, &self.store.region);
         let (status, headers) = (response.status(), response.headers_mut());
         headers.extend(progress.cors);
-        if !status.is_success() && !body_ended.load(Ordering::Relaxed) {
+        // A body that fails its checks may be longer than announced, and its rest would begin the next request.
+        if status == StatusCode::BAD_REQUEST || (!status.is_success() && !body_ended.load(Ordering::Relaxed)) {
             set(headers, "connection", "close");
         }
         if status == StatusCode::FORBIDDEN {

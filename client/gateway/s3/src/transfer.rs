@@ -156,22 +156,23 @@ impl Hashing {
 
 /// Reads and hashes a whole file.
 pub async fn digest(file: &File, algorithm: Option<Algorithm>) -> Result<Digests> {
-    let (mut hashing, mut range) = (Hashing::new(algorithm), 0..file.attr().size_bytes);
+    let attr = file.attr();
+    let (mut hashing, mut range) = (Hashing::new(algorithm), 0..attr.size_bytes);
     while !range.is_empty() {
-        hashing = hashing.update(read_block(file, &mut range).await?).await?;
+        hashing = hashing.update(read_block(file, attr.version, &mut range).await?).await?;
     }
     Ok(hashing.wait().await?.finish())
 }
 
-/// A response body with a range of the file. It reads the first block at once, so that the client gets a proper error
-/// for an unreadable file. A later error breaks the connection.
-pub async fn send(file: File, mut range: Range<u64>) -> Result<StreamingBlob> {
-    let first = read_block(&file, &mut range).await?;
-    let rest = stream::try_unfold((file, range), |(file, mut range)| async move {
+/// A response body with a range of this version of the file. It reads the first block at once, so that the client gets a
+/// proper error for an unreadable file. A later error breaks the connection.
+pub async fn send(file: File, version: u64, mut range: Range<u64>) -> Result<StreamingBlob> {
+    let first = read_block(&file, version, &mut range).await?;
+    let rest = stream::try_unfold((file, range), move |(file, mut range)| async move {
         if range.is_empty() {
             return Ok(None);
         }
-        match read_block(&file, &mut range).await {
+        match read_block(&file, version, &mut range).await {
             Ok(block) => Ok(Some((block, (file, range)))),
             Err(Error(error)) => {
                 warn!(inode = %file.inode(), %error, "an S3 download was cut off");
@@ -186,10 +187,11 @@ pub async fn send(file: File, mut range: Range<u64>) -> Result<StreamingBlob> {
 }
 
 /// Reads the front of a range that is not empty, and advances the range.
-async fn read_block(file: &File, range: &mut Range<u64>) -> Result<Bytes> {
+async fn read_block(file: &File, version: u64, range: &mut Range<u64>) -> Result<Bytes> {
     let block = file.read(range.start, (range.end - range.start).min(BLOCK_BYTES as u64) as usize).await?;
-    if block.is_empty() {
-        return Err(Error::contended());
+    // The client library learns a newer version together with its extents, so this needs no request to the leader.
+    if block.is_empty() || file.attr().version != version {
+        return Err(refuse!(SlowDown, "Another client wrote to the file while it was being read. Try again."));
     }
     range.start += block.len() as u64;
     Ok(block)

@@ -8,8 +8,9 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from botocore.exceptions import IncompleteReadError, ResponseStreamingError
 
-from bed import Cluster, complete, keys_of, part, read, refused, run, start
+from bed import MIB, Cluster, complete, keys_of, part, read, refused, run, start
 
 
 def test_a_mount_and_the_gateway_see_the_same_file(s3, bucket, mounted):
@@ -159,3 +160,17 @@ def test_down_stops_the_gateway_and_up_starts_it_with_the_same_key(tmp_path):
         assert read(first.client(), "kept", "k") == b"x"
     finally:
         cluster.dfs("down")
+
+
+def test_a_download_ends_instead_of_mixing_two_versions(s3, bucket, mounted):
+    # More than the sockets can buffer.
+    size = 32 * MIB
+    s3.put_object(Bucket=bucket, Key="k", Body=bytes(size))
+    body = s3.get_object(Bucket=bucket, Key="k")["Body"]
+    with (mounted / "k").open("r+b") as file:
+        for offset in 0, size - 1:
+            os.pwrite(file.fileno(), b"x", offset)
+    # Another download makes the gateway load the new extents.
+    assert read(s3, bucket, "k", Range="bytes=-1") == b"x"
+    with pytest.raises((IncompleteReadError, ResponseStreamingError)):
+        body.read()

@@ -98,3 +98,12 @@ def test_keys_survive_xml_in_both_directions(gateway, s3, bucket):
     assert gateway.signed("POST", f"/{bucket}?delete=", batch)[0] == 200
     listing = ElementTree.fromstring(gateway.signed("GET", f"/{bucket}")[1])
     assert [key.text for key in listing.iterfind(".//{*}Key")] == ["Icon\r", "a"]
+
+
+def test_the_rest_of_a_body_that_is_too_long_does_not_begin_the_next_request(gateway, bucket):
+    md5_of_bar = "N7UdGUp1E+RbVvZSTy1R8g=="
+    connection = gateway.begin_upload(f"/{bucket}/k", 2, {"content-md5": md5_of_bar})
+    connection.send(b"bar")
+    response = connection.getresponse()
+    assert (response.status, response.getheader("connection")) == (400, "close")
+    assert b"BadDigest" in response.read()

@@ -24,7 +24,7 @@ pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetOb
     let Found { object, file, .. } = store.read_granted(caller, target!(input)?, true).await?;
     let (range, headers) = describe(&object, &request, input.range, input.part_number)?;
     let body = match file {
-        Some(file) if !range.is_empty() => Some(transfer::send(file, range).await?),
+        Some(file) if !range.is_empty() => Some(transfer::send(file, object.attr.version, range).await?),
         _ => None,
     };
     // s3s chooses the status by this field.
