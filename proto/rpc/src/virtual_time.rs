@@ -27,12 +27,13 @@ thread_local! {
 impl VirtualTime {
     /// Starts at the time of the machine. Must be called within the runtime whose time it follows.
     pub fn start() -> VirtualTime {
-        VirtualTime(Arc::new(Inner {
-            start: Instant::now(),
-            since_1970: machine_since_1970(),
-            working: Mutex::new(0),
-            rest: Condvar::new(),
-        }))
+        VirtualTime::start_at(machine_since_1970())
+    }
+
+    /// Like [`VirtualTime::start`], for a test that depends on the time of day.
+    #[doc(hidden)]
+    pub fn start_at(since_1970: Duration) -> VirtualTime {
+        VirtualTime(Arc::new(Inner { start: Instant::now(), since_1970, working: Mutex::new(0), rest: Condvar::new() }))
     }
 
     /// From here on this thread goes by it.

@@ -95,7 +95,7 @@ impl Bucket {
 
     /// Stores a lifecycle configuration, and applies it once as if the time were `now_s`.
     pub async fn expire(&self, configuration: &str, now_s: i64) -> Result {
-        self.store.set_lifecycle(&self.caller, &self.name, &xml::decode(configuration.as_bytes())?).await?;
+        self.store.set_lifecycle(&self.caller, &self.name, &xml::decode(configuration.as_bytes())?, None).await?;
         let directory = self.store.own_bucket(&self.caller, &self.name).await?;
         Ok(Box::pin(lifecycle::sweep_bucket(&self.store, &self.name, &directory, now_s)).await?)
     }

@@ -1,8 +1,10 @@
 //! Applies the lifecycle rules of all buckets. Every gateway does this: a removal is conditional, so they need not agree.
 
+mod arrival;
 pub mod rules;
 mod selection;
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use dfs_client::proto::msg::listing::KeyRange;
@@ -11,6 +13,8 @@ use s3s::dto::BucketLifecycleConfiguration;
 use serde::{Deserialize, Serialize};
 use tracing::{debug, info, warn};
 
+use self::arrival::Arrivals;
+use self::rules::Rule;
 use self::selection::Selection;
 use crate::error::{Error, Result};
 use crate::record::Object;
@@ -18,6 +22,7 @@ use crate::settings::{Kind, require_owner};
 use crate::store::removal::Rank;
 use crate::store::{Store, Target};
 use crate::uploads::{Description, name_prefix};
+use crate::versions::listing::Version;
 use crate::xml;
 
 /// Rules count in days, and each pass lists every key below their prefixes.
@@ -36,6 +41,16 @@ struct Stored {
     /// The bucket's inode. The rules do not act on a copy of the bucket, which may be a backup.
     inode: u64,
     xml: String,
+    transition_minimum: Option<String>,
+}
+
+/// The lifecycle configuration that is in force.
+#[derive(PartialEq)]
+pub struct Lifecycle {
+    caller: Caller,
+    pub configuration: BucketLifecycleConfiguration,
+    /// The request's `x-amz-transition-default-minimum-object-size`. It has no effect, but Terraform reads it back.
+    pub transition_minimum: Option<String>,
 }
 
 impl Store {
@@ -44,21 +59,23 @@ impl Store {
         caller: &Caller,
         bucket: &str,
         configuration: &BucketLifecycleConfiguration,
+        transition_minimum: Option<String>,
     ) -> Result {
         let xml = String::from_utf8_lossy(&xml::encode(configuration)?).into_owned();
         let inode = self.own_bucket(caller, bucket).await?.inode;
-        let json = serde_json::to_vec(&Stored { caller: caller.clone(), inode: inode.0, xml });
+        let json = serde_json::to_vec(&Stored { caller: caller.clone(), inode: inode.0, xml, transition_minimum });
         self.set_setting(bucket, inode, Kind::Lifecycle, Some(json.map_err(|error| refuse!(InternalError, "{error}"))?))
             .await
     }
 
-    /// The configuration that is in force, and its user. Rules lapse when that user no longer owns the bucket.
-    pub async fn lifecycle(&self, bucket: &Attr) -> Result<Option<(Caller, BucketLifecycleConfiguration)>> {
+    /// Rules lapse when the user who set them no longer owns the bucket.
+    pub async fn lifecycle(&self, bucket: &Attr) -> Result<Option<Lifecycle>> {
         let stored =
             self.setting(bucket, Kind::Lifecycle).await?.and_then(|json| serde_json::from_slice::<Stored>(&json).ok());
         let stored =
             stored.filter(|stored| stored.inode == bucket.inode.0 && require_owner(&stored.caller, bucket).is_ok());
-        stored.map(|stored| Ok((stored.caller, xml::decode(stored.xml.as_bytes())?))).transpose()
+        let Some(Stored { caller, xml, transition_minimum, .. }) = stored else { return Ok(None) };
+        Ok(Some(Lifecycle { caller, configuration: xml::decode(xml.as_bytes())?, transition_minimum }))
     }
 }
 
@@ -85,7 +102,7 @@ async fn sweep(store: &Store) -> Result {
 
 pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) -> Result {
     let lifecycle = store.lifecycle(attr).await?;
-    let Some((caller, configuration)) = &lifecycle else { return Ok(()) };
+    let Some(Lifecycle { caller, configuration, .. }) = &lifecycle else { return Ok(()) };
     // The source applies the rules, and its mirror would refuse a target that the gateway has changed.
     let names = [store.root.to_vec(), vec![crate::store::bucket_name(bucket)?]].concat();
     if dfs_client::internal::mirror::is_in_target(&store.dfs, &names).await? {
@@ -106,7 +123,8 @@ pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) 
             let range = KeyRange { prefix: prefix.clone(), delimiter: String::new(), marker };
             let page = store.list_versions(&Caller::ROOT, bucket, (&range, after), PAGE).await?;
             next = page.next;
-            for batch in selection.of_page(page.items).chunks(REMOVALS_AT_ONCE) {
+            let arrivals = Box::pin(arrivals(store, bucket, rules, &page.items)).await?;
+            for batch in selection.of_page(page.items, &arrivals).chunks(REMOVALS_AT_ONCE) {
                 // The owner may have withdrawn the rules during a long pass.
                 if store.lifecycle(store.locate(&Caller::ROOT, bucket, &[]).await?.last()).await? != lifecycle {
                     break 'prefixes;
@@ -134,4 +152,23 @@ pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) 
         info!(bucket, objects, not_removed, uploads, "applied the lifecycle rules of a bucket");
     }
     Ok(())
+}
+
+/// The current objects of a page that the rules may expire, each with the time at which it got its key.
+async fn arrivals(
+    store: &Store,
+    bucket: &str,
+    rules: &[Rule],
+    items: &[(String, Option<Version>)],
+) -> Result<HashMap<String, i64>> {
+    let (mut arrivals, mut found) = (Arrivals::new(store, bucket), HashMap::new());
+    for (key, version) in items {
+        if let Some(Version { object, is_latest: true, is_marker: false, .. }) = version
+            && rules.iter().any(|rule| rule.may_expire(key, object.size(), &object.record.tags))
+            && let Some(arrived_s) = arrivals.of(key, object).await?
+        {
+            found.insert(key.clone(), arrived_s);
+        }
+    }
+    Ok(found)
 }

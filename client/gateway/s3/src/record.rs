@@ -83,11 +83,23 @@ pub struct Record {
     /// Only in a part that was copied: the permission bits that the completed object must not have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub withheld: Option<u16>,
+    /// [`key_hash`] of the key to which the object was uploaded. Another protocol may have moved the file since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_hash: Option<u64>,
+    /// When a request last set the tags, in seconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tagged_s: Option<i64>,
 }
 
 /// The inode number that a file also has in every snapshot.
 pub fn own_number(attr: &Attr) -> u64 {
     attr.inode.snapshot().map_or(attr.inode, |(_, own)| own).0
+}
+
+/// The first eight bytes of the key's SHA-256, as a big-endian number.
+pub fn key_hash(key: &str) -> u64 {
+    let digest = ring::digest::digest(&ring::digest::SHA256, key.as_bytes());
+    u64::from_be_bytes(*digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
 fn stamp(attr: &Attr) -> (u64, i64, u32) {

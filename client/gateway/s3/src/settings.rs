@@ -16,6 +16,8 @@ use crate::xml;
 pub enum Kind {
     /// Objects have this one too.
     Acl,
+    /// Only the directories in a bucket have this one.
+    Arrival,
     Cors,
     Lifecycle,
     /// The bucket's owner has shared an object by its ACL.
@@ -32,6 +34,7 @@ impl Kind {
     pub fn xattr(self) -> XattrName {
         let name = match self {
             Kind::Acl => "acl",
+            Kind::Arrival => "arrival",
             Kind::Cors => "cors",
             Kind::Lifecycle => "lifecycle",
             Kind::ObjectAcls => "object-acls",

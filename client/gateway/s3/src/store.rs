@@ -226,7 +226,8 @@ impl Store {
         let Draft { file, is_reserved, writer: ref caller, metadata, bucket, key, condition } = draft;
         file.flush().await?;
         let mut attr = file.attr();
-        let mut record = Record { headers: metadata.headers, tags: metadata.tags, ..record }.for_file(&attr);
+        let key_hash = Some(crate::record::key_hash(&key.text));
+        let mut record = Record { headers: metadata.headers, tags: metadata.tags, key_hash, ..record }.for_file(&attr);
         for _ in 0..TRIES {
             // Again, because a directory may have been renamed or pruned during the upload.
             let (mut place, mut change) = (self.locate(caller, &bucket, &key.names).await?, None);

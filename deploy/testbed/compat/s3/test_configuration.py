@@ -98,6 +98,29 @@ def test_lifecycle_rules_remove_only_what_they_select(cluster, gateway, s3, alic
         alice.get_bucket_lifecycle_configuration(Bucket=own)
 
 
+def test_lifecycle_rules_remove_only_the_directories_that_s3_made(cluster, gateway, s3, bucket, mounted):
+    (mounted / "spool/incoming").mkdir(parents=True)
+    for key in "uploaded/", "implicit/k":
+        s3.put_object(Bucket=bucket, Key=key)
+    rule = {"Status": "Enabled", "Filter": {}, "Expiration": {"Date": "2020-01-01T00:00:00Z"}}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+    with cluster.gateway(gateway.key) as started:
+        log = cluster.home / f"gateway-{started.host.split(':')[1]}.log"
+        wait_until("the pass has ended", lambda: bucket in log.read_text())
+    assert (keys_of(s3, bucket), os.listdir(mounted)) == (["spool/incoming/"], ["spool"])
+
+
+def test_responses_about_lifecycle_rules_name_the_minimum_size_of_transitions(s3, bucket):
+    field = "TransitionDefaultMinimumObjectSize"
+    rules = {"Rules": [{"Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}]}
+    for options in {field: "varies_by_storage_class"}, {}:
+        put = s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration=rules, **options)
+        got = s3.get_bucket_lifecycle_configuration(Bucket=bucket)
+        assert put[field] == got[field] == options.get(field, "all_storage_classes_128K")
+    with refused("InvalidArgument"):
+        s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration=rules, **{field: "other"})
+
+
 def test_bad_lifecycle_rules_are_refused(s3, bucket):
     rule = {"ID": "a", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}}
     for code, rules in [

@@ -116,6 +116,11 @@ impl Rule {
             && self.smaller_than.is_none_or(|bound| (size as i64) < bound)
     }
 
+    /// Whether the rule expires such an object at some age.
+    pub fn may_expire(&self, key: &str, size: u64, tags: &Tags) -> bool {
+        self.selects(key, size, tags) && self.objects.is_some()
+    }
+
     pub fn expires_object(&self, key: &str, size: u64, tags: &Tags, written_s: i64, now_s: i64) -> bool {
         self.selects(key, size, tags) && self.objects.is_some_and(|expiry| expiry.is_due(written_s, now_s))
     }

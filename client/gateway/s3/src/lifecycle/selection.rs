@@ -1,5 +1,7 @@
 //! Selects what has expired from a listing of versions.
 
+use std::collections::HashMap;
+
 use super::rules::Rule;
 use crate::record::Object;
 use crate::store::removal::Rank;
@@ -27,7 +29,8 @@ impl<'a> Selection<'a> {
         Selection { rules, now_s, previous: Default::default() }
     }
 
-    pub fn of_page(&mut self, items: Vec<(String, Option<Version>)>) -> Vec<Expired> {
+    /// `arrivals` has the current objects that may expire, each with the time at which it got its key.
+    pub fn of_page(&mut self, items: Vec<(String, Option<Version>)>, arrivals: &HashMap<String, i64>) -> Vec<Expired> {
         let (mut items, mut expired) = (items.into_iter().peekable(), Vec::new());
         while let Some((key, Some(listed))) = items.next() {
             let (object, now_s) = (&listed.object, self.now_s);
@@ -37,7 +40,9 @@ impl<'a> Selection<'a> {
             let has_older = items.peek().is_some_and(|(next, _)| *next == key);
             let is_due = |rule: &Rule| match (listed.is_latest, listed.is_marker) {
                 // A file that was just copied in with its old modification time is still new.
-                (true, false) => rule.expires_object(&key, size, tags, created_s.max(object.attr.mtime.secs), now_s),
+                (true, false) => arrivals.get(&key).is_some_and(|arrived_s| {
+                    rule.expires_object(&key, size, tags, created_s.max(object.attr.mtime.secs).max(*arrived_s), now_s)
+                }),
                 (true, true) => !has_older && rule.expires_marker(&key, created_s, now_s),
                 // The file of an old version was created when the version became noncurrent.
                 (false, false) => rule.selects(&key, size, tags) && rule.expires_noncurrent(newer, created_s, now_s),

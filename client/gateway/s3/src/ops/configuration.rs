@@ -2,6 +2,7 @@
 
 use dfs_client::Caller;
 use http::StatusCode;
+use s3s::dto::TransitionDefaultMinimumObjectSize as TransitionMinimum;
 use s3s::{S3Request, S3Response, dto};
 
 use super::Reply;
@@ -58,11 +59,20 @@ pub async fn get_bucket_lifecycle_configuration(
     request: S3Request<dto::GetBucketLifecycleConfigurationInput>,
 ) -> Reply<dto::GetBucketLifecycleConfigurationOutput> {
     let stored = store.lifecycle(&store.own_bucket(caller, &request.input.bucket).await?).await?;
-    let (_, configuration) = stored.ok_or_else(|| not_configured("NoSuchLifecycleConfiguration"))?;
+    let stored = stored.ok_or_else(|| not_configured("NoSuchLifecycleConfiguration"))?;
     Ok(S3Response::new(dto::GetBucketLifecycleConfigurationOutput {
-        rules: Some(configuration.rules),
-        ..Default::default()
+        rules: Some(stored.configuration.rules),
+        transition_default_minimum_object_size: Some(transition_minimum(stored.transition_minimum)?),
     }))
+}
+
+/// S3 names one in every response about lifecycle rules.
+fn transition_minimum(wanted: Option<String>) -> Result<TransitionMinimum> {
+    let known = [TransitionMinimum::ALL_STORAGE_CLASSES_128K, TransitionMinimum::VARIES_BY_STORAGE_CLASS];
+    let found = known.into_iter().find(|name| wanted.as_deref().is_none_or(|wanted| wanted == *name));
+    found.map(TransitionMinimum::from_static).ok_or_else(|| {
+        refuse!(InvalidArgument, "x-amz-transition-default-minimum-object-size must be {}.", known.join(" or "))
+    })
 }
 
 pub async fn put_bucket_lifecycle_configuration(
@@ -75,8 +85,12 @@ pub async fn put_bucket_lifecycle_configuration(
     for rule in &mut configuration.rules {
         rule.id.get_or_insert_with(|| format!("{:016x}", rand::random::<u64>()));
     }
-    store.set_lifecycle(caller, &bucket, &configuration).await?;
-    Ok(S3Response::new(Default::default()))
+    let minimum =
+        transition_minimum(request.input.transition_default_minimum_object_size.map(|name| name.as_str().into()))?;
+    store.set_lifecycle(caller, &bucket, &configuration, Some(minimum.as_str().into())).await?;
+    Ok(S3Response::new(dto::PutBucketLifecycleConfigurationOutput {
+        transition_default_minimum_object_size: Some(minimum),
+    }))
 }
 
 pub async fn delete_bucket_lifecycle(

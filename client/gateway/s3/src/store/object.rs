@@ -131,7 +131,7 @@ impl Store {
     /// Tags are part of the record, so changing them needs the permission to write to the file.
     pub async fn set_tags(&self, caller: &Caller, target: Target<'_>, tags: Tags) -> Result<Object> {
         let (Found { object: Object { attr, record }, entry, .. }, change) = self.read_to_edit(caller, target).await?;
-        let record = Record { tags, ..record }.for_file(&attr);
+        let record = Record { tags, tagged_s: Some(jiff::Timestamp::now().as_second()), ..record }.for_file(&attr);
         match (change, entry) {
             (Some(mut change), Some(entry)) => {
                 self.dfs.access(caller, attr.inode, WRITE).await?;

@@ -123,7 +123,8 @@ impl Store {
         }
         let owner_could_create_it = [0, parent.uid].contains(&directory.uid) || parent.mode & 0o022 != 0;
         let names = self.dfs.list_xattrs(&Caller::ROOT, directory.inode).await?;
-        let has_attributes = names.iter().any(|name| name.kind() == XattrKinds::OTHER && *name != *XATTR);
+        let own = [XATTR.clone(), crate::settings::Kind::Arrival.xattr()];
+        let has_attributes = names.iter().any(|name| name.kind() == XattrKinds::OTHER && !own.contains(name));
         Ok(if actual == usual && owner_could_create_it && !has_attributes {
             Difference::None
         } else {

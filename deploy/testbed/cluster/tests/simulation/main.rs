@@ -14,6 +14,7 @@ mod commits;
 mod disk;
 mod faults;
 mod history;
+mod lifecycle;
 mod mirror;
 mod model;
 mod moved;
@@ -174,15 +175,19 @@ fn s3_versions_expire_by_lifecycle_rules() {
 
 /// Runs a future on a thread whose time passes only when nobody has anything to do.
 fn in_virtual_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
-    let clock: Arc<OnceLock<VirtualTime>> = Arc::default();
+    in_virtual_time_from(dfs_rpc::since_1970(), work)
+}
+
+fn in_virtual_time_from<T>(since_1970: std::time::Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+    let (clock, start) = (Arc::<OnceLock<VirtualTime>>::default(), move || VirtualTime::start_at(since_1970));
     let of_thread = clock.clone();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
-        .on_thread_start(move || of_thread.get_or_init(VirtualTime::start).install())
+        .on_thread_start(move || of_thread.get_or_init(start).install())
         .build();
     runtime.context("start a runtime")?.block_on(async {
-        clock.get_or_init(VirtualTime::start).install();
+        clock.get_or_init(start).install();
         bed::log();
         work.await
     })
