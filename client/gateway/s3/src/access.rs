@@ -7,7 +7,8 @@ pub mod policy;
 
 use std::sync::Arc;
 
-use dfs_client::{Attr, Caller};
+use dfs_client::internal::{AccessAcl, S3_GUEST_ID as GUEST_ID};
+use dfs_client::{Attr, Caller, ErrorKind, XattrKinds};
 use http::HeaderMap;
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +19,8 @@ use crate::query::header;
 use crate::settings::{Kind, Settings, require_owner};
 use crate::store::object::Found;
 use crate::store::{Store, Target};
+use crate::versions::entry::{READ, SEARCH};
 
-/// Stored in ACLs. It is not that of `nobody`, which other protocols use for unknown users.
-const GUEST_ID: u32 = 4_294_967_290;
 /// Also the caller of every request without a signature.
 pub static GUEST: Caller = Caller { uid: GUEST_ID, gid: GUEST_ID, groups: Vec::new() };
 
@@ -55,6 +55,18 @@ impl Audience {
         json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
     }
 
+    /// The ACL of an object, which is private unless it was set in the bucket's present generation.
+    pub fn of_object(json: Option<Vec<u8>>, generation: Option<u64>) -> Audience {
+        let numbered = json.as_ref().and_then(|json| serde_json::from_slice::<(Audience, u64)>(json).ok());
+        let (acl, set_in) = numbered.unwrap_or_else(|| (Audience::of_stored(json), 0));
+        if generation == Some(set_in) { acl } else { Audience::Private }
+    }
+
+    fn to_object(self, generation: u64) -> Option<Vec<u8>> {
+        self.to_stored()
+            .and_then(|plain| if generation == 0 { Some(plain) } else { serde_json::to_vec(&(self, generation)).ok() })
+    }
+
     pub fn to_stored(self) -> Option<Vec<u8>> {
         serde_json::to_vec(&self).ok().filter(|_| self != Audience::Private)
     }
@@ -73,8 +85,9 @@ impl Settings {
         acl >= needed && self.block.ignore_public_acls != Some(true) && !self.denies(caller)
     }
 
+    /// Whether no grant applies to the caller.
     fn denies(&self, caller: &Caller) -> bool {
-        self.policy.denied_users().contains(&caller.uid)
+        self.excludes_guest || self.policy.denied_users().contains(&caller.uid)
     }
 
     fn require_acls_unblocked(&self) -> Result {
@@ -98,6 +111,19 @@ fn is_missing(error: &Error) -> bool {
 }
 
 impl Store {
+    /// A denial is also an entry in the directory's POSIX ACL, but `chmod` and `setfacl` can make that ineffective.
+    pub async fn require_not_denied(&self, caller: &Caller, bucket: &str, directory: &Attr) -> Result {
+        if [0, directory.uid, GUEST_ID].contains(&caller.uid) || !directory.xattrs.contains(XattrKinds::OTHER) {
+            return Ok(());
+        }
+        match Box::pin(self.recent_settings_of(bucket, directory)).await? {
+            Some(settings) if settings.policy.denied_users().contains(&caller.uid) => {
+                Err(refuse!(AccessDenied, "The bucket's policy denies this user all access."))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Runs `read` as the caller, or else as the guest if the bucket grants `action` to the caller.
     pub async fn as_reader<'a, T, F: Future<Output = Result<T>>>(
         &self,
@@ -161,12 +187,18 @@ impl Store {
                 "A policy cannot deny user {uid}, who is root, owns the bucket or has an entry in its POSIX ACL."
             ));
         }
+        let mut has_changed = false;
         if json.is_some() {
+            has_changed = self.forget_ended_grants(caller, bucket, &directory, &settings).await?;
             edited = denied.into_iter().fold(edited.with_user(GUEST_ID, 5), |acl, uid| acl.with_user(uid, 0));
         }
-        // In this order, so that a policy which `chmod` has suspended does not come back in between.
+        // In this order, so that a policy which `chmod` has ended does not come back in between.
         self.set_setting(bucket, directory.inode, Kind::Policy, json).await?;
-        if edited == acl { Ok(()) } else { self.edit_acl(caller, &directory, |_| edited).await }
+        if edited == acl && !has_changed {
+            Ok(())
+        } else {
+            self.edit_bucket_acl(caller, bucket, &directory, |_| edited).await
+        }
     }
 
     /// [`Store::read`] by the caller's own permissions, the bucket's policy or the object's ACL.
@@ -178,7 +210,7 @@ impl Store {
             return result;
         }
         let settings = self.existing_settings(bucket).await?;
-        if !settings.has_object_acls {
+        if settings.object_acls.is_none() {
             return result;
         }
         let found = match self.read(&GUEST, target, open).await {
@@ -187,7 +219,7 @@ impl Store {
             Err(error) if error.code() == "AccessDenied" => return result,
             found => found?,
         };
-        let acl = Audience::of_stored(self.setting(&found.object.attr, Kind::Acl).await?);
+        let acl = Audience::of_object(self.setting(&found.object.attr, Kind::Acl).await?, settings.object_acls);
         if settings.acl_grants(caller, acl) { Ok(found) } else { result }
     }
 
@@ -195,9 +227,63 @@ impl Store {
         self.recent_settings(bucket).await?.ok_or_else(Error::no_such_bucket)
     }
 
-    /// Lets the guest list and search a bucket's directory.
-    async fn admit_guest(&self, caller: &Caller, directory: &Attr) -> Result {
-        self.edit_acl(caller, directory, |acl| acl.with_user(GUEST_ID, 5)).await
+    async fn edit_bucket_acl(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        directory: &Attr,
+        edit: impl FnOnce(AccessAcl) -> AccessAcl,
+    ) -> Result {
+        let edited = self.edit_acl(caller, directory, edit).await;
+        self.settings.forget(bucket);
+        edited
+    }
+
+    async fn guest_may(&self, directory: &Attr, settings: &Settings, rights: u8) -> Result<bool> {
+        match self.dfs.access(&GUEST, directory.inode, rights).await {
+            Err(error) if error.kind == ErrorKind::AccessDenied => Ok(false),
+            allowed => Ok(allowed.map(|()| !settings.excludes_guest)?),
+        }
+    }
+
+    /// Prepares a bucket for a new grant, which must not bring back the S3 ACLs that `chmod` has ended. Returns whether it
+    /// has changed the directory's POSIX ACL.
+    async fn forget_ended_grants(
+        &self,
+        caller: &Caller,
+        bucket: &str,
+        directory: &Attr,
+        settings: &Settings,
+    ) -> Result<bool> {
+        if settings.acl != Audience::Private && !self.guest_may(directory, settings, READ | SEARCH).await? {
+            self.set_setting(bucket, directory.inode, Kind::Acl, None).await?;
+        }
+        if let Some(generation) = settings.object_acls
+            && !self.guest_may(directory, settings, SEARCH).await?
+        {
+            let next = generation.wrapping_add(1).to_string();
+            self.set_setting(bucket, directory.inode, Kind::ObjectAcls, Some(next.into())).await?;
+        }
+        // The leader gives the guest a right that the mask has disabled only if its entry changes.
+        let mask = (directory.mode >> 3) as u8 & 7;
+        let is_masked = self.access_acl(directory).await?.user(GUEST_ID).is_some_and(|rights| rights & !mask != 0);
+        if is_masked {
+            self.edit_bucket_acl(caller, bucket, directory, |acl| acl.with_user(GUEST_ID, 0)).await?;
+        }
+        Ok(is_masked)
+    }
+
+    /// Lets the guest list and search a bucket's directory, for an S3 ACL.
+    async fn admit_guest(&self, caller: &Caller, bucket: &str, directory: &Attr, settings: &Settings) -> Result {
+        if settings.policy.allows_anything() && !self.guest_may(directory, settings, READ | SEARCH).await? {
+            return Err(refuse!(
+                InvalidBucketState,
+                "The bucket's permissions have ended its policy, and this ACL would bring it back. Delete the policy, or \
+                 set it again."
+            ));
+        }
+        self.forget_ended_grants(caller, bucket, directory, settings).await?;
+        self.edit_bucket_acl(caller, bucket, directory, |acl| acl.with_user(GUEST_ID, READ | SEARCH)).await
     }
 
     pub async fn set_bucket_acl(&self, caller: &Caller, bucket: &str, acl: Audience) -> Result {
@@ -205,35 +291,37 @@ impl Store {
         if acl == Audience::Private {
             self.edit_acl(caller, &directory, |acl| acl.without_group_and_others()).await?;
         } else {
-            self.read_settings(bucket, &directory).await?.require_acls_unblocked()?;
-            self.admit_guest(caller, &directory).await?;
+            let settings = self.read_settings(bucket, &directory).await?;
+            settings.require_acls_unblocked()?;
+            self.admit_guest(caller, bucket, &directory, &settings).await?;
         }
         self.set_setting(bucket, directory.inode, Kind::Acl, acl.to_stored()).await
     }
 
-    /// Prepares a bucket for an object with this ACL. Only the bucket's owner can share the first one.
-    pub async fn allow_object_acl(&self, caller: &Caller, bucket: &str, acl: Audience) -> Result {
+    /// Prepares a bucket for an object with this ACL, and returns the generation for it. Only the bucket's owner can share
+    /// the first one.
+    pub async fn allow_object_acl(&self, caller: &Caller, bucket: &str, acl: Audience) -> Result<u64> {
         if acl == Audience::Private {
-            return Ok(());
+            return Ok(0);
         }
         let directory = self.locate(caller, bucket, &[]).await?.last().clone();
         let settings = self.read_settings(bucket, &directory).await?;
         settings.require_acls_unblocked()?;
-        if settings.has_object_acls {
-            return Ok(());
+        if let Some(generation) = settings.object_acls {
+            return Ok(generation);
         }
         require_owner(caller, &directory)
             .map_err(|_| refuse!(AccessDenied, "Only the bucket's owner can share its first object by an ACL."))?;
-        // Any other grant has admitted the guest already. If `chmod` has suspended it, it must not come back.
+        // Any other grant has admitted the guest already. If `chmod` has ended it, it must not come back.
         if settings.acl == Audience::Private && self.setting(&directory, Kind::Policy).await?.is_none() {
-            self.admit_guest(caller, &directory).await?;
+            self.admit_guest(caller, bucket, &directory, &settings).await?;
         }
-        self.set_setting(bucket, directory.inode, Kind::ObjectAcls, Some(b"true".into())).await
+        self.set_setting(bucket, directory.inode, Kind::ObjectAcls, Some(b"0".into())).await.map(|()| 0)
     }
 
     pub async fn set_object_acl(&self, caller: &Caller, bucket: &str, file: &Attr, acl: Audience) -> Result {
         require_owner(caller, file)?;
-        self.allow_object_acl(caller, bucket, acl).await?;
-        self.set_setting(bucket, file.inode, Kind::Acl, acl.to_stored()).await
+        let generation = self.allow_object_acl(caller, bucket, acl).await?;
+        self.set_setting(bucket, file.inode, Kind::Acl, acl.to_object(generation)).await
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use dfs_client::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
 use s3s::dto::{CORSConfiguration, CORSRule, PublicAccessBlockConfiguration};
 
-use crate::access::Audience;
 use crate::access::policy::Policy;
+use crate::access::{Audience, GUEST};
 use crate::error::Result;
 use crate::store::Store;
 use crate::xml;
@@ -54,7 +54,10 @@ pub struct Settings {
     pub acl: Audience,
     pub block: PublicAccessBlockConfiguration,
     pub cors: Vec<CORSRule>,
-    pub has_object_acls: bool,
+    /// Only the ACLs of objects that were set in this generation count. `None` until the owner has shared an object.
+    pub object_acls: Option<u64>,
+    /// `chmod` has ended the grants.
+    pub excludes_guest: bool,
     pub policy: Policy,
 }
 
@@ -113,6 +116,11 @@ impl Store {
         self.settings.get(bucket, Box::pin(read)).await
     }
 
+    /// Like [`Store::recent_settings`], for a bucket that the caller has found.
+    pub async fn recent_settings_of(&self, bucket: &str, attr: &Attr) -> Result<Option<Arc<Settings>>> {
+        self.settings.get(bucket, async { Ok(Some(Arc::new(self.read_settings(bucket, attr).await?))) }).await
+    }
+
     pub async fn read_settings(&self, bucket: &str, attr: &Attr) -> Result<Settings> {
         if !attr.xattrs.contains(XattrKinds::OTHER) {
             return Ok(Settings::default());
@@ -129,7 +137,8 @@ impl Store {
             acl: Audience::of_stored(acl),
             block: block.map(|xml| xml::decode(&xml)).transpose()?.unwrap_or_default(),
             cors: cors.and_then(|xml| xml::decode::<CORSConfiguration>(&xml).ok()).unwrap_or_default().cors_rules,
-            has_object_acls: object_acls.is_some(),
+            object_acls: object_acls.map(|json| serde_json::from_slice(&json).unwrap_or(0)),
+            excludes_guest: self.access_acl(attr).await?.user(GUEST.uid) == Some(0),
             policy: policy.and_then(|json| Policy::parse(bucket, &json).ok()).unwrap_or_default(),
         })
     }

@@ -139,7 +139,9 @@ impl Store {
         let mut attrs = found.attrs.into_iter().skip(self.root.len());
         let (root, attrs) = (attrs.next(), attrs.collect::<Vec<_>>());
         let root = root.filter(|_| attrs.first().is_some_and(|bucket| bucket.kind == FileKind::Directory));
-        Ok(Place { root: root.ok_or_else(Error::no_such_bucket)?, attrs, complete: found.complete, xattr: found.xattr })
+        let root = root.ok_or_else(Error::no_such_bucket)?;
+        self.require_not_denied(caller, bucket, &attrs[0]).await?;
+        Ok(Place { root, attrs, complete: found.complete, xattr: found.xattr })
     }
 
     /// The directory that holds the buckets, if it exists.

@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from bed import complete, keys_of, part, read, refused, start, wait_until
 
 DENIED = (403, "AccessDenied")
@@ -176,3 +178,50 @@ def test_a_policy_denies_a_user_the_whole_bucket(cluster, s3, alice, bob, bucket
     assert read(alice, bucket, "k") == b"x"
     s3.delete_bucket_policy(Bucket=bucket)
     assert read(bob, bucket, "k") == b"x"
+
+
+@pytest.mark.parametrize("change", [["chmod", "705"], ["setfacl", "-b"], ["setfacl", "-m", "u:1602:rwx"]])
+def test_the_permissions_of_the_directory_do_not_cancel_a_denial(cluster, s3, alice, bob, bucket, mounted, change):
+    mounted.chmod(0o755)
+    s3.put_object(Bucket=bucket, Key="k", Body=b"x")
+    set_policy(s3, bucket, statement(bucket, "Deny", "s3:*"))
+    cluster.dfs(*change, f"/buckets/{bucket}")
+    bob.create_bucket(Bucket=f"{bucket}-2")
+    for denied in [
+        lambda: read(bob, bucket, "k"),
+        lambda: keys_of(bob, bucket),
+        lambda: bob.copy_object(Bucket=f"{bucket}-2", Key="k", CopySource=f"{bucket}/k"),
+    ]:
+        with refused("AccessDenied"):
+            denied()
+    assert read(alice, bucket, "k") == b"x"
+
+
+@pytest.mark.parametrize("change", [["setfacl", "-m", "g:77:rwx,d:g:77:rwx,d:o::rx"], ["chmod", "755"], ["chmod", "705"]])
+def test_opening_a_closed_bucket_to_users_does_not_make_it_public_again(cluster, gateway, alice, bob, own, change):
+    alice.put_bucket_policy(Bucket=own, Policy=policy(own))
+    cluster.dfs("chmod", "700", f"/buckets/{own}")
+    alice.put_object(Bucket=own, Key="k", Body=b"x")
+    cluster.dfs(*change, f"/buckets/{own}")
+    assert (gateway.send("GET", f"/{own}/k"), read(bob, own, "k")) == (DENIED, b"x")
+    alice.put_bucket_policy(Bucket=own, Policy=policy(own))
+    assert gateway.send("GET", f"/{own}/k") == (200, b"x")
+
+
+def test_a_new_grant_on_a_closed_bucket_does_not_bring_back_the_others(cluster, gateway, alice, bob, own):
+    def statuses():
+        return [gateway.send("GET", f"/{own}{path}")[0] for path in ("", "/shared", "/public/k")]
+
+    alice.put_object(Bucket=own, Key="public/k")
+    alice.put_object(Bucket=own, Key="shared", ACL="public-read")
+    alice.put_bucket_acl(Bucket=own, ACL="public-read")
+    alice.put_bucket_policy(Bucket=own, Policy=policy(own, prefix="public/"))
+    assert statuses() == [200, 200, 200]
+    cluster.dfs("chmod", "700", f"/buckets/{own}")
+    with refused("InvalidBucketState"):
+        alice.put_bucket_acl(Bucket=own, ACL="public-read")
+    alice.put_bucket_policy(Bucket=own, Policy=policy(own, {"AWS": "1602"}))
+    assert (statuses(), read(bob, own, "shared")) == ([403, 403, 403], b"")
+    assert len(alice.get_object_acl(Bucket=own, Key="shared")["Grants"]) == 1
+    alice.put_object_acl(Bucket=own, Key="shared", ACL="public-read")
+    assert statuses() == [403, 200, 403]

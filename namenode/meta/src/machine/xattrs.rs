@@ -4,6 +4,7 @@ use dfs_proto::limits::{XATTR_LIST_MAX, XATTR_OVERHEAD, XATTRS_MAX};
 use dfs_proto::xattr::{ACCESS_ACL, CAPABILITY, DEFAULT_ACL};
 use dfs_proto::{ErrorKind, InodeId, XattrKinds, XattrName, XattrValue};
 
+use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::acl::{self, Acl, Which};
 use crate::state::rows::{self, InodeRow, XattrRow};
@@ -80,7 +81,12 @@ pub(crate) fn put_acl(
     acl: Option<&Acl>,
 ) -> Result<(), Fault> {
     let name = which.name()?;
+    let replaces_access_acl = which == Which::Access && row.xattrs.contains(XattrKinds::ACCESS_ACL);
     match acl {
+        Some(acl) if replaces_access_acl && acl.names_s3_guest() && rules::hold(tx.view(), 7)? => {
+            let acl = acl.clone().without_revived_guest(&acl::stored(tx.view(), inode, which)?);
+            put(tx, inode, row, &name, acl.encode()?)
+        }
         Some(acl) => put(tx, inode, row, &name, acl.encode()?),
         None => remove(tx, inode, row, &name),
     }

@@ -4,6 +4,7 @@
 //! differed, one of them would refuse what the other promised.
 
 pub(crate) mod access;
+pub(crate) mod guest;
 
 use dfs_proto::limits::ACL_MAX;
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};

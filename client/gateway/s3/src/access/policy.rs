@@ -72,6 +72,10 @@ impl Policy {
         self.0.iter().any(|statement| statement.users.contains(&None))
     }
 
+    pub fn allows_anything(&self) -> bool {
+        self.0.iter().any(|statement| !statement.is_denial)
+    }
+
     /// The users who may not use the bucket at all.
     pub fn denied_users(&self) -> Vec<u32> {
         self.0

@@ -1,6 +1,6 @@
 //! The S3 ACLs of buckets and objects. Only those that equal a supported canned ACL can be set.
 
-use dfs_client::{Attr, Caller};
+use dfs_client::Caller;
 use http::HeaderMap;
 use s3s::dto::{self, AccessControlPolicy, Grant, Grantee};
 use s3s::{S3Request, S3Response};
@@ -26,7 +26,7 @@ pub async fn get_bucket_acl(
     let attr = store.locate(caller, &request.input.bucket, &[]).await?.last().clone();
     store.dfs.access(caller, attr.inode, 4).await?;
     Ok(S3Response::new(dto::GetBucketAclOutput {
-        grants: Some(grants(store, &attr).await?),
+        grants: Some(grants(Audience::of_stored(store.setting(&attr, Kind::Acl).await?), attr.uid)),
         owner: Some(owner(attr.uid)),
     }))
 }
@@ -48,7 +48,10 @@ pub async fn get_object_acl(
     request: S3Request<dto::GetObjectAclInput>,
 ) -> Reply<dto::GetObjectAclOutput> {
     let object = store.read(caller, target!(request.input)?, false).await?.object;
-    let (grants, owner) = (Some(grants(store, &object.attr).await?), Some(owner(object.attr.uid)));
+    let bucket = &request.input.bucket;
+    let settings = store.read_settings(bucket, store.locate(caller, bucket, &[]).await?.last()).await?;
+    let acl = Audience::of_object(store.setting(&object.attr, Kind::Acl).await?, settings.object_acls);
+    let (grants, owner) = (Some(grants(acl, object.attr.uid)), Some(owner(object.attr.uid)));
     Ok(S3Response::new(dto::GetObjectAclOutput { grants, owner, request_charged: None }))
 }
 
@@ -65,8 +68,7 @@ pub async fn put_object_acl(
     Ok(S3Response::new(Default::default()))
 }
 
-async fn grants(store: &Store, attr: &Attr) -> Result<Vec<Grant>> {
-    let acl = Audience::of_stored(store.setting(attr, Kind::Acl).await?);
+fn grants(acl: Audience, owner: u32) -> Vec<Grant> {
     let grant = |kind: &str, id: Option<String>, uri, permission: &str| Grant {
         grantee: Some(Grantee {
             display_name: id.clone(),
@@ -81,7 +83,7 @@ async fn grants(store: &Store, attr: &Attr) -> Result<Vec<Grant>> {
         .into_iter()
         .filter(|(group, _)| *group == acl)
         .map(|(_, uri)| grant("Group", None, Some(uri.to_owned()), "READ"));
-    Ok(groups.chain([grant("CanonicalUser", Some(attr.uid.to_string()), None, "FULL_CONTROL")]).collect())
+    groups.chain([grant("CanonicalUser", Some(owner.to_string()), None, "FULL_CONTROL")]).collect()
 }
 
 fn requested(headers: &HeaderMap, document: Option<AccessControlPolicy>, owner: u32) -> Result<Audience> {

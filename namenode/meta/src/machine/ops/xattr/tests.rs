@@ -332,3 +332,18 @@ fn a_directory_takes_its_attributes_along() {
 fn the_names_of_acls_are_those_of_the_kernel() {
     assert_eq!((ACCESS.as_bytes(), DEFAULT.as_bytes()), (ACCESS_ACL, DEFAULT_ACL));
 }
+
+#[test]
+fn raising_the_mask_does_not_admit_the_s3_guest_again_once_the_upgrade_is_finalized() {
+    for (rules, guest_rights) in [(6, "rx"), (7, "")] {
+        let mut rig = Rig::under_rules(rules);
+        let with = |guest, mask| acl(&format!("u::rwx,u:7:rx,u:4294967290:{guest},g::,m::{mask},o::"));
+        let bucket = rig.mkdir(ROOT, "bucket").inode;
+        rig.set_xattr(bucket, ACCESS, &with("rx", "rx")).unwrap();
+        rig.chmod(bucket, 0o770).unwrap();
+        assert_eq!(rig.xattr(bucket, ACCESS).unwrap(), with("rx", "rwx"));
+        rig.chmod(bucket, 0o700).unwrap();
+        rig.set_xattr(bucket, ACCESS, &with("rx", "rwx")).unwrap();
+        assert_eq!(rig.xattr(bucket, ACCESS).unwrap(), with(guest_rights, "rwx"));
+    }
+}
