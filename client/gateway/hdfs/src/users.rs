@@ -122,6 +122,15 @@ impl Users {
         }
     }
 
+    /// The user with this ID and its groups, for work that the gateway does on a user's behalf.
+    pub async fn with_id(&self, uid: u32) -> Result<Caller> {
+        if uid == 0 {
+            return Ok(Caller::ROOT);
+        }
+        let account = self.account(&self.user_name(uid).await).await?.filter(|account| account.uid == uid);
+        Ok(squash(account.or(Some(Caller { uid, gid: NOBODY, groups: Vec::new() }))))
+    }
+
     /// For an owner or an ACL entry.
     pub async fn uid(&self, name: &str) -> Result<u32> {
         check_name(name)?;

@@ -4,12 +4,14 @@ pub mod allowed;
 pub mod diff;
 pub mod report;
 
+use std::collections::BTreeSet;
+
 use dfs_client::history::Snapshot;
 use dfs_client::internal::rename_snapshot;
 use dfs_client::proto::msg::history::{listing_of, present};
-use dfs_client::{Attr, Caller, Error, ErrorKind, InodeId, Name};
+use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, InodeId, Name};
 
-use super::own::unless_raced;
+use super::own::{private, unless_raced};
 use super::status::PAGE_ENTRIES;
 use super::{Found, Fs, Page, READ, Status};
 use crate::exception::{At, Class, Exception, Result};
@@ -131,8 +133,44 @@ impl Fs {
         })
     }
 
-    /// Refuses to delete or move anything in a snapshot, or a snapshottable directory that has snapshots.
+    /// Refuses to delete or move anything in a snapshot, or a tree with a snapshottable directory that has snapshots.
     pub(super) async fn require_removable(&self, attr: &Attr, path: &Path) -> Result<()> {
+        self.require_no_snapshots(attr, path).await?;
+        if let Some(name) = path.name()
+            && self.has_snapshots_below(attr, name).await?
+        {
+            let message =
+                format!("{path} contains a snapshottable directory that already has snapshots; delete them first");
+            return Err(Class::Snapshot.with(message));
+        }
+        Ok(())
+    }
+
+    /// Costs no query for a directory without subdirectories, or in a cluster that has never had a snapshottable one.
+    pub(super) async fn has_snapshots_below(&self, top: &Attr, name: &Name) -> Result<bool> {
+        if top.kind != FileKind::Directory || top.nlink == 2 || private(&self.dfs, allowed::INDEX).await?.is_none() {
+            return Ok(false);
+        }
+        let snapshots = Box::pin(self.dfs.list_snapshots(&Caller::ROOT, None)).await?;
+        let paths: BTreeSet<_> =
+            snapshots.into_iter().filter(|one| !one.directory_removed).map(|one| one.path).collect();
+        for path in paths {
+            let names: Vec<_> = path.split(|byte| *byte == b'/').filter_map(|name| Name::new(name).ok()).collect();
+            if !names.split_last().is_some_and(|(_, above)| above.contains(name)) {
+                continue;
+            }
+            let found = self.dfs.resolve_from(&Caller::ROOT, InodeId::ROOT, &names, None).await?;
+            if let Some(directory) = found.target()
+                && found.attrs.iter().any(|above| above.inode == top.inode)
+                && self.is_snapshottable(directory).await?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn require_no_snapshots(&self, attr: &Attr, path: &Path) -> Result<()> {
         if attr.inode.snapshot().is_some() {
             return Err(Class::ReadOnlySnapshot.with(format!("{path}: snapshots are read-only")));
         }

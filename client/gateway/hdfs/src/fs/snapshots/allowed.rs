@@ -37,7 +37,7 @@ impl Fs {
         }
         let dir = self.directory(caller, path).await?;
         if !is_allowed {
-            self.require_removable(&dir, path).await?;
+            self.require_no_snapshots(&dir, path).await?;
             return match self.dfs.remove_xattr(caller, dir.inode, &marker()).await {
                 Err(error) if error.kind == ErrorKind::NoAttribute => Ok(()),
                 removed => removed.map(drop).at(path),

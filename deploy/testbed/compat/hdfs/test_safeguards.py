@@ -1,0 +1,70 @@
+"""Deletions and users that must not reach the data of others."""
+
+import contextlib
+import os
+import pathlib
+import socket
+import subprocess
+import time
+import unittest
+
+from test_bad_input import web
+
+MOUNT = pathlib.Path(os.environ["DFS_MOUNT"])
+
+
+def dfs(*args):
+    return subprocess.run([os.environ["DFS_PROGRAM"], *args], check=True, capture_output=True).stdout
+
+
+def exception(response):
+    return response.json()["RemoteException"]["exception"] if response.status_code >= 400 else None
+
+
+@contextlib.contextmanager
+def gateway_that_empties_the_trash():
+    # The socket does not listen, so the gateway can bind its port.
+    with socket.socket() as holder:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("127.0.0.1", 0))
+        flags = [f"--webhdfs=127.0.0.1:{holder.getsockname()[1]}", "--hdfs-trash-minutes=60"]
+        with subprocess.Popen([os.environ["DFS_PROGRAM"], "gateway", *flags]) as gateway:
+            try:
+                yield
+            finally:
+                gateway.terminate()
+
+
+class Safeguards(unittest.TestCase):
+    def take_snapshot(self, path):
+        for op in "MKDIRS", "ALLOWSNAPSHOT", "CREATESNAPSHOT":
+            web("PUT", path, op, snapshotname="s").raise_for_status()
+
+    def test_a_tree_with_snapshots_is_neither_deleted_nor_moved(self):
+        self.take_snapshot("/guarded/a/b/data")
+        web("PUT", "/guarded/other/a/b", "MKDIRS")
+        (MOUNT / "guarded/link").symlink_to("a")
+        for path in "/guarded", "/guarded/a", "/guarded/link/b":
+            self.assertEqual(exception(web("DELETE", path, "DELETE", recursive="true")), "SnapshotException")
+            self.assertEqual(exception(web("PUT", path, "RENAME", destination="/moved")), "SnapshotException")
+        self.assertTrue(web("DELETE", "/guarded/other/a", "DELETE", recursive="true").json()["boolean"])
+        web("PUT", "/guarded/a", "DISALLOWSNAPSHOT").raise_for_status()
+        web("DELETE", "/guarded/a/b/data", "DELETESNAPSHOT", snapshotname="s").raise_for_status()
+        self.assertTrue(web("DELETE", "/guarded", "DELETE", recursive="true").json()["boolean"])
+
+    def test_the_trash_loses_only_what_its_user_may_delete(self):
+        trash = "/user/54322/.Trash"
+        foreign, with_snapshots, own = (f"{trash}/20010100000{number}" for number in range(3))
+        self.take_snapshot(f"{with_snapshots}/data")
+        dfs("mkdir", "-p", f"{foreign}/tree/theirs", f"{own}/tree")
+        dfs("touch", f"{foreign}/tree/theirs/file", f"{own}/tree/file")
+        dfs("chown", "-R", "54322", "/user/54322")
+        dfs("chown", "-R", "54323", f"{foreign}/tree/theirs")
+        with gateway_that_empties_the_trash():
+            end = time.monotonic() + 60
+            # The gateway visits the checkpoints by name.
+            while web("GET", own, "GETFILESTATUS").ok:
+                self.assertLess(time.monotonic(), end)
+                time.sleep(0.05)
+        for kept in f"{foreign}/tree/theirs/file", f"{with_snapshots}/data":
+            self.assertTrue(web("GET", kept, "GETFILESTATUS").ok, kept)
