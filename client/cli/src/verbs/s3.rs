@@ -2,6 +2,7 @@ use std::ffi::CString;
 
 use dfs_client::{Caller, Dfs, Options};
 use dfs_proto::{Timestamp, limits};
+use dfs_s3::internal::{confirm_key, list_disabled_keys};
 use dfs_s3::keys::{self, AccessKey};
 use nix::unistd::{Uid, User, getgrouplist};
 use serde_json::{Value, json};
@@ -26,7 +27,7 @@ pub struct Args {
 
 #[derive(clap::Subcommand, Debug)]
 enum Subject {
-    /// Add, list or remove access keys
+    /// Add, list, confirm or remove access keys
     Key {
         #[command(subcommand)]
         task: Task,
@@ -46,6 +47,14 @@ enum Task {
     },
     /// List the access keys, without their secrets
     List,
+    /// Enable access keys that the restore of a backup has disabled
+    Confirm {
+        #[arg(required_unless_present = "all", value_name = "ACCESS_KEY")]
+        keys: Vec<String>,
+        /// Enable all of them; first remove those that were removed after the backup
+        #[arg(long, conflicts_with = "keys")]
+        all: bool,
+    },
     /// Remove access keys; gateways refuse them within a second
     Remove {
         #[arg(required = true, value_name = "ACCESS_KEY")]
@@ -60,6 +69,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let done = match task {
         Task::Add { user, groups } => add(context, &dfs, user, groups).await,
         Task::List => list(context, &dfs).await,
+        Task::Confirm { keys, all } => confirm(context, &dfs, keys, all).await,
         Task::Remove { keys } => remove(context, &dfs, &keys).await,
     };
     let closed = dfs.shutdown().await;
@@ -103,21 +113,40 @@ fn identity(text: &str) -> Result<Caller> {
 }
 
 async fn list(context: &Context, dfs: &Dfs) -> Result {
-    let keys = keys::list(dfs).await?;
+    let (keys, disabled) = (keys::list(dfs).await?, list_disabled_keys(dfs).await?);
+    let all = keys.iter().map(|key| (key, false)).chain(disabled.iter().map(|key| (key, true)));
     if context.out.json {
-        return keys.iter().try_for_each(|key| context.out.object(object(key)));
+        for (key, is_disabled) in all {
+            let mut object = object(key);
+            object["disabled"] = is_disabled.into();
+            context.out.object(object)?;
+        }
+        return Ok(());
     }
-    if keys.is_empty() {
+    if keys.is_empty() && disabled.is_empty() {
         return context.out.line("there are no access keys; `dfs s3 key add` creates one");
     }
     let mut table = Table::new(["ACCESS KEY", "USER", "GROUPS", "CREATED"]);
-    for key in keys {
+    for (key, is_disabled) in all {
         let Caller { uid, gid, groups } = &key.caller;
         let groups = std::iter::once(gid).chain(groups.iter().filter(|other| *other != gid));
         let groups: Vec<_> = groups.map(|gid| users::group_name(*gid)).collect();
-        table.row([key.id.clone(), users::user_name(*uid), groups.join(","), units::local_time(created(&key))]);
+        let created = units::local_time(created(key)) + if is_disabled { " (disabled)" } else { "" };
+        table.row([key.id.clone(), users::user_name(*uid), groups.join(","), created]);
     }
     context.out.table(&table)
+}
+
+async fn confirm(context: &Context, dfs: &Dfs, mut ids: Vec<String>, all: bool) -> Result {
+    if all {
+        ids = list_disabled_keys(dfs).await?.into_iter().map(|key| key.id).collect();
+    }
+    let mut tally = Tally::default();
+    for id in ids {
+        let confirmed = confirm_key(dfs, &id).await.map(|()| context.out.note(format!("access key {id} enabled")));
+        context.out.keep_going(&mut tally, confirmed.map_err(Failure::from))?;
+    }
+    tally.end()
 }
 
 async fn remove(context: &Context, dfs: &Dfs, ids: &[String]) -> Result {

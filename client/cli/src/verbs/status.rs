@@ -1,5 +1,6 @@
 mod certificates;
 mod damage;
+mod gateways;
 mod health;
 mod losses;
 mod report;
@@ -68,6 +69,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let names = names.clone().with_members(group.as_ref());
                 if !args.watch {
                     warn_of_ignored_replication(context, &config, &status);
+                }
+                if !args.watch && has_leader {
+                    gateways::warnings(&dfs).await.into_iter().for_each(|text| context.out.warning(text));
                 }
                 let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
                 print(

@@ -6,6 +6,7 @@ use dfs_client::{Caller, Dfs, Name};
 use http::HeaderMap;
 
 use crate::error::Error;
+pub use crate::keys::disabled::{confirm_key, list_disabled_keys};
 use crate::object_key::ObjectKey;
 use crate::record::{Metadata, Record};
 use crate::store::{Store, Target};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dfs_client::internal::{DISABLED_S3_KEY_PREFIX as DISABLED, S3_KEY_PREFIX as ENABLED};
 use dfs_client::{Caller, Dfs, Error, ErrorKind, InodeId, Result, XattrMode, XattrName, XattrValue};
 use rand::Rng;
 use rand::distr::{Alphanumeric, SampleString};
@@ -9,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::recent::Recent;
 
-const XATTR_PREFIX: &str = "trusted.dfs.s3-key.";
 const ID_LEN: usize = 20;
 const SECRET_LEN: usize = 40;
 
@@ -27,10 +27,13 @@ pub struct AccessKey {
 /// Creates a key for `caller`.
 pub async fn add(dfs: &Dfs, caller: Caller) -> Result<AccessKey> {
     let key = generate(caller);
-    let json = serde_json::to_vec(&key).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
-    let (name, value) = (xattr(&key.id)?, XattrValue::new(json)?);
-    dfs.set_xattr(&Caller::ROOT, InodeId::ROOT, &name, value, XattrMode::Create).await?;
-    Ok(key)
+    store(dfs, ENABLED, &key).await.map(|()| key)
+}
+
+async fn store(dfs: &Dfs, prefix: &str, key: &AccessKey) -> Result<()> {
+    let json = serde_json::to_vec(key).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+    let (name, value) = (xattr(prefix, &key.id)?, XattrValue::new(json)?);
+    dfs.set_xattr(&Caller::ROOT, InodeId::ROOT, &name, value, XattrMode::Create).await.map(drop)
 }
 
 fn generate(caller: Caller) -> AccessKey {
@@ -42,7 +45,11 @@ fn generate(caller: Caller) -> AccessKey {
 
 /// The key with this ID, if there is one.
 pub async fn get(dfs: &Dfs, id: &str) -> Result<Option<AccessKey>> {
-    let Ok(name) = xattr(id) else { return Ok(None) };
+    read(dfs, ENABLED, id).await
+}
+
+async fn read(dfs: &Dfs, prefix: &str, id: &str) -> Result<Option<AccessKey>> {
+    let Ok(name) = xattr(prefix, id) else { return Ok(None) };
     let damaged = |_| Error::new(ErrorKind::Malformed, format!("the attribute {name} of / is not an access key"));
     match dfs.get_xattr(&Caller::ROOT, InodeId::ROOT, &name).await {
         Ok(value) => serde_json::from_slice(value.as_bytes()).map(Some).map_err(damaged),
@@ -51,12 +58,16 @@ pub async fn get(dfs: &Dfs, id: &str) -> Result<Option<AccessKey>> {
     }
 }
 
-/// All keys, oldest first.
+/// All keys that gateways accept, oldest first.
 pub async fn list(dfs: &Dfs) -> Result<Vec<AccessKey>> {
+    read_all(dfs, ENABLED).await
+}
+
+async fn read_all(dfs: &Dfs, prefix: &str) -> Result<Vec<AccessKey>> {
     let mut keys = Vec::new();
     for name in dfs.list_xattrs(&Caller::ROOT, InodeId::ROOT).await? {
-        if let Some(id) = name.as_bytes().strip_prefix(XATTR_PREFIX.as_bytes()) {
-            keys.extend(get(dfs, &String::from_utf8_lossy(id)).await?);
+        if let Some(id) = name.as_bytes().strip_prefix(prefix.as_bytes()) {
+            keys.extend(read(dfs, prefix, &String::from_utf8_lossy(id)).await?);
         }
     }
     keys.sort_by_key(|key| key.created_s);
@@ -65,17 +76,44 @@ pub async fn list(dfs: &Dfs) -> Result<Vec<AccessKey>> {
 
 /// Removes a key. Fails with `NotFound` if it does not exist.
 pub async fn remove(dfs: &Dfs, id: &str) -> Result<()> {
-    match dfs.remove_xattr(&Caller::ROOT, InodeId::ROOT, &xattr(id)?).await {
-        Err(error) if error.kind == ErrorKind::NoAttribute => Err(unknown(id)),
-        removed => removed.map(drop),
+    let (was_disabled, was_enabled) = (discard(dfs, DISABLED, id).await?, discard(dfs, ENABLED, id).await?);
+    if was_disabled || was_enabled { Ok(()) } else { Err(unknown(id)) }
+}
+
+/// Returns whether the attribute existed.
+async fn discard(dfs: &Dfs, prefix: &str, id: &str) -> Result<bool> {
+    match dfs.remove_xattr(&Caller::ROOT, InodeId::ROOT, &xattr(prefix, id)?).await {
+        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(false),
+        removed => removed.map(|_| true),
     }
 }
 
-fn xattr(id: &str) -> Result<XattrName> {
+/// The keys that the restore of a backup has disabled.
+pub(crate) mod disabled {
+    use super::{AccessKey, DISABLED, Dfs, ENABLED, ErrorKind, Result, discard, get, read, read_all, store, unknown};
+
+    /// Oldest first.
+    pub async fn list_disabled_keys(dfs: &Dfs) -> Result<Vec<AccessKey>> {
+        read_all(dfs, DISABLED).await
+    }
+
+    /// Makes gateways accept the key again. It can be repeated after a failure.
+    pub async fn confirm_key(dfs: &Dfs, id: &str) -> Result<()> {
+        let Some(key) = read(dfs, DISABLED, id).await? else {
+            return get(dfs, id).await?.map(drop).ok_or_else(|| unknown(id));
+        };
+        match store(dfs, ENABLED, &key).await {
+            Err(error) if error.kind != ErrorKind::Exists => Err(error),
+            _ => discard(dfs, DISABLED, id).await.map(drop),
+        }
+    }
+}
+
+fn xattr(prefix: &str, id: &str) -> Result<XattrName> {
     if id.len() != ID_LEN || !id.bytes().all(|byte| byte.is_ascii_uppercase()) {
         return Err(unknown(id));
     }
-    Ok(XattrName::new(format!("{XATTR_PREFIX}{id}"))?)
+    Ok(XattrName::new(format!("{prefix}{id}"))?)
 }
 
 fn unknown(id: &str) -> Error {
@@ -95,7 +133,7 @@ impl Cache {
     }
 
     pub async fn require(&self, id: &str) -> crate::error::Result<Arc<AccessKey>> {
-        let missing = || refuse!(InvalidAccessKeyId, "The access key does not exist.");
+        let missing = || refuse!(InvalidAccessKeyId, "The access key does not exist, or a restore has disabled it.");
         self.keys.get(id, async { get(&self.dfs, id).await?.map(Arc::new).ok_or_else(missing) }).await
     }
 }
@@ -107,7 +145,7 @@ mod tests {
     #[test]
     fn only_generated_ids_name_an_attribute() {
         let (one, other) = (generate(Caller::ROOT), generate(Caller::ROOT));
-        assert!(xattr(&one.id).is_ok() && one.id != other.id && one.secret != other.secret);
-        assert!(xattr("").is_err() && xattr(&one.id.to_lowercase()).is_err());
+        assert!(xattr(ENABLED, &one.id).is_ok() && one.id != other.id && one.secret != other.secret);
+        assert!(xattr(ENABLED, "").is_err() && xattr(ENABLED, &one.id.to_lowercase()).is_err());
     }
 }

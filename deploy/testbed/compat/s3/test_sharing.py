@@ -1,6 +1,7 @@
 """Private buckets, bucket policies and S3 ACLs."""
 
 import json
+import subprocess
 
 import pytest
 
@@ -18,9 +19,15 @@ def policy(bucket, principal="*", prefix=""):
 
 
 def test_a_setting_decides_whether_new_buckets_are_private(cluster, gateway, alice, bob, own):
+    def status_warns():
+        command = [cluster.program, "--cluster", cluster.file, "status"]
+        return b"s3-private-buckets on" in subprocess.run(command, capture_output=True, check=True).stderr
+
     with refused("AccessDenied"):
         keys_of(bob, own)
+    assert not status_warns()
     cluster.dfs("config", "set", "s3-private-buckets", "off")
+    assert status_warns()
     alice.create_bucket(Bucket=(readable := f"{own}-2"), ACL="private")
     cluster.dfs("config", "set", "s3-private-buckets", "on")
     alice.put_object(Bucket=readable, Key="k", Body=b"x")

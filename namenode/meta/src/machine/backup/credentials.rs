@@ -1,0 +1,54 @@
+//! The gateways' credentials in a backup. The lost cluster may have removed any of them later, so a restore disables all.
+
+use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrName};
+
+use super::PAGE;
+use crate::machine::tx::Tx;
+use crate::machine::{tree, xattrs};
+use crate::state::rows::{self, InodeRow};
+use crate::state::view::Fault;
+
+/// How the attributes of `/` that hold S3 access keys begin. The key's ID follows.
+pub const S3_KEY_PREFIX: &str = "trusted.dfs.s3-key.";
+/// The same for a key that awaits confirmation. It has the same length, so the attributes stay within their limits.
+pub const DISABLED_S3_KEY_PREFIX: &str = "trusted.dfs.s3-off.";
+/// The directory in `/` with a file for each delegation token, whose modification time is the token's expiry.
+const TOKENS: &str = ".hdfs-tokens";
+
+pub(super) fn disable(tx: &mut Tx<'_>) -> Result<(), Fault> {
+    disable_s3_keys(tx)?;
+    expire_delegation_tokens(tx)
+}
+
+fn disable_s3_keys(tx: &mut Tx<'_>) -> Result<(), Fault> {
+    let mut keys = Vec::new();
+    rows::xattrs(tx.view(), InodeId::ROOT, &mut |name, value| {
+        let id = name.as_bytes().strip_prefix(S3_KEY_PREFIX.as_bytes());
+        let disabled = id.and_then(|id| XattrName::new([DISABLED_S3_KEY_PREFIX.as_bytes(), id].concat()).ok());
+        keys.extend(disabled.map(|disabled| (name, disabled, value)));
+        true
+    })?;
+    // The directory keeps its kinds of attributes, so its row does not change.
+    let mut root = tree::existing(tx.view(), InodeId::ROOT)?;
+    for (name, disabled, value) in keys {
+        xattrs::put(tx, InodeId::ROOT, &mut root, &disabled, value)?;
+        xattrs::remove(tx, InodeId::ROOT, &mut root, &name)?;
+    }
+    Ok(())
+}
+
+/// Their users get new tokens with their Kerberos tickets.
+fn expire_delegation_tokens(tx: &mut Tx<'_>) -> Result<(), Fault> {
+    let name = Name::new(TOKENS).map_err(|bad| Fault(bad.to_string()))?;
+    let Some(directory) = rows::dentry(tx.view(), InodeId::ROOT, &name)? else { return Ok(()) };
+    let mut next = Some(0);
+    while let Some(after) = next {
+        let page = rows::list_dir(tx.view(), directory.inode, after, PAGE)?;
+        next = page.last().map(|(cookie, _)| *cookie);
+        for (_, entry) in page.into_iter().filter(|(_, entry)| entry.kind == FileKind::File) {
+            let row = tree::existing(tx.view(), entry.inode)?;
+            tx.put(InodeRow::key(entry.inode), &InodeRow { mtime: Timestamp::default(), ..row })?;
+        }
+    }
+    Ok(())
+}
