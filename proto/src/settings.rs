@@ -33,6 +33,12 @@ pub enum Setting {
     QuotaHistory,
     /// Whether a new subtree key is kept from the snapshots, trash and changes from before its creation.
     PrivateHistory,
+    /// Whether an S3 gateway refuses the host names with a dot that are not in its domains.
+    S3StrictHosts,
+    /// Whether parts and old versions count against the quota of their key for all clients.
+    S3StrictQuotas,
+    /// Whether an HDFS gateway keeps unknown user names apart from `nobody`, and refuses their changes.
+    HdfsStrictUsers,
 }
 
 /// The pattern for the settings that are on in a new cluster and off in an upgraded one.
@@ -43,6 +49,9 @@ macro_rules! switch {
             | Setting::UserSnapshots
             | Setting::QuotaHistory
             | Setting::PrivateHistory
+            | Setting::S3StrictHosts
+            | Setting::S3StrictQuotas
+            | Setting::HdfsStrictUsers
     };
 }
 
@@ -58,6 +67,9 @@ impl Setting {
         Setting::Repair(RepairLimit::GraceSeconds),
         Setting::Repair(RepairLimit::Moves),
         Setting::S3PrivateBuckets,
+        Setting::S3StrictHosts,
+        Setting::S3StrictQuotas,
+        Setting::HdfsStrictUsers,
         Setting::UserSnapshots,
         Setting::ChangeFeedHours,
         Setting::QuotaHistory,
@@ -73,6 +85,9 @@ impl Setting {
             Setting::MinCopies => "min-copies",
             Setting::Placement => "placement",
             Setting::S3PrivateBuckets => "s3-private-buckets",
+            Setting::S3StrictHosts => "s3-strict-hosts",
+            Setting::S3StrictQuotas => "s3-strict-quotas",
+            Setting::HdfsStrictUsers => "hdfs-strict-users",
             Setting::UserSnapshots => "user-snapshots",
             Setting::ChangeFeedHours => "change-feed-hours",
             Setting::QuotaHistory => "quota-history",

@@ -37,6 +37,13 @@ Settings:
                           time.
   s3-private-buckets      on or off. Only its owner can access a new S3 bucket.
                           On for new clusters, off for upgraded ones.
+  s3-strict-hosts         on or off. S3 gateways refuse host names with a dot
+                          that --s3-domain does not cover.
+  s3-strict-quotas        on or off. Parts and old versions count against the
+                          quota of their key for all clients.
+  hdfs-strict-users       on or off. Unknown HDFS users can only read what all
+                          users may read. These three are on for new clusters,
+                          and off for upgraded ones.
   user-snapshots          on or off. A directory's owner can take and schedule
                           its snapshots without an administrator's key. On for
                           new clusters, off for upgraded ones.

@@ -25,7 +25,7 @@ pub struct Config {
     pub superuser: Option<String>,
     /// The users who may act for other users.
     pub proxy_users: Vec<String>,
-    /// The IDs for user and group names that this machine does not know. Without them, such users act as `nobody`.
+    /// The IDs for user and group names that this machine does not know. Without them, such users can only read.
     pub id_range: Option<RangeInclusive<u32>>,
     /// The data address that clients are given. Default: the address at which they reached this gateway.
     pub advertise: Option<Endpoint>,

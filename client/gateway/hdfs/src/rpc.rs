@@ -179,6 +179,9 @@ async fn execute(
         return Err(Class::NoSuchProtocol.with(format!("Unknown protocol: {:.100}", method.protocol)));
     }
     let identity = login.identify(shared, peer.client).await?;
+    if !calls::only_reads(&method.method) {
+        identity.require_may_change()?;
+    }
     let attempt = hadoop.attempt();
     let call = Call { shared, fs: &shared.fs, peer, caller: &identity.caller, login, argument };
     let run: BoxFuture<'_, _> = match attempt.filter(|attempt| attempt.number > 0) {

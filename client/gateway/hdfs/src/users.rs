@@ -7,8 +7,9 @@ use std::ffi::CString;
 use std::hash::Hash;
 use std::time::{Duration, Instant};
 
-use dfs_client::Caller;
+use dfs_client::admin::Setting;
 use dfs_client::proto::limits::GROUPS_MAX;
+use dfs_client::{Caller, Dfs};
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
 use parking_lot::Mutex;
 
@@ -16,8 +17,12 @@ use self::registry::Registry;
 use crate::config::Config;
 use crate::exception::{Class, Exception, Result};
 
-/// The user and group of root and of unknown names.
+/// The user and group of root.
 const NOBODY: u32 = 65_534;
+/// The user and group of unknown names. It owns no files, because its changes are refused.
+const UNKNOWN: u32 = 4_294_967_289;
+/// How long a change of `hdfs-strict-users` can go unnoticed.
+const SETTING_CACHE_TIME: Duration = Duration::from_secs(1);
 /// How long a change in the user database can go unnoticed.
 const CACHE_TIME: Duration = Duration::from_secs(60);
 /// Clients choose the names, so a full cache is emptied.
@@ -32,6 +37,18 @@ pub struct Identity {
 }
 
 impl Identity {
+    /// All unknown names have one ID, so each could read and change what another has written.
+    pub fn require_may_change(&self) -> Result<()> {
+        if self.caller.uid != UNKNOWN {
+            return Ok(());
+        }
+        Err(Class::AccessControl.with(format!(
+            "Permission denied: the gateway's machine has no user {}, who can therefore only read; create it there, or set \
+             --hdfs-id-range",
+            self.name
+        )))
+    }
+
     /// Adds the user to a refusal, since the cause may be that root was squashed.
     pub fn explain(&self, mut exception: Exception) -> Exception {
         if exception.class == Class::AccessControl {
@@ -46,6 +63,8 @@ pub struct Users {
     superuser: Option<String>,
     proxy_users: Vec<String>,
     registry: Option<Registry>,
+    /// `hdfs-strict-users`, and when the gateway read it.
+    is_strict: Mutex<Option<(Instant, bool)>>,
     accounts: Cache<String, Option<Caller>>,
     gids: Cache<String, Option<u32>>,
     user_names: Cache<u32, Option<String>>,
@@ -58,6 +77,7 @@ impl Users {
             superuser: config.superuser.clone(),
             proxy_users: config.proxy_users.clone(),
             registry,
+            is_strict: Mutex::default(),
             accounts: Cache::new(account),
             gids: Cache::new(|name: String| {
                 Ok(Group::from_name(&name)?.map(|group| group.gid.as_raw()).or(number(&name)))
@@ -80,9 +100,27 @@ impl Users {
         }
         let caller = match self.is_superuser(name) {
             true => Caller::ROOT,
-            false => squash(self.account(name).await?),
+            false => match self.account(name).await? {
+                // This name also stands for a client that gives none, and some machines lack its account.
+                None if name != "nobody" => Caller { uid: UNKNOWN, gid: UNKNOWN, groups: Vec::new() },
+                account => squash(account),
+            },
         };
         Ok(Identity { name: name.to_owned(), caller })
+    }
+
+    /// Lets an unknown user act as `nobody` if `hdfs-strict-users` is off.
+    pub async fn relax(&self, dfs: &Dfs, identity: Identity) -> Result<Identity> {
+        if identity.caller.uid != UNKNOWN {
+            return Ok(identity);
+        }
+        let cached = self.is_strict.lock().filter(|(at, _)| at.elapsed() < SETTING_CACHE_TIME);
+        let (at, is_strict) = match cached {
+            Some(cached) => cached,
+            None => (Instant::now(), Box::pin(dfs.settings()).await?.contains(&(Setting::HdfsStrictUsers, 1))),
+        };
+        *self.is_strict.lock() = Some((at, is_strict));
+        Ok(if is_strict { identity } else { Identity { caller: squash(None), ..identity } })
     }
 
     /// The user of an authenticated name. Such names must stay apart, so an unknown one does not become `nobody`, and a
@@ -256,10 +294,15 @@ mod tests {
     #[tokio::test]
     async fn only_the_configured_superuser_is_root() {
         let users = Users::new(&Config { superuser: Some("admin".into()), ..Config::default() }, None);
-        for name in ["root", "root@EXAMPLE.COM", "@admin", "0", "00", "+0", "4294967295", "no-such-user"] {
+        for name in ["@admin", "4294967295", "no-such-user"] {
+            let identity = users.identify(name, None).await.unwrap();
+            assert!(identity.caller.uid == UNKNOWN && identity.require_may_change().is_err(), "{name}");
+        }
+        for name in ["root", "root@EXAMPLE.COM", "0", "00", "+0"] {
             let caller = users.identify(name, None).await.unwrap().caller;
             assert_eq!((caller.uid, caller.gid, caller.groups.len()), (NOBODY, NOBODY, 0), "{name}");
         }
+        assert_eq!(users.identify("nobody", None).await.unwrap().caller.uid, NOBODY);
         assert_eq!(users.identify("admin", None).await.unwrap().caller, Caller::ROOT);
         assert_eq!(users.identify("54321", None).await.unwrap().caller.uid, 54_321);
         assert_eq!((users.user_name(0).await, users.user_name(54_321).await), ("admin".into(), "54321".into()));

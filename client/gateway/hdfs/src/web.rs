@@ -108,6 +108,9 @@ async fn execute(
     let login = auth::log_in(&shared, &request, &head.headers, proof).await?;
     shared.contact.require()?;
     let identity = login.identify(&shared, peer.client).await?;
+    if head.method != Method::GET {
+        identity.require_may_change()?;
+    }
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).map(str::to_owned);
     let call = Call { shared, peer, login, identity, request, host };
     let running = HadoopCall::default().scope(call.run(head.method.as_str(), body)?);

@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::sync::Once;
 
+use dfs_client::admin::Setting;
 use http::Uri;
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
@@ -62,7 +63,10 @@ impl Domains {
         let path = match self.style(&host) {
             Style::Hosted(bucket) => format!("/{bucket}{}", head.uri.path()),
             Style::Unknown
-                if self.is_complete || lacks_bucket(&head.uri) || begins_with_bucket(store, &host).await? =>
+                if self.is_complete
+                    || lacks_bucket(&head.uri)
+                    || is_strict(store).await?
+                    || begins_with_bucket(store, &host).await? =>
             {
                 return Err(refuse!(
                     InvalidRequest,
@@ -106,6 +110,12 @@ fn lacks_bucket(uri: &Uri) -> bool {
     !path.contains('/')
         && (has(&["partNumber", "uploadId", "versionId"])
             || query.get("x-id").is_some_and(|name| name.ends_with("Object")))
+}
+
+/// A misspelt bucket in an unknown host name looks like a request for another bucket, so only a refusal is safe.
+async fn is_strict(store: &Store) -> Result<bool> {
+    let setting = Setting::S3StrictHosts;
+    Ok(store.switches.get(setting.key(), store.is_on(setting)).await?)
 }
 
 async fn begins_with_bucket(store: &Store, host: &str) -> Result<bool> {

@@ -46,6 +46,8 @@ pub struct Store {
     /// The multipart uploads under each quota.
     pub unfinished: Arc<Recent<Amount>>,
     pub unversioned: Arc<Unversioned>,
+    /// The cluster's settings that are on or off.
+    pub switches: Arc<Recent<bool>>,
 }
 
 /// An object, or one of its versions.
@@ -130,6 +132,7 @@ impl Store {
             settings: Arc::default(),
             unfinished: Arc::default(),
             unversioned: Arc::default(),
+            switches: Arc::default(),
         }
     }
 

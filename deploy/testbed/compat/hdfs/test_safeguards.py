@@ -8,6 +8,8 @@ import subprocess
 import time
 import unittest
 
+import hdfs_native
+
 from test_bad_input import web
 
 MOUNT = pathlib.Path(os.environ["DFS_MOUNT"])
@@ -19,6 +21,13 @@ def dfs(*args):
 
 def exception(response):
     return response.json()["RemoteException"]["exception"] if response.status_code >= 400 else None
+
+
+def wait_until(holds):
+    end = time.monotonic() + 60
+    while not holds():
+        assert time.monotonic() < end
+        time.sleep(0.05)
 
 
 @contextlib.contextmanager
@@ -61,10 +70,28 @@ class Safeguards(unittest.TestCase):
         dfs("chown", "-R", "54322", "/user/54322")
         dfs("chown", "-R", "54323", f"{foreign}/tree/theirs")
         with gateway_that_empties_the_trash():
-            end = time.monotonic() + 60
             # The gateway visits the checkpoints by name.
-            while web("GET", own, "GETFILESTATUS").ok:
-                self.assertLess(time.monotonic(), end)
-                time.sleep(0.05)
+            wait_until(lambda: not web("GET", own, "GETFILESTATUS").ok)
         for kept in f"{foreign}/tree/theirs/file", f"{with_snapshots}/data":
             self.assertTrue(web("GET", kept, "GETFILESTATUS").ok, kept)
+
+    def test_unknown_users_only_read_what_all_may_read(self):
+        def attempt(user, method, name, op, **parameters):
+            return exception(web(method, f"/open/{name}", op, **{"user.name": user}, **parameters))
+
+        dfs("mkdir", "/open")
+        dfs("chmod", "777", "/open")
+        for name, mode in ("private", 600), ("public", 644):
+            self.assertIsNone(attempt("root", "PUT", name, "CREATE", permission=mode))
+        self.assertIsNone(attempt("stranger", "GET", "public", "OPEN"))
+        for request in ("GET", "private", "OPEN"), ("PUT", "new", "CREATE"), ("DELETE", "public", "DELETE"):
+            self.assertEqual(attempt("stranger", *request), "AccessControlException")
+        # Gateway C has no superuser, so it does not know the name hdfs.
+        client = hdfs_native.Client(f"hdfs://{os.environ['GATEWAY_C_RPC']}")
+        self.assertEqual(len(list(client.list_status("/open"))), 2)
+        with self.assertRaisesRegex(Exception, "--hdfs-id-range"):
+            client.mkdirs("/open/new")
+        dfs("config", "set", "hdfs-strict-users", "off")
+        self.addCleanup(dfs, "config", "set", "hdfs-strict-users", "on")
+        wait_until(lambda: attempt("stranger", "GET", "private", "OPEN") is None)
+        self.assertIsNone(attempt("stranger", "PUT", "new", "CREATE"))

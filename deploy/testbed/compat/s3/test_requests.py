@@ -8,7 +8,7 @@ from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from bed import REGION, Gateway, keys_of, read, refused
+from bed import REGION, Gateway, keys_of, read, refused, wait_until
 
 
 @pytest.mark.parametrize("version", ["s3", "s3v4"])
@@ -29,10 +29,14 @@ def test_an_unknown_host_name_that_may_name_a_bucket_is_refused(cluster, gateway
     def put(through, host):
         return through.signed("PUT", f"/{own}/{host}", b"", {"host": host})[0]
 
-    assert (put(gateway, f"{bucket}.files.test"), put(gateway, "unlisted.test")) == (400, 200)
+    assert put(gateway, "misspelt.files.test") == 400
+    cluster.dfs("config", "set", "s3-strict-hosts", "off")
+    wait_until("the gateway follows the setting", lambda: put(gateway, "unlisted.test") == 200)
+    assert put(gateway, f"{bucket}.files.test") == 400
     for method, path in ("GET", "/?list-type=2"), ("DELETE", f"/{bucket}?x-id=DeleteObject"):
         assert gateway.signed(method, path, b"", {"host": "misspelt.files.test"}) == (400, "InvalidRequest")
     assert gateway.signed("GET", "/?x-id=ListBuckets", b"", {"host": "files.test"})[0] == 200
+    cluster.dfs("config", "set", "s3-strict-hosts", "on")
     with cluster.gateway(gateway.key, "--s3-domain", "files.test") as named:
         hosts = [f"{bucket}.files.test", "files.test", "missing.files.test", "other.test"]
         assert [put(named, host) for host in hosts] == [200, 200, 404, 400]

@@ -499,6 +499,13 @@ impl Call<'_> {
     }
 }
 
+/// Whether a method leaves the file system as it is.
+pub fn only_reads(method: &str) -> bool {
+    method.starts_with("get")
+        || method.starts_with("list")
+        || ["checkAccess", "isFileClosed", "msync", "reportBadBlocks", "setSafeMode"].contains(&method)
+}
+
 fn reply(message: impl Message) -> Reply {
     Ok(message.encode_to_vec())
 }

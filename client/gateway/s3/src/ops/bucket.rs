@@ -37,7 +37,7 @@ pub async fn create_bucket(
     if disables_acls && acl != Audience::Private {
         return Err(refuse!(InvalidRequest, "A bucket with BucketOwnerEnforced cannot have an ACL."));
     }
-    let is_private = store.dfs.settings().await?.contains(&(Setting::S3PrivateBuckets, 1));
+    let is_private = store.is_on(Setting::S3PrivateBuckets).await?;
     let umask = if is_private { 0o077 } else { UMASK };
     let root = ensure_root(store).await?;
     let taken = || refuse!(BucketAlreadyExists, "Another user's bucket, or a file, has this name.");
