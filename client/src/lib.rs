@@ -153,7 +153,7 @@ pub mod internal {
     pub use crate::config::discovery;
     pub use crate::engine::loss::MountInfo;
     pub use dfs_meta::internal::is_secret_xattr;
-    pub use dfs_meta::internal::{DISABLED_S3_KEY_PREFIX, S3_GUEST_ID, S3_KEY_PREFIX};
+    pub use dfs_meta::internal::{DISABLED_S3_KEY_PREFIX, QuotaRedirect, S3_GUEST_ID, S3_KEY_PREFIX};
 
     /// The rules that all front ends follow when they copy and replace files.
     pub mod files {

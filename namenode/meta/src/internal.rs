@@ -6,6 +6,7 @@ pub use crate::inspect::query::keys::walk;
 pub use crate::inspect::query::{needs_grace, reserved_by};
 pub use crate::machine::added::AddedCommand;
 pub use crate::machine::backup::credentials::{DISABLED_S3_KEY_PREFIX, S3_KEY_PREFIX};
+pub use crate::machine::domain::redirect::QuotaRedirect;
 pub use crate::machine::effects::Effects;
 pub use crate::machine::hadoop::for_hadoop;
 pub use crate::machine::scope::departed::departed_delegations;

@@ -41,6 +41,8 @@ pub struct Description {
     pub algorithm: Option<Algorithm>,
     /// The object's checksum is one of the parts' checksums, and not one of its bytes.
     pub composite: bool,
+    /// The directory against whose quota the leader counts the upload.
+    pub quota_directory: Option<u64>,
 }
 
 impl Description {
@@ -112,12 +114,14 @@ impl Store {
     }
 
     /// Returns the new upload's ID. IDs sort by time.
-    pub async fn create_upload(&self, bucket: InodeId, description: &Description) -> Result<String> {
+    pub async fn create_upload(&self, (bucket, inode): (&str, InodeId), description: Description) -> Result<String> {
         let parent = self.ensure_uploads_directory().await?;
         let id = format!("{:016x}{:016x}", jiff::Timestamp::now().as_microsecond(), rand::random::<u64>());
-        let name = Name::new(name_prefix(bucket) + &id).map_err(dfs_client::Error::from)?;
+        let name = Name::new(name_prefix(inode) + &id).map_err(dfs_client::Error::from)?;
         let (directory, _) = self.ensure_directory(&ROOT, parent, &name, 0o700, 0).await?;
-        self.dfs.set_xattr(&ROOT, directory.inode, &XATTR, to_xattr(description)?, XattrMode::Create).await?;
+        let upload = Upload { description, bucket: bucket.to_owned(), parent, name, directory: directory.inode };
+        self.set_counted(&upload, true).await?;
+        self.dfs.set_xattr(&ROOT, upload.directory, &XATTR, to_xattr(&upload.description)?, XattrMode::Create).await?;
         Ok(id)
     }
 
@@ -210,6 +214,9 @@ impl Store {
     /// Ends an upload at once, and removes its parts in the background.
     pub async fn end_upload(&self, upload: Upload) -> Result {
         self.dfs.remove_xattr(&ROOT, upload.directory, &XATTR).await.map_err(upload_error)?;
+        if let Err(error) = self.set_counted(&upload, false).await {
+            debug!(%error, "an ended upload counts against its quota until its parts are removed");
+        }
         let store = self.clone();
         self.tasks.spawn(async move {
             if let Err(error) = store.purge(upload.parent, &upload.name, upload.directory).await {

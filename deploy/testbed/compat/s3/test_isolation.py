@@ -91,7 +91,41 @@ def test_deleting_does_not_remove_a_quota(cluster, s3, alice, own, key):
     s3.delete_bucket(Bucket=own)
 
 
-def test_parts_count_against_the_quota_of_their_key(cluster, alice, own):
+@pytest.fixture
+def lenient_quotas(cluster, gateway):
+    cluster.dfs("config", "set", "s3-strict-quotas", "off")
+    yield
+    cluster.dfs("config", "set", "s3-strict-quotas", "on")
+
+
+@pytest.mark.parametrize("prefix", ["", "d/"])
+def test_parts_take_quota_from_other_protocols_too(cluster, s3, bucket, mounted, prefix):
+    def used():
+        [quota] = json.loads(cluster.dfs("--json", "quota", "get", directory))["quotas"]
+        return quota["used_bytes"]
+
+    directory = f"/buckets/{bucket}/{prefix}"
+    (mounted / prefix).mkdir(exist_ok=True)
+    cluster.dfs("quota", "set", directory, "--bytes", "100K")
+    aborted, upload = (start(s3, bucket, f"{prefix}e/k") for _ in range(2))
+    part(s3, aborted, 1, bytes(70_000))
+    with refused("QuotaExceeded"):
+        part(s3, upload, 1, bytes(70_000))
+    s3.abort_multipart_upload(**aborted)
+    parts = [part(s3, upload, 1, bytes(70_000))]
+    with pytest.raises(OSError, match="quota"):
+        (mounted / prefix / "file").write_bytes(bytes(70_000))
+    (mounted / prefix / "file").unlink()
+    s3.put_object(Bucket=bucket, Key=upload["Key"])
+    with refused("PreconditionFailed"):
+        complete(s3, upload, parts, IfNoneMatch="*")
+    wait_until("the parts count again", lambda: used() == 70_000)
+    cluster.dfs("fsck")
+    complete(s3, upload, parts)
+    wait_until("only the object counts", lambda: used() == 70_000)
+
+
+def test_the_gateway_counts_the_parts_that_the_leader_does_not(cluster, alice, own, lenient_quotas):
     def try_part(number):
         with suppress(ClientError):
             part(alice, second, number, bytes(2000))
@@ -115,7 +149,7 @@ def test_parts_count_against_the_quota_of_their_key(cluster, alice, own):
         alice.put_object(Bucket=own, Key="d/small", Body=bytes(2000))
 
 
-def test_a_completion_can_be_repeated_after_a_mount_has_taken_its_quota(cluster, s3, bucket, mounted):
+def test_a_completion_can_be_repeated_after_a_mount_has_taken_its_quota(cluster, s3, bucket, mounted, lenient_quotas):
     cluster.dfs("quota", "set", f"/buckets/{bucket}", "--bytes", "10K")
     upload = start(s3, bucket)
     parts = [part(s3, upload, 1, bytes(7000))]

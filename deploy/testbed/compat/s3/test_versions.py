@@ -202,6 +202,29 @@ def test_old_versions_share_extents_and_count_against_the_quota(cluster, alice, 
     assert os.listdir(top / HISTORY) == versions(alice, own) == []
 
 
+def test_old_versions_count_against_the_quota_of_their_directory(cluster, alice, own, top):
+    put(alice, own, "d/", b"")
+    cluster.dfs("quota", "set", f"/buckets/{own}/d", "--bytes", "100K")
+    old = put(alice, own, "d/e/k", bytes(40_000))
+    marker = alice.delete_object(Bucket=own, Key="d/e/k")["VersionId"]
+    with refused("QuotaExceeded"):
+        put(alice, own, "d/e/k", bytes(70_000))
+    with pytest.raises(OSError, match="quota"):
+        (top / "d/file").write_bytes(bytes(70_000))
+    (top / "d/file").unlink()
+    # A new quota above makes the leader assign the whole history again.
+    cluster.dfs("quota", "set", f"/buckets/{own}", "--bytes", "1M")
+    with refused("QuotaExceeded"):
+        put(alice, own, "d/other", bytes(70_000))
+    cluster.dfs("fsck")
+    alice.delete_object(Bucket=own, Key="d/e/k", VersionId=marker)
+    assert read(alice, own, "d/e/k", VersionId=old) == bytes(40_000)
+    # As an ordinary file again, it takes its usage with it.
+    (top / "d/e/k").rename(top / "moved")
+    put(alice, own, "d/other", bytes(70_000))
+    cluster.dfs("fsck")
+
+
 @pytest.mark.long
 def test_a_slow_completion_names_its_version(cluster, alice, own, top):
     def signal_namenodes(number):

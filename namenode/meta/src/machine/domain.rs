@@ -7,6 +7,7 @@
 mod allowance;
 mod limits;
 mod members;
+pub(crate) mod redirect;
 mod restricted;
 pub mod retained;
 pub mod settings;
@@ -61,9 +62,17 @@ pub enum DomainCommand {
 
 /// A change that [`settle`] has yet to handle. It may have been rolled back since.
 pub(crate) enum Pending {
-    Created { inode: InodeId, parent: InodeId },
-    Named { parent: InodeId, name: Name },
+    Created {
+        inode: InodeId,
+        parent: InodeId,
+    },
+    Named {
+        parent: InodeId,
+        name: Name,
+    },
     Inode(InodeId),
+    /// The attribute of a [`redirect`] has changed. A file follows it only when it gets a name.
+    Redirected(InodeId),
     ChunkUsed(ChunkId, InodeId),
     ChunkLeft(ChunkId),
     SnapshotsLeft(ChunkId),
@@ -77,6 +86,9 @@ impl Pending {
             (Table::Inodes, _) => Some(Pending::Inode(InodeId(number(0)?))),
             (Table::Dentries, false) => {
                 Some(Pending::Named { parent: InodeId(number(0)?), name: Name::new(key.get(8..)?).ok()? })
+            }
+            (Table::Xattrs, _) if key.get(8..)? == redirect::ATTRIBUTE => {
+                Some(Pending::Redirected(InodeId(number(0)?)))
             }
             (Table::ChunkFiles, false) => Some(Pending::ChunkUsed(ChunkId(number(0)?), InodeId(number(8)?))),
             (Table::ChunkFiles | Table::Chunks, true) => Some(Pending::ChunkLeft(ChunkId(number(0)?))),

@@ -91,10 +91,20 @@ async fn complete(
     };
     let withheld = parts.iter().filter_map(|part| part.record.withheld).fold(0, |all, bits| all | bits);
     let (key, metadata) = (ObjectKey::parse(&input.key)?, upload.description.metadata.clone());
-    let mut draft = store.draft(caller, &input.bucket, key, headers, metadata, withheld).await?;
-    draft.is_reserved = true;
-    join(store, caller, parts, &draft.file).await?;
-    let object = store.publish(draft, record).await?;
+    let published = async {
+        store.set_counted(&upload, false).await?;
+        let mut draft = store.draft(caller, &input.bucket, key, headers, metadata, withheld).await?;
+        draft.is_reserved = true;
+        join(store, caller, parts, &draft.file).await?;
+        store.publish(draft, record).await
+    };
+    let published = Box::pin(published).await;
+    if published.is_err()
+        && let Err(error) = store.set_counted(&upload, true).await
+    {
+        debug!(%error, "only the gateways now count an upload against its quota");
+    }
+    let object = published?;
     if let Err(Error(error)) = store.end_upload(upload).await {
         debug!(%error, "cannot end a completed upload; it will expire");
     }

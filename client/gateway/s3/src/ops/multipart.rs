@@ -65,9 +65,11 @@ pub async fn create_multipart_upload(
     let metadata = Metadata::of(&headers)?;
     store.check_quotas(&place, &key, Growth::Upload).await?;
     store.allow_object_acl(caller, &input.bucket, metadata.acl).await?;
-    let description = Description { key: input.key.clone(), uid: caller.uid, metadata, algorithm, composite };
+    let quota_directory = store.quota_directory(&place.directories()).await?.map(|directory| directory.0);
+    let description =
+        Description { key: input.key.clone(), uid: caller.uid, metadata, algorithm, composite, quota_directory };
     Ok(S3Response::new(CreateMultipartUploadOutput {
-        upload_id: Some(store.create_upload(place.bucket(), &description).await?),
+        upload_id: Some(store.create_upload((&input.bucket, place.bucket()), description).await?),
         bucket: Some(input.bucket),
         key: Some(input.key),
         checksum_algorithm: algorithm.map(Algorithm::dto),

@@ -1,12 +1,13 @@
 //! Counts unfinished multipart uploads against the quotas of their keys.
 //!
-//! The parts lie outside the bucket, so the leader does not count them there. That lets an object fill its quota: inside,
-//! the parts and the object that shares their extents would count twice.
+//! The parts lie outside the bucket. With `s3-strict-quotas`, the leader counts them against the key's quota, except during
+//! a completion: the parts and the object that shares their extents would count twice. The gateway counts all other uploads.
 
-use dfs_client::admin::Governed;
-use dfs_client::{Caller, ErrorKind, InodeId};
+use dfs_client::admin::{Governed, Setting};
+use dfs_client::internal::QuotaRedirect;
+use dfs_client::{Caller, ErrorKind, InodeId, XattrMode};
 
-use super::{Description, name_prefix};
+use super::{Description, ROOT, Upload, name_prefix};
 use crate::error::{Result, is_gone};
 use crate::object_key::ObjectKey;
 use crate::store::{Place, Store};
@@ -48,29 +49,57 @@ pub enum Growth {
 }
 
 impl Store {
+    /// The quotas above the deepest of these directories that still exists.
+    async fn quotas_above(&self, directories: &[InodeId]) -> dfs_client::Result<Vec<Governed>> {
+        for directory in directories.iter().rev() {
+            match self.dfs.governance(*directory).await {
+                Err(error) if is_gone(&error) => {}
+                found => {
+                    return Ok(found?.directories.into_iter().filter(|governed| governed.quota.is_set()).collect());
+                }
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// The deepest of a key's `directories` that has a quota, if the leader is to count the key's parts or old versions there.
+    pub async fn quota_directory(&self, directories: &[InodeId]) -> dfs_client::Result<Option<InodeId>> {
+        let quotas = self.quotas_above(directories).await?;
+        let deepest = directories.iter().rfind(|directory| quotas.iter().any(|quota| quota.directory == **directory));
+        Ok(if deepest.is_some() && self.is_on(Setting::S3StrictQuotas).await? { deepest.copied() } else { None })
+    }
+
+    /// Makes the leader count an upload against its key's quota, or stop that.
+    pub async fn set_counted(&self, upload: &Upload, is_counted: bool) -> dfs_client::Result<()> {
+        let Some(directory) = upload.description.quota_directory.map(InodeId) else { return Ok(()) };
+        let (inode, name) = (upload.directory, QuotaRedirect::name());
+        let value = QuotaRedirect { inode, parent: upload.parent, directory }.value();
+        let changed = match is_counted {
+            true => self.dfs.set_xattr(&ROOT, inode, &name, value, XattrMode::Set).await,
+            false => self.dfs.remove_xattr(&ROOT, inode, &name).await,
+        };
+        match changed {
+            Err(error) if error.kind != ErrorKind::NoAttribute && !is_gone(&error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if a quota in the bucket, above `key`, lacks the space for its unfinished uploads and for `growth`.
     pub async fn check_quotas(&self, place: &Place, key: &ObjectKey, growth: Growth) -> Result {
         let directories = place.directories();
-        let mut quotas = Vec::new();
-        for directory in directories.iter().rev() {
-            match self.dfs.governance(*directory).await {
-                Err(error) if is_gone(&error) => continue,
-                governance => quotas = governance?.directories,
-            }
-            break;
-        }
+        let quotas = self.quotas_above(&directories).await?;
         let (added, write_bytes) = match growth {
             Growth::Upload => (Amount { bytes: 0, files: 1 }, 0),
             Growth::Part { bytes } => (Amount { bytes, files: 0 }, bytes),
             Growth::Stored { bytes } => (Amount::default(), bytes),
         };
         let margin = MARGIN.plus(Amount { bytes: write_bytes.saturating_mul(MARGIN_WRITES), files: 0 });
-        for quota in quotas.iter().filter(|governed| governed.quota.is_set()) {
+        for quota in &quotas {
             // A quota above the buckets contains the parts.
             let Some(depth) = directories.iter().position(|directory| *directory == quota.directory) else { continue };
             let prefix: String =
                 key.names[..depth].iter().map(|name| String::from_utf8_lossy(name.as_bytes()) + "/").collect();
-            let count = || Box::pin(self.unfinished(place.bucket(), &prefix));
+            let count = || Box::pin(self.unfinished(place.bucket(), &prefix, quota.directory));
             if margin.fits(quota)
                 && self.unfinished.get(&quota.directory.to_string(), count()).await?.plus(margin).fits(quota)
             {
@@ -88,10 +117,16 @@ impl Store {
         Ok(())
     }
 
-    async fn unfinished(&self, bucket: InodeId, key_prefix: &str) -> Result<Amount> {
+    /// Leaves out the uploads that the leader counts against `quota`.
+    async fn unfinished(&self, bucket: InodeId, key_prefix: &str, quota: InodeId) -> Result<Amount> {
         let (mut uploads, mut total) = (self.uploads(&name_prefix(bucket)).await?, Amount::default());
         while let Some(entry) = uploads.next().await? {
-            if Description::read(&entry).is_some_and(|upload| upload.key.starts_with(key_prefix)) {
+            let Some(upload) = Description::read(&entry).filter(|upload| upload.key.starts_with(key_prefix)) else {
+                continue;
+            };
+            let is_counted = upload.quota_directory.is_some()
+                && self.quotas_above(&[entry.attr.inode]).await?.iter().any(|above| above.directory == quota);
+            if !is_counted {
                 match self.dfs.summarize(&Caller::ROOT, entry.attr.inode, u64::MAX).await {
                     Err(error) if is_gone(&error) => {}
                     parts => total = total.plus(Amount { bytes: parts?.size_bytes, files: 1 }),

@@ -1,6 +1,6 @@
 //! The steps that add a version to a key. Each leaves a valid history, so a gateway can stop after any of them.
 
-use dfs_client::internal::publish_over;
+use dfs_client::internal::{QuotaRedirect, publish_over};
 use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::xattr::ACCESS_ACL;
@@ -253,6 +253,11 @@ impl<'a> Change<'a> {
             (names::path(&names::of_version(&self.key, entry.position))?, self.lock.history);
         for name in &path {
             directory = store.ensure_directory(&ROOT, directory, name, 0o700, 0).await?.0.inode;
+        }
+        // The history lies in the bucket, so only the quotas of subdirectories miss it.
+        if let Some(quota) = Box::pin(store.quota_directory(&self.place.directories()[1..])).await? {
+            let redirect = QuotaRedirect { inode: file.inode(), parent: directory, directory: quota };
+            xattrs.push((QuotaRedirect::name(), redirect.value()));
         }
         let attr =
             self.lock.observe(store.dfs.publish(&ROOT, file, directory, &name, Condition::Absent, xattrs).await)?;

@@ -34,6 +34,8 @@ impl Check {
             Op::MakeMasked { .. } if is_step => buffered,
             _ if is_step => Check::Never,
             Op::CloneRange { source, .. } if source.snapshot().is_some() => Check::Restoring,
+            // The data is already stored, and the quota may have been filled while it did not count.
+            Op::SetXattr { name, .. } if name.as_bytes() == super::redirect::ATTRIBUTE => Check::Never,
             _ => Check::Strict,
         }
     }

@@ -6,7 +6,7 @@ use dfs_proto::msg::policy::{Policy, Usage};
 use dfs_proto::{FileKind, InodeId};
 
 use super::limits::Before;
-use super::{Check, Pending, WALK_MAX, chain, limits, retained, settings, trashed};
+use super::{Check, Pending, WALK_MAX, chain, limits, redirect, retained, settings, trashed};
 use crate::machine::ops::{set_attr, trash};
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::{lifecycle, parents, rules, stripes};
@@ -92,6 +92,14 @@ impl Update {
                         }
                     }
                     Pending::Inode(inode) => self.recharge(tx, inode)?,
+                    Pending::Redirected(inode) => {
+                        if let Some(Content::Directory { parent, .. }) =
+                            rows::inode(tx.view(), inode)?.map(|row| row.content)
+                            && rules::hold(tx.view(), 7)?
+                        {
+                            self.place(tx, inode, parent)?;
+                        }
+                    }
                     Pending::ChunkUsed(chunk, inode) => lifecycle::used(tx, chunk, inode)?,
                     Pending::ChunkLeft(chunk) => lifecycle::left(tx, chunk)?,
                     Pending::SnapshotsLeft(chunk) => lifecycle::snapshots_left(tx, chunk)?,
@@ -171,9 +179,11 @@ impl Update {
             return self.store(tx, inode, &old, new, Some(&row));
         }
         let above = if inode == InodeId::ROOT { MemberRow::default() } else { rows::member(tx.view(), parent)? };
+        let redirected = redirect::domain(tx.view(), inode, &row, parent)?;
+        let above = MemberRow { domain: redirected.or(above.domain), ..above };
         let (domain, policy) = inherited(tx.view(), &above, inode, row.kind())?;
         let moves = (domain, &policy) != (old.domain, &old.policy);
-        let ambiguous = !row.is_directory() && row.nlink > 1 && (moves || old.ambiguous);
+        let ambiguous = redirected.is_some() || (!row.is_directory() && row.nlink > 1 && (moves || old.ambiguous));
         let mut new = MemberRow { domain, policy, trashed_bytes: None, ambiguous, ..old.clone() };
         if row.is_directory() {
             let is_nested = domain != Some(inode) || self.nest(tx, inode, above.domain)?;

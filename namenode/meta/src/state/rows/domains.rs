@@ -121,7 +121,8 @@ pub struct MemberRow {
     pub walk: Option<u64>,
     /// Set in the trash: the inode is free of charge while it has no more data than this.
     pub trashed_bytes: Option<u64>,
-    /// The file changed its domain or policy while it had several names, so these may disagree about it.
+    /// The file changed its domain or policy while it had several names, so these may disagree about it. Also set for
+    /// an inode that counts in another directory's domain.
     pub ambiguous: bool,
 }
 
