@@ -13,8 +13,8 @@ pub use crate::machine::scope::departed::departed_delegations;
 pub use crate::machine::scope::screen::is_secret_xattr;
 pub use crate::machine::scope::screen::{require_unreserved, screen};
 pub use crate::state::acl::access::AccessAcl;
-pub use crate::state::rows::forming::forming;
 pub use crate::state::acl::guest::S3_GUEST_ID;
+pub use crate::state::rows::forming::forming;
 pub use crate::state::rows::grown;
 
 /// Full backups: their chunks, their runs and their restore.

@@ -42,7 +42,7 @@ const SUITES: [(&str, Suite, &str); 25] = [
     ("hdfs-gateways", hadoop::gateways, "49 passed, 0 skipped, 0 excluded"),
     ("hdfs-outages", hadoop::outages, "4 passed, 0 skipped, 0 excluded"),
     ("hdfs-shell", hadoop::shell, "94 passed, 0 skipped, 0 excluded"),
-    ("hdfs-clients", clients::run, "18 passed, 0 skipped, 0 excluded"),
+    ("hdfs-clients", clients::run, "21 passed, 0 skipped, 0 excluded"),
     ("kerberos", hadoop::kerberos, "27 passed, 0 skipped, 0 excluded"),
     ("kerberos-failover", hadoop::kerberos_failover, "4 passed, 0 skipped, 0 excluded"),
     ("kerberos-yarn", hadoop::kerberos_yarn, "1 passed, 0 skipped, 0 excluded"),
@@ -59,7 +59,7 @@ const SUITES: [(&str, Suite, &str); 25] = [
     ("hbase", applications::hbase, "4 passed"),
     ("iceberg", applications::iceberg, "2 passed"),
     ("servers", applications::servers, "8 passed, 0 skipped"),
-    ("s3", s3::short, "123 passed, 0 skipped"),
+    ("s3", s3::short, "139 passed, 0 skipped"),
     ("s3-long", s3::long, "14 passed, 0 skipped"),
     ("s3-defaults", s3::defaults, "7 passed, 0 skipped"),
 ];
