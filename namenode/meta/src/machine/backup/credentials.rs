@@ -1,4 +1,5 @@
-//! The gateways' credentials in a backup. The lost cluster may have removed any of them later, so a restore disables all.
+//! The gateways' credentials in a backup, or on the survivor of a lost quorum. The lost cluster may have removed any of
+//! them later, so a restore and a recovery disable all.
 
 use dfs_proto::{FileKind, InodeId, Name, Timestamp, XattrName};
 
@@ -15,7 +16,7 @@ pub const DISABLED_S3_KEY_PREFIX: &str = "trusted.dfs.s3-off.";
 /// The directory in `/` with a file for each delegation token, whose modification time is the token's expiry.
 const TOKENS: &str = ".hdfs-tokens";
 
-pub(super) fn disable(tx: &mut Tx<'_>) -> Result<(), Fault> {
+pub(crate) fn disable(tx: &mut Tx<'_>) -> Result<(), Fault> {
     disable_s3_keys(tx)?;
     expire_delegation_tokens(tx)
 }

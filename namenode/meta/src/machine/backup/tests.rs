@@ -141,18 +141,22 @@ fn compaction_and_the_removal_of_a_snapshot_leave_a_pinned_chunk_with_all_its_re
 }
 
 #[test]
-fn a_restore_disables_s3_keys_and_expires_delegation_tokens() {
+fn a_restore_and_a_recovery_disable_s3_keys_and_expire_delegation_tokens() {
     let mut rig = Rig::new();
     for name in ["trusted.dfs.s3-key.A", "trusted.dfs.s3-off.B", "user.other"] {
         rig.set_xattr(ROOT, name, name.as_bytes()).unwrap();
     }
     let tokens = rig.mkdir(ROOT, ".hdfs-tokens").inode;
     let [token, other] = [tokens, ROOT].map(|directory| rig.create(directory, "file"));
-    let rig = restored(&back_up(&mut rig, "b"), "b", NOW);
-    assert_eq!(rig.xattr_names(ROOT), ["trusted.dfs.s3-off.A", "trusted.dfs.s3-off.B", "user.other"]);
-    assert_eq!(rig.xattr(ROOT, "trusted.dfs.s3-off.A").unwrap(), b"trusted.dfs.s3-key.A");
-    assert_ne!(token.mtime, Timestamp::default());
-    assert_eq!([token.inode, other.inode].map(|file| rig.attr(file).mtime), [Timestamp::default(), other.mtime]);
+    let from_backup = restored(&back_up(&mut rig, "b"), "b", NOW);
+    rig.apply(Body::Recover { survivor: NodeId(1), others: Vec::new() }).unwrap();
+    for mut rig in [from_backup, rig] {
+        rig.open_session();
+        assert_eq!(rig.xattr_names(ROOT), ["trusted.dfs.s3-off.A", "trusted.dfs.s3-off.B", "user.other"]);
+        assert_eq!(rig.xattr(ROOT, "trusted.dfs.s3-off.A").unwrap(), b"trusted.dfs.s3-key.A");
+        assert_ne!(token.mtime, Timestamp::default());
+        assert_eq!([token.inode, other.inode].map(|file| rig.attr(file).mtime), [Timestamp::default(), other.mtime]);
+    }
 }
 
 #[test]

@@ -32,6 +32,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Res
     // The survivor may lack chunks that the datanodes have, and would have them deleted.
     if rules::hold(tx.view(), 7)? && rows::safe_mode(tx.view())?.is_none() {
         tx.put(SafeModeRow::key(), &SafeModeRow { backup: String::new(), taken: tx.now })?;
+        crate::machine::backup::credentials::disable(tx)?;
     }
     Ok(Reply::Done)
 }
