@@ -187,12 +187,21 @@ mod tests {
         (".trash", &["proto/src/trash.rs"]),
         (".s3-versions", &["namenode/meta/src/machine/reserved.rs"]),
         (".uploads\"", &["client/gateway/s3/src/uploads.rs"]),
-        (".hdfs-", &[]),
+        (".hdfs-", &["namenode/meta/src/machine/backup/credentials.rs"]),
         (".dfs-", &[]),
         ("mirror-", &["namenode/meta/src/machine/reserved.rs"]),
         ("._COPYING_", &["client/cli/src/transfer/temporary.rs"]),
         ("user.dfs.", &["client/gateway/s3/src/record.rs"]),
-        ("trusted.dfs.", &["namenode/meta/src/machine/scope/screen.rs", "client/gateway/s3/", "client/gateway/hdfs/"]),
+        (
+            "trusted.dfs.",
+            &[
+                "namenode/meta/src/machine/backup/credentials.rs",
+                "namenode/meta/src/machine/domain/redirect.rs",
+                "namenode/meta/src/machine/scope/screen.rs",
+                "client/gateway/s3/",
+                "client/gateway/hdfs/",
+            ],
+        ),
     ];
 
     #[test]
