@@ -122,7 +122,7 @@ impl Controller {
         let outer = dfs.mkdir_all(&Caller::ROOT, &path, 0o700).await.map_err(of_cluster)?.inode;
         dfs.set_policy(outer, wanted.policy.clone()).await.map_err(of_cluster)?;
         let bytes = match source {
-            Some(source) => Box::pin(self.copy(id, outer, source, sizes)).await?,
+            Some(source) => Box::pin(self.copy(id, outer, source, sizes, wanted.quota_files)).await?,
             None => sizes.of_new_volume(),
         };
         // After the copy, because its source may have overshot the same quota.

@@ -32,6 +32,7 @@ def test_a_snapshot_has_unsynced_data_and_outlives_its_volume(driver):
     with open(pod / "file", "wb", buffering=0) as file:
         file.write(b"saved")
         os.link(pod / "file", pod / "link")
+        (pod / "directory").mkdir()
         taken = snapshot(volume, "monday")
         file.write(b", and more")
     assert (taken[1], taken[2], taken[3], taken[5]) == ([2 * MIB], [b"monday"], [volume.id.encode()], [1])
@@ -42,7 +43,11 @@ def test_a_snapshot_has_unsynced_data_and_outlives_its_volume(driver):
     copy, source = Volume(driver), {1: {1: "monday"}}
     with refused("OUT_OF_RANGE", str(2 * MIB)):
         copy.create(MIB, source)
+    # The directory and the file count, but not its second name.
+    with refused("OUT_OF_RANGE", "maxFiles"):
+        copy.create(3 * MIB, source, maxFiles="1")
     assert not (HOME / copy.id).exists()
+    Volume(driver).create(3 * MIB, source, maxFiles="2").call("DeleteVolume", {})
     copy.create(3 * MIB, source)
     for _ in range(2):
         call(driver, "DeleteSnapshot", {1: "monday"})

@@ -1,6 +1,8 @@
 //! Fills a new volume from a snapshot or from another volume. A repeated call continues an interrupted copy.
 
-use dfs_client::{Caller, InodeId, RenameMode};
+use std::collections::HashSet;
+
+use dfs_client::{Caller, FileKind, InodeId, RenameMode};
 use tonic::Status;
 
 use super::snapshots::PREFIX;
@@ -12,6 +14,9 @@ use crate::volume::{DATA, VolumeId, name};
 
 /// Each copy holds all names of its volume in memory. Kubernetes repeats the calls beyond this number.
 pub const COPIES_MAX: usize = 4;
+
+/// Entries in one listing.
+const PAGE: u32 = 1024;
 
 /// The name of `data` until the copy is complete.
 const PARTIAL: &str = "partial";
@@ -50,6 +55,7 @@ impl Controller {
         outer: InodeId,
         source: &Source,
         sizes: Sizes,
+        max_files: Option<u64>,
     ) -> Result<Option<u64>> {
         notes::write(&self.dfs, outer, notes::SOURCE, source.text()).await?;
         let snapshot = match source {
@@ -65,11 +71,31 @@ impl Controller {
             .try_acquire()
             .map_err(|_| Status::aborted(format!("{COPIES_MAX} other volumes are being copied")))?;
         let data = self.dfs.lookup(&Caller::ROOT, snapshot.root(), &name(DATA)?).await.map_err(of_cluster)?;
+        if let Some(max_files) = max_files {
+            self.require_few_files(data.inode, max_files).await?;
+        }
         let path = format!("{}/{PARTIAL}", id.outer_path()?);
         let restore = self.dfs.prepare_restore(&Caller::ROOT, data.inode, path.as_bytes()).await.map_err(of_cluster)?;
         let restored = restore.run().await.map_err(of_cluster);
         self.remove_restore_snapshots(outer).await?;
         restored.map(|_| bytes)
+    }
+
+    /// Refuses a source that has more inodes than the new volume's quota, which includes the outer directory and `data`.
+    async fn require_few_files(&self, data: InodeId, max_files: u64) -> Result {
+        let (mut files, mut linked, mut open) = (2, HashSet::new(), vec![(data, 0)]);
+        while files <= max_files {
+            let Some((directory, after)) = open.pop() else { return Ok(()) };
+            let page = self.dfs.read_dir(&Caller::ROOT, directory, after, PAGE, true).await.map_err(of_cluster)?;
+            open.extend(page.entries.last().filter(|_| !page.end).map(|last| (directory, last.cookie)));
+            for entry in page.entries {
+                let is_directory = entry.kind == FileKind::Directory;
+                let has_one_name = is_directory || entry.attr.is_some_and(|attr| attr.nlink == 1);
+                files += u64::from(has_one_name || linked.insert(entry.inode));
+                open.extend(is_directory.then_some((entry.inode, 0)));
+            }
+        }
+        Err(Status::out_of_range("the source has more files and directories than maxFiles allows"))
     }
 
     pub(super) async fn publish_copy(&self, outer: InodeId) -> Result {
