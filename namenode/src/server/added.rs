@@ -52,6 +52,7 @@ fn describe(request: &AddedRequest) -> Description {
             is_audited: matches!(request, dfs_proto::internal::QuotaRequest::RestoreSettings { .. }),
             ..Description::of("quota", &[Role::Client, Role::Admin])
         },
+        AddedRequest::OpenHistory { .. } => Description::of("open history", &[Role::Admin]),
     }
 }
 
@@ -66,6 +67,10 @@ async fn answer(
         AddedRequest::Quota { caller, request, .. } => {
             Box::pin(super::quotas::answer(namenode, connection.peer(), caller, request)).await
         }
+        AddedRequest::OpenHistory { key } => namenode
+            .propose(dfs_meta::internal::AddedCommand::OpenHistory { key }.into())
+            .await
+            .map(|_| AddedReply::Done),
     }
 }
 

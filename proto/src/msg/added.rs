@@ -29,6 +29,8 @@ pub enum AddedRequest {
     KnownRevocations(Vec<NodeId>),
     /// Reply: `Quota`.
     Quota { session: crate::SessionId, caller: crate::Caller, request: QuotaRequest },
+    /// Lets a subtree key reach the snapshots, trash and changes from before its creation. Reply: `Done`.
+    OpenHistory { key: NodeId },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

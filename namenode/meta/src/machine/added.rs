@@ -23,6 +23,10 @@ pub enum AddedCommand {
     /// Frees the next counted extents of removed snapshots, or passes them to older ones.
     RecountSnapshots,
     RestoreSettings(RestoreSettings),
+    /// Gives a subtree key the history from before its creation.
+    OpenHistory {
+        key: dfs_proto::NodeId,
+    },
 }
 
 impl From<AddedCommand> for Body {
@@ -45,6 +49,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
         AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
+        AddedCommand::OpenHistory { key } => Ok(crate::machine::ops::keys::open_history(tx, *key)),
     }
 }
 

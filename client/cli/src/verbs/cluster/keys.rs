@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_proto::internal::AddedRequest;
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::keys::{KEY_NAME_MAX, KeyInfo, Scope, Users, is_restricted};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, NodeId, Role};
@@ -39,6 +40,9 @@ pub struct Key {
     /// Allow access only to this directory of the cluster, which the key's holder sees as /
     #[arg(long, value_name = "DIR")]
     subtree: Option<DfsPath>,
+    /// Let the key read the directory's earlier snapshots and trash too, as one that replaces another key may need
+    #[arg(long, requires = "subtree")]
+    with_history: bool,
     /// Treat root as the user nobody (65534)
     #[arg(long, conflicts_with = "user")]
     root_squash: bool,
@@ -127,6 +131,9 @@ pub async fn create(context: &Context, args: Key) -> Result {
         temporary: args.expires.is_some(),
     };
     record(context, &config, &info).await?;
+    if args.with_history {
+        open_history(&config, id).await?;
+    }
     machines::save_key(&folder, &config, &authority, &issued)?;
     if context.out.json {
         let mut object = object(&info);
@@ -155,6 +162,15 @@ async fn scope(config: &ClusterConfig, args: &Key) -> Result<Scope> {
         subtree = Some(attr.inode).filter(|inode| *inode != InodeId::ROOT);
     }
     Ok(Scope { read_only: args.read_only, subtree, users })
+}
+
+async fn open_history(config: &ClusterConfig, key: NodeId) -> Result {
+    let dfs = Dfs::connect(config, Options::default()).await?;
+    match dfs_client::internal::ask_leader(&dfs, AddedRequest::OpenHistory { key }).await {
+        // Every key has all history until the upgrade is finalized.
+        Err(error) if error.kind != ErrorKind::NotSupported => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 /// An ordinary key can be created before the cluster runs.

@@ -47,6 +47,11 @@ pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure>
     Ok(Reply::Done)
 }
 
+pub(crate) fn open_history(tx: &mut Tx<'_>, key: NodeId) -> Reply {
+    tx.delete(KeyStartRow::key(key));
+    Reply::Done
+}
+
 /// Keeps the certificate that lasts longest. Its holder verifies it before using it.
 pub(crate) fn publish(tx: &mut Tx<'_>, renewal: &Renewal) -> Result<Reply, Failure> {
     check_certificate(tx, renewal.id, &renewal.pem)?;

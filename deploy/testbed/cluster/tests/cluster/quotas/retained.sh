@@ -113,8 +113,7 @@ a_new_key_has_no_history() {
     dfs cluster key successor --subtree /handed
     fails "no such file" with successor cat /.snapshots/earlier/file
     fails "not found" with successor trash restore /file
-    dfs config set private-history off
-    dfs cluster key replacement --subtree /handed
-    dfs config set private-history on
+    dfs cluster key replacement --subtree /handed --with-history
     equal "$(with replacement cat /.snapshots/earlier/file)" secret
+    with replacement trash restore /file
 }
