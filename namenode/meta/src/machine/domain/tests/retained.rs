@@ -193,6 +193,48 @@ fn the_usage_is_the_number_of_distinct_bytes_in_the_tree_and_its_snapshots() {
     }
 }
 
+/// The rig's `fsck` recounts the totals after each command, while walks and recounts are pending.
+#[test]
+fn totals_stay_right_while_directories_with_snapshots_move_and_lose_their_quotas() {
+    for seed in 1..=10 {
+        let (mut rig, mut below) = (rig_with(1), dice(seed));
+        rig.apply(Body::SetTrash(Trash { keep_s: 1000 * (seed % 2), min_age_s: 0 })).unwrap();
+        let (mut directories, mut taken) = (vec![ROOT], Vec::new());
+        for _ in 0..150 {
+            let ([from, to], [text, other]) =
+                ([0; 2].map(|_| directories[below(directories.len())]), [0; 2].map(|_| ["a", "b"][below(2)]));
+            // Many of these are refused, which must change nothing.
+            match below(14) {
+                0 | 1 => {
+                    if let Ok(OpReply::Made { attr, .. }) = rig.op(mkdir(from, text)) {
+                        directories.push(attr.inode);
+                    }
+                }
+                2 | 3 => {
+                    rig.write_scattered(ROOT, "new", 3);
+                    drop(rename(&mut rig, (ROOT, "new"), (to, other)).or_else(|_| rig.unlink(ROOT, "new", None)));
+                }
+                4 => drop(rename(&mut rig, (from, text), (to, other))),
+                5..=7 => drop(rig.unlink(from, text, None).or_else(|_| rig.rmdir(from, text))),
+                8 | 9 => {
+                    let quota = Quota { bytes: [None, Some(50), Some(1000)][below(3)], files: None };
+                    drop(rig.apply(Body::Domain(DomainCommand::SetQuota { directory: from, quota })));
+                }
+                10 | 11 => taken.extend(take_as(&mut rig, false, from).ok().map(|snapshot| (from, snapshot))),
+                12 if !taken.is_empty() => {
+                    let (directory, snapshot) = taken.remove(below(taken.len()));
+                    request(&mut rig, true, directory, SnapshotChange::Remove { snapshot }).unwrap();
+                }
+                _ => _ = purge(&mut rig, []),
+            }
+        }
+        taken.into_iter().for_each(|(directory, snapshot)| remove(&mut rig, directory, snapshot));
+        rig.apply(AddedCommand::RecountSnapshots.into()).unwrap();
+        finish_walks(&mut rig);
+        assert_eq!(retained_rows::counted_roots(&rig.state, 1), Ok(Vec::new()), "seed {seed}");
+    }
+}
+
 fn with_trash(mut rig: Rig) -> Rig {
     rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     rig
