@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::attr::Timestamp;
 use crate::extended::Extended;
 use crate::ids::NodeId;
-use crate::msg::meta::{MetaReply, MetaRequest, Op};
+use crate::msg::gateway::FilePermissions;
+use crate::msg::meta::{MetaReply, MetaRequest, Op, RenameMode};
 use crate::msg::quotas::{QuotaReply, QuotaRequest};
 
 /// What a namenode receives.
@@ -61,12 +62,26 @@ pub struct Qualified {
 /// Turns a released operation into a new one, by a condition or an option. The `Op` still says which names and inodes the
 /// operation touches, which a key must be allowed, and what the audit log records.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub enum Qualifier {}
+pub enum Qualifier {
+    /// For a replacing `Rename` or a publication: the trash keeps the replaced file.
+    Replace {
+        /// A `Rename` fails with `Exists` if that file has other permissions.
+        expected: Option<FilePermissions>,
+        /// The trash also keeps a file below its minimum age.
+        keeps_young: bool,
+    },
+}
 
 impl Qualifier {
     /// The state machine refuses a qualifier on any other operation.
-    pub fn applies_to(&self, _op: &Op) -> bool {
-        match *self {}
+    pub fn applies_to(&self, op: &Op) -> bool {
+        match self {
+            Qualifier::Replace { expected, .. } => match op {
+                Op::Rename { mode, .. } => *mode == RenameMode::Replace,
+                Op::Publish { .. } | Op::PublishOver { .. } => expected.is_none(),
+                _ => false,
+            },
+        }
     }
 }
 

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::gateway::{Condition, FilePermissions, NewFile};
 use dfs_proto::msg::meta::OpReply;
-use dfs_proto::{ErrorKind, FileKind, Grant, InodeId, Name, XattrMode, XattrName, XattrValue};
+use dfs_proto::{Attr, ErrorKind, FileKind, Grant, InodeId, Name, XattrMode, XattrName, XattrValue};
 
 use crate::machine::apply::Client;
 use crate::machine::ops::make::NewInode;
-use crate::machine::ops::{reclaim, trash, xattr};
+use crate::machine::ops::trash::{self, Keeping};
+use crate::machine::ops::{lease, reclaim, xattr};
 use crate::machine::permission::{self, EXECUTE};
 use crate::machine::tree;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -69,14 +71,11 @@ pub(crate) fn apply(
             let replaced = tree::named_inode(tx.view(), &old)?;
             require(condition, name, Some((old.inode, replaced.version)))?;
             permission::require_remove(tx.view(), parent, &directory, &replaced, client.caller)?;
-            if let Some(expected) = expected {
-                let acl = rows::xattr(tx.view(), old.inode, &Which::Access.name()?)?.map(|row| row.value);
-                if FilePermissions::new(&replaced.attr(old.inode), acl) != *expected {
-                    return Err(refuse(ErrorKind::Exists, format!("the permissions of `{name}` have been changed")));
-                }
-            }
-            tree::drop_link(tx, old.inode, client, None)?;
-            tree::redirect(tx, parent, name, &old, &DentryRow { inode, kind: row.kind(), ..old }, client.now)?;
+            require_permissions(tx, name, old.inode, &replaced, expected)?;
+            let new = DentryRow { inode, kind: row.kind(), ..old };
+            replace(tx, client, (parent, name), old.inode, None, |tx| {
+                Ok(tree::redirect(tx, parent, name, &old, &new, client.now)?)
+            })?;
         }
     }
     for session in holders {
@@ -88,6 +87,45 @@ pub(crate) fn apply(
         xattr::set(tx, client, inode, name, value, XattrMode::Set)?;
     }
     Ok(OpReply::Attr(tree::existing(tx.view(), inode)?.attr(inode)))
+}
+
+/// Refuses to replace a file whose permissions differ from those that the client has passed on.
+pub(super) fn require_permissions(
+    tx: &Tx<'_>,
+    name: &Name,
+    inode: InodeId,
+    row: &InodeRow,
+    expected: Option<&FilePermissions>,
+) -> Result<(), Failure> {
+    let Some(expected) = expected else { return Ok(()) };
+    let acl = rows::xattr(tx.view(), inode, &Which::Access.name()?)?.map(|row| row.value);
+    match FilePermissions::new(&row.attr(inode), acl) == *expected {
+        true => Ok(()),
+        false => Err(refuse(ErrorKind::Exists, format!("the permissions of `{name}` have been changed"))),
+    }
+}
+
+/// Takes the name `lost` from the file `old`, and lets `redirect` give it to another one. With `Qualifier::Replace`, the
+/// trash can keep `old`. Returns its attributes afterwards.
+pub(super) fn replace(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    lost: (InodeId, &Name),
+    old: InodeId,
+    hold: Option<InodeId>,
+    redirect: impl FnOnce(&mut Tx<'_>) -> Result<(), Failure>,
+) -> Result<Attr, Failure> {
+    let Some(&Qualifier::Replace { keeps_young, .. }) = client.qualifier else {
+        let gone = tree::drop_link(tx, old, client, hold)?;
+        return redirect(tx).map(|()| gone);
+    };
+    redirect(tx)?;
+    let mut row = tree::existing(tx.view(), old)?;
+    let keeping = if keeps_young { Keeping::AtAnyAge } else { Keeping::IfOld };
+    Ok(match trash::keep(tx, lost, old, &mut row, keeping, client.now)? {
+        true => lease::end_for_removed(tx, old).map(|()| row.attr(old))?,
+        false => tree::drop_link(tx, old, client, hold)?,
+    })
 }
 
 /// Checks a condition against the inode and version that `name` refers to.

@@ -1,11 +1,12 @@
 //! Rename, as rename(2) and renameat2(2) of Linux have it: replacing, refusing to replace, exchanging.
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::meta::{OpReply, RenameMode};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
 use crate::machine::history::tombstones;
-use crate::machine::ops::{rmdir, trash};
+use crate::machine::ops::{publish, rmdir, trash};
 use crate::machine::permission::{self, EXECUTE, WRITE};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{reserved, rules, tree};
@@ -63,6 +64,9 @@ impl Rename<'_> {
             }
             RenameMode::Replace => {
                 permission::require_remove(tx.view(), self.to_parent, &to_directory, &other, client.caller)?;
+                if let Some(Qualifier::Replace { expected, .. }) = client.qualifier {
+                    publish::require_permissions(tx, self.to_name, to.inode, &other, expected.as_ref())?;
+                }
                 self.replace(tx, client, &from, &to)
             }
         }
@@ -145,8 +149,9 @@ impl Rename<'_> {
                 Ok(OpReply::Removed { inode: Some(gone.attr(to.inode)) })
             }
             (false, false) => {
-                let gone = tree::drop_link(tx, to.inode, client, self.hold)?;
-                self.take_over(tx, client, from, to)?;
+                let take_over = |tx: &mut Tx<'_>| self.take_over(tx, client, from, to);
+                let gone =
+                    publish::replace(tx, client, (self.to_parent, self.to_name), to.inode, self.hold, take_over)?;
                 Ok(OpReply::Removed { inode: Some(gone) })
             }
         }
@@ -210,10 +215,13 @@ fn moved_to(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, to_parent: Ino
 
 #[cfg(test)]
 mod tests {
+    use dfs_proto::msg::admin::Trash;
+    use dfs_proto::msg::gateway::FilePermissions;
     use dfs_proto::msg::meta::Op;
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::added::AddedCommand;
+    use crate::machine::command::{Body, Outcome};
     use crate::state::rows::{Row, RulesRow};
     use crate::state::view::Change;
     use crate::testing::{Rig, kind_of, name};
@@ -246,6 +254,29 @@ mod tests {
         assert_eq!(kind_of(rig.lookup(ROOT, "a")), Some(ErrorKind::NotFound));
         assert_eq!(rig.lookup(dir, "b").unwrap().inode, moved);
         assert_eq!(rig.totals().counts.mapped_bytes, 10);
+    }
+
+    /// A rename from `a` to `b` with the qualifier.
+    fn rename_over(rig: &mut Rig, parent: InodeId, expected: Option<FilePermissions>, keeps_young: bool) -> Outcome {
+        let body = Box::new(rig.client(replace((parent, "a"), (parent, "b")), Vec::new()));
+        rig.apply(AddedCommand::Qualified { qualifier: Qualifier::Replace { expected, keeps_young }, body }.into())
+    }
+
+    #[test]
+    fn a_qualified_rename_compares_the_permissions_and_the_trash_keeps_the_old_file() {
+        let mut rig = Rig::new();
+        rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 100 })).unwrap();
+        let dir = rig.mkdir(ROOT, "d").inode;
+        let (new, old) = (rig.write_new(dir, "a", 10), rig.write_new(dir, "b", 20));
+        rig.snapshot_root("before");
+        let read = FilePermissions::new(&rig.attr(old), None);
+        let changed = FilePermissions::new(&rig.chmod(old, 0o600).unwrap(), None);
+        assert_eq!(kind_of(rename_over(&mut rig, dir, Some(read), true)), Some(ErrorKind::Exists));
+        rename_over(&mut rig, dir, Some(changed), true).unwrap();
+        assert_eq!((rig.lookup(dir, "b").unwrap().inode, rig.attr(old).nlink), (new, 1));
+        rig.write_new(dir, "a", 30);
+        rename_over(&mut rig, dir, None, false).unwrap();
+        assert_eq!(kind_of(rig.try_attr(new)), Some(ErrorKind::Stale));
     }
 
     #[test]
