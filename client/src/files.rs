@@ -1,5 +1,10 @@
 //! The rules that the command line, the S3 gateway, the Python package and restores share when they copy and replace
 //! files. `docs/copies.md` states them for users.
 
+pub mod acl;
+pub(crate) mod apply;
 pub mod entries;
+pub mod keep;
+pub mod record;
+pub mod replace;
 pub mod reserved;

@@ -157,6 +157,6 @@ pub mod internal {
 
     /// The rules that all front ends follow when they copy and replace files.
     pub mod files {
-        pub use crate::files::{entries, reserved};
+        pub use crate::files::{acl, entries, keep, record, replace, reserved};
     }
 }

@@ -3,22 +3,24 @@
 import errno
 import io
 import os
-import stat
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
 
+from fsspec import AbstractFileSystem
 from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.compression import compr
 from fsspec.core import get_compression
 from fsspec.implementations.local import LocalFileSystem
 
-from . import _operands, _paths, _process
+from . import _operands, _paths, _process, _sides
+from ._download import download
 from ._mapper import Mapper
-from ._namespace import Info, Namespace, Paths
+from ._namespace import Namespace, Paths
 from ._paths import StrPath, encode, error, normalize
 from ._reader import Reader
+from ._sides import Cluster, Local, Operands
 from ._transaction import Transactions
 from ._writer import Deferred, TextWriter, Writer
 
@@ -90,14 +92,12 @@ class DfsFileSystem(Namespace, Transactions):
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **kwargs: Any) -> Reader | Writer:
         return Reader(self._client, path) if mode == "rb" else self._create(path, mode, autocommit=autocommit)
 
-    def _create(
-        self, path: StrPath, how: str, autocommit: bool | None = None, *, mode: int = 0o666, umask: int = 0
-    ) -> Writer:
+    def _create(self, path: StrPath, how: str, autocommit: bool | None = None, *, mode: int = 0o666) -> Writer:
         if how not in ("w", "wt", "wb", "x", "xt", "xb"):
             raise io.UnsupportedOperation(f"dfs writes whole files, so the mode must be r, w or x, and not {how!r}")
         if _paths.wants_directory(path):
             raise error(errno.EISDIR, path)
-        create = partial(self._client().create, encode(path), mode, umask | _process.umask(), "x" in how)
+        create = partial(self._client().create, encode(path), mode, _process.umask(), "x" in how)
         autocommit = not self._intrans if autocommit is None else autocommit
         writer = None
         with suppress(FileNotFoundError):
@@ -162,26 +162,25 @@ class DfsFileSystem(Namespace, Transactions):
     def copy(
         self, path1: Paths, path2: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
     ) -> None:
-        super().copy(*_operands.of_copy(self, path1, self, path2, recursive, maxdepth), recursive, maxdepth, **kwargs)
+        operands, known = _of_copy(self, path1, self, path2, recursive, maxdepth)
+        super().copy(*operands, recursive, maxdepth, _known=known, **kwargs)
 
     def put(self, lpath: Paths, rpath: Paths, recursive: bool = False, *args: Any, **kwargs: Any) -> None:
-        operands = _operands.of_copy(LocalFileSystem(), lpath, self, rpath, recursive, kwargs.get("maxdepth"))
-        super().put(*operands, recursive, *args, **kwargs)
+        operands, known = _of_copy(LocalFileSystem(), lpath, self, rpath, recursive, kwargs.get("maxdepth"))
+        super().put(*operands, recursive, *args, _known=known, **kwargs)
 
     def get(self, rpath: Paths, lpath: Paths, recursive: bool = False, *args: Any, **kwargs: Any) -> None:
-        operands = _operands.of_copy(self, rpath, LocalFileSystem(), lpath, recursive, kwargs.get("maxdepth"))
-        super().get(*operands, recursive, *args, **kwargs)
+        operands, known = _of_copy(self, rpath, LocalFileSystem(), lpath, recursive, kwargs.get("maxdepth"))
+        super().get(*operands, recursive, *args, _known=known, **kwargs)
 
     def cp_file(self, path1: StrPath, path2: StrPath, **kwargs: Any) -> None:
         """The copy shares the data of the source."""
         if self._intrans and normalize(path1) in self.transaction.paths:
             raise error(errno.EBUSY, path1, "the transaction has not published the new content of this source yet")
-        info = self.info(path1)
-        if info["type"] == "directory":
-            self.makedirs(path2, exist_ok=True, **_permissions_of_copy(info))
-            return
-        with self._create(path2, "wb", **_permissions_of_copy(info)) as writer:
-            writer._copy_from(self._client().open(encode(path1), None))
+        cluster = Cluster(self)
+        if source := _sides.prepare(cluster, path1, cluster, path2, kwargs.get("_known")):
+            with self._create(path2, "wb", mode=cluster.mode_of_copy(source, path2)) as writer:
+                writer._copy_from(self._client().open(encode(path1), None))
 
     def put_file(
         self,
@@ -191,18 +190,18 @@ class DfsFileSystem(Namespace, Transactions):
         mode: str = "overwrite",
         **kwargs: Any,
     ) -> None:
-        info = _local_info(lpath)
-        if info["type"] == "directory":
-            self.makedirs(rpath, exist_ok=True, **_permissions_of_copy(info))
+        cluster, how = Cluster(self), _write_mode(mode)
+        permissions = _sides.prepare(Local(self), lpath, cluster, rpath, kwargs.get("_known"), replaces=how == "wb")
+        if not permissions:
             return
         with (
             open(lpath, "rb") as source,
-            self._create(rpath, _write_mode(mode), **_permissions_of_copy(info)) as writer,
+            self._create(rpath, how, mode=cluster.mode_of_copy(permissions, rpath)) as writer,
         ):
-            callback.set_size(info["size"])
+            callback.set_size(size := os.fstat(source.fileno()).st_size)
             while data := source.read(self.blocksize):
                 callback.relative_update(writer.write(data))
-            if writer.tell() < info["size"]:
+            if writer.tell() < size:
                 raise error(errno.ESTALE, lpath, "the source was truncated during the copy")
 
     def get_file(
@@ -213,49 +212,37 @@ class DfsFileSystem(Namespace, Transactions):
         outfile: Any = None,
         **kwargs: Any,
     ) -> None:
+        known = kwargs.pop("_known", None)
         if outfile is not None or not isinstance(lpath, str | os.PathLike):
             super().get_file(rpath, lpath, callback, outfile, **kwargs)
             return
-        info = self.info(rpath)
-        permissions = _permissions_of_copy(info)
-        mode = permissions["mode"] & ~permissions["umask"]
-        if info["type"] == "directory":
-            os.makedirs(lpath, mode, exist_ok=True)
+        local = Local(self)
+        if not (permissions := _sides.prepare(Cluster(self), rpath, local, lpath, known)):
             return
-        os.makedirs(os.path.dirname(lpath) or ".", exist_ok=True)
-        # The target is truncated last, because it can be the source itself on a mount.
-        with (
-            self.open(rpath, "rb", **kwargs) as source,
-            open(os.open(lpath, os.O_WRONLY | os.O_CREAT, mode), "wb") as target,
-        ):
-            callback.set_size(info["size"])
-            data = source.read(self.blocksize)
-            try:
-                while data:
-                    callback.relative_update(target.write(data))
-                    data = source.read(self.blocksize)
-            finally:
-                if os.path.isfile(lpath):
-                    target.truncate()
+        with self.open(rpath, "rb", **kwargs) as source, download(local, lpath, permissions) as target:
+            # A decompressor has no size.
+            callback.set_size(size := getattr(source, "size", None))
+            while data := source.read(self.blocksize):
+                callback.relative_update(target.write(data))
+            if size and source.tell() < size:
+                raise error(errno.ESTALE, rpath, "the source was truncated during the copy")
+
+
+def _of_copy(
+    origin: AbstractFileSystem,
+    source: Paths,
+    destination: AbstractFileSystem,
+    target: Paths,
+    recursive: bool,
+    maxdepth: int | None,
+) -> tuple[tuple[Any, Any], Operands]:
+    """The operands to give to fsspec, and the keyword argument that it passes on for each file."""
+    source = source if isinstance(source, str | os.PathLike) else list(source)
+    operands = _operands.of_copy(origin, source, destination, target, recursive, maxdepth)
+    return operands, _operands.describe(origin, source, target, recursive, maxdepth)
 
 
 def _write_mode(mode: str) -> str:
     if mode not in ("create", "overwrite"):
         raise ValueError(f"mode must be 'create' or 'overwrite', not {mode!r}")
     return "xb" if mode == "create" else "wb"
-
-
-def _local_info(path: StrPath) -> Info:
-    found = os.stat(path)
-    try:
-        has_acl = "system.posix_acl_access" in os.listxattr(path)
-    except OSError:
-        has_acl = False
-    kind = "directory" if stat.S_ISDIR(found.st_mode) else "file"
-    return {"type": kind, "size": found.st_size, "mode": found.st_mode, "acl": has_acl}
-
-
-def _permissions_of_copy(source: Info) -> dict[str, Any]:
-    """A copy does not get the source's ACL, and without it the mode could admit users that the ACL excludes."""
-    writable = 0o700 if source["type"] == "directory" else 0
-    return {"mode": source["mode"] & 0o777 | writable, "umask": 0o077 if source["acl"] else 0}

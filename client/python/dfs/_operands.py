@@ -11,6 +11,7 @@ from fsspec import AbstractFileSystem
 from fsspec.utils import other_paths
 
 from ._paths import error, wants_directory
+from ._sides import Operands
 
 
 def refuse_collisions(pairs: list[tuple[str, str]], is_one_namespace: bool) -> None:
@@ -57,6 +58,25 @@ def of_copy(
     pairs = zip(map(origin._strip_protocol, source), map(destination._strip_protocol, target), strict=True)
     refuse_collisions(list(pairs), origin is destination)
     return source, target
+
+
+def describe(origin: AbstractFileSystem, source: Any, target: Any, recursive: bool, maxdepth: int | None) -> Operands:
+    """Takes the operands as the user gave them. A list must not be an iterator."""
+    sources = [os.fspath(one) for one in ([source] if isinstance(source, str | os.PathLike) else source)]
+    if not isinstance(source, str | os.PathLike) and not isinstance(target, str | os.PathLike):
+        # Two lists name every entry, so a link is a directory only if they name entries below it.
+        above = (parent for one in sources for parent in _parents(origin._strip_protocol(one)))
+        return Operands(frozenset(above), has_pattern=False)
+    patterns = {one for one in sources if has_magic(one) and not origin.lexists(one)}
+    named = [one for one in sources if one not in patterns]
+    if recursive:
+        named += [match for pattern in patterns for match in origin.glob(pattern, maxdepth=maxdepth)]
+    return Operands(frozenset(map(origin._strip_protocol, named)), bool(patterns))
+
+
+def _parents(path: str) -> Iterable[str]:
+    while path := path.rpartition("/")[0]:
+        yield path
 
 
 def _expand(origin: AbstractFileSystem, path: str, recursive: bool, maxdepth: int | None) -> list[str]:

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dfs_client::internal::discovery;
+use dfs_client::internal::files::keep::{self, Access};
+use dfs_client::internal::files::replace::rename_over;
 use dfs_client::{
-    ClusterConfig, Dfs, Error, InodeId, MakeOptions, NewFile, NewNode, OpenMode, Options, RemoveOptions, RenameMode,
-    Result,
+    ClusterConfig, Dfs, Error, InodeId, MakeOptions, NewFile, NewNode, OpenMode, Options, RemoveOptions, Result,
 };
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -17,6 +18,7 @@ use tokio::task::block_in_place;
 use crate::batch::{self, Slice};
 use crate::convert;
 use crate::files::{ReadHandle, WriteHandle};
+use crate::permissions::{self, Source};
 use crate::remote::Remote;
 use crate::runtime::{Owned, wait};
 use crate::upload::Upload;
@@ -82,6 +84,43 @@ impl Client {
         })
     }
 
+    fn symlink(&self, py: Python<'_>, path: &[u8], text: Vec<u8>) -> PyResult<()> {
+        self.call(py, path, |remote, path| async move {
+            let (parent, name) = remote.place(&path).await?;
+            let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
+            remote.dfs.make(&remote.caller, parent, &name, NewNode::Symlink(text), 0o777, options).await.map(drop)
+        })
+    }
+
+    fn readlink(&self, py: Python<'_>, path: &[u8]) -> PyResult<Vec<u8>> {
+        self.call(py, path, |remote, path| async move {
+            remote.dfs.readlink(&remote.caller, remote.stat(&path, false).await?.inode).await
+        })
+    }
+
+    fn permissions(&self, py: Python<'_>, path: &[u8]) -> PyResult<Source> {
+        self.call(py, path, |remote, path| async move {
+            let access = Access::read(&remote.dfs, &remote.caller, &remote.stat(&path, true).await?).await?;
+            let acl = access.acl.is_extended().then(|| access.acl.encode()).transpose()?;
+            Ok((access.uid, access.gid, access.mode(), acl.map(Vec::from)))
+        })
+    }
+
+    fn mode_of_copy(&self, py: Python<'_>, source: Source, directory: &[u8]) -> PyResult<u16> {
+        self.call(py, directory, |remote, path| async move { remote.mode_of_copy(source, &path).await })
+    }
+
+    /// This and the next are methods, because a forked child reaches its copy of the extension only through a client.
+    #[staticmethod]
+    fn local_mode(source: Source, gid: u32, umask: u16, default: Option<Vec<u8>>) -> PyResult<u16> {
+        permissions::local_mode(source, gid, umask, default).map_err(|error| convert::os_error(&error, b"."))
+    }
+
+    #[staticmethod]
+    fn survives_replacement(name: &[u8]) -> bool {
+        keep::survives_replacement(name)
+    }
+
     fn rmdir(&self, py: Python<'_>, path: &[u8]) -> PyResult<()> {
         self.call(py, path, |remote, path| async move {
             let (parent, name) = remote.place(&path).await?;
@@ -108,7 +147,7 @@ impl Client {
         let to = self.call(py, target, |remote, path| async move { remote.place(&path).await })?;
         self.call(py, source, |remote, path| async move {
             let from = remote.place(&path).await?;
-            remote.dfs.rename(&remote.caller, from.0, &from.1, to.0, &to.1, RenameMode::Replace).await.map(drop)
+            rename_over(&remote.dfs, &remote.caller, (from.0, &from.1), (to.0, &to.1), None).await
         })
     }
 

@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use dfs_client::internal::files::entries::Entries;
+use dfs_client::internal::files::replace::{RACES_MAX, require_file};
 use dfs_client::internal::files::reserved::Purpose;
 use dfs_client::internal::{discovery, urls};
 use dfs_client::proto::limits::PATH_MAX;
 use dfs_client::{Attr, Caller, ClusterConfig, Dfs, Error, ErrorKind, File, FileKind, InodeId, Name, OpenMode, Result};
 use parking_lot::Mutex;
-
-/// How often a call starts again because another client has replaced its file between two requests.
-pub const RACES_MAX: usize = 32;
 
 #[derive(Clone)]
 pub struct Remote {
@@ -135,14 +133,6 @@ impl Remote {
             opened = Box::pin(self.dfs.open(&self.caller, inode, OpenMode::READ)).await;
         }
         opened
-    }
-}
-
-pub fn require_file(attr: &Attr) -> Result<()> {
-    match attr.kind {
-        FileKind::File => Ok(()),
-        FileKind::Directory => Err(Error::new(ErrorKind::IsADirectory, "is a directory")),
-        _ => Err(invalid("not a regular file")),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Changes that other clients see all at once: publishing a finished file, conditional removal and concatenation.
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::{CONCAT_SOURCES_MAX, XATTR_OVERHEAD, XATTRS_MAX};
 use dfs_proto::msg::gateway::{Condition, FilePermissions, NewFile};
 use dfs_proto::msg::meta::{Op, OpReply};
@@ -93,31 +94,47 @@ impl Dfs {
     }
 }
 
-/// Like [`Dfs::publish`], but fails with `Exists` if it would replace a file with other permissions than `expected`. The
-/// leader cannot check that until an upgrade from 0.2.0 is finalized.
+/// Like [`Dfs::publish`], but fails with `Exists` if it would replace a file with other permissions than the expected ones.
 pub async fn publish_over(
     dfs: &Dfs,
     caller: &Caller,
     file: &File,
-    (parent, name): (InodeId, &Name),
-    (condition, mut expected): (Condition, Option<FilePermissions>),
+    place: (InodeId, &Name),
+    condition: (Condition, Option<FilePermissions>),
     xattrs: Vec<(XattrName, XattrValue)>,
+) -> Result<Attr> {
+    publish_qualified(dfs, caller, file, place, condition, xattrs, None).await
+}
+
+/// Leaves out the qualifier until the upgrade is finalized.
+pub(crate) async fn publish_qualified(
+    dfs: &Dfs,
+    caller: &Caller,
+    file: &File,
+    (parent, name): (InodeId, &Name),
+    (condition, expected): (Condition, Option<FilePermissions>),
+    xattrs: Vec<(XattrName, XattrValue)>,
+    qualifier: Option<Qualifier>,
 ) -> Result<Attr> {
     let sizes = xattrs.iter().map(|(name, value)| name.as_bytes().len() + value.as_bytes().len() + XATTR_OVERHEAD);
     if sizes.sum::<usize>() > XATTRS_MAX {
         return Err(Error::new(ErrorKind::TooBig, format!("the extended attributes exceed {XATTRS_MAX} bytes")));
     }
     file.flush().await?;
-    let attr = loop {
-        let (inode, name, xattrs, compares) = (file.inode(), name.clone(), xattrs.clone(), expected.is_some());
-        let op = match expected.take().map(Box::new) {
-            Some(expected) => Op::PublishOver { inode, parent, name, condition, xattrs, expected },
-            None => Op::Publish { inode, parent, name, condition, xattrs },
-        };
-        match dfs.attr_at_leader(caller, op).await {
-            Err(error) if compares && error.kind == ErrorKind::NotSupported => {}
-            attr => break attr?,
-        }
+    let (inode, name) = (file.inode(), name.clone());
+    let op = match expected.map(Box::new) {
+        Some(expected) => Op::PublishOver { inode, parent, name, condition, xattrs, expected },
+        None => Op::Publish { inode, parent, name, condition, xattrs },
+    };
+    let qualified = match qualifier {
+        Some(_) => Some(dfs.client.mutate_qualified(caller, op.clone(), qualifier).await),
+        None => None,
+    };
+    let attr = match qualified {
+        Some(Ok(OpReply::Attr(attr))) => dfs.client.merged(attr),
+        Some(Ok(_)) => return Err(unexpected_answer("Publish")),
+        Some(Err(error)) if error.kind != ErrorKind::NotSupported => return Err(error),
+        _ => dfs.attr_at_leader(caller, op).await?,
     };
     file.handle.file.inner.lock().nameless = false;
     Ok(attr)

@@ -188,7 +188,7 @@ mod tests {
         (".s3-versions", &["namenode/meta/src/machine/reserved.rs"]),
         (".uploads\"", &["client/gateway/s3/src/uploads.rs"]),
         (".hdfs-", &["namenode/meta/src/machine/backup/credentials.rs"]),
-        (".dfs-", &[]),
+        (".dfs-", &["client/python/dfs/_download.py"]),
         ("mirror-", &["namenode/meta/src/machine/reserved.rs"]),
         ("._COPYING_", &["client/cli/src/transfer/temporary.rs"]),
         ("user.dfs.", &["client/gateway/s3/src/record.rs"]),

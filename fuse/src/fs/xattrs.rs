@@ -3,6 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
+use dfs_client::internal::files::record;
 use dfs_client::internal::is_secret_xattr;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
 
@@ -23,7 +24,7 @@ impl Fs {
             return Err(Errno::NO_ATTRIBUTE);
         }
         let name = &name;
-        let get = move |caller: Caller| async move { self.dfs.get_xattr(&caller, inode, name).await };
+        let get = move |caller: Caller| async move { record::get_xattr(&self.dfs, &caller, inode, name).await };
         // The namenode hides these from other users than root instead of refusing them.
         if name.as_bytes().starts_with(b"trusted.") && self.kernel_decides(who) {
             return Ok(get(Caller::ROOT).await?);
@@ -55,10 +56,10 @@ impl Fs {
         let mode = xattr_mode(flags)?;
         let (value, _room) = value.into_parts();
         let value = XattrValue::new(value)?;
-        match self.dfs.set_xattr(&who.caller(), inode, &name, value.clone(), mode).await {
+        match record::set_xattr(&self.dfs, &who.caller(), inode, &name, value.clone(), mode).await {
             Err(error) if is_refusal(&error) => {
                 let attr = self.checked_by_kernel(who, inode).await?.ok_or(error)?;
-                self.dfs.set_xattr(&entitled(&attr, &name), inode, &name, value, mode).await?
+                record::set_xattr(&self.dfs, &entitled(&attr, &name), inode, &name, value, mode).await?
             }
             other => other?,
         };

@@ -1,40 +1,21 @@
-//! POSIX ACLs: the kernel's binary format, the entries that `setfacl` takes, and the rules by which it applies them.
+//! POSIX ACLs: the entries that `setfacl` takes, and the rules by which it applies them.
 
 use std::collections::BTreeMap;
 
+use dfs_client::internal::files::acl::{PosixAcl, Who};
+use dfs_client::internal::files::keep::Access;
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
-use dfs_proto::{Attr, ErrorKind, XattrMode, XattrName, XattrValue};
+use dfs_proto::{Attr, ErrorKind, XattrMode, XattrName};
 
 use crate::error::{Failure, Result};
 use crate::remote::Remote;
 use crate::users;
 
-const VERSION: [u8; 4] = 2_u32.to_le_bytes();
-const NO_ID: u32 = u32::MAX;
-
-/// In the order of the binary format.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Tag {
-    Owner,
-    User(u32),
-    OwningGroup,
-    Group(u32),
-    Mask,
-    Other,
-}
-
-const BASE: [Tag; 3] = [Tag::Owner, Tag::OwningGroup, Tag::Other];
-
-impl Tag {
-    /// Whether the mask limits this entry.
-    pub fn is_masked(self) -> bool {
-        matches!(self, Tag::User(_) | Tag::OwningGroup | Tag::Group(_))
-    }
-}
+const BASE: [Who; 3] = [Who::Owner, Who::OwningGroup, Who::Others];
 
 /// Permissions by tag: read 4, write 2, execute 1. Empty for a default ACL that does not exist.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Acl(pub BTreeMap<Tag, u8>);
+pub struct Acl(pub BTreeMap<Who, u8>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Acls {
@@ -46,7 +27,7 @@ pub struct Acls {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry {
     pub default: bool,
-    tag: Tag,
+    tag: Who,
     /// `None` removes the entry.
     permissions: Option<u8>,
     /// `X`: execute permission for a directory, or for a file that already has it in some entry.
@@ -66,54 +47,14 @@ pub struct Change {
 }
 
 impl Acl {
-    fn of_mode(mode: u16) -> Acl {
-        Acl(BASE.into_iter().zip([6, 3, 0].map(|shift| (mode >> shift & 7) as u8)).collect())
-    }
-
-    pub fn decode(bytes: &[u8]) -> Option<Acl> {
-        let entry = |&[tag, _, permissions, _, id @ ..]: &[u8; 8]| {
-            let id = u32::from_le_bytes(id);
-            let tags = [Tag::Owner, Tag::User(id), Tag::OwningGroup, Tag::Group(id), Tag::Mask, Tag::Other];
-            Some((*tags.get(tag.trailing_zeros() as usize)?, permissions))
-        };
-        bytes.strip_prefix(&VERSION)?.as_chunks::<8>().0.iter().map(entry).collect::<Option<_>>().map(Acl)
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        let mut bytes = VERSION.to_vec();
-        for (tag, permissions) in &self.0 {
-            let (code, id) = match *tag {
-                Tag::Owner => (0x01, NO_ID),
-                Tag::User(id) => (0x02, id),
-                Tag::OwningGroup => (0x04, NO_ID),
-                Tag::Group(id) => (0x08, id),
-                Tag::Mask => (0x10, NO_ID),
-                Tag::Other => (0x20, NO_ID),
-            };
-            bytes.extend([code, 0, *permissions, 0]);
-            bytes.extend(id.to_le_bytes());
-        }
-        bytes
-    }
-
-    /// Reduces a file's mode so that, without this ACL, it gives no user more access than the ACL did.
-    pub fn restrict(&self, mode: u16) -> u16 {
-        let mask = self.0.get(&Tag::Mask).copied().unwrap_or(7);
-        self.0.iter().fold(mode, |mode, (tag, permissions)| {
-            let denied = u16::from(!(permissions & mask) & 7);
-            mode & !match tag {
-                // The user may or may not be in the owning group.
-                Tag::User(_) => (denied << 3) | denied,
-                Tag::OwningGroup => denied << 3,
-                Tag::Group(_) => denied,
-                Tag::Owner | Tag::Mask | Tag::Other => 0,
-            }
-        })
+    /// Of two entries for one user, the first one decides.
+    fn of(acl: &PosixAcl) -> Acl {
+        Acl(acl.entries().rev().collect())
     }
 
     /// Whether it has entries that a mode cannot express.
     pub fn is_extended(&self) -> bool {
-        self.0.keys().any(|tag| !BASE.contains(tag))
+        self.0.keys().any(|tag| !tag.is_base())
     }
 
     /// `fallback` supplies the base entries that a default ACL lacks.
@@ -141,15 +82,15 @@ impl Acl {
         if !self.is_extended() {
             return Ok(());
         }
-        let names_mask = entries.iter().any(|entry| entry.tag == Tag::Mask);
+        let names_mask = entries.iter().any(|entry| entry.tag == Who::Mask);
         if change.recalculate.unwrap_or(!names_mask) {
             let union = self.0.iter().filter(|(tag, _)| tag.is_masked()).fold(0_u8, |union, (_, bits)| union | bits);
-            self.0.insert(Tag::Mask, union);
-        } else if !self.0.contains_key(&Tag::Mask) {
+            self.0.insert(Who::Mask, union);
+        } else if !self.0.contains_key(&Who::Mask) {
             if names_mask {
                 return Err(invalid("an ACL with named users or groups needs a mask"));
             }
-            self.0.insert(Tag::Mask, self.0[&Tag::OwningGroup]);
+            self.0.insert(Who::Mask, self.0[&Who::OwningGroup]);
         }
         Ok(())
     }
@@ -157,8 +98,8 @@ impl Acl {
 
 impl Acls {
     pub async fn load(remote: &Remote, attr: &Attr) -> Result<Acls> {
-        let access = read(remote, attr, ACCESS_ACL).await?.unwrap_or_else(|| Acl::of_mode(attr.mode));
-        Ok(Acls { access, default: read(remote, attr, DEFAULT_ACL).await?.unwrap_or_default() })
+        let Access { acl, default, .. } = Access::read(&remote.dfs, &remote.caller, attr).await?;
+        Ok(Acls { access: Acl::of(&acl), default: default.as_ref().map(Acl::of).unwrap_or_default() })
     }
 
     /// Writes the ACLs that differ from `old`.
@@ -168,7 +109,8 @@ impl Acls {
             if new != old && new.0.is_empty() {
                 remote.dfs.remove_xattr(&remote.caller, attr.inode, &name).await?;
             } else if new != old {
-                let value = XattrValue::new(new.encode()).map_err(|_| invalid("the ACL has too many entries"))?;
+                let value = PosixAcl::from_entries(new.0.clone()).and_then(|acl| acl.encode());
+                let value = value.map_err(dfs_client::Error::from)?;
                 remote.dfs.set_xattr(&remote.caller, attr.inode, &name, value, XattrMode::Set).await?;
             }
         }
@@ -179,9 +121,9 @@ impl Acls {
     pub fn changed(&self, change: &Change, is_directory: bool) -> Result<Acls> {
         let Acls { mut access, mut default } = self.clone();
         if change.remove_extended {
-            let mask = access.0.get(&Tag::Mask).copied().unwrap_or(7);
-            access.0.retain(|tag, _| BASE.contains(tag));
-            access.0.entry(Tag::OwningGroup).and_modify(|permissions| *permissions &= mask);
+            let mask = access.0.get(&Who::Mask).copied().unwrap_or(7);
+            access.0.retain(|tag, _| tag.is_base());
+            access.0.entry(Who::OwningGroup).and_modify(|permissions| *permissions &= mask);
         }
         if change.remove_extended || change.remove_default {
             default.0.clear();
@@ -191,17 +133,6 @@ impl Acls {
             default.edit(change, Some(&access), true)?;
         }
         Ok(Acls { access, default })
-    }
-}
-
-async fn read(remote: &Remote, attr: &Attr, name: &[u8]) -> Result<Option<Acl>> {
-    let name = XattrName::new(name).map_err(invalid)?;
-    if !attr.xattrs.contains(name.kind()) {
-        return Ok(None);
-    }
-    match remote.dfs.get_xattr(&remote.caller, attr.inode, &name).await {
-        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
-        value => Acl::decode(value?.as_bytes()).map(Some).ok_or_else(|| invalid("the stored ACL is not valid")),
     }
 }
 
@@ -230,12 +161,12 @@ fn parse_entry(text: &str, removes: bool) -> Result<Entry> {
         all => (false, all),
     };
     let (tag, rest) = match fields {
-        ["u" | "user", "", rest @ ..] | ["", rest @ ..] => (Tag::Owner, rest),
-        ["g" | "group", "", rest @ ..] => (Tag::OwningGroup, rest),
-        ["g" | "group", name, rest @ ..] => (Tag::Group(users::group_id(name)?), rest),
-        ["m" | "mask", "", rest @ ..] | ["m" | "mask", rest @ ..] => (Tag::Mask, rest),
-        ["o" | "other", "", rest @ ..] | ["o" | "other", rest @ ..] => (Tag::Other, rest),
-        ["u" | "user", name, rest @ ..] | [name, rest @ ..] => (Tag::User(users::user_id(name)?), rest),
+        ["u" | "user", "", rest @ ..] | ["", rest @ ..] => (Who::Owner, rest),
+        ["g" | "group", "", rest @ ..] => (Who::OwningGroup, rest),
+        ["g" | "group", name, rest @ ..] => (Who::Group(users::group_id(name)?), rest),
+        ["m" | "mask", "", rest @ ..] | ["m" | "mask", rest @ ..] => (Who::Mask, rest),
+        ["o" | "other", "", rest @ ..] | ["o" | "other", rest @ ..] => (Who::Others, rest),
+        ["u" | "user", name, rest @ ..] | [name, rest @ ..] => (Who::User(users::user_id(name)?), rest),
         [] => return Err(wrong("it is empty")),
     };
     let letters = match (rest, removes) {
@@ -265,9 +196,12 @@ mod tests {
     #[test]
     fn an_acl_survives_its_binary_format() {
         let change = Change { edits: parse_entries("u:7:rw,g:8:5", false).unwrap(), ..Change::default() };
-        let acl = Acls { access: Acl::of_mode(0o640), default: Acl::default() }.changed(&change, false).unwrap().access;
-        assert_eq!(acl.0[&Tag::Mask], 7);
-        assert_eq!(Acl::decode(&acl.encode()), Some(acl));
+        let acl = Acls { access: Acl::of(&PosixAcl::of_mode(0o640)), default: Acl::default() }
+            .changed(&change, false)
+            .unwrap()
+            .access;
+        assert_eq!(acl.0[&Who::Mask], 7);
+        assert_eq!(Acl::of(&PosixAcl::from_entries(acl.0.clone()).unwrap()), acl);
     }
 
     #[test]

@@ -1,8 +1,10 @@
-//! Owner, mode, times and extended attributes of a copy.
+//! Owner, mode, times and extended attributes of a copy. `files::keep` decides the permissions and their order.
 //!
-//! A target that refuses an owner or an extended attribute gets a warning, as an ordinary user must be able to use `-a`.
-//! A refused mode or time is an error.
+//! A target that refuses an owner, a group or an extended attribute gets a warning, as an ordinary user must be able to
+//! use `-a`. A refused mode or time is an error.
 
+use dfs_client::internal::files::acl::{PosixAcl, is_acl};
+use dfs_client::internal::files::keep::{self, Access, Model, Powers, Step};
 use dfs_client::internal::is_secret_xattr;
 use dfs_proto::FileKind;
 use dfs_proto::xattr::{ACCESS_ACL, CAPABILITY, DEFAULT_ACL};
@@ -10,12 +12,11 @@ use dfs_proto::xattr::{ACCESS_ACL, CAPABILITY, DEFAULT_ACL};
 use super::decide::{self, Keep};
 use super::engine::Engine;
 use super::progress::add;
+use super::temporary;
 use super::tree::{Change, Node, Tree};
 use super::work::Item;
-use crate::attributes::acl::Acl;
 use crate::error::{Exit, Failure, Result};
-
-const SET_ID: u16 = 0o6000;
+use crate::users;
 
 /// The label that the local security policy gives every file.
 const LABEL: &[u8] = b"security.selinux";
@@ -24,7 +25,7 @@ const LABEL: &[u8] = b"security.selinux";
 pub enum Age<'a> {
     New {
         /// The file that the copy replaces. It supplies the attributes that the source does not.
-        replaced: Option<&'a Node>,
+        replaced: Option<&'a (Node, Access)>,
         /// The mode, if neither supplies one and the target does not have it yet.
         mode: Option<u16>,
     },
@@ -35,13 +36,44 @@ pub enum Age<'a> {
 /// Extended attributes to set, or with `None` to remove.
 type Xattrs = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
-fn is_acl(name: &[u8]) -> bool {
-    name == ACCESS_ACL || name == DEFAULT_ACL
-}
-
 /// The gateways' secrets belong to the cluster and not to a tree, so a copy neither reads, sets nor removes them.
 fn xattr_names(tree: &dyn Tree, node: &Node) -> Result<Vec<Vec<u8>>> {
     Ok(tree.xattr_names(node)?.into_iter().filter(|name| !is_secret_xattr(name)).collect())
+}
+
+/// Reads the permissions of a node.
+pub fn access(engine: &Engine, tree: &dyn Tree, node: &Node) -> Result<Access> {
+    let meta = &node.meta;
+    let mut access = Access::of_mode(meta.kind, (meta.uid, meta.gid), meta.mode);
+    let names = if meta.may_have_acl { tree.xattr_names(node)? } else { Vec::new() };
+    for name in names.iter().filter(|name| is_acl(name)) {
+        // A local ACL can be too long, or name IDs that the user namespace does not map.
+        let acl = PosixAcl::parse(&tree.xattr(node, name)?).unwrap_or_else(|error| {
+            engine.not_kept(format!("ACL not kept: {}: {}", temporary::shown(&node.path), error.message));
+            Some(PosixAcl::of_mode(meta.mode & 0o700))
+        });
+        match acl {
+            Some(acl) if name == ACCESS_ACL => access.acl = acl,
+            acl => access.default = acl.or(access.default),
+        }
+    }
+    Ok(access)
+}
+
+/// Whether a source has an access ACL. Its mode alone would then admit users that the ACL excludes.
+pub fn has_acl(engine: &Engine, source: &Node) -> Result<bool> {
+    Ok(source.meta.may_have_acl && engine.source.xattr_names(source)?.iter().any(|name| name == ACCESS_ACL))
+}
+
+/// The permission bits for `made`, a new entry of `dir` that preserves nothing.
+pub fn new_mode(engine: &Engine, source: &Node, dir: &Node, made: &Node) -> Result<u16> {
+    let mut model = access(engine, &*engine.source, source)?;
+    if !model.acl.is_extended() {
+        // As with cp, the bits of the source's group apply to the group of the copy.
+        model.gid = made.meta.gid;
+    }
+    let default = access(engine, &*engine.target, dir)?.default;
+    Ok(keep::mode_of_copy(&model, made.meta.gid, users::umask(), default.as_ref()))
 }
 
 /// Whether a file that looks unchanged needs a comparison of extended attributes.
@@ -57,68 +89,101 @@ pub fn may_have_other_xattrs(engine: &Engine, item: &Item<'_>) -> bool {
 /// Whether `copy` would change an existing target.
 pub fn differ(engine: &Engine, source: &Node, target: &Node) -> Result<bool> {
     let keep = engine.options.keep;
+    let acls_differ = || -> Result<bool> {
+        let is_link = source.meta.kind == FileKind::Symlink;
+        Ok(!is_link && access(engine, &*engine.source, source)? != access(engine, &*engine.target, target)?)
+    };
     Ok(decide::attributes_differ(keep, &source.meta, &target.meta)
-        || keep >= Keep::Permissions && !xattr_changes(engine, source, target, None, false)?.is_empty())
+        || keep >= Keep::Permissions
+            && (acls_differ()? || !xattr_changes(engine, source, target, None, false)?.is_empty()))
 }
 
+/// `target` must have its present owner, group and mode.
 pub fn copy(engine: &Engine, source: &Node, target: &Node, age: Age<'_>) -> Result {
     let keep = engine.options.keep;
     let (replaced, mode) = match age {
         Age::New { replaced, mode } => (replaced, mode),
         Age::Existing => (None, None),
     };
-    if matches!(age, Age::New { .. }) && keep < Keep::Everything {
-        count_omissions(engine, source);
-    }
-    let model = if keep >= Keep::Permissions { Some(source) } else { replaced }.map(|node| &node.meta);
-    // New content does not inherit the privileges of the old.
-    let mask = if keep >= Keep::Permissions { 0o7777 } else { 0o7777 & !SET_ID };
-    let mut change = Change {
-        uid: model.map(|model| model.uid).filter(|uid| *uid != target.meta.uid),
-        gid: model.map(|model| model.gid).filter(|gid| *gid != target.meta.gid),
-        mode: model.map(|model| model.mode & mask).or(mode).filter(|_| target.meta.kind != FileKind::Symlink),
-        times: decide::keeps_times(keep, &source.meta).then_some((source.meta.atime, source.meta.mtime)),
+    let times = decide::keeps_times(keep, &source.meta).then_some((source.meta.atime, source.meta.mtime));
+    let preserved = (keep >= Keep::Permissions).then(|| access(engine, &*engine.source, source)).transpose()?;
+    let Some(model) = preserved.as_ref().map(Model::Preserve).or(replaced.map(|(_, old)| Model::Replace(old))) else {
+        return change(engine, target, Change { mode, times, ..Change::default() });
     };
-    let owner = Change { uid: change.uid, gid: change.gid, ..Change::default() };
-    let has_owner = owner != Change::default();
-    let xattrs = if model.is_some() { xattr_changes(engine, source, target, replaced, has_owner)? } else { Vec::new() };
-    if xattrs.is_empty() && change == Change::default() {
-        return Ok(());
-    }
-    if xattrs.is_empty() {
-        match engine.target.change(target, change) {
-            Err(failure) if has_owner && !is_fatal(&failure) => {}
+    let (Model::Preserve(wanted) | Model::Replace(wanted)) = model;
+    let mut state = access(engine, &*engine.target, target)?;
+    let chown = (wanted.uid, wanted.gid) != (state.uid, state.gid);
+    let mut xattrs = xattr_changes(engine, source, target, replaced.map(|(node, _)| node), chown)?;
+    // An attribute such as NFS's ACL can change the mode.
+    let resets_mode = !xattrs.is_empty() && target.meta.kind != FileKind::Symlink;
+    let mut may = Powers::ALL;
+    let mut plan = keep::plan(model, &state, may, !xattrs.is_empty());
+    // Most files need one request. If its owner is refused, the steps find out what can be kept.
+    if let [Step::Owner { uid, gid }] | [Step::Owner { uid, gid }, Step::Mode(_)] = plan.steps[..] {
+        let mode = (plan.steps.len() > 1).then(|| plan.result.mode());
+        match change(engine, target, Change { uid, gid, mode, times }) {
+            Err(failure) if !is_fatal(&failure) => {}
             changed => return changed,
         }
     }
-    // A new owner clears the set-ID bits and the capability, so it comes first.
-    (change.uid, change.gid) = (None, None);
-    if has_owner && tolerate(engine, "owner", engine.target.change(target, owner))?.is_none() {
-        if owner.uid.is_some() && owner.gid.is_some() {
-            // The user may still be a member of the group.
-            let _ = engine.target.change(target, Change { uid: None, ..owner });
+    let mode = loop {
+        let sets_mode = plan.steps.pop_if(|step| matches!(step, Step::Mode(_))).is_some() || resets_mode;
+        let mode = sets_mode.then(|| plan.result.mode());
+        let before = may;
+        for step in &plan.steps {
+            may = perform(engine, target, step, &mut xattrs, may)?;
+            if may != before {
+                break;
+            }
+            state.apply(step);
         }
-        // The copy must not run as the user who made it.
-        change.mode = change.mode.map(|mode| if target.meta.is_dir() { mode } else { mode & !SET_ID });
-    }
-    if !xattrs.is_empty() && target.meta.mode & 0o200 == 0 && change.mode.is_some() {
-        // Setting an attribute needs write permission. The final mode follows.
-        let _ =
-            engine.target.change(target, Change { mode: Some(target.meta.mode & 0o777 | 0o200), ..Change::default() });
-    }
-    for (name, value) in xattrs {
-        let kept = tolerate(engine, &describe(&name), engine.target.set_xattr(target, &name, value.as_deref()))?;
-        if kept.is_none()
-            && name == ACCESS_ACL
-            && let Some(acl) = value.as_deref().and_then(Acl::decode)
-        {
-            change.mode = change.mode.map(|mode| acl.restrict(mode));
+        if may == before {
+            break mode;
         }
+        plan = keep::plan(model, &state, may, !xattrs.is_empty());
+    };
+    change(engine, target, Change { mode, times, ..Change::default() })?;
+    let (old, new) = (wanted.acl.mode(), plan.result.acl.mode());
+    if old != new && target.meta.kind != FileKind::Symlink {
+        let path = temporary::shown(&target.path);
+        engine
+            .not_kept(format!("mode not kept: {path}: it is {new:o} instead of {old:o}, so that no user gains access"));
     }
-    engine.target.change(target, change)
+    Ok(())
 }
 
-/// ACLs come last, because they may take away the permission to set the others.
+fn change(engine: &Engine, target: &Node, change: Change) -> Result {
+    if change == Change::default() { Ok(()) } else { engine.target.change(target, change) }
+}
+
+/// Carries out one step. Returns the powers that are left, which are fewer exactly if the target has refused it.
+fn perform(engine: &Engine, target: &Node, step: &Step, xattrs: &mut Xattrs, may: Powers) -> Result<Powers> {
+    let set_acl = |name, acl: Option<&PosixAcl>| -> Result<bool> {
+        let value = acl.map(PosixAcl::encode).transpose().map_err(dfs_client::Error::from)?;
+        let set = engine.target.set_xattr(target, name, value.as_ref().map(|value| value.as_bytes()));
+        Ok(tolerate(engine, "ACL", set)?.is_some())
+    };
+    Ok(match step {
+        &Step::Owner { uid, gid } => {
+            let changed = change(engine, target, Change { uid, gid, ..Change::default() });
+            match uid {
+                Some(_) => Powers { owner: tolerate(engine, "owner", changed)?.is_some(), ..may },
+                None => Powers { group: tolerate(engine, "group", changed)?.is_some(), ..may },
+            }
+        }
+        Step::Attributes => {
+            for (name, value) in std::mem::take(xattrs) {
+                tolerate(engine, &describe(&name), engine.target.set_xattr(target, &name, value.as_deref()))?;
+            }
+            may
+        }
+        Step::DefaultAcl(acl) => Powers { default_acl: set_acl(DEFAULT_ACL, acl.as_ref())?, ..may },
+        Step::Acl(acl) => Powers { acl: set_acl(ACCESS_ACL, Some(acl))?, ..may },
+        &Step::Mode(mode) => change(engine, target, Change { mode: Some(mode), ..Change::default() }).map(|()| may)?,
+    })
+}
+
+/// The changes of the extended attributes other than ACLs.
 fn xattr_changes(
     engine: &Engine,
     source: &Node,
@@ -126,35 +191,36 @@ fn xattr_changes(
     replaced: Option<&Node>,
     chown: bool,
 ) -> Result<Xattrs> {
-    let keep = engine.options.keep;
-    let from_source = |name: &[u8]| keep >= if is_acl(name) { Keep::Permissions } else { Keep::Everything };
-    let (mut changes, mut wanted) = (Xattrs::new(), Vec::new());
-    let present = xattr_names(&*engine.target, target)?;
-    let origins = [(&*engine.source, Some(source), true), (&*engine.target, replaced, false)];
-    for (tree, node, is_source) in origins {
-        let Some(node) = node else { continue };
-        for name in tolerate(engine, "extended attributes", xattr_names(tree, node))?.unwrap_or_default() {
-            if from_source(&name) != is_source || !is_source && name == CAPABILITY {
-                continue;
-            }
-            wanted.push(name.clone());
-            let Some(value) = tolerate(engine, &describe(&name), tree.xattr(node, &name))? else { continue };
-            let stays = present.contains(&name) && !(chown && name == CAPABILITY);
-            if !stays || engine.target.xattr(target, &name).ok().as_ref() != Some(&value) {
-                changes.push((name, Some(value)));
-            }
+    let from_source = engine.options.keep == Keep::Everything;
+    let (tree, node) = match replaced {
+        _ if from_source => (&*engine.source, source),
+        Some(replaced) => (&*engine.target, replaced),
+        None => return Ok(Xattrs::new()),
+    };
+    let is_copied = |name: &Vec<u8>| if from_source { !is_acl(name) } else { keep::survives_replacement(name) };
+    let mut wanted = tolerate(engine, "extended attributes", xattr_names(tree, node))?.unwrap_or_default();
+    let mut present = xattr_names(&*engine.target, target)?;
+    wanted.retain(is_copied);
+    present.retain(is_copied);
+    let mut changes = Xattrs::new();
+    for name in &wanted {
+        let Some(value) = tolerate(engine, &describe(name), tree.xattr(node, name))? else { continue };
+        let stays = present.contains(name) && !(chown && name == CAPABILITY);
+        if !stays || engine.target.xattr(target, name).ok().as_ref() != Some(&value) {
+            changes.push((name.clone(), Some(value)));
         }
     }
-    // An ACL may have been inherited from the directory. Only `sync` removes other attributes.
-    let is_removed = |name: &[u8]| is_acl(name) || engine.options.sync && from_source(name) && name != LABEL;
-    changes
-        .extend(present.into_iter().filter(|name| !wanted.contains(name) && is_removed(name)).map(|name| (name, None)));
-    changes.sort_by_key(|(name, _)| is_acl(name));
+    // Only `sync` removes attributes.
+    present.retain(|name| engine.options.sync && from_source && name != LABEL && !wanted.contains(name));
+    changes.extend(present.into_iter().map(|name| (name, None)));
     Ok(changes)
 }
 
-/// Counts what only `-a` would keep, for the closing warnings.
-fn count_omissions(engine: &Engine, source: &Node) {
+/// Counts what only `-a` would keep in a new copy, for the closing warnings.
+pub fn count_omissions(engine: &Engine, source: &Node) {
+    if engine.options.keep == Keep::Everything {
+        return;
+    }
     if !source.meta.is_dir() && source.meta.nlink > 1 {
         add(&engine.counts.omitted_links, 1);
     }
@@ -165,10 +231,10 @@ fn count_omissions(engine: &Engine, source: &Node) {
 }
 
 fn describe(name: &[u8]) -> String {
-    if is_acl(name) { "ACL".into() } else { format!("attribute {}", String::from_utf8_lossy(name)) }
+    format!("attribute {}", String::from_utf8_lossy(name))
 }
 
-fn is_fatal(failure: &Failure) -> bool {
+pub fn is_fatal(failure: &Failure) -> bool {
     matches!(failure.exit, Exit::Temporary | Exit::Interrupted)
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dfs_backup::Archive;
+use dfs_client::internal::files::{keep, record};
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::history::listing_of;
 use dfs_proto::msg::meta::{Answer, DirEntry, NewNode, Query};
@@ -147,10 +148,11 @@ impl Tree for BackupTree {
 
     fn xattr(&self, node: &Node, name: &[u8]) -> Result<Vec<u8>> {
         let name = XattrName::new(name).map_err(|error| failure(&node.path, error))?;
-        let Answer::Xattr(value) = self.ask(&node.path, &Query::GetXattr { inode: inode(node), name })? else {
-            return unexpected();
-        };
-        Ok(value.into())
+        let value = self.ask(&node.path, &Query::GetXattr { inode: inode(node), name: name.clone() })?;
+        match (value, self.ask(&node.path, &Query::GetAttr { inode: inode(node) })?) {
+            (Answer::Xattr(value), Answer::Attr(attr)) => Ok(record::portable(&attr, &name, value).into()),
+            _ => unexpected(),
+        }
     }
 
     fn hash(&self, _: &Node) -> Result<[u8; 32]> {
@@ -170,7 +172,11 @@ impl Tree for BackupTree {
         read_only()
     }
 
-    fn rename(&self, _: &Node, _: &OsStr, _: &OsStr, _: bool) -> Result {
+    fn rename(&self, _: &Node, _: &OsStr, _: &OsStr) -> Result {
+        read_only()
+    }
+
+    fn replace(&self, _: &Node, _: &OsStr, _: &OsStr, _: Option<&keep::Access>) -> Result {
         read_only()
     }
 

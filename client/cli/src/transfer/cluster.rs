@@ -11,11 +11,11 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use dfs_client::internal::files::entries;
+use dfs_client::internal::files::{entries, keep, record, replace};
 use dfs_client::{File, MakeOptions, OpenMode};
 use dfs_proto::msg::meta::{DirEntry, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode};
 use dfs_proto::{
-    Attr, ErrorKind, FileKind, InodeId, Name, SessionId, SetAttr, SetTime, XattrMode, XattrName, XattrValue,
+    Attr, ErrorKind, FileKind, InodeId, Name, SessionId, SetAttr, SetTime, XattrKinds, XattrMode, XattrName, XattrValue,
 };
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -72,6 +72,7 @@ pub fn meta_of(attr: &Attr) -> Meta {
         born: Some(attr.crtime),
         replication: (attr.kind == FileKind::File).then_some(attr.replication),
         may_have_xattrs: !attr.xattrs.is_empty(),
+        may_have_acl: [XattrKinds::ACCESS_ACL, XattrKinds::DEFAULT_ACL].iter().any(|kind| attr.xattrs.contains(*kind)),
         access: Access::Direct,
     }
 }
@@ -220,7 +221,8 @@ impl Tree for ClusterTree {
 
     fn xattr(&self, node: &Node, name: &[u8]) -> Result<Vec<u8>> {
         let name = xattr_name(node, name)?;
-        self.ask(&node.path, self.remote.dfs.get_xattr(&self.remote.caller, inode(node), &name)).map(Vec::from)
+        self.ask(&node.path, record::get_xattr(&self.remote.dfs, &self.remote.caller, inode(node), &name))
+            .map(Vec::from)
     }
 
     fn hash(&self, node: &Node) -> Result<[u8; 32]> {
@@ -250,11 +252,16 @@ impl Tree for ClusterTree {
         self.ask(&path, dfs.link(caller, InodeId(existing), inode(dir), &name_in(dir, name)?)).map(drop)
     }
 
-    fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr, replace: bool) -> Result {
+    fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr) -> Result {
         let (Remote { dfs, caller, .. }, path) = (&self.remote, dir.path.join(to));
         let (from, to) = (name_in(dir, from)?, name_in(dir, to)?);
-        let mode = if replace { RenameMode::Replace } else { RenameMode::NoReplace };
-        self.ask(&path, dfs.rename(caller, inode(dir), &from, inode(dir), &to, mode)).map(drop)
+        self.ask(&path, dfs.rename(caller, inode(dir), &from, inode(dir), &to, RenameMode::NoReplace)).map(drop)
+    }
+
+    fn replace(&self, dir: &Node, from: &OsStr, to: &OsStr, expected: Option<&keep::Access>) -> Result {
+        let (Remote { dfs, caller, .. }, path) = (&self.remote, dir.path.join(to));
+        let (from, to) = (name_in(dir, from)?, name_in(dir, to)?);
+        self.ask(&path, replace::rename_over(dfs, caller, (inode(dir), &from), (inode(dir), &to), expected))
     }
 
     fn remove(&self, dir: &Node, entries: &[(OsString, FileKind)]) -> Vec<Result> {
@@ -285,7 +292,7 @@ impl Tree for ClusterTree {
             };
         };
         let value = XattrValue::new(value).map_err(|error| failure(&node.path, Failure::failed(error.to_string())))?;
-        self.ask(&node.path, dfs.set_xattr(caller, inode(node), &name, value, XattrMode::Set)).map(drop)
+        self.ask(&node.path, record::set_xattr(dfs, caller, inode(node), &name, value, XattrMode::Set)).map(drop)
     }
 
     fn token(&self, preferred: u32) -> Result<u32> {
@@ -355,7 +362,7 @@ impl Tree for ClusterTree {
             }
             // The rename decides between copies that want the same file.
             if let Some(renamed) = self.reserve(dir, new.name)
-                && self.rename(dir, name, new.name, false).is_ok()
+                && self.rename(dir, name, new.name).is_ok()
             {
                 return Ok(Some(self.writer(file, node, renamed)));
             }

@@ -5,6 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::time::Instant;
 
 use bytes::Bytes;
+use dfs_client::internal::files::replace::RACES_MAX;
 use dfs_proto::{ErrorKind, FileKind};
 use futures::future::join_all;
 
@@ -15,10 +16,9 @@ use super::path_of;
 use super::progress::{Action, add};
 use super::queue::LARGE_BYTES;
 use super::temporary::{self, RESUME_XATTR};
-use super::tree::{Access, FileId, NewFile, Node, Reader, Writer};
+use super::tree::{Access, Change, FileId, NewFile, Node, Reader, Writer};
 use super::work::{Item, is_exists, may_replace};
 use crate::error::{Exit, Failure, Result};
-use crate::users;
 
 /// The permissions that the owner needs to continue a temporary file.
 const CONTINUE: u16 = 0o600;
@@ -32,9 +32,10 @@ struct Draft {
     source: Node,
     dir: Node,
     name: OsString,
-    replaced: Option<Node>,
-    /// The mode that it still has to get.
-    mode: Option<u16>,
+    /// Whether the final name was taken when the copy began.
+    is_taken: bool,
+    /// Whether it is a new file that does not have its final mode yet.
+    lacks_mode: bool,
     resumable: bool,
 }
 
@@ -82,26 +83,32 @@ fn write(engine: &Engine, item: &mut Item<'_>, reader: &mut dyn Reader) -> Resul
     let shares = engine.source.is_cluster() && engine.target.is_cluster();
     let is_large = source.meta.size_bytes >= LARGE_BYTES;
     let inherited = replaced.as_ref().and_then(|there| there.meta.replication);
+    let is_new = keep < Keep::Permissions && replaced.is_none();
+    let is_private = !is_new || attrs::has_acl(engine, &source)?;
     let new = NewFile {
         dir: &dir,
         name: &name,
-        mode: if keep >= Keep::Permissions || replaced.is_some() {
-            CONTINUE
-        } else {
-            source.meta.mode & 0o777 | CONTINUE
-        },
+        mode: if is_private { CONTINUE } else { source.meta.mode & 0o777 | CONTINUE },
         replication: inherited.or(source.meta.replication.filter(|_| keep == Keep::Everything)),
         resume: if is_large && !shares { reader.fingerprint() } else { None },
     };
     let resumable = new.resume.is_some();
     let (writer, resumed) = begin(engine, new, std::mem::take(&mut item.leftovers))?;
-    let mode = (resumed || source.meta.mode & CONTINUE != CONTINUE).then(|| source.meta.mode & 0o777 & !users::umask());
-    let mut draft = Draft { writer, source, dir, name, replaced, mode, resumable };
-    let start = if resumed { draft.writer.resume_offset(reader) } else { Ok(0) };
+    let lacks_mode = is_new && (is_private || resumed || source.meta.mode & CONTINUE != CONTINUE);
+    let mut draft = Draft { writer, source, dir, name, is_taken: item.there.is_some(), lacks_mode, resumable };
+    let start = if resumed { resume(engine, &mut draft, reader, is_private) } else { Ok(0) };
     match start.and_then(|start| pour(engine, item, reader, &mut *draft.writer, start)) {
         Ok(()) => Ok(draft),
         Err(failure) => Err(discard(engine, &draft, failure)),
     }
+}
+
+/// Returns the offset at which an abandoned file continues. The earlier copy may have given it a wider mode.
+fn resume(engine: &Engine, draft: &mut Draft, reader: &mut dyn Reader, is_private: bool) -> Result<u64> {
+    if is_private {
+        engine.target.change(draft.writer.node(), Change { mode: Some(CONTINUE), ..Change::default() })?;
+    }
+    draft.writer.resume_offset(reader)
 }
 
 /// The directory and name that a chain of symbolic links ends at.
@@ -246,14 +253,42 @@ impl Draft {
     }
 }
 
+/// Sets the attributes and renames the file. If another client takes the name or changes the permissions of the old file
+/// before the rename, it does so again.
 fn publish(engine: &Engine, draft: &Draft) -> Result<FileId> {
-    let node = draft.writer.node();
+    let (target, dir, mut node) = (&*engine.target, &draft.dir, draft.writer.node().clone());
     if draft.resumable {
-        engine.target.set_xattr(node, RESUME_XATTR, None)?;
+        target.set_xattr(&node, RESUME_XATTR, None)?;
     }
-    attrs::copy(engine, &draft.source, node, Age::New { replaced: draft.replaced.as_ref(), mode: draft.mode })?;
-    engine.target.rename(&draft.dir, draft.temporary(), &draft.name, may_replace(engine))?;
-    Ok(node.meta.id)
+    attrs::count_omissions(engine, &draft.source);
+    let mut mode = draft.lacks_mode.then(|| attrs::new_mode(engine, &draft.source, dir, &node)).transpose()?;
+    let keep = engine.options.keep;
+    for attempt in 0..RACES_MAX {
+        if attempt > 0 || draft.resumable {
+            let missing = || Failure::of(ErrorKind::NotFound, "its temporary file was removed");
+            let found = target.child(dir, draft.temporary())?;
+            node = found.ok_or_else(|| missing().at(temporary::shown(&node.path)))?;
+        }
+        let replaces = may_replace(engine) && (draft.is_taken || attempt > 0);
+        let there = if replaces && keep < Keep::Everything { target.child(dir, &draft.name)? } else { None };
+        let there = match there.map(|there| attrs::access(engine, target, &there).map(|old| (there, old))).transpose() {
+            // The file may have been replaced since the lookup.
+            Err(failure) if !attrs::is_fatal(&failure) && attempt + 1 < RACES_MAX => continue,
+            there => there?,
+        };
+        let replaced = there.as_ref().filter(|(there, _)| there.meta.kind == FileKind::File);
+        attrs::copy(engine, &draft.source, &node, Age::New { replaced, mode })?;
+        mode = mode.filter(|_| replaced.is_none());
+        let expected = there.as_ref().map(|(_, old)| old).filter(|_| keep < Keep::Permissions);
+        let renamed = match replaces && (there.is_some() || keep == Keep::Everything) {
+            true => target.replace(dir, draft.temporary(), &draft.name, expected),
+            false => target.rename(dir, draft.temporary(), &draft.name),
+        };
+        if !(may_replace(engine) && renamed.as_ref().is_err_and(is_exists)) {
+            return renamed.map(|()| node.meta.id);
+        }
+    }
+    Err(Failure::failed("not replaced, because other clients keep changing it").at(temporary::shown(&node.path)))
 }
 
 /// Removes the temporary file, unless the next `sync` can continue it.

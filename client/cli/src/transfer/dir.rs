@@ -2,12 +2,13 @@
 //!
 //! Its target is created by the first worker that needs it, not by the walker, which may be far ahead: the client
 //! batches changes only in the directories that it created recently. Its attributes are set when the last reference is
-//! dropped, which is after everything below it.
+//! dropped, which is after everything below it. Until then, a copy that preserves permissions keeps it closed.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use dfs_client::internal::files::keep;
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::meta::NewNode;
 
@@ -17,7 +18,6 @@ use super::engine::Engine;
 use super::progress::Action;
 use super::tree::{Change, Meta, Node};
 use crate::error::{Failure, Result};
-use crate::users;
 
 /// The permissions that the owner needs while the directory is filled.
 const FILL: u16 = 0o700;
@@ -77,20 +77,37 @@ impl<'a> Dir<'a> {
     fn prepare(&self) -> Option<Node> {
         let engine = self.engine;
         if let Some(existing) = &self.existing {
-            if self.is_opened() && !engine.options.dry_run {
-                open_up(engine, existing);
-            }
-            return Some(existing.clone()).filter(|_| !engine.options.dry_run);
+            return if engine.options.dry_run { None } else { engine.ok(self.adjust(existing)) };
         }
         let parent = self.parent.as_ref()?.target();
         if engine.options.dry_run {
             engine.did(Action::MakeDirectory, &self.path);
             return None;
         }
-        let mode = self.source.as_ref()?.meta.mode & 0o777 | FILL;
-        let made = engine.ok(make(engine, parent?, self.path.file_name()?, mode))?;
+        let made = engine.ok(make_copy(engine, parent?, self.path.file_name()?, self.source.as_ref()?))?;
         engine.did(Action::MakeDirectory, &self.path);
         Some(made)
+    }
+
+    /// Gives an existing target its mode for the time of the copy: writable for its owner, and closed to the users that
+    /// the source excludes.
+    fn adjust(&self, existing: &Node) -> Result<Node> {
+        let (engine, mut node) = (self.engine, existing.clone());
+        let mut excess = 0;
+        if let Some(source) = self.source.as_ref().filter(|_| engine.options.keep >= Keep::Permissions) {
+            if self.parent.is_none() {
+                // An earlier pass may have changed the destination.
+                node.meta = engine.target.resolve(&node.path)?.map_or(node.meta, |now| now.meta);
+            }
+            let model = attrs::access(engine, &*engine.source, source)?;
+            excess = keep::excess(&model, &attrs::access(engine, &*engine.target, &node)?);
+        }
+        let mode = node.meta.mode & !excess | if self.is_opened() { FILL } else { 0 };
+        // If this fails, the next change in the directory or its last step reports the cause.
+        if mode != node.meta.mode && set_mode(engine, &node, mode).is_ok() {
+            node.meta.mode = mode;
+        }
+        Ok(node)
     }
 
     /// Whether an existing target is made writable for the time of the copy.
@@ -107,9 +124,10 @@ impl Drop for Dir<'_> {
         let (Some(source), Some(Some(target))) = (&self.source, self.target.get()) else { return };
         let mode = match &self.existing {
             Some(existing) => self.is_opened().then_some(existing.meta.mode),
-            None => (source.meta.mode & FILL != FILL).then(|| source.meta.mode & 0o777 & !users::umask()),
+            None => (source.meta.mode & FILL != FILL).then_some(target.meta.mode & (source.meta.mode | !FILL)),
         };
         if self.engine.bridge.check().is_ok() {
+            attrs::count_omissions(self.engine, source);
             self.engine.ok(attrs::copy(self.engine, source, target, Age::New { replaced: None, mode }));
         }
     }
@@ -123,8 +141,25 @@ fn locks_out_owner(meta: &Meta) -> bool {
 pub fn open_up(engine: &Engine, dir: &Node) {
     if locks_out_owner(&dir.meta) {
         // If this fails, the next change in the directory reports the cause.
-        let _ = engine.target.change(dir, Change { mode: Some(dir.meta.mode | FILL), ..Change::default() });
+        let _ = set_mode(engine, dir, dir.meta.mode | FILL);
     }
+}
+
+fn set_mode(engine: &Engine, dir: &Node, mode: u16) -> Result {
+    engine.target.change(dir, Change { mode: Some(mode), ..Change::default() })
+}
+
+/// Creates the copy of the directory `source`, ready to be filled.
+pub fn make_copy(engine: &Engine, parent: &Node, name: &OsStr, source: &Node) -> Result<Node> {
+    if engine.options.keep >= Keep::Permissions {
+        return make(engine, parent, name, FILL);
+    }
+    if !attrs::has_acl(engine, source)? {
+        return make(engine, parent, name, source.meta.mode & 0o777 | FILL);
+    }
+    let mut made = make(engine, parent, name, FILL)?;
+    made.meta.mode |= attrs::new_mode(engine, source, parent, &made)?;
+    set_mode(engine, &made, made.meta.mode).map(|()| made)
 }
 
 /// Creates a directory, or takes the one that another process has just created.

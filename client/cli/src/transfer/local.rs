@@ -11,6 +11,7 @@ use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt,
 use std::path::Path;
 use std::sync::Arc;
 
+use dfs_client::internal::files::keep;
 use dfs_proto::limits::{READDIR_PAGE_MAX, XATTR_LIST_MAX, XATTR_VALUE_MAX};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, FileKind, Timestamp};
@@ -70,6 +71,7 @@ fn meta_of(meta: &fs::Metadata) -> Meta {
         born: meta.created().ok().and_then(timestamp),
         replication: None,
         may_have_xattrs: true,
+        may_have_acl: true,
         access: Access::Direct,
     }
 }
@@ -213,15 +215,20 @@ impl Tree for LocalTree {
         fs::hard_link(existing, &path).map_err(|error| failure(&path, error))
     }
 
-    fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr, replace: bool) -> Result {
+    fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr) -> Result {
         let (from, to) = (dir.path.join(from), dir.path.join(to));
-        let flags = if replace { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
-        let renamed = match rustix::fs::renameat_with(CWD, &from, CWD, &to, flags) {
+        let renamed = match rustix::fs::renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE) {
             // The file system lacks the flag, so the check before the copy has to suffice.
             Err(Errno::INVAL | Errno::NOSYS) => rustix::fs::rename(&from, &to),
             renamed => renamed,
         };
         renamed.map_err(|error| failure(&to, error))
+    }
+
+    /// Linux has no rename with a condition, so the caller has read the permissions just before.
+    fn replace(&self, dir: &Node, from: &OsStr, to: &OsStr, _: Option<&keep::Access>) -> Result {
+        let to = dir.path.join(to);
+        fs::rename(dir.path.join(from), &to).map_err(|error| failure(&to, error))
     }
 
     fn remove(&self, dir: &Node, entries: &[(OsString, FileKind)]) -> Vec<Result> {
@@ -329,7 +336,7 @@ impl Tree for LocalTree {
         let mark = successor.and_then(|new| new.resume).and_then(resume_mark);
         let fits = mark.is_some() && is_own && meta.nlink == 1 && self.xattr(&found, RESUME_XATTR).ok() == mark;
         let Some(new) = successor.filter(|_| fits) else { return remove() };
-        if new.name != name && self.rename(dir, name, new.name, false).is_err() {
+        if new.name != name && self.rename(dir, name, new.name).is_err() {
             return remove();
         }
         Ok(Some(Box::new(LocalWriter::new(file, Node { path: dir.path.join(new.name), meta }, false))))

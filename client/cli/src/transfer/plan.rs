@@ -114,6 +114,7 @@ impl Sources {
             born: None,
             replication: None,
             may_have_xattrs: false,
+            may_have_acl: false,
             access: Access::Stdin,
         };
         let source =
@@ -206,12 +207,15 @@ pub fn plan(engine: &Engine, mut sources: Vec<Source>, operands: usize, destinat
         Some(_) if needs_directory || *wants_directory => return Err(not_a_directory().at(path.display())),
         None if needs_directory && engine.options.sync => {
             let (parent, name) = parent_and_name()?;
-            let mode = if sources[0].name.is_none() { sources[0].node.meta.mode & 0o777 | 0o700 } else { 0o777 };
+            let make = || match &sources[0] {
+                Source { name: None, node, .. } => super::dir::make_copy(engine, &parent, name, node),
+                _ => super::dir::make(engine, &parent, name, 0o777),
+            };
             engine.overlap.add_above_destination(&parent);
             for source in &sources {
                 engine.overlap.require_outside(engine, &source.node)?;
             }
-            let made = (!engine.options.dry_run).then(|| super::dir::make(engine, &parent, name, mode)).transpose()?;
+            let made = (!engine.options.dry_run).then(make).transpose()?;
             engine.did(Action::MakeDirectory, path);
             made
         }

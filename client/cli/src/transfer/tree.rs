@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use dfs_client::File;
+use dfs_client::internal::files::keep;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{FileKind, Timestamp};
 use futures::future::BoxFuture;
@@ -38,6 +39,8 @@ pub struct Meta {
     pub replication: Option<u8>,
     /// `false` if the file certainly has no extended attributes.
     pub may_have_xattrs: bool,
+    /// `false` if it certainly has neither an access ACL nor a default ACL.
+    pub may_have_acl: bool,
     pub access: Access,
 }
 
@@ -123,7 +126,11 @@ pub trait Tree: Send + Sync {
     /// Creates anything but a regular file. Fails with `Exists` if the name is taken.
     fn make(&self, dir: &Node, name: &OsStr, node: NewNode, mode: u16) -> Result<Node>;
     fn link(&self, existing: (&Path, FileId), dir: &Node, name: &OsStr) -> Result;
-    fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr, replace: bool) -> Result;
+    /// Fails with `Exists` if the name is taken.
+    fn rename(&self, dir: &Node, from: &OsStr, to: &OsStr) -> Result;
+    /// Renames over an existing entry. The cluster moves that entry to its trash, or fails with `Exists` if it has other
+    /// permissions than `expected`.
+    fn replace(&self, dir: &Node, from: &OsStr, to: &OsStr, expected: Option<&keep::Access>) -> Result;
     /// Removes files and empty directories of `dir`. A name that is already gone counts as removed.
     fn remove(&self, dir: &Node, entries: &[(OsString, FileKind)]) -> Vec<Result>;
     /// Waits until the changes so far in and below `dir` are stored, if that directory is in a cluster.
@@ -199,6 +206,7 @@ pub fn test_meta(kind: FileKind, size_bytes: u64, secs: i64) -> Meta {
         born: None,
         replication: None,
         may_have_xattrs: false,
+        may_have_acl: false,
         access: Access::Direct,
     }
 }

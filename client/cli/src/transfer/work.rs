@@ -220,8 +220,11 @@ fn make(engine: &Engine, item: &Item<'_>) -> Result<FileId> {
         FileKind::Symlink => NewNode::Symlink(engine.source.read_link(&source)?),
         kind => NewNode::Special(kind, source.meta.rdev),
     };
+    // Only `-a` copies a special file, which is private until it has its owner and group.
+    let mode = if source.meta.is_special() { 0o600 } else { 0o777 };
     place(engine, item, engine.options.keep == Keep::Nothing, |name| {
-        let made = engine.target.make(dir, name, node.clone(), source.meta.mode & 0o777)?;
+        let made = engine.target.make(dir, name, node.clone(), mode)?;
+        attrs::count_omissions(engine, &source);
         attrs::copy(engine, &source, &made, Age::New { replaced: None, mode: None })?;
         Ok(made.meta.id)
     })
@@ -263,8 +266,12 @@ fn place<T>(engine: &Engine, item: &Item<'_>, atomic: bool, create: impl Fn(&OsS
         }
         created => created,
     };
-    let placed =
-        created.and_then(|created| engine.target.rename(dir, &temporary, name, may_replace(engine)).map(|()| created));
+    let rename =
+        || match (item.there.is_none() || !may_replace(engine)).then(|| engine.target.rename(dir, &temporary, name)) {
+            Some(renamed) if !(may_replace(engine) && renamed.as_ref().is_err_and(is_exists)) => renamed,
+            _ => engine.target.replace(dir, &temporary, name, None),
+        };
+    let placed = created.and_then(|created| rename().map(|()| created));
     // A rename between two names of one file leaves both.
     if placed.is_err() || atomic && item.entry.meta.nlink > 1 {
         engine.target.remove(dir, &[(temporary, item.entry.meta.kind)]);

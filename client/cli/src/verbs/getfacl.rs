@@ -1,7 +1,8 @@
+use dfs_client::internal::files::acl::Who;
 use dfs_proto::Attr;
 use serde_json::json;
 
-use crate::attributes::acl::{Acl, Acls, Tag};
+use crate::attributes::acl::{Acl, Acls};
 use crate::attributes::{self, Scope, encoding};
 use crate::context::Context;
 use crate::error::Result;
@@ -83,7 +84,7 @@ fn print(context: &Context, args: &Args, path: &DfsPath, attr: &Attr, acls: Acls
     }
     for (acl, prefix) in [(&access, ""), (&default, if both { "default:" } else { "" })] {
         for (tag, bits) in &acl.0 {
-            let mask = acl.0.get(&Tag::Mask).filter(|_| tag.is_masked() && !args.no_effective);
+            let mask = acl.0.get(&Who::Mask).filter(|_| tag.is_masked() && !args.no_effective);
             let effective = mask.map(|mask| mask & bits).filter(|effective| args.all_effective || effective != bits);
             let comment = effective.map(|bits| format!("\t#effective:{}", letters(bits, "rwx"))).unwrap_or_default();
             out.line(format!("{prefix}{}{comment}", entry(args, *tag, *bits)))?;
@@ -92,14 +93,14 @@ fn print(context: &Context, args: &Args, path: &DfsPath, attr: &Attr, acls: Acls
     if args.omit_header && access.0.is_empty() && default.0.is_empty() { Ok(()) } else { out.line("") }
 }
 
-fn entry(args: &Args, tag: Tag, bits: u8) -> String {
+fn entry(args: &Args, tag: Who, bits: u8) -> String {
     let (kind, name) = match tag {
-        Tag::Owner => ("user", String::new()),
-        Tag::User(uid) => ("user", user(args, uid)),
-        Tag::OwningGroup => ("group", String::new()),
-        Tag::Group(gid) => ("group", group(args, gid)),
-        Tag::Mask => ("mask", String::new()),
-        Tag::Other => ("other", String::new()),
+        Who::Owner => ("user", String::new()),
+        Who::User(uid) => ("user", user(args, uid)),
+        Who::OwningGroup => ("group", String::new()),
+        Who::Group(gid) => ("group", group(args, gid)),
+        Who::Mask => ("mask", String::new()),
+        Who::Others => ("other", String::new()),
     };
     format!("{kind}:{name}:{}", letters(bits, "rwx"))
 }

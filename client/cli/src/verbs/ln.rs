@@ -2,7 +2,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
 use dfs_client::MakeOptions;
-use dfs_proto::msg::meta::{NewNode, RenameMode};
+use dfs_client::internal::files::replace::rename_over;
+use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, FileKind};
 
 use crate::context::Context;
@@ -89,8 +90,9 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 }
             }
             if new != name {
-                let mode = RenameMode::Replace;
-                if let Err(error) = remote.dfs.rename(&remote.caller, parent, &new, parent, &name, mode).await {
+                if let Err(error) =
+                    rename_over(&remote.dfs, &remote.caller, (parent, &new), (parent, &name), None).await
+                {
                     // Best effort: what is told is why it could not get its name.
                     let _ = remote.dfs.unlink(&remote.caller, parent, &new).await;
                     return Err(at_link(error));

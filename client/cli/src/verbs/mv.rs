@@ -1,5 +1,6 @@
 use std::collections::HashSet;
 
+use dfs_client::internal::files::replace::rename_over;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
@@ -11,7 +12,7 @@ use crate::remote::Remote;
 
 /// Rename or move files and directories
 #[derive(clap::Args, Debug)]
-#[command(after_help = "An existing file is replaced unless you pass -n; it does not go to the trash.")]
+#[command(after_help = "An existing file is replaced unless you pass -n. It goes to the trash, if that is on.")]
 #[command(override_usage = "dfs mv [OPTIONS] <SOURCE>... <DESTINATION>")]
 #[command(before_help = "Examples:\n  dfs mv /a.txt /b.txt\n  dfs mv /a /b /directory\n  dfs mv -n /a.txt /b.txt")]
 pub struct Args {
@@ -78,8 +79,11 @@ async fn rename(
             return Err(Failure::failed(format!("not moved, because {to} is the same file")));
         }
     }
-    let mode = if args.no_clobber { RenameMode::NoReplace } else { RenameMode::Replace };
-    remote.dfs.rename(&remote.caller, from_parent, &from_name, to_parent, &to_name, mode).await?;
+    let Remote { dfs, caller, .. } = remote;
+    match args.no_clobber {
+        true => _ = dfs.rename(caller, from_parent, &from_name, to_parent, &to_name, RenameMode::NoReplace).await?,
+        false => rename_over(dfs, caller, (from_parent, &from_name), (to_parent, &to_name), None).await?,
+    }
     moved.insert((to_parent, to_name));
     Ok(())
 }

@@ -65,6 +65,9 @@ pub struct Record {
     /// inode that has all three, as a copy by `cp -a` does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stamp: Option<(u64, i64, u32)>,
+    /// The inode number and version that such a copy had when it got the record.
+    #[serde(skip_serializing)]
+    pub copy: Option<(u64, u64)>,
     pub etag: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version_id: Option<VersionId>,
@@ -124,7 +127,10 @@ impl Record {
         record.version_id = record.version_id.filter(|_| record.inode == own_number(attr));
         let is_current = match record.inode == own_number(attr) {
             true => record.version == attr.version,
-            false => record.stamp == Some(stamp(attr)),
+            false => {
+                let is_changed = |(inode, version)| inode == own_number(attr) && version != attr.version;
+                record.stamp == Some(stamp(attr)) && !record.copy.is_some_and(is_changed)
+            }
         };
         (is_current || attr.kind == FileKind::Directory).then_some(record)
     }

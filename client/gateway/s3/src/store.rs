@@ -7,7 +7,7 @@ pub mod removal;
 
 use std::sync::Arc;
 
-use dfs_client::internal::publish_over;
+use dfs_client::internal::files::replace::{Authority, Replacement};
 use dfs_client::{
     Attr, Caller, Condition, Dfs, ErrorKind, File, FileKind, InodeId, MakeOptions, Name, NewFile, NewNode, XattrMode,
     XattrValue,
@@ -15,7 +15,6 @@ use dfs_client::{
 use http::HeaderMap;
 use tokio_util::task::TaskTracker;
 
-use self::permissions::Inheritance;
 use crate::access::Audience;
 use crate::access::policy::Action;
 use crate::conditions;
@@ -211,7 +210,8 @@ impl Store {
                 let condition = conditions::of_write(headers, place.file().as_ref())?;
                 // A write by a grant has another group than the caller's own.
                 let withheld = if withheld == 0 || writer.gid == caller.gid { withheld } else { 0o077 };
-                let new = NewFile { mode: 0o666 & !withheld, umask: UMASK, ..NewFile::default() };
+                let replication = place.complete.then(|| place.last().replication);
+                let new = NewFile { mode: 0o666 & !withheld, umask: UMASK, replication };
                 match self.dfs.create_nameless(&writer, directory, new).await {
                     Err(error) if is_gone(&error) => {}
                     file => return Ok((file?, writer, condition)),
@@ -230,7 +230,7 @@ impl Store {
     pub async fn publish(&self, draft: Draft, record: Record) -> Result<Object> {
         let Draft { file, is_reserved, writer: ref caller, metadata, bucket, key, condition } = draft;
         file.flush().await?;
-        let mut attr = file.attr();
+        let (attr, mut replacement) = (file.attr(), Replacement::new(&self.dfs, caller, Authority::Gateway, &file));
         let key_hash = Some(crate::record::key_hash(&key.text));
         let mut record = Record { headers: metadata.headers, tags: metadata.tags, key_hash, ..record }.for_file(&attr);
         for _ in 0..TRIES {
@@ -249,22 +249,22 @@ impl Store {
             let mut directories = place.directories();
             let published = async {
                 let parent = self.make_directories(caller, &mut directories, key.parents()).await?;
-                let inheritance = match place.complete {
-                    true => self.inherit(caller, place.last(), &mut attr).await?,
-                    false => Inheritance::default(),
+                let expected = match place.complete {
+                    true => Some(Box::pin(replacement.inherit(place.last())).await?),
+                    false => None,
                 };
-                let xattrs = [(XATTR.clone(), xattr.clone())].into_iter().chain(inheritance.acl.clone()).collect();
+                let xattrs = [(XATTR.clone(), xattr.clone())].into_iter().chain(replacement.acl()).collect();
                 // A file that has appeared meanwhile has permissions to keep.
                 let is_new = !place.complete && condition == Condition::Any;
-                let condition = (if is_new { Condition::Absent } else { condition }, inheritance.expected.clone());
+                let condition = (if is_new { Condition::Absent } else { condition }, expected);
                 let published = match &mut change {
                     Some(change) => {
                         Box::pin(change.publish(caller, (&file, &record), (parent, key.name()), condition, xattrs))
                             .await?
                     }
-                    None => publish_over(&self.dfs, caller, &file, (parent, key.name()), condition, xattrs).await?,
+                    None => replacement.publish_once(&file, (parent, key.name()), condition, xattrs).await?,
                 };
-                self.restore_owner(published, &inheritance).await
+                replacement.finish(published).await
             };
             let error = match published.await {
                 Ok(attr) => return Ok(Object { attr, record }),

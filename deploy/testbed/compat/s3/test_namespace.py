@@ -47,6 +47,46 @@ def test_an_object_that_is_restored_from_a_snapshot_keeps_its_metadata(cluster, 
         assert {field: restored.get(field) for field in [*stored, "ETag"]} == {**stored, "ETag": original["ETag"]}, name
 
 
+@pytest.mark.parametrize("through_mount", [False, True])
+def test_a_copy_never_has_the_etag_of_other_content(cluster, s3, bucket, mounted, through_mount):
+    def copy(source, target):
+        if through_mount:
+            run("cp", "-a", mounted / source, mounted / target)
+        else:
+            cluster.dfs("cp", "-a", f"/buckets/{bucket}/{source}", f"/buckets/{bucket}/{target}")
+
+    def change_but_keep_the_time(name):
+        before = (mounted / name).stat()
+        with (mounted / name).open("r+b") as file:
+            file.write(b"DATA")
+        os.utime(mounted / name, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    def with_the_etag():
+        return [key for key in keys_of(s3, bucket) if s3.head_object(Bucket=bucket, Key=key)["ETag"] == etag]
+
+    etag = s3.put_object(Bucket=bucket, Key="original", Body=b"data")["ETag"]
+    for source, target in ("original", "changed"), ("changed", "valid"):
+        copy(source, target)
+    assert with_the_etag() == ["changed", "original", "valid"]
+    assert os.getxattr(mounted / "valid", "user.dfs.s3") == os.getxattr(mounted / "original", "user.dfs.s3")
+    for name in "original", "changed":
+        change_but_keep_the_time(name)
+        copy(name, f"of-{name}")
+    assert with_the_etag() == ["valid"]
+
+
+def test_an_overwritten_object_passes_on_its_attributes_and_goes_to_the_trash(cluster, s3, bucket, mounted):
+    s3.put_object(Bucket=bucket, Key="k", Body=b"old")
+    os.setxattr(mounted / "k", "user.origin", b"camera")
+    cluster.dfs("trash", "keep", "1d", "--min-age", "0s")
+    try:
+        s3.put_object(Bucket=bucket, Key="k", Body=b"new")
+        cluster.dfs("trash", "restore", f"/buckets/{bucket}/k", "--to", f"/buckets/{bucket}/old")
+    finally:
+        cluster.dfs("trash", "keep", "0", "--min-age", "10s")
+    assert (read(s3, bucket, "old"), os.getxattr(mounted / "k", "user.origin")) == (b"old", b"camera")
+
+
 def test_the_attributes_of_version_0_2_0_keep_their_meaning(cluster, s3, bucket, mounted):
     def put(path, value):
         os.setxattr(path, "user.dfs.s3", (value if isinstance(value, str) else json.dumps(value)).encode())

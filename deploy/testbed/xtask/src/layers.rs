@@ -81,6 +81,8 @@ fn first_segments<'a>(path: &[&'a str]) -> Vec<&'a str> {
 impl Layered {
     /// The position of a name at the crate's root. The items there are the public API, which is at the top.
     fn rank(&self, name: &str) -> usize {
+        // The client's `files` uses the public methods, and restores and mirrors use `files`.
+        let name = if name == "files" && self.layers.contains(&"api") { "api" } else { name };
         match self.layers.iter().position(|layer| *layer == name) {
             Some(index) => index + 1,
             None if self.others_are_above => usize::MAX,

@@ -34,8 +34,8 @@ struct Entry {
 }
 
 /// Whom an entry is about. Lists are ordered like this, named users and groups in any order.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Who {
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Who {
     Owner,
     User(u32),
     OwningGroup,

@@ -3,22 +3,15 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use dfs_client::internal::files::acl::{PosixAcl, Who};
+use dfs_client::internal::files::keep::Access;
 use dfs_client::proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
-use dfs_client::{Attr, Caller, ErrorKind, FileKind, XattrMode, XattrName, XattrValue};
+use dfs_client::{Attr, Caller, FileKind, XattrMode, XattrName, XattrValue};
 
 use super::{Fs, Status};
 use crate::exception::{At, Class, Result};
 use crate::path::Path;
 
-// The tags of the kernel's binary form, which also give the order of entries.
-const OWNER: u16 = 0x01;
-const USER: u16 = 0x02;
-const OWNING_GROUP: u16 = 0x04;
-const GROUP: u16 = 0x08;
-const MASK: u16 = 0x10;
-const OTHER: u16 = 0x20;
-const NO_ID: u32 = u32::MAX;
-const VERSION: u32 = 2;
 /// As many as fit into two stored lists.
 const ENTRIES_MAX: usize = 1024;
 
@@ -53,8 +46,8 @@ pub enum Change {
     RemoveAll,
 }
 
-/// Rights by tag and ID.
-type List = BTreeMap<(u16, u32), u8>;
+/// A list that is being edited, and need not be valid yet.
+type List = BTreeMap<Who, u8>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Lists {
@@ -67,18 +60,18 @@ impl Fs {
     pub async fn acl(&self, caller: &Caller, path: &Path) -> Result<(Status, Vec<Entry>)> {
         let attr = self.existing(caller, path).await?;
         let Lists { mut access, default } = self.lists(caller, &attr).await.at(path)?;
-        let extended = access.contains_key(&(MASK, NO_ID));
-        access.retain(|(tag, _), _| extended && matches!(*tag, USER | OWNING_GROUP | GROUP));
+        let extended = access.contains_key(&Who::Mask);
+        access.retain(|who, _| extended && who.is_masked());
         let mut entries = Vec::new();
         for (default, list) in [(false, access), (true, default)] {
-            for ((tag, id), rights) in list {
-                let (kind, name) = match tag {
-                    OWNER => (Kind::User, None),
-                    USER => (Kind::User, Some(self.users.user_name(id).await)),
-                    OWNING_GROUP => (Kind::Group, None),
-                    GROUP => (Kind::Group, Some(self.users.group_name(id).await)),
-                    MASK => (Kind::Mask, None),
-                    _ => (Kind::Other, None),
+            for (who, rights) in list {
+                let (kind, name) = match who {
+                    Who::Owner => (Kind::User, None),
+                    Who::User(id) => (Kind::User, Some(self.users.user_name(id).await)),
+                    Who::OwningGroup => (Kind::Group, None),
+                    Who::Group(id) => (Kind::Group, Some(self.users.group_name(id).await)),
+                    Who::Mask => (Kind::Mask, None),
+                    Who::Others => (Kind::Other, None),
                 };
                 entries.push(Entry { default, kind, name, rights });
             }
@@ -94,12 +87,12 @@ impl Fs {
         let mut given = Lists::default();
         for entry in entries {
             let key = match (entry.kind, entry.name.as_deref()) {
-                (Kind::User, None) => (OWNER, NO_ID),
-                (Kind::User, Some(name)) => (USER, self.users.uid(name).await?),
-                (Kind::Group, None) => (OWNING_GROUP, NO_ID),
-                (Kind::Group, Some(name)) => (GROUP, self.users.gid(name).await?),
-                (Kind::Mask, None) => (MASK, NO_ID),
-                (Kind::Other, None) => (OTHER, NO_ID),
+                (Kind::User, None) => Who::Owner,
+                (Kind::User, Some(name)) => Who::User(self.users.uid(name).await?),
+                (Kind::Group, None) => Who::OwningGroup,
+                (Kind::Group, Some(name)) => Who::Group(self.users.gid(name).await?),
+                (Kind::Mask, None) => Who::Mask,
+                (Kind::Other, None) => Who::Others,
                 _ => return Err(Class::Acl.with(format!("Invalid ACL: this entry type must not have a name: {entry}"))),
             };
             let list = if entry.default { &mut given.default } else { &mut given.access };
@@ -120,39 +113,29 @@ impl Fs {
 
     /// The namenode updates the mode, and drops a list that is empty or says no more than the mode.
     async fn store_list(&self, caller: &Caller, attr: &Attr, name: &[u8], list: &List) -> dfs_client::Result<()> {
-        let (name, value) = (XattrName::new(name)?, XattrValue::new(encode(list))?);
+        let value = match list.is_empty() {
+            true => XattrValue::new(Vec::new())?,
+            false => PosixAcl::from_entries(list.clone())?.encode()?,
+        };
+        let name = XattrName::new(name)?;
         self.dfs.set_xattr(caller, attr.inode, &name, value, XattrMode::Set).await.map(drop)
     }
 
     async fn lists(&self, caller: &Caller, attr: &Attr) -> dfs_client::Result<Lists> {
-        let access = self.stored_list(caller, attr, ACCESS_ACL).await?.unwrap_or_else(|| of_mode(attr.mode));
-        Ok(Lists { access, default: self.stored_list(caller, attr, DEFAULT_ACL).await?.unwrap_or_default() })
-    }
-
-    async fn stored_list(&self, caller: &Caller, attr: &Attr, name: &[u8]) -> dfs_client::Result<Option<List>> {
-        let name = XattrName::new(name)?;
-        if !attr.xattrs.contains(name.kind()) {
-            return Ok(None);
-        }
-        match self.dfs.get_xattr(caller, attr.inode, &name).await {
-            Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
-            value => Ok(Some(decode(value?.as_bytes()))),
-        }
+        let Access { acl, default, .. } = Box::pin(Access::read(&self.dfs, caller, attr)).await?;
+        Ok(Lists { access: list_of(&acl), default: default.as_ref().map(list_of).unwrap_or_default() })
     }
 }
 
-fn of_mode(mode: u16) -> List {
-    [(OWNER, 6), (OWNING_GROUP, 3), (OTHER, 0)].map(|(tag, shift)| ((tag, NO_ID), (mode >> shift) as u8 & 7)).into()
-}
-
-fn is_base(tag: u16) -> bool {
-    matches!(tag, OWNER | OWNING_GROUP | OTHER)
+/// Of two entries for one user, the first one decides.
+fn list_of(acl: &PosixAcl) -> List {
+    acl.entries().rev().collect()
 }
 
 fn apply(mut lists: Lists, change: Change, given: &Lists) -> Result<Lists> {
     if matches!(change, Change::RemoveDefault | Change::RemoveAll) {
         lists.default.clear();
-        lists.access.retain(|(tag, _), _| change == Change::RemoveDefault || is_base(*tag));
+        lists.access.retain(|who, _| change == Change::RemoveDefault || who.is_base());
         return Ok(lists);
     }
     change_list(&mut lists.access, change, &given.access, &List::new())?;
@@ -165,7 +148,7 @@ fn change_list(list: &mut List, change: Change, given: &List, fallback: &List) -
     if given.is_empty() {
         return Ok(());
     }
-    let (mask, removes) = ((MASK, NO_ID), change == Change::RemoveEntries);
+    let (mask, removes) = (Who::Mask, change == Change::RemoveEntries);
     match change {
         Change::Set => list.clone_from(given),
         Change::Modify => list.extend(given),
@@ -174,40 +157,23 @@ fn change_list(list: &mut List, change: Change, given: &List, fallback: &List) -
     if list.is_empty() && !fallback.is_empty() {
         return Ok(());
     }
-    for (key, rights) in fallback.iter().filter(|((tag, _), _)| is_base(*tag)) {
+    for (key, rights) in fallback.iter().filter(|(who, _)| who.is_base()) {
         list.entry(*key).or_insert(*rights);
     }
-    if list.keys().filter(|(tag, _)| is_base(*tag)).count() < 3 {
+    if list.keys().filter(|who| who.is_base()).count() < 3 {
         return Err(Class::Acl.with("Invalid ACL: the user, group and other entries are required."));
     }
-    let named = list.keys().any(|(tag, _)| matches!(*tag, USER | GROUP));
+    let named = list.keys().any(|who| matches!(who, Who::User(_) | Who::Group(_)));
     if given.contains_key(&mask) {
         if removes && named {
             return Err(Class::Acl.with("Invalid ACL: mask is required and cannot be deleted."));
         }
     } else if named || list.contains_key(&mask) {
-        let masked = list.iter().filter(|((tag, _), _)| matches!(*tag, USER | OWNING_GROUP | GROUP));
+        let masked = list.iter().filter(|(who, _)| who.is_masked());
         let union = masked.fold(0, |union, (_, rights)| union | rights);
         list.insert(mask, union);
     }
     Ok(())
-}
-
-fn encode(list: &List) -> Vec<u8> {
-    let mut bytes = VERSION.to_le_bytes().to_vec();
-    for ((tag, id), rights) in list {
-        bytes.extend(tag.to_le_bytes());
-        bytes.extend(u16::from(*rights).to_le_bytes());
-        bytes.extend(id.to_le_bytes());
-    }
-    bytes
-}
-
-/// The namenode has validated the list.
-fn decode(bytes: &[u8]) -> List {
-    let (entries, _) = bytes.get(4..).unwrap_or_default().as_chunks::<8>();
-    let entry = |e: &[u8; 8]| ((u16::from_le_bytes([e[0], e[1]]), u32::from_le_bytes([e[4], e[5], e[6], e[7]])), e[2]);
-    entries.iter().map(entry).collect()
 }
 
 /// Parses `rwx`, with a dash for each missing right.
@@ -245,33 +211,33 @@ mod tests {
     use super::*;
 
     fn plain() -> Lists {
-        Lists { access: of_mode(0o750), default: List::new() }
+        Lists { access: list_of(&PosixAcl::of_mode(0o750)), default: List::new() }
     }
 
-    fn access<const N: usize>(entries: [((u16, u32), u8); N]) -> Lists {
+    fn access<const N: usize>(entries: [(Who, u8); N]) -> Lists {
         Lists { access: entries.into(), default: List::new() }
     }
 
     #[test]
     fn the_mask_follows_the_entries_unless_it_is_given() {
-        let named = apply(plain(), Change::Modify, &access([((USER, 7), 6)])).unwrap();
-        assert_eq!(named.access[&(MASK, NO_ID)], 7);
-        assert_eq!(decode(&encode(&named.access)), named.access);
-        let masked = apply(named.clone(), Change::Modify, &access([((MASK, NO_ID), 4)])).unwrap();
-        assert_eq!(masked.access[&(MASK, NO_ID)], 4);
-        let removed = apply(named.clone(), Change::RemoveEntries, &access([((USER, 7), 0)])).unwrap();
-        assert_eq!(removed.access[&(MASK, NO_ID)], 5);
-        assert!(apply(named, Change::RemoveEntries, &access([((MASK, NO_ID), 0)])).is_err());
+        let named = apply(plain(), Change::Modify, &access([(Who::User(7), 6)])).unwrap();
+        assert_eq!(named.access[&Who::Mask], 7);
+        assert_eq!(list_of(&PosixAcl::from_entries(named.access.clone()).unwrap()), named.access);
+        let masked = apply(named.clone(), Change::Modify, &access([(Who::Mask, 4)])).unwrap();
+        assert_eq!(masked.access[&Who::Mask], 4);
+        let removed = apply(named.clone(), Change::RemoveEntries, &access([(Who::User(7), 0)])).unwrap();
+        assert_eq!(removed.access[&Who::Mask], 5);
+        assert!(apply(named, Change::RemoveEntries, &access([(Who::Mask, 0)])).is_err());
         assert_eq!(apply(masked, Change::RemoveAll, &Lists::default()).unwrap(), plain());
     }
 
     #[test]
     fn a_default_list_takes_its_base_from_the_access_list_which_must_be_complete() {
-        let given = Lists { access: List::new(), default: [((GROUP, 9), 2)].into() };
+        let given = Lists { access: List::new(), default: [(Who::Group(9), 2)].into() };
         let set = apply(plain(), Change::Set, &given).unwrap();
         assert_eq!(set.default.values().copied().collect::<Vec<_>>(), [7, 5, 2, 7, 0]);
         assert_eq!(apply(set, Change::RemoveDefault, &Lists::default()).unwrap(), plain());
-        assert!(apply(plain(), Change::Set, &access([((USER, 7), 6)])).is_err());
+        assert!(apply(plain(), Change::Set, &access([(Who::User(7), 6)])).is_err());
     }
 
     #[test]

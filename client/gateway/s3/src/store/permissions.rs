@@ -1,12 +1,11 @@
 //! Keeps the permissions and quotas that were set on files and directories, although S3 replaces and removes them.
 
 use dfs_client::internal::AccessAcl;
-use dfs_client::proto::msg::gateway::FilePermissions;
+use dfs_client::internal::files::keep::{self, Access};
 use dfs_client::proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
-use dfs_client::{Attr, Caller, FileKind, Result, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
+use dfs_client::{Attr, Caller, FileKind, Result, XattrKinds, XattrMode, XattrName};
 
 use super::{Store, UMASK};
-use crate::error::is_gone;
 use crate::object_key::ObjectKey;
 use crate::record::XATTR;
 use crate::versions::entry::READ;
@@ -22,17 +21,6 @@ pub enum Difference {
     Other,
     /// It has a quota or a policy, or its replacement could give a user more access.
     Protects,
-}
-
-/// What a new file takes over from the one that it replaces.
-#[derive(Default)]
-pub struct Inheritance {
-    /// To be set after the record, because it can take the permission to write attributes away.
-    pub acl: Option<(XattrName, XattrValue)>,
-    /// To be set after the publication, which only the file's owner can do.
-    owner: Option<u32>,
-    /// What the old file must still have at the publication.
-    pub expected: Option<FilePermissions>,
 }
 
 pub fn is_private_to_root(attr: &Attr) -> bool {
@@ -56,56 +44,22 @@ impl Store {
         Ok(())
     }
 
-    /// The permission bits that a copy of `source` must not have. A file that not all may read has private copies,
-    /// unless the copy gets the same group, or from a default ACL the same entries.
+    /// The permission bits that a copy of `source` must not have. S3 cannot name a mode, so unlike other front ends the
+    /// gateway does not let a default ACL add readers.
     pub async fn withheld_from_copy(
         &self,
         caller: &Caller,
         source: &Attr,
         (bucket, key): (&str, &ObjectKey),
     ) -> crate::error::Result<u16> {
-        let acl = self.access_acl(source).await?;
-        if acl.permits_all(READ) {
+        let source = Access::read(&self.dfs, &Caller::ROOT, source).await?;
+        if source.acl.permits_all(READ) {
             return Ok(0);
         }
         let place = self.locate(&Caller::ROOT, bucket, key.parents()).await?;
-        let directory = place.last();
-        let default_acl = self.xattr(directory, &XattrName::new(DEFAULT_ACL).map_err(dfs_client::Error::from)?).await?;
-        let group = if directory.mode & SET_GID == 0 { caller.gid } else { directory.gid };
-        let has_same_readers = (default_acl.is_some() || group == source.gid)
-            && acl.has_group_class_of(&AccessAcl::new(0o666 & !UMASK, default_acl.as_ref())?, READ);
-        Ok(if has_same_readers { !source.mode & 0o007 } else { 0o077 })
-    }
-
-    /// Gives the nameless file `new` the group of `old`, and returns the rest of its permissions.
-    pub(super) async fn inherit(&self, caller: &Caller, old: &Attr, new: &mut Attr) -> Result<Inheritance> {
-        let acl = self.xattr(old, &XattrName::new(ACCESS_ACL)?).await?;
-        let mut inheritance =
-            Inheritance { expected: Some(FilePermissions::new(old, acl.clone())), ..Inheritance::default() };
-        if old.mode != new.mode || old.xattrs.with(new.xattrs).contains(XattrKinds::ACCESS_ACL) {
-            inheritance.acl = Some((XattrName::new(ACCESS_ACL)?, AccessAcl::new(old.mode, acl.as_ref())?.encode()?));
-        }
-        if old.gid != new.gid {
-            let group = SetAttr { gid: Some(old.gid), ..SetAttr::default() };
-            *new = self.dfs.setattr(&Caller::ROOT, new.inode, group, None).await?;
-        }
-        if old.uid != new.uid {
-            // A caller who may not write to the old file must not put content under its owner's name.
-            inheritance.owner = match self.dfs.access(caller, old.inode, 2).await {
-                Err(error) if error.kind == dfs_client::ErrorKind::AccessDenied => None,
-                allowed => allowed.map(|()| Some(old.uid))?,
-            };
-        }
-        Ok(inheritance)
-    }
-
-    pub(super) async fn restore_owner(&self, published: Attr, inheritance: &Inheritance) -> Result<Attr> {
-        let Some(uid) = inheritance.owner else { return Ok(published) };
-        let owner = SetAttr { uid: Some(uid), ..SetAttr::default() };
-        match self.dfs.setattr(&Caller::ROOT, published.inode, owner, None).await {
-            Err(error) if is_gone(&error) => Ok(published),
-            attr => attr,
-        }
+        let directory = Access::read(&self.dfs, &Caller::ROOT, place.last()).await?;
+        let excess = keep::excess(&source, &directory.of_new_file((caller.uid, caller.gid), 0o666, UMASK));
+        Ok(if excess & 0o040 == 0 { excess & 0o007 } else { 0o077 })
     }
 
     pub(super) async fn difference(&self, parent: &Attr, directory: &Attr) -> Result<Difference> {

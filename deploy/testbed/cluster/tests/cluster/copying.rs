@@ -3,6 +3,7 @@
 mod against_rsync;
 mod deleting;
 mod operands;
+mod permissions;
 mod trees;
 
 use std::fs;

@@ -47,6 +47,7 @@ exercise() {
     truncate -s 100 "$dir/ids.rs"
     for release in old new; do
         "$release/dfs" -q put "$SITE/sample" "/$1/$release"
+        "$release/dfs" -q put -f "$SITE/sample" "/$1/$release"
         "$release/dfs" -q cp "/$1/$release" "/$1/$release-copy"
         "$release/dfs" -q setrep 2 "/$1/$release-copy"
         "$release/dfs" -q snapshot create "$1-$release"
