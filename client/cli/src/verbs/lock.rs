@@ -1,4 +1,5 @@
 mod child;
+mod front;
 mod witness;
 
 use std::ffi::OsString;
@@ -9,6 +10,8 @@ use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace,
 use dfs_proto::{ErrorKind, FileKind, SessionId};
 use tokio::time::Instant;
 
+use self::child::{Child, Signals};
+use self::front::Front;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::operands;
@@ -25,6 +28,7 @@ Examples:
 ///
 /// The lock is the one that flock takes on a mount. The command gets DFS_FENCING_TOKEN, a number that grows with every
 /// grant, and its exit code is returned. If the lock is lost, the command is terminated and the exit code is 5.
+/// If the command is killed, the processes that it has started keep the lock until they end.
 #[derive(clap::Args, Debug)]
 #[command(before_help = EXAMPLES)]
 pub struct Args {
@@ -54,6 +58,9 @@ fn parse_wait(text: &str) -> std::result::Result<Duration, String> {
     }
 }
 
+/// How long the processes of a killed command get to end too, before `dfs lock` exits without releasing the lock.
+const STRAGGLERS: Duration = Duration::from_secs(1);
+
 /// A lock that lasts until the session ends.
 struct Held {
     session: SessionId,
@@ -63,23 +70,32 @@ struct Held {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
+    let Some(front) = Front::inherited()? else { return exit_with(front::run().await?) };
     let located = operands::locate(context, [&mut args.path]);
     context.interrupt.run_until_cancelled(located).await.ok_or_else(Failure::interrupted)??;
     let remote = context.connect().await?;
-    let ended = lock_and_run(context, &remote, &args).await;
+    let ended = lock_and_run(context, &remote, &args, front).await;
     // This releases the lock. If it fails, the lease does, and the command's exit code matters more.
     let _ = remote.close().await;
     ended
 }
 
-async fn lock_and_run(context: &Context, remote: &Remote, args: &Args) -> Result {
-    let held = context.interrupt.run_until_cancelled(acquire(remote, args)).await.ok_or_else(Failure::interrupted)?;
-    let held = held.map_err(|failure| failure.at(&args.path))?;
-    let mut signals = child::Signals::listen()?;
+fn exit_with(code: u8) -> Result {
+    if code == 0 { Ok(()) } else { Err(Failure::silent(Exit::Code(code))) }
+}
+
+async fn lock_and_run(context: &Context, remote: &Remote, args: &Args, mut front: Front) -> Result {
+    let held = tokio::select! {
+        biased;
+        _ = front.next() => None,
+        held = context.interrupt.run_until_cancelled(acquire(remote, args)) => held,
+    };
+    let held = held.ok_or_else(Failure::interrupted)?.map_err(|failure| failure.at(&args.path))?;
+    let signals = Signals::listen()?;
     if context.interrupt.is_cancelled() {
         return Err(Failure::interrupted());
     }
-    let mut child = child::Child::spawn(&args.command, held.token)?;
+    let mut child = Child::spawn(&args.command, held.token, signals)?;
     tokio::select! {
         // If both have happened, this process was paused, and the command may have run without the lock.
         biased;
@@ -88,11 +104,19 @@ async fn lock_and_run(context: &Context, remote: &Remote, args: &Args) -> Result
             let failure = Failure::temporary("the lock was lost, so the command was terminated");
             Err(failure.at(&args.path).cause("the session ended, or its lease could not be renewed in time"))
         }
-        code = child.wait(&mut signals) => match code? {
-            0 => Ok(()),
-            code => Err(Failure::silent(Exit::Code(code))),
-        },
+        code = hold(context, &mut child, front) => exit_with(code),
     }
+}
+
+/// Returns the command's exit code when the lock can be released.
+async fn hold(context: &Context, child: &mut Child, mut front: Front) -> u8 {
+    let code = child.wait(&mut front).await;
+    if child.was_stopped && tokio::time::timeout(STRAGGLERS, child.wait_for_all()).await.is_err() {
+        context.out.warning("the command has ended, but processes that it started keep the lock until they end");
+        front.detach(code).await;
+        child.wait_for_all().await;
+    }
+    code
 }
 
 async fn acquire(remote: &Remote, args: &Args) -> Result<Held> {

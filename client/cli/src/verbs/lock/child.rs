@@ -3,24 +3,25 @@
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
 use futures::future::select_all;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{self, Pid, PidfdFlags, Signal};
+use rustix::process::{self, Pid, PidfdFlags, Signal, WaitOptions};
 use tokio::signal::unix::{self, SignalKind};
 
-use super::witness::Witness;
+use super::front::{Forwarded, Front, SOCKET_VARIABLE};
 use crate::error::{Exit, Failure, Result};
 use crate::role;
 
 const FORWARDED: [Signal; 6] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
-/// How often `terminate` checks whether the processes have ended.
-const POLL: Duration = Duration::from_millis(20);
+/// The pause between two rounds of SIGKILL, and their number. A process that survives them is stuck in the kernel, and runs
+/// no more code of its own.
+const KILL_PAUSE: Duration = Duration::from_millis(20);
+const KILL_ROUNDS: usize = 100;
 
-pub struct Signals(Vec<(Signal, unix::Signal)>, Witness);
+pub struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
     pub fn listen() -> Result<Signals> {
@@ -29,84 +30,132 @@ impl Signals {
         let listeners = wanted.map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)));
         listeners
             .collect::<io::Result<_>>()
-            .map(|listeners| Signals(listeners, Witness::start()))
+            .map(Signals)
             .map_err(|error| Failure::io("cannot listen for signals", &error))
     }
 
-    async fn next(&mut self) -> Signal {
+    pub async fn next(&mut self) -> Signal {
         let (_, index, _) = select_all(self.0.iter_mut().map(|(_, listener)| Box::pin(listener.recv()))).await;
         self.0[index].0
     }
 }
 
-pub struct Child(tokio::process::Child);
+pub struct Child {
+    /// The command, or its exit code once it has been waited for. Its ID may then belong to another process.
+    state: std::result::Result<Pid, u8>,
+    /// The command was killed or told to stop, so it may not have waited for its own children.
+    pub was_stopped: bool,
+    signals: Signals,
+    exits: unix::Signal,
+}
 
 impl Child {
     /// Starts the command, which is killed if the calling thread dies. Must be called on the main thread.
-    pub fn spawn(words: &[OsString], token: u64) -> Result<Child> {
+    pub fn spawn(words: &[OsString], token: u64, signals: Signals) -> Result<Child> {
         let Some((program, arguments)) = words.split_first() else { return Err(Failure::usage("no command given")) };
-        let mut command = tokio::process::Command::new(program);
-        command.args(arguments).env("DFS_FENCING_TOKEN", token.to_string());
+        adopt_orphans()?;
+        let exits =
+            unix::signal(SignalKind::child()).map_err(|error| Failure::io("cannot listen for signals", &error))?;
+        let mut command = std::process::Command::new(program);
+        command.args(arguments).env("DFS_FENCING_TOKEN", token.to_string()).env_remove(SOCKET_VARIABLE);
         // SAFETY: the closure makes one system call and does not allocate, which is allowed between fork and exec.
         #[allow(unsafe_code)]
         unsafe {
             command.pre_exec(|| Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?));
         }
-        command.spawn().map(Child).map_err(|error| {
+        let pid = command.spawn().map(|child| Pid::from_child(&child)).map_err(|error| {
             let mut failure = Failure::io(format!("cannot run {}", program.display()), &error);
             failure.exit = Exit::Code(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 });
             failure
-        })
+        })?;
+        Ok(Child { state: Ok(pid), was_stopped: false, signals, exits })
     }
 
-    /// Forwards signals until the command ends. Returns its exit code as a shell reports it.
-    pub async fn wait(&mut self, signals: &mut Signals) -> Result<u8> {
+    /// Delivers the front's signals until the command ends, and kills the command if the front dies. Returns its exit code.
+    pub async fn wait(&mut self, front: &mut Front) -> u8 {
+        let mut has_front = true;
         loop {
+            let pid = match self.state {
+                Ok(pid) => pid,
+                Err(code) => return code,
+            };
             tokio::select! {
-                status = self.0.wait() => {
-                    let status = status.map_err(|error| Failure::io("cannot wait for the command", &error))?;
-                    return Ok(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1) as u8);
-                }
-                signal = signals.next() => {
-                    let is_in_group = || self.pid().is_some_and(|pid| process::getpgid(Some(pid)) == Ok(process::getpgrp()));
-                    // A signal to the process group has reached the command already.
-                    if !(signals.1.has_received(signal) && is_in_group()) {
-                        self.signal(signal);
+                // The command may have exited because of a signal that has also reached this process.
+                biased;
+                signal = self.signals.next() => self.was_stopped |= asks_to_stop(signal),
+                forwarded = front.next(), if has_front => {
+                    has_front = forwarded.is_some();
+                    let Forwarded { signal, reached_group } =
+                        forwarded.unwrap_or(Forwarded { signal: Signal::KILL, reached_group: false });
+                    self.was_stopped |= asks_to_stop(signal);
+                    if !(reached_group && process::getpgid(Some(pid)) == Ok(process::getpgrp())) {
+                        // The command may have just ended.
+                        let _ = process::kill_process(pid, signal);
                     }
                 }
+                _ = self.exits.recv() => {
+                    self.reap();
+                }
             }
+        }
+    }
+
+    /// Waits until the command and all its descendants have ended.
+    pub async fn wait_for_all(&mut self) {
+        while self.reap() {
+            self.exits.recv().await;
         }
     }
 
     /// Sends SIGTERM to the command and its descendants, and SIGKILL to those that are left after `grace`.
     pub async fn terminate(&mut self, grace: Duration) {
-        let mut below = descendants(self.pid().into_iter().collect());
-        self.signal(Signal::TERM);
-        signal_all(&below, Signal::TERM);
-        let ended = async {
-            let _ = self.0.wait().await;
-            while below.iter().any(|(_, handle)| is_running(handle)) {
-                tokio::time::sleep(POLL).await;
+        signal_all(&descendants(vec![process::getpid()]), Signal::TERM);
+        if tokio::time::timeout(grace, self.wait_for_all()).await.is_err() {
+            kill_descendants().await;
+        }
+    }
+
+    /// Collects the children that have ended, and returns whether any is left.
+    fn reap(&mut self) -> bool {
+        loop {
+            match process::wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) if self.state == Ok(pid) => {
+                    self.was_stopped |= status.signaled();
+                    self.state = Err(exit_code(status.exit_status(), status.terminating_signal()));
+                }
+                Ok(Some(_)) => {}
+                Ok(None) => return true,
+                Err(_) => return false,
             }
-        };
-        if tokio::time::timeout(grace, ended).await.is_err() {
-            below.retain(|(_, handle)| is_running(handle));
-            below.extend(descendants(below.iter().map(|(pid, _)| *pid).chain(self.pid()).collect()));
-            signal_all(&below, Signal::KILL);
-            let _ = self.0.kill().await;
         }
     }
+}
 
-    /// `None` once the command has been waited for, when its ID may belong to another process.
-    fn pid(&self) -> Option<Pid> {
-        Pid::from_raw(i32::try_from(self.0.id()?).ok()?)
-    }
+fn asks_to_stop(signal: Signal) -> bool {
+    signal != Signal::USR1 && signal != Signal::USR2
+}
 
-    fn signal(&self, signal: Signal) {
-        if let Some(pid) = self.pid() {
-            // The command may have just ended.
-            let _ = process::kill_process(pid, signal);
+/// As a shell reports it.
+pub fn exit_code(code: Option<i32>, signal: Option<i32>) -> u8 {
+    code.or(signal.map(|signal| 128 + signal)).unwrap_or(1) as u8
+}
+
+/// Makes this process the parent of its descendants when their own parents die, so that it can still find them.
+pub fn adopt_orphans() -> Result {
+    process::set_child_subreaper(Some(process::getpid()))
+        .map_err(|error| Failure::io("cannot keep track of child processes", &error.into()))
+}
+
+/// Repeats the kill, because a process may start another one meanwhile.
+pub async fn kill_descendants() {
+    for _ in 0..KILL_ROUNDS {
+        while let Ok(Some(_)) = process::wait(WaitOptions::NOHANG) {}
+        let below = descendants(vec![process::getpid()]);
+        if below.is_empty() {
+            return;
         }
+        signal_all(&below, Signal::KILL);
+        tokio::time::sleep(KILL_PAUSE).await;
     }
 }
 
@@ -137,8 +186,4 @@ fn signal_all(processes: &[(Pid, OwnedFd)], signal: Signal) {
         // The process may have just ended.
         let _ = process::pidfd_send_signal(handle, signal);
     }
-}
-
-fn is_running(handle: &OwnedFd) -> bool {
-    poll(&mut [PollFd::new(handle, PollFlags::IN)], Some(&Timespec::default())) != Ok(1)
 }

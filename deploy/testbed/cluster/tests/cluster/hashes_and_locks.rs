@@ -6,11 +6,12 @@ use std::os::unix::fs::FileExt;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use dfs_cluster::Cluster;
+use dfs_cluster::{Cluster, is_alive};
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::bed::{Bed, DEADLINE};
+use crate::mounting::wait_until;
 
 const BLOCK: usize = 256 << 10;
 
@@ -129,6 +130,35 @@ fn a_signal_reaches_a_locked_command_once() {
         }
     }
     assert!(child.wait().unwrap().success());
+}
+
+#[test]
+fn the_children_of_a_killed_command_never_run_without_the_lock() {
+    let bed = Bed::start_with_mounts(1, 3, 0, &[]);
+    let is_free = || bed.cluster.output(["lock", "-n", "/lock", "--", "true"]).unwrap().status.success();
+    let start = || {
+        let (lock, line) = holder(&bed.cluster, &[], "sleep 600 >/dev/null 2>&1 & echo $! $PPID; wait");
+        let pids: Vec<_> = line.split(' ').map(|pid| Pid::from_raw(pid.parse().unwrap()).unwrap()).collect();
+        (lock, pids[0], pids[1])
+    };
+    for signal in [Signal::TERM, Signal::KILL] {
+        let (mut lock, child, parent) = start();
+        kill_process(Pid::from_child(&lock), signal).unwrap();
+        assert!(!lock.wait().unwrap().success());
+        std::io::read_to_string(lock.stdout.take().unwrap()).unwrap();
+        let is_held = is_alive(parent) && !is_free();
+        kill_process(child, Signal::KILL).unwrap();
+        assert!(is_held, "{signal:?}");
+        wait_until("the lock is released", is_free);
+    }
+    // A command that succeeds may leave a daemon.
+    let (mut lock, daemon) = holder(&bed.cluster, &[], "sleep 600 >/dev/null 2>&1 & echo $!");
+    assert!(lock.wait().unwrap().success() && is_free());
+    kill_process(Pid::from_raw(daemon.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+
+    let (mut lock, child, parent) = start();
+    kill_process(parent, Signal::KILL).unwrap();
+    assert_eq!((lock.wait().unwrap().code(), is_alive(child)), (Some(137), false));
 }
 
 #[test]
