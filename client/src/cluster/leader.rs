@@ -268,6 +268,8 @@ impl Group {
         Box::pin(async move {
             let mut route = Route::new(self.len(), *self.leader.borrow());
             let mut unknown = false;
+            // What the leader said that it waits for.
+            let mut reason = None;
             // The leader fails a scan that makes no progress, and the connection ends if the leader dies. So the
             // deadline limits only the search for a leader that runs the scan.
             let is_scan = matches!(
@@ -318,13 +320,19 @@ impl Group {
                     None => return Err(CallError { error: error.into(), unknown }),
                 };
                 unknown |= may_have_arrived(&error);
+                reason = match &error {
+                    RpcError::Refused(refusal) if refusal.kind == ErrorKind::Timeout => Some(refusal.message.clone()),
+                    // The deadline may have cut the last attempt short.
+                    RpcError::Timeout(_) if within < attempt => reason,
+                    _ => None,
+                };
                 let pause = route.turn(turn, |index| self.is_silent(index));
                 debug!(
                     node = %self.name(at), %error, next = %self.name(route.at()),
                     "the namenode did not serve the request"
                 );
                 if deadline.cap(Duration::MAX) <= pause {
-                    return Err(CallError { error: gave_up(&self.name(at), error), unknown });
+                    return Err(CallError { error: gave_up(&self.name(at), error, reason), unknown });
                 }
                 if !pause.is_zero() {
                     tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..=1.0))).await;
@@ -505,7 +513,11 @@ fn may_have_arrived(error: &RpcError) -> bool {
     }
 }
 
-fn gave_up(node: &str, last: RpcError) -> Error {
+fn gave_up(node: &str, last: RpcError, reason: Option<String>) -> Error {
+    if let Some(reason) = reason {
+        return Error::new(ErrorKind::Timeout, format!("timed out: {reason}"))
+            .with_hint("`dfs status` shows the problems and their remedies");
+    }
     Error::new(ErrorKind::Timeout, format!("timed out waiting for a namenode leader (last tried {node}: {last})"))
         .with_hint(
             "a majority of the namenodes must be running; check with `dfs status`, and update the cluster file if they \

@@ -45,6 +45,17 @@ pub fn recall_all(namenode: &Namenode, private: Vec<(InodeId, SessionId)>) {
     }
 }
 
+/// Whether all these inodes wait for journals of ended sessions, which the leader has long failed to read.
+fn is_stuck(namenode: &Namenode, view: &dyn View, private: &[(InodeId, SessionId)]) -> Result<bool, Fault> {
+    for (inode, _) in private {
+        if !rows::journal(view, *inode)?.is_some_and(|row| namenode.term.journals.is_overdue(row.chunk, Instant::now()))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// One request that waits.
 pub struct Recall<'a> {
     namenode: &'a Arc<Namenode>,
@@ -70,12 +81,14 @@ impl<'a> Recall<'a> {
         if private.is_empty() {
             return Ok(true);
         }
-        if Instant::now() >= self.until {
+        // The client gives each attempt less time than `WAIT`, so it would never get this reason at the end of that.
+        let is_stuck = self.namenode.read(|view| is_stuck(self.namenode, view, &private))?;
+        if is_stuck || Instant::now() >= self.until {
             let ended = self.namenode.read(|view| rows::session(view, private[0].1))?.is_none();
             let message = match ended {
                 true => {
                     "cannot recover the data that a disconnected client synced to this file: too few of its \
-                     journal's datanodes respond"
+                     journal's datanodes and volumes respond"
                 }
                 false => "another client holds a delegation on this file or directory and is not responding",
             };

@@ -50,6 +50,10 @@ fn synced_writes_survive_a_crash_after_which_the_disks_are_mounted_late() {
         Ok(status.contains(", 0 open") || status.contains("until their journals can be read"))
     })
     .unwrap();
+    if cluster.run(["status"]).unwrap().contains("until their journals can be read") {
+        let error = format!("{:#}", cluster.run(["cat", "/log"]).unwrap_err());
+        assert!(error.contains("journal's datanodes and volumes") && !error.contains("majority"), "{error}");
+    }
     nodes.iter().for_each(|node| remount(cluster, node));
     poll_until(DEADLINE, "the file is readable", || Ok(cluster.run(["cat", "/log"]).is_ok())).unwrap();
     assert_eq!(cluster.run(["cat", "/log"]).unwrap(), "record\n".repeat(100));
