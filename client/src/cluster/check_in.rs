@@ -43,11 +43,17 @@ struct Saved {
     /// The members that the next start would find.
     namenodes: Vec<NodeAddr>,
     has_warned: bool,
+    /// This process has saved them by address, or has tried to.
+    has_addresses: bool,
 }
 
 impl CheckIns {
     pub fn new(file: Option<Remembered>, namenodes: Vec<NodeAddr>) -> CheckIns {
-        CheckIns { has_begun: AtomicBool::new(false), file, saved: Mutex::new(Saved { namenodes, has_warned: false }) }
+        CheckIns {
+            has_begun: AtomicBool::new(false),
+            file,
+            saved: Mutex::new(Saved { namenodes, has_warned: false, has_addresses: false }),
+        }
     }
 
     /// Saves the members if a leader reports them and they have changed. A follower's list may be out of date.
@@ -59,13 +65,16 @@ impl CheckIns {
             .collect();
         let mut saved = self.saved.lock().await;
         let is_saved = |node: &NodeAddr| saved.namenodes.iter().any(|old| (old.id, old.addr) == (node.id, node.addr));
-        if members.is_empty() || (members.len() == saved.namenodes.len() && members.iter().all(is_saved)) {
+        let is_same = members.len() == saved.namenodes.len() && members.iter().all(is_saved);
+        // The next start may be unable to resolve a host name.
+        let has_names = members.iter().any(|node| dfs_rpc::address::text(node.addr) != node.addr.to_string());
+        if members.is_empty() || is_same && (!has_names || std::mem::replace(&mut saved.has_addresses, true)) {
             return;
         }
         let list = members.clone();
         match tokio::task::spawn_blocking(move || file.save(list)).await {
-            Ok(Ok(())) => *saved = Saved { namenodes: members, has_warned: false },
-            Ok(Err(error)) if !saved.has_warned => {
+            Ok(Ok(())) => *saved = Saved { namenodes: members, has_warned: false, has_addresses: true },
+            Ok(Err(error)) if !is_same && !saved.has_warned => {
                 saved.has_warned = true;
                 warn!(error, "cannot save the list of namenodes");
                 dfs_rpc::internal::note_unsaved(format!(

@@ -1,5 +1,5 @@
 //! The namenodes that a client has learned, kept on disk so that it finds its cluster after every namenode in its
-//! cluster file has been replaced.
+//! cluster file has been replaced, and while their names do not resolve.
 //!
 //! The file only supplies addresses to try. The certificate of a peer decides whether it is a namenode of the cluster,
 //! so a stale, damaged or foreign file can do no more than waste a connection attempt.
@@ -10,9 +10,9 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use dfs_proto::ClusterId;
 use dfs_proto::limits::NAMENODES_MAX;
-use serde::{Deserialize, Serialize};
+use dfs_proto::{ClusterId, NodeId};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::config::NodeAddr;
 
@@ -24,7 +24,23 @@ const HEADER: &str = "# The namenodes that the leader last reported. dfs clients
 #[derive(Serialize, Deserialize)]
 struct Content {
     cluster: String,
+    #[serde(serialize_with = "without_host_names")]
     namenodes: Vec<NodeAddr>,
+}
+
+/// The list must also serve while DNS is down.
+fn without_host_names<S: Serializer>(namenodes: &[NodeAddr], serializer: S) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct Entry<'a> {
+        id: NodeId,
+        name: &'a str,
+        addr: String,
+    }
+    serializer.collect_seq(namenodes.iter().map(|node| Entry {
+        id: node.id,
+        name: &node.name,
+        addr: node.addr.to_string(),
+    }))
 }
 
 #[derive(Clone)]
@@ -64,8 +80,16 @@ impl Remembered {
 
     /// Writes the list to the first directory that accepts it. The error names every directory that did not.
     pub fn save(&self, namenodes: Vec<NodeAddr>) -> Result<(), String> {
+        let is_known = self.load() == namenodes;
         let content = Content { cluster: self.cluster.to_string(), namenodes };
         let text = HEADER.to_owned() + &toml::to_string(&content).map_err(|error| error.to_string())?;
+        let has_text = |directory: &PathBuf| {
+            let path = self.path_in(directory);
+            self.read(&path).is_some() && fs::read_to_string(path).is_ok_and(|found| found == text)
+        };
+        if is_known && self.directories.iter().any(has_text) {
+            return Ok(());
+        }
         let mut failures = Vec::new();
         for directory in &self.directories {
             match fs::create_dir_all(directory).and_then(|()| replace(&self.path_in(directory), &text)) {
@@ -103,8 +127,6 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::NodeId;
-
     use super::*;
 
     fn nodes(ids: impl IntoIterator<Item = u16>) -> Vec<NodeAddr> {
