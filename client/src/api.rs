@@ -1,5 +1,6 @@
 //! The public methods of `Dfs` and `File`. They check their arguments and call the engine.
 
+pub mod activity;
 pub(crate) mod added;
 pub(crate) mod admin;
 mod backup;

@@ -134,6 +134,7 @@ pub mod history {
 pub mod internal {
     pub use dfs_meta::internal::AccessAcl;
 
+    pub use crate::api::activity;
     pub use crate::api::added::ask_leader;
     pub use crate::api::disk_cache;
     pub use crate::api::fencing::mutate_in_session;
@@ -142,7 +143,9 @@ pub mod internal {
     pub use crate::api::hadoop::{advance_lease, check_tree_removal, resume_call};
     pub use crate::api::history::{declare_mount, mirror, rename_snapshot, subtree_trash};
     pub use crate::api::listing::list_keys;
-    pub use crate::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount, take_sync_error};
+    pub use crate::api::losses::{
+        abandon_pending, expired_certificate, loss_summary, lost_changes, serve_mount, take_sync_error,
+    };
     pub use crate::api::policy::snapshot_bytes;
     pub use crate::api::publish::publish_over;
     pub use crate::api::restart;

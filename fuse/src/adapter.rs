@@ -40,6 +40,7 @@ use crate::fs::caller::{Requester, Squash};
 use crate::fs::errno::Errno;
 use crate::fs::file::Place;
 use crate::fs::file_ranges::Start;
+use crate::fs::guard::Effect;
 use crate::fs::handles::HandleId;
 use crate::fs::locks::LockRequest;
 use answer::{
@@ -141,10 +142,14 @@ impl Adapter {
         let (fs, answer) = (self.fs.clone(), call.timed(answer));
         // Some are of many KiB, and would be copied from one future into the next around it.
         let operation = Box::pin(operation(self.fs.clone()));
-        let (gate, is_in_doubt) = (call.gate, call.is_resent_change && self.follows_crash);
-        let operation = async move { if is_in_doubt { Err(Errno::IO) } else { operation.await } };
+        let (gate, effect) = (call.gate, call.effect);
+        let is_in_doubt = call.is_resent && effect == Effect::Changes && self.follows_crash;
+        let run = async move {
+            let operation = async { if is_in_doubt { Err(Errno::IO) } else { fs.guarded(effect, operation).await } };
+            fs.admission.run(gate, operation, answer).await;
+        };
         // What is known here is answered without waking another thread, which would take several times as long.
-        task::start(&self.runtime, call.traced(async move { fs.admission.run(gate, operation, answer).await }));
+        task::start(&self.runtime, call.traced(run));
     }
 }
 
@@ -324,7 +329,9 @@ impl Filesystem for Adapter {
         let (who, inode) = (self.requester(request), self.inode(ino));
         let answer = opened(self.fs.clone(), reply);
         let mut call = call!("open", request, inode);
-        call.is_resent_change &= flags.0 & libc::O_TRUNC != 0;
+        if flags.0 & libc::O_TRUNC == 0 {
+            call.effect = Effect::Reads;
+        }
         self.start(call, |fs| async move { fs.open(who, inode, flags.0).await }, answer);
     }
 
@@ -603,7 +610,8 @@ impl Filesystem for Adapter {
                 Some(value) => Ok(value),
                 None if name == crate::losses::LOSSES_ATTRIBUTE => Ok(fs.loss_summary().into_bytes()),
                 None if name == dfs_client::internal::disk_cache::STATUS_XATTR => Ok(fs.cache_status()),
-                None => Ok(Vec::from(fs.get_xattr(who, inode, &name).await?)),
+                None if name == crate::options::OPTIONS_ATTRIBUTE => fs.options().await,
+                None => Ok(Vec::from(fs.guarded(Effect::Reads, fs.get_xattr(who, inode, &name)).await?)),
             }
         };
         self.start(call, operation, sized(reply, size));

@@ -10,6 +10,7 @@ pub mod directory;
 pub mod errno;
 pub mod file;
 pub mod file_ranges;
+pub mod guard;
 pub mod hand_over;
 pub mod handles;
 mod holes;
@@ -24,9 +25,11 @@ mod recovery;
 mod rights;
 mod sqlite;
 mod squashed;
+mod sync_flag;
 mod targets;
 mod xattrs;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -40,6 +43,7 @@ use locks::Locks;
 use moves::Moves;
 use open_inodes::OpenInodes;
 use page_cache::DropPages;
+use sync_flag::SyncFlag;
 use targets::Targets;
 
 use crate::ledger::Ledger;
@@ -60,6 +64,8 @@ pub struct Fs {
     moves: Moves,
     targets: Targets,
     pub admission: Admission,
+    pub sync_flag: SyncFlag,
+    has_logged_expiry: AtomicBool,
 }
 
 impl Fs {
@@ -91,6 +97,8 @@ impl Fs {
             moves: Moves::new(),
             targets,
             admission,
+            sync_flag: SyncFlag::default(),
+            has_logged_expiry: AtomicBool::new(false),
         }
     }
 
@@ -107,6 +115,12 @@ impl Fs {
     pub fn end_sync(&self, inode: InodeId, synced: Result<(), errno::Errno>) -> Result<(), errno::Errno> {
         dfs_client::internal::take_sync_error(&self.dfs, inode)?;
         synced
+    }
+
+    /// The value of `OPTIONS_ATTRIBUTE`.
+    pub async fn options(&self) -> Result<Vec<u8>, errno::Errno> {
+        self.sync_flag.refresh();
+        Ok(crate::options::attribute_value(self.dfs.scope().await?.read_only))
     }
 
     pub fn cache_status(&self) -> Vec<u8> {

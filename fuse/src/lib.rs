@@ -9,6 +9,7 @@ mod fs;
 mod ledger;
 mod losses;
 mod mount;
+mod options;
 pub mod origin;
 mod restart;
 
@@ -20,6 +21,8 @@ pub use mount::{MountOptions, fusermount, mountinfo, run};
 pub mod internal {
     pub use crate::losses::{EXIT_REPORT, LOSSES_ATTRIBUTE, set_recovery_directory};
     pub use crate::mount::set_read_ahead;
+    pub use crate::mount::superblock::superblock_options;
+    pub use crate::options::{KernelOptions, OPTIONS_ATTRIBUTE, READ_ONLY_KEY, set_options};
     pub use crate::restart::control::hand_over;
     pub use crate::restart::supervisor::supervise;
     pub use crate::restart::worker::Worker;

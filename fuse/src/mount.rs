@@ -2,6 +2,7 @@
 
 pub mod mountinfo;
 mod point;
+pub mod superblock;
 
 pub use point::fusermount;
 
@@ -16,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use dfs_client::Dfs;
 use dfs_client::internal::restart::{Recorded, Sink, record_in};
-use dfs_client::internal::{MountInfo, abandon_pending, declare_mount, loss_summary, serve_mount};
+use dfs_client::internal::{MountInfo, abandon_pending, activity, declare_mount, loss_summary, serve_mount};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Caller, FileKind, InodeId};
 use futures::future::BoxFuture;
@@ -29,6 +30,7 @@ use crate::fs::Fs;
 use crate::fs::caller::Squash;
 use crate::ledger::{Ledger, Record};
 use crate::losses::recovery_directory;
+use crate::options::kernel_options;
 
 /// How much longer than the client's own deadline an operation may take before it is answered without the client.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(10);
@@ -114,6 +116,9 @@ pub(crate) struct Site {
     /// The ID in the mount table.
     #[serde(default)]
     id: u64,
+    /// The mount table shows whether the mount has `sync`. Version 0.3.0 did not tell the kernel.
+    #[serde(default)]
+    shows_sync: bool,
     root: InodeId,
     users: Users,
 }
@@ -146,8 +151,16 @@ impl Mount {
         let path = point::claim(&options.mountpoint).await?;
         // The worker of a killed mount on this directory may have held its session's file until now.
         dfs.ready().await?;
-        let site = Site { path: path.clone().into(), device: String::new(), id: 0, root, users: scope.users };
+        let site = Site {
+            path: path.clone().into(),
+            device: String::new(),
+            id: 0,
+            shows_sync: true,
+            root,
+            users: scope.users,
+        };
         let mut mount = Mount::at(site, dfs, &mut options, 0, ledger);
+        activity::report_idle(&mount.dfs).await;
         let (fs, mountpoint, ended) = (mount.fs.clone(), path.clone(), mount.ended.clone());
         let connection = tokio::task::spawn_blocking(move || Connection::mount(fs, &mountpoint, &options, ended))
             .await
@@ -155,6 +168,7 @@ impl Mount {
             .with_context(|| format!("cannot mount on {}", path.display()))?;
         (mount.site.id, mount.site.device) = point::identify(&path)?;
         read_ahead(&mount.site.device);
+        mount.follow_sync_flag();
         tracing::info!(mountpoint = %path.display(), device = mount.site.device, "mounted");
         Ok((mount, connection))
     }
@@ -173,7 +187,16 @@ impl Mount {
         let holds_locks = Box::new(move || weak.upgrade().is_some_and(|fs| fs.holds_locks()));
         serve_mount(&dfs, MountInfo { root, mountpoint, recovery: recovery_directory(), holds_locks });
         declare_mount(&dfs, !options.read_only);
-        Mount { dfs, fs, site, ended: CancellationToken::new() }
+        activity::track(&dfs);
+        let mount = Mount { dfs, fs, site, ended: CancellationToken::new() };
+        if !mount.site.device.is_empty() {
+            mount.follow_sync_flag();
+        }
+        mount
+    }
+
+    fn follow_sync_flag(&self) {
+        self.fs.sync_flag.follow(&self.site.device, !self.site.shows_sync && kernel_options().sync);
     }
 
     pub async fn wait_for_end(&self, shutdown: &CancellationToken) {

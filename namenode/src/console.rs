@@ -156,6 +156,14 @@ impl Source for Local {
         Box::pin(admin::clients(&self.namenode))
     }
 
+    fn losses(&self) -> BoxFuture<'_, Result<Vec<dfs_proto::msg::write_behind::LostChanges>, WireError>> {
+        Box::pin(async move {
+            // The page must also appear while the leader has no quorum.
+            let listed = tokio::time::timeout(PAGE_DEADLINE / 6, crate::server::losses::list(&self.namenode, false));
+            listed.await.unwrap_or(Ok(Vec::new()))
+        })
+    }
+
     fn browse(&self, path: Vec<Name>, after: u64) -> BoxFuture<'_, Result<Found, WireError>> {
         Box::pin(browse::browse(&self.namenode, path, after))
     }

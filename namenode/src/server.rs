@@ -17,6 +17,7 @@ pub mod group;
 mod history;
 pub mod keys;
 mod locks;
+pub mod losses;
 pub(crate) mod moves;
 pub mod opens;
 pub mod placement;
@@ -241,9 +242,7 @@ impl Server {
             MetaRequest::ReserveSpace { session, request } => {
                 write_behind::reserve(namenode, peer.id, session, request).await
             }
-            MetaRequest::ReportLoss { session, report } => {
-                write_behind::loss_reported(namenode, peer.id, session, report).await
-            }
+            MetaRequest::ReportLoss { session, report } => losses::reported(namenode, peer.id, session, report).await,
             MetaRequest::Node(request) => datanode::answer(namenode, peer.id, request).await.map(MetaReply::Node),
             MetaRequest::Admin(request) => {
                 admin::answer(namenode, connection, send, request).await.map(|reply| MetaReply::Admin(Box::new(reply)))
@@ -355,9 +354,10 @@ fn permitted(role: Role, request: &MetaRequest) -> bool {
         MetaRequest::Admin(AdminRequest::Keys(request)) => keys::permitted(role, request),
         MetaRequest::Admin(AdminRequest::Console(ConsoleRequest::Login)) => role == Role::Admin,
         MetaRequest::Admin(AdminRequest::Console(ConsoleRequest::Page { .. })) => role == Role::Namenode,
-        MetaRequest::Admin(
-            AdminRequest::Status | AdminRequest::StatusPage { .. } | AdminRequest::Activity { .. } | AdminRequest::Disk,
-        ) => {
+        // With these, a datanode's machine can run `dfs wait-healthy` without a client's key.
+        MetaRequest::Admin(AdminRequest::Status | AdminRequest::StatusPage { .. }) => true,
+        MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status)) if role == Role::Datanode => true,
+        MetaRequest::Admin(AdminRequest::Activity { .. } | AdminRequest::Disk) => {
             matches!(role, Role::Client | Role::Admin | Role::Namenode)
         }
         MetaRequest::Admin(AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })) => role == Role::Admin,
@@ -484,7 +484,7 @@ mod tests {
         let may = |role| [&renew, &node, &status, &initialize].map(|request| permitted(role, request));
         assert_eq!(may(Role::Client), [true, false, true, false]);
         assert_eq!(may(Role::Admin), [true, false, true, true]);
-        assert_eq!(may(Role::Datanode), [false, true, false, false]);
+        assert_eq!(may(Role::Datanode), [false, true, true, false]);
         assert_eq!(may(Role::Namenode), [false, false, true, false]);
     }
 }

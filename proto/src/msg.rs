@@ -20,6 +20,7 @@ pub mod keys;
 #[doc(hidden)]
 pub mod listing;
 pub mod meta;
+pub(crate) mod mounts;
 pub mod node;
 pub mod pages;
 pub mod placement;

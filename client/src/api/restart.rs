@@ -83,9 +83,12 @@ pub async fn fail_next_open(dfs: &Dfs, inode: InodeId) -> Result<()> {
     Ok(())
 }
 
-/// Closes the session of a crashed process, unless it has ended.
+/// Closes the session of a crashed process, unless it has ended. Call [`report_crash`] first.
 pub async fn close_session(dfs: &Dfs, session: SessionId) -> Result<()> {
-    dfs.close_session_of_killed(session, dfs.client.deadline()).await
+    dfs.close_session_of_killed(session, dfs.client.deadline()).await?;
+    dfs.client.losses.activity.take_over(session);
+    crate::engine::loss::activity::settle(&dfs.client).await;
+    Ok(())
 }
 
 fn crashed() -> Error {

@@ -68,10 +68,10 @@ impl Session {
         self.default_replication.load(Ordering::Relaxed)
     }
 
-    /// One that was opened by a process that is gone, to be closed. Its numbers are beyond all that were used.
+    /// One that is to be closed without its pending changes. Its numbers are beyond all that were used.
     pub fn of_another(session: SessionId) -> Session {
         let grant = SessionGrant { session, lease_ms: 0, min_copies: 0, default_replication: 0 };
-        let numbers = Numbers { last: u64::MAX / 2, outstanding: BTreeSet::new() };
+        let numbers = Numbers { last: dfs_proto::internal::ABANDONING_NUMBER, outstanding: BTreeSet::new() };
         Session { numbers: Mutex::new(numbers), ..Session::new(grant, Moment::now()) }
     }
 
@@ -97,11 +97,6 @@ impl Session {
     /// For how long it lasts if it is not renewed.
     pub fn lease_left(&self) -> Duration {
         self.lease_left_at(Moment::now())
-    }
-
-    /// The time since the last renewal that the leader confirmed.
-    pub fn renewed_ago(&self) -> Duration {
-        Moment::now().since(*self.renewed.lock())
     }
 
     fn lease_left_at(&self, now: Moment) -> Duration {

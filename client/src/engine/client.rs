@@ -361,6 +361,8 @@ impl Client {
         // Chunks that are not sealed by now are sealed with the session, at the same length.
         self.stopped.cancel();
         if let Some(session) = self.sessions.take() {
+            let is_abandoned = super::loss::activity::has_pending(self);
+            let session = if is_abandoned { Arc::new(Session::of_another(session.id())) } else { session };
             let deadline = Deadline::after(CLOSE_SESSION);
             if let Err(failed) = self.mutate_in(&session, &Caller::ROOT, Op::CloseSession, deadline).await {
                 warn!(error = %failed.error, "failed to close the session; it will expire");

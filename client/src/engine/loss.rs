@@ -2,9 +2,12 @@
 //! See `namenode/CONSISTENCY.md`, section 6.6.
 //!
 //! `paths` names the files, `folder` keeps their data on the local disk, and `replay` stores the pending changes of an
-//! expired session. `restart` carries the losses over to the next process of a mount.
+//! expired session. `restart` carries the losses over to the next process of a mount, and `activity` tells the
+//! leader whether anything is pending.
 
+pub(crate) mod activity;
 mod folder;
+mod known;
 mod paths;
 mod replay;
 mod restart;
@@ -35,7 +38,7 @@ use folder::Folder;
 use paths::Paths;
 pub(crate) use restart::SavedLosses;
 
-/// How long a report waits for the leader, and how often the client repeats it for a new one.
+/// How long a report waits for the leader, and how often the client repeats it to learn of an acknowledgement.
 const REPORT: Duration = Duration::from_secs(3);
 
 /// What the client needs to know about the mount that it serves.
@@ -65,6 +68,7 @@ pub(crate) struct Losses {
     /// The number of replays in progress.
     replays: watch::Sender<usize>,
     pub recorder: Recorder,
+    pub activity: activity::Activity,
 }
 
 #[derive(Default)]
@@ -76,6 +80,8 @@ struct Tally {
     failures: Failures,
     /// How many of them an administrator has acknowledged.
     acknowledged: u64,
+    /// How many of them the leader has recorded.
+    confirmed: u64,
     /// The count in the last report to the leader, and its time.
     reported: Option<(u64, Instant)>,
     /// What the next sync of each inode reports, until all losses are acknowledged.
@@ -109,6 +115,7 @@ impl Losses {
             tally: Mutex::default(),
             replays: watch::channel(0).0,
             recorder: Recorder::default(),
+            activity: activity::Activity::default(),
         }
     }
 
@@ -285,6 +292,7 @@ impl Client {
         if let Some(mount) = self.losses.mount.get() {
             mount.folder.written().await;
             self.report_losses().await;
+            Box::pin(activity::settle(self)).await;
         }
         let failures = &mut self.losses.tally.lock().failures;
         let mut heard = failures.heard();
@@ -352,7 +360,10 @@ impl Client {
             }
         };
         match reported.await {
-            Ok(count) => self.losses.change_tally(|tally| tally.acknowledged = tally.acknowledged.max(count.min(lost))),
+            Ok(count) => self.losses.change_tally(|tally| {
+                (tally.confirmed, tally.acknowledged) =
+                    (tally.confirmed.max(lost), tally.acknowledged.max(count.min(lost)));
+            }),
             Err(error) => debug!(%error, "failed to report lost changes to the leader"),
         }
     }

@@ -158,6 +158,11 @@ impl Private {
         self.state.read().unsent_inodes()
     }
 
+    /// Whether the leader lacks a change that a program has made.
+    pub fn has_unsent_changes(&self) -> bool {
+        self.state.read().has_changes()
+    }
+
     /// Whether a `Share` of the inode may be on its way because of a recall.
     pub fn is_sharing(&self, inode: InodeId) -> bool {
         self.sharing.lock().contains(&inode)

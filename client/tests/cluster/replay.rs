@@ -15,7 +15,7 @@ use crate::fake::Cluster;
 use crate::private::{private_directory, rename, write};
 use crate::{ROOT, behind, name, read_elsewhere};
 
-/// Short, so that a test can wait for the time after which changes count as another client's.
+/// Short, so that a test can wait for its end.
 const LEASE: Duration = Duration::from_secs(3);
 
 struct Mount {
@@ -161,6 +161,32 @@ async fn changes_of_another_client_win_and_the_recovery_folder_has_the_rest() {
     let kept = [("/mnt/own/both", "our file"), ("/mnt/own/saved", "our save")];
     assert_eq!(mount.kept(), kept.map(|(path, text)| (path.to_owned(), text.to_owned())).into());
     assert!(loss_summary(&mount.dfs).unwrap().starts_with("5 acknowledged changes"));
+}
+
+/// The other client's changes come right after the mount's last renewal, as they seem to if the clocks disagree.
+#[tokio::test]
+async fn a_conflict_is_found_whatever_its_time() {
+    let cluster = Cluster::start_with_lease(3, Duration::from_secs(600)).await;
+    let mount = Mount::start(&cluster, &["saved", "removed", "closed"], false).await;
+    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let closed = mount.dfs.lookup(&ROOT, mount.directory, &name("closed")).await.unwrap().inode;
+    mount.dfs.unlink(&ROOT, mount.directory, &name("removed")).await.unwrap();
+    mount.write("tmp", "our save").await;
+    mount.rename("tmp", "saved").await;
+    chmod(&mount.dfs, closed, 0o666).await;
+    *cluster.namenode.unheard.lock() = Some(cluster.namenode.first_writer());
+    cluster.namenode.expire(cluster.namenode.first_writer());
+    let other = cluster.client().await;
+    chmod(&other, closed, 0o600).await;
+    drop(held);
+    for file in ["saved", "removed"] {
+        write(&other, mount.directory, file, &Bytes::from("their text")).await.unwrap();
+    }
+    *cluster.namenode.unheard.lock() = None;
+
+    assert!(mount.dfs.sync_names().await.is_err());
+    expect(&cluster, &[("saved", "their text"), ("removed", "their text")]).await;
+    assert_eq!(other.getattr(&ROOT, closed).await.unwrap().mode, 0o600);
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use tracing::{Instrument, Span};
 
 use crate::fs::admission::Gate;
 use crate::fs::errno::Errno;
+use crate::fs::guard::Effect;
 
 pub static OPERATIONS: Family = Family {
     duration: ("dfs_mount_operation_duration_seconds", "Time to answer a call from the kernel."),
@@ -25,34 +26,21 @@ pub static TRAFFIC: LazyLock<Traffic> = LazyLock::new(|| Traffic {
     written: counter("dfs_mount_written_bytes_total", "Bytes that the kernel wrote to the mount.", &[]),
 });
 
-/// The calls that do no harm if a worker that died has already executed them.
-const REPEATABLE: [&str; 19] = [
-    "lookup",
-    "getattr",
-    "readlink",
-    "read",
-    "lseek",
-    "opendir",
-    "readdir",
-    "readdirplus",
-    "statfs",
-    "access",
-    "getxattr",
-    "listxattr",
-    "getlk",
-    "setlk",
-    "flush",
-    "fsync",
-    "fsyncdir",
-    "release",
-    "releasedir",
-];
+/// A call that changes nothing does no harm if a worker that died has already executed it.
+pub fn effect_of(name: &str) -> Effect {
+    match name {
+        "getxattr" | "setlk" | "flush" | "release" | "releasedir" => Effect::Local,
+        "lookup" | "getattr" | "readlink" | "read" | "lseek" | "opendir" | "readdir" | "readdirplus" | "statfs"
+        | "access" | "listxattr" | "getlk" | "fsync" | "fsyncdir" => Effect::Reads,
+        _ => Effect::Changes,
+    }
+}
 
 /// Set in the ID of a request that the kernel has resent.
 const RESENT: u64 = 1 << 63;
 
-pub fn is_resent_change(request: &fuser::Request, name: &str) -> bool {
-    request.request_id().0 & RESENT != 0 && !REPEATABLE.contains(&name)
+pub fn is_resent(request: &fuser::Request) -> bool {
+    request.request_id().0 & RESENT != 0
 }
 
 pub struct Call {
@@ -61,8 +49,9 @@ pub struct Call {
     pub inode: u64,
     pub span: Span,
     pub gate: Gate,
-    /// An earlier worker has read this request, and it must not be executed twice.
-    pub is_resent_change: bool,
+    pub effect: Effect,
+    /// An earlier worker has read this request.
+    pub is_resent: bool,
 }
 
 /// A [`Call`] for a request about an inode. Further arguments become fields of its span.
@@ -71,9 +60,9 @@ macro_rules! call {
         let (id, inode) = (dfs_rpc::trace::TraceId::generate(), $inode.0);
         let span = tracing::debug_span!($name, request_id = %id, pid = $request.pid(), inode $(, $field)*);
         let operation = dfs_metrics::operation!($crate::adapter::call::OPERATIONS, $name);
-        let is_resent_change = $crate::adapter::call::is_resent_change($request, $name);
+        let (effect, is_resent) = ($crate::adapter::call::effect_of($name), $crate::adapter::call::is_resent($request));
         let gate = $crate::fs::admission::Gate::Others;
-        $crate::adapter::call::Call { operation, id, inode, span, gate, is_resent_change }
+        $crate::adapter::call::Call { operation, id, inode, span, gate, effect, is_resent }
     }};
 }
 pub(super) use call;

@@ -14,6 +14,7 @@ use super::{Adapter, convert, device};
 use crate::fs::Fs;
 use crate::fs::caller::Squash;
 use crate::mount::MountOptions;
+use crate::options::{KernelOptions, kernel_options};
 
 /// What the first worker and the kernel agreed on in `INIT`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -137,7 +138,14 @@ fn config(options: &MountOptions) -> Config {
     if !matches!(options.squash, Squash::All(_)) {
         config.mount_options.push(MountOption::DefaultPermissions);
     }
-    config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
+    let KernelOptions { sync, no_atime, allow_root } = kernel_options();
+    config.mount_options.extend(sync.then_some(MountOption::Sync));
+    config.mount_options.extend(no_atime.then_some(MountOption::NoAtime));
+    config.acl = match (options.allow_other, allow_root) {
+        (true, _) => SessionACL::All,
+        (false, true) => SessionACL::RootAndOwner,
+        (false, false) => SessionACL::Owner,
+    };
     config.n_threads = Some(options.threads.max(1));
     // The kernel could not resend the requests that a dead worker has read from a clone.
     config.clone_fd = false;

@@ -90,6 +90,10 @@ impl Admission {
         }
     }
 
+    pub fn has_deadline(&self) -> bool {
+        self.deadline.is_some()
+    }
+
     pub async fn pass(&self, gate: Gate) -> Pass<'_> {
         self.gates[gate as usize].read().await
     }

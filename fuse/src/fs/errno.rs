@@ -24,6 +24,7 @@ impl Errno {
     pub const TIMED_OUT: Errno = Errno(libc::ETIMEDOUT);
     pub const INTERRUPTED: Errno = Errno(libc::EINTR);
     pub const WOULD_BLOCK: Errno = Errno(libc::EAGAIN);
+    pub const KEY_EXPIRED: Errno = Errno(libc::EKEYEXPIRED);
     pub const IO: Errno = Errno(libc::EIO);
     pub const NO_LOCKS: Errno = Errno(libc::ENOLCK);
     pub const TOO_LARGE: Errno = Errno(libc::EFBIG);

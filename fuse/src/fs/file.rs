@@ -208,7 +208,7 @@ impl Fs {
         }
         drop(appending);
         // Behind a write that goes through its cache the kernel asks for that itself.
-        if synced && open.file.mode().append {
+        if self.sync_flag.is_set() || synced && open.file.mode().append {
             open.sync().await?;
         }
         Ok(len)
@@ -292,7 +292,7 @@ impl OpenFile {
     }
 
     /// What `fsync` promises, of both.
-    async fn sync(&self) -> Result<(), Errno> {
+    pub(super) async fn sync(&self) -> Result<(), Errno> {
         let synced = match self.positioned.get() {
             Some(positioned) => positioned.sync().await,
             None => Ok(()),

@@ -34,7 +34,8 @@ impl Fs {
         let file = open.client_file();
         self.drop_privilege(who, &file.attr()).await?;
         self.open_inodes.changed(file.inode());
-        Ok(file.fallocate(&who.caller(), offset, len, how).await?)
+        file.fallocate(&who.caller(), offset, len, how).await?;
+        if self.sync_flag.is_set() { open.sync().await } else { Ok(()) }
     }
 
     /// `whence` is SEEK_DATA or SEEK_HOLE; the kernel does the others itself.
@@ -58,6 +59,9 @@ impl Fs {
         self.open_inodes.changed(file.inode());
         let len = len.min(COPY_MAX);
         let done = file.copy_from(&who.caller(), source.client_file(), from.offset, to.offset, len).await?;
+        if self.sync_flag.is_set() {
+            target.sync().await?;
+        }
         u32::try_from(done).map_err(|_| Errno::TOO_LARGE)
     }
 }

@@ -183,7 +183,9 @@ impl Fs {
 
     /// As `sync_names`, and the bytes of every file of this mount are stored.
     pub async fn store_all(&self) -> Result<(), Errno> {
-        Ok(self.dfs.store_all().await?)
+        self.dfs.store_all().await?;
+        dfs_client::internal::activity::report_idle(&self.dfs).await;
+        Ok(())
     }
 
     pub async fn unlink(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<(), Errno> {

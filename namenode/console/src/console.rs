@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_proto::internal::{CLEAR_LOSSES, loss_warning};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use parking_lot::Mutex;
@@ -190,7 +191,13 @@ impl Console {
         let fetch = async {
             let input = self.source.health().await?;
             let named = seen.datanodes.iter().filter(|node| node.report.is_some());
-            let reasons = (self.rules)(&input, &named.map(|node| (node.node, node.name())).collect());
+            let mut reasons = (self.rules)(&input, &named.map(|node| (node.node, node.name())).collect());
+            reasons.extend(self.source.losses().await.unwrap_or_default().iter().map(|lost| Reason {
+                level: "HEALTH_WARN",
+                text: loss_warning(&lost.description, lost.count),
+                command: CLEAR_LOSSES.to_owned(),
+                if_lost: None,
+            }));
             Ok(Arc::new((input, reasons)))
         };
         self.health.get(HEALTH_TTL, fetch).await

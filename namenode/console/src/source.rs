@@ -59,6 +59,12 @@ pub trait Source: Send + Sync {
         unsupported()
     }
 
+    /// The mounts that have lost changes, or may have. Only the leader answers.
+    #[doc(hidden)]
+    fn losses(&self) -> Answer<'_, Vec<dfs_proto::msg::write_behind::LostChanges>> {
+        unsupported()
+    }
+
     /// The leader, if that is another namenode and this one is in contact with it.
     fn other_leader(&self) -> Option<NodeId>;
 

@@ -40,6 +40,12 @@ pub mod reserved {
     pub use crate::machine::scope::screen::{is_bucket_xattr, is_secret_xattr};
 }
 
+/// The mounts that have lost changes, or may have.
+pub mod losses {
+    pub use crate::machine::losses::{LossCommand, LossList, MountSession, row_of_mount};
+    pub use crate::state::rows::losses::losses;
+}
+
 /// Rotation of the certificate authority.
 pub mod rotation {
     pub use crate::machine::ops::rotation::RotationCommand;

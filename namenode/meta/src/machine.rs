@@ -20,6 +20,7 @@ pub mod hashes;
 pub mod history;
 pub mod lifecycle;
 pub mod links;
+pub mod losses;
 pub mod ops;
 pub mod parents;
 pub mod past;

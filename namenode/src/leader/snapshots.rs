@@ -17,9 +17,6 @@ const STORE: Duration = Duration::from_secs(10);
 /// Who could not be asked is asked again after so long.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// A mount whose session has expired can return and replay its changes. After this time the leader assumes that it is gone.
-const EXPIRED_KEPT: Duration = Duration::from_secs(600);
-
 pub struct Snapshots {
     /// Snapshots are taken one after the other.
     turn: Semaphore,
@@ -27,8 +24,8 @@ pub struct Snapshots {
     taking: AtomicBool,
     /// The number of the latest flush, and the sessions that have confirmed it.
     asked: Mutex<(u64, BTreeSet<SessionId>)>,
-    /// The writable mounts whose sessions have expired since the last snapshot or backup.
-    expired: Mutex<BTreeMap<SessionId, Instant>>,
+    /// The sessions that have ended with pending changes, each with whether a snapshot or a backup has counted it.
+    ended: Mutex<BTreeMap<SessionId, bool>>,
     progress: Notify,
 }
 
@@ -38,7 +35,7 @@ impl Default for Snapshots {
             turn: Semaphore::new(1),
             taking: AtomicBool::new(false),
             asked: Mutex::default(),
-            expired: Mutex::default(),
+            ended: Mutex::default(),
             progress: Notify::new(),
         }
     }
@@ -69,12 +66,6 @@ impl Snapshots {
         self.taking.load(Ordering::Acquire)
     }
 
-    pub fn mount_expires(&self, session: SessionId) {
-        let mut expired = self.expired.lock();
-        expired.retain(|_, at| at.elapsed() < EXPIRED_KEPT);
-        expired.insert(session, Instant::now());
-    }
-
     /// A session has stored everything that it had done when it was asked under this number.
     pub fn stored(&self, session: SessionId, number: u64) {
         let mut asked = self.asked.lock();
@@ -85,18 +76,20 @@ impl Snapshots {
 }
 
 impl Taking<'_> {
-    /// A snapshot or a backup has counted these sessions. The next one omits those that have expired, so that a dead mount
+    /// A snapshot or a backup has counted these sessions. The next one omits those that have ended, so that a dead mount
     /// cannot block backups and mirrors.
     pub fn reported(&self, late: &BTreeSet<SessionId>) {
-        self.snapshots.expired.lock().retain(|session, _| !late.contains(session));
+        self.snapshots.ended.lock().iter_mut().for_each(|(session, is_counted)| *is_counted |= late.contains(session));
     }
 
     /// Makes all clients flush, and returns the sessions that did not confirm it in time. `clients` lists those that can
-    /// write, each with whether it counts even while it has no watch stream.
+    /// write, each with whether it counts even while it has no watch stream. `unsettled` lists those that have ended
+    /// with pending changes.
     pub async fn store_all(
         &self,
         watches: &Watches,
         clients: impl Fn() -> Result<BTreeMap<SessionId, bool>, WireError>,
+        unsettled: impl Fn() -> Result<Vec<SessionId>, WireError>,
     ) -> Result<BTreeSet<SessionId>, WireError> {
         let (number, mut streams) = (rand::random::<u64>().max(1), BTreeMap::new());
         *self.snapshots.asked.lock() = (number, BTreeSet::new());
@@ -111,9 +104,10 @@ impl Taking<'_> {
             awaited
                 .retain(|session, is_required| is_unconfirmed(session) && (*is_required || watches.is_open(*session)));
             if awaited.is_empty() || Instant::now() >= until {
-                let mut expired = self.snapshots.expired.lock().clone();
-                expired.retain(|session, at| at.elapsed() < EXPIRED_KEPT && is_unconfirmed(session));
-                return Ok(awaited.into_keys().chain(expired.into_keys()).collect());
+                let (unsettled, mut ended) = (unsettled()?, self.snapshots.ended.lock());
+                *ended = unsettled.into_iter().map(|session| (session, ended.get(&session) == Some(&true))).collect();
+                let uncounted = ended.iter().filter(|(_, is_counted)| !**is_counted).map(|(session, _)| *session);
+                return Ok(awaited.into_keys().chain(uncounted.filter(is_unconfirmed)).collect());
             }
             tokio::select! {
                 () = progress => {}
@@ -150,7 +144,7 @@ mod tests {
             quick.recv().await
         };
         let ended = tokio::select! {
-            late = taking.store_all(&watches, || Ok([1, 2].map(|id| (SessionId(id), false)).into())) => late.unwrap(),
+            late = taking.store_all(&watches, || Ok([1, 2].map(|id| (SessionId(id), false)).into()), || Ok(vec![])) => late.unwrap(),
             _ = answer => panic!("asked again"),
         };
         assert_eq!(ended, [SessionId(2)].into());
@@ -168,7 +162,8 @@ mod tests {
             snapshots.stored(SessionId(1), stream.recv().await.unwrap().store);
             stream
         };
-        let (left, _stream) = tokio::join!(taking.store_all(&watches, || Ok([(SessionId(1), true)].into())), late);
+        let (left, _stream) =
+            tokio::join!(taking.store_all(&watches, || Ok([(SessionId(1), true)].into()), || Ok(vec![])), late);
         assert!(left.unwrap().is_empty());
     }
 
@@ -184,20 +179,17 @@ mod tests {
             snapshots.stored(SessionId(1), second.recv().await.unwrap().store);
         });
         let clients = || Ok([(SessionId(1), true), (SessionId(3), false)].into());
-        assert!(tokio::join!(taking.store_all(&watches, clients), mount).0.unwrap().is_empty());
+        assert!(tokio::join!(taking.store_all(&watches, clients, || Ok(vec![])), mount).0.unwrap().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_expired_mount_is_late_until_it_is_reported_or_old() {
+    async fn an_ended_mount_is_late_until_a_snapshot_has_counted_it() {
         let (snapshots, watches) = (Snapshots::default(), Watches::default());
         let taking = snapshots.begin().unwrap();
-        let late = async || taking.store_all(&watches, || Ok(BTreeMap::new())).await.unwrap();
-        snapshots.mount_expires(SessionId(1));
-        snapshots.mount_expires(SessionId(2));
+        let unsettled = || Ok(vec![SessionId(1), SessionId(2)]);
+        let late = async || taking.store_all(&watches, || Ok(BTreeMap::new()), unsettled).await.unwrap();
         assert_eq!(late().await.len(), 2);
         taking.reported(&[SessionId(1)].into());
-        assert_eq!(late().await.len(), 1);
-        tokio::time::sleep(EXPIRED_KEPT).await;
-        assert!(late().await.is_empty());
+        assert_eq!(late().await, [SessionId(2)].into());
     }
 }

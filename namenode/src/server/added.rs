@@ -37,6 +37,15 @@ impl Description {
     }
 }
 
+/// These concern only the sessions of the sender's key, or return a mere count.
+const fn of_mounts(name: &'static str) -> Description {
+    Description {
+        allows_restricted_keys: true,
+        is_audited: false,
+        ..Description::of(name, &[Role::Client, Role::Admin])
+    }
+}
+
 /// No wildcard arm: a new request must be described.
 fn describe(request: &AddedRequest) -> Description {
     match request {
@@ -53,6 +62,9 @@ fn describe(request: &AddedRequest) -> Description {
             ..Description::of("quota", &[Role::Client, Role::Admin])
         },
         AddedRequest::OpenHistory { .. } => Description::of("open history", &[Role::Admin]),
+        AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
+        AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
+        AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
     }
 }
 
@@ -71,6 +83,9 @@ async fn answer(
             .propose(dfs_meta::internal::AddedCommand::OpenHistory { key }.into())
             .await
             .map(|_| AddedReply::Done),
+        AddedRequest::MountState(state) => super::losses::state_reported(namenode, state).await,
+        AddedRequest::SettleMount { session } => super::losses::settle(namenode, connection.peer().id, session).await,
+        AddedRequest::UnsettledMounts => super::losses::count_unsettled(namenode).await,
     }
 }
 

@@ -105,7 +105,7 @@ pub async fn answer(
         }
         AdminRequest::Clients => clients(namenode).await.map(AdminReply::Clients),
         AdminRequest::Losses { acknowledge } => {
-            super::write_behind::losses(namenode, acknowledge).await.map(AdminReply::Losses)
+            super::losses::list(namenode, acknowledge).await.map(AdminReply::Losses)
         }
         AdminRequest::Revoke { client } => keys::revoke(namenode, client).await.map(|()| AdminReply::Done),
         AdminRequest::Keys(request) => keys::answer(namenode, connection.peer(), request).await.map(AdminReply::Keys),

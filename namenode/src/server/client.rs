@@ -226,6 +226,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Op::Rename { .. } => Box::pin(moves::admit(namenode, id, &caller, &op)).await.inspect_err(refused)?,
         _ => None,
     };
+    if closes_session && id.number > dfs_proto::internal::ABANDONING_NUMBER {
+        Box::pin(super::losses::record_ends(namenode, &[id.session])).await?;
+    }
     let turn = allocation_turn(namenode, &op).await;
     let placed = require_room(namenode, grows).and_then(|()| place(namenode, &op, from));
     let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));
@@ -291,6 +294,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         namenode.sessions.closed(id.session);
         namenode.opens.ended(id.session);
         namenode.term.space.session_ended(id.session);
+        namenode.term.losses.session_ended(id.session);
         namenode.recalls.shared();
     }
     if let Some((inode, claim)) = locks {

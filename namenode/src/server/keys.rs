@@ -221,9 +221,6 @@ pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {
         let text = format!("namenode {id} is a member of the group; remove it with `dfs namenode remove` first");
         return Err(WireError::new(ErrorKind::InvalidArgument, text));
     }
-    for (session, row) in namenode.read(rows::sessions)?.into_iter().filter(|(_, row)| row.holder == id) {
-        namenode.term.losses.note_revoked(id, session, row.description);
-    }
     namenode.propose(Body::RevokeKey { client: id }).await?;
     info!(target: "audit", client = %id, "certificate revoked");
     namenode.sessions.cut_short(&[id]);

@@ -1,6 +1,6 @@
 //! Snapshots of the whole tree: taken when everything that was done before is in the rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dfs_meta::internal::history::{self, Buffering, Flush};
@@ -84,13 +84,17 @@ async fn names_are_known(namenode: &Namenode) -> Result<(), WireError> {
 
 /// Flushes all clients for a snapshot or a backup, and returns the number of those whose changes it may lack.
 pub(super) async fn flush(namenode: &Namenode, taking: &Taking<'_>) -> Result<u32, WireError> {
-    let late = taking.store_all(&namenode.watches, || clients(namenode)).await?;
+    let late = store_all(namenode, taking).await?;
     taking.reported(&late);
     Ok(late.len() as u32)
 }
 
+pub(super) async fn store_all(namenode: &Namenode, taking: &Taking<'_>) -> Result<BTreeSet<SessionId>, WireError> {
+    taking.store_all(&namenode.watches, || clients(namenode), || super::losses::unsettled(namenode)).await
+}
+
 /// The sessions that can write, each with whether a flush waits for it even without a watch stream.
-pub(super) fn clients(namenode: &Namenode) -> Result<BTreeMap<SessionId, bool>, WireError> {
+fn clients(namenode: &Namenode) -> Result<BTreeMap<SessionId, bool>, WireError> {
     namenode.read(|view| {
         let mut clients = BTreeMap::new();
         for (session, _) in rows::sessions(view)? {

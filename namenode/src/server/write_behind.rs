@@ -1,10 +1,10 @@
-//! Reserves space for the buffered writes of sessions, and takes their reports of lost writes.
+//! Reserves space for the buffered writes of sessions.
 
 use dfs_meta::{Fault, View, query, rows, scope};
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{MetaReply, Op, StatFs};
-use dfs_proto::msg::write_behind::{LossReport, LostChanges, SpaceReply, SpaceRequest};
+use dfs_proto::msg::write_behind::{SpaceReply, SpaceRequest};
 use dfs_proto::{ErrorKind, NodeId, SessionId, WireError};
 use tokio::time::Instant;
 
@@ -69,28 +69,4 @@ pub fn stat_fs(namenode: &Namenode, view: &dyn View) -> Result<StatFs, Fault> {
         writable_bytes(accepting.map(|node| node.free_bytes).collect(), replication.into(), min_copies.into());
     stat.free_bytes = if namenode.process.reserve.admit_growth().is_err() { 0 } else { stat.free_bytes.min(writable) };
     Ok(stat)
-}
-
-pub async fn loss_reported(
-    namenode: &Namenode,
-    holder: NodeId,
-    session: SessionId,
-    report: LossReport,
-) -> Result<MetaReply, WireError> {
-    if let Err(error) = heard(namenode, holder, session).await {
-        return namenode
-            .term
-            .losses
-            .report_revoked(holder, session, report)
-            .map(MetaReply::LossesAcknowledged)
-            .ok_or(error);
-    }
-    let description = namenode.read(|view| rows::session(view, session))?.map(|row| row.description);
-    Ok(MetaReply::LossesAcknowledged(namenode.term.losses.report(holder, description.unwrap_or_default(), report)))
-}
-
-pub async fn losses(namenode: &Namenode, acknowledge: bool) -> Result<Vec<LostChanges>, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
-    Ok(namenode.term.losses.list(acknowledge))
 }

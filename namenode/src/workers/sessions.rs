@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::internal::history::{Buffering, buffering};
 use dfs_meta::{Body, rows};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::namenode::Namenode;
-use crate::server::opens;
+use crate::server::{losses, opens};
 
 const TICK: Duration = Duration::from_millis(500);
 /// Sessions ended by one command: each may have many open chunks to seal.
@@ -63,10 +62,8 @@ async fn expire(namenode: &Namenode) {
         return;
     }
     // Before the rows go, so that a flush finds each mount in one of the two places.
-    for &session in &sessions {
-        if matches!(namenode.read(|view| buffering(view, session)), Ok(Buffering::Mount)) {
-            namenode.snapshots.mount_expires(session);
-        }
+    if let Err(error) = losses::record_ends(namenode, &sessions).await {
+        return super::log_retry("cannot expire sessions", &error);
     }
     match namenode.propose(Body::ExpireSessions { sessions: sessions.clone() }).await {
         Ok(_) => {
@@ -75,6 +72,7 @@ async fn expire(namenode: &Namenode) {
                 namenode.sessions.closed(session);
                 namenode.opens.ended(session);
                 namenode.term.space.session_ended(session);
+                namenode.term.losses.session_ended(session);
             }
             namenode.recalls.shared();
         }

@@ -104,7 +104,7 @@ impl Own {
     }
 
     /// An expired certificate cannot fetch its successor, so an administrator puts that into the file.
-    fn for_handshake(&self) -> Arc<CertifiedKey> {
+    pub fn for_handshake(&self) -> Arc<CertifiedKey> {
         if has_passed(self.validity().expires)
             && let Ok(pem) = fs::read(&self.path)
             && let Ok(certified) = self.successor(&pem)

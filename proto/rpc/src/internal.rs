@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 pub use crate::address::is_numeric_host;
 pub use crate::file_lock::FileLock;
+pub use crate::tls::expired;
 
 /// Rotation of the certificate authority.
 pub mod rotation {

@@ -42,6 +42,19 @@ pub struct Tls {
     releases: &'static [Release],
 }
 
+fn expiry_message(own: &Own) -> Option<String> {
+    let expired = own.validity().expires.filter(|expires| certificate::has_passed(Some(*expires)))?;
+    let (path, date) = (own.path.display(), certificate::date(expired));
+    Some(format!("the certificate {path} expired at {date}; replace the file after `dfs cluster renew`"))
+}
+
+/// The reason to give if the certificate has expired, and its file has no successor.
+pub fn expired(tls: &Tls) -> Option<String> {
+    expiry_message(&tls.own)?;
+    tls.own.for_handshake();
+    expiry_message(&tls.own)
+}
+
 impl Tls {
     pub fn load(files: &TlsFiles) -> Result<Tls, RpcError> {
         let read = |path: &PathBuf, e: rustls_pki_types::pem::Error| RpcError::Tls(format!("{}: {e}", path.display()));
@@ -56,12 +69,8 @@ impl Tls {
             .ok_or_else(|| RpcError::Tls(format!("{}: the certificate has no dfs identity", files.cert.display())))?;
         let certified = CertifiedKey::from_der(chain, key.clone_key(), &provider()).map_err(unusable)?;
         let own = Arc::new(Own::new(files.cert.clone(), identity, certified));
-        if let Some(expired) = own.validity().expires.filter(|expires| certificate::has_passed(Some(*expires))) {
-            return Err(RpcError::Tls(format!(
-                "the certificate {} expired at {}; replace the file after `dfs cluster renew`",
-                files.cert.display(),
-                certificate::date(expired)
-            )));
+        if let Some(message) = expiry_message(&own) {
+            return Err(RpcError::Tls(message));
         }
         if trust.has_retired(own.validity().issuer) {
             return Err(RpcError::Tls(format!(

@@ -32,6 +32,12 @@ pub enum AddedRequest {
     Quota { session: crate::SessionId, caller: crate::Caller, request: QuotaRequest },
     /// Lets a subtree key reach the snapshots, trash and changes from before its creation. Reply: `Done`.
     OpenHistory { key: NodeId },
+    /// Reply: `Term`.
+    MountState(super::mounts::MountState),
+    /// The mount has stored or reported the pending changes of its ended session. Reply: `Done`.
+    SettleMount { session: crate::SessionId },
+    /// Counts the ended sessions whose pending changes are unaccounted for. Reply: `UnsettledMounts`.
+    UnsettledMounts,
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
@@ -39,6 +45,8 @@ pub enum AddedReply {
     Done,
     Forming(Forming),
     Quota(QuotaReply),
+    Term(u64),
+    UnsettledMounts(u32),
 }
 
 /// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.

@@ -8,7 +8,7 @@ pub const RESERVATION_MAX: u64 = 256 << 20;
 /// How long a client may use a reservation, from the moment at which it sent the request.
 pub const RESERVATION_VALID_MS: u64 = 5_000;
 
-/// The most clients whose losses the leader lists. It drops the oldest report beyond that.
+/// The most clients whose losses the leader lists.
 pub const LOSS_REPORTS_MAX: usize = 256;
 
 /// Replaces a session's reservation. All amounts are file bytes, counted once and not per replica.
@@ -50,5 +50,6 @@ pub struct LossReport {
 pub struct LostChanges {
     /// The description of the mount's session.
     pub description: String,
+    /// 0 if the mount's session has ended with pending changes, and the mount has not reported what became of them.
     pub count: u64,
 }

@@ -32,12 +32,11 @@ pub fn dfs_mount_at(path: &Path) -> Result<Mounted> {
     mounted.ok_or_else(|| Failure::failed(format!("{} is not a dfs mount", path.display())))
 }
 
-/// Gives the mount of ours at `path` other flags: those that `change` makes of its present options.
+/// Gives the mount of ours at `path` other flags.
 ///
 /// A file that was closed or removed a moment ago counts as in use until the cluster has been told, which makes a
 /// remount as read-only wait.
-pub async fn remount(path: &Path, change: impl FnOnce(&str) -> MountFlags) -> Result {
-    let flags = change(&dfs_mount_at(path)?.options);
+pub async fn remount(path: &Path, flags: MountFlags) -> Result {
     let end = Instant::now() + REMOUNT_WAIT;
     loop {
         match mount_remount(path, flags, "") {

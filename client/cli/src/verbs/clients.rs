@@ -70,7 +70,7 @@ async fn clear_losses(context: &Context, dfs: &Dfs) -> Result {
     }
     let mut table = Table::new(["LOST", "CLIENT"]);
     for lost in losses {
-        table.row([lost.count.to_string(), lost.description]);
+        table.row([if lost.count == 0 { "unknown".to_owned() } else { lost.count.to_string() }, lost.description]);
     }
     context.out.table(&table)
 }

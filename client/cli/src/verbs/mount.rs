@@ -3,6 +3,7 @@ pub mod helper;
 pub mod monitoring;
 pub mod options;
 mod recovery;
+mod remount;
 mod supervisor;
 mod wait;
 mod worker;
@@ -47,7 +48,7 @@ pub struct Args {
     #[arg(short = 'f', long)]
     foreground: bool,
     /// Comma-separated mount options: ro, cluster=FILE, subdir=DIR, allow_other, root_squash, all_squash, anonuid=N,
-    /// anongid=N, hard, soft, noatime, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg
+    /// anongid=N, hard, soft, noatime, sync, dirsync, deadline=TIME, retry=MINUTES (how long to wait for the cluster), bg
     /// (wait in the background), suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT (serve metrics),
     /// slow=TIME (log slower operations), recovery=DIR (where to keep data that cannot be stored),
     /// cache_dir=DIR and cache_size=SIZE (keep what is read on a local disk), readahead=SIZE, remount; generic fstab
@@ -95,8 +96,11 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         return hand_over::run(context, &args.dir).await;
     }
     let wishes = MountWishes::parse(&args.options)?;
-    if let Some(remount) = wishes.remount {
-        return mounts::remount(&mounts::resolve(&args.dir)?, |now| remount.flags(now)).await;
+    if wishes.remount {
+        return remount::run(&args.dir, &args.options).await;
+    }
+    if !args.worker {
+        wishes.check(rustix::process::geteuid().is_root())?;
     }
     for (name, value) in args.options.iter().filter_map(|option| option.split_once('=')) {
         if let ("deadline" | "retry" | "slow", Ok(time)) = (name, value.parse())

@@ -205,6 +205,7 @@ async fn create(context: &Context, remote: &Remote, dir: &DfsPath, name: Option<
             "the snapshot may lack the latest changes of clients or files that did not flush in time ({late})"
         ));
     }
+    super::status::losses::warn_of_unsettled_mounts(context, dfs, "snapshot").await;
     match context.out.json {
         true => {
             let mut object = json!({"late": late});

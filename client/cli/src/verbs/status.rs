@@ -2,7 +2,7 @@ mod certificates;
 mod damage;
 mod gateways;
 mod health;
-mod losses;
+pub mod losses;
 mod report;
 mod stripes;
 mod stuck;

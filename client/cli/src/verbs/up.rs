@@ -64,7 +64,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let layout = Layout::of(args.dir.as_deref(), &context.global.cluster)?;
-    if MountWishes::parse(&args.options)?.remount.is_some() {
+    if MountWishes::parse(&args.options)?.remount {
         return Err(Failure::usage("-o remount works only with `dfs mount`"));
     }
     if !args.mount.is_empty() {

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use dfs_proto::limits::SEQUENCE_MAX;
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
@@ -13,7 +12,7 @@ use futures::future::join_all;
 use tracing::info;
 
 use super::Unsaved;
-use crate::clock::now;
+use super::known::Known;
 use crate::cluster::session::{Session, session_lost};
 use crate::config::{ClusterConfig, NodeAddr, Options};
 use crate::deadline::Deadline;
@@ -41,6 +40,7 @@ impl Client {
         self.losses.replays.send_modify(|count| *count += 1);
         let replaying = Replaying(self.clone());
         self.sessions.forget(session.id());
+        self.losses.activity.take_over(session.id());
         self.watch.session_over();
         let steps = self.private.take_unsent(session.id());
         let mut files = BTreeMap::new();
@@ -51,14 +51,10 @@ impl Client {
             return;
         }
         let holds_locks = self.losses.mount.get().is_some_and(|mount| (mount.holds_locks)());
-        // This session was heard until a third of a lease after its last renewal, and others had to wait for a whole one.
-        let lease = Duration::from_millis(session.grant.lease_ms);
-        let foreign_from_ms =
-            now().as_millis() - session.renewed_ago().as_millis() as i64 + (lease * 2 / 3).as_millis() as i64;
         tokio::spawn(async move {
             let (helper, mount) = (replaying.0.second_client(), replaying.0.clone());
             let failed = match &helper {
-                Ok(client) => Replay::new(client, &files, foreign_from_ms).run(&steps, holds_locks).await,
+                Ok(client) => Replay::new(client, &files, Known::new(&steps, &files)).run(&steps, holds_locks).await,
                 Err(error) => Failed {
                     steps: (0..steps.len()).map(|index| (index, error.clone())).collect(),
                     files: files.keys().map(|inode| (*inode, error.clone())).collect(),
@@ -132,8 +128,7 @@ struct Failed {
 struct Replay<'a> {
     client: &'a Arc<Client>,
     files: &'a BTreeMap<InodeId, Unsaved>,
-    /// An inode with a later ctime was changed by another client.
-    foreign_from_ms: i64,
+    known: Known,
     /// The numbers of the inodes that the replay creates. `None` until it has.
     numbers: HashMap<InodeId, Option<InodeId>>,
     /// Whether no other client had changed the inode when the replay first looked at it.
@@ -174,9 +169,9 @@ fn restricts(op: &Op, attr: &Attr) -> bool {
 }
 
 impl<'a> Replay<'a> {
-    fn new(client: &'a Arc<Client>, files: &'a BTreeMap<InodeId, Unsaved>, foreign_from_ms: i64) -> Replay<'a> {
+    fn new(client: &'a Arc<Client>, files: &'a BTreeMap<InodeId, Unsaved>, known: Known) -> Replay<'a> {
         let (numbers, untouched, lost_links, written, failed, outage) = Default::default();
-        Replay { client, files, foreign_from_ms, numbers, untouched, lost_links, written, failed, outage }
+        Replay { client, files, known, numbers, untouched, lost_links, written, failed, outage }
     }
 
     async fn run(mut self, steps: &[Unsent], holds_locks: bool) -> Failed {
@@ -450,7 +445,7 @@ impl<'a> Replay<'a> {
 
     /// As `is_untouched`, with the current attributes at hand.
     fn judge(&mut self, inode: InodeId, attr: &Attr) -> bool {
-        *self.untouched.entry(inode).or_insert(attr.ctime.as_millis() < self.foreign_from_ms)
+        *self.untouched.entry(inode).or_insert(self.known.explains(attr))
     }
 
     fn number(&self, inode: InodeId) -> Result<InodeId> {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use dfs_meta::{Queued, shortened};
-use dfs_proto::InodeId;
 use dfs_proto::limits::{NAME_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{NewNode, Op, Step};
+use dfs_proto::{Attr, InodeId, Timestamp};
 use dfs_rpc::Moment;
 
 use crate::inode::dirty::Mark;
@@ -42,7 +42,17 @@ pub(crate) struct Unsent {
     pub source: Option<InodeId>,
     /// The inode that had the new name of a rename.
     pub target: Option<InodeId>,
+    /// The states of inodes that this client has seen or caused up to this step. Any other is another client's work.
+    pub states: Vec<InodeState>,
     _recorded: Vec<Recorded>,
+}
+
+/// Every change of an inode gives it another version or another ctime.
+#[derive(Clone, Copy)]
+pub(crate) struct InodeState {
+    pub inode: InodeId,
+    pub version: u64,
+    pub ctime: Timestamp,
 }
 
 impl Unsent {
@@ -72,6 +82,8 @@ pub(super) struct Queue {
     steps: VecDeque<Queued>,
     /// `Unsent::source` and `Unsent::target` of the steps that have any, by position.
     subjects: BTreeMap<u64, [Option<InodeId>; 2]>,
+    /// For `Unsent::states`, in order, each with the position of the last step that may need it.
+    states: VecDeque<(u64, InodeState)>,
     /// In order. They take their positions from the same counter as the steps.
     closes: VecDeque<Close>,
     /// The position of each file's last close.
@@ -153,14 +165,30 @@ impl Queue {
         }
     }
 
+    /// Records a state in which the leader may have the inode for as long as the last step is unsent.
+    pub fn note_state(&mut self, attr: &Attr) {
+        self.states
+            .push_back((self.last_step, InodeState { inode: attr.inode, version: attr.version, ctime: attr.ctime }));
+    }
+
+    /// Whether a step changes what a program sees.
+    pub fn has_changes(&self) -> bool {
+        self.steps.iter().any(|queued| !matches!(queued.step.op, Op::Open { .. } | Op::Release { .. }))
+    }
+
     pub fn unsent(&self) -> Vec<Unsent> {
+        let mut states = self.states.iter().peekable();
         let unsent = |queued: &Queued| {
+            let is_last = self.steps.back().is_some_and(|last| std::ptr::eq(last, queued));
+            let next =
+                || states.next_if(|(position, _)| is_last || *position <= queued.position).map(|(_, state)| *state);
             let [source, target] = self.subjects.get(&queued.position).copied().unwrap_or_default();
             let inodes = affected(&queued.step.op, source).filter_map(|inode| self.unsynced.get(&inode)?.1.clone());
             Unsent {
                 step: queued.step.clone(),
                 source,
                 target,
+                states: std::iter::from_fn(next).collect(),
                 _recorded: inodes.chain(self.recorded.clone()).collect(),
             }
         };
@@ -259,6 +287,7 @@ impl Queue {
             self.steps.iter().map(|queued| queued.first).chain(self.closes.front().map(|close| close.position)).min();
         self.sent = oldest.map_or(self.last, |first| first - 1);
         self.subjects = self.subjects.split_off(&(self.sent + 1));
+        while self.states.pop_front_if(|(position, _)| *position <= self.sent).is_some() {}
         self.unsynced.retain(|_, (position, _)| *position > self.sent);
     }
 }

@@ -242,6 +242,10 @@ impl State {
         self.queue.last()
     }
 
+    pub fn has_changes(&self) -> bool {
+        self.queue.has_changes()
+    }
+
     pub fn last_step(&self) -> u64 {
         self.queue.last_step()
     }
@@ -390,6 +394,7 @@ impl State {
             }
             _ => [None; 2],
         };
+        let before = named.iter().map(|inode| tree.attr(*inode)).collect::<Result<Vec<_>, _>>()?;
         let at = self.clock.read(Moment::now());
         let reply = match tree.apply(caller, at, op)? {
             Ok(reply) => reply,
@@ -401,6 +406,7 @@ impl State {
         };
         let position = self.queue.push(Step { at, caller: caller.clone(), inode: made, op: op.clone() });
         self.queue.note_subjects(subjects);
+        before.iter().flatten().for_each(|attr| self.queue.note_state(attr));
         tree.note_removed(op, position)?;
         self.note_step(op, &named, position, now);
         if let (Op::MakeMasked { node: NewNode::Directory, .. }, Some(directory)) = (&*op, made) {
@@ -687,6 +693,9 @@ impl State {
     }
 
     pub fn observe(&mut self, attr: &Attr) {
+        if self.has_unsent(attr.inode) {
+            self.queue.note_state(attr);
+        }
         if let Some(Err(fault)) = self.tree.as_mut().map(|tree| tree.observe(attr)) {
             self.damaged(&fault);
         }

@@ -27,6 +27,7 @@ pub enum AddedCommand {
     OpenHistory {
         key: dfs_proto::NodeId,
     },
+    Losses(super::losses::LossCommand),
 }
 
 impl From<AddedCommand> for Body {
@@ -50,6 +51,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::RecountSnapshots => Ok(snapshots::recount(tx).map(|()| Reply::Done)?),
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::OpenHistory { key } => Ok(crate::machine::ops::keys::open_history(tx, *key)),
+        AddedCommand::Losses(command) => super::losses::apply(tx, command),
     }
 }
 

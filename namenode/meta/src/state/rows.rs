@@ -24,6 +24,7 @@
 //! | `Counters` | `namenodes`, `balance`, `trash`, `snapshots` | [`NamenodeIds`], [`BalanceRow`], [`TrashRow`], [`SnapshotsRow`] |
 //! | `Counters` | `fencing` | [`FencingRow`] |
 //! | `Counters` | `formed` | [`forming::FormedRow`] |
+//! | `Counters` | `loss/`, session | [`losses::LossRow`] |
 //! | `Counters` | `setting/KEY` | [`SettingRow`]: a cluster setting |
 //! | `Counters` | `backups`, `safe_mode` | [`BackupsRow`], [`SafeModeRow`] |
 //! | `Xattrs` | inode, name bytes | [`XattrRow`]: an extended attribute |
@@ -85,6 +86,7 @@ mod keys;
 mod leases;
 pub mod links;
 mod locks;
+pub mod losses;
 mod parents;
 mod past_index;
 mod removals;

@@ -66,6 +66,7 @@ pub async fn run(context: &Context, dir: &Path, keep: Option<u32>) -> Result {
             manifest.late
         ));
     }
+    crate::verbs::status::losses::warn_of_unsettled_mounts(context, &dfs, "backup").await;
     let path = files::path(dir, &manifest.name, COMPLETE);
     if context.out.json {
         context.out.object(super::object(&path, &manifest))?;

@@ -110,8 +110,10 @@ fn mount(call: &Call) -> Result<Vec<String>> {
     };
     // First, so that what the user said of it counts. mount(8) passes on `nosuid` and `nodev` only: what it does not
     // name is on, as for every other type.
-    let mut options = vec!["suid,dev,exec".to_owned()];
-    if !source.contains(',') && !source.is_empty() {
+    let mut options = vec![defaults().to_owned()];
+    if super::options::split(&call.options).contains(&"remount") {
+        options.push("async".to_owned());
+    } else if !source.contains(',') && !source.is_empty() {
         options.insert(0, format!("fsname={source}"));
     }
     options.extend_from_slice(&call.options);
@@ -123,6 +125,11 @@ fn mount(call: &Call) -> Result<Vec<String>> {
     let cluster = source.contains('/').then(|| ["--cluster".to_owned(), source.clone()]);
     let verb = ["mount".to_owned(), "-o".to_owned(), options.join(","), "--".to_owned(), dir.clone()];
     Ok(cluster.into_iter().flatten().chain(verb).collect())
+}
+
+/// `fusermount3` gives other users than root neither `suid` nor `dev`.
+fn defaults() -> &'static str {
+    if rustix::process::geteuid().is_root() { "suid,dev,exec" } else { "exec" }
 }
 
 /// `umount.fuse.dfs DIR [-flnrv]`
@@ -151,7 +158,14 @@ mod tests {
 
     fn called(helper: Helper, line: &str) -> Option<String> {
         let words = helper.command_line(line.split_whitespace().map(OsString::from)).unwrap()?;
-        Some(words.iter().map(|word| word.to_str().unwrap()).collect::<Vec<_>>().join(" "))
+        Some(
+            words
+                .iter()
+                .map(|word| word.to_str().unwrap())
+                .collect::<Vec<_>>()
+                .join(" ")
+                .replace(defaults(), "suid,dev,exec"),
+        )
     }
 
     #[test]

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dfs_client::Options;
+use dfs_fuse::internal::KernelOptions;
 use dfs_fuse::{Identity, MountOptions, Squash};
-use rustix::mount::MountFlags;
+use rustix::fs::Access;
 
 use super::wait::Wait;
 use crate::error::{Failure, Result};
@@ -25,10 +26,12 @@ pub struct MountWishes {
     no_atime: bool,
     /// Names are committed before a call that changes them returns, in directories that this mount has made too.
     dirsync: bool,
+    /// Every change is durable before its call returns.
+    sync: bool,
     /// The cluster file, in place of `--cluster`.
     pub cluster: Option<PathBuf>,
     /// Change the options of what is mounted there.
-    pub remount: Option<Remount>,
+    pub remount: bool,
     /// Where the mount serves its metrics.
     pub http: Option<SocketAddr>,
     /// Operations that take at least this long are logged.
@@ -41,31 +44,20 @@ pub struct MountWishes {
     cache_size: Option<u64>,
     read_only: bool,
     allow_other: Option<bool>,
+    allow_root: bool,
     suid: bool,
     dev: bool,
     noexec: bool,
     fsname: Option<String>,
     threads: Option<usize>,
     subdir: Option<PathBuf>,
-    squash: Option<Squashed>,
+    root_squash: bool,
+    all_squash: bool,
     anonymous: (Option<u32>, Option<u32>),
 }
 
-/// Flags of the kernel to set and to clear at a remount; what is in neither stays.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Remount {
-    pub set: MountFlags,
-    pub clear: MountFlags,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Squashed {
-    Root,
-    All,
-}
-
 /// Accepted because fstab lines have them: they are the default, make no difference here, or are for others to read.
-const IGNORED: [&str; 19] = [
+const IGNORED: [&str; 18] = [
     "defaults",
     "auto",
     "noauto",
@@ -78,7 +70,6 @@ const IGNORED: [&str; 19] = [
     "nofail",
     "diratime",
     "nodiratime",
-    "strictatime",
     "lazytime",
     "nolazytime",
     "silent",
@@ -87,15 +78,7 @@ const IGNORED: [&str; 19] = [
     "iversion",
 ];
 
-/// The flags that a remount can change, by their names in the mount table.
-const REMOUNT: [(&str, &str, MountFlags); 4] = [
-    ("ro", "rw", MountFlags::RDONLY),
-    ("nosuid", "suid", MountFlags::NOSUID),
-    ("nodev", "dev", MountFlags::NODEV),
-    ("noexec", "exec", MountFlags::NOEXEC),
-];
-
-const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, dirsync, \
+const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_other, noatime, sync, dirsync, \
     root_squash, all_squash, anonuid=N, anongid=N, hard, soft, deadline=TIME, bg, fg, retry=MINUTES, \
     suid, dev, noexec, fsname=NAME, threads=N, http=HOST:PORT, slow=TIME, recovery=DIR, remount, \
     cache_dir=DIR, cache_size=SIZE, readahead=SIZE, and the generic fstab options";
@@ -104,15 +87,19 @@ const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_othe
 const CACHE_SIZES: RangeInclusive<u64> = 16 << 20..=16 << 40;
 const CACHE_SIZE_DEFAULT: u64 = 10 << 30;
 
+const THREADS: RangeInclusive<usize> = 1..=64;
+
+/// Where the kernel's read-ahead is set.
+const READ_AHEAD_DIRECTORY: &str = "/sys/class/bdi";
+
 impl MountWishes {
     /// Of several that contradict each other the last one counts, as everywhere.
     pub fn parse(options: &[String]) -> Result<MountWishes> {
         let mut wishes = MountWishes::default();
-        let list: Vec<&str> = options.iter().flat_map(|list| list.split(',')).filter(|o| !o.is_empty()).collect();
+        let list = split(options);
         if list.contains(&"remount") {
-            // mount(8) adds all that the mount table says, some of which is the kernel's own.
-            wishes.remount = Some(Remount::parse(&list));
-            return Ok(wishes);
+            // `remount` reads the others, among which mount(8) puts the kernel's own.
+            return Ok(MountWishes { remount: true, ..wishes });
         }
         let sloppy = list.contains(&"sloppy");
         for option in list {
@@ -121,13 +108,14 @@ impl MountWishes {
         Ok(wishes)
     }
 
-    fn take(&mut self, option: &str, sloppy: bool) -> Result {
+    pub(super) fn take(&mut self, option: &str, sloppy: bool) -> Result {
         let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
         match (name, value) {
             ("ro", None) => self.read_only = true,
             ("rw", None) => self.read_only = false,
-            ("allow_other", None) => self.allow_other = Some(true),
-            ("allow_root" | "noallow_other", None) => self.allow_other = Some(false),
+            ("allow_other" | "allow_root" | "noallow_other", None) => {
+                (self.allow_other, self.allow_root) = (Some(name == "allow_other"), name == "allow_root");
+            }
             ("suid", None) => self.suid = true,
             ("nosuid", None) => self.suid = false,
             ("dev", None) => self.dev = true,
@@ -139,13 +127,13 @@ impl MountWishes {
             ("bg", None) => self.background = true,
             ("fg", None) => self.background = false,
             ("retry", Some(time)) => self.retry = Some(retry(option, time)?),
-            ("writebehind" | "async", None) => self.dirsync = false,
-            ("nowritebehind" | "dirsync" | "sync", None) => self.dirsync = true,
+            ("writebehind", None) => self.dirsync = false,
+            ("nowritebehind" | "dirsync", None) => self.dirsync = true,
+            ("sync" | "async", None) => (self.sync, self.dirsync) = (name == "sync", name == "sync"),
             ("noatime", None) => self.no_atime = true,
-            ("atime" | "relatime", None) => self.no_atime = false,
-            ("root_squash", None) => self.squash = Some(Squashed::Root),
-            ("all_squash", None) => self.squash = Some(Squashed::All),
-            ("no_root_squash" | "no_all_squash", None) => self.squash = None,
+            ("atime" | "relatime" | "strictatime", None) => self.no_atime = false,
+            ("root_squash" | "no_root_squash", None) => self.root_squash = name == "root_squash",
+            ("all_squash" | "no_all_squash", None) => self.all_squash = name == "all_squash",
             ("anonuid", Some(id)) => self.anonymous.0 = Some(user_or_group(option, id)?),
             ("anongid", Some(id)) => self.anonymous.1 = Some(user_or_group(option, id)?),
             ("fsname", Some(name)) => self.fsname = Some(name.to_owned()),
@@ -155,7 +143,7 @@ impl MountWishes {
             ("cache_dir", Some(dir)) => self.cache_dir = Some(dir.into()),
             ("cache_size", Some(text)) => self.cache_size = Some(size(option, text, CACHE_SIZES)?),
             ("subdir", Some(dir)) => self.subdir = Some(subdir(dir)?),
-            ("threads", Some(number)) => self.threads = Some(parse(option, number)?.clamp(1, 64) as usize),
+            ("threads", Some(number)) => self.threads = Some(parse(option, number)? as usize),
             ("deadline", Some(time)) => self.deadline = Some(deadline(option, time)?),
             ("http", Some(addr)) => self.http = super::monitoring::parse(addr)?,
             ("slow", Some("0")) => self.slow = Some(Duration::ZERO),
@@ -177,10 +165,59 @@ impl MountWishes {
         Ok(())
     }
 
+    /// Refuses the options that a new mount of this user could not obey. Earlier releases accepted them, so a running
+    /// mount may have them.
+    pub fn check(&self, is_root: bool) -> Result {
+        let can_set_read_ahead = || is_root && rustix::fs::access(READ_AHEAD_DIRECTORY, Access::WRITE_OK).is_ok();
+        let refusal = if self.threads.is_some_and(|threads| !THREADS.contains(&threads)) {
+            format!("-o threads must be between {} and {}", THREADS.start(), THREADS.end())
+        } else if (self.suid || self.dev) && !is_root {
+            "only root can mount with -o suid or -o dev".to_owned()
+        } else if self.read_ahead.is_some() && !can_set_read_ahead() {
+            format!("-o readahead needs root, and write access to {READ_AHEAD_DIRECTORY}")
+        } else {
+            return Ok(());
+        };
+        Err(Failure::usage(refusal))
+    }
+
+    /// The name of an option that only a new mount can change, and in which the two differ.
+    pub(super) fn fixed_difference(&self, other: &MountWishes) -> Option<&'static str> {
+        let [ours, theirs] = [self, other].map(|wishes| {
+            let mount = wishes.for_mount(Path::new("/"), Path::new("/"), &Options::default());
+            let text = |value: &dyn std::fmt::Debug| format!("{value:?}");
+            [
+                ("root_squash, all_squash, anonuid or anongid", text(&mount.squash)),
+                ("allow_other or allow_root", text(&(mount.allow_other, wishes.kernel_options().allow_root))),
+                ("dirsync", text(&(wishes.dirsync || !wishes.remember()))),
+                ("subdir", text(&mount.subdir.components().collect::<PathBuf>())),
+                ("hard or soft", text(&wishes.hard)),
+                ("deadline", text(&wishes.deadline.unwrap_or(Options::default().op_deadline))),
+                ("noatime", text(&wishes.no_atime)),
+                ("cluster", text(&wishes.cluster)),
+                ("fsname", text(&wishes.fsname)),
+                ("threads", text(&mount.threads)),
+                ("http", text(&wishes.http)),
+                ("slow", text(&wishes.slow)),
+                ("recovery", text(&wishes.recovery)),
+                ("readahead", text(&wishes.read_ahead)),
+                ("cache_dir", text(&wishes.cache_dir)),
+                ("cache_size", text(&wishes.cache_size.unwrap_or(CACHE_SIZE_DEFAULT))),
+            ]
+        });
+        ours.into_iter().zip(theirs).find(|(ours, theirs)| ours != theirs).map(|((name, _), _)| name)
+    }
+
+    pub fn kernel_options(&self) -> KernelOptions {
+        // Root's own mount needs no exception for root.
+        let allow_root = self.allow_root && !rustix::process::geteuid().is_root();
+        KernelOptions { sync: self.sync, no_atime: self.no_atime, allow_root }
+    }
+
     /// Whether names may be remembered whoever looked them up: where the kernel checks who may search what. It
     /// cannot where users are others to the cluster than to it.
     pub fn remember(&self) -> bool {
-        self.squash.is_none()
+        !self.root_squash && !self.all_squash
     }
 
     /// Whether new directories are private at first, and what is done in them is sent a moment later.
@@ -226,41 +263,22 @@ impl MountWishes {
             dev: self.dev,
             exec: !self.noexec,
             subdir: self.subdir.clone().unwrap_or(defaults.subdir),
-            squash: match self.squash {
-                None => Squash::Off,
-                Some(Squashed::Root) => Squash::Root(to),
-                Some(Squashed::All) => Squash::All(to),
+            squash: match (self.all_squash, self.root_squash) {
+                (true, _) => Squash::All(to),
+                (false, true) => Squash::Root(to),
+                (false, false) => Squash::Off,
             },
             fsname: self.fsname.clone().or(source).unwrap_or(defaults.fsname),
-            threads: self.threads.unwrap_or(defaults.threads),
+            threads: self.threads.unwrap_or(defaults.threads).clamp(*THREADS.start(), *THREADS.end()),
             op_deadline: (!client.hard).then_some(client.op_deadline),
             mountpoint: defaults.mountpoint,
         }
     }
 }
 
-impl Remount {
-    fn parse(options: &[&str]) -> Remount {
-        let (mut set, mut clear) = (MountFlags::empty(), MountFlags::empty());
-        for option in options {
-            for (on, off, flag) in REMOUNT {
-                if *option == on {
-                    set.insert(flag);
-                    clear.remove(flag);
-                } else if *option == off {
-                    clear.insert(flag);
-                    set.remove(flag);
-                }
-            }
-        }
-        Remount { set, clear }
-    }
-
-    /// The flags afterwards, of a mount whose options in the mount table are `now`.
-    pub fn flags(self, now: &str) -> MountFlags {
-        let now: Vec<&str> = now.split(',').collect();
-        (Remount::parse(&now).set & !self.clear) | self.set
-    }
+/// The single options in the values of `-o`.
+pub(super) fn split(options: &[String]) -> Vec<&str> {
+    options.iter().flat_map(|list| list.split(',')).filter(|option| !option.is_empty()).collect()
 }
 
 /// The user and group that own nothing, on every Linux.
@@ -352,7 +370,26 @@ mod tests {
     fn the_last_of_two_that_contradict_counts() {
         assert!(!parse("ro,rw").unwrap().read_only);
         assert!(!parse("hard,soft").unwrap().hard);
-        assert_eq!(mounted("root_squash,all_squash,no_root_squash").squash, Squash::Off);
+        assert_eq!(mounted("root_squash,no_root_squash").squash, Squash::Off);
+        assert!(!parse("sync,async").unwrap().sync && !parse("noatime,strictatime").unwrap().no_atime);
+    }
+
+    #[test]
+    fn one_kind_of_squashing_does_not_cancel_the_other() {
+        let nobody = Identity { uid: NOBODY, gid: NOBODY };
+        assert_eq!(mounted("root_squash,no_all_squash").squash, Squash::Root(nobody));
+        for options in ["all_squash,no_root_squash", "all_squash,root_squash"] {
+            assert_eq!(mounted(options).squash, Squash::All(nobody), "{options}");
+        }
+    }
+
+    #[test]
+    fn options_that_the_mount_cannot_obey_are_refused() {
+        for options in ["threads=0", "threads=65", "suid", "dev", "readahead=1M"] {
+            assert!(parse(options).unwrap().check(false).is_err(), "{options}");
+        }
+        assert!(parse("suid,dev,threads=64").unwrap().check(true).is_ok());
+        assert!(parse("suid,dev,nosuid,nodev").unwrap().check(false).is_ok());
     }
 
     #[test]
@@ -434,13 +471,5 @@ mod tests {
         assert_eq!(mounted("fsname=prod").fsname, "prod");
         let comma = parse("").unwrap().for_mount(Path::new("/mnt"), Path::new("/a,b"), &Options::default());
         assert_eq!(comma.fsname, "dfs");
-    }
-
-    #[test]
-    fn a_remount_changes_what_it_names_and_accepts_all_that_the_mount_table_says() {
-        let table = "rw,nosuid,nodev,relatime,user_id=0,group_id=0,default_permissions,allow_other";
-        let remount = |more: &str| parse(&format!("{table},remount,{more}")).unwrap().remount.unwrap();
-        assert_eq!(remount("ro").flags(table), MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV);
-        assert_eq!(parse("remount,rw").unwrap().remount.unwrap().flags("ro,nodev"), MountFlags::NODEV);
     }
 }

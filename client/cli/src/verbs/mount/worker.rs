@@ -46,6 +46,8 @@ pub async fn run(
     let mount_options = wishes.for_mount(&args.dir, cluster, &options);
     let (cluster_file, subdir) = (cluster.to_owned(), mount_options.subdir.clone());
     dfs_fuse::origin::publish(Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode());
+    let started_with = args.options.iter().cloned().chain([format!("cluster={}", cluster.display())]);
+    dfs_fuse::internal::set_options(started_with.collect(), wishes.kernel_options());
     dfs_fuse::internal::set_recovery_directory(recovery);
     if let Some(bytes) = wishes.read_ahead {
         dfs_fuse::internal::set_read_ahead(bytes);

@@ -1,28 +1,35 @@
-//! The warning about mounts that have lost acknowledged changes.
+//! The warnings about mounts that have lost acknowledged changes, or may have.
 
 use dfs_client::Dfs;
+use dfs_client::internal::activity::unsettled_mounts;
+use dfs_proto::internal::{CLEAR_LOSSES, loss_warning};
 use dfs_proto::msg::write_behind::LostChanges;
 
 use super::health::{Health, Reason, Word};
 use crate::cluster_status::DEADLINE;
+use crate::context::Context;
 use crate::text::{escape, plural};
 
-/// Empty for a restricted key, and until an upgrade is finalized.
+/// Empty for a restricted key.
 pub async fn ask(dfs: &Dfs) -> Vec<LostChanges> {
     let asked = tokio::time::timeout(DEADLINE, dfs_client::internal::lost_changes(dfs, false)).await;
     asked.ok().and_then(Result::ok).unwrap_or_default()
+}
+
+/// For a snapshot or a backup, which is the `copy`. It is complete by now, so a failure here must not fail the command.
+pub async fn warn_of_unsettled_mounts(context: &Context, dfs: &Dfs, copy: &str) {
+    if let Ok(Ok(count @ 1..)) = tokio::time::timeout(DEADLINE, unsettled_mounts(dfs)).await {
+        let mounts = plural(count, "killed or disconnected mount");
+        context.out.warning(format!("the {copy} may lack the last changes of {mounts}; see `dfs status`"));
+    }
 }
 
 impl Health {
     pub fn with_losses(mut self, losses: &[LostChanges]) -> Health {
         self.reasons.extend(losses.iter().map(|lost| Reason {
             word: Word::Warn,
-            text: format!(
-                "{} has lost {}; its log names the files",
-                escape(&lost.description),
-                plural(lost.count, "change")
-            ),
-            command: "dfs clients --clear-losses".to_owned(),
+            text: loss_warning(&escape(&lost.description), lost.count),
+            command: CLEAR_LOSSES.to_owned(),
             if_lost: None,
         }));
         self

@@ -99,6 +99,7 @@ impl State {
         match self.tree.as_mut().map(|tree| tree.apply(&owner, written, &op)) {
             Some(Ok(Ok(_))) => {
                 let position = self.queue.push(Step { at: written, caller: owner, inode: None, op });
+                self.queue.note_state(file);
                 self.touched.insert(inode, position);
             }
             Some(Err(fault)) => self.damaged(&fault),

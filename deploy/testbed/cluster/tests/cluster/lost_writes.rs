@@ -150,6 +150,11 @@ fn a_paused_mount_stores_what_no_other_client_changed_and_reports_the_rest() {
     assert!(!unmounted.status.success() && said.contains("is unmounted, but has lost changes"), "{said}");
     let status = cluster.status().unwrap();
     assert!(status["health"] == "HEALTH_WARN" && status["lost_changes"][0]["count"].as_u64() > Some(0), "{status}");
+    assert_eq!(status["lost_changes"].as_array().unwrap().len(), 1, "the mount has settled its expired session");
+    cluster.kill("nn1").unwrap();
+    cluster.start("nn1").unwrap();
+    cluster.wait_healthy(DEADLINE).unwrap();
+    assert_eq!(cluster.status().unwrap()["lost_changes"], status["lost_changes"]);
     cluster.run(["clients", "--clear-losses"]).unwrap();
     assert_eq!(cluster.status().unwrap()["lost_changes"], serde_json::json!([]));
 }

@@ -24,6 +24,7 @@ mod hashes_and_locks;
 mod hdfs_namespace;
 mod history;
 mod keys;
+mod killed_mounts;
 mod large;
 mod links;
 mod local_cache;

@@ -343,6 +343,9 @@ def each_affected_inode_reports_a_loss():
     # A path through the root directory would need the leader.
     directory = os.open(HERE, os.O_RDONLY)
     assert sync(MOUNT) is None
+    # The first change of an idle mount needs the leader.
+    os.pwrite(written, b"synced", 0)
+    os.fsync(written)
     with paused("[nd]n*"):
         os.write(written, b" and lost")
         os.write(closed, b" and lost")

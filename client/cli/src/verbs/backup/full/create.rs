@@ -63,6 +63,7 @@ async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, cluster
         ));
     }
     super::warn_of_gaps(context, &manifest);
+    crate::verbs::status::losses::warn_of_unsettled_mounts(context, dfs, "backup").await;
     if manifest.late > 0 {
         return Err(Failure::temporary("the backup is stored but may not be current, so no older one was removed")
             .hint("check `dfs clients` and `dfs status`, and run the command again"));

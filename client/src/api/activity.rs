@@ -1,0 +1,32 @@
+//! Lets the leader know whether a mount that ends has pending changes. These functions are not a stable interface.
+
+use crate::api::dfs::Dfs;
+use crate::engine::loss::activity;
+pub use crate::engine::loss::activity::Change;
+use crate::error::Result;
+
+/// Makes the client report when it is idle. From then on, every call that may buffer a change needs a [`Change`].
+pub fn track(dfs: &Dfs) {
+    activity::track(&dfs.client);
+}
+
+/// Waits for the leader if it regards the mount as idle.
+pub async fn begin_change(dfs: &Dfs) -> Result<Change> {
+    activity::begin_change(&dfs.client).await
+}
+
+/// Reports now if nothing is pending, and not only after a pause.
+pub async fn report_idle(dfs: &Dfs) {
+    Box::pin(activity::report_promptly(&dfs.client)).await;
+}
+
+/// Commits the pending namespace changes. Unlike [`Dfs::sync_names`], it leaves earlier losses for a sync to report.
+pub async fn store_names(dfs: &Dfs) -> Result<()> {
+    dfs.client.send_queued().await
+}
+
+/// The number of mounts whose sessions have ended with pending changes that are neither stored nor reported as lost, and
+/// that no administrator has acknowledged.
+pub async fn unsettled_mounts(dfs: &Dfs) -> Result<u32> {
+    activity::count_unsettled(&dfs.client).await
+}

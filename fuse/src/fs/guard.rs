@@ -1,0 +1,49 @@
+//! What the mount does before and after an operation, whichever it is.
+
+use std::sync::atomic::Ordering;
+
+use dfs_client::internal::{activity, expired_certificate};
+
+use super::Fs;
+use super::errno::Errno;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Effect {
+    Changes,
+    Reads,
+    /// It frees something or may not need the cluster, so it runs even without a valid certificate.
+    Local,
+}
+
+impl Fs {
+    pub async fn guarded<T>(
+        &self,
+        effect: Effect,
+        operation: impl Future<Output = Result<T, Errno>>,
+    ) -> Result<T, Errno> {
+        if effect != Effect::Local && self.is_locked_out() {
+            return Err(Errno::KEY_EXPIRED);
+        }
+        let (is_change, is_synced) = (effect == Effect::Changes, self.sync_flag.is_set());
+        let done = async {
+            let _change = if is_change && !is_synced { Some(activity::begin_change(&self.dfs).await?) } else { None };
+            let value = operation.await?;
+            if is_change && is_synced {
+                Box::pin(activity::store_names(&self.dfs)).await?;
+            }
+            Ok(value)
+        };
+        done.await
+            .map_err(|errno| if errno == Errno::TIMED_OUT && self.is_locked_out() { Errno::KEY_EXPIRED } else { errno })
+    }
+
+    /// Whether the certificate of a `soft` mount has expired. A `hard` mount waits for a renewed one.
+    fn is_locked_out(&self) -> bool {
+        let expired = self.admission.has_deadline().then(|| expired_certificate(&self.dfs)).flatten();
+        if self.has_logged_expiry.load(Ordering::Relaxed) != expired.is_some() {
+            self.has_logged_expiry.store(expired.is_some(), Ordering::Relaxed);
+            expired.iter().for_each(|error| tracing::error!(%error, "calls fail with EKEYEXPIRED"));
+        }
+        expired.is_some()
+    }
+}

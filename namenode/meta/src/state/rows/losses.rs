@@ -1,0 +1,47 @@
+//! The mounts that have lost changes, or may have.
+
+use std::collections::BTreeMap;
+
+use dfs_proto::{NodeId, SessionId};
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row, number_at, try_scan_prefix};
+use crate::state::view::{Fault, Table, View};
+
+const PREFIX: &[u8] = b"loss/";
+
+/// It outlasts its session.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct LossRow {
+    pub holder: NodeId,
+    pub description: String,
+    /// The session has ended with pending changes, and the mount has neither stored them nor reported their loss.
+    pub is_unsettled: bool,
+    /// The fields of the mount's reports, if its first one named this session.
+    pub mount: Option<u64>,
+    pub lost: u64,
+    pub acknowledged: u64,
+}
+
+impl Row for LossRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl LossRow {
+    pub fn key(session: SessionId) -> Key<LossRow> {
+        Key::new([PREFIX, &session.0.to_be_bytes()].concat())
+    }
+
+    pub fn warns(&self) -> bool {
+        self.is_unsettled || self.lost > self.acknowledged
+    }
+}
+
+pub fn losses(view: &dyn View) -> Result<BTreeMap<SessionId, LossRow>, Fault> {
+    let mut found = BTreeMap::new();
+    try_scan_prefix::<LossRow>(view, PREFIX, &mut |key, row| {
+        found.insert(SessionId(number_at(Table::Counters, key, PREFIX.len())?), row);
+        Ok(())
+    })?;
+    Ok(found)
+}
