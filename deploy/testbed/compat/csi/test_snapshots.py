@@ -56,6 +56,24 @@ def test_a_snapshot_has_unsynced_data_and_outlives_its_volume(driver):
     assert pod.stat().st_gid == 2000 and has_no_snapshots()
 
 
+def test_a_snapshot_that_a_mount_did_not_flush_for_is_taken_again(driver):
+    volume = Volume(driver).create().stage()
+    mounter = driver.processes["mounter"].pid
+    mounts = [int(pid) for file in Path(f"/proc/{mounter}/task").glob("*/children") for pid in file.read_text().split()]
+    frozen = [pid for pid in mounts if volume.id in Path(f"/proc/{pid}/cmdline").read_text()]
+    frozen += [int(pid) for pid in Path(f"/proc/{frozen[0]}/task/{frozen[0]}/children").read_text().split()]
+    for pid in frozen:
+        os.kill(pid, signal.SIGSTOP)
+    try:
+        snapshot(volume, "retried")
+    finally:
+        for pid in frozen:
+            os.kill(pid, signal.SIGCONT)
+    names = dfs("snapshot", "list", "--json", f"/csi-volumes/{volume.id}")
+    assert names.count('"late":0') == names.count('"late":') == 1 and "csi-retried" in names, names
+    call(driver, "DeleteSnapshot", {1: "retried"})
+
+
 def test_a_clone_of_an_overfull_volume_is_independent_and_has_its_quota(driver):
     volume = Volume(driver).create(2 * MIB)
     (HOME / volume.id / "data/file").write_bytes(b"x" * (MIB + 1))

@@ -49,7 +49,7 @@ const SUITES: [(&str, Suite, &str); 25] = [
     ("s3a-contract", hadoop::s3a_contract, "195 passed, 4 skipped, 31 excluded"),
     ("mapreduce", hadoop::mapreduce, "2 passed, 0 skipped, 0 excluded"),
     ("distcp-diff", hadoop::distcp, "3 passed, 0 skipped, 0 excluded"),
-    ("csi", csi::driver, "17 passed, 0 skipped"),
+    ("csi", csi::driver, "18 passed, 0 skipped"),
     ("csi-sanity", csi::sanity, "59 passed, 43 skipped"),
     ("python", package::short, "244 passed, 0 skipped"),
     ("python-long", package::long, "250 passed, 0 skipped"),

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use dfs_client::Caller;
 use dfs_client::history::Snapshot;
+use dfs_client::internal::activity::unsettled_mounts;
+use dfs_client::internal::rename_snapshot;
 use tonic::Status;
 
 use super::{Controller, notes};
@@ -14,6 +16,12 @@ use crate::volume::{HOME, VolumeId, id_of, name};
 
 /// In the cluster, a snapshot's name is this and its ID.
 pub const PREFIX: &str = "csi-";
+
+/// Precedes the name of a snapshot until the controller knows that every mount has flushed for it.
+const UNCHECKED: &str = "unchecked-";
+
+/// Each attempt waits ten seconds for a late mount, so the lease of a dead one ends before the last.
+const ATTEMPTS: usize = 3;
 
 impl Controller {
     pub async fn create_snapshot(self: Arc<Self>, request: CreateSnapshot) -> Result<SnapshotEntry> {
@@ -70,14 +78,36 @@ impl Controller {
         }
         let (outer, quota, _) = self.existing(volume).await?;
         notes::write(&self.dfs, outer, notes::SIZE, quota.bytes.unwrap_or(0).to_string()).await?;
-        let taken = self.dfs.snapshot_directory(&Caller::ROOT, outer, &name(label)?).await.map_err(of_cluster)?;
-        tracing::info!(volume = volume.as_str(), snapshot = label, timed_out_clients = taken.late, "took a snapshot");
-        Ok(taken)
+        let unchecked = format!("{UNCHECKED}{label}");
+        // An interrupted call may have left one.
+        self.remove_snapshot(label).await?;
+        for _ in 0..ATTEMPTS {
+            let taken =
+                self.dfs.snapshot_directory(&Caller::ROOT, outer, &name(&unchecked)?).await.map_err(of_cluster)?;
+            if taken.late == 0 {
+                rename_snapshot(&self.dfs, &Caller::ROOT, &taken, &name(label)?).await.map_err(of_cluster)?;
+                let unsettled_mounts = unsettled_mounts(&self.dfs).await.ok();
+                tracing::info!(volume = volume.as_str(), snapshot = label, unsettled_mounts, "took a snapshot");
+                return self.find_snapshot(label).await?.ok_or_else(|| Status::aborted("the snapshot was removed"));
+            }
+            tracing::warn!(
+                volume = volume.as_str(),
+                snapshot = label,
+                timed_out_clients = taken.late,
+                "discarding a snapshot"
+            );
+            self.dfs.delete_snapshot(&Caller::ROOT, &taken).await.map_err(of_cluster)?;
+        }
+        Err(Status::unavailable("some mounts did not flush in time for a complete snapshot; see `dfs clients`"))
     }
 
     pub(super) async fn remove_snapshot(&self, label: &str) -> Result {
-        if let Some(snapshot) = self.find_snapshot(label).await? {
-            self.dfs.delete_snapshot(&Caller::ROOT, &snapshot).await.map_err(of_cluster)?;
+        let is_named = |snapshot: &&Snapshot| {
+            let name = snapshot.name.as_bytes();
+            name.strip_prefix(UNCHECKED.as_bytes()).unwrap_or(name) == label.as_bytes()
+        };
+        for snapshot in self.snapshots().await?.iter().filter(is_named) {
+            self.dfs.delete_snapshot(&Caller::ROOT, snapshot).await.map_err(of_cluster)?;
             tracing::info!(snapshot = label, "deleted a snapshot");
         }
         Ok(())
