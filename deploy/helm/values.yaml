@@ -17,6 +17,8 @@ cluster:
   replication: 3
   # Off: several namenodes or datanodes can share a machine, whose failure can then lose data.
   onePerMachine: true
+  # Off: rollouts and drains stop the next datanode even while chunks lack replicas.
+  waitForRepair: true
   # The DNS suffix of Kubernetes.
   domain: cluster.local
 

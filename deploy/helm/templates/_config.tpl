@@ -58,7 +58,8 @@ http_listen = "0.0.0.0:9891"
 {{- $ := first . -}}
 cluster = "{{ $.Values.keys.cluster }}"
 replication = {{ $.Values.cluster.replication }}
-tls = { ca = "ca.pem", cert = "client.pem", key = "client.key" }
+{{- $key := eq (last .) "datanode" | ternary "node" "client" }}
+tls = { ca = "ca.pem", cert = "{{ $key }}.pem", key = "{{ $key }}.key" }
 {{- include "dfs.tables" (list $ "namenode" "namenodes") }}
 {{- if eq (last .) "admin" }}
 {{- include "dfs.tables" (list $ "datanode" "datanodes") }}

@@ -90,6 +90,20 @@ securityContext:
 
 {{- define "dfs.probes" -}}
 startupProbe: {httpGet: {path: /healthz, port: http}, timeoutSeconds: 5, periodSeconds: 5, failureThreshold: 360}
+{{ include "dfs.runningProbes" . }}
+{{- end }}
+
+{{/* Rollouts and drains stop the next datanode only when this one has started. A restart would not hasten the repair. */}}
+{{- define "dfs.probesAfterRepair" -}}
+startupProbe:
+  exec: {command: [dfs, wait-healthy, --under-load, --timeout, 20s]}
+  timeoutSeconds: 60
+  periodSeconds: 5
+  failureThreshold: 1000000
+{{ include "dfs.runningProbes" . }}
+{{- end }}
+
+{{- define "dfs.runningProbes" -}}
 livenessProbe: {httpGet: {path: /healthz, port: http}, timeoutSeconds: 5, failureThreshold: 6}
 readinessProbe: {httpGet: {path: /readyz, port: http}, timeoutSeconds: 5, periodSeconds: 5}
 {{- end }}

@@ -8,6 +8,7 @@
 {{- range $role, $http := dict "namenode" 9890 "datanode" 9891 }}
 {{- $own := get $.Values $role }}
 {{- $this := list $ $role }}
+{{- $waitsForRepair := and (eq $role "datanode") (ne (toString $.Values.cluster.waitForRepair) "false") }}
 ---
 apiVersion: v1
 kind: Service
@@ -49,7 +50,7 @@ spec:
         - command: [sh, -c, "trap exit TERM; sleep inf & wait"]
         {{- else }}
         - command: [dfs, {{ $role }}, --config, /etc/dfs/node.toml]
-          {{- include "dfs.probes" . | nindent 10 }}
+          {{- include (ternary "dfs.probesAfterRepair" "dfs.probes" $waitsForRepair) . | nindent 10 }}
         {{- end }}
           {{- include "dfs.container" $this | nindent 10 }}
           {{- include "dfs.unprivileged" 10001 | nindent 10 }}
@@ -60,6 +61,9 @@ spec:
             - {name: data, mountPath: /var/lib/dfs}
             - {name: tmp, mountPath: /tmp}
             - {name: key, mountPath: /etc/dfs/ca.pem, subPath: ca.pem}
+            {{- if $waitsForRepair }}
+            - {name: key, mountPath: /etc/dfs/cluster.toml, subPath: cluster.toml}
+            {{- end }}
             # The pod sees only its own key.
             {{- range list "toml" "pem" "key" }}
             - {name: key, mountPath: /etc/dfs/node.{{ . }}, subPathExpr: $(POD_NAME).{{ . }}}

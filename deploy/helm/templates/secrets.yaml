@@ -13,6 +13,9 @@ kind: Secret
 {{ include "dfs.metadata" (list $ $role) }}
 data:
   ca.pem: {{ $ca }}
+  {{- if eq $role "datanode" }}
+  cluster.toml: {{ include "dfs.clusterFile" (list $ $role) | b64enc }}
+  {{- end }}
   {{- range $number, $name := (get $.Values $role).nodes }}
   {{- if not (and (hasPrefix $prefix $name) (hasKey $holders $name)) }}
   {{- fail (printf "there is no key for the %s %q; `dfs cluster helm --%ss N` issues %s1 to %sN" $role $name $role $prefix $prefix) }}
