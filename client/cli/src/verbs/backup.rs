@@ -179,10 +179,7 @@ fn explain_start(context: &Context, namenode: &str, others: &[String]) -> Result
     };
     context.out.say(escape(&format!("Next: start {namenode}{others}. The cluster starts in safe mode:")))?;
     context.out.command("dfs safe-mode")?;
-    context.out.warning(
-        "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke` as soon as the \
-         namenodes run, and each `dfs s3 key remove` before the gateways do",
-    );
+    context.out.note("S3 access keys stay disabled until you confirm them; see `dfs s3 key list`");
     Ok(())
 }
 

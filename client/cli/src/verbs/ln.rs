@@ -89,14 +89,13 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                     remote.dfs.make(&remote.caller, parent, &new, node, 0o777, options).await.map_err(at_link)?;
                 }
             }
-            if new != name {
-                if let Err(error) =
+            if new != name
+                && let Err(error) =
                     rename_over(&remote.dfs, &remote.caller, (parent, &new), (parent, &name), None).await
-                {
-                    // Best effort: what is told is why it could not get its name.
-                    let _ = remote.dfs.unlink(&remote.caller, parent, &new).await;
-                    return Err(at_link(error));
-                }
+            {
+                // Best effort: what is told is why it could not get its name.
+                let _ = remote.dfs.unlink(&remote.caller, parent, &new).await;
+                return Err(at_link(error));
             }
             Ok(())
         })

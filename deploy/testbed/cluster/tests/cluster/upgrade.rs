@@ -73,6 +73,8 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert!(cluster.run(["status"]).unwrap().contains("not finalized"));
     assert_eq!(backup_version(), PREVIOUS_STATE_VERSION);
 
+    let new_feature = || cluster.run(["config", "set", "quota-history", "on"]);
+    expect_error(new_feature(), "`dfs upgrade finalize`");
     // The features of the previous release stay on.
     cluster.run(["fsck", "--accept-loss"]).unwrap();
     enable_versioning(&cluster).unwrap();
@@ -106,6 +108,8 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     }
     assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], true);
     assert_eq!(backup_version(), STATE_VERSION);
+    assert_eq!(cluster.run(["config", "get", "quota-history"]).unwrap().trim(), "off");
+    new_feature().unwrap();
     assert_eq!(keys(&cluster), listed_before);
     let refusal = ask_as_previous(&cluster, &open).unwrap_err();
     assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");

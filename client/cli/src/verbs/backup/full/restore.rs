@@ -90,6 +90,10 @@ impl Restore {
             escape(&config.name)
         ))?;
         context.out.say("Every datanode must be restored too, and started.")?;
+        context.out.warning(
+            "keys that were revoked after the backup are valid again; repeat each `dfs cluster revoke` as soon as the \
+             namenodes run",
+        );
         crate::verbs::backup::explain_start(context, &config.name, &others)
     }
 

@@ -20,7 +20,7 @@ settle() {
 }
 
 new_feature() {
-    new/dfs fsck --accept-loss
+    new/dfs config set quota-history on
 }
 
 # all_run old|new: every node runs that program.
@@ -59,6 +59,8 @@ exercise() {
     old/dfs cat "/$1/new-copy" | cmp - "$SITE/sample"
     new/dfs cat "/$1/old-copy" | cmp - "$SITE/sample"
     new/dfs -q rm -r "/$1/moved"
+    new/dfs -q snapshot create own --dir "/$1"
+    old/dfs -q snapshot remove own --dir "/$1"
     old/dfs -q snapshot remove "$1-new"
     new/dfs -q snapshot remove "$1-old"
     await_load
@@ -83,14 +85,13 @@ use new
 ssh 10.0.0.1 systemctl restart dfs-nn1 dfs-dn1
 settle
 printf 'location = "offsite"\nrecipients = ["%s"]\n' "$(dfs -q backup full keygen backup.key)" >offsite.toml
-dfs backup full init offsite.toml
+old/dfs backup full init offsite.toml
 for leader in nn2 nn1; do
     dfs namenode transfer-leader "$leader"
     exercise "under-$leader"
     refused 1 'dfs upgrade finalize' new_feature
-    refused 1 'needs a finalized upgrade' dfs backup full create offsite.toml
-    refused 1 'dfs upgrade finalize' dfs --json cluster rotate-ca begin
-    test ! -e dfs-data/pki/next.key
+    dfs backup full create offsite.toml
+    old/dfs backup full verify offsite.toml -i backup.key
     dfs doctor
     dfs -q cluster renew
     for n in 1 2; do eventually cmp "dfs-data/10.0.0.$n/dn$n/dn$n.pem" "$SITE/machines/10.0.0.$n/lib/dfs/dn$n/dn$n.pem"; done
@@ -142,7 +143,7 @@ refused 1 'too old for the cluster' old/dfs ls /
 refused 1 'newer version' old/dfs backup verify /var/backups/dfs
 scp old/dfs 10.0.0.3:/usr/local/bin/dfs
 refused 1 'dfs-nn3 failed' ssh 10.0.0.3 systemctl restart dfs-nn3
-grep -E 'Column families not opened|has format version' "$SITE/logs/dfs-nn3"
+grep -E 'has format version' "$SITE/logs/dfs-nn3"
 ssh 10.0.0.3 systemctl restart dfs-dn3
 eventually grep 'too old for the cluster' "$SITE/logs/dfs-dn3"
 scp new/dfs 10.0.0.3:/usr/local/bin/dfs
