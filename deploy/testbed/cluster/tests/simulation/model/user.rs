@@ -4,16 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use dfs_client::{Dfs, Error, ErrorKind, OpenMode, RemoveOptions, RenameMode};
+use dfs_client::internal::files::replace::{Authority, Replacement};
+use dfs_client::{Dfs, Error, ErrorKind, NewFile, OpenMode, RemoveOptions, RenameMode};
 use dfs_cluster::Dice;
 use dfs_hdfs::internal::DirectGateway;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::info;
 
+use super::checks::contents::newest_in_trash;
 use super::gateway::Draft;
 use super::plan::{Feature, Operation, Step};
 use super::state::{
-    Backup, DIRECTORIES, FileId, State, TRASH_RETENTION, Trashed, Uncertain, Version, content, file_of, folder, path,
+    Backup, DIRECTORIES, FileId, State, TRASH_RETENTION, Trashed, Uncertain, Version, content, folder, path,
 };
 use super::{ROOT, layout};
 use crate::bed::Bed;
@@ -323,10 +325,19 @@ impl User {
 
     pub async fn remove(&mut self, file: FileId) -> Result<()> {
         let (path, old) = self.current(file);
-        let trashed = Trashed::from_now(old.bytes);
+        let trashed = Trashed::from_now(old.bytes.clone());
+        let is_by_replacement = self.has_trash && self.client == GATEWAY && self.number.is_multiple_of(2);
         let calls = async |dfs: &Dfs| {
             let (parent, name) = dfs.parent_and_name(&ROOT, path).await?;
-            dfs.unlink(&ROOT, parent, &name).await.map(drop)
+            if !is_by_replacement {
+                return dfs.unlink(&ROOT, parent, &name).await.map(drop);
+            }
+            // The trash gets the file from the replacement, and not from the removal of its copy.
+            let copy = dfs.create_nameless(&ROOT, parent, NewFile::default()).await?;
+            copy.write(0, old.bytes).await?;
+            Box::pin(Replacement::new(dfs, &ROOT, Authority::User, &copy).publish(&copy, (parent, &name))).await?;
+            copy.close().await?;
+            dfs.remove_tree_with(&ROOT, parent, &name, RemoveOptions { skip_trash: true, wait: true }).await
         };
         let feature = if self.has_trash { Feature::Trash } else { Feature::Writes };
         if self.change(feature, file, None, calls).await? && self.has_trash {
@@ -376,8 +387,8 @@ impl User {
             self.state.trash.iter().filter(|(_, entry)| entry.expires > Instant::now() + TRASH_RETENTION * 3 / 4);
         let Some((file, bytes)) = fresh.next().map(|(file, entry)| (*file, entry.bytes.clone())) else { return Ok(()) };
         self.state.trash.remove(&file);
-        let from = entries.keys().find(|path| file_of(path) == Some(file));
-        let from = from.with_context(|| format!("check `trash`: file {file} was purged early"))?;
+        let from =
+            newest_in_trash(&entries, file).with_context(|| format!("check `trash`: file {file} was purged early"))?;
         let calls = async |dfs: &Dfs| rename(dfs, from, &path(directory, file)).await;
         self.change(Feature::Trash, file, Some(Version { directory, bytes }), calls).await.map(drop)
     }

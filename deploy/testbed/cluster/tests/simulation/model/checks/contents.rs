@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::objects;
 use crate::model::ROOT;
 use crate::model::layout::files_below;
-use crate::model::state::{DIRECTORIES, Objects, State, Tree, Version, file_of, folder, top};
+use crate::model::state::{DIRECTORIES, FileId, Objects, State, Tree, Version, file_of, folder, top};
 use crate::model::user::User;
 
 /// Returns the current tree, in which no file is uncertain any more.
@@ -62,11 +62,17 @@ pub async fn read_all(dfs: &Dfs, files: impl Iterator<Item = &Attr>) -> Vec<Resu
     contents
 }
 
+/// A removal that failed after its replacement has left an older entry.
+pub fn newest_in_trash(entries: &BTreeMap<String, Attr>, file: FileId) -> Option<&String> {
+    let of_file = entries.iter().filter(|(path, _)| file_of(path) == Some(file));
+    of_file.max_by_key(|(_, attr)| attr.crtime).map(|(path, _)| path)
+}
+
 pub async fn compare_trash(dfs: &Dfs, state: &State) -> Result<()> {
     let entries = files_below(dfs, "/.trash").await?;
     for (file, expected) in &state.trash {
         let read = async {
-            let path = entries.keys().find(|path| file_of(path) == Some(*file)).context("it was purged early")?;
+            let path = newest_in_trash(&entries, *file).context("it was purged early")?;
             anyhow::Ok(dfs.read_file(&ROOT, path).await?)
         };
         match read.await {
