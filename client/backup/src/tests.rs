@@ -177,10 +177,9 @@ async fn other_clusters_keys_and_formats_are_refused() {
     repository.save_keys(CLUSTER, None, "keys".into()).await.unwrap();
     let stranger = Identity::parse(&Identity::generate().0).unwrap();
     assert_eq!(repository.load_keys(&stranger).await.unwrap_err().kind, ErrorKind::AccessDenied);
-    let other = Repository::open(&folder(&dir), None).await.unwrap();
-    assert!(other.require_writable(CLUSTER).unwrap_err().message.contains("`recipients` differs"));
+    assert!(Repository::open(&folder(&dir), None).await.err().unwrap().message.contains("`recipients` differs"));
     assert_eq!(Repository::init(&folder(&dir), CLUSTER).await.unwrap_err().kind, ErrorKind::Exists);
-    fs::write(dir.path().join(format::HEADER), r#"{"format": 2}"#).unwrap();
+    fs::write(dir.path().join(format::HEADER), r#"{"format": 3}"#).unwrap();
     assert!(Repository::open(&folder(&dir), None).await.err().unwrap().message.contains("newer version"));
 }
 
