@@ -183,6 +183,14 @@ def test_a_promoted_bucket_has_its_versions_and_settings(cluster, alice, own, pa
         mirror("run")
         assert (described(there, own), settings(there)) == (described(alice, own), settings(alice))
 
+        # A change of the settings alone closes and reopens the target's directory, which has the guest in its ACL.
+        grant = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{own}/*"}
+        alice.put_bucket_policy(Bucket=own, Policy=json.dumps({"Statement": [grant]}))
+        mirror("run")
+        alice.delete_bucket_policy(Bucket=own)
+        mirror("run")
+        assert west.dfs("getfacl", path) == cluster.dfs("getfacl", path)
+
         # Version 0.3.0 left a target without these attributes.
         west.dfs("setfattr", "-x", "trusted.dfs.s3.mirrored", path)
         west.dfs("setfattr", "-x", "trusted.dfs.s3.version", f"{path}/{HISTORY}/*")

@@ -2,7 +2,7 @@
 
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::NewNode;
-use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SetAttr, SetTime};
+use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SetAttr, SetTime, XattrKinds};
 
 use super::ROOT;
 use super::delta::{Change, OLD};
@@ -165,7 +165,13 @@ impl Content<'_> {
 
     /// The fingerprints reveal an inexact result.
     pub async fn set_attributes(&self, want: &Attr, current: &Attr) -> Result<()> {
-        Box::pin(attributes::copy(self.source, self.target, &ROOT, want, current)).await.map(drop)
+        Box::pin(attributes::copy(self.source, self.target, &ROOT, want, current)).await?;
+        // The mark has closed the directory, and the leader does not let the first change reopen it for S3's guest.
+        if want.kind == FileKind::Directory && want.xattrs.contains(XattrKinds::ACCESS_ACL) && is_unfinished(current) {
+            let reopened = self.target.getattr(&ROOT, current.inode).await?;
+            Box::pin(attributes::copy(self.source, self.target, &ROOT, want, &reopened)).await?;
+        }
+        Ok(())
     }
 }
 
