@@ -198,7 +198,7 @@ impl Namenode {
         if is_own && !matches!(tokio::time::timeout(CONFIRM, self.read_barrier()).await, Ok(Ok(()))) {
             return None;
         }
-        leader
+        leader.filter(|_| is_own || !self.consensus.has_lost_leader())
     }
 
     /// For how long from `now` on this node certainly leads, with all that was acknowledged in its rows.

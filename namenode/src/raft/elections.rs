@@ -55,11 +55,13 @@ struct Heard {
     promised_until: Instant,
     /// When an append was last accepted.
     appended: Option<Instant>,
+    /// The leader has been silent for an election timeout, and no majority has agreed to an election.
+    has_lost_leader: bool,
 }
 
 impl Ear {
     pub fn new(timeouts: Timeouts, now: Instant) -> Ear {
-        let heard = Heard { timeouts, stand_at: now, promised_until: now, appended: None };
+        let heard = Heard { timeouts, stand_at: now, promised_until: now, appended: None, has_lost_leader: false };
         let ear =
             Ear { heard: Arc::new(Mutex::new(heard)), any: Arc::new(watch::channel(false).0), turn: Arc::default() };
         ear.put_off(now);
@@ -102,7 +104,13 @@ impl Ear {
         let mut heard = self.heard.lock();
         if now >= heard.promised_until {
             heard.stand_at = now + draw(AGAIN);
+            heard.has_lost_leader = true;
         }
+    }
+
+    /// Raft names the last leader until an election starts, which needs a majority.
+    pub fn has_lost_leader(&self) -> bool {
+        self.heard.lock().has_lost_leader
     }
 
     /// Does what a leader has asked for. Raft hears nobody meanwhile, and the leader is there.
@@ -125,6 +133,7 @@ impl Ear {
     fn put_off(&self, now: Instant) {
         let mut heard = self.heard.lock();
         heard.promised_until = now + heard.timeouts.max;
+        heard.has_lost_leader = false;
         // Another one may have heard it up to a heartbeat later, and gives no vote before its own promise is over. The
         // range is many times what a vote takes, so two seldom stand at once. openraft by itself would wait from `min`
         // to `max` once more, drawn once for good.
@@ -264,6 +273,19 @@ mod tests {
         assert!(!ear.is_due(Instant::now()));
         tokio::time::sleep(2 * HEARTBEAT).await;
         assert!(ear.is_due(Instant::now()));
+    }
+
+    #[test]
+    fn a_node_without_a_majority_forgets_its_leader_until_it_hears_one() {
+        let start = Instant::now();
+        let ear = Ear::new(Timeouts { heartbeat: MAX / 10, min: MAX / 2, max: MAX }, start);
+        ear.leader(start);
+        ear.objection(start + MAX / 2);
+        assert!(!ear.has_lost_leader());
+        ear.objection(start + 2 * MAX);
+        assert!(ear.has_lost_leader());
+        ear.leader(start + 3 * MAX);
+        assert!(!ear.has_lost_leader());
     }
 
     #[test]

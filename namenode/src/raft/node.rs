@@ -157,6 +157,7 @@ pub struct Consensus {
     /// How long a follower that has accepted an append votes for nobody else.
     pub(super) promise: Duration,
     standing: watch::Receiver<Standing>,
+    ear: Ear,
 }
 
 impl Consensus {
@@ -242,6 +243,7 @@ impl Consensus {
             promise: timeouts.max,
             standing: standing.clone(),
             raft: raft.clone(),
+            ear: ear.clone(),
         };
         Ok((consensus, RaftServer::new(raft, ear, lease, disk, presences, standing, silent_until)))
     }
@@ -272,6 +274,11 @@ impl Consensus {
     /// Who leads, as far as this node knows.
     pub fn leader(&self) -> Option<u64> {
         self.standing.borrow().leader
+    }
+
+    /// Whether the namenode that `leader` names has fallen silent.
+    pub fn has_lost_leader(&self) -> bool {
+        self.ear.has_lost_leader()
     }
 
     pub fn queued_proposals(&self) -> usize {
