@@ -66,6 +66,7 @@ mod metrics;
 mod mode;
 mod ranges;
 mod recorder;
+mod turn;
 
 pub use api::dfs::Dfs;
 pub use api::file::File;
@@ -150,11 +151,13 @@ pub mod internal {
     pub use crate::api::publish::publish_over;
     pub use crate::api::restart;
     pub use crate::api::rotation;
+    pub use crate::api::tokens;
     pub use crate::api::upgrade::state_version;
     pub use crate::api::urls;
     pub use crate::cluster::hadoop::{HadoopCall, Sent};
     pub use crate::config::discovery;
     pub use crate::engine::loss::MountInfo;
+    pub use crate::ranges::RangeSet;
     pub use dfs_meta::internal::is_secret_xattr;
     pub use dfs_meta::internal::{DISABLED_S3_KEY_PREFIX, QuotaRedirect, S3_GUEST_ID, S3_KEY_PREFIX};
 

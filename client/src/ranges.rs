@@ -1,9 +1,11 @@
 //! A set of byte ranges that merges what touches.
 
+#![expect(missing_docs, reason = "only `internal` exports it")]
+
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) struct RangeSet {
+pub struct RangeSet {
     /// Start to end (exclusive); neither empty, overlapping nor touching.
     ranges: BTreeMap<u64, u64>,
     /// In all of them.

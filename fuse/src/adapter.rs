@@ -365,7 +365,8 @@ impl Filesystem for Adapter {
         reply: ReplyData,
     ) {
         // Only direct reads name a lock owner.
-        let cached_by = lock_owner.is_none().then(|| request.pid());
+        let cached_by =
+            lock_owner.is_none().then(|| (request.pid(), self.fs.page_locks.read(self.inode(ino), offset, size)));
         let handle = handle_in(fh);
         let call = call!("read", request, ino, offset, size);
         let read = move |fs: Arc<Fs>| async move {
@@ -399,7 +400,9 @@ impl Filesystem for Adapter {
             Err(error) => return reply.error(errno(error)),
         };
         let call = call!("write", request, ino, offset, size);
+        let locked = self.fs.page_locks.write(self.inode(ino), offset.saturating_add(size as u64));
         let write = move |fs: Arc<Fs>| async move {
+            let _locked = locked;
             fs.write(who, handle, place, synced, payload).await.inspect(|len| TRAFFIC.written.increment((*len).into()))
         };
         self.start(call, write, written(reply));

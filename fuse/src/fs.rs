@@ -6,6 +6,7 @@
 pub mod admission;
 mod attributes;
 pub mod caller;
+mod coherence;
 pub mod directory;
 pub mod errno;
 pub mod file;
@@ -21,6 +22,7 @@ mod moves;
 mod names;
 mod open_inodes;
 mod page_cache;
+pub mod recalled_pages;
 mod recovery;
 mod rights;
 mod sqlite;
@@ -43,6 +45,7 @@ use locks::Locks;
 use moves::Moves;
 use open_inodes::OpenInodes;
 use page_cache::DropPages;
+use recalled_pages::PageLocks;
 use sync_flag::SyncFlag;
 use targets::Targets;
 
@@ -60,6 +63,7 @@ pub struct Fs {
     handles: Handles,
     open_inodes: Arc<OpenInodes>,
     drop_pages: OnceLock<DropPages>,
+    pub page_locks: Arc<PageLocks>,
     locks: Locks,
     moves: Moves,
     targets: Targets,
@@ -93,6 +97,7 @@ impl Fs {
             handles,
             open_inodes,
             drop_pages: OnceLock::new(),
+            page_locks: Arc::default(),
             locks,
             moves: Moves::new(),
             targets,

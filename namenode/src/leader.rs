@@ -22,6 +22,7 @@ mod sessions;
 mod snapshots;
 mod space;
 mod term;
+mod tokens;
 mod watches;
 
 use std::time::Duration;
@@ -46,6 +47,7 @@ pub use sessions::Sessions;
 pub use snapshots::{Snapshots, Taking};
 pub use space::{Allocating, Capacity, Space, writable_bytes};
 pub use term::TermState;
+pub use tokens::Tokens;
 pub use watches::{Changed, Watches};
 
 /// How long the leader may take to answer a request; longer than a proposal's own deadline.

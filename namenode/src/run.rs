@@ -209,6 +209,7 @@ async fn stop(
     // 1. Nothing new comes in; workers end after their step, requests get the time to finish.
     tasks.cancel();
     namenode.watches.break_streams();
+    namenode.term.tokens.break_streams();
     namenode.term.orders.stop();
     namenode.term.exports.clear();
     while servers.join_next().await.is_some() {}

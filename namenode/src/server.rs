@@ -30,6 +30,7 @@ mod settings;
 pub mod snapshots;
 pub mod status;
 pub mod stripes;
+mod tokens;
 pub mod upgrade;
 mod write_behind;
 
@@ -38,7 +39,7 @@ use std::time::Duration;
 
 use dfs_meta::internal::Effects;
 use dfs_meta::rows;
-use dfs_proto::internal::{Added, AnyRequest, Extended, Qualified, Qualifier};
+use dfs_proto::internal::{Added, AddedRequest, AnyRequest, Extended, Qualified, Qualifier};
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::console::ConsoleRequest;
@@ -275,7 +276,11 @@ impl Handler for Server {
                 Box::pin(self.answer(connection, &mut send, request, Some(qualifier), id)).await
             }
             Ok((Extended::Added(Added::Request(request)), id)) => {
+                let streaming = if let AddedRequest::TokenStream { session } = request { Some(session) } else { None };
                 let reply = Box::pin(added::serve(&self.namenode, connection, request, id)).await;
+                if let Some(session) = streaming.filter(|_| reply.is_ok()) {
+                    return Box::pin(tokens::stream(&self.namenode, peer.id, session, send, recv)).await;
+                }
                 return Box::pin(send_reply(peer, send, reply)).await;
             }
             Err(error) => Err(error),

@@ -29,5 +29,6 @@ pub(crate) mod quotas;
 #[doc(hidden)]
 pub mod rotation;
 pub mod stripes;
+pub(crate) mod tokens;
 pub mod upgrade;
 pub mod write_behind;

@@ -98,6 +98,7 @@ fn samples() -> Samples {
     add!(add_enum: gateway::Condition, gateway::LeaseChange);
     add!(add_enum: internal::QuotaRequest, internal::QuotaReply);
     add!(add_enum: internal::AddedRequest, internal::AddedReply, internal::Qualifier);
+    add!(add_enum: internal::tokens::FromMount, internal::tokens::ToMount, internal::tokens::TokenMode);
     add!(add_struct: meta::Revocation, meta::RevocationDone);
     add!(add_enum: node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
     add!(add_enum: admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);

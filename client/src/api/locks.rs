@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
-use dfs_proto::msg::meta::{Answer, LockClaim, LockOwner, LockRange, MetaReply, MetaRequest, Op, OpReply, Query};
+use dfs_proto::msg::meta::{
+    Answer, LockClaim, LockMode, LockOwner, LockRange, MetaReply, MetaRequest, Op, OpReply, Query,
+};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
@@ -44,7 +46,7 @@ impl Dfs {
         let Some(mut book) = self.book(session, inode).await? else {
             return self.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|_| false);
         };
-        if book.is_full() {
+        if book.is_full() || book.is_due(Instant::now()) {
             book = self.client.return_delegation(inode, book).await?;
         }
         if !book.decides() && book.wants_delegation() {
@@ -137,7 +139,15 @@ impl Dfs {
         let request = MetaRequest::AwaitLock { session, inode, claim, detect_deadlock, wait_ms };
         let attempt = ATTEMPT + Duration::from_millis(wait_ms);
         match self.client.group.call(&request, attempt, self.client.deadline()).await {
-            Ok(MetaReply::Done) => Ok(Chance::Now),
+            Ok(MetaReply::Done) => {
+                if claim.mode == LockMode::Exclusive
+                    && claim.range == LockRange::ALL
+                    && let Some(mut book) = self.book(session, inode).await?
+                {
+                    book.woken();
+                }
+                Ok(Chance::Now)
+            }
             Ok(_) => Err(unexpected_answer("AwaitLock")),
             Err(failed) if failed.error.kind == ErrorKind::WouldBlock => Ok(Chance::NotYet),
             Err(failed) => Err(self.lock_error(session, failed.error)),

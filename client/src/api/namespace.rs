@@ -108,9 +108,12 @@ impl Dfs {
             replication: options.replication,
             private: false,
         };
+        let (tokens, group) = (&self.client.tokens, &self.client.group);
+        let before = tokens.before_open(group.leader());
         if let Some(open) = options.open
             && let Some((attr, handle)) = self.client.create_delegated(caller, &op, open).await?
         {
+            tokens.opened(attr.inode, before, group.leader());
             self.client.quotas.count_creation();
             self.client.note_name(parent, name, &attr);
             return Ok(Made { attr, created: true, file: Some(File::new(handle)) });
@@ -120,7 +123,15 @@ impl Dfs {
         };
         self.client.note_name(parent, name, &attr);
         let file = match (options.open, grant) {
-            (Some(mode), Some(grant)) => Some(File::new(self.client.opened(caller, &attr, &grant, mode))),
+            (Some(mode), Some(grant)) => {
+                let handle = self.client.opened(caller, &attr, &grant, mode);
+                match created {
+                    true => tokens.opened(attr.inode, before, group.leader()),
+                    // The report of an earlier close may have crossed the request.
+                    false => tokens.doubt_open(attr.inode),
+                }
+                Some(File::new(handle))
+            }
             // The namenode has not heard of it yet; or it has by now, and may be asked.
             (Some(mode), None) => match self.client.opened_privately(caller, &attr, mode, created)? {
                 Some(handle) => Some(File::new(handle)),

@@ -31,6 +31,7 @@ use crate::engine::open::tracking::Holding;
 use crate::engine::private::{Change, Private};
 use crate::engine::quota::Quotas;
 use crate::engine::read::Reads;
+use crate::engine::tokens::{self, Tokens};
 use crate::engine::trash::Removals;
 use crate::engine::write::Writes;
 use crate::error::{Error, Result, unexpected_answer};
@@ -54,6 +55,7 @@ pub(crate) struct Client {
     pub ahead: OpenedAhead,
     pub cached_opens: CachedOpens,
     pub locks: Books,
+    pub tokens: Arc<Tokens>,
     pub epochs: Epochs,
     pub writes: Writes,
     pub losses: Losses,
@@ -94,6 +96,7 @@ impl Client {
             ahead: OpenedAhead::default(),
             cached_opens: CachedOpens::default(),
             locks: Books::default(),
+            tokens: Arc::default(),
             epochs: Epochs::default(),
             writes: Writes::new(&options),
             losses: Losses::new(),
@@ -353,7 +356,10 @@ impl Client {
             self.private.session_over(session, &session_lost());
             self.abandon_writes(&session_lost(), |file| self.fail_file(file, &session_lost()));
             self.files.session_over();
+        } else {
+            return;
         }
+        tokens::forget_session(self);
     }
 
     /// Stops the background tasks, and closes the session and the connections.

@@ -298,7 +298,8 @@ async fn wait_until(over: Option<Moment>) {
 impl Client {
     pub fn lend(&self, attr: &Attr, at_most: Duration) -> Duration {
         let now = Moment::now();
-        let lend = |believed| self.watch.lent.lend(attr.inode, now, believed, at_most);
+        let lend =
+            |believed| self.tokens.while_sized(attr, || self.watch.lent.lend(attr.inode, now, believed, at_most));
         match self.private.while_held(attr, &self.files, || lend(self.lease_ends(now))) {
             Some(lent) => lent.unwrap_or_default(),
             None => self.watch.while_believed(attr, now, lend).unwrap_or_default(),

@@ -78,6 +78,11 @@ impl Client {
                     return Ok(handle);
                 }
             }
+            let before = self.tokens.before_open(self.group.leader());
+            let covered = |handle: Handle| {
+                self.tokens.opened(inode, before, self.group.leader());
+                Ok(handle)
+            };
             let only_read = mode.read && !mode.write;
             if only_read && self.cached_opens.holds(inode) {
                 // Renews the cache lease if it has expired. The open reports any error that persists.
@@ -88,7 +93,7 @@ impl Client {
                 }
             }
             if only_read && let Some(handle) = self.open_from_ahead(caller, inode, mode) {
-                return Ok(handle);
+                return covered(handle);
             }
             let _opening = self.opening(inode).await;
             let OpenedFile { attr, grant, front } = match only_read {
@@ -100,7 +105,7 @@ impl Client {
             };
             let handle = self.opened(caller, &attr, &grant, mode);
             self.learn_front(&handle.file, front);
-            Ok(handle)
+            covered(handle)
         })
     }
 

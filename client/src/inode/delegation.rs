@@ -35,6 +35,8 @@ pub(crate) struct Delegation {
     heat: Heat,
     ended: Option<Instant>,
     refused: Option<Instant>,
+    /// The last delegation saved many commits.
+    was_useful: bool,
     /// `Inner::foreign_changes` at the last append.
     foreign_changes: u64,
     /// The last append that was buffered because the file was in a delegated directory.
@@ -62,6 +64,7 @@ impl Default for Delegation {
             heat,
             ended: None,
             refused: None,
+            was_useful: false,
             foreign_changes: 0,
             held_append: None,
         }
@@ -90,6 +93,11 @@ impl Delegation {
         self.heat.rises(now) && self.refused.is_none_or(|refused| now.duration_since(refused) >= REFUSED_PAUSE)
     }
 
+    /// Whether to ask at the first call of a turn.
+    pub fn is_wanted_again(&mut self, now: Instant) -> bool {
+        std::mem::take(&mut self.was_useful) && self.ended.is_some_and(|ended| now.duration_since(ended) < IDLE)
+    }
+
     /// Starts counting again if another client has changed the file since the last call.
     pub fn require_alone(&mut self, foreign_changes: u64) {
         if std::mem::replace(&mut self.foreign_changes, foreign_changes) != foreign_changes {
@@ -110,6 +118,7 @@ impl Delegation {
     pub fn end(&mut self, now: Instant) -> bool {
         let Some(held) = self.held.take() else { return false };
         self.heat.ended(held.spared);
+        self.was_useful = held.spared >= 4 * CALLS_MIN;
         self.ended = Some(now);
         true
     }
@@ -196,7 +205,7 @@ impl Inner {
         Some(freed)
     }
 
-    fn size(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         self.attr.size_bytes.max(self.writes.end())
     }
 }

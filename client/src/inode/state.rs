@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 
 use crate::chunk::writer::ChunkWriter;
 use crate::error::Error;
@@ -46,6 +47,8 @@ pub(crate) struct FileState {
     pub stream: Slot,
     /// The file's journal, if it has one. Locked while a note is on its way.
     pub keeping: tokio::sync::Mutex<Keeping>,
+    /// The running calls that have pinned a token.
+    pub calls: Mutex<TaskTracker>,
 }
 
 pub(crate) struct Inner {
@@ -366,6 +369,7 @@ impl FileState {
             appends: AtomicUsize::new(0),
             stream: Slot::default(),
             keeping: tokio::sync::Mutex::default(),
+            calls: Mutex::default(),
         }
     }
 }

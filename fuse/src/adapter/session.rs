@@ -116,6 +116,7 @@ impl Connection {
             let node = if inode == root { INodeNo::ROOT } else { convert::node(inode) };
             device::forget_attributes(&fuse, node.0)
         }));
+        fs.start_tokens();
         // Dropping it would unmount, which is the job of `mount::point`.
         std::mem::forget(session.spawn()?);
         Ok(())

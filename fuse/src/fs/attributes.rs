@@ -1,6 +1,7 @@
 //! Attributes of inodes and of the whole file system.
 
 use dfs_client::Space;
+use dfs_client::internal::tokens::Use;
 use dfs_client::{Error, File};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr};
 
@@ -24,7 +25,10 @@ impl Fs {
     pub async fn getattr(&self, who: Requester, inode: InodeId, handle: Option<HandleId>) -> Result<Attr, Errno> {
         // Otherwise a read of data that was lost in a crash would find the end of the file, and no error.
         handle.map_or(Ok(()), |handle| self.handles.require_intact(handle))?;
-        match self.dfs.getattr(&who.caller(), inode).await {
+        let pinned = self.pin(inode, Use::Size).await?;
+        let found = self.dfs.getattr(&who.caller(), inode).await;
+        drop(pinned);
+        match found {
             // A program may still be in a removed directory, or have it open.
             Err(error) if error.kind == ErrorKind::Stale => self.known.removed_directory(inode).ok_or(Errno::STALE),
             Err(error) => Err(error.into()),
@@ -50,6 +54,10 @@ impl Fs {
             self.open_inodes.fills(inode, Fills::clear);
         }
         let by = file.as_deref().map(|file| file.client_file());
+        let _pinned = match set.size_bytes {
+            Some(_) => Some(Box::pin(self.pin_truncation(who, inode, by)).await?),
+            None => None,
+        };
         let mut caller = who.caller();
         // The kernel has removed set-group-id from the mode unless the caller may set it. The namenode would remove it
         // silently for a group or capability that it does not know of.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use dfs_client::internal::content_tag;
 use dfs_client::internal::restart::{SavedHandle, restore_handle, save_handle};
+use dfs_client::internal::tokens::Use;
 use dfs_client::{Dfs, File, MakeOptions, OpenMode};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, Caller, InodeId, Name};
@@ -21,6 +22,7 @@ use super::errno::Errno;
 use super::handles::{Handle, HandleId};
 use super::names::MODE_MASK;
 use super::open_inodes::OpenInodes;
+use super::recalled_pages::{PageLock, pages_around, pages_within};
 use crate::ledger::Record;
 
 /// The kernel opens a program in order to run it (`__FMODE_EXEC`; the number is part of the protocol).
@@ -121,8 +123,10 @@ impl Fs {
     async fn finish_open(&self, who: Requester, file: File, flags: i32, may_truncate: bool) -> Result<Opened, Errno> {
         if may_truncate && flags & libc::O_TRUNC != 0 && file.mode().write {
             self.open_inodes.changed(file.inode());
+            let _pinned = self.pin(file.inode(), Use::WRITE_ALL).await?;
             self.drop_privilege(who, &file.set_size(0).await?).await?;
         }
+        self.distrust_cache_if_shared(file.inode()).await;
         Ok(self.opened(file, (who.uid, who.gid)))
     }
 
@@ -160,14 +164,25 @@ impl Fs {
         self.handles.insert(Handle::File(Arc::new(opened.file)))
     }
 
-    /// Up to `len` bytes; fewer only at the end of the file. `cached_by` is the reading thread, unless the read bypasses
-    /// the page cache.
-    pub async fn read(&self, handle: HandleId, offset: u64, len: u32, cached_by: Option<u32>) -> Result<Bytes, Errno> {
+    /// Up to `len` bytes; fewer only at the end of the file. `cached_by` is the reading thread and its locked pages, unless
+    /// the read bypasses the page cache.
+    pub async fn read(
+        &self,
+        handle: HandleId,
+        offset: u64,
+        len: u32,
+        cached_by: Option<(u32, PageLock)>,
+    ) -> Result<Bytes, Errno> {
         let open = self.handles.file(handle)?;
         let range = offset..offset.saturating_add(len.into());
-        let _filling =
-            cached_by.map(|thread| self.open_inodes.fills(open.file.inode(), |fills| fills.begin(thread, range)));
-        self.check_locks(handle, open.file.inode()).await?;
+        let inode = open.file.inode();
+        self.check_locks(handle, inode).await?;
+        let _pinned = self.pin(inode, Use::Read(offset, len.into())).await?;
+        let _filling = cached_by.map(|(thread, locked)| {
+            drop(locked);
+            self.open_inodes.cached(inode, pages_around(range.clone()));
+            self.open_inodes.fills(inode, |fills| fills.begin(thread, range))
+        });
         // To the kernel's page cache a short answer is the end of the file, and what follows it in the page is zeros.
         // It asks for whole pages; anything else is a direct read, which may be given what there is.
         let for_pages = offset.is_multiple_of(PAGE) && u64::from(len).is_multiple_of(PAGE);
@@ -197,14 +212,32 @@ impl Fs {
         let inode = open.file.inode();
         let is_mapped = matches!(place, Place::Mapped(_));
         let is_direct = open.file.mode().append && !is_mapped;
+        let (written, call) = (offset..offset + u64::from(len), Use::Write(offset, len.into()));
+        let pinned = match place {
+            Place::At(_) => self.pin(inode, call).await?,
+            Place::Mapped(_) => self.pin_mapped(&open.file, call).await?,
+            Place::End { .. } => self.pin(inode, Use::Append).await?,
+        };
+        if !is_direct {
+            self.open_inodes.cached(inode, pages_within(written.clone()));
+        }
         let appending = is_direct.then(|| self.open_inodes.fills(inode, |fills| fills.begin_append(offset)));
+        let mut is_misplaced = false;
         match place {
             Place::End { .. } if is_direct => open.file.append_buffered(bytes).await?,
             // If O_APPEND was set by `fcntl`, the kernel has the bytes in its pages, where it saw the end.
+            Place::End { seen } => {
+                open.file.append_buffered(bytes).await?;
+                is_misplaced = open.file.attr().size_bytes != seen + u64::from(len);
+            }
             _ => open.positioned(&self.dfs).await?.write(offset, bytes).await?,
         }
+        if is_misplaced {
+            Box::pin(self.drop_recalled(inode, 0..u64::MAX)).await;
+        }
+        drop(pinned);
         if !is_mapped {
-            self.drop_overtaken(inode, who.thread, open.first_fill, offset..offset + u64::from(len)).await;
+            self.drop_overtaken(inode, who.thread, open.first_fill, written).await;
         }
         drop(appending);
         // Behind a write that goes through its cache the kernel asks for that itself.

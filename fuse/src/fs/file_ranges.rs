@@ -1,6 +1,7 @@
 //! Ranges of open files: allocating, punching, seeking data and holes, copying without moving bytes.
 
 use dfs_client::Fallocate;
+use dfs_client::internal::tokens::Use;
 use dfs_proto::limits::FILE_MAX;
 
 use super::caller::Requester;
@@ -34,6 +35,7 @@ impl Fs {
         let file = open.client_file();
         self.drop_privilege(who, &file.attr()).await?;
         self.open_inodes.changed(file.inode());
+        let _pinned = self.pin(file.inode(), Use::WRITE_ALL).await?;
         file.fallocate(&who.caller(), offset, len, how).await?;
         if self.sync_flag.is_set() { open.sync().await } else { Ok(()) }
     }
@@ -42,6 +44,7 @@ impl Fs {
     pub async fn seek(&self, handle: HandleId, offset: i64, whence: i32) -> Result<i64, Errno> {
         let open = self.handles.file(handle)?;
         let offset = u64::try_from(offset).map_err(|_| Errno::NO_SUCH_PLACE)?;
+        let _pinned = self.pin(open.client_file().inode(), Use::READ_ALL).await?;
         let found = match whence {
             libc::SEEK_DATA => holes::next_data(open.client_file(), offset).await?,
             libc::SEEK_HOLE => holes::next_hole(open.client_file(), offset).await?,
@@ -58,6 +61,7 @@ impl Fs {
         self.drop_privilege(who, &file.attr()).await?;
         self.open_inodes.changed(file.inode());
         let len = len.min(COPY_MAX);
+        let _pinned = self.pin_copy(source.client_file().inode(), file.inode()).await?;
         let done = file.copy_from(&who.caller(), source.client_file(), from.offset, to.offset, len).await?;
         if self.sync_flag.is_set() {
             target.sync().await?;

@@ -1,7 +1,9 @@
 //! What is known about each open file's pages in the kernel's cache.
 
 use std::collections::HashMap;
+use std::ops::Range;
 
+use dfs_client::internal::RangeSet;
 use dfs_proto::InodeId;
 use parking_lot::Mutex;
 
@@ -10,6 +12,8 @@ use super::page_cache::Fills;
 /// Files without a handle whose version is remembered. Each entry is about 40 bytes; forgetting one costs
 /// one more read from the cluster.
 const CLOSED_MAX: usize = 65_536;
+/// Separate ranges of cached pages that are tracked for one file.
+const RANGES_MAX: usize = 1024;
 
 /// Decides at each open whether the kernel may keep the pages it has. A version here is the client's `content_tag`.
 ///
@@ -35,6 +39,8 @@ struct Pages {
     writers: usize,
     /// `None` while the file has no writer.
     fills: Option<Box<Fills>>,
+    /// The pages that the kernel may have. `None` stands for all, until the first recall.
+    cached: Option<Box<RangeSet>>,
 }
 
 impl OpenInodes {
@@ -84,6 +90,30 @@ impl OpenInodes {
         if pages.handles == 0 {
             inodes.remove(&inode);
         }
+    }
+
+    /// The kernel is about to cache these pages.
+    pub fn cached(&self, inode: InodeId, range: Range<u64>) {
+        if let Some(pages) = self.inodes.lock().get_mut(&inode) {
+            pages.cached.iter_mut().for_each(|cached| cached.insert(range.start, range.end));
+            pages.cached.take_if(|cached| cached.len() > RANGES_MAX);
+        }
+    }
+
+    /// The pages in `range` that the kernel may have. The caller drops them.
+    pub fn take_cached(&self, inode: InodeId, Range { start, end }: Range<u64>) -> RangeSet {
+        let mut inodes = self.inodes.lock();
+        let Some(pages) = inodes.get_mut(&inode) else { return RangeSet::default() };
+        let cached = pages.cached.get_or_insert_with(|| {
+            let mut all = RangeSet::default();
+            all.insert(0, u64::MAX);
+            Box::new(all)
+        });
+        let mut taken = RangeSet::clone(cached);
+        taken.remove(0, start);
+        taken.remove(end, u64::MAX);
+        cached.remove(start, end);
+        taken
     }
 
     /// `None` if the file is not open for writing.

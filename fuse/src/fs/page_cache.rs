@@ -22,10 +22,10 @@ const FILLS_MAX: usize = 256;
 
 /// If a partly written page was not cached, the kernel keeps it locked until the write is answered. That page is not
 /// stale, but the mount cannot tell, and its invalidation finishes only after the answer.
-const LOCKED_WAIT: Duration = Duration::from_millis(100);
+pub(super) const LOCKED_WAIT: Duration = Duration::from_millis(100);
 
 /// How long a request waits for a concurrent read or append, which may be waiting for the cluster.
-const REQUEST_WAIT: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_WAIT: Duration = Duration::from_secs(5);
 
 /// Makes the kernel drop the cached pages of a range, or of the whole file.
 pub type DropPages = Arc<dyn Fn(InodeId, Option<Range<u64>>) + Send + Sync>;

@@ -78,7 +78,12 @@ impl Fs {
         // A descriptor keeps its access, whatever the file's mode is now.
         let caller = if self.lacks_root { Caller { uid, gid, groups: Vec::new() } } else { Caller::ROOT };
         match self.dfs.open(&caller, inode, mode).await {
-            Ok(file) => Handle::File(Arc::new(self.inherit_file(file, (uid, gid)))),
+            Ok(file) => {
+                let open = self.inherit_file(file, (uid, gid));
+                // Other mounts may have written since the old session ended.
+                self.drop_recalled(inode, 0..u64::MAX).await;
+                Handle::File(Arc::new(open))
+            }
             Err(error) => {
                 let errno = if error.kind == ErrorKind::Stale { Errno::STALE } else { Errno::IO };
                 Handle::Broken(Broken { inode, errno, had_lock: false })

@@ -9,6 +9,8 @@ pub use crate::machine::backup::credentials::{DISABLED_S3_KEY_PREFIX, S3_KEY_PRE
 pub use crate::machine::domain::redirect::QuotaRedirect;
 pub use crate::machine::effects::Effects;
 pub use crate::machine::hadoop::for_hadoop;
+pub use crate::machine::history::mounts::is_mount;
+pub use crate::machine::scope::claims::allowed_claim;
 pub use crate::machine::scope::departed::departed_delegations;
 pub use crate::machine::scope::screen::is_secret_xattr;
 pub use crate::machine::scope::screen::{require_unreserved, screen};

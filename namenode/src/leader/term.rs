@@ -1,6 +1,8 @@
 //! The soft state that is valid for one term only.
 
-use super::{Board, CheckIns, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space};
+use super::{
+    Board, CheckIns, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens,
+};
 use crate::server::moves::Moves;
 
 #[derive(Default)]
@@ -17,6 +19,7 @@ pub struct TermState {
     pub exports: Exports,
     pub lock_waits: LockWaits,
     pub check_ins: CheckIns,
+    pub tokens: Tokens,
 }
 
 impl TermState {
@@ -35,6 +38,7 @@ impl TermState {
             exports,
             lock_waits,
             check_ins,
+            tokens,
         } = self;
         orders.clear();
         reports.clear();
@@ -48,5 +52,6 @@ impl TermState {
         exports.clear();
         lock_waits.clear();
         check_ins.clear();
+        tokens.clear();
     }
 }

@@ -65,6 +65,9 @@ fn describe(request: &AddedRequest) -> Description {
         AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
         AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
+        AddedRequest::TokenStream { session } | AddedRequest::ClaimTokens { session, .. } => {
+            Description { session: Some(*session), ..of_mounts("tokens") }
+        }
     }
 }
 
@@ -86,6 +89,12 @@ async fn answer(
         AddedRequest::MountState(state) => super::losses::state_reported(namenode, state).await,
         AddedRequest::SettleMount { session } => super::losses::settle(namenode, connection.peer().id, session).await,
         AddedRequest::UnsettledMounts => super::losses::count_unsettled(namenode).await,
+        // The caller keeps the stream open.
+        AddedRequest::TokenStream { .. } => Ok(AddedReply::Done),
+        AddedRequest::ClaimTokens { session, claims } => {
+            namenode.read_barrier().await?;
+            super::tokens::claim(namenode, connection.peer().id, session, claims)
+        }
     }
 }
 

@@ -27,7 +27,7 @@ use crate::leader::{self, Knowledge, Recall};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
 use crate::server::placement::{allocation_turn, place};
-use crate::server::{moves, opens, write_behind};
+use crate::server::{moves, opens, tokens, write_behind};
 
 /// A session's description, for people.
 const DESCRIPTION_MAX: usize = 255;
@@ -203,6 +203,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     check_caller(&caller)?;
     heard(namenode, holder, id.session).await?;
     let effects = Effects::of(&op);
+    let rewritten = tokens::rewritten_by(&op, &effects);
     let Effects { name, grows, locks, returns_delegation, detaches_tree, closes_session, .. } = effects;
     let watching = life.filter(|_| effects.reports_entries).map(|life| (life, effects.owned_entries()));
     let [opened, unlinked] =
@@ -280,8 +281,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         }
     }
     drop(allocating);
-    if let OpReply::Made { attr, grant: Some(_), .. } | OpReply::MadeDelegated { attr, .. } = &reply {
+    if let OpReply::Made { attr, grant: Some(grant), .. } | OpReply::MadeDelegated { attr, grant, .. } = &reply {
         opens::opened(namenode, id.session, attr.inode).await.inspect_err(refused)?;
+        tokens::admit(namenode, attr, grant).await?;
     }
     drop(making);
     if detaches_tree {
@@ -293,6 +295,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     if closes_session {
         namenode.sessions.closed(id.session);
         namenode.opens.ended(id.session);
+        namenode.term.tokens.session_ended(id.session);
         namenode.term.space.session_ended(id.session);
         namenode.term.losses.session_ended(id.session);
         namenode.recalls.shared();
@@ -302,6 +305,8 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     }
     debug!(target: "audit", request = id.number, session = %id.session, uid = caller.uid, op = name, "mutation done");
     let changed = namenode.watches.consequences(id).await;
+    // Not earlier, or a mount could get its token back and still find the old version in its cache.
+    namenode.term.tokens.changed(id.session, &rewritten);
     if matches!(reply, OpReply::Chunks(_)) {
         let asker = Asker { caller: &caller, session: id.session, holder, now: namenode.consensus.now() };
         namenode.read(|view| query::sign_reply(view, &asker, &mut reply, &|node| namenode.liveness(node)))?;
@@ -404,7 +409,10 @@ pub async fn query(
     query: Query,
 ) -> Result<MetaReply, WireError> {
     let query = admit_query(namenode, holder, session, &caller, query).await?;
-    let answer = read(namenode, holder, session, &caller, &query).await?;
+    let mut answer = read(namenode, holder, session, &caller, &query).await?;
+    if let Ok(answer) = &mut answer {
+        tokens::admit_answer(namenode, answer).await?;
+    }
     if let (Query::Locate { inode, offset, len: LOCATE_SEQUENTIAL, .. }, Ok(_)) = (&query, &answer) {
         namenode.compaction_hints.read_sequentially(*inode, *offset);
     }

@@ -34,6 +34,7 @@ pub async fn closed(
 ) -> Result<MetaReply, WireError> {
     heard(namenode, client, session).await?;
     namenode.opens.closed(session, &inodes);
+    namenode.term.tokens.closed(session, &inodes);
     let held = namenode.read(|view| {
         let mut held = Vec::new();
         for inode in inodes {

@@ -1,8 +1,10 @@
 //! Takes up and gives up the lead.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dfs_meta::internal::is_mount;
 use dfs_meta::{Body, rows, rules};
 use dfs_proto::WireError;
 use dfs_proto::release::Release;
@@ -30,6 +32,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         if elected || (reigning.is_some() && !current.leads()) {
             namenode.reign.end();
             namenode.watches.clear();
+            namenode.term.tokens.clear();
         }
         if elected {
             match begin(&namenode, current.term, clock_deadline).await {
@@ -83,11 +86,16 @@ async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> 
         );
     }
     let lease = Duration::from_millis(config.lease_ms);
+    let mut mounts = BTreeSet::new();
+    for (session, _) in &sessions {
+        mounts.extend(namenode.read(|view| is_mount(view, *session))?.then_some(*session));
+    }
     namenode.opens.begin(sessions.iter().map(|(session, _)| *session));
     let sessions = sessions.into_iter().map(|(session, row)| (session, row.holder));
     namenode.sessions.begin(sessions, lease, Instant::now());
     namenode.sessions.cut_short(&revoked);
     namenode.term.reset();
+    namenode.term.tokens.await_claims(mounts, lease);
     let standing = namenode.consensus.standing();
     if !standing.leads() || standing.term != term {
         return Ok(false);

@@ -41,6 +41,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             }
         }
         expire(&namenode).await;
+        namenode.term.tokens.tick();
         settle(&namenode).await;
     }
 }
@@ -71,6 +72,7 @@ async fn expire(namenode: &Namenode) {
                 info!(target: "audit", %session, "session expired");
                 namenode.sessions.closed(session);
                 namenode.opens.ended(session);
+                namenode.term.tokens.session_ended(session);
                 namenode.term.space.session_ended(session);
                 namenode.term.losses.session_ended(session);
             }

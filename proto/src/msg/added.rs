@@ -38,6 +38,10 @@ pub enum AddedRequest {
     SettleMount { session: crate::SessionId },
     /// Counts the ended sessions whose pending changes are unaccounted for. Reply: `UnsettledMounts`.
     UnsettledMounts,
+    /// Reply: `Done`. The stream then carries `FromMount` and `ToMount` messages.
+    TokenStream { session: crate::SessionId },
+    /// Reply: `Done`.
+    ClaimTokens { session: crate::SessionId, claims: Vec<super::tokens::Claim> },
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

@@ -9,10 +9,13 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::heat::Heat;
+use crate::turn::{TURN, Turn};
 
 /// Locks taken in a short time after which a delegation is worth while. It costs hardly more than a lock, but others wait
 /// for it.
 const LOCKS_MIN: u32 = 4;
+/// A turn costs as many commits as one lock without a delegation.
+const TURN_LOCKS_MIN: u32 = 2;
 
 /// A file with more locks is left to the cluster: whoever wants a lock on it waits until all of them are handed over.
 const HELD_MAX: usize = 64;
@@ -31,6 +34,11 @@ pub(crate) struct Book {
     used: Instant,
     /// While the delegation is here.
     delegation: Option<OwnedSemaphorePermit>,
+    turn: Turn,
+    /// Since when another session waits for the delegation.
+    recalled: Option<Instant>,
+    /// The last request for the delegation met another session's lock.
+    was_blocked: bool,
 }
 
 /// A lock table without its delegation, as a hand-over passes it on.
@@ -53,12 +61,25 @@ impl Book {
 
     pub fn new(session: SessionId, now: Instant) -> Book {
         let heat = Heat::new(LOCKS_MIN);
-        Book { session, held: Vec::new(), heat, hot: false, doubtful: false, given: 0, used: now, delegation: None }
+        Book {
+            session,
+            held: Vec::new(),
+            heat,
+            hot: false,
+            doubtful: false,
+            given: 0,
+            used: now,
+            delegation: None,
+            turn: Turn::begin(now, TURN),
+            recalled: None,
+            was_blocked: false,
+        }
     }
 
     /// To be called before anything is done in a session: with an older one its locks are gone.
     pub fn enter(&mut self, session: SessionId, now: Instant) {
         self.used = now;
+        self.turn.note_use(now);
         if self.session != session {
             (self.session, self.delegation) = (session, None);
             self.held.clear();
@@ -98,12 +119,39 @@ impl Book {
     /// The delegation is here. `room` is for one.
     pub fn delegated(&mut self, room: OwnedSemaphorePermit) {
         (self.delegation, self.given, self.hot) = (Some(room), 0, false);
+        (self.turn, self.recalled) = (Turn::begin(Instant::now(), TURN), None);
     }
 
     /// The delegation was refused, or is given back.
     pub fn not_delegated(&mut self) {
         self.heat.ended(if self.decides() { self.given } else { 0 });
-        (self.delegation, self.hot) = (None, false);
+        // A session that has used its turn asks for the next one at once.
+        self.hot = self.decides() && self.recalled.is_some() && self.given >= TURN_LOCKS_MIN;
+        self.delegation = None;
+    }
+
+    /// The delegation was refused because another session has a lock.
+    pub fn blocked(&mut self) {
+        self.not_delegated();
+        self.was_blocked = true;
+    }
+
+    /// The leader has woken a waiter, so the other session's lock is probably gone.
+    pub fn woken(&mut self) {
+        self.hot |= std::mem::take(&mut self.was_blocked) && !self.decides();
+    }
+
+    pub fn recall(&mut self, now: Instant) {
+        self.recalled.get_or_insert(now);
+    }
+
+    /// Whether to return a recalled delegation now. A lock that is held then would have to be replicated, and would keep the
+    /// next session from getting the delegation.
+    pub fn is_due(&self, now: Instant) -> bool {
+        self.recalled.is_some_and(|since| match self.held.is_empty() {
+            true => !self.turn.lasts(now, false),
+            false => now >= since + 2 * TURN,
+        })
     }
 
     pub fn held(&self) -> impl Iterator<Item = LockClaim> {

@@ -17,6 +17,7 @@ use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::error::{Error, Result};
+use crate::turn::TURN_POLL;
 
 /// Delegations at one time.
 const DELEGATIONS_MAX: usize = 1024;
@@ -93,7 +94,7 @@ impl Client {
                     debug!(%inode, "received the lock delegation");
                     book.delegated(room);
                 }
-                Some(Err(failed)) if failed.error.kind == ErrorKind::WouldBlock => book.not_delegated(),
+                Some(Err(failed)) if failed.error.kind == ErrorKind::WouldBlock => book.blocked(),
                 // There may be one, or the session has ended.
                 _ => client.hand_over(inode, &mut book).await,
             }
@@ -184,7 +185,7 @@ impl Client {
             let Some(book) = book else { continue };
             let client = self.clone();
             tokio::spawn(async move {
-                let book = book.lock_owned().await;
+                let book = after_turn(book).await;
                 if let Err(error) = client.return_delegation(inode, book).await {
                     debug!(%inode, %error, "failed to return the lock delegation; will retry");
                 }
@@ -221,5 +222,18 @@ impl Client {
             self.watch.life(session);
         }
         self.return_soon(&idle);
+    }
+}
+
+/// Waits until the delegation is due, or a request for a lock has returned it.
+async fn after_turn(shared: Arc<tokio::sync::Mutex<Book>>) -> OwnedMutexGuard<Book> {
+    loop {
+        let mut book = shared.clone().lock_owned().await;
+        book.recall(Instant::now());
+        if !book.decides() || book.is_due(Instant::now()) {
+            return book;
+        }
+        drop(book);
+        tokio::time::sleep(TURN_POLL).await;
     }
 }

@@ -122,7 +122,7 @@ impl Client {
     }
 
     /// Whether the inode has a handle, or a prefetched or cached open.
-    pub(super) fn holds(&self, inode: InodeId) -> bool {
+    pub(crate) fn holds(&self, inode: InodeId) -> bool {
         self.ahead.holds(inode) || self.cached_opens.holds(inode) || self.files.is_open(inode)
     }
 
@@ -148,6 +148,7 @@ impl Client {
             }
             let request = MetaRequest::Closed { session: session.id(), inodes: page.clone() };
             let told = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await;
+            self.tokens.closed(&page);
             self.holding.inodes.lock().telling.clear();
             self.holding.told.notify_waiters();
             if let Err(failed) = told {

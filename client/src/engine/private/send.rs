@@ -318,7 +318,7 @@ impl Client {
             let request = MetaRequest::Announce { session, inodes: inodes.to_vec(), last: false };
             self.group.call(&request, ATTEMPT, deadline).await?;
         }
-        Ok(())
+        crate::engine::tokens::stream::claim(self, session, &open, deadline).await
     }
 
     /// What others will find in these files, or in any, and that they are open here.

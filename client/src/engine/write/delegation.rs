@@ -19,6 +19,7 @@ use crate::engine::client::Client;
 use crate::engine::write::file::require_size;
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Result, unexpected_answer};
+use crate::inode::delegation::Delegation;
 use crate::inode::dirty::{Mark, UPLOAD_MAX};
 use crate::inode::state::{FileState, Inner};
 use crate::mode::Fallocate;
@@ -42,7 +43,8 @@ impl Client {
     /// Appends across all clients, and returns before the commit if the file or its directory is delegated.
     pub async fn append_buffered(self: &Arc<Self>, file: &Arc<FileState>, bytes: Bytes) -> Result<()> {
         if self.private.is_wanted() && (1..=UPLOAD_MAX).contains(&(bytes.len() as u64)) {
-            {
+            // Mounts take turns, and each turn is worth a delegation.
+            if !self.tokens.is_shared(file.inode) {
                 let mut inner = file.inner.lock();
                 let foreign_changes = inner.foreign_changes;
                 inner.delegation.require_alone(foreign_changes);
@@ -115,8 +117,11 @@ impl Client {
     ) -> Result<bool> {
         let deadline = self.deadline();
         if !self.holds_delegation(file) {
-            if !file.inner.lock().delegation.is_wanted(Instant::now()) || self.writes.journals.len() >= DELEGATIONS_MAX
-            {
+            let (takes_turns, now) = (self.tokens.is_shared(file.inode), Instant::now());
+            let is_wanted = |delegation: &mut Delegation| {
+                takes_turns && delegation.is_wanted_again(now) || delegation.is_wanted(now)
+            };
+            if !is_wanted(&mut file.inner.lock().delegation) || self.writes.journals.len() >= DELEGATIONS_MAX {
                 return Ok(false);
             }
             // Goes on if the caller stops waiting, so that the client never loses track of a delegation.
@@ -128,6 +133,7 @@ impl Client {
                 }
             });
             let _ = deadline.bound("requesting the file's delegation", requested).await?;
+            self.tokens.restart_turn(file.inode);
         }
         self.buffer(file, len, deadline, |is_reserved| {
             let mut inner = file.inner.lock();

@@ -220,7 +220,7 @@ impl Client {
 
     /// Returns the file's delegation, after committing its journaled writes and its buffered appends and extensions. Must
     /// be called before this client changes the file in any other way than by writing.
-    pub(super) fn end_journal<'a>(
+    pub(crate) fn end_journal<'a>(
         self: &'a Arc<Self>,
         file: &'a Arc<FileState>,
         deadline: Deadline,

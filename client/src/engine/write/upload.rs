@@ -269,6 +269,7 @@ impl Client {
         self.files.sweep();
         self.expire_cached_opens();
         self.close_idle_books();
+        crate::engine::tokens::look_after(self);
         let client = self.clone();
         tokio::spawn(async move { client.tell_reads().await });
         let (now, mut late) = (Instant::now(), false);

@@ -31,6 +31,10 @@ pub fn buffering(view: &dyn View, session: SessionId) -> Result<Buffering, Fault
     })
 }
 
+pub fn is_mount(view: &dyn View, session: SessionId) -> Result<bool, Fault> {
+    Ok(declared(view, session)?.is_some())
+}
+
 fn declared(view: &dyn View, session: SessionId) -> Result<Option<MountRow>, Fault> {
     if rules::hold(view, 6)? { rows::get(view, &MountRow::key(session)) } else { Ok(None) }
 }

@@ -1,0 +1,189 @@
+//! A mount's token stream to the leader, and its claims. See `namenode/CONSISTENCY.md`, section 16.5.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dfs_proto::internal::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, FromMount, ToMount, TokenMode};
+use dfs_proto::internal::{AddedReply, AddedRequest, Call};
+use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
+use dfs_rpc::{RecvStream, RpcError, SendStream};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use super::release::release;
+use super::{DropPages, Link};
+use crate::cluster::leader::ATTEMPT;
+use crate::deadline::Deadline;
+use crate::engine::client::Client;
+use crate::error::{Error, Result};
+
+/// After this much silence, the mount looks for another leader.
+const SILENCE: Duration = ALIVE_INTERVAL.saturating_add(Duration::from_millis(200));
+/// The pause before the next stream.
+const RETRY: Duration = Duration::from_millis(20);
+/// The pause after a refusal, as before the upgrade is finalized.
+const REFUSED_RETRY: Duration = Duration::from_secs(2);
+
+type Sender = mpsc::UnboundedSender<FromMount>;
+
+/// Makes the client use tokens until it is shut down or dropped. Only the first call has an effect.
+pub(crate) fn start(client: &Arc<Client>, drop_pages: DropPages) {
+    if client.tokens.drop_pages.set(drop_pages).is_err() {
+        return;
+    }
+    client.tokens.state.lock().set_link(Link::Down);
+    // An earlier worker has opened them.
+    client.files.open_inodes().into_iter().for_each(|inode| client.tokens.doubt_open(inode));
+    let (weak, stopped) = (Arc::downgrade(client), client.stopped.clone());
+    tokio::spawn(async move { stopped.run_until_cancelled(keep_connected(weak)).await });
+}
+
+/// Claims the tokens of open files. The caller holds `Holding::telling`, so no report of a close crosses the claim.
+pub(crate) async fn claim(client: &Client, session: SessionId, inodes: &[InodeId], deadline: Deadline) -> Result<()> {
+    if !client.tokens.is_used() {
+        return Ok(());
+    }
+    for page in inodes.chunks(CLAIMS_MAX) {
+        let present = page.iter().filter(|inode| inode.snapshot().is_none());
+        let claims = present.map(|inode| claim_of(client, session, *inode)).collect();
+        match client.group.call(&AddedRequest::ClaimTokens { session, claims }, ATTEMPT, deadline).await {
+            Err(failed) if failed.error.kind != ErrorKind::NotSupported => return Err(failed.error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn claim_of(client: &Client, session: SessionId, inode: InodeId) -> Claim {
+    let (writes, grant) = client.files.get(inode).map_or((false, None), |file| {
+        let inner = file.inner.lock();
+        let writes = inner.is_writable();
+        (writes, inner.grant(writes, session))
+    });
+    let is_contended = client.tokens.with_held(inode, |held| held.is_contended).unwrap_or(false);
+    Claim { inode, mode: TokenMode::of(writes), is_contended, grant: grant.filter(|_| client.key.is_restricted()) }
+}
+
+async fn keep_connected(weak: Weak<Client>) {
+    loop {
+        let ended = serve(&weak).await;
+        debug!(?ended, "the token stream ended");
+        let Some(tokens) = weak.upgrade().map(|client| client.tokens.clone()) else { return };
+        let kind = ended.err().map(|error| error.kind);
+        if tokens.is_used() {
+            tokens.state.lock().set_link(if kind == Some(ErrorKind::NotSupported) { Link::Unused } else { Link::Down });
+        }
+        let is_refused = kind.is_some_and(|kind| !kind.retryable() && kind != ErrorKind::SessionExpired);
+        sleep(if is_refused { REFUSED_RETRY } else { RETRY }).await;
+    }
+}
+
+/// Runs one stream. It holds the client only briefly, so that the client can be dropped.
+async fn serve(weak: &Weak<Client>) -> Result<()> {
+    let client = upgrade(weak)?;
+    let (group, session) = (client.group.clone(), client.session(Deadline::after(ATTEMPT)).await?.id());
+    find_leader(&client, session).await?;
+    let (leader, mut send, mut recv) =
+        Deadline::after(ATTEMPT).bound("opening the token stream", open(&client, session)).await??;
+    client.tokens.state.lock().set_link(Link::Down);
+    drop(client);
+    let ((sender, mut outgoing), heard) = (mpsc::unbounded_channel(), Notify::new());
+    let sending = async {
+        while let Some(message) = outgoing.recv().await {
+            send.send(&message).await?;
+        }
+        Ok(())
+    };
+    let receiving = async {
+        while let Some(message) = recv.recv_optional().await? {
+            heard.notify_one();
+            let client = upgrade(weak)?;
+            if client.sessions.current().is_none_or(|current| current.id() != session) {
+                break;
+            }
+            receive(client, leader, &sender, message);
+        }
+        Ok(())
+    };
+    let watching = async {
+        claim_all(&*upgrade(weak)?, session).await?;
+        let _ = sender.send(FromMount::Ready);
+        loop {
+            if timeout(SILENCE, heard.notified()).await.is_err() {
+                find_leader(&upgrade(weak)?, session).await?;
+            }
+        }
+    };
+    tokio::select! {
+        ended = sending => ended,
+        ended = receiving => ended,
+        ended = watching => ended,
+        _ = group.other_leader(leader) => Ok(()),
+    }
+}
+
+fn upgrade(weak: &Weak<Client>) -> Result<Arc<Client>> {
+    weak.upgrade().ok_or_else(|| Error::new(ErrorKind::Unavailable, "the client has been shut down"))
+}
+
+async fn find_leader(client: &Arc<Client>, session: SessionId) -> Result<()> {
+    let request = AddedRequest::ClaimTokens { session, claims: Vec::new() };
+    let found = client.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await;
+    if found.as_ref().is_err_and(|failed| failed.error.kind == ErrorKind::SessionExpired) {
+        client.session_expired(session);
+    }
+    Ok(found.map(drop)?)
+}
+
+async fn open(client: &Client, session: SessionId) -> std::result::Result<(usize, SendStream, RecvStream), RpcError> {
+    let (leader, connection) = client.group.leader_connection().await?;
+    let (mut send, mut recv) = connection.open().await?;
+    send.send(&AddedRequest::TokenStream { session }.framed()).await?;
+    recv.recv::<std::result::Result<AddedReply, WireError>>().await?.map_err(RpcError::Refused)?;
+    Ok((leader, send, recv))
+}
+
+/// The leader records the opens that it answers from now on. This covers the earlier ones.
+async fn claim_all(client: &Client, session: SessionId) -> Result<()> {
+    let _alone = client.holding.telling.lock().await;
+    // In the order in which a file passes through them. A closed file keeps its tokens until the leader is told.
+    let mut inodes = [
+        client.holding.unsettled(),
+        client.ahead.inodes(),
+        client.cached_opens.inodes(),
+        client.files.open_inodes(),
+        client.holding.unsettled(),
+    ]
+    .concat();
+    inodes.sort_unstable();
+    inodes.dedup();
+    claim(client, session, &inodes, Deadline::after(client.options.op_deadline)).await
+}
+
+fn receive(client: Arc<Client>, leader: usize, sender: &Sender, message: ToMount) {
+    let sender = sender.clone();
+    if let ToMount::Recall { inode, .. } | ToMount::Shared { inode, .. } = message {
+        client.tokens.state.lock().share(inode).held.is_contended = true;
+    }
+    match message {
+        ToMount::Alive => {}
+        ToMount::Ready => {
+            let mut state = client.tokens.state.lock();
+            state.last_number += 1;
+            let number = state.last_number;
+            state.set_link(Link::Up { number, leader, sender });
+        }
+        ToMount::Granted { inode, number, token } => client.tokens.granted(inode, number, token),
+        ToMount::Recall { inode, number, wanted } => {
+            let (stopped, released) = (client.stopped.clone(), release(client, inode, wanted));
+            tokio::spawn(async move {
+                if stopped.run_until_cancelled(released).await.is_some() {
+                    // The leader repeats the recall on the next stream.
+                    let _ = sender.send(FromMount::Released { inode, number });
+                }
+            });
+        }
+        ToMount::Shared { number, .. } => drop(sender.send(FromMount::Noted { number })),
+    }
+}

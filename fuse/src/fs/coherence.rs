@@ -1,0 +1,76 @@
+//! Pins the tokens that keep open files coherent with other mounts. `namenode/CONSISTENCY.md`, section 16.
+
+use std::sync::Arc;
+
+use dfs_client::internal::tokens::{self, Pinned, Use};
+use dfs_client::{File, OpenMode};
+use dfs_proto::{Caller, InodeId};
+
+use super::Fs;
+use super::caller::Requester;
+use super::errno::Errno;
+
+impl Fs {
+    /// Called once, when the session starts.
+    pub fn start_tokens(self: &Arc<Self>) {
+        let fs = Arc::downgrade(self);
+        let drop_pages: tokens::DropPages = Box::new(move |inode, range| {
+            let fs = fs.upgrade();
+            Box::pin(async move {
+                if let Some(fs) = fs {
+                    fs.drop_recalled(inode, range).await;
+                }
+            })
+        });
+        tokens::start(&self.dfs, drop_pages);
+    }
+
+    pub(super) async fn pin(&self, inode: InodeId, call: Use) -> Result<Pinned, Errno> {
+        Ok(tokens::pin(&self.dfs, inode, call).await?)
+    }
+
+    /// For the pages of a mapping. A release may be waiting for them, so they do not wait for it.
+    pub(super) async fn pin_mapped(&self, file: &File, call: Use) -> Result<Pinned, Errno> {
+        tokio::select! {
+            biased;
+            pinned = self.pin(file.inode(), call) => return pinned,
+            () = self.page_locks.await_release(file.inode()) => {}
+        }
+        // This makes the other mounts drop these pages.
+        let (dfs, file) = (self.dfs.clone(), file.clone());
+        tokio::spawn(async move { drop(tokens::pin(&dfs, file.inode(), call).await) });
+        Ok(Pinned::default())
+    }
+
+    pub(super) async fn pin_copy(&self, source: InodeId, target: InodeId) -> Result<[Pinned; 2], Errno> {
+        let (read, write) = (self.pin(source, Use::READ_ALL), self.pin(target, Use::WRITE_ALL));
+        Ok(match source.cmp(&target) {
+            std::cmp::Ordering::Less => [read.await?, write.await?],
+            std::cmp::Ordering::Equal => [write.await?, Pinned::default()],
+            std::cmp::Ordering::Greater => [write.await?, read.await?],
+        })
+    }
+
+    /// Only an open file has tokens, so a truncation by path opens it.
+    pub(super) async fn pin_truncation(
+        &self,
+        who: Requester,
+        inode: InodeId,
+        by: Option<&File>,
+    ) -> Result<(Pinned, File), Errno> {
+        let open = move |caller: Caller| async move { self.dfs.open(&caller, inode, OpenMode::WRITE).await };
+        let file = match by {
+            Some(file) => file.clone(),
+            None => self.permitted(who, open).await?,
+        };
+        Ok((self.pin(inode, Use::WRITE_ALL).await?, file))
+    }
+
+    /// Another mount may have buffered writes that the version of a newly opened file does not show.
+    pub(super) async fn distrust_cache_if_shared(&self, inode: InodeId) {
+        if !tokens::may_read_all(&self.dfs, inode) {
+            self.open_inodes.changed(inode);
+            self.dfs.take_back(inode).await;
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Drops the kernel's pages when the mount releases a token, without waiting for the calls that wait for a token
+//! themselves. `namenode/CONSISTENCY.md`, section 16.4.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_client::internal::RangeSet;
+use dfs_proto::InodeId;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::Fs;
+use super::page_cache::{DropPages, LOCKED_WAIT, REQUEST_WAIT};
+
+/// No page lies beyond this. The kernel takes signed offsets.
+const OFFSET_MAX: u64 = i64::MAX as u64;
+
+/// The requests and releases that can block each other.
+#[derive(Default)]
+pub struct PageLocks {
+    /// The last number, and the entries by number.
+    table: Mutex<(u64, HashMap<u64, (InodeId, Holder)>)>,
+    added: Notify,
+}
+
+#[derive(Clone)]
+enum Holder {
+    /// A read that has no token yet. Its pages are locked and empty.
+    Read(Range<u64>),
+    /// A write that ends inside this page. The page is either locked and empty, or unlocked.
+    Write(Range<u64>),
+    Release,
+}
+
+/// An entry of [`PageLocks`], until it is dropped.
+pub struct PageLock(Arc<PageLocks>, u64);
+
+impl Drop for PageLock {
+    fn drop(&mut self) {
+        self.0.table.lock().1.remove(&self.1);
+    }
+}
+
+impl PageLocks {
+    /// Call it when the request arrives.
+    pub fn read(self: &Arc<Self>, inode: InodeId, offset: u64, len: u32) -> PageLock {
+        self.add(inode, Holder::Read(pages_around(offset..offset.saturating_add(len.into()))))
+    }
+
+    /// Call it when the request arrives.
+    pub fn write(self: &Arc<Self>, inode: InodeId, end: u64) -> PageLock {
+        self.add(inode, Holder::Write(pages_around(end..end)))
+    }
+
+    pub(super) async fn await_release(&self, inode: InodeId) {
+        self.until(inode, |holder| matches!(holder, Holder::Release)).await;
+    }
+
+    fn add(self: &Arc<Self>, inode: InodeId, holder: Holder) -> PageLock {
+        let (number, entries) = &mut *self.table.lock();
+        *number += 1;
+        entries.insert(*number, (inode, holder));
+        self.added.notify_waiters();
+        PageLock(self.clone(), *number)
+    }
+
+    fn of(&self, inode: InodeId) -> Vec<Holder> {
+        self.table.lock().1.values().filter(|(of, _)| *of == inode).map(|(_, holder)| holder.clone()).collect()
+    }
+
+    async fn until(&self, inode: InodeId, is_awaited: impl Fn(&Holder) -> bool) {
+        loop {
+            let added = self.added.notified();
+            if self.of(inode).iter().any(&is_awaited) {
+                return;
+            }
+            added.await;
+        }
+    }
+
+    /// Starts again without the pages of each request that arrives meanwhile. The earlier attempt ends after that request.
+    async fn drop_around(&self, inode: InodeId, mut pages: RangeSet, drop_pages: &DropPages) {
+        let start = |ranges: Vec<(u64, u64)>| {
+            let drop_pages = drop_pages.clone();
+            spawn_blocking(move || ranges.into_iter().for_each(|(start, end)| drop_pages(inode, Some(start..end))))
+        };
+        let mut perhaps_locked = Vec::new();
+        loop {
+            for holder in self.of(inode) {
+                let Some(range) = holder.locked_among(&pages) else { continue };
+                pages.remove(range.start, range.end);
+                if matches!(holder, Holder::Write(_)) {
+                    perhaps_locked.push(start(vec![(range.start, range.end)]));
+                }
+            }
+            if pages.is_empty() {
+                break;
+            }
+            tokio::select! {
+                _ = start(pages.iter().collect()) => break,
+                () = self.until(inode, |holder| holder.locked_among(&pages).is_some()) => {}
+            }
+        }
+        let _ = timeout(LOCKED_WAIT, join_all(perhaps_locked)).await;
+    }
+}
+
+impl Holder {
+    fn locked_among(&self, pages: &RangeSet) -> Option<Range<u64>> {
+        let (Holder::Read(range) | Holder::Write(range)) = self else { return None };
+        pages.next_from(range.start).filter(|(start, _)| *start < range.end).map(|_| range.clone())
+    }
+}
+
+impl Fs {
+    pub(super) async fn drop_recalled(&self, inode: InodeId, range: Range<u64>) {
+        let Some(drop_pages) = self.drop_pages.get() else { return };
+        self.open_inodes.changed(inode);
+        let range = pages_around(range);
+        let pages = self.open_inodes.take_cached(inode, range.clone());
+        let _release = self.page_locks.add(inode, Holder::Release);
+        if timeout(REQUEST_WAIT, self.page_locks.drop_around(inode, pages, drop_pages)).await.is_err() {
+            tracing::warn!(%inode, "the kernel is slow to drop the pages of a file that another mount writes");
+            self.open_inodes.cached(inode, range);
+        }
+    }
+}
+
+fn page_bytes() -> u64 {
+    rustix::param::page_size() as u64
+}
+
+pub(super) fn pages_around(Range { start, end }: Range<u64>) -> Range<u64> {
+    start - start % page_bytes()..end.min(OFFSET_MAX).next_multiple_of(page_bytes()).min(OFFSET_MAX)
+}
+
+pub(super) fn pages_within(Range { start, end }: Range<u64>) -> Range<u64> {
+    start.min(OFFSET_MAX).next_multiple_of(page_bytes())..end - end % page_bytes()
+}

@@ -1,0 +1,102 @@
+use dfs_proto::internal::tokens::TokenMode::{Read, Write};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::*;
+
+const FILE: InodeId = InodeId(7);
+const A: SessionId = SessionId(1);
+const B: SessionId = SessionId(2);
+const LEASE: Duration = Duration::from_secs(15);
+
+fn request(session: SessionId, mode: TokenMode, start: u64, end: u64) -> Request {
+    Request { session, number: 1, token: Token { mode, start, end } }
+}
+
+/// Answers all recalls, and returns the grants.
+fn settle(table: &mut Table, now: Instant) -> Vec<(SessionId, Token)> {
+    let mut grants = Vec::new();
+    while !table.outbox.is_empty() {
+        match table.outbox.remove(0) {
+            (session, ToMount::Recall { inode, number, .. }) => table.released(session, inode, number, now),
+            (session, ToMount::Granted { token, .. }) => grants.push((session, token)),
+            _ => {}
+        }
+    }
+    grants
+}
+
+#[test]
+fn readers_and_a_lone_writer_need_no_message() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    assert!(table.open(A, FILE, Read, now) && table.open(B, FILE, Read, now));
+    assert!(!table.open(A, FILE, Write, now));
+    table.closed(B, FILE, now);
+    assert!(table.open(A, FILE, Write, now) && !table.open(B, FILE, Read, now));
+    assert_eq!(table.outbox, []);
+}
+
+#[test]
+fn a_second_writer_gets_the_rest_of_the_file() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    table.open(A, FILE, Write, now);
+    table.acquire(FILE, request(B, Write, 100, 101), false, now);
+    table.acquire(FILE, request(A, Write, 5, 6), false, now);
+    let expected = [(B, Token { start: 100, ..EVERYTHING }), (A, Token { end: 100, ..EVERYTHING })];
+    assert_eq!(settle(&mut table, now), expected);
+}
+
+#[test]
+fn random_requests_are_granted_in_order_and_never_conflict() {
+    let (mut table, now, mut dice) = (Table::default(), Instant::now(), StdRng::seed_from_u64(1));
+    for _ in 0..500 {
+        let requests = [1, 2, 3].map(|session| {
+            let start = dice.random_range(0..100);
+            request(SessionId(session), TokenMode::of(dice.random()), start, start + dice.random_range(1..9))
+        });
+        requests.iter().for_each(|request| table.acquire(FILE, *request, false, now));
+        let grants = settle(&mut table, now);
+        assert_eq!(grants.len(), 3);
+        assert!(requests.iter().zip(grants).all(|(asked, got)| asked.session == got.0 && got.1.includes(asked.token)));
+        let file = &table.files[&FILE];
+        assert!(file.held.iter().all(|(session, token)| file.conflicts(*session, *token).next().is_none()));
+    }
+    (1..=3).for_each(|session| table.ended(SessionId(session), now));
+    assert!(table.files.is_empty() && table.opened.is_empty() && table.busy.is_empty());
+}
+
+#[test]
+fn a_silent_reader_loses_its_token_and_a_silent_writer_keeps_it() {
+    for (mode, grants) in [(Read, 1), (Write, 0)] {
+        let (mut table, now) = (Table::default(), Instant::now());
+        table.open(A, FILE, mode, now);
+        table.acquire(FILE, request(B, Write, 0, 1), false, now);
+        table.outbox.clear();
+        table.tick(now + READER_WAIT);
+        assert_eq!(table.outbox.len(), grants);
+    }
+}
+
+#[test]
+fn a_new_leader_waits_longer_for_an_absent_mount_if_the_file_is_contended() {
+    for (is_contended, wait) in [(false, GRACE), (true, LEASE + GRACE)] {
+        let now = Instant::now();
+        let mut table = Table::awaiting([A, B].into(), LEASE, now);
+        table.claim(A, &Claim { inode: FILE, mode: Read, is_contended, grant: None }, now);
+        table.ready(A, now);
+        table.acquire(FILE, request(A, Write, 0, 1), false, now);
+        table.tick(now + wait - Duration::from_millis(1));
+        assert_eq!(settle(&mut table, now), []);
+        table.tick(now + wait);
+        assert_eq!(settle(&mut table, now), [(A, EVERYTHING)]);
+    }
+}
+
+#[test]
+fn a_restricted_reader_cannot_take_the_tokens_of_other_readers() {
+    let (mut table, now) = (Table::default(), Instant::now());
+    table.open(A, FILE, Read, now);
+    table.open(B, FILE, Read, now);
+    table.acquire(FILE, request(B, Write, 0, 1), true, now);
+    assert!(table.outbox.iter().all(|(session, _)| *session == B) && table.open(A, FILE, Read, now));
+}

@@ -1,0 +1,113 @@
+//! Serves the token streams of mounts, and gives tokens to their opens. `CONSISTENCY.md`, section 16.
+
+use std::time::Duration;
+
+use dfs_meta::internal::{Effects, allowed_claim};
+use dfs_meta::rows;
+use dfs_proto::internal::AddedReply;
+use dfs_proto::internal::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, ToMount, TokenMode};
+use dfs_proto::msg::keys::is_restricted;
+use dfs_proto::msg::meta::{Answer, Op};
+use dfs_proto::{Attr, ErrorKind, FileKind, Grant, InodeId, NodeId, SessionId, WireError};
+use dfs_rpc::{RecvStream, RpcError, SendStream};
+use tokio::time::timeout;
+use tracing::debug;
+
+use super::SEND_DEADLINE;
+use crate::namenode::Namenode;
+
+/// How long an open waits for its own mount. Shorter than a client's attempt, which then sends it again.
+const NOTED_WAIT: Duration = Duration::from_secs(2);
+
+/// Runs the stream of an admitted request until either side ends it.
+pub async fn stream(namenode: &Namenode, key: NodeId, session: SessionId, mut send: SendStream, mut recv: RecvStream) {
+    let tokens = &namenode.term.tokens;
+    let (number, mut messages) = tokens.connect(session);
+    let sending = async {
+        send.send(&Ok::<_, WireError>(AddedReply::Done)).await?;
+        while let Some(message) = timeout(ALIVE_INTERVAL, messages.recv()).await.unwrap_or(Some(ToMount::Alive)) {
+            namenode.leading().map_err(RpcError::Refused)?;
+            // A leader that is cut off from the others stays silent, so that its mounts look for the next one.
+            if message != ToMount::Alive || !namenode.lease(dfs_rpc::Moment::now()).is_zero() {
+                let sent = timeout(SEND_DEADLINE, send.send(&message)).await;
+                sent.unwrap_or(Err(RpcError::Timeout(SEND_DEADLINE.as_millis())))?;
+            }
+        }
+        Ok::<_, RpcError>(())
+    };
+    let receiving = async {
+        while let Some(message) = recv.recv_optional().await? {
+            tokens.receive(session, number, is_restricted(key), message);
+        }
+        Ok(())
+    };
+    let ended = tokio::select! {
+        ended = sending => ended,
+        ended = receiving => ended,
+    };
+    debug!(%session, ?ended, "token stream ended");
+    send.reset();
+}
+
+pub fn claim(
+    namenode: &Namenode,
+    key: NodeId,
+    session: SessionId,
+    claims: Vec<Claim>,
+) -> Result<AddedReply, WireError> {
+    if claims.len() > CLAIMS_MAX {
+        return Err(WireError::new(
+            ErrorKind::InvalidArgument,
+            format!("more than {CLAIMS_MAX} claims in one request"),
+        ));
+    }
+    let allowed: Vec<_> = namenode.read(|view| {
+        claims.into_iter().filter_map(|claim| allowed_claim(view, key, session, claim).transpose()).collect()
+    })?;
+    namenode.term.tokens.claim(session, &allowed);
+    Ok(AddedReply::Done)
+}
+
+/// Gives tokens to the opens in an answer. A prefetched file that gets none is left out.
+pub async fn admit_answer(namenode: &Namenode, answer: &mut Answer) -> Result<(), WireError> {
+    if let Answer::OpenedAhead { others, .. } = answer {
+        others.retain(|other| is_covered(namenode, &other.attr, &other.grant));
+    }
+    match answer {
+        Answer::Opened(opened) | Answer::OpenedAhead { opened, .. } => {
+            admit(namenode, &opened.attr, &opened.grant).await
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns when the open has a token, or its mount knows that it has none.
+pub async fn admit(namenode: &Namenode, attr: &Attr, grant: &Grant) -> Result<(), WireError> {
+    if is_covered(namenode, attr, grant) {
+        return Ok(());
+    }
+    match timeout(NOTED_WAIT, namenode.term.tokens.tell_shared(grant.session, attr.inode)).await {
+        Ok(Ok(())) => Ok(()),
+        _ => Err(WireError::new(ErrorKind::Timeout, "the mount has not answered on its token stream")),
+    }
+}
+
+/// Takes the token of an open. Returns whether the client can use `attr` without further requests.
+fn is_covered(namenode: &Namenode, attr: &Attr, grant: &Grant) -> bool {
+    let (tokens, inode) = (&namenode.term.tokens, attr.inode);
+    if attr.kind != FileKind::File || inode.snapshot().is_some() || !tokens.is_mount(grant.session) {
+        return true;
+    }
+    // A writer may have committed and closed the file since `attr` was read.
+    tokens.open(grant.session, inode, TokenMode::of(grant.write))
+        && matches!(namenode.read(|view| rows::inode(view, inode)), Ok(Some(row)) if row.version == attr.version)
+}
+
+/// The files whose content an operation changes.
+pub fn rewritten_by(op: &Op, effects: &Effects<'_>) -> Vec<InodeId> {
+    match op {
+        Op::SetAttr { inode, set, .. } if set.size_bytes.is_some() => vec![*inode],
+        Op::Fallocate { inode, .. } | Op::CloneRange { inode, .. } | Op::Concat { inode, .. } => vec![*inode],
+        _ => effects.commits.iter().map(|file| file.inode).collect(),
+    }
+}
