@@ -30,6 +30,7 @@ pub mod restart;
 pub mod rotation;
 pub(crate) mod stream;
 mod stripes;
+pub mod temporary;
 pub mod tokens;
 pub(crate) mod trees;
 pub(crate) mod upgrade;

@@ -151,6 +151,7 @@ pub mod internal {
     pub use crate::api::publish::publish_over;
     pub use crate::api::restart;
     pub use crate::api::rotation;
+    pub use crate::api::temporary;
     pub use crate::api::tokens;
     pub use crate::api::upgrade::state_version;
     pub use crate::api::urls;

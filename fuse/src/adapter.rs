@@ -348,9 +348,25 @@ impl Filesystem for Adapter {
         reply: ReplyCreate,
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
-        let answer = created(self.fs.clone(), parent, &name, reply);
+        let answer = created(self.fs.clone(), parent, Some(name.clone()), reply);
         let call = call!("create", request, parent);
         self.start(call, |fs| async move { fs.create(who, parent, &name, mode, umask, flags).await }, answer);
+    }
+
+    fn tmpfile(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        _: Owner,
+        reply: ReplyCreate,
+    ) {
+        let (who, parent) = (self.requester(request), self.inode(parent));
+        let (call, answer) = (call!("create", request, parent), created(self.fs.clone(), parent, None, reply));
+        self.start(call, |fs| async move { fs.create_temporary(who, parent, mode, umask, flags).await }, answer);
     }
 
     fn read(
@@ -636,10 +652,6 @@ impl Filesystem for Adapter {
     // not ask again.
 
     fn statx(&self, _: &Request, _: INodeNo, _: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
-        reply.error(errno(Errno::UNKNOWN_REQUEST));
-    }
-
-    fn tmpfile(&self, _: &Request, _: INodeNo, _: u32, _: u32, _: i32, _: bool, _: Owner, reply: ReplyCreate) {
         reply.error(errno(Errno::UNKNOWN_REQUEST));
     }
 

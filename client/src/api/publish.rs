@@ -20,12 +20,7 @@ impl Dfs {
     /// [`Options::write_behind`](crate::Options::write_behind).
     pub async fn create_nameless(&self, caller: &Caller, dir: InodeId, new: NewFile) -> Result<File> {
         let reply = self.mutate_at_leader(caller, Op::MakeNameless { directory: dir, new }).await?;
-        let OpReply::Made { attr, grant: Some(grant), .. } = reply else {
-            return Err(unexpected_answer("MakeNameless"));
-        };
-        let handle = self.client.opened(caller, &attr, &grant, OpenMode::READ_WRITE);
-        handle.file.inner.lock().nameless = true;
-        Ok(File::new(handle))
+        super::temporary::nameless_file(self, caller, reply, OpenMode::READ_WRITE)
     }
 
     /// Flushes a file from [`Dfs::create_nameless`]. One atomic command then checks `condition`, sets up to 64 extended

@@ -1,6 +1,6 @@
 //! Replies: how a result of [`crate::fs`] is told to the kernel.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -126,17 +126,19 @@ pub fn opened_directory(fs: Arc<Fs>, reply: ReplyOpen) -> impl FnOnce(Result<Ino
 pub fn created(
     fs: Arc<Fs>,
     parent: InodeId,
-    name: &OsStr,
+    name: Option<OsString>,
     reply: ReplyCreate,
-) -> impl FnOnce(Result<(Attr, Opened), Errno>) + use<> {
-    let name = name.to_owned();
+) -> impl FnOnce(Result<(Attr, Opened), Errno>) {
     move |result| match result {
         Ok((attr, opened)) => {
             let flags = open_flags(&opened);
             // The kernel would ask for the attributes next. For an existing file, this reply could replace newer ones.
             let attributes = if opened.is_new { fs.queried_attr_ttl(&attr) } else { TTL };
             let handle = handle_out(fs.admit(opened));
-            fs.told_name(parent, &name, &attr);
+            match name {
+                Some(name) => fs.told_name(parent, &name, &attr),
+                None => fs.known.told(&attr, 1),
+            }
             let attr = file_attr(&attr);
             reply.created_with_ttls(&attributes, &TTL, &attr, generation(&attr), handle, flags);
         }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use dfs_client::internal::content_tag;
 use dfs_client::internal::restart::{SavedHandle, restore_handle, save_handle};
 use dfs_client::internal::tokens::Use;
-use dfs_client::{Dfs, File, MakeOptions, OpenMode};
+use dfs_client::internal::{content_tag, temporary};
+use dfs_client::{Dfs, File, MakeOptions, NewFile, OpenMode};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, Caller, InodeId, Name};
 use serde::{Deserialize, Serialize};
@@ -23,6 +23,7 @@ use super::handles::{Handle, HandleId};
 use super::names::MODE_MASK;
 use super::open_inodes::OpenInodes;
 use super::recalled_pages::{PageLock, pages_around, pages_within};
+use super::rights::is_refusal;
 use crate::ledger::Record;
 
 /// The kernel opens a program in order to run it (`__FMODE_EXEC`; the number is part of the protocol).
@@ -118,6 +119,24 @@ impl Fs {
         let opened = Opened { is_new: made.created, ..self.finish_open(who, file, flags, !made.created).await? };
         // A new file may have been given to its owner after it was opened.
         Ok((if made.created { made.attr } else { opened.file.file.attr() }, opened))
+    }
+
+    /// `O_TMPFILE`.
+    pub async fn create_temporary(
+        &self,
+        who: Requester,
+        parent: InodeId,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+    ) -> Result<(Attr, Opened), Errno> {
+        let new = NewFile { mode: (mode & MODE_MASK) as u16, umask: (umask & MODE_MASK) as u16, replication: None };
+        let file = match temporary::create(&self.dfs, &who.caller(), parent, new, open_mode(flags)?).await {
+            // Programs then create a named file, for which the kernel's decision counts.
+            Err(error) if is_refusal(&error) && self.kernel_decides(who) => return Err(Errno::NOT_SUPPORTED),
+            created => created.map_err(|error| self.in_directory(parent, error))?,
+        };
+        Ok((file.attr(), self.opened(file, (who.uid, who.gid))))
     }
 
     async fn finish_open(&self, who: Requester, file: File, flags: i32, may_truncate: bool) -> Result<Opened, Errno> {

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Instant;
 
+use dfs_client::internal::temporary;
 use dfs_client::{Error, MakeOptions};
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
@@ -165,7 +166,7 @@ impl Fs {
     pub async fn link(&self, who: Requester, inode: InodeId, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
         let name = &parse(name)?;
         self.may_link(who, inode).await?;
-        let link = move |caller: Caller| async move { self.dfs.link(&caller, inode, parent, name).await };
+        let link = move |caller: Caller| async move { temporary::link(&self.dfs, &caller, inode, parent, name).await };
         match self.permitted(who, link).await {
             // If it is the file that is gone, ESTALE makes the kernel look its name up again.
             Err(error) if error.kind == ErrorKind::Stale => match self.dfs.getattr(&Caller::ROOT, inode).await {
