@@ -7,6 +7,8 @@ use tokio::time::Instant;
 
 /// A few times as long as a hand-over on fast disks.
 pub(crate) const TURN: Duration = Duration::from_millis(25);
+/// However long its calls take, a turn delays a recall by at most this.
+pub(crate) const DELAY_MAX: Duration = Duration::from_millis(150);
 /// How often a recall checks whether the turn has ended.
 pub(crate) const TURN_POLL: Duration = Duration::from_millis(1);
 /// A holder that pauses for this long is idle.
@@ -14,20 +16,23 @@ const PAUSE: Duration = Duration::from_millis(2);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Turn {
-    end: Instant,
+    length: Duration,
+    /// Set by the end of the first call, which completes the hand-over.
+    end: Option<Instant>,
     used: Instant,
 }
 
 impl Turn {
     pub fn begin(now: Instant, length: Duration) -> Turn {
-        Turn { end: now + length, used: now }
+        Turn { length, end: None, used: now }
     }
 
-    pub fn note_use(&mut self, now: Instant) {
+    pub fn call_ended(&mut self, now: Instant) {
+        self.end.get_or_insert(now + self.length);
         self.used = now;
     }
 
     pub fn lasts(&self, now: Instant, is_in_use: bool) -> bool {
-        now < self.end && (is_in_use || now < self.used + PAUSE)
+        self.end.is_none_or(|end| now < end) && (is_in_use || now <= self.used + PAUSE)
     }
 }

@@ -4,6 +4,7 @@
 mod board;
 mod check_ins;
 mod compaction_hints;
+mod directory_queues;
 mod encodings;
 mod exports;
 mod gatherings;
@@ -30,6 +31,7 @@ use std::time::Duration;
 pub use board::{Board, CopyInFlight};
 pub use check_ins::CheckIns;
 pub use compaction_hints::{CompactionHints, Hinted};
+pub use directory_queues::DirectoryQueues;
 pub use encodings::{Encodings, Progress, Task};
 pub use exports::{Exports, Frozen, page as export_page};
 pub use gatherings::{Gatherings, Next};

@@ -144,16 +144,13 @@ impl Lent {
     /// These directories have become private. Names that the kernel cached before now move without the leader's
     /// knowledge, so a recall must wait for them too. Changes in them no longer invalidate the kernel's attributes.
     pub fn directories_delegated(&self, directories: &[InodeId]) {
+        let now = Moment::now();
         for directory in directories {
             self.attributes.lock().resting.remove(directory);
-        }
-        let now = Moment::now();
-        let walked = self.walked.lock().last();
-        let last = walked.max(self.listed.lock().last());
-        if let Some(end) = last.filter(|end| *end > now) {
-            let mut names = self.names.lock();
-            for directory in directories {
-                note(&mut names, *directory, now, end);
+            let walked = self.walked.lock().last_in(*directory);
+            let last = walked.max(self.listed.lock().lent_until(std::iter::once(*directory), now));
+            if let Some(end) = last.filter(|end| *end > now) {
+                note(&mut self.names.lock(), *directory, now, end);
             }
         }
     }
@@ -308,6 +305,7 @@ impl Client {
 
     fn lend_private_name(&self, parent: InodeId, name: &Name, attr: &Attr, at_most: Duration) -> Option<Duration> {
         let now = Moment::now();
+        let at_most = if self.private.takes_turns(parent) { Duration::ZERO } else { at_most };
         let lend = || self.watch.lent.lend_private_name(parent, now, self.lease_ends(now), at_most);
         self.private.while_named(parent, name, attr.inode, lend)
     }

@@ -12,6 +12,7 @@ mod numbers;
 mod queue;
 mod send;
 mod state;
+mod turns;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -151,6 +152,11 @@ impl Private {
     pub fn with_held<T>(&self, inode: InodeId, work: impl FnOnce(Attr) -> T) -> Option<T> {
         let state = self.state.read();
         state.attr(inode).map(work)
+    }
+
+    /// Whether the client takes turns with the directory, and so must be able to return it at once.
+    pub fn takes_turns(&self, directory: InodeId) -> bool {
+        self.state.read().demand.turns.is_due(directory, Moment::now()).is_some()
     }
 
     /// The number of new inodes that the leader does not know yet.

@@ -153,7 +153,7 @@ impl Tokens {
         if state.shared.get(&attr.inode).is_none_or(is_sized) { lend() } else { Duration::ZERO }
     }
 
-    /// The time that the client has spent on getting a delegation does not count against its turn.
+    /// The time that the client spends on getting a delegation does not count against its turn.
     pub fn restart_turn(&self, inode: InodeId) {
         self.with_held(inode, |held| held.restart_turn(Instant::now()));
     }

@@ -66,7 +66,7 @@ impl Held {
         if token.mode == TokenMode::Write {
             self.writable.insert(token.start, token.end);
         }
-        self.is_contended = token != Token::whole(token.mode);
+        self.is_contended |= token != Token::whole(token.mode);
         self.unrefreshed = Some(number);
         // A reader that polls must not cost an occasional writer a whole turn for each write.
         self.turn = Some(Turn::begin(now, if token.mode == TokenMode::Write { TURN } else { waited.min(TURN) }));
@@ -87,7 +87,7 @@ impl Held {
 
     pub fn unpin(&mut self, now: Instant) {
         self.pins = self.pins.saturating_sub(1);
-        self.turn.iter_mut().for_each(|turn| turn.note_use(now));
+        self.turn.iter_mut().for_each(|turn| turn.call_ended(now));
     }
 
     pub fn restart_turn(&mut self, now: Instant) {
@@ -119,6 +119,8 @@ mod tests {
     fn only_a_busy_holder_of_the_recalled_range_keeps_its_turn() {
         let (mut held, now, used) = (Held::default(), Instant::now(), Use::Write(0, 10).token(0));
         held.grant(1, Token::whole(TokenMode::Write), Duration::ZERO, now);
+        held.pin(used);
+        held.unpin(now);
         held.pin(used);
         assert!(held.is_in_turn(used, now + TURN / 2));
         assert!(!held.is_in_turn(used, now + TURN) && !held.is_in_turn(Use::Append.token(10), now));

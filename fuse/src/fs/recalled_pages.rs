@@ -4,7 +4,6 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dfs_client::internal::RangeSet;
 use dfs_proto::InodeId;

@@ -1,7 +1,8 @@
 //! The soft state that is valid for one term only.
 
 use super::{
-    Board, CheckIns, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens,
+    Board, CheckIns, DirectoryQueues, Exports, Gatherings, Journals, LockWaits, Losses, Orders, Placer, Reports, Space,
+    Tokens,
 };
 use crate::server::moves::Moves;
 
@@ -20,6 +21,7 @@ pub struct TermState {
     pub lock_waits: LockWaits,
     pub check_ins: CheckIns,
     pub tokens: Tokens,
+    pub directory_queues: DirectoryQueues,
 }
 
 impl TermState {
@@ -39,6 +41,7 @@ impl TermState {
             lock_waits,
             check_ins,
             tokens,
+            directory_queues,
         } = self;
         orders.clear();
         reports.clear();
@@ -53,5 +56,6 @@ impl TermState {
         lock_waits.clear();
         check_ins.clear();
         tokens.clear();
+        directory_queues.clear();
     }
 }

@@ -239,6 +239,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Err(_) if namenode.read(|view| rows::has_reply(view, id))? => (Vec::new(), None),
         Err(error) => return Err(error).inspect_err(refused),
     };
+    let queued = if let Op::Delegate(request) = &op { Some(request.directory) } else { None };
     let delegating = match &mut op {
         Op::Delegate(request) => Some(Box::new(super::delegations::prepare(namenode, id, request).await?) as Kept),
         _ => None,
@@ -267,6 +268,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     };
     let proposed = namenode.propose_keeping(command, kept).await;
     drop(turn);
+    if let Some(directory) = queued {
+        namenode.term.directory_queues.leave(directory, id.session);
+    }
     let mut reply = match proposed.inspect_err(refused)? {
         Reply::Op(reply) => reply,
         _ => return Err(odd_reply()),

@@ -95,6 +95,11 @@ impl Walked {
         self.directories.values().map(|walk| walk.lent_until).max()
     }
 
+    /// As `last`, for the names in one directory.
+    pub fn last_in(&self, parent: InodeId) -> Option<Moment> {
+        self.directories.values().filter(|walk| walk.parent == parent).map(|walk| walk.lent_until).max()
+    }
+
     fn rest(&mut self, now: Moment, concerned: impl Fn(&Walk) -> bool) -> Option<Moment> {
         let lent = self.directories.values().filter(|walk| walk.lent_until > now && concerned(walk));
         let last = lent.map(|walk| walk.lent_until).max()?;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::heat::Heat;
-use crate::turn::{TURN, Turn};
+use crate::turn::{DELAY_MAX, TURN, Turn};
 
 /// Locks taken in a short time after which a delegation is worth while. It costs hardly more than a lock, but others wait
 /// for it.
@@ -37,8 +37,8 @@ pub(crate) struct Book {
     turn: Turn,
     /// Since when another session waits for the delegation.
     recalled: Option<Instant>,
-    /// The last request for the delegation met another session's lock.
-    was_blocked: bool,
+    /// The locks that the leader has granted since the file was last idle.
+    replicated: u32,
 }
 
 /// A lock table without its delegation, as a hand-over passes it on.
@@ -72,14 +72,14 @@ impl Book {
             delegation: None,
             turn: Turn::begin(now, TURN),
             recalled: None,
-            was_blocked: false,
+            replicated: 0,
         }
     }
 
     /// To be called before anything is done in a session: with an older one its locks are gone.
     pub fn enter(&mut self, session: SessionId, now: Instant) {
         self.used = now;
-        self.turn.note_use(now);
+
         if self.session != session {
             (self.session, self.delegation) = (session, None);
             self.held.clear();
@@ -130,15 +130,10 @@ impl Book {
         self.delegation = None;
     }
 
-    /// The delegation was refused because another session has a lock.
-    pub fn blocked(&mut self) {
-        self.not_delegated();
-        self.was_blocked = true;
-    }
-
-    /// The leader has woken a waiter, so the other session's lock is probably gone.
+    /// The leader has woken a waiter for the whole file. No other session has a lock then, so the delegation costs no more
+    /// than that lock, however short the earlier ones were.
     pub fn woken(&mut self) {
-        self.hot |= std::mem::take(&mut self.was_blocked) && !self.decides();
+        self.hot |= self.replicated >= LOCKS_MIN && !self.decides();
     }
 
     pub fn recall(&mut self, now: Instant) {
@@ -150,7 +145,7 @@ impl Book {
     pub fn is_due(&self, now: Instant) -> bool {
         self.recalled.is_some_and(|since| match self.held.is_empty() {
             true => !self.turn.lasts(now, false),
-            false => now >= since + 2 * TURN,
+            false => now >= since + DELAY_MAX,
         })
     }
 
@@ -166,7 +161,7 @@ impl Book {
     pub fn locked(&mut self, claim: LockClaim, now: Instant) {
         match self.decides() {
             true => self.given = self.given.saturating_add(1),
-            false => self.hot = self.heat.rises(now),
+            false => (self.hot, self.replicated) = (self.heat.rises(now), self.replicated.saturating_add(1)),
         }
         self.change(claim.owner, |own| locks::lock(own, claim));
     }
@@ -174,6 +169,7 @@ impl Book {
     pub fn unlocked(&mut self, owner: LockOwner, range: LockRange) {
         self.change(owner, |own| locks::unlock(own, range));
         self.doubtful &= !self.held.is_empty();
+        self.turn.call_ended(Instant::now());
     }
 
     fn change(&mut self, owner: LockOwner, change: impl FnOnce(&[LockClaim]) -> locks::Change) {

@@ -94,7 +94,7 @@ impl Client {
                     debug!(%inode, "received the lock delegation");
                     book.delegated(room);
                 }
-                Some(Err(failed)) if failed.error.kind == ErrorKind::WouldBlock => book.blocked(),
+                Some(Err(failed)) if failed.error.kind == ErrorKind::WouldBlock => book.not_delegated(),
                 // There may be one, or the session has ended.
                 _ => client.hand_over(inode, &mut book).await,
             }

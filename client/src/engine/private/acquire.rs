@@ -38,7 +38,7 @@ impl Private {
     /// The leader has invalidated these inodes, because other clients have changed them.
     pub fn others_changed(&self, inodes: &[InodeId]) {
         if self.wanted && !inodes.is_empty() {
-            self.state.write().demand.others_changed(inodes, Moment::now());
+            self.state.write().others_changed(inodes, Moment::now());
         }
     }
 
@@ -76,7 +76,8 @@ impl Client {
     /// Whether this create goes to the leader because other clients use its directory.
     pub(crate) fn is_contended(&self, op: &Op, directory: InodeId) -> bool {
         let is_contended = self.private.state.read().is_contended(directory, Moment::now());
-        is_contended && self.need(op).is_none()
+        // A new file with a delegation of its own could not join the next turn.
+        is_contended && !self.private.takes_turns(directory) && self.need(op).is_none()
     }
 
     /// Waits until all queued changes are sent, so that the leader can decide a create in a contended directory. `None` if

@@ -7,6 +7,8 @@ use dfs_proto::InodeId;
 use dfs_proto::msg::meta::Op;
 use dfs_rpc::Moment;
 
+use super::turns::Turns;
+
 /// The client asks after so many changes that the leader had to commit one by one. A delegation costs about four commits.
 const STREAK: u32 = 8;
 
@@ -52,6 +54,7 @@ pub(super) struct Demand {
     subtrees: Option<Backoff>,
     paused_until: Option<Moment>,
     debt: u32,
+    pub turns: Turns,
 }
 
 #[derive(Clone, Copy)]
@@ -125,8 +128,11 @@ impl Demand {
     /// Whether the client keeps changing the directory, and cannot have it because of other clients.
     pub fn is_contended(&self, directory: InodeId, now: Moment) -> bool {
         let backs_off = || self.backoffs.get(&directory).is_some_and(|backoff| now < backoff.until);
+        self.is_interrupted(directory, now) || self.has_streak(directory, now) && backs_off()
+    }
+
+    fn is_interrupted(&self, directory: InodeId, now: Moment) -> bool {
         Streak::len(self.interruptions.get(&directory).copied(), now) >= INTERRUPTIONS
-            || self.has_streak(directory, now) && backs_off()
     }
 
     /// Counts a change, wherever it is decided.
@@ -147,7 +153,9 @@ impl Demand {
     /// Whether the client changes the directory often enough, or is removing or linking many names anywhere.
     pub fn is_high(&self, op: &Op, directory: InodeId, now: Moment) -> bool {
         let is_linking = matches!(op, Op::Link { .. }) && Streak::len(self.links, now) >= STREAK;
-        self.has_streak(directory, now) || self.is_removing(op, now) || is_linking
+        self.has_streak(directory, now)
+            || (self.is_removing(op, now) || is_linking) && !self.is_interrupted(directory, now)
+            || self.turns.is_due(directory, now).is_some()
     }
 
     pub fn has_streak(&self, directory: InodeId, now: Moment) -> bool {
@@ -166,18 +174,22 @@ impl Demand {
     }
 
     pub fn may_ask(&self, directory: InodeId, now: Moment) -> bool {
-        self.debt < DEBT_MAX
-            && self.paused_until.is_none_or(|until| now >= until)
-            && self.backoffs.get(&directory).is_none_or(|backoff| now >= backoff.until)
+        let is_affordable =
+            || self.debt < DEBT_MAX && self.backoffs.get(&directory).is_none_or(|backoff| now >= backoff.until);
+        self.paused_until.is_none_or(|until| now >= until)
+            && self.turns.is_due(directory, now).unwrap_or_else(is_affordable)
     }
 
     pub fn asked(&mut self) {
-        self.debt += REQUEST_COST;
+        self.debt = self.debt.min(DEBT_MAX) + REQUEST_COST;
     }
 
     /// Another client has accessed a directory that this client held.
     pub fn recalled(&mut self, directory: InodeId, was_granted: bool, now: Moment) {
         self.changes.remove(&directory);
+        if self.turns.recalled(directory, now) {
+            return;
+        }
         self.back_off(directory, Backoff::after_recall(self.backoffs.get(&directory).copied(), now), now);
         if was_granted && self.removals.is_some() && self.removes_directories {
             self.subtrees = Some(Backoff::after_recall(self.subtrees, now));
@@ -185,6 +197,9 @@ impl Demand {
     }
 
     pub fn refused(&mut self, directory: InodeId, now: Moment) {
+        if self.turns.refused(directory, now) {
+            return;
+        }
         let recalls = self.backoffs.get(&directory).map_or(0, |backoff| backoff.recalls);
         self.back_off(directory, Backoff { recalls, until: now + REFUSED_PAUSE }, now);
     }

@@ -17,7 +17,9 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::private::Busy;
 use crate::engine::private::state::{REPLACED_KEPT, Recalled};
+
 use crate::error::{Error, Result};
+use crate::turn::{DELAY_MAX, TURN_POLL};
 
 /// What nobody waits for is sent when it was there at so many looks, with this time between them. What is removed again
 /// until then need not be sent at all.
@@ -183,8 +185,23 @@ impl Client {
         }
     }
 
-    /// Somebody else wants to see these directories and files, or locks on them.
-    pub(crate) fn share_recalled(self: &Arc<Self>, session: SessionId, mut inodes: Vec<InodeId>) {
+    /// Another client wants to see these directories and files, or locks on them.
+    pub(crate) fn share_recalled(self: &Arc<Self>, session: SessionId, inodes: Vec<InodeId>) {
+        let is_in_turn = |client: &Client, inode| client.private.state.read().is_in_turn(inode, Moment::now());
+        let Some(directory) = inodes.iter().copied().find(|inode| is_in_turn(self, *inode)) else {
+            return self.return_recalled(session, inodes);
+        };
+        // Its files go with it, and the leader repeats the recall of anything else.
+        let (client, end) = (self.clone(), Instant::now() + DELAY_MAX);
+        tokio::spawn(async move {
+            while Instant::now() < end && is_in_turn(&client, directory) {
+                tokio::time::sleep(TURN_POLL).await;
+            }
+            client.return_recalled(session, vec![directory]);
+        });
+    }
+
+    fn return_recalled(self: &Arc<Self>, session: SessionId, mut inodes: Vec<InodeId>) {
         self.return_soon(&inodes);
         let files = inodes.iter().copied().filter(|inode| self.writes.journals.has(*inode)).collect();
         self.share_files(files);

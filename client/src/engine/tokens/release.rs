@@ -14,10 +14,7 @@ use tracing::debug;
 use super::{EVERYTHING, Link, OPEN_MAX};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::turn::{TURN, TURN_POLL};
-
-/// A turn can be restarted, but delays a recall by at most this.
-const DELAY_MAX: Duration = TURN.saturating_mul(4);
+use crate::turn::{DELAY_MAX, TURN_POLL};
 
 /// Makes the kernel write back and drop the pages of a range.
 pub type DropPages = Box<dyn Fn(InodeId, Range<u64>) -> BoxFuture<'static, ()> + Send + Sync>;

@@ -124,6 +124,7 @@ impl Client {
             if !is_wanted(&mut file.inner.lock().delegation) || self.writes.journals.len() >= DELEGATIONS_MAX {
                 return Ok(false);
             }
+            self.tokens.restart_turn(file.inode);
             // Goes on if the caller stops waiting, so that the client never loses track of a delegation.
             let (client, wanted) = (self.clone(), file.clone());
             let requested = tokio::spawn(async move {
@@ -133,7 +134,6 @@ impl Client {
                 }
             });
             let _ = deadline.bound("requesting the file's delegation", requested).await?;
-            self.tokens.restart_turn(file.inode);
         }
         self.buffer(file, len, deadline, |is_reserved| {
             let mut inner = file.inner.lock();

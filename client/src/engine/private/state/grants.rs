@@ -140,6 +140,21 @@ impl State {
         self.demand.is_contended(directory, now) && !self.holds_directory(directory)
     }
 
+    /// The leader has invalidated these inodes, because other clients have changed them.
+    pub fn others_changed(&mut self, inodes: &[InodeId], now: Moment) {
+        self.demand.others_changed(inodes, now);
+        for inode in inodes.iter().filter(|inode| self.busy.contains_key(inode)) {
+            if self.demand.is_contended(*inode, now) {
+                self.demand.turns.overlapped(*inode, now);
+            }
+        }
+    }
+
+    /// Whether a recall of the inode should wait for the end of this client's turn.
+    pub fn is_in_turn(&self, inode: InodeId, now: Moment) -> bool {
+        self.demand.turns.lasts(inode, self.outdated.is_some(), now)
+    }
+
     /// Whether no request concerns the inode, and it is not waiting to be returned.
     fn is_free(&self, inode: InodeId) -> bool {
         !self.busy.contains_key(&inode) && !self.unshared.contains_key(&inode)
@@ -199,9 +214,11 @@ impl State {
         for inode in named {
             directories.extend(if tree.is_directory(*inode) { Some(*inode) } else { tree.delegated_with(*inode) });
         }
+        directories.dedup();
         for directory in &directories {
             if let Some(changed) = self.granted.get_mut(directory) {
                 (*changed, is_granted) = (now, true);
+                self.demand.turns.used(*directory, 1, now);
             }
         }
         if let Op::SetAttr { inode, .. } | Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } = op
@@ -274,6 +291,9 @@ impl State {
         let new = delegation.directories.iter().skip(usize::from(held)).map(|page| page.attr.inode);
         let new: Vec<_> = new.filter(|directory| !directories.contains(directory)).collect();
         self.granted.extend(new.iter().map(|directory| (*directory, now)));
+        if let Some(page) = delegation.directories.first().filter(|page| self.holds_directory(page.attr.inode)) {
+            self.demand.turns.used(page.attr.inode, 0, now);
+        }
         for directory in directories {
             self.demand.refused(directory, now);
             self.unshared.entry(directory).or_insert_with(|| Unshared::new(Vec::new()));
