@@ -6,6 +6,7 @@
 
 mod acls;
 mod by_number;
+mod coherence;
 mod content;
 mod directories;
 mod limits;

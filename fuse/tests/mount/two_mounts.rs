@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use crate::{expect_errno, names_in, noise, on_two_mounts, set_mode};
 
 const NEXT_LOOKUP: &str = "A namespace operation that has returned is seen by every other mount at its next look-up.";
-const CLOSE_TO_OPEN: &str = "Files are close-to-open consistent between mounts: a file opened after another mount has \
+const CLOSE_TO_OPEN: &str = "A file opened after another mount has \
     closed it shows that mount's bytes.";
 const LOCKED: &str =
     "A process that gets a lock reads everything that was written to the file before the previous holder released it.";

@@ -19,6 +19,7 @@ mod s3;
 mod scale;
 mod seaweedfs;
 mod servers;
+mod shared;
 mod table;
 mod teams;
 mod training;

@@ -87,7 +87,7 @@ pub fn lint() -> Result<()> {
     package::lint(&python)?;
     let mut ruff = Command::new(python);
     ruff.args(["-m", "ruff", "check", "--no-cache", "compat", "cluster/tests/cluster/procedures/bin/systemctl"]);
-    ruff.arg("cluster/tests/cluster/restarts.py");
+    ruff.args(["cluster/tests/cluster/restarts.py", "xtask/src/programs/parallel.py"]);
     must(ruff.current_dir(workspace().join("deploy/testbed")))
 }
 

@@ -4,6 +4,7 @@
 
 mod everyday;
 mod load;
+mod parallel;
 mod python;
 mod restarts;
 pub mod run;
@@ -62,7 +63,7 @@ struct Place<'a> {
 type Check = fn(&Place) -> Result<String>;
 
 /// In this order. The last one leaves a namenode dead.
-const CHECKS: [(&str, Check); 17] = [
+const CHECKS: [(&str, Check); 18] = [
     ("git", everyday::git),
     ("cargo", everyday::cargo_build),
     ("tar", everyday::tar),
@@ -77,6 +78,7 @@ const CHECKS: [(&str, Check); 17] = [
     ("dbench", load::dbench),
     ("fsx", suites::fsx),
     ("python", python::own_tests),
+    ("mpi", parallel::jobs),
     ("pjdfstest", suites::pjdfstest),
     ("fsck", fsck),
     // pjdfstest again; a short name, because it becomes part of the paths of sockets, which have 108 bytes.

@@ -195,7 +195,7 @@ fn require_batched(what: &str, commits: u64, operations: usize) -> Result<()> {
     Ok(())
 }
 
-async fn log_index(bed: &Bed) -> Result<u64> {
+pub async fn log_index(bed: &Bed) -> Result<u64> {
     let status = bed.observer.status_any().await?;
     status.namenodes.iter().map(|node| node.last_log_index).max().context("no namenode answers")
 }

@@ -6,6 +6,7 @@
 //! * `mirror`: mirrors between two clusters.
 //! * `commits`: how many Raft commits everyday work needs.
 //! * `reads`: how many requests repeated and shuffled reads need.
+//! * `sharing`: several mounts in one file or directory.
 //! * `versions`: the S3 gateway's versioning, with interrupted requests.
 //! * `returning`, `moved`, `restored`, `rewritten`, `sessions`: fixed scenarios that a seed is unlikely to produce.
 
@@ -23,6 +24,7 @@ mod restored;
 mod returning;
 mod rewritten;
 mod sessions;
+mod sharing;
 mod versions;
 
 use std::sync::{Arc, OnceLock};

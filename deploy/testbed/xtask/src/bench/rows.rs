@@ -51,6 +51,8 @@ pub enum Part {
     Image,
     /// Changes under an ACL or an attribute and at the top of the mount; O_APPEND, fsync and hard links
     Teams,
+    /// Both mounts in one file or one directory, as an ordinary user
+    Shared,
     /// Shuffled passes over small files, a mapped file, and the start of Python
     Training,
     /// pgbench, and Redis with appendfsync everysec
@@ -152,6 +154,7 @@ impl Rows {
             Part::Fallocate => self.growing_image(mounts, sizes.files),
             Part::Image => self.image(mounts, sizes.large_bytes / 4),
             Part::Teams => self.teams(mounts, sizes.files / 2),
+            Part::Shared => self.shared(mounts, sizes),
             Part::Training => self.training(mounts, sizes.files * 3 / 2, sizes.large_bytes * 3 / 4),
             Part::Applications => {
                 let dir = mounts.existing("applications")?.a;

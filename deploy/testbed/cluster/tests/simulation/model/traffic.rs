@@ -18,6 +18,7 @@ use super::plan::Feature;
 use super::state::{DIRECTORIES, top};
 use super::user::User;
 use crate::bed::Bed;
+use crate::sharing::registers::Registers;
 use appending::Appending;
 use delegating::Counting;
 use project::Project;
@@ -30,13 +31,15 @@ pub struct Traffic {
     contention: Option<Work>,
     delegations: Option<(Counting, Appending)>,
     project: Option<Project>,
+    cells: Option<Registers>,
 }
 
 impl Traffic {
     pub async fn start(bed: &Bed, features: &[Feature], seed: u64) -> Result<Traffic> {
-        let mut traffic = Traffic { contention: None, delegations: None, project: None };
+        let mut traffic = Traffic { contention: None, delegations: None, project: None, cells: None };
         if features.contains(&Feature::Contention) {
             traffic.contention = Some(Work::start(bed, seed).await?);
+            traffic.cells = Some(Registers::start(bed, seed, Duration::from_secs(1), true).await?);
         }
         if features.contains(&Feature::Delegations) {
             traffic.project = Some(Project::start(bed, seed, features.contains(&Feature::Quotas)).await?);
@@ -55,6 +58,11 @@ impl Traffic {
         }
         if self.contention.is_some() || self.delegations.is_some() {
             sleep(CALM).await;
+        }
+        if let Some(cells) = self.cells {
+            let (calls, violations) = cells.finish().await?;
+            info!("calls on a shared open file: {calls}");
+            ensure!(violations.is_empty(), "check `histories`: {}", violations.join("; "));
         }
         let mut verdict = Verdict::default();
         if let Some(project) = self.project {

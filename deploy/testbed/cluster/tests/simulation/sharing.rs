@@ -1,0 +1,209 @@
+//! Several mounts in one file or directory: what they see, how many commits they need, and whether each gets its share.
+
+pub mod registers;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use dfs_client::internal::tokens::{self, Use};
+use dfs_client::{
+    Caller, Chance, Dfs, ErrorKind, File, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode,
+    RenameMode,
+};
+use futures::future::try_join_all;
+use tokio::time::{Instant, sleep};
+
+use crate::bed::Bed;
+use crate::commits::{create, log_index, mkdir, name, open_or_create};
+use crate::in_virtual_time;
+use registers::Registers;
+
+const ROOT: Caller = Caller::ROOT;
+/// The resolution of virtual time. A program makes a fixed number of calls in each.
+const TICK: Duration = Duration::from_millis(1);
+
+/// A client that uses tokens. It has no kernel, and so no pages to drop.
+async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
+    let dfs = bed.client(machine, true, true).await?;
+    dfs_client::internal::declare_mount(&dfs, true);
+    dfs.ready().await?;
+    tokens::start(&dfs, Box::new(|_, _| Box::pin(async {})));
+    Ok(dfs)
+}
+
+struct Team {
+    bed: Bed,
+    dir: InodeId,
+    /// Each mount, with one file that all have open.
+    members: Vec<(Dfs, File)>,
+}
+
+impl Team {
+    async fn start(mounts: u64) -> Result<Team> {
+        let (bed, mut members) = (Bed::start(1).await?, Vec::new());
+        let dir = mkdir(&bed.observer, InodeId::ROOT, "shared").await?;
+        for machine in 1..=mounts {
+            let dfs = mount(&bed, machine).await?;
+            members.push((dfs.clone(), open_or_create(&dfs, InodeId::ROOT, "file", OpenMode::READ_WRITE).await?));
+        }
+        Ok(Team { bed, dir, members })
+    }
+
+    /// Calls `work` on all mounts, once per tick, with a different number each time. Returns the calls after a warm-up per
+    /// commit, and the number of all calls.
+    async fn compete(
+        &self,
+        time_each: Duration,
+        work: impl AsyncFn(&Dfs, &File, u64) -> Result<()>,
+    ) -> Result<(f64, u64)> {
+        let (mounts, all) = (self.members.len() as u64, std::cell::Cell::new(0));
+        let run = async |time: Duration| {
+            let end = Instant::now() + time;
+            try_join_all(self.members.iter().map(async |(dfs, file)| {
+                let mut calls = 0;
+                while Instant::now() < end {
+                    work(dfs, file, all.replace(all.get() + 1)).await?;
+                    calls += 1;
+                    sleep(TICK).await;
+                }
+                anyhow::Ok(calls)
+            }))
+            .await
+        };
+        run(time_each * mounts as u32 / 2).await?;
+        let before = log_index(&self.bed).await?;
+        let calls = run(time_each * mounts as u32).await?;
+        let (commits, sum) = (log_index(&self.bed).await? - before, calls.iter().sum::<u64>());
+        println!("{commits} commits for the calls {calls:?}");
+        ensure!(calls.iter().all(|calls| 2 * calls * mounts >= sum), "a mount got under half of its share: {calls:?}");
+        Ok((sum as f64 / commits as f64, all.get()))
+    }
+
+    async fn content(&self) -> Result<Bytes> {
+        let (dfs, file) = &self.members[0];
+        let _pinned = tokens::pin(dfs, file.inode(), Use::READ_ALL).await?;
+        Ok(file.read(0, 1 << 20).await?)
+    }
+
+    async fn stop(self) -> Result<()> {
+        try_join_all(self.members.into_iter().map(|(dfs, _)| dfs.shutdown())).await?;
+        self.bed.stop().await
+    }
+}
+
+fn with_two_and_eight_mounts(check: impl AsyncFn(&Team) -> Result<()>) {
+    for mounts in [2, 8] {
+        let run = async {
+            let team = Team::start(mounts).await?;
+            check(&team).await?;
+            team.stop().await
+        };
+        in_virtual_time(Box::pin(run)).unwrap_or_else(|error| panic!("{mounts} mounts: {error:?}"));
+    }
+}
+
+#[test]
+fn contended_appends_need_one_commit_per_fifty() {
+    const PER_TICK: u64 = 10;
+    with_two_and_eight_mounts(async |team| {
+        let append = async |dfs: &Dfs, file: &File, call| {
+            for record in call * PER_TICK..(call + 1) * PER_TICK {
+                let _pinned = tokens::pin(dfs, file.inode(), Use::Append).await?;
+                file.append_buffered(u64::to_le_bytes(record).to_vec().into()).await?;
+            }
+            Ok(())
+        };
+        let (per_commit, calls) = team.compete(Duration::from_millis(600), append).await?;
+        let mut records: Vec<_> = team.content().await?.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+        records.sort_unstable();
+        ensure!(records.into_iter().eq(0..calls * PER_TICK), "records are missing or repeated");
+        ensure!(per_commit * PER_TICK as f64 >= 50.0, "{per_commit} calls per commit");
+        Ok(())
+    });
+}
+
+#[test]
+fn contended_updates_under_a_lock_need_less_than_one_commit_each() {
+    let owner = LockOwner { space: LockSpace::Whole, number: 1 };
+    let claim = LockClaim { owner, range: LockRange::ALL, mode: LockMode::Exclusive, process: 0 };
+    let counter = |bytes: Bytes| bytes.first_chunk().copied().map_or(0, u64::from_le_bytes);
+    with_two_and_eight_mounts(async |team| {
+        let update = async |dfs: &Dfs, file: &File, _| {
+            let (session, inode) = (dfs.lock_session().await?, file.inode());
+            loop {
+                while dfs.await_lock(session, inode, claim, false).await? == Chance::NotYet {}
+                match dfs.lock(session, inode, claim).await {
+                    Err(error) if error.kind == ErrorKind::WouldBlock => {}
+                    locked => break locked.map(|_| dfs.stop_waiting(session, inode, claim))?,
+                }
+            }
+            let pinned = tokens::pin(dfs, inode, Use::Read(0, 8)).await?;
+            let next = counter(file.read(0, 8).await?) + 1;
+            drop(pinned);
+            let pinned = tokens::pin(dfs, inode, Use::Write(0, 8)).await?;
+            file.write(0, next.to_le_bytes().to_vec().into()).await?;
+            drop(pinned);
+            if !dfs.gives_locks(inode) {
+                file.store().await?;
+            }
+            Ok(dfs.unlock(session, inode, owner, claim.range).await?)
+        };
+        let (per_commit, calls) = team.compete(Duration::from_millis(1000), update).await?;
+        ensure!(counter(team.content().await?) == calls, "updates were lost");
+        ensure!(per_commit > 1.0, "{per_commit} updates per commit");
+        Ok(())
+    });
+}
+
+#[test]
+fn contended_changes_of_different_names_need_one_commit_per_twenty() {
+    with_two_and_eight_mounts(async |team| {
+        let change = async |dfs: &Dfs, _: &File, call| {
+            for number in 0..2 {
+                let (first, second) = (format!("{call}-{number}"), name(&format!("{call}+{number}")));
+                create(dfs, team.dir, &first).await?;
+                dfs.rename(&ROOT, team.dir, &name(&first), team.dir, &second, RenameMode::NoReplace).await?;
+                dfs.unlink(&ROOT, team.dir, &second).await?;
+            }
+            Ok(())
+        };
+        let (per_commit, _) = team.compete(Duration::from_millis(600), change).await?;
+        ensure!(team.bed.observer.read_dir(&ROOT, team.dir, 0, 1, false).await?.entries.is_empty(), "a name is left");
+        ensure!(per_commit * 6.0 >= 20.0, "{per_commit} calls per commit");
+        Ok(())
+    });
+}
+
+/// Cuts the leader off and restarts it, three times. Returns the violations.
+fn under_leader_kills(recalls: bool) -> Vec<String> {
+    let run = async {
+        let mut bed = Bed::start(1).await?;
+        let registers = Registers::start(&bed, 1, Duration::from_millis(60), recalls).await?;
+        for _ in 0..3 {
+            sleep(Duration::from_secs(2)).await;
+            let leader = bed.leader().await;
+            for machine in bed.machines() {
+                bed.fabric.cut(bed.nodes[leader].ip, machine);
+                bed.fabric.cut(machine, bed.nodes[leader].ip);
+            }
+            sleep(Duration::from_secs(3)).await;
+            bed.stop_node(leader).await;
+            bed.make_whole();
+        }
+        let (calls, violations) = registers.finish().await?;
+        ensure!(calls > 300, "only {calls} calls succeeded");
+        bed.stop().await.map(|()| violations)
+    };
+    in_virtual_time(Box::pin(run)).unwrap_or_else(|error| panic!("{error:?}"))
+}
+
+#[test]
+fn open_files_are_linearizable_under_leader_kills() {
+    assert_eq!(under_leader_kills(true), [""; 0]);
+}
+
+#[test]
+fn open_files_are_not_linearizable_without_recalls() {
+    assert_ne!(under_leader_kills(false), [""; 0]);
+}
