@@ -1,5 +1,7 @@
 //! The client's lock table for one file. While the client holds the delegation, this table grants the locks.
 
+use std::time::Duration;
+
 use dfs_meta::locks::{self, Held};
 use dfs_proto::SessionId;
 use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange};
@@ -16,6 +18,8 @@ use crate::turn::{DELAY_MAX, TURN, Turn};
 const LOCKS_MIN: u32 = 4;
 /// A turn costs as many commits as one lock without a delegation.
 const TURN_LOCKS_MIN: u32 = 2;
+/// Both the delegation and the file's token change hands.
+const LOCK_TURN: Duration = TURN.saturating_mul(2);
 
 /// A file with more locks is left to the cluster: whoever wants a lock on it waits until all of them are handed over.
 const HELD_MAX: usize = 64;
@@ -70,7 +74,7 @@ impl Book {
             given: 0,
             used: now,
             delegation: None,
-            turn: Turn::begin(now, TURN),
+            turn: Turn::begin(now, LOCK_TURN),
             recalled: None,
             replicated: 0,
         }
@@ -119,7 +123,7 @@ impl Book {
     /// The delegation is here. `room` is for one.
     pub fn delegated(&mut self, room: OwnedSemaphorePermit) {
         (self.delegation, self.given, self.hot) = (Some(room), 0, false);
-        (self.turn, self.recalled) = (Turn::begin(Instant::now(), TURN), None);
+        (self.turn, self.recalled) = (Turn::begin(Instant::now(), LOCK_TURN), None);
     }
 
     /// The delegation was refused, or is given back.
@@ -136,7 +140,11 @@ impl Book {
         self.hot |= self.replicated >= LOCKS_MIN && !self.decides();
     }
 
-    pub fn recall(&mut self, now: Instant) {
+    /// A program that `is_busy` opening or storing the file between two locks has not paused.
+    pub fn recall(&mut self, is_busy: bool, now: Instant) {
+        if is_busy {
+            self.turn.call_ended(now);
+        }
         self.recalled.get_or_insert(now);
     }
 

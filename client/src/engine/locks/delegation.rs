@@ -185,7 +185,7 @@ impl Client {
             let Some(book) = book else { continue };
             let client = self.clone();
             tokio::spawn(async move {
-                let book = after_turn(book).await;
+                let book = after_turn(&client, inode, book).await;
                 if let Err(error) = client.return_delegation(inode, book).await {
                     debug!(%inode, %error, "failed to return the lock delegation; will retry");
                 }
@@ -226,10 +226,11 @@ impl Client {
 }
 
 /// Waits until the delegation is due, or a request for a lock has returned it.
-async fn after_turn(shared: Arc<tokio::sync::Mutex<Book>>) -> OwnedMutexGuard<Book> {
+async fn after_turn(client: &Client, inode: InodeId, shared: Arc<tokio::sync::Mutex<Book>>) -> OwnedMutexGuard<Book> {
     loop {
         let mut book = shared.clone().lock_owned().await;
-        book.recall(Instant::now());
+        let is_storing = client.files.get(inode).is_some_and(|file| !file.inner.lock().commit_marks.is_empty());
+        book.recall(is_storing || client.holding.is_opening(inode), Instant::now());
         if !book.decides() || book.is_due(Instant::now()) {
             return book;
         }

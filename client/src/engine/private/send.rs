@@ -18,8 +18,9 @@ use crate::engine::client::Client;
 use crate::engine::private::Busy;
 use crate::engine::private::state::{REPLACED_KEPT, Recalled};
 
+use crate::engine::private::turns::LENGTH_MAX;
 use crate::error::{Error, Result};
-use crate::turn::{DELAY_MAX, TURN_POLL};
+use crate::turn::TURN_POLL;
 
 /// What nobody waits for is sent when it was there at so many looks, with this time between them. What is removed again
 /// until then need not be sent at all.
@@ -192,7 +193,7 @@ impl Client {
             return self.return_recalled(session, inodes);
         };
         // Its files go with it, and the leader repeats the recall of anything else.
-        let (client, end) = (self.clone(), Instant::now() + DELAY_MAX);
+        let (client, end) = (self.clone(), Instant::now() + LENGTH_MAX);
         tokio::spawn(async move {
             while Instant::now() < end && is_in_turn(&client, directory) {
                 tokio::time::sleep(TURN_POLL).await;

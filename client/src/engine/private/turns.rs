@@ -10,7 +10,9 @@ use dfs_rpc::Moment;
 use crate::turn::TURN;
 
 /// Passing a directory on takes four commits, and can move a thousand entries.
-const DIRECTORY_TURN: Duration = TURN.saturating_mul(3);
+const LENGTH_PER_REQUEST: u32 = 8;
+const LENGTH_MIN: Duration = TURN.saturating_mul(3);
+pub(super) const LENGTH_MAX: Duration = Duration::from_millis(300);
 /// A holder that pauses for this long is idle. One change can include a request to the leader or a sync.
 const PAUSE: Duration = Duration::from_millis(15);
 /// Turns begin when other clients have changed the directory during this many of the client's own changes. Programs that
@@ -43,6 +45,7 @@ struct Directory {
 
 struct Current {
     began: Moment,
+    length: Duration,
     used: Moment,
     changes: u32,
 }
@@ -81,17 +84,24 @@ impl Turns {
         self.0.get(&inode).filter(|directory| directory.is_active(now)).map(|directory| now >= directory.next)
     }
 
-    /// The client has got the directory or more of its entries, or has made `changes` in it.
-    pub fn used(&mut self, inode: InodeId, changes: u32, now: Moment) {
+    /// The client has got the directory or more of its entries, for which it had `asked`.
+    pub fn granted(&mut self, inode: InodeId, asked: Moment, now: Moment) {
         if let Some(directory) = self.0.get_mut(&inode) {
-            let turn = directory.turn.get_or_insert(Current { began: now, used: now, changes: 0 });
-            (turn.used, turn.changes) = (now, turn.changes.saturating_add(changes));
+            let length = (now.since(asked) * LENGTH_PER_REQUEST).clamp(LENGTH_MIN, LENGTH_MAX);
+            let turn = directory.turn.get_or_insert(Current { began: now, length, used: now, changes: 0 });
+            (turn.used, turn.length) = (now, turn.length.max(length));
+        }
+    }
+
+    pub fn changed(&mut self, inode: InodeId, now: Moment) {
+        if let Some(turn) = self.0.get_mut(&inode).and_then(|directory| directory.turn.as_mut()) {
+            (turn.used, turn.changes) = (now, turn.changes.saturating_add(1));
         }
     }
 
     /// Whether a recall should wait. It can overtake the reply to the request that `is_asking`.
     pub fn lasts(&self, inode: InodeId, is_asking: bool, now: Moment) -> bool {
-        let lasts = |turn: &Current| now.since(turn.began) < DIRECTORY_TURN && now.since(turn.used) < PAUSE;
+        let lasts = |turn: &Current| now.since(turn.began) < turn.length && now.since(turn.used) < PAUSE;
         let active = self.0.get(&inode).filter(|directory| directory.is_active(now));
         active.is_some_and(|directory| is_asking || directory.turn.as_ref().is_some_and(lasts))
     }
@@ -101,7 +111,7 @@ impl Turns {
     pub fn recalled(&mut self, inode: InodeId, now: Moment) -> bool {
         let Some(directory) = self.0.get_mut(&inode) else { return false };
         let Some(turn) = directory.turn.take().filter(|_| directory.is_active(now)) else { return false };
-        directory.next = now + now.since(turn.began).min(DIRECTORY_TURN);
+        directory.next = now + now.since(turn.began).min(turn.length);
         match turn.changes >= CHANGES_MIN {
             true => (directory.waste, directory.contended) = (0, now),
             false => directory.wasted(SHORT_TURN_WASTE, now),

@@ -218,7 +218,7 @@ impl State {
         for directory in &directories {
             if let Some(changed) = self.granted.get_mut(directory) {
                 (*changed, is_granted) = (now, true);
-                self.demand.turns.used(*directory, 1, now);
+                self.demand.turns.changed(*directory, now);
             }
         }
         if let Op::SetAttr { inode, .. } | Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } = op
@@ -292,7 +292,7 @@ impl State {
         let new: Vec<_> = new.filter(|directory| !directories.contains(directory)).collect();
         self.granted.extend(new.iter().map(|directory| (*directory, now)));
         if let Some(page) = delegation.directories.first().filter(|page| self.holds_directory(page.attr.inode)) {
-            self.demand.turns.used(page.attr.inode, 0, now);
+            self.demand.turns.granted(page.attr.inode, asked, now);
         }
         for directory in directories {
             self.demand.refused(directory, now);
