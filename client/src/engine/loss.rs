@@ -25,6 +25,7 @@ use dfs_proto::{Attr, ErrorKind, InodeId, Name, Timestamp};
 use parking_lot::{Mutex, ReentrantMutex};
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
 use crate::deadline::Deadline;
@@ -67,6 +68,8 @@ pub(crate) struct Losses {
     tally: Mutex<Tally>,
     /// The number of replays in progress.
     replays: watch::Sender<usize>,
+    /// The process is about to end, so replays record their changes as lost.
+    abandoned: CancellationToken,
     pub recorder: Recorder,
     pub activity: activity::Activity,
 }
@@ -114,6 +117,7 @@ impl Losses {
             dropping: ReentrantMutex::new(()),
             tally: Mutex::default(),
             replays: watch::channel(0).0,
+            abandoned: CancellationToken::new(),
             recorder: Recorder::default(),
             activity: activity::Activity::default(),
         }
@@ -305,6 +309,9 @@ impl Client {
             self.fail_file(&file, cause);
         }
         self.private.drop_queue(cause);
+        self.losses.abandoned.cancel();
+        // A cancelled replay waits for nothing.
+        let _ = self.await_replay(Deadline::NEVER).await;
         self.record_dropped_steps();
         if let Some(mount) = self.losses.mount.get() {
             mount.folder.written().await;

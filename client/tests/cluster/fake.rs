@@ -16,7 +16,8 @@ use dfs_meta::rows::ChunkRow;
 use dfs_meta::{MemoryView, apply, rows};
 use dfs_proto::frame_slice::FrameSlice;
 use dfs_proto::limits::FRAME_MAX;
-use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
+use dfs_proto::msg::backup::{BackupReply, BackupRequest};
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalDoor, ReadReply, append_item};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query, RenameMode, Revocation, RevocationDone};
 use dfs_proto::msg::write_behind::SpaceReply;
@@ -563,6 +564,9 @@ impl Namenode {
             }
             MetaRequest::Watch { .. } => {
                 return Err(WireError::new(ErrorKind::Unavailable, "nobody is told of changes here"));
+            }
+            MetaRequest::Admin(AdminRequest::Backup(BackupRequest::SafeMode)) => {
+                MetaReply::Admin(Box::new(AdminReply::Backup(BackupReply::SafeMode(None))))
             }
             MetaRequest::Admin(_) => return Err(WireError::new(ErrorKind::Unavailable, "no administration here")),
             MetaRequest::Announce { session, inodes, last } => {

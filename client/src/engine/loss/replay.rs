@@ -3,16 +3,20 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dfs_proto::limits::SEQUENCE_MAX;
-use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::backup::{BackupReply, BackupRequest};
+use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query, RenameMode, Step};
 use dfs_proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 use futures::future::join_all;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Unsaved;
 use super::known::Known;
+use crate::cluster::leader::ATTEMPT;
 use crate::cluster::session::{Session, session_lost};
 use crate::config::{ClusterConfig, NodeAddr, Options};
 use crate::deadline::Deadline;
@@ -24,6 +28,9 @@ use crate::mode::OpenMode;
 
 /// Files that are written before the replay waits for their commit.
 const WRITTEN_MAX: usize = 256;
+
+/// How often a replay asks whether safe mode has ended. The mount's calls wait meanwhile.
+const SAFE_MODE_POLL: Duration = Duration::from_millis(500);
 
 /// While it lives, the mount's requests wait.
 struct Replaying(Arc<Client>);
@@ -53,19 +60,42 @@ impl Client {
         let holds_locks = self.losses.mount.get().is_some_and(|mount| (mount.holds_locks)());
         tokio::spawn(async move {
             let (helper, mount) = (replaying.0.second_client(), replaying.0.clone());
-            let failed = match &helper {
-                Ok(client) => Replay::new(client, &files, Known::new(&steps, &files)).run(&steps, holds_locks).await,
-                Err(error) => Failed {
-                    steps: (0..steps.len()).map(|index| (index, error.clone())).collect(),
-                    files: files.keys().map(|inode| (*inode, error.clone())).collect(),
-                },
+            let replay = async {
+                let client = helper.as_ref().map_err(Error::clone)?;
+                mount.await_recovered_cluster().await;
+                Ok(Replay::new(client, &files, Known::new(&steps, &files)).run(&steps, holds_locks).await)
             };
+            let ended = || Err(Error::new(ErrorKind::Unavailable, "the mount ended before the change was stored"));
+            let outcome = mount.losses.abandoned.run_until_cancelled(Box::pin(replay)).await.unwrap_or_else(ended);
+            let failed = outcome.unwrap_or_else(|error| Failed {
+                steps: (0..steps.len()).map(|index| (index, error.clone())).collect(),
+                files: files.keys().map(|inode| (*inode, error.clone())).collect(),
+            });
             mount.replayed(&steps, files, failed);
             drop(replaying);
             if let Ok(client) = helper {
                 client.close().await;
             }
         });
+    }
+
+    /// Waits while the cluster is in the safe mode that follows a lost quorum. It does not wait after the restore of a
+    /// backup, because the pending changes belong to a later state of the files.
+    async fn await_recovered_cluster(&self) {
+        let request = MetaRequest::Admin(AdminRequest::Backup(BackupRequest::SafeMode));
+        let mut has_warned = false;
+        while !self.stopped.is_cancelled() {
+            match self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
+                Ok(MetaReply::Admin(reply)) if is_recovering(&reply) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        warn!("the mount has pending changes, so its calls wait until the cluster leaves safe mode");
+                    }
+                }
+                Err(failed) if failed.error.kind.retryable() => {}
+                _ => return,
+            }
+            tokio::time::sleep(SAFE_MODE_POLL).await;
+        }
     }
 
     /// Waits until the pending changes of an expired session are stored or recorded as lost.
@@ -139,6 +169,10 @@ struct Replay<'a> {
     failed: Failed,
     /// Why nothing more is tried: the cluster has stopped answering, or a directory has lost its new permissions.
     outage: Option<Error>,
+}
+
+fn is_recovering(reply: &AdminReply) -> bool {
+    matches!(reply, AdminReply::Backup(BackupReply::SafeMode(Some(state))) if state.backup.is_empty())
 }
 
 fn conflict() -> Error {

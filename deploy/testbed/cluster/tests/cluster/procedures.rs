@@ -65,6 +65,11 @@ fn a_repository_reports_unusable_keys_and_frees_space_on_a_full_disk() {
 }
 
 #[test]
+fn pending_changes_outlast_the_safe_mode_after_a_lost_quorum() {
+    run("pending_in_safe_mode.sh");
+}
+
+#[test]
 fn a_replica_that_returns_after_another_is_not_deleted() {
     run("returning_volumes.sh");
 }
