@@ -198,7 +198,11 @@ impl Failure {
             io::ErrorKind::AlreadyExists => (Exit::Failed, "exists"),
             _ => (Exit::Failed, "io"),
         };
-        Failure::new(exit, kind, format!("{what}: {}", reason(error)))
+        let mut failure = Failure::new(exit, kind, format!("{what}: {}", reason(error)));
+        if error.kind() == io::ErrorKind::QuotaExceeded {
+            (failure.wire, failure.subject_len) = (Some(ErrorKind::QuotaExceeded), failure.message.len());
+        }
+        failure
     }
 
     /// As `io`, for a path of this machine.

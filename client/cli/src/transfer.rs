@@ -27,6 +27,7 @@ mod pieces;
 mod plan;
 pub mod progress;
 mod queue;
+mod quota;
 mod reserved;
 mod session;
 mod temporary;

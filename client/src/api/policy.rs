@@ -118,6 +118,14 @@ impl Dfs {
     }
 }
 
+/// Waits until the closed files that this client has removed or replaced use no quota.
+pub async fn free_quota(dfs: &Dfs) -> Result<()> {
+    dfs.client.await_replaced().await?;
+    dfs.client.send_queued().await?;
+    dfs.client.tell_closed_now().await;
+    Ok(())
+}
+
 /// How much of the usage of each of these directories with a quota their users' snapshots hold.
 ///
 /// # Errors

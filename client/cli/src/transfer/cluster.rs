@@ -276,6 +276,11 @@ impl Tree for ClusterTree {
         Ok(self.bridge.transfer(self.remote.dfs.store_all())??)
     }
 
+    fn free_quota(&self) {
+        // After a failure, the next change reports the outage or the full quota.
+        let _ = self.bridge.transfer(dfs_client::internal::free_quota(&self.remote.dfs));
+    }
+
     fn change(&self, node: &Node, change: Change) -> Result {
         let Change { uid, gid, mode, times } = change;
         let (atime, mtime) = times.map(|(atime, mtime)| (SetTime::At(atime), SetTime::At(mtime))).unzip();

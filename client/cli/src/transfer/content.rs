@@ -41,6 +41,24 @@ struct Draft {
 
 /// Copies the files, and calls `done` for each.
 pub fn copy<'a>(engine: &Engine, items: Vec<Item<'a>>, mut done: impl FnMut(Item<'a>, Result<FileId>)) {
+    items.iter().for_each(|item| engine.turns.note(item));
+    // `done` can create links, which take turns of their own.
+    let mut outcomes = Vec::new();
+    engine.turns.together(|| copy_batch(engine, items, |item, outcome| outcomes.push((item, outcome))));
+    for (item, outcome) in outcomes {
+        if !engine.turns.should_repeat(&item, &outcome) {
+            done(item, outcome);
+            continue;
+        }
+        let mut repeated = None;
+        engine.turns.alone(engine, || copy_batch(engine, vec![item], |item, outcome| repeated = Some((item, outcome))));
+        if let Some((item, outcome)) = repeated {
+            done(item, outcome);
+        }
+    }
+}
+
+fn copy_batch<'a>(engine: &Engine, items: Vec<Item<'a>>, mut done: impl FnMut(Item<'a>, Result<FileId>)) {
     let sources: Vec<Node> = items.iter().map(Item::source).collect();
     let mut drafts = Vec::new();
     for (mut item, reader) in items.into_iter().zip(engine.source.open(&sources)) {

@@ -19,6 +19,7 @@ use super::pending::Pending;
 use super::plan::{self, Destination, Plan, Source};
 use super::progress::{Action, Counts, Event};
 use super::queue::{Queue, Stack};
+use super::quota::Turns;
 use super::tree::{Node, Tree};
 use super::walk::Walk;
 use super::work::{self, Item};
@@ -75,6 +76,7 @@ pub struct Engine {
     pub bridge: Bridge,
     pub counts: Arc<Counts>,
     pub pace: Option<Pace>,
+    pub turns: Turns,
     events: mpsc::Sender<Event>,
     verbose: bool,
     /// Derived from the destination, so that a repeated command finds its temporary files without a listing.
@@ -116,6 +118,7 @@ impl Engine {
             bridge,
             counts,
             pace,
+            turns: Turns::default(),
             events,
             verbose,
             preferred_token,

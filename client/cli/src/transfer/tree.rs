@@ -135,6 +135,8 @@ pub trait Tree: Send + Sync {
     fn remove(&self, dir: &Node, entries: &[(OsString, FileKind)]) -> Vec<Result>;
     /// Waits until the changes so far in and below `dir` are stored, if that directory is in a cluster.
     fn store(&self, dir: &Node) -> Result;
+    /// Waits until the files that this copy has removed or replaced use no quota.
+    fn free_quota(&self) {}
     fn change(&self, node: &Node, change: Change) -> Result;
     /// `None` removes the attribute.
     fn set_xattr(&self, node: &Node, name: &[u8], value: Option<&[u8]>) -> Result;

@@ -250,6 +250,13 @@ pub fn may_replace(engine: &Engine) -> bool {
 /// Creates an entry under a temporary name and renames it. If `create` is `atomic` and the name is free, it creates the
 /// entry directly.
 fn place<T>(engine: &Engine, item: &Item<'_>, atomic: bool, create: impl Fn(&OsStr) -> Result<T>) -> Result<T> {
+    let (turns, attempt) = (&engine.turns, || place_once(engine, item, atomic, &create));
+    turns.note(item);
+    let outcome = turns.together(attempt);
+    if turns.should_repeat(item, &outcome) { turns.alone(engine, attempt) } else { outcome }
+}
+
+fn place_once<T>(engine: &Engine, item: &Item<'_>, atomic: bool, create: impl Fn(&OsStr) -> Result<T>) -> Result<T> {
     let (dir, name) = (item.target_dir()?, item.entry.name());
     if atomic && item.there.is_none() {
         match create(name) {

@@ -16,6 +16,7 @@ fn removals_free_quota_at_once() {
         df_under_a_quota_above_the_free_space,
         a_file_that_was_just_closed,
         a_removal_in_a_delegated_directory,
+        a_copy_that_replaces_many_files,
         a_file_that_grew_in_the_trash,
     ]);
     bed.cluster.run(["fsck"]).unwrap();
@@ -72,4 +73,29 @@ fn a_file_that_grew_in_the_trash(bed: &Bed) {
     }
     let is_free = || Ok(used(bed, "/trashed") == (0, 1));
     dfs_cluster::fault::poll_until(crate::bed::DEADLINE, "the closed file stops counting", is_free).unwrap();
+}
+
+/// Each quota has space for one more file.
+fn a_copy_that_replaces_many_files(bed: &Bed) {
+    let local = bed.dir.path().join("tree");
+    fs::create_dir(&local).unwrap();
+    (0..4).for_each(|number| std::os::unix::fs::symlink("0", local.join(format!("link{number}"))).unwrap());
+    for (name, flag, limit) in [("many-files", "--files", "15"), ("many-bytes", "--bytes", "72K")] {
+        limited(bed, name, flag, limit);
+        let (source, target) = (local.to_str().unwrap(), &format!("/{name}"));
+        for (round, verb) in (0..).zip(["put", "put", "cp", "sync"]) {
+            (0..8).for_each(|number| fs::write(local.join(number.to_string()), [round; 8192]).unwrap());
+            let cluster = &bed.cluster;
+            match verb {
+                "put" => cluster.run(["put", "-rf", source, target]),
+                "cp" => {
+                    cluster.run(["put", "-rf", source, "/"]).and_then(|_| cluster.run(["cp", "-rf", "/tree", target]))
+                }
+                _ => cluster.run(["sync", "--checksum", &format!("{source}/"), &format!("dfs://{target}/tree")]),
+            }
+            .unwrap();
+            let copied = cluster.run(["cat", &format!("{target}/tree/[0-9]*")]).unwrap();
+            assert!(copied.into_bytes() == vec![round; 8 * 8192], "{verb} into {target}");
+        }
+    }
 }
