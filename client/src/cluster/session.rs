@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
+use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, SessionGrant};
+use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, RequestId, SessionId};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;
@@ -40,6 +42,9 @@ pub(crate) struct Session {
     /// The cluster has had a quota or a policy.
     governed: AtomicBool,
     default_replication: AtomicU8,
+    min_copies: AtomicU8,
+    /// A renewal has shown that the settings may differ from the grant.
+    may_have_new_settings: AtomicBool,
 }
 
 impl Session {
@@ -51,6 +56,8 @@ impl Session {
             renewed: Mutex::new(asked),
             governed: AtomicBool::new(false),
             default_replication: AtomicU8::new(grant.default_replication),
+            min_copies: AtomicU8::new(grant.min_copies),
+            may_have_new_settings: AtomicBool::new(false),
         }
     }
 
@@ -68,6 +75,11 @@ impl Session {
         self.default_replication.load(Ordering::Relaxed)
     }
 
+    /// The setting `min-copies` as of the last renewal.
+    pub fn min_copies(&self) -> u8 {
+        self.min_copies.load(Ordering::Relaxed)
+    }
+
     /// One that is to be closed without its pending changes. Its numbers are beyond all that were used.
     pub fn of_another(session: SessionId) -> Session {
         let grant = SessionGrant { session, lease_ms: 0, min_copies: 0, default_replication: 0 };
@@ -77,7 +89,11 @@ impl Session {
 
     pub fn save(&self) -> SavedSession {
         SavedSession {
-            grant: SessionGrant { default_replication: self.default_replication(), ..self.grant },
+            grant: SessionGrant {
+                default_replication: self.default_replication(),
+                min_copies: self.min_copies(),
+                ..self.grant
+            },
             last_number: self.numbers.lock().last,
             renewed_since_boot: self.renewed.lock().since(Moment::from_boot(Duration::ZERO)),
             governed: self.is_governed(),
@@ -241,6 +257,20 @@ impl Sessions {
         is_current
     }
 
+    /// Reads `min-copies`, for which the reply to a renewal has no field. Returns whether it has risen. After a failure the
+    /// session keeps its value until the next renewal.
+    pub async fn refresh_min_copies(&self, session: &Session, deadline: Deadline) -> bool {
+        if !session.may_have_new_settings.swap(false, Ordering::Relaxed) {
+            return false;
+        }
+        let reply = self.group.call(&MetaRequest::Admin(AdminRequest::Settings), ATTEMPT, deadline).await;
+        let Ok(MetaReply::Admin(reply)) = reply else { return false };
+        let AdminReply::Settings(settings) = *reply else { return false };
+        let value = settings.iter().find(|(setting, _)| *setting == Setting::MinCopies);
+        let value = value.and_then(|(_, value)| u8::try_from(*value).ok());
+        value.is_some_and(|value| session.min_copies.swap(value, Ordering::Relaxed) < value)
+    }
+
     /// Renews the lease once. An error only if the session is over.
     pub async fn renew(&self, session: &Session) -> Result<Renewed> {
         let lease = Duration::from_millis(session.grant.lease_ms);
@@ -256,6 +286,7 @@ impl Sessions {
                 *session.renewed.lock() = sent;
                 if let MetaReply::Renewed { governed, default_replication, .. } = reply {
                     session.governed.fetch_or(governed, Ordering::Relaxed);
+                    session.may_have_new_settings.store(true, Ordering::Relaxed);
                     session.default_replication.store(default_replication, Ordering::Relaxed);
                 }
                 let announce = matches!(reply, MetaReply::Announce | MetaReply::Renewed { announce: true, .. });

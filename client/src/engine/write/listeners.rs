@@ -19,6 +19,8 @@ impl Client {
         shape: Shape,
         required: usize,
     ) -> Arc<ChunkWriter> {
+        // `min-copies` may have risen since the allocation.
+        let required = required.min(location.replicas.len());
         let writer = ChunkWriter::open(&self.datanodes, self.clone(), location, shape, required);
         self.writes.writers.lock().insert(writer.chunk(), writer.clone());
         writer

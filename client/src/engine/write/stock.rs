@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use crate::clock::now;
+use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
@@ -171,7 +172,21 @@ impl Client {
     /// Copies that must have a byte before it counts as written.
     pub async fn required_copies(self: &Arc<Self>, replication: u8) -> Result<usize> {
         let session = self.session(Deadline::of(&self.options)).await?;
-        Ok(usize::from(session.grant.min_copies.min(replication)).max(1))
+        Ok(usize::from(session.min_copies().min(replication)).max(1))
+    }
+
+    /// A chunk keeps the `min-copies` with which it began, so a higher value closes all open chunks and journals.
+    pub(crate) async fn follow_min_copies(self: &Arc<Self>, session: &Session, deadline: Deadline) {
+        if !self.sessions.refresh_min_copies(session, deadline).await {
+            return;
+        }
+        // The second round finds the chunk of a task that had just read the old value.
+        for pause in [Duration::ZERO, PAUSE] {
+            tokio::time::sleep(pause).await;
+            self.give_back(self.writes.stock.take_all());
+            self.writes.journals.files().iter().for_each(|file| self.end_journal_soon(file));
+            futures::future::join_all(self.writes.open_writers().iter().map(|writer| writer.close())).await;
+        }
     }
 
     fn fill_stock(self: &Arc<Self>, replication: u8) {

@@ -56,6 +56,7 @@ const LONG_TESTS: &[&str] = &[
     "procedures::a_full_backup_in_an_s3_server_restores_a_lost_site",
     "procedures::a_laptop_reads_one_directory_until_its_key_is_revoked",
     "procedures::a_rotation_under_load_retires_the_old_authority_also_after_a_restore",
+    "procedures::a_running_mount_follows_min_copies",
     "procedures::a_team_is_held_to_its_quota",
     "procedures::adding_a_machine_and_replacing_a_disk_lose_nothing",
     "procedures::recovery_from_a_lost_quorum_loses_nothing",

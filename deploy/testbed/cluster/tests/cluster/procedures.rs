@@ -70,6 +70,11 @@ fn pending_changes_outlast_the_safe_mode_after_a_lost_quorum() {
 }
 
 #[test]
+fn a_running_mount_follows_min_copies() {
+    run("min_copies.sh");
+}
+
+#[test]
 fn a_replica_that_returns_after_another_is_not_deleted() {
     run("returning_volumes.sh");
 }

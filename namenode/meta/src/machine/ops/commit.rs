@@ -105,7 +105,7 @@ fn lengthen(tx: &mut Tx<'_>, session: SessionId, commit: &ChunkCommit) -> Result
     }
     // The bytes may have been acknowledged to an application by now, on the strength of so many copies.
     let required = usize::from(tx.config()?.min_copies).min(row.replicas.len());
-    // A session keeps the value that it was granted when `min_copies` is raised.
+    // An older session may have written these bytes before it learned that `min_copies` was raised.
     if named.len() < required && named.len() < usize::from(rows::min_copies_of(tx.view(), session)?) {
         let message = format!("chunk {chunk} would have {} replicas but needs {required}", named.len());
         return Err(refuse(ErrorKind::Malformed, message));

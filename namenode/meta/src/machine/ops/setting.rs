@@ -38,7 +38,7 @@ fn change_default(tx: &mut Tx<'_>, setting: Setting, value: u8) -> Result<Reply,
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
     let earlier = tx.get(&DefaultsRow::key())?;
-    // An open session keeps the value that it was granted.
+    // An open session may have data and journals that follow an earlier value.
     if earlier.is_none() || new.min_copies > old.min_copies {
         let earlier_min_copies = earlier.map_or(old.min_copies, |row| row.earlier_min_copies.min(old.min_copies));
         tx.put(DefaultsRow::key(), &DefaultsRow { first_session: tx.totals.next_session, earlier_min_copies })?;
