@@ -15,8 +15,12 @@ use tracing::error;
 
 use crate::clock::now;
 
-/// The most that one mount process writes to the local disk, and so also the most that waits in memory.
-const BYTES_MAX: u64 = 1 << 30;
+/// The most that waits in memory for a slow local disk. It is several times a mount's write buffer.
+const WAITING_BYTES_MAX: u64 = 1 << 30;
+
+/// After this much, the folder leaves `FREE_PERCENT_MIN` of its disk to the machine's other programs.
+const UNCHECKED_BYTES: u64 = 1 << 30;
+const FREE_PERCENT_MIN: u64 = 5;
 
 /// What each entry counts besides its data.
 const ENTRY_BYTES: u64 = 4096;
@@ -37,9 +41,12 @@ pub(super) struct Folder {
 
 #[derive(Default)]
 struct Queue {
-    entries: Vec<Entry>,
-    /// Of all entries so far.
-    bytes: u64,
+    /// With their sizes.
+    entries: Vec<(Entry, u64)>,
+    /// Includes the entries that are being written.
+    waiting_bytes: u64,
+    /// Of the entries that were written or have failed.
+    done_bytes: u64,
 }
 
 enum Entry {
@@ -79,12 +86,12 @@ impl Folder {
         if self.parent.is_none() {
             return;
         }
-        let mut queue = self.queue.lock();
-        if queue.bytes + bytes + ENTRY_BYTES > BYTES_MAX {
-            return error!("cannot keep {}: the recovery folder has reached its size limit", entry.subject());
+        let (mut queue, bytes) = (self.queue.lock(), bytes + ENTRY_BYTES);
+        if queue.waiting_bytes >= WAITING_BYTES_MAX {
+            return error!("cannot keep {}: the recovery folder's disk is too slow", entry.subject());
         }
-        queue.bytes += bytes + ENTRY_BYTES;
-        queue.entries.push(entry);
+        queue.waiting_bytes += bytes;
+        queue.entries.push((entry, bytes));
         if queue.entries.len() == 1 {
             let folder = self.clone();
             tokio::task::spawn_blocking(move || folder.write_queued());
@@ -93,7 +100,11 @@ impl Folder {
 
     /// Waits until all entries are on the disk, or have failed.
     pub async fn written(self: &Arc<Self>) {
-        if self.queue.lock().bytes > 0 {
+        let is_used = {
+            let queue = self.queue.lock();
+            queue.waiting_bytes + queue.done_bytes > 0
+        };
+        if is_used {
             let folder = self.clone();
             let _ = tokio::task::spawn_blocking(move || folder.write_queued()).await;
         }
@@ -102,18 +113,33 @@ impl Folder {
     fn write_queued(&self) {
         let mut files = self.files.lock();
         let entries = std::mem::take(&mut self.queue.lock().entries);
-        for entry in &entries {
-            if let Err(error) = self.write(entry, &mut files) {
+        let has_entries = !entries.is_empty();
+        for (entry, bytes) in entries {
+            if let Err(error) = self.require_space(bytes).and_then(|()| self.write(&entry, &mut files)) {
                 error!(%error, "cannot keep {} in the recovery folder", entry.subject());
             }
+            let mut queue = self.queue.lock();
+            queue.waiting_bytes -= bytes;
+            queue.done_bytes += bytes;
         }
-        if let Some(folder) = self.path().filter(|_| !entries.is_empty()) {
+        if let Some(folder) = self.path().filter(|_| has_entries) {
             // One call for all files: a sync of each would take minutes for a large batch.
             match File::open(folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?)) {
                 Ok(()) => error!("the recovery folder {} lists the lost changes in {INDEX}", folder.display()),
                 Err(error) => error!(%error, "cannot sync the recovery folder {}", folder.display()),
             }
         }
+    }
+
+    fn require_space(&self, bytes: u64) -> io::Result<()> {
+        if self.queue.lock().done_bytes + bytes <= UNCHECKED_BYTES {
+            return Ok(());
+        }
+        let disk = rustix::fs::statvfs(self.create()?)?;
+        if disk.f_bavail * disk.f_frsize < disk.f_blocks / 100 * FREE_PERCENT_MIN * disk.f_frsize + bytes {
+            return Err(io::Error::other(format!("less than {FREE_PERCENT_MIN}% of its disk would stay free")));
+        }
+        Ok(())
     }
 
     fn write(&self, entry: &Entry, files: &mut u64) -> io::Result<()> {
@@ -207,5 +233,17 @@ mod tests {
         for name in ["..", ".", "1-new", INDEX] {
             assert_eq!(fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn the_folder_takes_more_than_one_gib() {
+        let parent = tempfile::tempdir_in("/dev/shm").unwrap();
+        let folder = Arc::new(Folder::new(Some(parent.path().to_owned())));
+        // The pieces overwrite each other, so that the test needs little space.
+        for pieces in [512, 511, 2, 2] {
+            folder.keep_data("/mnt/file".into(), vec![(0, Bytes::from(vec![1; 1 << 20])); pieces], 1 << 20);
+            folder.written().await;
+        }
+        assert_eq!(fs::read_to_string(folder.path().unwrap().join(INDEX)).unwrap().lines().count(), 4);
     }
 }
