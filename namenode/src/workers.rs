@@ -28,6 +28,7 @@ mod sessions;
 mod snapshots;
 mod stripes;
 mod trash;
+mod truncations;
 
 use std::sync::Arc;
 
@@ -77,6 +78,7 @@ pub fn start(
     workers.spawn(removal::run(namenode.clone(), shutdown.clone()));
     workers.spawn_on(driver::run::<lifecycle::Lifecycle>(namenode.clone(), shutdown.clone()), background);
     workers.spawn(driver::run::<quotas::Retained>(namenode.clone(), shutdown.clone()));
+    workers.spawn(driver::run::<truncations::Truncations>(namenode.clone(), shutdown.clone()));
     workers.spawn(trash::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<snapshots::Sweeper>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<history::Upkeep>(namenode.clone(), shutdown.clone()));

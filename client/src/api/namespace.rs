@@ -1,5 +1,6 @@
 //! Operations on names and attributes, addressed by inode.
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::msg::meta::{Answer, DirPage, NewNode, Op, OpReply, Query, RenameMode, StatFs};
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
 
@@ -30,6 +31,20 @@ pub struct Made {
     pub created: bool,
     /// The handle, if [`MakeOptions::open`] was set.
     pub file: Option<File>,
+}
+
+/// Like an exclusive [`Dfs::make`] by `owner`, but with root's permissions. Fails with `NotSupported` until the upgrade is
+/// finalized.
+pub async fn make_for(
+    dfs: &Dfs,
+    owner: &Caller,
+    place: (InodeId, &Name),
+    node: NewNode,
+    mode: u16,
+    options: MakeOptions,
+) -> Result<Made> {
+    let (root, options) = (Caller { uid: 0, ..owner.clone() }, MakeOptions { exclusive: true, ..options });
+    dfs.make_qualified(&root, place, node, mode, options, Some(Qualifier::Owner { uid: owner.uid })).await
 }
 
 impl Dfs {
@@ -97,6 +112,18 @@ impl Dfs {
         mode: u16,
         options: MakeOptions,
     ) -> Result<Made> {
+        self.make_qualified(caller, (parent, name), node, mode, options, None).await
+    }
+
+    async fn make_qualified(
+        &self,
+        caller: &Caller,
+        (parent, name): (InodeId, &Name),
+        node: NewNode,
+        mode: u16,
+        options: MakeOptions,
+        qualifier: Option<Qualifier>,
+    ) -> Result<Made> {
         let op = Op::MakeMasked {
             parent,
             name: name.clone(),
@@ -110,7 +137,7 @@ impl Dfs {
         };
         let (tokens, group) = (&self.client.tokens, &self.client.group);
         let before = tokens.before_open(group.leader());
-        if let Some(open) = options.open
+        if let Some(open) = options.open.filter(|_| qualifier.is_none())
             && let Some((attr, handle)) = self.client.create_delegated(caller, &op, open).await?
         {
             tokens.opened(attr.inode, before, group.leader());
@@ -118,7 +145,7 @@ impl Dfs {
             self.client.note_name(parent, name, &attr);
             return Ok(Made { attr, created: true, file: Some(File::new(handle)) });
         }
-        let OpReply::Made { attr, created, grant } = self.client.mutate(caller, op).await? else {
+        let OpReply::Made { attr, created, grant } = self.client.mutate_qualified(caller, op, qualifier).await? else {
             return Err(unexpected_answer("Make"));
         };
         self.client.note_name(parent, name, &attr);

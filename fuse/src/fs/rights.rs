@@ -125,14 +125,18 @@ impl Fs {
     ) -> Result<Made, Error> {
         let directory = self.dfs.getattr(&Caller::ROOT, parent).await?;
         if directory.mode & GROUP_MAY_ADD == GROUP_MAY_ADD {
-            // The usual case, and a single step: the directory's group may create files in it.
+            // The usual case, which needs no request in a delegated directory: the directory's group may create files in it.
             let member = Caller { groups: vec![directory.gid], ..caller };
             match self.dfs.make(&member, parent, name, node.clone(), mode, options).await {
                 Err(error) if is_refusal(&error) => {}
                 done => return done,
             }
         }
-        // The inode has no set-id bits while it belongs to root.
+        match dfs_client::internal::make_for(&self.dfs, &caller, (parent, name), node.clone(), mode, options).await {
+            Err(error) if error.kind == ErrorKind::NotSupported => {}
+            done => return done,
+        }
+        // Until the upgrade is finalized, it takes two steps. The inode has no set-id bits while it belongs to root.
         let root = Caller { gid: caller.gid, ..Caller::ROOT };
         let made = self.dfs.make(&root, parent, name, node, mode & !SUID_SGID, options).await?;
         let set = handed_over(&made.attr, &caller, mode);

@@ -82,6 +82,8 @@ pub enum Qualifier {
         /// The trash also keeps a file below its minimum age.
         keeps_young: bool,
     },
+    /// For an exclusive `MakeMasked` by root: the new inode belongs to this user.
+    Owner { uid: u32 },
 }
 
 impl Qualifier {
@@ -93,6 +95,7 @@ impl Qualifier {
                 Op::Publish { .. } | Op::PublishOver { .. } => expected.is_none(),
                 _ => false,
             },
+            Qualifier::Owner { .. } => matches!(op, Op::MakeMasked { exclusive: true, .. }),
         }
     }
 }

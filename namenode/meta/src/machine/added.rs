@@ -28,6 +28,8 @@ pub enum AddedCommand {
         key: dfs_proto::NodeId,
     },
     Losses(super::losses::LossCommand),
+    /// Does the next step of a truncation that its client has left incomplete.
+    ContinueTruncation(dfs_proto::InodeId),
 }
 
 impl From<AddedCommand> for Body {
@@ -52,6 +54,9 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &AddedCommand) -> Result<Reply, Fa
         AddedCommand::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
         AddedCommand::OpenHistory { key } => Ok(crate::machine::ops::keys::open_history(tx, *key)),
         AddedCommand::Losses(command) => super::losses::apply(tx, command),
+        AddedCommand::ContinueTruncation(inode) => {
+            super::ops::set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done)
+        }
     }
 }
 

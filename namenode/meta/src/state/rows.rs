@@ -25,6 +25,7 @@
 //! | `Counters` | `fencing` | [`FencingRow`] |
 //! | `Counters` | `formed` | [`forming::FormedRow`] |
 //! | `Counters` | `loss/`, session | [`losses::LossRow`] |
+//! | `Counters` | `truncation/`, inode | [`truncations::TruncationRow`] |
 //! | `Counters` | `setting/KEY` | [`SettingRow`]: a cluster setting |
 //! | `Counters` | `backups`, `safe_mode` | [`BackupsRow`], [`SafeModeRow`] |
 //! | `Xattrs` | inode, name bytes | [`XattrRow`]: an extended attribute |
@@ -97,6 +98,7 @@ mod settings;
 mod snapshots;
 mod stripes;
 mod trash;
+pub mod truncations;
 mod xattrs;
 
 use std::marker::PhantomData;

@@ -23,6 +23,7 @@ mod gateway_api;
 mod hashes_and_locks;
 mod hdfs_namespace;
 mod history;
+mod interrupted;
 mod keys;
 mod killed_mounts;
 mod large;

@@ -1,10 +1,11 @@
 //! Make: a new file, directory, symlink or special file under a new name; or, for O_CREAT without
 //! O_EXCL, the regular file that has the name already.
 
+use dfs_proto::internal::Qualifier;
 use dfs_proto::limits::{PATH_MAX, REPLICATION_MAX};
 use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::meta::{NewNode, OpReply};
-use dfs_proto::{ErrorKind, FileKind, Grant, InodeId, Name, XattrKinds};
+use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, XattrKinds};
 
 use crate::machine::apply::Client;
 use crate::machine::domain::{self, Pending};
@@ -112,15 +113,22 @@ impl NewInode<'_> {
         let content = self.content(tx, client)?;
         let kind = content.kind();
         let is_directory = kind == FileKind::Directory;
+        let owner = match client.qualifier {
+            Some(Qualifier::Owner { .. }) if client.caller.uid != 0 => {
+                return Err(refuse(ErrorKind::NotPermitted, "only root may create a file for another user"));
+            }
+            Some(&Qualifier::Owner { uid }) => &Caller { uid, ..client.caller.clone() },
+            _ => client.caller,
+        };
         let (gid, mode) = match kind {
             // A symlink's own bits are never looked at.
-            FileKind::Symlink => (permission::of_new(directory, client.caller, 0, false).0, 0o777),
-            _ => permission::of_new(directory, client.caller, self.mode, is_directory),
+            FileKind::Symlink => (permission::of_new(directory, owner, 0, false).0, 0o777),
+            _ => permission::of_new(directory, owner, self.mode, is_directory),
         };
         let mut row = InodeRow {
             mode,
             nlink: if is_directory { 2 } else { 1 },
-            uid: client.caller.uid,
+            uid: owner.uid,
             gid: if tx.for_hadoop { directory.gid } else { gid },
             atime: client.now,
             mtime: client.now,
@@ -342,5 +350,34 @@ mod tests {
             };
             assert_eq!(rig.op(op).is_ok(), allowed, "{replication}");
         }
+    }
+
+    #[test]
+    fn only_root_creates_a_file_for_another_user() {
+        let mut rig = Rig::new();
+        let make = |rig: &mut Rig, parent, name: &str, node, mode| {
+            let (name, qualifier) = (Name::new(name).unwrap(), Qualifier::Owner { uid: 7 });
+            let op = dfs_proto::msg::meta::Op::MakeMasked {
+                parent,
+                name,
+                node,
+                mode,
+                umask: 0,
+                exclusive: true,
+                open: None,
+                replication: None,
+                private: false,
+            };
+            let body = Box::new(rig.client(op, Vec::new()));
+            rig.apply(crate::machine::added::AddedCommand::Qualified { qualifier, body }.into())
+        };
+        make(&mut rig, InodeId::ROOT, "dir", NewNode::Directory, 0o2777).unwrap();
+        let dir = rig.lookup(InodeId::ROOT, "dir").unwrap().inode;
+        rig.become_user(0, 70);
+        make(&mut rig, dir, "file", NewNode::File, 0o6755).unwrap();
+        let file = rig.lookup(dir, "file").unwrap();
+        assert_eq!((file.uid, file.gid, file.mode), (7, 0, 0o4755));
+        rig.become_user(5, 50);
+        assert_eq!(kind_of(make(&mut rig, dir, "other", NewNode::File, 0o4755)), Some(ErrorKind::NotPermitted));
     }
 }

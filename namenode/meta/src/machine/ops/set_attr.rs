@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use dfs_proto::limits::{FILE_MAX, REPLICATION_MAX};
 use dfs_proto::msg::meta::OpReply;
-use dfs_proto::{ChunkId, ErrorKind, InodeId, SetAttr, SetTime};
+use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, SetAttr, SetTime};
 
 use crate::machine::apply::Client;
 use crate::machine::permission::{self, MODE_MASK, SET_GID, WRITE, without_set_id};
+use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::{Usage, shifted};
 use crate::machine::{chunks, hashes, rules, tree, xattrs};
+use crate::state::rows::truncations::TruncationRow;
 use crate::state::rows::{self, ChunkRow, Content, FileSpan, InodeRow};
 
 /// `granted`: the request brings a write grant for this inode, which the leader has verified.
@@ -29,6 +31,9 @@ pub(crate) fn apply(
     if let Some(size_bytes) = set.size_bytes
         && !change_size(tx, client, inode, size_bytes, set, granted, &mut row)?
     {
+        if rules::hold(tx.view(), 7)? {
+            tx.put(TruncationRow::key(inode), &TruncationRow { size_bytes, version: row.version })?;
+        }
         return part_cut(tx, client, inode, before, row);
     }
     if *set != SetAttr::default() {
@@ -39,6 +44,24 @@ pub(crate) fn apply(
         change_replication(tx, client, inode, replication, &mut row)?;
     }
     Ok(OpReply::Attr(row.attr(inode)))
+}
+
+/// `ContinueTruncation`. It never cuts a file whose content has changed since the last step.
+pub(crate) fn continue_truncation(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Failure> {
+    let Some(TruncationRow { size_bytes, version }) = tx.get(&TruncationRow::key(inode))? else { return Ok(()) };
+    tx.delete(TruncationRow::key(inode));
+    // No client has this session.
+    let session = rows::RECLAIM_QUEUE;
+    let row = rows::inode(tx.view(), inode)?.filter(|row| row.version == version && row.orphan != Some(session));
+    if row.is_none() {
+        return Ok(());
+    }
+    let touched = Touched { inodes: vec![inode], ..Touched::default() };
+    if let Some((inode, holder)) = private::in_the_way(tx.view(), session, &touched)?.first() {
+        return Err(private::refusal(*inode, *holder));
+    }
+    let client = Client { session, caller: &Caller::ROOT, now: tx.now, knowledge: None, chosen: None, qualifier: None };
+    apply(tx, &client, inode, &SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() }, true).map(drop)
 }
 
 /// Only root gives files away; an owner may choose among the groups it is in.
@@ -414,5 +437,22 @@ mod tests {
         let both = SetAttr { mode: Some(0o600), uid: Some(6), ..SetAttr::default() };
         assert_eq!(kind_of(set(&mut rig, file, both)), Some(ErrorKind::NotPermitted));
         assert_eq!(rig.attr(file).mode, 0o644);
+    }
+
+    #[test]
+    fn the_leader_completes_a_truncation_unless_the_file_has_changed() {
+        let size = |bytes| SetAttr { size_bytes: Some(bytes), ..SetAttr::default() };
+        for later_size in [None, Some(500)] {
+            let mut rig = Rig::new();
+            let file = rig.write_scattered(InodeId::ROOT, "a", 18);
+            assert!(set(&mut rig, file, size(5)).unwrap().size_bytes > 5);
+            if let Some(bytes) = later_size {
+                set(&mut rig, file, size(bytes)).unwrap();
+            }
+            while !rows::truncations::truncations(&rig.state).unwrap().is_empty() {
+                rig.apply(crate::machine::added::AddedCommand::ContinueTruncation(file).into()).unwrap();
+            }
+            assert_eq!(rig.attr(file).size_bytes, later_size.unwrap_or(5));
+        }
     }
 }

@@ -1,0 +1,35 @@
+//! The truncations that have needed more than one step.
+
+use dfs_proto::InodeId;
+use serde::{Deserialize, Serialize};
+
+use super::{Key, Row, number_at, try_scan_prefix};
+use crate::state::view::{Fault, Table, View};
+
+const PREFIX: &[u8] = b"truncation/";
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct TruncationRow {
+    pub size_bytes: u64,
+    /// The file's version after the last partial step. With any other version the truncation is complete or superseded.
+    pub version: u64,
+}
+
+impl Row for TruncationRow {
+    const TABLE: Table = Table::Counters;
+}
+
+impl TruncationRow {
+    pub fn key(inode: InodeId) -> Key<TruncationRow> {
+        Key::new([PREFIX, &inode.0.to_be_bytes()].concat())
+    }
+}
+
+pub fn truncations(view: &dyn View) -> Result<Vec<(InodeId, TruncationRow)>, Fault> {
+    let mut found = Vec::new();
+    try_scan_prefix::<TruncationRow>(view, PREFIX, &mut |key, row| {
+        found.push((InodeId(number_at(Table::Counters, key, PREFIX.len())?), row));
+        Ok(())
+    })?;
+    Ok(found)
+}
