@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
-use crate::text::quote_path;
+use crate::text::{plural, quote_path};
 use crate::transfer::progress::{Action, Counts, Event, Progress, TICK, add};
 use crate::units;
 
@@ -25,8 +25,8 @@ const EVENTS_MAX: usize = 1024;
 
 /// Read files into the local cache of a mount
 ///
-/// The mount must have the option cache_dir. Directories are read recursively, without following symbolic links or
-/// entering other file systems.
+/// The mount must have the option cache_dir. Directories are read recursively, without entering other file systems.
+/// Symbolic links are followed if they lead to files in the same mount.
 #[derive(clap::Args, Debug)]
 #[command(before_help = "Examples:\n  dfs warmup /mnt/datasets/images\n  dfs warmup -j 32 /mnt/train /mnt/test")]
 pub struct Args {
@@ -100,10 +100,18 @@ impl Warmup {
     /// The regular files by inode number, which is about the order of their data in chunks, and their size without holes.
     fn find_files(&self, paths: &[PathBuf], device: u64) -> (Vec<(u64, PathBuf)>, u64) {
         let (mut files, mut stored_bytes) = (std::collections::BTreeMap::new(), 0);
+        let mut skipped_links = 0;
         let mut stack: Vec<_> = paths.iter().map(|path| (path.clone(), fs::metadata(path))).collect();
         while let Some((path, metadata)) = stack.pop().filter(|_| !self.events.is_closed()) {
             let visited = metadata.and_then(|metadata| {
-                if metadata.dev() == device && metadata.is_dir() {
+                if metadata.is_symlink() {
+                    match fs::metadata(&path) {
+                        Ok(target) if target.dev() == device && target.is_file() => {
+                            stack.push((path.clone(), Ok(target)))
+                        }
+                        _ => skipped_links += 1,
+                    }
+                } else if metadata.dev() == device && metadata.is_dir() {
                     add(&self.counts.directories, 1);
                     for entry in fs::read_dir(&path)? {
                         stack.push(entry.map(|entry| (entry.path(), entry.metadata()))?);
@@ -117,6 +125,11 @@ impl Warmup {
                 Ok(())
             });
             self.report(&path, visited);
+        }
+        if skipped_links > 0 {
+            add(&self.counts.skipped, skipped_links);
+            let links = plural(skipped_links, "symbolic link");
+            self.send(Event::Warning(format!("skipped {links}: only links to files in this mount are followed")));
         }
         add(&self.counts.total_bytes, stored_bytes);
         add(&self.counts.total_items, files.len() as u64);

@@ -48,6 +48,12 @@ fn a_warmed_data_set_needs_no_datanode_on_another_mount_or_after_a_hand_over_a_c
     let warm_up = |path: &Path| cluster.output(["--json", "warmup", path.to_str().unwrap()]).unwrap();
     let report: serde_json::Value = serde_json::from_slice(&warm_up(&mount.join("set")).stdout).unwrap();
     assert!(report["files"] == SIZES.len() + 1 && report["copied_bytes"] == SIZES.iter().sum::<usize>(), "{report}");
+    fs::create_dir(mount.join("links")).unwrap();
+    for (name, target) in [("one", "../set/sub/10"), ("same", "one"), ("loop", "loop"), ("up", "..")] {
+        std::os::unix::fs::symlink(target, mount.join("links").join(name)).unwrap();
+    }
+    let report: serde_json::Value = serde_json::from_slice(&warm_up(&mount.join("links")).stdout).unwrap();
+    assert!(report["copied_bytes"] == 10 && report["skipped"] == 2, "{report}");
     assert_eq!(warm_up(cache.path()).status.code(), Some(2));
 
     fs::write(mount.join("too-large"), content(32 << 20)).unwrap();
