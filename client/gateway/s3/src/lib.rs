@@ -28,6 +28,7 @@ mod ops;
 mod query;
 mod recent;
 mod record;
+mod recount;
 mod server;
 mod settings;
 mod store;

@@ -107,10 +107,11 @@ impl Server {
     /// Serves until `stop` is cancelled, then lets running requests finish.
     pub async fn serve(self, stop: CancellationToken) {
         let Server { listener, connections, store, upload_expiry } = self;
-        let work = futures::future::join3(
+        let work = futures::future::join4(
             connections.accept(listener, &stop),
             uploads::expire(&store, upload_expiry),
             lifecycle::run(&store),
+            Box::pin(crate::recount::run(&store)),
         );
         stop.run_until_cancelled(work).await;
         store.tasks.close();

@@ -8,6 +8,7 @@ pub mod id;
 pub mod listing;
 mod lock;
 mod names;
+mod quota;
 pub mod removal;
 
 use std::collections::HashMap;

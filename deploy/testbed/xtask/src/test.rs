@@ -55,6 +55,7 @@ const LONG_TESTS: &[&str] = &[
     "memory::a_large_copy_does_not_grow_the_mount_past_its_limits",
     "procedures::a_full_backup_in_an_s3_server_restores_a_lost_site",
     "procedures::a_laptop_reads_one_directory_until_its_key_is_revoked",
+    "procedures::a_new_quota_counts_earlier_versions_and_uploads",
     "procedures::a_rotation_under_load_retires_the_old_authority_also_after_a_restore",
     "procedures::a_running_mount_follows_min_copies",
     "procedures::a_team_is_held_to_its_quota",

@@ -71,7 +71,7 @@ pub(crate) enum Pending {
         name: Name,
     },
     Inode(InodeId),
-    /// The attribute of a [`redirect`] has changed. A file follows it only when it gets a name.
+    /// The attribute of a [`redirect`] has changed.
     Redirected(InodeId),
     ChunkUsed(ChunkId, InodeId),
     ChunkLeft(ChunkId),

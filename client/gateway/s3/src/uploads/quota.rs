@@ -10,6 +10,8 @@ use dfs_client::{Caller, ErrorKind, InodeId, XattrMode};
 use super::{Description, ROOT, Upload, name_prefix};
 use crate::error::{Result, is_gone};
 use crate::object_key::ObjectKey;
+use crate::record::{XATTR, to_xattr};
+use crate::recount::Quotas;
 use crate::store::{Place, Store};
 
 /// A count that is up to a second old will do while the quota has space for this much, and for `MARGIN_WRITES` more
@@ -82,6 +84,28 @@ impl Store {
             Err(error) if error.kind != ErrorKind::NoAttribute && !is_gone(&error) => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Assigns a bucket's existing uploads to the quotas of their keys.
+    pub async fn recount_uploads(&self, (bucket, inode): (&str, InodeId), quotas: &Quotas) -> Result {
+        let Some(parent) = self.find_uploads_directory().await? else { return Ok(()) };
+        let mut uploads = self.uploads(&name_prefix(inode)).await?;
+        while let Some(entry) = uploads.next().await? {
+            let Some(mut description) = Description::read(&entry) else { continue };
+            let Some(InodeId(nearest)) = quotas.nearest(&description.key) else { continue };
+            if description.quota_directory.replace(nearest) == Some(nearest) {
+                continue;
+            }
+            let (value, directory) = (to_xattr(&description)?, entry.attr.inode);
+            let upload = Upload { description, bucket: bucket.to_owned(), parent, name: entry.name, directory };
+            self.set_counted(&upload, true).await?;
+            // `Replace` does not revive an upload that has ended.
+            match self.dfs.set_xattr(&ROOT, directory, &XATTR, value, XattrMode::Replace).await {
+                Err(error) if error.kind != ErrorKind::NoAttribute && !is_gone(&error) => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// Fails if a quota in the bucket, above `key`, lacks the space for its unfinished uploads and for `growth`.

@@ -75,6 +75,11 @@ fn a_running_mount_follows_min_copies() {
 }
 
 #[test]
+fn a_new_quota_counts_earlier_versions_and_uploads() {
+    run("late_quota.sh");
+}
+
+#[test]
 fn a_replica_that_returns_after_another_is_not_deleted() {
     run("returning_volumes.sh");
 }

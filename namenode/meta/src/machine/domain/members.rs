@@ -92,14 +92,7 @@ impl Update {
                         }
                     }
                     Pending::Inode(inode) => self.recharge(tx, inode)?,
-                    Pending::Redirected(inode) => {
-                        if let Some(Content::Directory { parent, .. }) =
-                            rows::inode(tx.view(), inode)?.map(|row| row.content)
-                            && rules::hold(tx.view(), 7)?
-                        {
-                            self.place(tx, inode, parent)?;
-                        }
-                    }
+                    Pending::Redirected(inode) => self.redirect(tx, inode)?,
                     Pending::ChunkUsed(chunk, inode) => lifecycle::used(tx, chunk, inode)?,
                     Pending::ChunkLeft(chunk) => lifecycle::left(tx, chunk)?,
                     Pending::SnapshotsLeft(chunk) => lifecycle::snapshots_left(tx, chunk)?,
@@ -123,6 +116,19 @@ impl Update {
             limits::enforce(tx, check, domain, row, before)?;
         }
         Ok(())
+    }
+
+    /// Follows a changed redirect. A file's row does not name its parent, so a file keeps its domain if the attribute is removed.
+    fn redirect(&mut self, tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
+        let Some(row) = rows::inode(tx.view(), inode)? else { return Ok(()) };
+        if let Content::Directory { parent, .. } = row.content {
+            return if rules::hold(tx.view(), 7)? { self.place(tx, inode, parent) } else { Ok(()) };
+        }
+        let (old, domain) = (rows::member(tx.view(), inode)?, redirect::domain(tx.view(), inode, &row, None)?);
+        if domain.is_none() || row.nlink == 0 || old.trashed_bytes.is_some() {
+            return Ok(());
+        }
+        self.store(tx, inode, &old, MemberRow { domain, ambiguous: true, ..old.clone() }, Some(&row))
     }
 
     /// A new inode has no entries or chunks, and already has its replication.
@@ -179,7 +185,7 @@ impl Update {
             return self.store(tx, inode, &old, new, Some(&row));
         }
         let above = if inode == InodeId::ROOT { MemberRow::default() } else { rows::member(tx.view(), parent)? };
-        let redirected = redirect::domain(tx.view(), inode, &row, parent)?;
+        let redirected = redirect::domain(tx.view(), inode, &row, Some(parent))?;
         let above = MemberRow { domain: redirected.or(above.domain), ..above };
         let (domain, policy) = inherited(tx.view(), &above, inode, row.kind())?;
         let moves = (domain, &policy) != (old.domain, &old.policy);

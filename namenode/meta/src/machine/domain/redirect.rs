@@ -29,12 +29,12 @@ impl QuotaRedirect {
     }
 }
 
-/// The domain to which an inode in `parent` is redirected.
+/// The domain to which an inode in `parent` is redirected. `None` accepts any parent.
 pub(super) fn domain(
     view: &dyn View,
     inode: InodeId,
     row: &InodeRow,
-    parent: InodeId,
+    parent: Option<InodeId>,
 ) -> Result<Option<InodeId>, Fault> {
     if !row.xattrs.contains(XattrKinds::OTHER) || !rules::hold(view, 7)? {
         return Ok(None);
@@ -43,7 +43,9 @@ pub(super) fn domain(
     let numbers = stored.value.as_bytes().as_chunks::<8>().0.iter().map(|bytes| InodeId(u64::from_be_bytes(*bytes)));
     match numbers.collect::<Vec<_>>()[..] {
         // A domain could otherwise come to lie within itself.
-        [own, above, directory] if (own, above) == (inode, parent) && rows::domain(view, inode)?.is_none() => {
+        [own, above, directory]
+            if (own, above) == (inode, parent.unwrap_or(above)) && rows::domain(view, inode)?.is_none() =>
+        {
             Ok(rows::member(view, directory)?.domain)
         }
         _ => Ok(None),
