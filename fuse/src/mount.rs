@@ -8,6 +8,7 @@ pub use point::fusermount;
 
 use std::ffi::OsString;
 use std::fs;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::adapter::device::is_disconnected;
 use crate::adapter::session::Connection;
 use crate::fs::Fs;
 use crate::fs::caller::Squash;
@@ -135,6 +137,8 @@ pub(crate) struct Mount {
     pub fs: Arc<Fs>,
     pub site: Site,
     pub ended: CancellationToken,
+    /// The connection to the kernel, once there is one.
+    pub fuse: Option<OwnedFd>,
 }
 
 impl Mount {
@@ -166,6 +170,7 @@ impl Mount {
             .await
             .context("the mount task failed")?
             .with_context(|| format!("cannot mount on {}", path.display()))?;
+        mount.fuse = Some(connection.device()?);
         (mount.site.id, mount.site.device) = point::identify(&path)?;
         read_ahead(&mount.site.device);
         mount.follow_sync_flag();
@@ -188,7 +193,7 @@ impl Mount {
         serve_mount(&dfs, MountInfo { root, mountpoint, recovery: recovery_directory(), holds_locks });
         declare_mount(&dfs, !options.read_only);
         activity::track(&dfs);
-        let mount = Mount { dfs, fs, site, ended: CancellationToken::new() };
+        let mount = Mount { dfs, fs, site, ended: CancellationToken::new(), fuse: None };
         if !mount.site.device.is_empty() {
             mount.follow_sync_flag();
         }
@@ -209,7 +214,8 @@ impl Mount {
 
     pub async fn end(&self) -> anyhow::Result<()> {
         let path = point::locate(self.site.id, &self.site.device);
-        point::release(path.as_deref().unwrap_or(self.site.path()), &self.site.device).await?;
+        let is_connected = || self.fuse.as_ref().is_some_and(|fuse| !is_disconnected(fuse));
+        point::release(path.as_deref().unwrap_or(self.site.path()), &self.site.device, &is_connected).await?;
         let _ = timeout(LINGER, self.ended.cancelled()).await;
         finish(self.dfs.clone(), &self.fs).await
     }

@@ -85,6 +85,11 @@ impl Connection {
         Ok(Connection { session, fs, terms: *terms.get().expect("a session begins with INIT") })
     }
 
+    /// A descriptor that shows whether the connection has ended.
+    pub fn device(&self) -> io::Result<OwnedFd> {
+        self.session.as_fd().try_clone_to_owned()
+    }
+
     /// A descriptor with which another process can keep the connection open.
     pub fn share(&self) -> io::Result<OwnedFd> {
         let fuse = self.session.as_fd().try_clone_to_owned()?;

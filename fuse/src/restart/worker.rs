@@ -122,7 +122,8 @@ impl Duty {
         follows_crash: bool,
     ) -> anyhow::Result<(Mount, Connection)> {
         ensure!(identity(&dfs) == description.identity, "the cluster file now names another cluster or key");
-        let mount = Mount::at(description.site, dfs, &mut options, generation, Some(self.ledger.clone()));
+        let mut mount = Mount::at(description.site, dfs, &mut options, generation, Some(self.ledger.clone()));
+        mount.fuse = Some(fuse.try_clone()?);
         let (fs, ended) = (mount.fs.clone(), mount.ended.clone());
         Ok((mount, Connection::join(fs, fuse, description.terms, &options, follows_crash, ended)?))
     }

@@ -176,6 +176,23 @@ fn a_subdir_is_all_that_its_mount_shows() {
     }
 }
 
+/// The kernel gives the next mount the same ID and device number, unless a concurrent test takes them first.
+#[test]
+fn a_mount_that_was_unmounted_leaves_the_next_mount_alone() {
+    if !is_root() {
+        return;
+    }
+    let bed = Bed::start(1, 3, &[]);
+    let (worker, next) = (bed.cluster.worker_pid("m1").unwrap(), Mount::point(&bed, "next"));
+    kill_process(worker, Signal::STOP).unwrap();
+    let unmounted = Command::new("umount").args(["-i", "-c", "-l"]).arg(bed.mount()).output();
+    let mounted = next.dfs(&bed, "rw");
+    kill_process(worker, Signal::CONT).unwrap();
+    [unmounted.unwrap(), mounted].into_iter().for_each(must);
+    wait_until("the first mount ends", || !is_alive(worker));
+    assert!(next.in_table().is_some(), "the first mount has unmounted the second");
+}
+
 #[test]
 fn squashed_users_are_somebody_else_to_the_cluster() {
     promised("`root_squash` maps root and root's group, and `all_squash` maps all users");
