@@ -5,6 +5,7 @@ use dfs_client::proto::msg::listing::KeyRange;
 use dfs_client::{Caller, Dfs, Name};
 use http::HeaderMap;
 
+use crate::access::Audience;
 use crate::error::Error;
 pub use crate::keys::disabled::{confirm_key, list_disabled_keys};
 use crate::object_key::ObjectKey;
@@ -52,6 +53,25 @@ impl Bucket {
 
     pub async fn set_versioning(&self, enabled: bool) -> Result {
         Ok(Box::pin(self.store.set_versioning(&self.caller, &self.name, enabled)).await?)
+    }
+
+    /// Each statement is a JSON object.
+    pub async fn set_policy(&self, statements: &[String]) -> Result {
+        let json = format!(r#"{{"Statement":[{}]}}"#, statements.join(","));
+        Ok(Box::pin(self.store.set_policy(&self.caller, &self.name, Some(json.into()))).await?)
+    }
+
+    /// Gives an object the ACL `public-read`.
+    pub async fn share(&self, key: &str) -> Result {
+        let file =
+            Box::pin(self.store.read(&self.caller, Target::new(&self.name, key, None)?, false)).await?.object.attr;
+        Ok(Box::pin(self.store.set_object_acl(&self.caller, &self.name, &file, Audience::PublicRead)).await?)
+    }
+
+    /// Unlike [`Bucket::get`], this also reads by a grant.
+    pub async fn etag(&self, key: &str) -> Result<String> {
+        let target = Target::new(&self.name, key, None)?;
+        Ok(Box::pin(self.store.read_granted(&self.caller, target, false)).await?.object.record.etag)
     }
 
     /// Returns the version's ID.

@@ -8,9 +8,11 @@
 //! * `reads`: how many requests repeated and shuffled reads need.
 //! * `sharing`: several mounts in one file or directory.
 //! * `versions`: the S3 gateway's versioning, with interrupted requests.
+//! * `buckets`, `removals`: what restores, copies and removals must keep.
 //! * `returning`, `moved`, `restored`, `rewritten`, `sessions`: fixed scenarios that a seed is unlikely to produce.
 
 mod bed;
+mod buckets;
 mod commits;
 mod disk;
 mod faults;
@@ -20,6 +22,7 @@ mod mirror;
 mod model;
 mod moved;
 mod reads;
+mod removals;
 mod restored;
 mod returning;
 mod rewritten;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Trash;
 use dfs_client::internal::mirror::{Kind, Mode};
-use dfs_client::{Caller, Dfs, Name, OpenMode, RenameMode, SetAttr, SetTime};
+use dfs_client::{Caller, Dfs, Name, OpenMode, RenameMode, SetAttr, SetTime, XattrMode, XattrName, XattrValue};
 use dfs_cluster::Dice;
 use dfs_proto::msg::listing::KeyRange;
 use dfs_s3::internal::Bucket;
@@ -48,6 +48,16 @@ fn a_write_to_the_target_at_any_step_reaches_no_copy() {
 #[test]
 fn a_killed_pass_loses_no_write_from_before_it_closed_the_file() {
     crate::in_virtual_time(Box::pin(written_before_a_kill())).unwrap();
+}
+
+#[test]
+fn a_change_of_bucket_settings_at_the_target_is_refused() {
+    crate::in_virtual_time(Box::pin(settings_changed())).unwrap();
+}
+
+#[test]
+fn a_rewrite_that_keeps_size_and_time_reaches_no_copy() {
+    crate::in_virtual_time(Box::pin(rewritten_with_its_time())).unwrap();
 }
 
 #[test]
@@ -230,6 +240,58 @@ async fn written_before_a_kill() -> Result<()> {
         ensure!(is_refused && dfs.read_file(&ROOT, at("file")).await? == "foreign", "lost after {polls} steps");
         pair.complete(RESET).await?;
         pair.remove_saved().await?;
+    }
+    stop(beds).await
+}
+
+/// The change comes before a pass, or after some of its steps.
+async fn settings_changed() -> Result<()> {
+    let beds = start().await?;
+    let (pair, dfs) = (Pair { source: &beds[0], target: &beds[1], path: TREE }, &beds[1].observer);
+    pair.source.observer.mkdir_all(&ROOT, at("bucket"), 0o755).await?;
+    pair.source.observer.write_file(&ROOT, at("bucket/key"), "private".into()).await?;
+    pair.complete(RUN).await?;
+    let (name, value) = (XattrName::new("trusted.dfs.s3.acl")?, XattrValue::new(r#""public-read""#)?);
+    for (polls, path) in (1..).step_by(5).zip(["bucket", "bucket/key"].into_iter().cycle()) {
+        let (mut running, inode) = (Box::pin(pair.run(RUN)), dfs.resolve(&ROOT, at(path)).await?.inode);
+        if poll_at_most(&mut running, polls).await.transpose()?.is_some() {
+            break;
+        }
+        dfs.set_xattr(&ROOT, inode, &name, value.clone(), XattrMode::Set).await?;
+        let _ = running.await;
+        ensure!(pair.run(RUN).await.is_err(), "the mirror missed the change of `{path}` after {polls} steps");
+        pair.complete(RESET).await?;
+        ensure!(dfs.get_xattr(&ROOT, inode, &name).await.is_err(), "the reset has left the setting");
+        pair.remove_saved().await?;
+    }
+    stop(beds).await
+}
+
+/// Another client rewrites a new or an updated file as soon as the pass has finished it.
+async fn rewritten_with_its_time() -> Result<()> {
+    let beds = start().await?;
+    let (pair, dfs) = (Pair { source: &beds[0], target: &beds[1], path: TREE }, &beds[1].observer);
+    pair.complete(RUN).await?;
+    for (content, size_bytes) in [("created", 7), ("updated", 7), ("sparse", 1 << 40)] {
+        let inode = pair.source.observer.write_file(&ROOT, at("file"), content.into()).await?.inode;
+        let size = SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() };
+        let sent = pair.source.observer.setattr(&ROOT, inode, size, None).await?;
+        let mut running = Box::pin(pair.run(RUN));
+        while !dfs.resolve(&ROOT, at("file")).await.is_ok_and(|it| (it.mode, it.mtime) == (sent.mode, sent.mtime)) {
+            ensure!(poll_at_most(&mut running, 1).await.is_none(), "the pass has ended");
+            sleep(Duration::from_millis(100)).await;
+        }
+        let rewrite = async |text: &'static str| {
+            let file = dfs.open_file(&ROOT, at("file"), OpenMode::WRITE).await?;
+            let (inode, mtime) = (file.inode(), Some(SetTime::At(sent.mtime)));
+            file.write(0, text.into()).await.and(file.close().await)?;
+            dfs.setattr(&ROOT, inode, SetAttr { mtime, ..SetAttr::default() }, None).await
+        };
+        rewrite("other").await?;
+        ensure!(running.await.is_err(), "the pass missed the rewrite of the {content} file");
+        ensure!(pair.run(RUN).await.is_err(), "the repeated pass missed the rewrite of the {content} file");
+        rewrite(content).await?;
+        pair.run(RUN).await?;
     }
     stop(beds).await
 }

@@ -1,0 +1,235 @@
+//! The grants, versions and ETags of a bucket across restores, copies and the start of versioning.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use dfs_client::admin::Setting;
+use dfs_client::history::Snapshot;
+use dfs_client::internal::S3_GUEST_ID;
+use dfs_client::internal::files::record;
+use dfs_client::internal::files::reserved::S3_RECORD;
+use dfs_client::{Caller, Dfs, Name, OpenMode, SetAttr, SetTime, XattrMode, XattrName};
+use dfs_proto::msg::listing::KeyRange;
+use dfs_s3::internal::Bucket;
+use tokio::time::sleep;
+
+use crate::bed::Bed;
+use crate::mirror::pair::{poll_at_most, small_cluster};
+use crate::versions::reference::Request;
+use crate::versions::start;
+
+const ROOT: Caller = Caller::ROOT;
+const OWNER: Caller = user(5);
+const GUEST: Caller = user(S3_GUEST_ID);
+
+const fn user(uid: u32) -> Caller {
+    Caller { uid, gid: uid, groups: Vec::new() }
+}
+
+pub fn on_a_cluster(test: impl AsyncFnOnce(&Bed) -> Result<()>) {
+    let work = async {
+        let bed = small_cluster().await?;
+        bed.observer.set_setting(Setting::UserSnapshots, 1).await?;
+        Box::pin(test(&bed)).await?;
+        bed.stop().await
+    };
+    crate::in_virtual_time(Box::pin(work)).unwrap();
+}
+
+pub async fn snapshot(dfs: &Dfs, path: &str, name: &str) -> Result<Snapshot> {
+    Ok(dfs.snapshot_directory(&ROOT, dfs.resolve(&ROOT, path).await?.inode, &Name::new(name)?).await?)
+}
+
+/// Returns the number of changes.
+pub async fn restore(dfs: &Dfs, caller: &Caller, snapshot: &Snapshot, path: &str) -> Result<u64> {
+    let source = dfs.find_in(caller, Some(snapshot), path.as_bytes()).await?.context("not in the snapshot")?;
+    let restore = Box::pin(dfs.prepare_restore(caller, source.inode, path.as_bytes())).await?;
+    Ok(Box::pin(restore.run()).await?.changes)
+}
+
+/// A new gateway has no cached settings.
+fn gateway(dfs: &Dfs, path: &str, caller: Caller) -> Bucket {
+    Bucket::new(dfs.clone(), Vec::new(), &path[1..], caller)
+}
+
+async fn create(dfs: &Dfs, path: &str) -> Result<Bucket> {
+    dfs.mkdir_all(&ROOT, path, 0o755).await?;
+    set(dfs, path, SetAttr { uid: Some(OWNER.uid), gid: Some(OWNER.gid), ..SetAttr::default() }).await?;
+    let bucket = gateway(dfs, path, OWNER);
+    bucket.put("key", "first".into()).await?;
+    Ok(bucket)
+}
+
+async fn set(dfs: &Dfs, path: &str, set: SetAttr) -> Result<()> {
+    Ok(dfs.setattr(&ROOT, dfs.resolve(&ROOT, path).await?.inode, set, None).await.map(drop)?)
+}
+
+async fn chmod(dfs: &Dfs, path: &str, mode: u16) -> Result<()> {
+    set(dfs, path, SetAttr { mode: Some(mode), ..SetAttr::default() }).await
+}
+
+async fn is_public(dfs: &Dfs, path: &str, key: &str) -> bool {
+    gateway(dfs, path, GUEST).etag(key).await.is_ok()
+}
+
+fn allow(path: &str, keys: &str) -> String {
+    let resource = format!("arn:aws:s3:::{}/{keys}", &path[1..]);
+    format!(r#"{{"Effect":"Allow","Principal":"*","Action":"s3:GetObject","Resource":"{resource}"}}"#)
+}
+
+#[test]
+fn a_restore_revives_no_policy_that_chmod_has_ended() {
+    on_a_cluster(async |bed| {
+        let dfs = &bed.observer;
+        for (path, caller, had_policy) in
+            [("/a", ROOT, false), ("/b", ROOT, true), ("/c", OWNER, false), ("/d", OWNER, true)]
+        {
+            let bucket = create(dfs, path).await?;
+            if had_policy {
+                bucket.set_policy(&[allow(path, "public/*")]).await?;
+            }
+            let old = snapshot(dfs, path, "old").await?;
+            bucket.set_policy(&[allow(path, "*")]).await?;
+            chmod(dfs, path, 0o700).await?;
+            for changes in [1, 0] {
+                ensure!(restore(dfs, &caller, &old, path).await? == changes, "{path}");
+                ensure!(!is_public(dfs, path, "key").await, "{path} is public again");
+            }
+            ensure!(dfs.resolve(&ROOT, path).await?.mode == 0o755);
+            bucket.set_policy(&[allow(path, "*")]).await?;
+            ensure!(is_public(dfs, path, "key").await, "{path} cannot be shared again");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_restore_keeps_a_later_denial() {
+    on_a_cluster(async |bed| {
+        let dfs = &bed.observer;
+        // Linux ignores an ACL with the empty mask of mode 705.
+        for (path, caller, mode) in [("/a", ROOT, 0o755), ("/b", OWNER, 0o755), ("/c", OWNER, 0o705)] {
+            let (bucket, arn) = (create(dfs, path).await?, format!("arn:aws:s3:::{}", &path[1..]));
+            chmod(dfs, path, mode).await?;
+            let old = snapshot(dfs, path, "old").await?;
+            let whom = r#""Effect":"Deny","Principal":{"AWS":"arn:aws:iam::6:root"},"Action":"s3:*""#;
+            bucket.set_policy(&[allow(path, "*"), format!(r#"{{{whom},"Resource":["{arn}","{arn}/*"]}}"#)]).await?;
+            bucket.put("key", "second".into()).await?;
+            for is_shared in [true, false] {
+                restore(dfs, &caller, &old, path).await?;
+                ensure!(dfs.read_file(&user(6), format!("{path}/key")).await.is_err(), "{path} has lost its denial");
+                ensure!(dfs.read_file(&user(7), format!("{path}/key")).await? == "first");
+                ensure!(is_public(dfs, path, "key").await == is_shared, "{path}");
+                ensure!(restore(dfs, &caller, &old, path).await? == 0, "{path} still differs");
+                chmod(dfs, path, 0o700).await?;
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn an_owners_restore_ends_the_object_acls_that_the_snapshot_lacks() {
+    on_a_cluster(async |bed| {
+        let (dfs, bucket) = (&bed.observer, create(&bed.observer, "/b").await?);
+        for key in ["always", "closed", "below/key"] {
+            bucket.put(key, "first".into()).await?;
+        }
+        bucket.share("always").await?;
+        let old = snapshot(dfs, "/b", "old").await?;
+        for path in ["/b/key", "/b/always"] {
+            dfs.write_file(&OWNER, path, "second".into()).await?;
+        }
+        for key in ["key", "closed", "below/key"] {
+            bucket.share(key).await?;
+        }
+        chmod(dfs, "/b/closed", 0o600).await.and(chmod(dfs, "/b/below", 0o700).await)?;
+        restore(dfs, &OWNER, &old, "/b").await?;
+        for key in ["key", "closed", "below/key", "always"] {
+            ensure!(bucket.get(key, None).await? == "first");
+            ensure!(is_public(dfs, "/b", key).await == (key == "always"), "{key} has the wrong ACL");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_restored_bucket_has_its_version_ids_after_a_restore_of_single_keys() {
+    on_a_cluster(async |bed| {
+        let (dfs, bucket) = (&bed.observer, create(&bed.observer, "/b").await?);
+        sleep(Duration::from_secs(1)).await;
+        bucket.set_versioning(true).await?;
+        for key in ["replaced", "rewritten"] {
+            bucket.put(key, "first".into()).await?;
+        }
+        let versions = async || bucket.versions(KeyRange::default(), 100).await;
+        let first = (snapshot(dfs, "/b", "first").await?, versions().await?);
+        dfs.write_file(&ROOT, "/b/rewritten", "second".into()).await?;
+        for key in ["key", "replaced"] {
+            bucket.put(key, "second".into()).await?;
+        }
+        for path in ["/b/key", "/b/replaced", "/b/rewritten"] {
+            restore(dfs, &ROOT, &first.0, path).await?;
+        }
+        let second = (snapshot(dfs, "/b", "second").await?, versions().await?);
+        for (snapshot, expected) in [first, second] {
+            restore(dfs, &ROOT, &snapshot, "/b").await?;
+            let found = versions().await?;
+            ensure!(found == expected, "{found:?} instead of {expected:?}");
+            ensure!(restore(dfs, &ROOT, &snapshot, "/b").await? == 0, "the bucket still differs");
+            bucket.put("replaced", "third".into()).await?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_request_from_before_versioning_loses_no_version_at_any_step() {
+    on_a_cluster(async |bed| {
+        let other = bed.client(10, false, false).await?;
+        for (case, request) in [Request::Put(9), Request::Delete].into_iter().enumerate() {
+            for polls in 1.. {
+                let path = format!("/b{case}-{polls}");
+                let (bucket, slow) = (create(&bed.observer, &path).await?, gateway(&other, &path, OWNER));
+                // With an attribute on the bucket, the gateway caches that it has no versioning.
+                bucket.set_policy(&[allow(&path, "*")]).await?;
+                slow.put("warm", "up".into()).await?;
+                let mut running = Box::pin(start(&slow, "key", request.clone()));
+                if poll_at_most(&mut running, polls).await.transpose()?.is_some() {
+                    break;
+                }
+                sleep(Duration::from_millis(100)).await;
+                bucket.set_versioning(true).await?;
+                let id = bucket.put("key", "acknowledged".into()).await?;
+                running.await?;
+                bucket.get("key", Some(&id)).await.with_context(|| format!("{request:?} after {polls} steps"))?;
+            }
+        }
+        Ok(other.shutdown().await?)
+    });
+}
+
+#[test]
+fn a_record_that_precedes_its_data_counts_only_for_that_data() {
+    on_a_cluster(async |bed| {
+        let (bucket, name) = (create(&bed.observer, "/b").await?, XattrName::new(S3_RECORD)?);
+        let mount = bed.client(10, true, true).await?;
+        let original = mount.resolve(&ROOT, "/b/key").await?;
+        let value = record::get_xattr(&mount, &ROOT, original.inode, &name).await?;
+        mount.mkdir_all(&ROOT, "/b/delegated", 0o755).await?;
+        for key in ["delegated/copy", "copy"] {
+            let path = format!("/b/{key}");
+            let inode = mount.write_file(&ROOT, &path, "".into()).await?.inode;
+            record::set_xattr(&mount, &ROOT, inode, &name, value.clone(), XattrMode::Set).await?;
+            for content in ["first", "other"] {
+                let file = mount.open(&ROOT, inode, OpenMode::WRITE).await?;
+                file.write(0, content.into()).await?;
+                set(&mount, &path, SetAttr { mtime: Some(SetTime::At(original.mtime)), ..SetAttr::default() }).await?;
+                file.close().await?;
+                let is_same = bucket.etag(key).await? == bucket.etag("key").await?;
+                ensure!(is_same == (content == "first"), "{key} has the wrong ETag for `{content}`");
+            }
+        }
+        Ok(mount.shutdown().await?)
+    });
+}
